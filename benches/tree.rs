@@ -1,8 +1,8 @@
-//! Measures the in-memory tree: bytes per znode, time per change and lookup, the longest batch, and the time to write
-//! and load a snapshot. Of these figures, only the bytes per znode are asserted.
+//! Measures the in-memory tree: bytes per znode, time per change and lookup, the longest batch, and
+//! the time to write and load a snapshot. Of these figures, only the bytes per znode are asserted.
 //!
-//! `cargo bench --bench tree` uses a million nodes unless `NODES` is set, and `cargo test --benches` uses 2,000. With `-- pauses`, it
-//! measures only batch times.
+//! `cargo bench --bench tree` uses a million nodes unless `NODES` is set, and
+//! `cargo test --benches` uses 2,000. With `-- pauses`, it measures only batch times.
 
 use falconer_core::handoff::committed::CommittedBatch;
 use falconer_core::tree::snapshot::{SnapshotEncoder, SnapshotLoader};
@@ -25,7 +25,12 @@ const ZNODE_BYTES_MAX: usize = 240;
 
 fn resident_bytes() -> usize {
     let statm = std::fs::read_to_string("/proc/self/statm").expect("/proc is mounted");
-    statm.split(' ').nth(1).and_then(|pages| pages.parse::<usize>().ok()).expect("a number of pages") * 4096
+    statm
+        .split(' ')
+        .nth(1)
+        .and_then(|pages| pages.parse::<usize>().ok())
+        .expect("a number of pages")
+        * 4096
 }
 
 /// Collects changes into batches and applies them as a server does. Only the apply step is timed.
@@ -56,10 +61,18 @@ impl TreeBench {
     }
 
     fn push(&mut self, change: Change<'_>) {
-        let txn = Txn { zxid: self.zxid.next(), time_ms: 1, session: 1, origin: Origin::default(), op: Op::Change(change) };
+        let txn = Txn {
+            zxid: self.zxid.next(),
+            time_ms: 1,
+            session: 1,
+            origin: Origin::default(),
+            op: Op::Change(change),
+        };
         if self.builder.count() == BATCH_TXNS || self.builder.push(&txn).is_err() {
             self.flush();
-            self.builder.push(&txn).expect("the transaction fits an empty batch");
+            self.builder
+                .push(&txn)
+                .expect("the transaction fits an empty batch");
         }
         self.zxid = self.zxid.next();
     }
@@ -68,7 +81,12 @@ impl TreeBench {
         if self.builder.is_empty() {
             return;
         }
-        let batch = Arc::new(self.builder.close(1, Zxid::ZERO, 0, self.spare.take().expect("the buffer was returned")));
+        let batch = Arc::new(self.builder.close(
+            1,
+            Zxid::ZERO,
+            0,
+            self.spare.take().expect("the buffer was returned"),
+        ));
         let start = Instant::now();
         self.state.tidy(2);
         drop(CommittedBatch::new(&mut self.state, batch.clone(), 0, 0));
@@ -79,12 +97,23 @@ impl TreeBench {
 
     fn create(&mut self, path: &str, data: Option<&[u8]>, parent_creates: u32) {
         let path_hash = path::hash(path);
-        self.push(Change::Create { path, path_hash, data, acl: None, owner: 0, parent_creates, with_stat: false });
+        self.push(Change::Create {
+            path,
+            path_hash,
+            data,
+            acl: None,
+            owner: 0,
+            parent_creates,
+            with_stat: false,
+        });
     }
 
     fn report(&mut self, what: &str) {
         self.flush();
-        let (took, count) = (&self.batches_ns[self.reported..], std::mem::take(&mut self.changes));
+        let (took, count) = (
+            &self.batches_ns[self.reported..],
+            std::mem::take(&mut self.changes),
+        );
         let mean = took.iter().map(|ns| u64::from(*ns)).sum::<u64>() / count;
         let max = f64::from(*took.iter().max().expect("a batch was applied")) / 1000.0;
         println!("{what:<40} {mean:>6} ns   longest batch {max:>8.1} us   ({count})");
@@ -103,10 +132,19 @@ fn leaf(i: usize) -> String {
     format!("{}/{scattered:0>24x}", directory(i % FANOUT))
 }
 
-/// Creates `nodes` nodes. To imitate snapshots, it holds each view of the tree for `held_for` creates.
-fn grow(driver: &mut TreeBench, nodes: usize, held_for: usize, data: impl Fn(usize) -> Option<&'static [u8]>) {
+/// Creates `nodes` nodes. To imitate snapshots, it holds each view of the tree for `held_for`
+/// creates.
+fn grow(
+    driver: &mut TreeBench,
+    nodes: usize,
+    held_for: usize,
+    data: impl Fn(usize) -> Option<&'static [u8]>,
+) {
     let parts: Vec<String> = directory(0).split('/').skip(1).map(String::from).collect();
-    let (first, second) = (format!("/{}", parts[0]), format!("/{}/{}", parts[0], parts[1]));
+    let (first, second) = (
+        format!("/{}", parts[0]),
+        format!("/{}/{}", parts[0], parts[1]),
+    );
     driver.create(&first, None, 1);
     driver.create(&second, None, 1);
     (0..FANOUT).for_each(|i| driver.create(&directory(i), None, i as u32 + 1));
@@ -118,10 +156,18 @@ fn grow(driver: &mut TreeBench, nodes: usize, held_for: usize, data: impl Fn(usi
         }
         driver.create(&leaf(i), data(i), (i / FANOUT) as u32 + 1);
     }
-    driver.report(if held_for > 0 { "create beside snapshots" } else { "create" });
+    driver.report(if held_for > 0 {
+        "create beside snapshots"
+    } else {
+        "create"
+    });
 }
 
-fn measure(what: &str, nodes: usize, data: impl Fn(usize) -> Option<&'static [u8]>) -> (TreeBench, usize) {
+fn measure(
+    what: &str,
+    nodes: usize,
+    data: impl Fn(usize) -> Option<&'static [u8]>,
+) -> (TreeBench, usize) {
     let mut driver = TreeBench::new();
     let before = resident_bytes();
     grow(&mut driver, nodes, 0, data);
@@ -140,28 +186,55 @@ fn snapshot(driver: &mut TreeBench) {
         chunks.push(chunk);
     }
     let (bytes, took) = (chunks.iter().map(Vec::len).sum::<usize>(), start.elapsed());
-    println!("snapshot of {bytes} bytes: taken in {:.1} us, walked in {:.3} s", taken.as_secs_f64() * 1e6, took.as_secs_f64());
+    println!(
+        "snapshot of {bytes} bytes: taken in {:.1} us, walked in {:.3} s",
+        taken.as_secs_f64() * 1e6,
+        took.as_secs_f64()
+    );
     let (start, mut loader) = (Instant::now(), SnapshotLoader::new(false));
     chunks.iter().for_each(|chunk| loader.push(chunk));
     let pushed = start.elapsed();
     let state = loader.finish().expect("the snapshot is valid");
-    println!("load: records {:.3} s, links and index {:.3} s", pushed.as_secs_f64(), (start.elapsed() - pushed).as_secs_f64());
+    println!(
+        "load: records {:.3} s, links and index {:.3} s",
+        pushed.as_secs_f64(),
+        (start.elapsed() - pushed).as_secs_f64()
+    );
     assert_eq!(state.node_count(), driver.state.node_count());
 }
 
 fn change_and_read(driver: &mut TreeBench, nodes: usize) {
     let start = Instant::now();
-    let found = (0..nodes).filter(|i| driver.state.find(&leaf(*i)).is_some_and(|n| n.stat().version == 0)).count();
+    let found = (0..nodes)
+        .filter(|i| {
+            driver
+                .state
+                .find(&leaf(*i))
+                .is_some_and(|n| n.stat().version == 0)
+        })
+        .count();
     assert_eq!(found, nodes);
-    println!("{:<40} {:>6} ns each, formatting the path included", "find and stat", start.elapsed().as_nanos() as usize / nodes);
+    println!(
+        "{:<40} {:>6} ns each, formatting the path included",
+        "find and stat",
+        start.elapsed().as_nanos() as usize / nodes
+    );
     for i in 0..nodes {
         let path = leaf(i);
-        driver.push(Change::SetData { path: &path, path_hash: path::hash(&path), data: Some(&[7; 96]), version: 1 });
+        driver.push(Change::SetData {
+            path: &path,
+            path_hash: path::hash(&path),
+            data: Some(&[7; 96]),
+            version: 1,
+        });
     }
     driver.report("set data, same class");
     for i in 0..nodes {
         let path = leaf(i);
-        driver.push(Change::Delete { path: &path, path_hash: path::hash(&path) });
+        driver.push(Change::Delete {
+            path: &path,
+            path_hash: path::hash(&path),
+        });
     }
     driver.report("delete");
 }
@@ -176,14 +249,19 @@ fn one_directory(nodes: usize) {
     driver.report("create in one directory, scattered");
     let start = Instant::now();
     let count = driver.state.find("/d").map_or(0, |n| n.children().count());
-    println!("{:<40} {:>6} ns each", "list it", start.elapsed().as_nanos() as usize / count);
+    println!(
+        "{:<40} {:>6} ns each",
+        "list it",
+        start.elapsed().as_nanos() as usize / count
+    );
     for i in 0..nodes {
         driver.create(&format!("/d/n-{i:010}"), None, (nodes + i) as u32 + 1);
     }
     driver.report("create in one directory, ascending");
 }
 
-/// Grows a tree three times while holding views. Each batch's minimum over the runs excludes pauses caused by the machine.
+/// Grows a tree three times while holding views. Each batch's minimum over the runs excludes pauses
+/// caused by the machine.
 fn pauses(nodes: usize) {
     let run = || {
         let mut driver = TreeBench::new();
@@ -191,11 +269,19 @@ fn pauses(nodes: usize) {
         driver.batches_ns
     };
     let first = run();
-    let least = first.iter().zip(run()).zip(run()).map(|((first, second), third)| second.min(third).min(*first)).collect();
+    let least = first
+        .iter()
+        .zip(run())
+        .zip(run())
+        .map(|((first, second), third)| second.min(third).min(*first))
+        .collect();
     for (what, mut batches) in [("one run", first), ("least of three", least)] {
         batches.sort_unstable();
-        let [p50, p999, max] = [500, 999, 1000].map(|of_1000| f64::from(batches[(batches.len() - 1) * of_1000 / 1000]) / 1e6);
-        println!("batches of {BATCH_TXNS}, {what:<24} p50 {p50:.2} ms   p99.9 {p999:.2} ms   max {max:.2} ms");
+        let [p50, p999, max] = [500, 999, 1000]
+            .map(|of_1000| f64::from(batches[(batches.len() - 1) * of_1000 / 1000]) / 1e6);
+        println!(
+            "batches of {BATCH_TXNS}, {what:<24} p50 {p50:.2} ms   p99.9 {p999:.2} ms   max {max:.2} ms"
+        );
     }
 }
 
@@ -207,8 +293,15 @@ fn main() {
     if std::env::args().any(|arg| arg == "pauses") {
         return pauses(nodes);
     }
-    // Keep both trees until both are measured. Otherwise the second would reuse freed memory and appear smaller.
-    let typical = measure("46.5 B on average, 43 % empty", nodes, |i| if i % 100 < 43 { Some(b"") } else { Some(&[9; 82]) });
+    // Keep both trees until both are measured. Otherwise the second would reuse freed memory and
+    // appear smaller.
+    let typical = measure("46.5 B on average, 43 % empty", nodes, |i| {
+        if i % 100 < 43 {
+            Some(b"")
+        } else {
+            Some(&[9; 82])
+        }
+    });
     let (mut driver, each) = measure("100 B of data, 115 B paths", nodes, |_| Some(&[9; 100]));
     drop(typical);
     assert!(!real || each <= ZNODE_BYTES_MAX, "{each} bytes per znode");

@@ -2,7 +2,8 @@
 //!
 //!     cargo run --example feed_cache -- [ADDRESS] PATH
 //!
-//! Prints the cache as JSON after each transaction. Every line is a state that the subtree really had. See docs/recipes/events.md.
+//! Prints the cache as JSON after each transaction. Every line is a state that the subtree really
+//! had. See docs/recipes/events.md.
 
 mod session;
 
@@ -11,7 +12,9 @@ use std::collections::BTreeMap;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let (address, rest) = session::arguments();
-    let [path] = rest.as_slice() else { return Err("usage: feed_cache [ADDRESS] PATH".into()) };
+    let [path] = rest.as_slice() else {
+        return Err("usage: feed_cache [ADDRESS] PATH".into());
+    };
     let options = FeedOptions::new(&address, path);
     let mut feed = options.open(FeedStart::Snapshot)?;
     let mut cache = BTreeMap::<String, String>::new();
@@ -23,7 +26,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             }
             // A node that becomes readable may have descendants that the feed has withheld.
             Ok(FeedEvent::Changes { changes, .. })
-                if changes.iter().any(|change| change.kind == FeedChangeKind::AclChanged && !cache.contains_key(&change.path)) =>
+                if changes.iter().any(|change| {
+                    change.kind == FeedChangeKind::AclChanged && !cache.contains_key(&change.path)
+                }) =>
             {
                 feed = options.open(FeedStart::Snapshot)?;
                 continue;
@@ -43,7 +48,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         };
         for update in updates {
             if update.stat.is_some() {
-                cache.insert(update.path, String::from_utf8_lossy(&update.data.unwrap_or_default()).into_owned());
+                cache.insert(
+                    update.path,
+                    String::from_utf8_lossy(&update.data.unwrap_or_default()).into_owned(),
+                );
             } else {
                 let below = format!("{}/", update.path.trim_end_matches('/'));
                 cache.retain(|path, _| *path != update.path && !path.starts_with(&below));

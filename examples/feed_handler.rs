@@ -1,27 +1,35 @@
-//! A handler that processes each event once, by committing its checkpoint in the same multi as its work.
+//! A handler that processes each event once, by committing its checkpoint in the same multi as its
+//! work.
 //!
 //!     cargo run --example feed_handler -- [ADDRESS] ORDERS LEDGER
 //!
-//! Adds the number in each node that is created below ORDERS to the node LEDGER/total. Any number of processes may run and crash: the
-//! version of LEDGER/checkpoint lets only one of them commit an event. See docs/recipes/events.md.
+//! Adds the number in each node that is created below ORDERS to the node LEDGER/total. Any number
+//! of processes may run and crash: the version of LEDGER/checkpoint lets only one of them commit an
+//! event. See docs/recipes/events.md.
 
 mod session;
 
-use falconer_client::{ConsumerError, FeedChangeKind, FeedEvent, FeedOptions, FeedStart, NodeUpdate};
+use falconer_client::{
+    ConsumerError, FeedChangeKind, FeedEvent, FeedOptions, FeedStart, NodeUpdate,
+};
 use session::{PERSISTENT, arguments, connect};
 use std::error::Error;
 use std::time::{Duration, Instant};
 use zookeeper_client as zk;
 
-/// Saving a position is a write, which moves the position again. An idle handler therefore saves it only this often.
+/// Saving a position is a write, which moves the position again. An idle handler therefore saves it
+/// only this often.
 const IDLE_SAVE_INTERVAL: Duration = Duration::from_secs(60);
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let (address, rest) = arguments();
-    let [orders, ledger] = rest.as_slice() else { return Err("usage: feed_handler [ADDRESS] ORDERS LEDGER".into()) };
+    let [orders, ledger] = rest.as_slice() else {
+        return Err("usage: feed_handler [ADDRESS] ORDERS LEDGER".into());
+    };
     loop {
-        // It does not matter whether the last multi was applied: the stored checkpoint says where to continue.
+        // It does not matter whether the last multi was applied: the stored checkpoint says where
+        // to continue.
         let Err(error) = handle(&address, orders, ledger).await;
         if !is_temporary(&*error) {
             return Err(error.to_string().into());
@@ -33,33 +41,55 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
 fn is_temporary(error: &(dyn Error + 'static)) -> bool {
     use zk::Error::{BadVersion, ConnectionLoss, Custom, SessionExpired, Timeout};
-    matches!(error.downcast_ref::<zk::Error>(), Some(BadVersion | ConnectionLoss | Custom(_) | SessionExpired | Timeout))
-        || matches!(error.downcast_ref::<ConsumerError>(), Some(ConsumerError::Unreachable(_)))
+    matches!(
+        error.downcast_ref::<zk::Error>(),
+        Some(BadVersion | ConnectionLoss | Custom(_) | SessionExpired | Timeout)
+    ) || matches!(
+        error.downcast_ref::<ConsumerError>(),
+        Some(ConsumerError::Unreachable(_))
+    )
 }
 
 /// Follows the feed from the stored checkpoint until something fails.
-async fn handle(address: &str, orders: &str, ledger: &str) -> Result<std::convert::Infallible, Box<dyn Error>> {
+async fn handle(
+    address: &str,
+    orders: &str,
+    ledger: &str,
+) -> Result<std::convert::Infallible, Box<dyn Error>> {
     let client = connect(address).await?;
     let (checkpoint_path, total_path) = (format!("{ledger}/checkpoint"), format!("{ledger}/total"));
     client.mkdir(&checkpoint_path, &PERSISTENT).await?;
     client.mkdir(&total_path, &PERSISTENT).await?;
-    // If another process commits between these reads, the version is outdated and the first multi fails.
+    // If another process commits between these reads, the version is outdated and the first multi
+    // fails.
     let (checkpoint, zk::Stat { mut version, .. }) = client.get_data(&checkpoint_path).await?;
     let mut total = number(&client.get_data(&total_path).await?.0);
-    let start = if checkpoint.is_empty() { FeedStart::Snapshot } else { FeedStart::Position(String::from_utf8(checkpoint)?.parse()?) };
+    let start = if checkpoint.is_empty() {
+        FeedStart::Snapshot
+    } else {
+        FeedStart::Position(String::from_utf8(checkpoint)?.parse()?)
+    };
 
     let mut feed = FeedOptions::new(address, orders).open(start)?;
     let mut saved = Instant::now();
     loop {
         let (position, updates) = match tokio::task::block_in_place(|| feed.recv())? {
             FeedEvent::Snapshot { position, nodes } => (position, nodes),
-            FeedEvent::Changes { position, changes, .. } => (position, changes),
-            FeedEvent::Progress { position } if saved.elapsed() >= IDLE_SAVE_INTERVAL => (position, Vec::new()),
+            FeedEvent::Changes {
+                position, changes, ..
+            } => (position, changes),
+            FeedEvent::Progress { position } if saved.elapsed() >= IDLE_SAVE_INTERVAL => {
+                (position, Vec::new())
+            }
             _ => continue,
         };
         total += updates.iter().map(amount).sum::<i64>();
         let mut multi = client.new_multi_writer();
-        multi.add_set_data(&checkpoint_path, position.to_string().as_bytes(), Some(version))?;
+        multi.add_set_data(
+            &checkpoint_path,
+            position.to_string().as_bytes(),
+            Some(version),
+        )?;
         multi.add_set_data(&total_path, total.to_string().as_bytes(), None)?;
         multi.commit().await.map_err(zk::Error::from)?;
         (version, saved) = (version.wrapping_add(1), Instant::now());

@@ -2,8 +2,8 @@
 //!
 //!     cargo run --example lock -- [ADDRESS] PATH COMMAND [ARGUMENT...]
 //!
-//! The command receives a fencing token in `LOCK_TOKEN`, which increases with each holder. It is killed if the session may have
-//! expired. See docs/recipes/lock.md.
+//! The command receives a fencing token in `LOCK_TOKEN`, which increases with each holder. It is
+//! killed if the session may have expired. See docs/recipes/lock.md.
 
 mod session;
 
@@ -18,7 +18,9 @@ const LOCK_LOST: u8 = 75;
 #[tokio::main]
 async fn main() -> Result<ExitCode, Box<dyn std::error::Error>> {
     let (address, rest) = arguments();
-    let [path, command @ ..] = rest.as_slice() else { return usage() };
+    let [path, command @ ..] = rest.as_slice() else {
+        return usage();
+    };
     if command.is_empty() {
         return usage();
     }
@@ -37,23 +39,36 @@ fn usage() -> Result<ExitCode, Box<dyn std::error::Error>> {
     Ok(ExitCode::from(2))
 }
 
-/// Runs the command under the lock and returns its exit code. Returns `None` if the connection was reset while acquiring the lock;
-/// the caller must then retry with a new session.
-async fn run_locked(client: &zk::Client, path: &str, command: &[String]) -> Result<Option<ExitCode>, Box<dyn std::error::Error>> {
-    // Uses the node names of Curator's InterProcessMutex, so Java and Rust programs can share a lock.
+/// Runs the command under the lock and returns its exit code. Returns `None` if the connection was
+/// reset while acquiring the lock; the caller must then retry with a new session.
+async fn run_locked(
+    client: &zk::Client,
+    path: &str,
+    command: &[String],
+) -> Result<Option<ExitCode>, Box<dyn std::error::Error>> {
+    // Uses the node names of Curator's InterProcessMutex, so Java and Rust programs can share a
+    // lock.
     let prefix = zk::LockPrefix::new_curator(path, "lock-")?;
     let options = zk::LockOptions::new(zk::Acls::anyone_all()).with_ancestor_options(PERSISTENT)?;
     let lock = match client.lock(prefix, command[0].as_bytes(), options).await {
-        // The connection was reset, so the lock node may or may not exist. Closing the session deletes it.
+        // The connection was reset, so the lock node may or may not exist. Closing the session
+        // deletes it.
         Err(zk::Error::Custom(_)) => return Ok(None),
         lock => lock?,
     };
 
     // Each holder's node is newer than its predecessor's, so its czxid is a fencing token.
     let Some(stat) = persist(|| client.check_stat(lock.lock_path())).await? else {
-        return Err(format!("lock node {} was deleted by another client", lock.lock_path()).into());
+        return Err(format!(
+            "lock node {} was deleted by another client",
+            lock.lock_path()
+        )
+        .into());
     };
-    let mut child = Command::new(&command[0]).args(&command[1..]).env("LOCK_TOKEN", stat.czxid.to_string()).spawn()?;
+    let mut child = Command::new(&command[0])
+        .args(&command[1..])
+        .env("LOCK_TOKEN", stat.czxid.to_string())
+        .spawn()?;
     let code = tokio::select! {
         status = child.wait() => status?.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1),
         () = lost(client) => {

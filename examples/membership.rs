@@ -1,8 +1,10 @@
-//! Group membership: joins a group under a name and prints the members whenever they change, until Ctrl-C.
+//! Group membership: joins a group under a name and prints the members whenever they change, until
+//! Ctrl-C.
 //!
 //!     cargo run --example membership -- [ADDRESS] PATH NAME
 //!
-//! Names are unique: a second member with the same name waits until the first has left. See docs/recipes/membership.md.
+//! Names are unique: a second member with the same name waits until the first has left. See
+//! docs/recipes/membership.md.
 
 mod session;
 
@@ -13,7 +15,9 @@ use zookeeper_client as zk;
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let (address, rest) = arguments();
-    let [group, name] = rest.as_slice() else { return Err("usage: membership [ADDRESS] PATH NAME".into()) };
+    let [group, name] = rest.as_slice() else {
+        return Err("usage: membership [ADDRESS] PATH NAME".into());
+    };
     loop {
         let client = connect(&address).await?;
         let error = tokio::select! {
@@ -53,7 +57,8 @@ async fn join(client: &zk::Client, group: &str, name: &str) -> Result<(), Error>
             None => {}
             Some(owner) if owner == client.session_id().0 => return Ok(()), // An earlier attempt succeeded.
             Some(_) => {
-                // The owner is usually this member's own session from before a crash, which has not expired yet.
+                // The owner is usually this member's own session from before a crash, which has not
+                // expired yet.
                 eprintln!("membership: {name} is taken; waiting for its owner to leave");
                 changed.changed().await;
             }

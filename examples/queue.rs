@@ -1,10 +1,11 @@
-//! An ordered work queue. One consumer at a time works on each item, and an item is removed only when it is finished.
+//! An ordered work queue. One consumer at a time works on each item, and an item is removed only
+//! when it is finished.
 //!
 //!     cargo run --example queue -- [ADDRESS] PATH put ITEM...
 //!     cargo run --example queue -- [ADDRESS] PATH take [COUNT]
 //!
-//! `take` prints `doing ITEM` and `done ITEM`, and runs forever without a count. A lost response never causes an item to be added or
-//! finished twice. See docs/recipes/queue.md.
+//! `take` prints `doing ITEM` and `done ITEM`, and runs forever without a count. A lost response
+//! never causes an item to be added or finished twice. See docs/recipes/queue.md.
 
 mod session;
 
@@ -12,7 +13,8 @@ use session::{EPHEMERAL, PERSISTENT, arguments, close, connect, persist};
 use zk::{Error, MultiWriteError};
 use zookeeper_client as zk;
 
-const NUMBERED: zk::CreateOptions<'static> = zk::CreateMode::PersistentSequential.with_acls(zk::Acls::anyone_all());
+const NUMBERED: zk::CreateOptions<'static> =
+    zk::CreateMode::PersistentSequential.with_acls(zk::Acls::anyone_all());
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -34,8 +36,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// The directories of a queue. They hold sequential items, an ephemeral claim for each item in progress, and an ephemeral node for
-/// each producer, whose version counts that producer's items.
+/// The directories of a queue. They hold sequential items, an ephemeral claim for each item in
+/// progress, and an ephemeral node for each producer, whose version counts that producer's items.
 struct Queue {
     items: String,
     claims: String,
@@ -44,7 +46,11 @@ struct Queue {
 
 impl Queue {
     fn at(path: &str) -> Queue {
-        Queue { items: format!("{path}/items"), claims: format!("{path}/claims"), producers: format!("{path}/producers") }
+        Queue {
+            items: format!("{path}/items"),
+            claims: format!("{path}/claims"),
+            producers: format!("{path}/producers"),
+        }
     }
 
     async fn prepare(&self, client: &zk::Client) -> Result<(), Error> {
@@ -68,14 +74,24 @@ impl Queue {
         Ok(())
     }
 
-    /// Adds this producer's item number `count`. The same multi increments the version of the producer's node, which makes a retry
-    /// harmless.
-    async fn put_one(&self, client: &zk::Client, producer: &str, count: i32, item: &[u8]) -> Result<(), Error> {
+    /// Adds this producer's item number `count`. The same multi increments the version of the
+    /// producer's node, which makes a retry harmless.
+    async fn put_one(
+        &self,
+        client: &zk::Client,
+        producer: &str,
+        count: i32,
+        item: &[u8],
+    ) -> Result<(), Error> {
         let mut both = client.new_multi_writer();
         both.add_set_data(producer, b"", Some(count))?;
         both.add_create(&format!("{}/item-", self.items), item, &NUMBERED)?;
         match both.commit().await {
-            Ok(_) | Err(MultiWriteError::OperationFailed { index: 0, source: Error::BadVersion }) => Ok(()),
+            Ok(_)
+            | Err(MultiWriteError::OperationFailed {
+                index: 0,
+                source: Error::BadVersion,
+            }) => Ok(()),
             Err(error) => Err(error.into()),
         }
     }
@@ -87,7 +103,8 @@ impl Queue {
             let (data, _) = persist(|| client.get_data(&format!("{}/{name}", self.items))).await?;
             let item = String::from_utf8_lossy(&data);
             println!("doing {item}");
-            // A real consumer does its work here. If it crashes, its claim expires with its session and another consumer takes over.
+            // A real consumer does its work here. If it crashes, its claim expires with its session
+            // and another consumer takes over.
             persist(|| self.finish(client, &name)).await?;
             println!("done {item}");
         }
@@ -98,8 +115,10 @@ impl Queue {
     async fn claim_next(&self, client: &zk::Client) -> Result<String, Error> {
         loop {
             // The watches are set together with the reads, so any later change ends the wait below.
-            let (mut items, items_changed) = persist(|| client.list_and_watch_children(&self.items)).await?;
-            let (claims, claims_changed) = persist(|| client.list_and_watch_children(&self.claims)).await?;
+            let (mut items, items_changed) =
+                persist(|| client.list_and_watch_children(&self.items)).await?;
+            let (claims, claims_changed) =
+                persist(|| client.list_and_watch_children(&self.claims)).await?;
             items.sort_unstable();
             for item in items.into_iter().filter(|item| !claims.contains(item)) {
                 if persist(|| self.claim(client, &item)).await? {
@@ -121,10 +140,20 @@ impl Queue {
         both.add_create(&claim, b"", &EPHEMERAL)?;
         match both.commit().await {
             Ok(_) => Ok(true),
-            Err(MultiWriteError::OperationFailed { index: 0, source: Error::NoNode }) => Ok(false),
-            Err(MultiWriteError::OperationFailed { index: 1, source: Error::NodeExists }) => {
-                // This session owns the claim if an earlier attempt succeeded but its response was lost.
-                let owner = client.check_stat(&claim).await?.map(|stat| stat.ephemeral_owner);
+            Err(MultiWriteError::OperationFailed {
+                index: 0,
+                source: Error::NoNode,
+            }) => Ok(false),
+            Err(MultiWriteError::OperationFailed {
+                index: 1,
+                source: Error::NodeExists,
+            }) => {
+                // This session owns the claim if an earlier attempt succeeded but its response was
+                // lost.
+                let owner = client
+                    .check_stat(&claim)
+                    .await?
+                    .map(|stat| stat.ephemeral_owner);
                 Ok(owner == Some(client.session_id().0))
             }
             Err(error) => Err(error.into()),
@@ -137,8 +166,13 @@ impl Queue {
         both.add_delete(&format!("{}/{item}", self.claims), Some(0))?;
         both.add_delete(&format!("{}/{item}", self.items), Some(0))?;
         match both.commit().await {
-            // Only this session deletes its claim, so `NoNode` means that an earlier attempt succeeded.
-            Ok(_) | Err(MultiWriteError::OperationFailed { index: 0, source: Error::NoNode }) => Ok(()),
+            // Only this session deletes its claim, so `NoNode` means that an earlier attempt
+            // succeeded.
+            Ok(_)
+            | Err(MultiWriteError::OperationFailed {
+                index: 0,
+                source: Error::NoNode,
+            }) => Ok(()),
             Err(error) => Err(error.into()),
         }
     }

@@ -1,11 +1,15 @@
-//! The public paths of the releases, mapped to the workspace crates. Each module names the items that release 0.2.0 exported, and adds an
-//! alias for every item of 0.1.0 that was renamed or moved. No glob appears here, so that a new `pub` item is not exported by accident.
+//! The public paths of the releases, mapped to the workspace crates. Each module names the items
+//! that release 0.2.0 exported, and adds an alias for every item of 0.1.0 that was renamed or
+//! moved. No glob appears here, so that a new `pub` item is not exported by accident.
 
 pub mod logging {
     pub use falconer_runtime::logging::{
-        Escaped, announce, announce_fatal, change, escape_message, needs_escape, print_line, start, stderr_line,
+        Escaped, announce, announce_fatal, change, escape_message, needs_escape, print_line, start,
+        stderr_line,
     };
-    pub use falconer_runtime::logging::{announce as say, announce_fatal as say_why, print_line as tell};
+    pub use falconer_runtime::logging::{
+        announce as say, announce_fatal as say_why, print_line as tell,
+    };
 }
 pub use falconer_wire::limits;
 pub use falconer_wire::mark;
@@ -14,23 +18,28 @@ pub use falconer_wire::mutant;
 
 pub mod members {
     pub use falconer_wire::members::{
-        IDS, IDS_OF_FIRST_RELEASE, Member, MemberAddress, Members, MembershipError, NO_SERVER, bracketed, decode_optional_id,
-        encode_optional_id, is_wildcard,
+        IDS, IDS_OF_FIRST_RELEASE, Member, MemberAddress, Members, MembershipError, NO_SERVER,
+        bracketed, decode_optional_id, encode_optional_id, is_wildcard,
     };
     #[doc(hidden)]
     pub use falconer_wire::members::{MemberAddress as Place, MembershipError as BadMembers};
 }
 
 pub mod timing {
-    pub use falconer_core::timing::{Latency, LatencyHistogram, Log, ResponseStats, SizeStats, WriteStage};
+    pub use falconer_core::timing::{
+        Latency, LatencyHistogram, Log, ResponseStats, SizeStats, WriteStage,
+    };
     #[doc(hidden)]
-    pub use falconer_core::timing::{LatencyHistogram as Times, ResponseStats as Answers, SizeStats as Sizes, WriteStage as Stage};
+    pub use falconer_core::timing::{
+        LatencyHistogram as Times, ResponseStats as Answers, SizeStats as Sizes,
+        WriteStage as Stage,
+    };
 }
 
 pub mod wire {
     pub use falconer_wire::{
-        aligned, code, create_mode, feed, limits, mark, marks, members, mutant, operation, prefetch, raw_batch, response, text, txn,
-        version, zxid,
+        aligned, code, create_mode, feed, limits, mark, marks, members, mutant, operation,
+        prefetch, raw_batch, response, text, txn, version, zxid,
     };
     pub mod acl_text {
         #[doc(hidden)]
@@ -44,49 +53,63 @@ pub mod wire {
     }
     pub mod batch {
         pub use falconer_wire::batch::{
-            BODY_START, Batch, BatchBuilder, BatchError, BatchFull, BatchHeader, FORMAT, HEADER_BYTES, LOCAL_HEADER_BYTES, LogPosition,
-            MAGIC,
+            BODY_START, Batch, BatchBuilder, BatchError, BatchFull, BatchHeader, FORMAT,
+            HEADER_BYTES, LOCAL_HEADER_BYTES, LogPosition, MAGIC,
         };
         #[doc(hidden)]
-        pub use falconer_wire::batch::{BatchError as BadBatch, BatchFull as Full, BatchHeader as Header, LogPosition as Position};
+        pub use falconer_wire::batch::{
+            BatchError as BadBatch, BatchFull as Full, BatchHeader as Header,
+            LogPosition as Position,
+        };
     }
     pub mod extension {
         #[doc(hidden)]
-        pub use falconer_wire::extension::{ChildFilter as Filter, ChildrenPageRequest as Page, ExtensionRequest as Extension};
-        pub use falconer_wire::extension::{ChildFilter, ChildrenPageRequest, ExtensionRequest, opcode};
+        pub use falconer_wire::extension::{
+            ChildFilter as Filter, ChildrenPageRequest as Page, ExtensionRequest as Extension,
+        };
+        pub use falconer_wire::extension::{
+            ChildFilter, ChildrenPageRequest, ExtensionRequest, opcode,
+        };
     }
     pub mod jute {
         #[doc(hidden)]
         pub use falconer_wire::jute::JuteReader as Reader;
-        pub use falconer_wire::jute::{JuteReader, Malformed, write_bool, write_buffer, write_i32, write_i64, write_string};
+        pub use falconer_wire::jute::{
+            JuteReader, Malformed, write_bool, write_buffer, write_i32, write_i64, write_string,
+        };
     }
     pub mod record {
         #[doc(hidden)]
         pub use falconer_wire::record::AuthId as Id;
-        pub use falconer_wire::record::{Acl, AuthId, ConnectRequest, ConnectResponse, STATE_SYNC_CONNECTED, Stat, event, xid};
+        pub use falconer_wire::record::{
+            Acl, AuthId, ConnectRequest, ConnectResponse, STATE_SYNC_CONNECTED, Stat, event, xid,
+        };
     }
     pub mod request {
         pub use falconer_wire::request::{
-            AclList, CreateRequest, MultiOps, OPEN_ACL, ReconfigRequest, Request, RequestDecodeError, SetWatches, SetWatchesCursor,
-            StringList, WatchList, extension, leading_path, opcode,
+            AclList, CreateRequest, MultiOps, OPEN_ACL, ReconfigRequest, Request,
+            RequestDecodeError, SetWatches, SetWatchesCursor, StringList, WatchList, extension,
+            leading_path, opcode,
         };
         #[doc(hidden)]
         pub use falconer_wire::request::{
-            CreateRequest as Create, ReconfigRequest as Reconfig, RequestDecodeError as DecodeError, SetWatchesCursor as WatchCursor,
+            CreateRequest as Create, ReconfigRequest as Reconfig,
+            RequestDecodeError as DecodeError, SetWatchesCursor as WatchCursor,
         };
     }
 }
 
 pub mod tree {
     pub use falconer_core::tree::{
-        AclId, ApplyOptions, ApplyOutput, BitFlip, ChangeKind, LogReplayer, NodeChange, NodeRef, OpResult, PERMS_ALL, PREFETCHED_TOGETHER,
-        PrefaultTask, Quota, QuotaValues, SearchResult, SessionRecord, TreeDamage, TreeState, TreeView, path, replacement, set_huge_pages,
+        AclId, ApplyOptions, ApplyOutput, BitFlip, ChangeKind, LogReplayer, NodeChange, NodeRef,
+        OpResult, PERMS_ALL, PREFETCHED_TOGETHER, PrefaultTask, Quota, QuotaValues, SearchResult,
+        SessionRecord, TreeDamage, TreeState, TreeView, path, replacement, set_huge_pages,
         set_prefaulter,
     };
     #[doc(hidden)]
     pub use falconer_core::tree::{
-        ApplyOptions as Want, ApplyOutput as Applied, NodeChange as Changed, QuotaValues as Track, SearchResult as Found,
-        SessionRecord as Session, TreeState as State, TreeView as View,
+        ApplyOptions as Want, ApplyOutput as Applied, NodeChange as Changed, QuotaValues as Track,
+        SearchResult as Found, SessionRecord as Session, TreeState as State, TreeView as View,
     };
     pub mod owner {
         #[doc(hidden)]
@@ -95,35 +118,37 @@ pub mod tree {
     }
     pub mod snapshot {
         pub use falconer_core::tree::snapshot::{
-            LoadJob, NodeRecord, SnapshotEncoder, SnapshotLoadError, SnapshotLoader, VERSION, encode_acl, encode_end, encode_head,
-            encode_session,
+            LoadJob, NodeRecord, SnapshotEncoder, SnapshotLoadError, SnapshotLoader, VERSION,
+            encode_acl, encode_end, encode_head, encode_session,
         };
         #[doc(hidden)]
-        pub use falconer_core::tree::snapshot::{SnapshotEncoder as Walk, SnapshotLoadError as BadSnapshot, SnapshotLoader as Loader};
+        pub use falconer_core::tree::snapshot::{
+            SnapshotEncoder as Walk, SnapshotLoadError as BadSnapshot, SnapshotLoader as Loader,
+        };
     }
 }
 
 pub mod watch {
     pub use falconer_core::watch::{
-        DataWatches, PendingWatchEvent, WatchAudience, WatchKind, WatchScope, WatchSearch, WatchTableCursor, WatcherType, Watches,
-        watch_bytes,
+        DataWatches, PendingWatchEvent, WatchAudience, WatchKind, WatchScope, WatchSearch,
+        WatchTableCursor, WatcherType, Watches, watch_bytes,
     };
     #[doc(hidden)]
     pub use falconer_core::watch::{
-        PendingWatchEvent as Event, WatchAudience as Audience, WatchScope as Interest, WatchSearch as Search,
-        WatchTableCursor as WatchPlace,
+        PendingWatchEvent as Event, WatchAudience as Audience, WatchScope as Interest,
+        WatchSearch as Search, WatchTableCursor as WatchPlace,
     };
 }
 
 pub mod log {
     pub use falconer_core::log::{
-        AckWatermark, DiskFailure, EpochPromise, Journal, JournalEffect, LogConfig, LogJob, LogWriteBuffer, LogWriteId, disk, incoming,
-        initial, is_data_file, outgoing, repair, space,
+        AckWatermark, DiskFailure, EpochPromise, Journal, JournalEffect, LogConfig, LogJob,
+        LogWriteBuffer, LogWriteId, disk, incoming, initial, is_data_file, outgoing, repair, space,
     };
     #[doc(hidden)]
     pub use falconer_core::log::{
-        AckWatermark as Seen, DiskFailure as Failure, EpochPromise as Promise, JournalEffect as Effect, LogJob as Job,
-        LogWriteBuffer as Frame, LogWriteId as OpId,
+        AckWatermark as Seen, DiskFailure as Failure, EpochPromise as Promise,
+        JournalEffect as Effect, LogJob as Job, LogWriteBuffer as Frame, LogWriteId as OpId,
     };
     pub mod feed {
         #[doc(hidden)]
@@ -136,10 +161,13 @@ pub mod log {
         pub use falconer_core::log::inspect::{SegmentItem, segment};
     }
     pub mod journal {
-        pub use falconer_core::log::journal::{DiskFailure, Journal, JournalEffect, LogWriteBuffer, LogWriteId};
+        pub use falconer_core::log::journal::{
+            DiskFailure, Journal, JournalEffect, LogWriteBuffer, LogWriteId,
+        };
         #[doc(hidden)]
         pub use falconer_core::log::journal::{
-            DiskFailure as Failure, JournalEffect as Effect, LogWriteBuffer as Frame, LogWriteId as OpId,
+            DiskFailure as Failure, JournalEffect as Effect, LogWriteBuffer as Frame,
+            LogWriteId as OpId,
         };
     }
     pub mod loss {
@@ -154,62 +182,74 @@ pub mod log {
     }
     pub mod recovery {
         #[doc(hidden)]
-        pub use falconer_core::log::recovery::{FormatOptions as Format, LogCorruption as Corruption, RecoveredLog as Recovered};
         pub use falconer_core::log::recovery::{
-            FormatOptions, LogCorruption, RecoveredLog, RecoveryError, SLOTS_AT_FORMAT, SnapshotVerdict, format, format_with_snapshot,
-            inspect, named_snapshot, open, open_as, prepare, sync_and_inspect, unformat,
+            FormatOptions as Format, LogCorruption as Corruption, RecoveredLog as Recovered,
+        };
+        pub use falconer_core::log::recovery::{
+            FormatOptions, LogCorruption, RecoveredLog, RecoveryError, SLOTS_AT_FORMAT,
+            SnapshotVerdict, format, format_with_snapshot, inspect, named_snapshot, open, open_as,
+            prepare, sync_and_inspect, unformat,
         };
     }
     pub mod segment {
         #[doc(hidden)]
         pub use falconer_core::log::segment::LogLocation as Place;
         pub use falconer_core::log::segment::{
-            FIRST_FRAME, LocalHeader, LogLocation, SEGMENT_BYTES_MIN, SEGMENT_BYTES_SERVING_MIN, SLOTS_MAX, SegmentHeader, file_name,
-            prepare, prepare_slice, slot_of,
+            FIRST_FRAME, LocalHeader, LogLocation, SEGMENT_BYTES_MIN, SEGMENT_BYTES_SERVING_MIN,
+            SLOTS_MAX, SegmentHeader, file_name, prepare, prepare_slice, slot_of,
         };
     }
     pub mod snapshot {
         pub use falconer_core::log::snapshot::{
-            CHUNK_BYTES_MAX, SnapshotFile, SnapshotFileEncoder, SnapshotFileError, SnapshotPointer, describe, file_name, read, stream,
-            zxid_of,
+            CHUNK_BYTES_MAX, SnapshotFile, SnapshotFileEncoder, SnapshotFileError, SnapshotPointer,
+            describe, file_name, read, stream, zxid_of,
         };
         #[doc(hidden)]
-        pub use falconer_core::log::snapshot::{SnapshotFileEncoder as Encoder, SnapshotFileError as BadSnapshot};
+        pub use falconer_core::log::snapshot::{
+            SnapshotFileEncoder as Encoder, SnapshotFileError as BadSnapshot,
+        };
     }
     pub mod superblock {
         pub use falconer_core::log::superblock::{
-            AckWatermark, COPIES, EpochPromise, FILE_NAME, FILES, SEEN_MAX, Superblock, SuperblockError,
+            AckWatermark, COPIES, EpochPromise, FILE_NAME, FILES, SEEN_MAX, Superblock,
+            SuperblockError,
         };
         #[doc(hidden)]
-        pub use falconer_core::log::superblock::{AckWatermark as Seen, EpochPromise as Promise, SuperblockError as BadSuperblock};
+        pub use falconer_core::log::superblock::{
+            AckWatermark as Seen, EpochPromise as Promise, SuperblockError as BadSuperblock,
+        };
     }
 }
 
 pub mod peer {
     pub use falconer_core::peer::{
-        FrameMac, FrameReceiver, HANDSHAKE_BYTES_MAX, HandshakeOutcome, HandshakeRefusal, MAC_BYTES, PING, PeerAddress, PeerFrame,
-        PeerFrameError, PeerHandshake, PeerHello, PeerSecretKey, Reassembly, ReceiveBuffers, RemoteRefusal, ReplicationView, Roster,
+        FrameMac, FrameReceiver, HANDSHAKE_BYTES_MAX, HandshakeOutcome, HandshakeRefusal,
+        MAC_BYTES, PING, PeerAddress, PeerFrame, PeerFrameError, PeerHandshake, PeerHello,
+        PeerSecretKey, Reassembly, ReceiveBuffers, RemoteRefusal, ReplicationView, Roster,
         SendQueue, SessionKeys, TlsBinding, frame_around,
     };
     #[doc(hidden)]
     pub use falconer_core::peer::{
-        FrameMac as Seal, FrameReceiver as Receiver, HandshakeOutcome as Established, HandshakeRefusal as Refusal, PeerFrame as Frame,
-        PeerFrameError as BadFrame, PeerHandshake as Handshake, PeerHello as Introduction, PeerSecretKey as Secret, ReceiveBuffers as Room,
-        RemoteRefusal as Told, TlsBinding as Within,
+        FrameMac as Seal, FrameReceiver as Receiver, HandshakeOutcome as Established,
+        HandshakeRefusal as Refusal, PeerFrame as Frame, PeerFrameError as BadFrame,
+        PeerHandshake as Handshake, PeerHello as Introduction, PeerSecretKey as Secret,
+        ReceiveBuffers as Room, RemoteRefusal as Told, TlsBinding as Within,
     };
 }
 
 pub mod tls {
     pub use falconer_auth::tls::{
-        BadCertificate, Certificate, CertificateSummary, ClientAuth, HandshakeProbe, KeyStore, KeyStoreError, PeerTlsConfig,
-        PeerTlsSession, TlsAcceptor, TlsConfigError, TlsPolicy, TlsSession, TlsSessionError, check_chain, client_config, is_ca, is_for,
-        is_not_tls, meaning, name, read_revocations, read_store,
+        BadCertificate, Certificate, CertificateSummary, ClientAuth, HandshakeProbe, KeyStore,
+        KeyStoreError, PeerTlsConfig, PeerTlsSession, TlsAcceptor, TlsConfigError, TlsPolicy,
+        TlsSession, TlsSessionError, check_chain, client_config, is_ca, is_for, is_not_tls,
+        meaning, name, read_revocations, read_store,
     };
     #[doc(hidden)]
     pub use falconer_auth::tls::{
-        CertificateSummary as Shown, ClientAuth as Clients, HandshakeProbe as Onlooker, KeyStore as Store, KeyStoreError as BadStore,
-        PeerTlsConfig as LinkTls, PeerTlsSession as Channel, TlsAcceptor as Acceptor, TlsConfigError as BadTls, TlsPolicy as Policy,
-        TlsSession as Session, TlsSessionError as Failed,
+        CertificateSummary as Shown, ClientAuth as Clients, HandshakeProbe as Onlooker,
+        KeyStore as Store, KeyStoreError as BadStore, PeerTlsConfig as LinkTls,
+        PeerTlsSession as Channel, TlsAcceptor as Acceptor, TlsConfigError as BadTls,
+        TlsPolicy as Policy, TlsSession as Session, TlsSessionError as Failed,
     };
     pub mod der {
         #[doc(hidden)]
@@ -220,13 +260,13 @@ pub mod tls {
 
 pub mod zab {
     pub use falconer_core::zab::{
-        HistoryConflict, LearnerStats, RoleChange, RoleStatus, TransferOutcome, Zab, ZabConfig, ZabEffect, ZabStartState, positions,
-        quorum, voters, watermarks,
+        HistoryConflict, LearnerStats, RoleChange, RoleStatus, TransferOutcome, Zab, ZabConfig,
+        ZabEffect, ZabStartState, positions, quorum, voters, watermarks,
     };
     #[doc(hidden)]
     pub use falconer_core::zab::{
-        LearnerStats as LearnerFigures, RoleChange as Change, RoleStatus as Standing, TransferOutcome as HandOver, ZabEffect as Effect,
-        ZabStartState as Start,
+        LearnerStats as LearnerFigures, RoleChange as Change, RoleStatus as Standing,
+        TransferOutcome as HandOver, ZabEffect as Effect, ZabStartState as Start,
     };
     pub mod electorate {
         #[doc(hidden)]
@@ -236,11 +276,12 @@ pub mod zab {
     pub mod message {
         #[doc(hidden)]
         pub use falconer_core::zab::message::{
-            EncodedPeerMessage as Outgoing, EpochKind as Term, ForwardResponseCode as AnswerCode, PeerDecodeError as BadMessage,
-            PeerMessage as Message, SyncMode as Sync,
+            EncodedPeerMessage as Outgoing, EpochKind as Term, ForwardResponseCode as AnswerCode,
+            PeerDecodeError as BadMessage, PeerMessage as Message, SyncMode as Sync,
         };
         pub use falconer_core::zab::message::{
-            EncodedPeerMessage, EpochKind, ForwardResponseCode, PeerDecodeError, PeerMessage, SyncMode, frame_len,
+            EncodedPeerMessage, EpochKind, ForwardResponseCode, PeerDecodeError, PeerMessage,
+            SyncMode, frame_len,
         };
     }
     pub mod plan {
@@ -257,31 +298,42 @@ pub mod zab {
 
 pub mod zookeeper {
     pub use falconer_core::zookeeper::{
-        Compression, CutoverPlan, CutoverState, CutoverStep, DigestStatus, FileAcl, FileNode, FileOp, ImportWarning, ServingEnsemble,
-        TakeoverBarrier, TakeoverMarker, TreeSummary, VERSION_DIR, ZkDataFiles, ZkFileOpener, ZkFollower, ZkHistory, ZkInput,
-        ZkLeaderPacket, ZkLinkError, ZkLinkPhase, ZkLoadError, ZkReadError, ZkReadErrorKind, ZkTakeoverError, ZkTree, ZkTreeLease,
-        ZkTreeRecords, ZkTxn, ZkTxnLogReader, alone, answer, entry, last_zxid, load, password, read_snapshot, read_streamed, refusal,
-        snapshot_name, write_snapshot, write_streamed,
+        Compression, CutoverPlan, CutoverState, CutoverStep, DigestStatus, FileAcl, FileNode,
+        FileOp, ImportWarning, ServingEnsemble, TakeoverBarrier, TakeoverMarker, TreeSummary,
+        VERSION_DIR, ZkDataFiles, ZkFileOpener, ZkFollower, ZkHistory, ZkInput, ZkLeaderPacket,
+        ZkLinkError, ZkLinkPhase, ZkLoadError, ZkReadError, ZkReadErrorKind, ZkTakeoverError,
+        ZkTree, ZkTreeLease, ZkTreeRecords, ZkTxn, ZkTxnLogReader, alone, answer, entry, last_zxid,
+        load, password, read_snapshot, read_streamed, refusal, snapshot_name, write_snapshot,
+        write_streamed,
     };
     #[doc(hidden)]
     pub use falconer_core::zookeeper::{
-        CutoverPlan as Switch, CutoverState as Vow, CutoverStep as Step, DigestStatus as Checked, ImportWarning as Doubt,
-        ServingEnsemble as Right, TakeoverBarrier as Barrier, TakeoverMarker as Mark, TreeSummary as Contents, ZkDataFiles as Files,
-        ZkFileOpener as Open, ZkFollower as Follower, ZkHistory as History, ZkInput as Input, ZkLeaderPacket as Packet,
-        ZkLinkError as Broken, ZkLinkPhase as Phase, ZkLoadError as Failure, ZkReadError as Damage, ZkReadErrorKind as Fault,
-        ZkTakeoverError as TakeOver, ZkTree as Tree, ZkTreeRecords as Records, ZkTxn as Txn, ZkTxnLogReader as TxnLog,
+        CutoverPlan as Switch, CutoverState as Vow, CutoverStep as Step, DigestStatus as Checked,
+        ImportWarning as Doubt, ServingEnsemble as Right, TakeoverBarrier as Barrier,
+        TakeoverMarker as Mark, TreeSummary as Contents, ZkDataFiles as Files,
+        ZkFileOpener as Open, ZkFollower as Follower, ZkHistory as History, ZkInput as Input,
+        ZkLeaderPacket as Packet, ZkLinkError as Broken, ZkLinkPhase as Phase,
+        ZkLoadError as Failure, ZkReadError as Damage, ZkReadErrorKind as Fault,
+        ZkTakeoverError as TakeOver, ZkTree as Tree, ZkTreeRecords as Records, ZkTxn as Txn,
+        ZkTxnLogReader as TxnLog,
     };
     pub mod election {
         #[doc(hidden)]
-        pub use falconer_core::zookeeper::election::{ElectionGreeting as Greeting, ReportedLeader as Leader};
-        pub use falconer_core::zookeeper::election::{ElectionGreeting, ReportedLeader, notification, read_notification};
+        pub use falconer_core::zookeeper::election::{
+            ElectionGreeting as Greeting, ReportedLeader as Leader,
+        };
+        pub use falconer_core::zookeeper::election::{
+            ElectionGreeting, ReportedLeader, notification, read_notification,
+        };
     }
     pub mod packet {
         #[doc(hidden)]
-        pub use falconer_core::zookeeper::packet::{ZkLeaderPacket as Packet, ZkLearnerPacket as Said};
         pub use falconer_core::zookeeper::packet::{
-            ZkLeaderPacket, ZkLearnerPacket, ack, ack_epoch, committed, follower_info, leader_info, new_leader, ping, pong, request,
-            revalidated, snap, synced, up_to_date,
+            ZkLeaderPacket as Packet, ZkLearnerPacket as Said,
+        };
+        pub use falconer_core::zookeeper::packet::{
+            ZkLeaderPacket, ZkLearnerPacket, ack, ack_epoch, committed, follower_info, leader_info,
+            new_leader, ping, pong, request, revalidated, snap, synced, up_to_date,
         };
     }
 }
@@ -295,8 +347,8 @@ pub mod pipeline {
         #[doc(hidden)]
         pub use falconer_core::acl::AclError as BadAcl;
         pub use falconer_core::acl::{
-            AclError, AuthConfig, acl_bytes, authenticate, claims_super, digest_id, fix_acl, identities, is_open, is_owner, perm, permits,
-            redacted, schemes, stored_bytes,
+            AclError, AuthConfig, acl_bytes, authenticate, claims_super, digest_id, fix_acl,
+            identities, is_open, is_owner, perm, permits, redacted, schemes, stored_bytes,
         };
     }
     pub mod bounds {
@@ -305,25 +357,33 @@ pub mod pipeline {
         pub use falconer_core::shard::bounds::ShardLimits;
     }
     pub mod committed {
-        pub use falconer_core::handoff::committed::{BatchTimes, CommittedBatch, CommittedChange, TxnOutcome};
+        pub use falconer_core::handoff::committed::{
+            BatchTimes, CommittedBatch, CommittedChange, TxnOutcome,
+        };
         #[doc(hidden)]
-        pub use falconer_core::handoff::committed::{CommittedBatch as Committed, CommittedChange as Change, TxnOutcome as Step};
+        pub use falconer_core::handoff::committed::{
+            CommittedBatch as Committed, CommittedChange as Change, TxnOutcome as Step,
+        };
     }
     pub mod conn {
         pub use falconer_core::shard::conn::{
-            ClientConn, ConnPhase, ConnStats, ConnectParams, FourLetterArgLen, InputFrame, KerberosTokenState, QueuedRequest, SaslState,
-            SubmittedRequest,
+            ClientConn, ConnPhase, ConnStats, ConnectParams, FourLetterArgLen, InputFrame,
+            KerberosTokenState, QueuedRequest, SaslState, SubmittedRequest,
         };
         #[doc(hidden)]
         pub use falconer_core::shard::conn::{
-            ClientConn as Conn, ConnPhase as Phase, ConnStats as ConnFigures, ConnectParams as Connect, FourLetterArgLen as WordArgument,
-            InputFrame as Frame, KerberosTokenState as Token, QueuedRequest as Pending, SaslState as Login, SubmittedRequest as Submitted,
+            ClientConn as Conn, ConnPhase as Phase, ConnStats as ConnFigures,
+            ConnectParams as Connect, FourLetterArgLen as WordArgument, InputFrame as Frame,
+            KerberosTokenState as Token, QueuedRequest as Pending, SaslState as Login,
+            SubmittedRequest as Submitted,
         };
     }
     pub mod deadlines {
         pub use falconer_core::sequencer::deadlines::{SessionDeadlines, SessionHolder};
         #[doc(hidden)]
-        pub use falconer_core::sequencer::deadlines::{SessionDeadlines as Deadlines, SessionHolder as Holder};
+        pub use falconer_core::sequencer::deadlines::{
+            SessionDeadlines as Deadlines, SessionHolder as Holder,
+        };
     }
     pub mod digest {
         #[doc(hidden)]
@@ -341,26 +401,32 @@ pub mod pipeline {
         pub use falconer_core::acl::identities::{AclResultCache, Identities};
     }
     pub mod kerberos {
-        pub use falconer_auth::kerberos::{FIRST_BYTE, GssMechanism, KerberosExchange, KerberosStep, NO_PROTECTION};
+        pub use falconer_auth::kerberos::{
+            FIRST_BYTE, GssMechanism, KerberosExchange, KerberosStep, NO_PROTECTION,
+        };
         #[doc(hidden)]
-        pub use falconer_auth::kerberos::{GssMechanism as Mechanism, KerberosExchange as Exchange, KerberosStep as Step};
+        pub use falconer_auth::kerberos::{
+            GssMechanism as Mechanism, KerberosExchange as Exchange, KerberosStep as Step,
+        };
     }
     pub mod learners {
         pub use falconer_core::zk_learners::{ZkLearnerEffect, ZkLearners, ZkLearnersConfig};
         #[doc(hidden)]
-        pub use falconer_core::zk_learners::{ZkLearnerEffect as Effect, ZkLearners as Learners, ZkLearnersConfig as LearnersConfig};
+        pub use falconer_core::zk_learners::{
+            ZkLearnerEffect as Effect, ZkLearners as Learners, ZkLearnersConfig as LearnersConfig,
+        };
     }
     pub mod message {
         #[doc(hidden)]
         pub use falconer_core::conn_id::ConnId;
         #[doc(hidden)]
         pub use falconer_core::handoff::message::{
-            FromSequencer as Down, LocalSessionInfo as Local, SequencerResponse as Answer, SessionParams as Terms, SubmitRequest as Submit,
-            ToSequencer as Up,
+            FromSequencer as Down, LocalSessionInfo as Local, SequencerResponse as Answer,
+            SessionParams as Terms, SubmitRequest as Submit, ToSequencer as Up,
         };
         pub use falconer_core::handoff::message::{
-            FromSequencer, LocalSessionInfo, SequencerResponse, SessionParams, SubmitRequest, ToSequencer, goes_up, is_sequenced,
-            next_record, op,
+            FromSequencer, LocalSessionInfo, SequencerResponse, SessionParams, SubmitRequest,
+            ToSequencer, goes_up, is_sequenced, next_record, op,
         };
     }
     pub mod meter {
@@ -370,21 +436,26 @@ pub mod pipeline {
     }
     pub mod node {
         pub use falconer_core::sequencer::{
-            ListAnnouncement, LocalSessionConfig, MembersConfig, MemoryLimits, PendingListChange, ReapConfig, Sequencer, SequencerConfig,
-            SequencerEffect, SequencerQueueLimits, SequencerQueueStats, SequencerStats, ValidationJob, ValidationResult, deadlines,
+            ListAnnouncement, LocalSessionConfig, MembersConfig, MemoryLimits, PendingListChange,
+            ReapConfig, Sequencer, SequencerConfig, SequencerEffect, SequencerQueueLimits,
+            SequencerQueueStats, SequencerStats, ValidationJob, ValidationResult, deadlines,
         };
         #[doc(hidden)]
         pub use falconer_core::sequencer::{
-            LocalSessionConfig as LocalConfig, Sequencer as Node, SequencerConfig as NodeConfig, SequencerEffect as NodeEffect,
-            SequencerQueueLimits as WaitingConfig, SequencerQueueStats as Waits, SequencerStats as NodeFigures, ValidationJob as Check,
+            LocalSessionConfig as LocalConfig, Sequencer as Node, SequencerConfig as NodeConfig,
+            SequencerEffect as NodeEffect, SequencerQueueLimits as WaitingConfig,
+            SequencerQueueStats as Waits, SequencerStats as NodeFigures, ValidationJob as Check,
             ValidationResult as Checked,
         };
     }
     pub mod prepare {
-        pub use falconer_core::prepare::{PlannedChange, PrepareConfig, PrepareOutcome, Preparer, RequestContext, overlay, quota};
+        pub use falconer_core::prepare::{
+            PlannedChange, PrepareConfig, PrepareOutcome, Preparer, RequestContext, overlay, quota,
+        };
         #[doc(hidden)]
         pub use falconer_core::prepare::{
-            PlannedChange as Planned, PrepareOutcome as Decision, Preparer as Prepare, RequestContext as Asker,
+            PlannedChange as Planned, PrepareOutcome as Decision, Preparer as Prepare,
+            RequestContext as Asker,
         };
     }
     pub mod principals {
@@ -395,33 +466,46 @@ pub mod pipeline {
     pub mod quota {
         pub use falconer_core::prepare::quota::{FreedQuota, QuotaDelta, QuotaEnforcer};
         #[doc(hidden)]
-        pub use falconer_core::prepare::quota::{FreedQuota as Freed, QuotaDelta as Growth, QuotaEnforcer as Quotas};
+        pub use falconer_core::prepare::quota::{
+            FreedQuota as Freed, QuotaDelta as Growth, QuotaEnforcer as Quotas,
+        };
     }
     pub mod rates {
         pub use falconer_core::shard::rates::{RateLimit, RateLimiter, RateScope};
         #[doc(hidden)]
-        pub use falconer_core::shard::rates::{RateLimit as Rate, RateLimiter as Rates, RateScope as Whose};
+        pub use falconer_core::shard::rates::{
+            RateLimit as Rate, RateLimiter as Rates, RateScope as Whose,
+        };
     }
     pub mod reads {
         pub use falconer_core::shard::reads::{AfterRead, ChildListCache, ReadContext, WatchLimit};
         #[doc(hidden)]
-        pub use falconer_core::shard::reads::{AfterRead as After, ChildListCache as Listed, ReadContext as Reads, WatchLimit as TooMany};
+        pub use falconer_core::shard::reads::{
+            AfterRead as After, ChildListCache as Listed, ReadContext as Reads,
+            WatchLimit as TooMany,
+        };
     }
     pub mod replica {
         pub use falconer_core::shard::{
-            ConnectionCounts, CreditPool, EnsembleAuthCounts, LongRead, LongReply, NodeWatcher, Shard, ShardAction, ShardConfig,
-            ShardStats, WatchPage, WatchSample, bounds, conn, guesses, login_throttle, meter, rates, reads, sampler,
+            ConnectionCounts, CreditPool, EnsembleAuthCounts, LongRead, LongReply, NodeWatcher,
+            Shard, ShardAction, ShardConfig, ShardStats, WatchPage, WatchSample, bounds, conn,
+            guesses, login_throttle, meter, rates, reads, sampler,
         };
         #[doc(hidden)]
         pub use falconer_core::shard::{
-            ConnectionCounts as Census, NodeWatcher as Watcher, Shard as Replica, ShardAction as Action, ShardConfig as ReplicaConfig,
-            ShardStats as ShardFigures, WatchSample as SomeWatch,
+            ConnectionCounts as Census, NodeWatcher as Watcher, Shard as Replica,
+            ShardAction as Action, ShardConfig as ReplicaConfig, ShardStats as ShardFigures,
+            WatchSample as SomeWatch,
         };
     }
     pub mod sampler {
         #[doc(hidden)]
-        pub use falconer_core::shard::sampler::{RequestSample as Sample, RequestSampler as Sampler};
-        pub use falconer_core::shard::sampler::{RequestSample, RequestSampler, SlowRequest, path_of, shortened};
+        pub use falconer_core::shard::sampler::{
+            RequestSample as Sample, RequestSampler as Sampler,
+        };
+        pub use falconer_core::shard::sampler::{
+            RequestSample, RequestSampler, SlowRequest, path_of, shortened,
+        };
     }
     pub mod sasl {
         #[doc(hidden)]
@@ -437,25 +521,31 @@ pub mod pipeline {
 
 pub mod server {
     pub use falconer_core::pipeline::{
-        ANSWERS_MS, AppliedTree, ApplyStageConfig, BackupSource, BatchTimeline, ClockReading, CoreControl, LoadError, PeerEvent, Pipeline,
-        PipelineConfig, PipelineEffect, PipelineInputs, ShardMessage, load_snapshot, load_state, new_data_dir, replay, survivor,
+        ANSWERS_MS, AppliedTree, ApplyStageConfig, BackupSource, BatchTimeline, ClockReading,
+        CoreControl, LoadError, PeerEvent, Pipeline, PipelineConfig, PipelineEffect,
+        PipelineInputs, ShardMessage, load_snapshot, load_state, new_data_dir, replay, survivor,
     };
     #[doc(hidden)]
     pub use falconer_core::pipeline::{
-        AppliedTree as Tree, BatchTimeline as Timeline, ClockReading as Now, CoreControl as Order, PeerEvent as PeerNews,
-        PipelineEffect as Effect, PipelineInputs as Arrivals, ShardMessage as Tiding,
+        AppliedTree as Tree, BatchTimeline as Timeline, ClockReading as Now, CoreControl as Order,
+        PeerEvent as PeerNews, PipelineEffect as Effect, PipelineInputs as Arrivals,
+        ShardMessage as Tiding,
     };
     pub mod solo {
         pub use falconer_core::pipeline::solo::{SoloClient, SoloConfig, SoloServer};
         #[doc(hidden)]
-        pub use falconer_core::pipeline::solo::{SoloClient as Client, SoloConfig as Config, SoloServer as Server};
+        pub use falconer_core::pipeline::solo::{
+            SoloClient as Client, SoloConfig as Config, SoloServer as Server,
+        };
     }
     pub mod work {
-        pub use falconer_core::pipeline::work::{BackgroundTask, FatalDiskError, LaneWorker, SnapshotSource, TaskLane, TaskResult};
+        pub use falconer_core::pipeline::work::{
+            BackgroundTask, FatalDiskError, LaneWorker, SnapshotSource, TaskLane, TaskResult,
+        };
         #[doc(hidden)]
         pub use falconer_core::pipeline::work::{
-            BackgroundTask as Task, FatalDiskError as Unreliable, LaneWorker as Worker, SnapshotSource as Cut, TaskLane as Lane,
-            TaskResult as Done,
+            BackgroundTask as Task, FatalDiskError as Unreliable, LaneWorker as Worker,
+            SnapshotSource as Cut, TaskLane as Lane, TaskResult as Done,
         };
     }
 }
@@ -464,22 +554,26 @@ pub mod admin {
     #[doc(hidden)]
     pub use falconer_core::timing::Log;
     pub use falconer_runtime::admin::{
-        CertificateStatus, ConnectionStats, EnsembleSettings, HostInfo, LastSnapshot, Latency, Learner, LimitCounters, Loading,
-        MemoryParts, ReplicationStats, ReportedSettings, ResourceStats, ServerMode, ServerStats, SessionStats, StatsListings, TrafficStats,
-        VERSION, date, dump, fourletter, integrity, membership,
+        CertificateStatus, ConnectionStats, EnsembleSettings, HostInfo, LastSnapshot, Latency,
+        Learner, LimitCounters, Loading, MemoryParts, ReplicationStats, ReportedSettings,
+        ResourceStats, ServerMode, ServerStats, SessionStats, StatsListings, TrafficStats, VERSION,
+        date, dump, fourletter, integrity, membership,
     };
     #[doc(hidden)]
     pub use falconer_runtime::admin::{
-        CertificateStatus as Certificate, HostInfo as Host, LimitCounters as LimitFigures, ReplicationStats as Replication,
-        ReportedSettings as Settings, ServerMode as Mode, StatsListings as Lists, TrafficStats as Traffic,
+        CertificateStatus as Certificate, HostInfo as Host, LimitCounters as LimitFigures,
+        ReplicationStats as Replication, ReportedSettings as Settings, ServerMode as Mode,
+        StatsListings as Lists, TrafficStats as Traffic,
     };
     pub mod api {
         #[doc(hidden)]
         pub use falconer_runtime::admin::api::{
-            EnsembleHistory as Charts, MergedResponse as Whole, NodeWatchers as Watchers, ServerResponses as Told, TreeLookup as Lookup,
+            EnsembleHistory as Charts, MergedResponse as Whole, NodeWatchers as Watchers,
+            ServerResponses as Told, TreeLookup as Lookup,
         };
         pub use falconer_runtime::admin::api::{
-            EnsembleHistory, MergedResponse, NodeWatchers, ServerResponses, TreeLookup, WATCHERS_MAX, Watcher, ensemble,
+            EnsembleHistory, MergedResponse, NodeWatchers, ServerResponses, TreeLookup,
+            WATCHERS_MAX, Watcher, ensemble,
         };
     }
     pub mod changes {
@@ -489,149 +583,199 @@ pub mod admin {
     }
     pub mod commands {
         #[doc(hidden)]
-        pub use falconer_runtime::admin::commands::{AdminCommand as Command, RequiredBody as Wanted};
-        pub use falconer_runtime::admin::commands::{AdminCommand, RequiredBody, failed, index, percentage, restored, shed};
+        pub use falconer_runtime::admin::commands::{
+            AdminCommand as Command, RequiredBody as Wanted,
+        };
+        pub use falconer_runtime::admin::commands::{
+            AdminCommand, RequiredBody, failed, index, percentage, restored, shed,
+        };
     }
     pub mod findings {
         #[doc(hidden)]
         pub use falconer_runtime::admin::findings::SurveyedServer as Seen;
-        pub use falconer_runtime::admin::findings::{Finding, Severity, SurveyedServer, findings, health, verdict};
+        pub use falconer_runtime::admin::findings::{
+            Finding, Severity, SurveyedServer, findings, health, verdict,
+        };
     }
     pub mod history {
         pub use falconer_runtime::admin::history::{
-            HistoryPoint, LatencyTotals, LatencyWindow, LatencyWindows, MINUTE_MS, StatsHistory, TICK_MS,
+            HistoryPoint, LatencyTotals, LatencyWindow, LatencyWindows, MINUTE_MS, StatsHistory,
+            TICK_MS,
         };
         #[doc(hidden)]
         pub use falconer_runtime::admin::history::{
-            HistoryPoint as Point, LatencyTotals as Totals, LatencyWindow as Window, LatencyWindows as Windows, StatsHistory as History,
+            HistoryPoint as Point, LatencyTotals as Totals, LatencyWindow as Window,
+            LatencyWindows as Windows, StatsHistory as History,
         };
     }
     pub mod metrics {
         #[doc(hidden)]
         pub use falconer_runtime::admin::metrics::MetricValue as Value;
-        pub use falconer_runtime::admin::metrics::{Metric, MetricValue, OWN_PREFIX, all, java_double, plain, prometheus};
+        pub use falconer_runtime::admin::metrics::{
+            Metric, MetricValue, OWN_PREFIX, all, java_double, plain, prometheus,
+        };
     }
     pub mod sessions {
         pub use falconer_runtime::admin::sessions::{ConnectedSession, SessionList};
         #[doc(hidden)]
-        pub use falconer_runtime::admin::sessions::{ConnectedSession as Connected, SessionList as Sessions};
+        pub use falconer_runtime::admin::sessions::{
+            ConnectedSession as Connected, SessionList as Sessions,
+        };
     }
     pub mod status {
         pub use falconer_runtime::admin::status::{
-            AdminListener, DiskUsage, LearnerStatus, ListChangeStatus, MemoryUsage, RecentStats, ServerStatus,
+            AdminListener, DiskUsage, LearnerStatus, ListChangeStatus, MemoryUsage, RecentStats,
+            ServerStatus,
         };
         #[doc(hidden)]
-        pub use falconer_runtime::admin::status::{DiskUsage as Disk, MemoryUsage as Memory, RecentStats as Recent};
+        pub use falconer_runtime::admin::status::{
+            DiskUsage as Disk, MemoryUsage as Memory, RecentStats as Recent,
+        };
     }
     pub mod top {
-        pub use falconer_runtime::admin::top::{LoadSample, NamespaceTraffic, Slow, StageLatencies, Top, TopEntry, TopTracker};
+        pub use falconer_runtime::admin::top::{
+            LoadSample, NamespaceTraffic, Slow, StageLatencies, Top, TopEntry, TopTracker,
+        };
         #[doc(hidden)]
         pub use falconer_runtime::admin::top::{
-            LoadSample as Asked, NamespaceTraffic as Namespace, StageLatencies as Stages, TopEntry as Share, TopTracker as Heaviest,
+            LoadSample as Asked, NamespaceTraffic as Namespace, StageLatencies as Stages,
+            TopEntry as Share, TopTracker as Heaviest,
         };
     }
     pub mod web {
         #[doc(hidden)]
-        pub use falconer_runtime::admin::web::{AdminDownload as Download, ConsoleAsset as Asset, HttpResponse as Answer};
-        pub use falconer_runtime::admin::web::{AdminDownload, ConsoleAsset, HttpResponse, Page, ensemble};
+        pub use falconer_runtime::admin::web::{
+            AdminDownload as Download, ConsoleAsset as Asset, HttpResponse as Answer,
+        };
+        pub use falconer_runtime::admin::web::{
+            AdminDownload, ConsoleAsset, HttpResponse, Page, ensemble,
+        };
     }
 }
 
 pub mod cli {
     pub use falconer_cli::{
-        Arguments, BackupCommand, Certs, Client, Command, Completions, ConsumerError, Digest, Doctor, Elect, Ensemble, Exit, Export,
-        FeedConsumer, FeedOptions, Import, Lock, Man, MemberArgs, Mirror, QueueArgs, Recover, SaslClientExchange, Serve, ServeFlags, Shell,
-        StatusCommand, Takeover, TlsCommand, TlsOptions, TopArguments, WatchArgs, backup, certs, completions, digest, doctor, ensemble,
-        export, hold, import, man, markdown_table, mirror, parse_duration, print, recover, run, shell, start_sasl, status, takeover, tls,
-        top,
+        Arguments, BackupCommand, Certs, Client, Command, Completions, ConsumerError, Digest,
+        Doctor, Elect, Ensemble, Exit, Export, FeedConsumer, FeedOptions, Import, Lock, Man,
+        MemberArgs, Mirror, QueueArgs, Recover, SaslClientExchange, Serve, ServeFlags, Shell,
+        StatusCommand, Takeover, TlsCommand, TlsOptions, TopArguments, WatchArgs, backup, certs,
+        completions, digest, doctor, ensemble, export, hold, import, man, markdown_table, mirror,
+        parse_duration, print, recover, run, shell, start_sasl, status, takeover, tls, top,
     };
     #[doc(hidden)]
     pub use falconer_cli::{
-        MemberArgs as Member, QueueArgs as Queue, SaslClientExchange as Exchange, ServeFlags as Settings, StatusCommand as Status,
-        TlsOptions as Tls, WatchArgs as Watch,
+        MemberArgs as Member, QueueArgs as Queue, SaslClientExchange as Exchange,
+        ServeFlags as Settings, StatusCommand as Status, TlsOptions as Tls, WatchArgs as Watch,
     };
 }
 
 pub mod client {
     pub use falconer_client::{
-        ClientEvent, ClientReply, ClientSession, ClientStream, FeedCursor, FeedEvent, Incoming, NodeUpdate, PendingRequest, ProtocolError,
-        REPLY_BYTES_MAX, SaslExchange, SessionError, SessionMachine, SessionTicket, parse_feed_start,
+        ClientEvent, ClientReply, ClientSession, ClientStream, FeedCursor, FeedEvent, Incoming,
+        NodeUpdate, PendingRequest, ProtocolError, REPLY_BYTES_MAX, SaslExchange, SessionError,
+        SessionMachine, SessionTicket, parse_feed_start,
     };
     #[doc(hidden)]
     pub use falconer_client::{
-        ClientEvent as Event, ClientReply as Reply, ClientSession as Session, PendingRequest as Pending, SessionTicket as Ticket,
+        ClientEvent as Event, ClientReply as Reply, ClientSession as Session,
+        PendingRequest as Pending, SessionTicket as Ticket,
     };
 }
 
 pub mod config {
     pub use falconer_runtime::config::{
-        AdminConfig, AuditLogConfig, ClientAuthConfig, ClientListenerConfig, Config, ConfigError, ConfigLocation, ConfigSources,
-        ContainerConfig, DataDirConfig, DigestAuth, EnsembleConfig, FeaturesConfig, FeedSettings, IoRuntime, LearnerPortsConfig,
-        LimitsConfig, LinkFiles, LinkSettings, LoadOptions, LoadedConfig, LogFormat, LoggingConfig, MetricsConfig, Password,
-        PeerSecretConfig, Pinning, PipelinePlacement, ReplicationConfig, SETTINGS, SaslConfig, SaslLogin, ServerConfig, ServerIdConfig,
-        SessionTimingConfig, Setting, SettingFlag, ThreadsConfig, TlsError, TlsFiles, TlsSettings, TuningConfig, WatchSettings, is_open,
+        AdminConfig, AuditLogConfig, ClientAuthConfig, ClientListenerConfig, Config, ConfigError,
+        ConfigLocation, ConfigSources, ContainerConfig, DataDirConfig, DigestAuth, EnsembleConfig,
+        FeaturesConfig, FeedSettings, IoRuntime, LearnerPortsConfig, LimitsConfig, LinkFiles,
+        LinkSettings, LoadOptions, LoadedConfig, LogFormat, LoggingConfig, MetricsConfig, Password,
+        PeerSecretConfig, Pinning, PipelinePlacement, ReplicationConfig, SETTINGS, SaslConfig,
+        SaslLogin, ServerConfig, ServerIdConfig, SessionTimingConfig, Setting, SettingFlag,
+        ThreadsConfig, TlsError, TlsFiles, TlsSettings, TuningConfig, WatchSettings, is_open,
         is_toml, java_properties, load, load_with, mistake, read, settings_table,
     };
     #[doc(hidden)]
     pub use falconer_runtime::config::{
-        AdminConfig as Admin, AuditLogConfig as Audit, ClientAuthConfig as Auth, ClientListenerConfig as Client, ConfigLocation as Place,
-        ConfigSources as Sources, ContainerConfig as Container, DataDirConfig as Data, FeaturesConfig as Features, IoRuntime as Runtime,
-        LearnerPortsConfig as Learners, LimitsConfig as Limits, LinkSettings as Links, LoadedConfig as Loaded, LoggingConfig as Log,
-        MetricsConfig as Metrics, PeerSecretConfig as Secret, PipelinePlacement as Pipeline, ReplicationConfig as Replication,
-        SaslConfig as Sasl, SaslLogin as Login, ServerIdConfig as Server, SessionTimingConfig as Session, SettingFlag as Flag,
+        AdminConfig as Admin, AuditLogConfig as Audit, ClientAuthConfig as Auth,
+        ClientListenerConfig as Client, ConfigLocation as Place, ConfigSources as Sources,
+        ContainerConfig as Container, DataDirConfig as Data, FeaturesConfig as Features,
+        IoRuntime as Runtime, LearnerPortsConfig as Learners, LimitsConfig as Limits,
+        LinkSettings as Links, LoadedConfig as Loaded, LoggingConfig as Log,
+        MetricsConfig as Metrics, PeerSecretConfig as Secret, PipelinePlacement as Pipeline,
+        ReplicationConfig as Replication, SaslConfig as Sasl, SaslLogin as Login,
+        ServerIdConfig as Server, SessionTimingConfig as Session, SettingFlag as Flag,
         ThreadsConfig as Threads, TlsSettings as Tls,
     };
     pub mod jaas {
-        pub use falconer_runtime::config::jaas::{BadJaas, KerberosService, SaslLogin, ServerLogins, client_login, logins};
+        pub use falconer_runtime::config::jaas::{
+            BadJaas, KerberosService, SaslLogin, ServerLogins, client_login, logins,
+        };
         #[doc(hidden)]
-        pub use falconer_runtime::config::jaas::{KerberosService as Service, SaslLogin as Login, ServerLogins as Logins};
+        pub use falconer_runtime::config::jaas::{
+            KerberosService as Service, SaslLogin as Login, ServerLogins as Logins,
+        };
     }
 }
 
 pub mod runtime {
     pub use falconer_runtime::{
-        CpuTopology, EPOLL_COST, PreparedData, ProbeError, ResourceLimit, StartError, ThreadPlacement, Waker, admin, commit_ring,
-        die_with_parent, hash_seed, locked_memory, logging, open_files, os, prepare_process, probe, raise_open_files, resources,
-        restart_with, send_signal, serve, serve_and_notify, serve_prepared, stderr_line, survey, use_small_pages,
+        CpuTopology, EPOLL_COST, PreparedData, ProbeError, ResourceLimit, StartError,
+        ThreadPlacement, Waker, admin, commit_ring, die_with_parent, hash_seed, locked_memory,
+        logging, open_files, os, prepare_process, probe, raise_open_files, resources, restart_with,
+        send_signal, serve, serve_and_notify, serve_prepared, stderr_line, survey, use_small_pages,
     };
     #[doc(hidden)]
-    pub use falconer_runtime::{CpuTopology as Topology, ResourceLimit as Limit, ThreadPlacement as Placements, Waker as Bell};
+    pub use falconer_runtime::{
+        CpuTopology as Topology, ResourceLimit as Limit, ThreadPlacement as Placements,
+        Waker as Bell,
+    };
     pub mod config {
         pub use falconer_runtime::config::{
-            AdminConfig, AuditLogConfig, ClientAuthConfig, ClientListenerConfig, Config, ConfigError, ConfigLocation, ConfigSources,
-            ContainerConfig, DataDirConfig, DigestAuth, EnsembleConfig, FeaturesConfig, FeedSettings, IoRuntime, LearnerPortsConfig,
-            LimitsConfig, LinkFiles, LinkSettings, LoadOptions, LoadedConfig, LogFormat, LoggingConfig, MetricsConfig, Password,
-            PeerSecretConfig, Pinning, PipelinePlacement, ReplicationConfig, SETTINGS, SaslConfig, SaslLogin, ServerConfig, ServerIdConfig,
-            SessionTimingConfig, Setting, SettingFlag, ThreadsConfig, TlsError, TlsFiles, TlsSettings, TuningConfig, WatchSettings,
-            is_open, is_toml, jaas, java_properties, load, load_with, mistake, read, settings_table,
+            AdminConfig, AuditLogConfig, ClientAuthConfig, ClientListenerConfig, Config,
+            ConfigError, ConfigLocation, ConfigSources, ContainerConfig, DataDirConfig, DigestAuth,
+            EnsembleConfig, FeaturesConfig, FeedSettings, IoRuntime, LearnerPortsConfig,
+            LimitsConfig, LinkFiles, LinkSettings, LoadOptions, LoadedConfig, LogFormat,
+            LoggingConfig, MetricsConfig, Password, PeerSecretConfig, Pinning, PipelinePlacement,
+            ReplicationConfig, SETTINGS, SaslConfig, SaslLogin, ServerConfig, ServerIdConfig,
+            SessionTimingConfig, Setting, SettingFlag, ThreadsConfig, TlsError, TlsFiles,
+            TlsSettings, TuningConfig, WatchSettings, is_open, is_toml, jaas, java_properties,
+            load, load_with, mistake, read, settings_table,
         };
     }
     pub mod files {
         #[doc(hidden)]
         pub use falconer_runtime::os::files::ReadOnlyDisk as ReadOnly;
-        pub use falconer_runtime::os::files::{DataFile, FileDisk, FilesError, INITIALIZE, ReadOnlyDisk, outside_quarantine};
+        pub use falconer_runtime::os::files::{
+            DataFile, FileDisk, FilesError, INITIALIZE, ReadOnlyDisk, outside_quarantine,
+        };
     }
     pub mod gssapi {
         pub use falconer_auth::gssapi::{GssAcceptor, GssCredential, GssInitiator};
         #[doc(hidden)]
-        pub use falconer_auth::gssapi::{GssAcceptor as Acceptor, GssCredential as Keys, GssInitiator as Initiator};
+        pub use falconer_auth::gssapi::{
+            GssAcceptor as Acceptor, GssCredential as Keys, GssInitiator as Initiator,
+        };
     }
     pub mod links {
         pub use falconer_runtime::links::{
-            DurableClusterState, LinkFailureKind, LinkFailureSource, LinkFailureThrottle, PeerAddress, PeerConnector, PeerConnectorConfig,
-            PeerConnectorError, PeerCredentials, PeerLink, SharedClusterState, SharedPeerCredentials,
+            DurableClusterState, LinkFailureKind, LinkFailureSource, LinkFailureThrottle,
+            PeerAddress, PeerConnector, PeerConnectorConfig, PeerConnectorError, PeerCredentials,
+            PeerLink, SharedClusterState, SharedPeerCredentials,
         };
         #[doc(hidden)]
         pub use falconer_runtime::links::{
-            DurableClusterState as Standing, LinkFailureKind as Kind, LinkFailureSource as About, LinkFailureThrottle as Complaints,
-            PeerConnector as Links, PeerConnectorConfig as LinksConfig, PeerConnectorError as LinksError, PeerCredentials as Credentials,
-            PeerLink as Link, SharedClusterState as Identity, SharedPeerCredentials as Current,
+            DurableClusterState as Standing, LinkFailureKind as Kind, LinkFailureSource as About,
+            LinkFailureThrottle as Complaints, PeerConnector as Links,
+            PeerConnectorConfig as LinksConfig, PeerConnectorError as LinksError,
+            PeerCredentials as Credentials, PeerLink as Link, SharedClusterState as Identity,
+            SharedPeerCredentials as Current,
         };
     }
     pub mod mesh {
         #[doc(hidden)]
         pub use falconer_runtime::mesh::SleepFlag as Sleep;
-        pub use falconer_runtime::mesh::{ByteConsumer, ByteProducer, SleepFlag, SlotConsumer, SlotProducer, byte_ring, slot_ring};
+        pub use falconer_runtime::mesh::{
+            ByteConsumer, ByteProducer, SleepFlag, SlotConsumer, SlotProducer, byte_ring, slot_ring,
+        };
     }
     pub mod peers {
         #[doc(hidden)]
@@ -640,13 +784,15 @@ pub mod runtime {
     }
     pub mod ring {
         pub use falconer_runtime::ring::{
-            EVENTS_MAX, IoBackend, IoEvent, IoRing, PIECES_MAX, RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS, ReceivedBuffer, SendBuffer,
-            SocketToken, Uring, WRITES_MAX, WriteCompletion, WriteTarget,
+            EVENTS_MAX, IoBackend, IoEvent, IoRing, PIECES_MAX, RECEIVE_BUFFER_BYTES,
+            RECEIVE_BUFFERS, ReceivedBuffer, SendBuffer, SocketToken, Uring, WRITES_MAX,
+            WriteCompletion, WriteTarget,
         };
         #[doc(hidden)]
         pub use falconer_runtime::ring::{
-            IoBackend as Host, IoEvent as Event, IoRing as Ring, ReceivedBuffer as Filled, SendBuffer as Piece, SocketToken as Token,
-            WriteCompletion as Written, WriteTarget as Target,
+            IoBackend as Host, IoEvent as Event, IoRing as Ring, ReceivedBuffer as Filled,
+            SendBuffer as Piece, SocketToken as Token, WriteCompletion as Written,
+            WriteTarget as Target,
         };
     }
 }
@@ -656,16 +802,20 @@ pub mod sim {
     pub mod ask {
         #[doc(hidden)]
         pub use falconer_sim::ask::{ReconfigSpec as Wish, SimNodeData as Data, SimRequest as Ask};
-        pub use falconer_sim::ask::{ReconfigSpec, SimNodeData, SimRequest, WatchLists, write_multi_header};
+        pub use falconer_sim::ask::{
+            ReconfigSpec, SimNodeData, SimRequest, WatchLists, write_multi_header,
+        };
     }
     pub mod checker {
         pub use falconer_sim::checker::{
-            CheckCounts, CheckedConnId, CheckedFrame, CheckedHandshake, CheckerSettings, ClientChecker, ConnKey, SimHandshake,
+            CheckCounts, CheckedConnId, CheckedFrame, CheckedHandshake, CheckerSettings,
+            ClientChecker, ConnKey, SimHandshake,
         };
         #[doc(hidden)]
         pub use falconer_sim::checker::{
-            CheckCounts as Judged, CheckedConnId as Link, CheckedFrame as Heard, CheckedHandshake as Welcome, CheckerSettings as Settings,
-            ClientChecker as Checker, SimHandshake as Hello,
+            CheckCounts as Judged, CheckedConnId as Link, CheckedFrame as Heard,
+            CheckedHandshake as Welcome, CheckerSettings as Settings, ClientChecker as Checker,
+            SimHandshake as Hello,
         };
     }
     pub mod client {
@@ -691,9 +841,13 @@ pub mod sim {
     pub mod linear {
         #[doc(hidden)]
         pub use falconer_sim::linear::{
-            LinearizabilityVerdict as Verdict, RegisterCall as Call, RegisterOp as Op, RegisterOpId as Token, RegisterReply as Reply,
+            LinearizabilityVerdict as Verdict, RegisterCall as Call, RegisterOp as Op,
+            RegisterOpId as Token, RegisterReply as Reply,
         };
-        pub use falconer_sim::linear::{LinearizabilityVerdict, RegisterCall, RegisterOp, RegisterOpId, RegisterReply, Registers, check};
+        pub use falconer_sim::linear::{
+            LinearizabilityVerdict, RegisterCall, RegisterOp, RegisterOpId, RegisterReply,
+            Registers, check,
+        };
     }
     pub mod links {
         #[doc(hidden)]
@@ -707,13 +861,13 @@ pub mod sim {
     }
     pub mod model {
         pub use falconer_sim::model::{
-            AclList, Ids, Model, ModelChange, ModelOutcome, ModelRequestContext, ModelSession, WatchTrigger, WatchTriggerKind, access,
-            old_tree, parent,
+            AclList, Ids, Model, ModelChange, ModelOutcome, ModelRequestContext, ModelSession,
+            WatchTrigger, WatchTriggerKind, access, old_tree, parent,
         };
         #[doc(hidden)]
         pub use falconer_sim::model::{
-            ModelChange as Change, ModelOutcome as Outcome, ModelRequestContext as Asker, ModelSession as Session, WatchTrigger as Notice,
-            WatchTriggerKind as NoticeKind,
+            ModelChange as Change, ModelOutcome as Outcome, ModelRequestContext as Asker,
+            ModelSession as Session, WatchTrigger as Notice, WatchTriggerKind as NoticeKind,
         };
     }
     pub mod net {
@@ -729,11 +883,12 @@ pub mod sim {
     pub mod process {
         #[doc(hidden)]
         pub use falconer_sim::process::{
-            PendingLogWrite as Write, ProcessEffect as Out, ProcessSettings as Settings, SimProcess as Process, SimShard as Shard,
-            SimThread as Thread, ThreadNotice as Notice,
+            PendingLogWrite as Write, ProcessEffect as Out, ProcessSettings as Settings,
+            SimProcess as Process, SimShard as Shard, SimThread as Thread, ThreadNotice as Notice,
         };
         pub use falconer_sim::process::{
-            PendingLogWrite, ProcessEffect, ProcessSettings, SimProcess, SimShard, SimThread, ThreadNotice, waiting_config,
+            PendingLogWrite, ProcessEffect, ProcessSettings, SimProcess, SimShard, SimThread,
+            ThreadNotice, waiting_config,
         };
     }
     pub mod random {
@@ -767,6 +922,7 @@ pub mod survey {
     #[doc(hidden)]
     pub use falconer_runtime::survey::SurveyOptions as Manner;
     pub use falconer_runtime::survey::{
-        Survey, SurveyOptions, ask_others, complete, connect, describe_error, four_letters, listed_address, port_of, status, survey,
+        Survey, SurveyOptions, ask_others, complete, connect, describe_error, four_letters,
+        listed_address, port_of, status, survey,
     };
 }

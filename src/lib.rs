@@ -1,6 +1,7 @@
 //! Falconer, a coordination server that speaks the ZooKeeper client protocol.
 //!
-//! This crate only re-exports the workspace crates under stable paths. `docs/architecture.md` describes the design.
+//! This crate only re-exports the workspace crates under stable paths. `docs/architecture.md`
+//! describes the design.
 //!
 //! | Crate | Contents | Depends on |
 //! |---|---|---|
@@ -18,7 +19,8 @@ mod compat;
 
 pub use compat::*;
 
-/// A client of the change feed: every change below a path, once and in order, with its data and Stat.
+/// A client of the change feed: every change below a path, once and in order, with its data and
+/// Stat.
 ///
 /// ```no_run
 /// use falconer::feed::{FeedEvent, FeedOptions, FeedStart};
@@ -34,11 +36,14 @@ pub use compat::*;
 /// # Ok::<(), falconer::feed::ConsumerError>(())
 /// ```
 ///
-/// The consumer reconnects by itself. To continue after a restart of the application, save [`FeedEvent::position`](feed::FeedEvent::position)
-/// together with the results of the event, and start at that position.
+/// The consumer reconnects by itself. To continue after a restart of the application, save
+/// [`FeedEvent::position`](feed::FeedEvent::position) together with the results of the event, and
+/// start at that position.
 ///
 /// The crate `falconer-client` exports the same items without compiling the server.
 pub mod feed {
     pub use falconer_client::{ConsumerError, FeedConsumer, FeedEvent, FeedOptions, NodeUpdate};
-    pub use falconer_wire::feed::{FeedChangeKind, FeedError, FeedPosition, FeedStart, ParsePositionError};
+    pub use falconer_wire::feed::{
+        FeedChangeKind, FeedError, FeedPosition, FeedStart, ParsePositionError,
+    };
 }

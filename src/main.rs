@@ -48,20 +48,33 @@ fn serve(arguments: &Serve) -> ExitCode {
         }
     };
     if arguments.settings.check {
-        loaded.warnings.iter().for_each(|warning| logging::print_line(format_args!("{warning}")));
+        loaded
+            .warnings
+            .iter()
+            .for_each(|warning| logging::print_line(format_args!("{warning}")));
         return cli::print(Serve::describe(&loaded), Exit::Clean).into();
     }
     if let Err(error) = logging::start(&loaded.config) {
         logging::print_line(format_args!("{error}"));
         return Exit::Usage.into();
     }
-    loaded.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+    loaded
+        .warnings
+        .iter()
+        .for_each(|warning| tracing::warn!("{warning}"));
     let running = loaded.clone();
     let reload = || match arguments.load_full() {
         Ok(loaded) => {
-            let changed = running.config.changed_settings_with(Some(&running.extra), &loaded.config, Some(&loaded.extra));
+            let changed = running.config.changed_settings_with(
+                Some(&running.extra),
+                &loaded.config,
+                Some(&loaded.extra),
+            );
             if !changed.is_empty() {
-                tracing::warn!(settings = changed.join(","), "changed settings are not in effect until the server restarts");
+                tracing::warn!(
+                    settings = changed.join(","),
+                    "changed settings are not in effect until the server restarts"
+                );
             }
             Some(loaded.config)
         }
@@ -73,10 +86,21 @@ fn serve(arguments: &Serve) -> ExitCode {
     let import = arguments.import_command(&loaded.config);
     let log_profile = || tracing::info!(profile = %arguments.settings.profile.as_deref().unwrap_or("default"), "started");
     falconer_runtime::prepare_process();
-    match falconer_runtime::serve_full(loaded.config, loaded.extra, arguments.settings.new, None, &reload, &log_profile) {
+    match falconer_runtime::serve_full(
+        loaded.config,
+        loaded.extra,
+        arguments.settings.new,
+        None,
+        &reload,
+        &log_profile,
+    ) {
         Ok(()) => Exit::Clean.into(),
         Err(error) => {
-            let how = if matches!(error, StartError::ZooKeeper { .. }) { format!(": {import}") } else { String::new() };
+            let how = if matches!(error, StartError::ZooKeeper { .. }) {
+                format!(": {import}")
+            } else {
+                String::new()
+            };
             logging::announce_fatal(format_args!("{error}{how}"));
             ExitCode::from(error.exit_code())
         }

@@ -1,4 +1,5 @@
-//! Checks that docs/reference/compatibility.md has a row for every trap number, and that every row names a test that exists.
+//! Checks that docs/reference/compatibility.md has a row for every trap number, and that every row
+//! names a test that exists.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,9 +14,22 @@ fn text(file: &str) -> String {
 
 /// Returns the page's abbreviations for test files, mapped to the contents of those files.
 fn files(page: &str) -> BTreeMap<&'static str, String> {
-    let names = ["traps", "sessions", "stories", "data", "errors", "session", "watches", "words", "real"];
-    let listed = ["traps.rs", "session_traps.rs", "pipeline/tests.rs", "test_wire_data.py", "test_fourletter.py", "test_traps.py"];
-    assert_eq!(listed.iter().find(|file| !page.contains(*file)), None, "the page explains its short names");
+    let names = [
+        "traps", "sessions", "stories", "data", "errors", "session", "watches", "words", "real",
+    ];
+    let listed = [
+        "traps.rs",
+        "session_traps.rs",
+        "pipeline/tests.rs",
+        "test_wire_data.py",
+        "test_fourletter.py",
+        "test_traps.py",
+    ];
+    assert_eq!(
+        listed.iter().find(|file| !page.contains(*file)),
+        None,
+        "the page explains its short names"
+    );
     let file = |name: &str| match name {
         "traps" => "src/core/pipeline/tests/traps.rs".to_owned(),
         "sessions" => "src/core/pipeline/tests/session_traps.rs".to_owned(),
@@ -24,20 +38,37 @@ fn files(page: &str) -> BTreeMap<&'static str, String> {
         "real" => "tests/interop/test_traps.py".to_owned(),
         wire => format!("tests/interop/test_wire_{wire}.py"),
     };
-    names.into_iter().map(|name| (name, text(&file(name)))).collect()
+    names
+        .into_iter()
+        .map(|name| (name, text(&file(name))))
+        .collect()
 }
 
-/// Returns the tests in a row's last column that do not exist. An entry is `name in file`, or a file abbreviation followed by names.
+/// Returns the tests in a row's last column that do not exist. An entry is `name in file`, or a
+/// file abbreviation followed by names.
 fn missing(column: &str, files: &BTreeMap<&str, String>) -> Vec<String> {
     let mut missing = Vec::new();
     let mut short = "";
-    for entry in column.split(',').map(str::trim).filter(|entry| !entry.is_empty()) {
+    for entry in column
+        .split(',')
+        .map(str::trim)
+        .filter(|entry| !entry.is_empty())
+    {
         let (before, rest) = entry.split_once('`').expect("a test in backticks");
         let (name, behind) = rest.split_once('`').expect("a closing backtick");
-        short = if before.is_empty() { short } else { before.trim() };
+        short = if before.is_empty() {
+            short
+        } else {
+            before.trim()
+        };
         let found = match behind.strip_prefix(" in ") {
             Some(file) => defines(&text(file), name),
-            None => defines(files.get(short).unwrap_or_else(|| panic!("{short:?} is not a known abbreviation: {entry}")), name),
+            None => defines(
+                files
+                    .get(short)
+                    .unwrap_or_else(|| panic!("{short:?} is not a known abbreviation: {entry}")),
+                name,
+            ),
         };
         if !found {
             missing.push(entry.to_owned());
@@ -55,30 +86,48 @@ fn every_trap_has_its_row_and_every_test_exists() {
     let page = text("docs/reference/compatibility.md");
     let files = files(&page);
     let mut traps = Vec::new();
-    for row in page.lines().filter(|line| line.starts_with("| ") && !line.starts_with("| trap") && !line.starts_with("| input")) {
+    for row in page.lines().filter(|line| {
+        line.starts_with("| ") && !line.starts_with("| trap") && !line.starts_with("| input")
+    }) {
         let columns: Vec<&str> = row.trim_matches('|').split('|').map(str::trim).collect();
-        let [name, _, shown] = columns[..] else { panic!("three columns: {row}") };
+        let [name, _, shown] = columns[..] else {
+            panic!("three columns: {row}")
+        };
         assert_eq!(missing(shown, &files), Vec::<String>::new(), "{name}");
         assert!(shown.contains('`'), "{name} names no test");
         if name.starts_with('T') {
             traps.push(name.to_owned());
         }
     }
-    assert_eq!(traps, (1..=TRAPS).map(|n| format!("T{n:02}")).collect::<Vec<_>>());
+    assert_eq!(
+        traps,
+        (1..=TRAPS).map(|n| format!("T{n:02}")).collect::<Vec<_>>()
+    );
 }
 
 #[test]
 fn a_reference_to_a_missing_test_is_detected() {
     let files = files(&text("docs/reference/compatibility.md"));
     let column = "data `test_the_stat_of_a_new_node`, `no_such_test`, traps `nor_this`, `missing` in src/core/acl/mod.rs";
-    assert_eq!(missing(column, &files), ["`no_such_test`", "traps `nor_this`", "`missing` in src/core/acl/mod.rs"]);
+    assert_eq!(
+        missing(column, &files),
+        [
+            "`no_such_test`",
+            "traps `nor_this`",
+            "`missing` in src/core/acl/mod.rs"
+        ]
+    );
 }
 
 /// Every trap number that a source comment cites has a row.
 #[test]
 fn every_trap_cited_in_the_code_has_a_row() {
     fn visit(dir: &Path, found: &mut Vec<String>) {
-        for entry in fs::read_dir(dir).expect("a folder").flatten().map(|entry| entry.path()) {
+        for entry in fs::read_dir(dir)
+            .expect("a folder")
+            .flatten()
+            .map(|entry| entry.path())
+        {
             if entry.is_dir() {
                 visit(&entry, found);
             } else if entry.extension().is_some_and(|e| e == "rs") {
@@ -87,9 +136,16 @@ fn every_trap_cited_in_the_code_has_a_row() {
         }
     }
     let mut sources = Vec::new();
-    visit(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), &mut sources);
+    visit(
+        &Path::new(env!("CARGO_MANIFEST_DIR")).join("src"),
+        &mut sources,
+    );
     for source in &sources {
-        for number in source.split("(T").skip(1).filter_map(|rest| rest.get(..2)?.parse::<usize>().ok()) {
+        for number in source
+            .split("(T")
+            .skip(1)
+            .filter_map(|rest| rest.get(..2)?.parse::<usize>().ok())
+        {
             assert!((1..=TRAPS).contains(&number), "T{number} has no row");
         }
     }

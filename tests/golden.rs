@@ -1,11 +1,14 @@
-//! Tests the wire codec against traffic captured from ZooKeeper (`tests/golden/*.hex`). Requests, responses and events must decode and
-//! re-encode byte for byte, and requests that ZooKeeper cannot parse must fail with the same error. Corrupt frames must not cause a
-//! panic, and every encoded value must decode again.
+//! Tests the wire codec against traffic captured from ZooKeeper (`tests/golden/*.hex`). Requests,
+//! responses and events must decode and re-encode byte for byte, and requests that ZooKeeper cannot
+//! parse must fail with the same error. Corrupt frames must not cause a panic, and every encoded
+//! value must decode again.
 
 use falconer::wire::code::Code;
 use falconer::wire::jute::{JuteReader, write_buffer, write_i32, write_string};
 use falconer::wire::record::{ConnectRequest, ConnectResponse, Stat, xid as xids};
-use falconer::wire::request::{AclList, CreateRequest, MultiOps, Request, RequestDecodeError, SetWatches, StringList, opcode};
+use falconer::wire::request::{
+    AclList, CreateRequest, MultiOps, Request, RequestDecodeError, SetWatches, StringList, opcode,
+};
 use falconer::wire::response::{self, OpResponse, ReplyHeader, Response, WatchEvent};
 use proptest::prelude::*;
 use std::borrow::Cow;
@@ -34,7 +37,10 @@ struct Line {
 }
 
 fn unhex(text: &str) -> Vec<u8> {
-    text.as_bytes().chunks(2).map(|pair| u8::from_str_radix(std::str::from_utf8(pair).unwrap(), 16).unwrap()).collect()
+    text.as_bytes()
+        .chunks(2)
+        .map(|pair| u8::from_str_radix(std::str::from_utf8(pair).unwrap(), 16).unwrap())
+        .collect()
 }
 
 fn read_lines(path: &Path) -> Vec<Line> {
@@ -56,15 +62,24 @@ fn read_lines(path: &Path) -> Vec<Line> {
             '!' => Kind::Closed,
             sign => panic!("{name}:{}: unknown line marker '{sign}'", at + 1),
         };
-        lines.push(Line { place: format!("{name}:{} ({note})", at + 1), conn, kind, frame: unhex(hex) });
+        lines.push(Line {
+            place: format!("{name}:{} ({note})", at + 1),
+            conn,
+            kind,
+            frame: unhex(hex),
+        });
     }
     lines
 }
 
 fn scenarios() -> Vec<Vec<Line>> {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
-    let files = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
-    let mut files: Vec<_> = files.filter(|path| path.extension().is_some_and(|e| e == "hex")).collect();
+    let files = std::fs::read_dir(directory)
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
+    let mut files: Vec<_> = files
+        .filter(|path| path.extension().is_some_and(|e| e == "hex"))
+        .collect();
     files.sort();
     assert!(files.len() >= 11, "the captured files are missing");
     files.iter().map(|path| read_lines(path)).collect()
@@ -92,16 +107,26 @@ impl Conversation {
             return self.connect_request(line, frame);
         }
         // A frame with an invalid length closes the connection, so there is nothing to decode.
-        let Some((xid, op, body)) = split(frame) else { return assert_eq!(line.kind, Kind::OddRequest, "{}", line.place) };
+        let Some((xid, op, body)) = split(frame) else {
+            return assert_eq!(line.kind, Kind::OddRequest, "{}", line.place);
+        };
         let request = Request::decode(op, body);
         if line.kind == Kind::Request {
-            let request = request.as_ref().unwrap_or_else(|e| panic!("{}: {e:?}", line.place));
+            let request = request
+                .as_ref()
+                .unwrap_or_else(|e| panic!("{}: {e:?}", line.place));
             let mut again = Vec::new();
             request.encode_frame(xid, &mut again);
             assert_eq!(again, line.frame, "{}: {request:?}", line.place);
         }
         let xid = if op == opcode::PING { xids::PING } else { xid };
-        self.pending.insert(xid, PendingRequest { op, decoded: request.map(drop) });
+        self.pending.insert(
+            xid,
+            PendingRequest {
+                op,
+                decoded: request.map(drop),
+            },
+        );
     }
 
     fn connect_request(&mut self, line: &Line, frame: &[u8]) {
@@ -110,7 +135,11 @@ impl Conversation {
                 self.read_only_field = Some(request.read_only.is_some());
                 let mut again = Vec::new();
                 request.encode(&mut again);
-                assert!(again == line.frame || line.kind == Kind::OddRequest, "{}: {request:?}", line.place);
+                assert!(
+                    again == line.frame || line.kind == Kind::OddRequest,
+                    "{}: {request:?}",
+                    line.place
+                );
             }
             Err(_) => assert_eq!(line.kind, Kind::OddRequest, "{}", line.place),
         }
@@ -121,9 +150,20 @@ impl Conversation {
         if !self.established {
             self.established = true;
             let read = ConnectResponse::decode(frame).unwrap();
-            assert_eq!(Some(read.read_only.is_some()), self.read_only_field, "{}", line.place);
+            assert_eq!(
+                Some(read.read_only.is_some()),
+                self.read_only_field,
+                "{}",
+                line.place
+            );
             let mut again = Vec::new();
-            response::connect(&mut again, read.timeout_ms, read.session, read.password.try_into().unwrap(), read.read_only);
+            response::connect(
+                &mut again,
+                read.timeout_ms,
+                read.session,
+                read.password.try_into().unwrap(),
+                read.read_only,
+            );
             return assert_eq!(again, line.frame, "{}: {read:?}", line.place);
         }
         let mut reader = JuteReader::new(frame);
@@ -131,7 +171,10 @@ impl Conversation {
         match header.xid {
             xids::NOTIFICATION => event(line, &header, reader),
             xid => {
-                let pending = self.pending.remove(&xid).unwrap_or_else(|| panic!("{}: no pending request has xid {xid}", line.place));
+                let pending = self
+                    .pending
+                    .remove(&xid)
+                    .unwrap_or_else(|| panic!("{}: no pending request has xid {xid}", line.place));
                 check_response(line, &header, reader, &pending);
             }
         }
@@ -151,7 +194,12 @@ fn event(line: &Line, header: &ReplyHeader, mut reader: JuteReader<'_>) {
     assert_eq!(again, line.frame, "{}: {event:?}", line.place);
 }
 
-fn check_response(line: &Line, header: &ReplyHeader, mut reader: JuteReader<'_>, pending: &PendingRequest) {
+fn check_response(
+    line: &Line,
+    header: &ReplyHeader,
+    mut reader: JuteReader<'_>,
+    pending: &PendingRequest,
+) {
     check_error(line, header, pending);
     // An error is followed by a record only if the client sent writes in a multiRead.
     if pending.op == SASL || header.err != Code::OK && pending.op == opcode::MULTI_READ {
@@ -162,8 +210,13 @@ fn check_response(line: &Line, header: &ReplyHeader, mut reader: JuteReader<'_>,
         response::reply(&mut again, header.xid, header.zxid.into(), header.err);
         return assert_eq!(again, line.frame, "{}", line.place);
     }
-    let record = Response::decode(pending.op, &mut reader).unwrap_or_else(|e| panic!("{}: {e}", line.place));
-    assert!(reader.rest().is_empty(), "{}: trailing bytes after {record:?}", line.place);
+    let record =
+        Response::decode(pending.op, &mut reader).unwrap_or_else(|e| panic!("{}: {e}", line.place));
+    assert!(
+        reader.rest().is_empty(),
+        "{}: trailing bytes after {record:?}",
+        line.place
+    );
     let mark = response::begin_reply(&mut again, header.xid, header.zxid.into(), Code::OK);
     record.encode(&mut again);
     response::end_frame(&mut again, mark);
@@ -171,29 +224,55 @@ fn check_response(line: &Line, header: &ReplyHeader, mut reader: JuteReader<'_>,
     check_failed_multi(line, header, &record);
 }
 
-/// Checks that the server's encoder produces the same response to a failed multi from its error codes.
+/// Checks that the server's encoder produces the same response to a failed multi from its error
+/// codes.
 fn check_failed_multi(line: &Line, header: &ReplyHeader, record: &Response<'_>) {
-    let Response::Multi(results) = record else { return };
-    let codes: Vec<Code> = results.iter().filter_map(|r| r.result.as_ref().err().copied()).collect();
+    let Response::Multi(results) = record else {
+        return;
+    };
+    let codes: Vec<Code> = results
+        .iter()
+        .filter_map(|r| r.result.as_ref().err().copied())
+        .collect();
     if !results.is_empty() && codes.len() == results.len() {
         let mut again = Vec::new();
-        response::multi_refused(&mut again, header.xid, header.zxid.into(), codes.into_iter());
+        response::multi_refused(
+            &mut again,
+            header.xid,
+            header.zxid.into(),
+            codes.into_iter(),
+        );
         assert_eq!(again, line.frame, "{}", line.place);
     }
 }
 
 /// Checks that ZooKeeper and the decoder agree on which requests are malformed.
 fn check_error(line: &Line, header: &ReplyHeader, pending: &PendingRequest) {
-    // Watch modes and types are integers in a well-formed record, validated at execution. A null id is an invalid ACL in Falconer and
-    // an exception in ZooKeeper.
-    let judged_later = matches!(pending.op, opcode::ADD_WATCH | opcode::CHECK_WATCHES | opcode::REMOVE_WATCHES)
-        || line.place.contains("null id in the list");
+    // Watch modes and types are integers in a well-formed record, validated at execution. A null id
+    // is an invalid ACL in Falconer and an exception in ZooKeeper.
+    let judged_later = matches!(
+        pending.op,
+        opcode::ADD_WATCH | opcode::CHECK_WATCHES | opcode::REMOVE_WATCHES
+    ) || line.place.contains("null id in the list");
     match pending.decoded {
         Ok(()) if judged_later => {}
-        Ok(()) => assert!(!matches!(header.err, Code::MARSHALLING_ERROR | Code::UNIMPLEMENTED), "{}: {header:?}", line.place),
-        Err(RequestDecodeError::Malformed) => assert_eq!(header.err, Code::MARSHALLING_ERROR, "{}", line.place),
-        Err(RequestDecodeError::Unimplemented) if pending.op == SASL => assert_eq!(header.err, Code::OK),
-        Err(RequestDecodeError::Unimplemented) => assert_eq!((header.err, header.zxid), (Code::UNIMPLEMENTED, -1), "{}", line.place),
+        Ok(()) => assert!(
+            !matches!(header.err, Code::MARSHALLING_ERROR | Code::UNIMPLEMENTED),
+            "{}: {header:?}",
+            line.place
+        ),
+        Err(RequestDecodeError::Malformed) => {
+            assert_eq!(header.err, Code::MARSHALLING_ERROR, "{}", line.place)
+        }
+        Err(RequestDecodeError::Unimplemented) if pending.op == SASL => {
+            assert_eq!(header.err, Code::OK)
+        }
+        Err(RequestDecodeError::Unimplemented) => assert_eq!(
+            (header.err, header.zxid),
+            (Code::UNIMPLEMENTED, -1),
+            "{}",
+            line.place
+        ),
     }
 }
 
@@ -211,27 +290,52 @@ fn every_captured_frame_round_trips() {
             }
             frames += 1;
         }
-        let closed = |conn| lines.iter().any(|line| line.conn == conn && line.kind == Kind::Closed);
-        let unanswered = conversations.iter().find(|(conn, conversation)| !conversation.pending.is_empty() && !closed(**conn));
-        assert!(unanswered.is_none(), "{}: {:?} waits for a reply", lines[0].place, unanswered.map(|(conn, _)| conn));
+        let closed = |conn| {
+            lines
+                .iter()
+                .any(|line| line.conn == conn && line.kind == Kind::Closed)
+        };
+        let unanswered = conversations
+            .iter()
+            .find(|(conn, conversation)| !conversation.pending.is_empty() && !closed(**conn));
+        assert!(
+            unanswered.is_none(),
+            "{}: {:?} waits for a reply",
+            lines[0].place,
+            unanswered.map(|(conn, _)| conn)
+        );
     }
     assert!(frames > 800, "only {frames} frames");
 }
 
-/// Returns the opcode of the request that follows `note`, and its response frame without the length.
+/// Returns the opcode of the request that follows `note`, and its response frame without the
+/// length.
 fn reply_to<'a>(lines: &'a [Line], note: &str) -> (i32, &'a [u8]) {
-    let at = lines.iter().position(|line| line.place.ends_with(&format!("({note})"))).unwrap_or_else(|| panic!("no {note}"));
+    let at = lines
+        .iter()
+        .position(|line| line.place.ends_with(&format!("({note})")))
+        .unwrap_or_else(|| panic!("no {note}"));
     let (xid, op, _) = split(&lines[at].frame[4..]).unwrap();
-    let replies = lines[at..].iter().filter(|line| line.kind == Kind::Reply && line.conn == lines[at].conn);
-    let reply = replies.map(|line| &line.frame[4..]).find(|frame| frame.starts_with(&xid.to_be_bytes())).unwrap();
+    let replies = lines[at..]
+        .iter()
+        .filter(|line| line.kind == Kind::Reply && line.conn == lines[at].conn);
+    let reply = replies
+        .map(|line| &line.frame[4..])
+        .find(|frame| frame.starts_with(&xid.to_be_bytes()))
+        .unwrap();
     (op, reply)
 }
 
-/// A round trip cannot detect swapped fields, so this test compares decoded fields with known values.
+/// A round trip cannot detect swapped fields, so this test compares decoded fields with known
+/// values.
 #[test]
 fn decoded_fields_match_known_values() {
     let all = scenarios();
-    let file = |name: &str| all.iter().find(|lines| lines[0].place.starts_with(name)).unwrap();
+    let file = |name: &str| {
+        all.iter()
+            .find(|lines| lines[0].place.starts_with(name))
+            .unwrap()
+    };
     let record = |name, note| {
         let (op, frame) = reply_to(file(name), note);
         Response::decode(op, &mut JuteReader::new(&frame[16..])).unwrap()
@@ -241,23 +345,64 @@ fn decoded_fields_match_known_values() {
         other => panic!("{other:?} has no Stat"),
     };
     let a = stat("reads.hex", "exists /a");
-    let counted = Stat { czxid: 2, mzxid: 2, version: 0, cversion: 3, data_length: 4, num_children: 3, pzxid: 5, ..a };
-    assert_eq!((a, a.ephemeral_owner, a.ctime, a.ctime > 1 << 40), (counted, 0, a.mtime, true));
-    let session = ConnectResponse::decode(&file("reads.hex")[1].frame[4..]).unwrap().session;
+    let counted = Stat {
+        czxid: 2,
+        mzxid: 2,
+        version: 0,
+        cversion: 3,
+        data_length: 4,
+        num_children: 3,
+        pzxid: 5,
+        ..a
+    };
+    assert_eq!(
+        (a, a.ephemeral_owner, a.ctime, a.ctime > 1 << 40),
+        (counted, 0, a.mtime, true)
+    );
+    let session = ConnectResponse::decode(&file("reads.hex")[1].frame[4..])
+        .unwrap()
+        .session;
     assert_eq!(stat("reads.hex", "exists /a/e").ephemeral_owner, session);
     let changed = stat("writes.hex", "setData, right version");
-    assert_eq!((changed.version, changed.czxid, changed.mzxid, changed.aversion), (2, 2, 4, 0));
+    assert_eq!(
+        (
+            changed.version,
+            changed.czxid,
+            changed.mzxid,
+            changed.aversion
+        ),
+        (2, 2, 4, 0)
+    );
     let guarded = stat("writes.hex", "setACL with a duplicate");
-    assert_eq!((guarded.aversion, guarded.version, guarded.mzxid), (2, 4, 7));
-    let Response::Acl(acl, _) = record("authentication.hex", "getACL hides the hashes") else { panic!("no list") };
-    let entries: Vec<_> = acl.iter().map(|entry| (entry.perms, entry.scheme, entry.id)).collect();
+    assert_eq!(
+        (guarded.aversion, guarded.version, guarded.mzxid),
+        (2, 4, 7)
+    );
+    let Response::Acl(acl, _) = record("authentication.hex", "getACL hides the hashes") else {
+        panic!("no list")
+    };
+    let entries: Vec<_> = acl
+        .iter()
+        .map(|entry| (entry.perms, entry.scheme, entry.id))
+        .collect();
     // The ACL keeps its order. `auth` expanded to both identities, in the order of a Java hash set.
-    assert_eq!(entries, [(1, "world", "anyone"), (31, "digest", "alice:x"), (31, "digest", "bob:x"), (31, "digest", "alice:x")]);
+    assert_eq!(
+        entries,
+        [
+            (1, "world", "anyone"),
+            (31, "digest", "alice:x"),
+            (31, "digest", "bob:x"),
+            (31, "digest", "alice:x")
+        ]
+    );
 }
 
-/// Decodes a request. If that succeeds, encodes it and checks that decoding the result gives the same request.
+/// Decodes a request. If that succeeds, encodes it and checks that decoding the result gives the
+/// same request.
 fn check_reencoding(op: i32, body: &[u8]) {
-    let Ok(request) = Request::decode(op, body) else { return };
+    let Ok(request) = Request::decode(op, body) else {
+        return;
+    };
     let mut again = Vec::new();
     request.encode(&mut again);
     let reread = Request::decode(op, &again).expect("a re-encoded request decodes");
@@ -266,8 +411,15 @@ fn check_reencoding(op: i32, body: &[u8]) {
 
 #[test]
 fn corrupt_frames_do_not_panic() {
-    for line in scenarios().iter().flatten().filter(|line| line.frame.len() > 12) {
-        let (op, body) = (i32::from_be_bytes(line.frame[8..12].try_into().unwrap()), &line.frame[12..]);
+    for line in scenarios()
+        .iter()
+        .flatten()
+        .filter(|line| line.frame.len() > 12)
+    {
+        let (op, body) = (
+            i32::from_be_bytes(line.frame[8..12].try_into().unwrap()),
+            &line.frame[12..],
+        );
         let is_request = matches!(line.kind, Kind::Request | Kind::OddRequest);
         let mut corrupt = body.to_vec();
         for at in 0..body.len() {
@@ -291,7 +443,15 @@ fn corrupt_frames_do_not_panic() {
 
 /// Decodes `body` as the response to every opcode, which must not panic.
 fn decode_as_every_response(body: &[u8]) {
-    for op in [opcode::CREATE, opcode::CREATE2, opcode::GET_DATA, opcode::GET_CHILDREN2, opcode::GET_ACL, opcode::WHO_AM_I, opcode::MULTI] {
+    for op in [
+        opcode::CREATE,
+        opcode::CREATE2,
+        opcode::GET_DATA,
+        opcode::GET_CHILDREN2,
+        opcode::GET_ACL,
+        opcode::WHO_AM_I,
+        opcode::MULTI,
+    ] {
         // The header's zxid and error code precede the record.
         let _ = Response::decode(op, &mut JuteReader::new(body.get(8..).unwrap_or(&[])));
     }
@@ -324,59 +484,127 @@ fn values() -> impl Strategy<Value = Values> {
     let paths = prop::collection::vec(".{0,20}", 0..5).prop_map(|paths| {
         let mut encoded = Vec::new();
         write_i32(&mut encoded, paths.len() as i32);
-        paths.iter().for_each(|path| write_string(&mut encoded, path));
+        paths
+            .iter()
+            .for_each(|path| write_string(&mut encoded, path));
         encoded
     });
-    let stat = any::<[u8; 68]>().prop_map(|bytes| Stat::decode(&mut JuteReader::new(&bytes)).expect("68 bytes"));
+    let stat = any::<[u8; 68]>()
+        .prop_map(|bytes| Stat::decode(&mut JuteReader::new(&bytes)).expect("68 bytes"));
     let numbers = (any::<i32>(), any::<i64>(), any::<bool>());
-    (".{0,40}", any::<Option<Vec<u8>>>(), numbers, acl, paths, stat).prop_map(|(path, data, numbers, acl, paths, stat)| Values {
-        path,
-        data,
+    (
+        ".{0,40}",
+        any::<Option<Vec<u8>>>(),
         numbers,
         acl,
         paths,
         stat,
-    })
+    )
+        .prop_map(|(path, data, numbers, acl, paths, stat)| Values {
+            path,
+            data,
+            numbers,
+            acl,
+            paths,
+            stat,
+        })
 }
 
 /// Returns the requests that a multi can contain.
 fn changes(v: &Values) -> Vec<Request<'_>> {
-    let (path, data, (number, long, _)) = (Cow::Borrowed(v.path.as_str()), v.data.as_deref(), v.numbers);
+    let (path, data, (number, long, _)) =
+        (Cow::Borrowed(v.path.as_str()), v.data.as_deref(), v.numbers);
     let acl = AclList::from_encoded(&v.acl).unwrap();
-    let create = CreateRequest { path: path.clone(), data, acl, mode: number.rem_euclid(5).into() };
+    let create = CreateRequest {
+        path: path.clone(),
+        data,
+        acl,
+        mode: number.rem_euclid(5).into(),
+    };
     vec![
         Request::Create(create.clone()),
         Request::Create2(create.clone()),
         Request::CreateContainer(create.clone()),
         Request::CreateTtl(create, long),
-        Request::Delete { path: path.clone(), version: number },
-        Request::SetData { path: path.clone(), data, version: number },
-        Request::Check { path, version: number },
+        Request::Delete {
+            path: path.clone(),
+            version: number,
+        },
+        Request::SetData {
+            path: path.clone(),
+            data,
+            version: number,
+        },
+        Request::Check {
+            path,
+            version: number,
+        },
     ]
 }
 
 fn reads(v: &Values) -> Vec<Request<'_>> {
     let (path, watch) = (Cow::Borrowed(v.path.as_str()), v.numbers.2);
-    vec![Request::GetData { path: path.clone(), watch }, Request::GetChildren { path, watch }]
+    vec![
+        Request::GetData {
+            path: path.clone(),
+            watch,
+        },
+        Request::GetChildren { path, watch },
+    ]
 }
 
 fn others(v: &Values) -> Vec<Request<'_>> {
     let (path, (number, long, watch)) = (Cow::Borrowed(v.path.as_str()), v.numbers);
     let list = StringList::from_encoded(&v.paths).unwrap();
-    let set = SetWatches { relative_zxid: long, data: list, exist: list, child: list, persistent: list, persistent_recursive: list };
-    let set_101 = SetWatches { persistent: StringList::default(), persistent_recursive: StringList::default(), ..set.clone() };
+    let set = SetWatches {
+        relative_zxid: long,
+        data: list,
+        exist: list,
+        child: list,
+        persistent: list,
+        persistent_recursive: list,
+    };
+    let set_101 = SetWatches {
+        persistent: StringList::default(),
+        persistent_recursive: StringList::default(),
+        ..set.clone()
+    };
     vec![
-        Request::Exists { path: path.clone(), watch },
-        Request::GetChildren2 { path: path.clone(), watch },
+        Request::Exists {
+            path: path.clone(),
+            watch,
+        },
+        Request::GetChildren2 {
+            path: path.clone(),
+            watch,
+        },
         Request::GetAcl { path: path.clone() },
-        Request::SetAcl { path: path.clone(), acl: AclList::from_encoded(&v.acl).unwrap(), version: number },
+        Request::SetAcl {
+            path: path.clone(),
+            acl: AclList::from_encoded(&v.acl).unwrap(),
+            version: number,
+        },
         Request::Sync { path: path.clone() },
-        Request::CheckWatches { path: path.clone(), kind: number },
-        Request::RemoveWatches { path: path.clone(), kind: number },
-        Request::AddWatch { path: path.clone(), mode: number },
-        Request::GetEphemerals { prefix: path.clone() },
+        Request::CheckWatches {
+            path: path.clone(),
+            kind: number,
+        },
+        Request::RemoveWatches {
+            path: path.clone(),
+            kind: number,
+        },
+        Request::AddWatch {
+            path: path.clone(),
+            mode: number,
+        },
+        Request::GetEphemerals {
+            prefix: path.clone(),
+        },
         Request::GetAllChildrenNumber { path: path.clone() },
-        Request::Auth { scheme: path, credentials: v.data.as_deref() },
+        Request::Auth {
+            scheme: path,
+            credentials: v.data.as_deref(),
+        },
         Request::SetWatches(set_101),
         Request::SetWatches2(set),
     ]
@@ -385,7 +613,10 @@ fn others(v: &Values) -> Vec<Request<'_>> {
 fn assert_request_round_trips(request: &Request<'_>) {
     let mut frame = Vec::new();
     request.encode_frame(7, &mut frame);
-    assert_eq!(split(&frame[4..]).map(|(xid, op, _)| (xid, op)), Some((7, request.opcode())));
+    assert_eq!(
+        split(&frame[4..]).map(|(xid, op, _)| (xid, op)),
+        Some((7, request.opcode()))
+    );
     let again = Request::decode(request.opcode(), &frame[12..]).unwrap();
     assert_eq!(format!("{again:?}"), format!("{request:?}"));
 }
@@ -401,9 +632,18 @@ fn responses(v: &Values) -> Vec<(i32, Response<'_>)> {
         (opcode::GET_CHILDREN, Response::Names(names)),
         (opcode::DELETE, Response::Done),
         (opcode::GET_CHILDREN2, Response::Children(names, stat)),
-        (opcode::GET_ACL, Response::Acl(AclList::from_encoded(&v.acl).unwrap(), stat)),
-        (opcode::GET_ALL_CHILDREN_NUMBER, Response::Number(v.numbers.0)),
-        (opcode::WHO_AM_I, Response::Identities(vec![(path.clone(), path.clone()), ("ip".into(), path)])),
+        (
+            opcode::GET_ACL,
+            Response::Acl(AclList::from_encoded(&v.acl).unwrap(), stat),
+        ),
+        (
+            opcode::GET_ALL_CHILDREN_NUMBER,
+            Response::Number(v.numbers.0),
+        ),
+        (
+            opcode::WHO_AM_I,
+            Response::Identities(vec![(path.clone(), path.clone()), ("ip".into(), path)]),
+        ),
     ]
 }
 
@@ -412,9 +652,15 @@ fn assert_response_round_trips(op: i32, response: &Response<'_>) {
     response.encode(&mut bytes);
     let mut reader = JuteReader::new(&bytes);
     let again = Response::decode(op, &mut reader).unwrap();
-    assert_eq!((format!("{again:?}"), reader.rest().len()), (format!("{response:?}"), 0));
+    assert_eq!(
+        (format!("{again:?}"), reader.rest().len()),
+        (format!("{response:?}"), 0)
+    );
     for end in 0..bytes.len() {
-        assert!(Response::decode(op, &mut JuteReader::new(&bytes[..end])).is_err(), "{op} truncated at {end}");
+        assert!(
+            Response::decode(op, &mut JuteReader::new(&bytes[..end])).is_err(),
+            "{op} truncated at {end}"
+        );
     }
 }
 

@@ -1,5 +1,6 @@
-//! Authenticated peers send arbitrary messages, and the receiving server must not crash in any role.
-//! Runs random scripts in the format of the fuzz target `peer`, and asserts that some of them reach the tree.
+//! Authenticated peers send arbitrary messages, and the receiving server must not crash in any
+//! role. Runs random scripts in the format of the fuzz target `peer`, and asserts that some of them
+//! reach the tree.
 
 #[allow(unreachable_pub, reason = "the fuzz crate exports this module")]
 #[path = "../fuzz/src/member.rs"]
@@ -27,9 +28,15 @@ fn arbitrary_peer_messages_do_not_crash_a_server() {
         had_history += u64::from(has_history);
         let tree = member.checked_tree();
         skipped += u64::from(tree.skipped_changes() > 0);
-        grew += u64::from(["/a", "/c"].into_iter().any(|path| tree.find(path).is_some()));
+        grew += u64::from(
+            ["/a", "/c"]
+                .into_iter()
+                .any(|path| tree.find(path).is_some()),
+        );
     }
-    println!("of {SCRIPTS} scripts {led} end as a leader, {followed} as a follower, {had_history} with a history");
+    println!(
+        "of {SCRIPTS} scripts {led} end as a leader, {followed} as a follower, {had_history} with a history"
+    );
     println!("{skipped} skipped an inconsistent change, {grew} have a forged node");
     assert!(skipped > SCRIPTS / 100 && grew > SCRIPTS / 100);
     assert!(led > SCRIPTS / 100 && followed > SCRIPTS / 100 && had_history > SCRIPTS / 100);

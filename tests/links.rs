@@ -1,5 +1,6 @@
-//! Tests of peer authentication with three server processes. A peer with a bad certificate is rejected and named in the other
-//! servers' logs. Certificates and the peer secret can be rotated at run time.
+//! Tests of peer authentication with three server processes. A peer with a bad certificate is
+//! rejected and named in the other servers' logs. Certificates and the peer secret can be rotated
+//! at run time.
 
 use crate::process::ensemble::{Ensemble, EnsembleSpec};
 use std::fs;
@@ -11,16 +12,25 @@ fn file(name: &str) -> String {
 }
 
 fn section(certificate: &str, more: &str) -> String {
-    format!("[links]\ncertificate = {certificate:?}\ntrust = {:?}\n{more}", file("ca.pem"))
+    format!(
+        "[links]\ncertificate = {certificate:?}\ntrust = {:?}\n{more}",
+        file("ca.pem")
+    )
 }
 
 #[test]
 fn a_peer_with_an_invalid_certificate_is_rejected_and_logged() {
     let good = section(&file("server.pem"), "");
-    let mut ensemble = Ensemble::of(&EnsembleSpec { settings: good.clone(), ..EnsembleSpec::voters(3) });
+    let mut ensemble = Ensemble::of(&EnsembleSpec {
+        settings: good.clone(),
+        ..EnsembleSpec::voters(3)
+    });
     ensemble.wait_until_all_admitted();
     let cases = [
-        (section(&file("expired.pem"), "accept_uncertified = true\n"), "peer=3 address=127.0.0.1 error=its certificate has expired"),
+        (
+            section(&file("expired.pem"), "accept_uncertified = true\n"),
+            "peer=3 address=127.0.0.1 error=its certificate has expired",
+        ),
         (
             section(&file("foreign.pem"), "accept_uncertified = true\n"),
             "peer=3 address=127.0.0.1 error=its certificate was not issued by a CA",
@@ -29,7 +39,10 @@ fn a_peer_with_an_invalid_certificate_is_rejected_and_logged() {
             section(&file("alice.pem"), "accept_uncertified = true\n"),
             "peer=3 address=127.0.0.1 error=its certificate does not match its host",
         ),
-        (String::new(), "it does not speak TLS: it is not a Falconer server"),
+        (
+            String::new(),
+            "it does not speak TLS: it is not a Falconer server",
+        ),
     ];
     for (settings, complaint) in cases {
         ensemble.terminate(3);
@@ -42,7 +55,10 @@ fn a_peer_with_an_invalid_certificate_is_rejected_and_logged() {
     ensemble.terminate(3);
     ensemble.rewrite_settings(3, &section(&file("expired.pem"), ""));
     let (code, output) = ensemble.fails_to_start(3);
-    assert!(code == Some(2) && output.contains("peers would reject server 3"), "{output}");
+    assert!(
+        code == Some(2) && output.contains("peers would reject server 3"),
+        "{output}"
+    );
     ensemble.rewrite_settings(3, &good);
     ensemble.launch(3);
     ensemble.wait_until_all_admitted();
@@ -52,10 +68,27 @@ fn a_peer_with_an_invalid_certificate_is_rejected_and_logged() {
 fn a_peer_that_is_no_longer_trusted_is_disconnected() {
     let dir = crate::process::data_dir();
     let trust = dir.path().join("trust.pem");
-    let put = |names: &[&str]| fs::write(&trust, names.iter().flat_map(|name| fs::read(file(name)).unwrap()).collect::<Vec<u8>>()).unwrap();
+    let put = |names: &[&str]| {
+        fs::write(
+            &trust,
+            names
+                .iter()
+                .flat_map(|name| fs::read(file(name)).unwrap())
+                .collect::<Vec<u8>>(),
+        )
+        .unwrap()
+    };
     put(&["ca.pem", "self.pem"]);
-    let with = |name: &str| format!("[links]\ncertificate = {:?}\ntrust = {trust:?}\ncheck_names = false\n", file(name));
-    let mut ensemble = Ensemble::of(&EnsembleSpec { settings: with("server.pem"), ..EnsembleSpec::voters(3) });
+    let with = |name: &str| {
+        format!(
+            "[links]\ncertificate = {:?}\ntrust = {trust:?}\ncheck_names = false\n",
+            file(name)
+        )
+    };
+    let mut ensemble = Ensemble::of(&EnsembleSpec {
+        settings: with("server.pem"),
+        ..EnsembleSpec::voters(3)
+    });
     ensemble.terminate(3);
     ensemble.rewrite_settings(3, &with("self.pem"));
     ensemble.launch(3);
@@ -65,7 +98,9 @@ fn a_peer_that_is_no_longer_trusted_is_disconnected() {
         ensemble.signal(id, "-HUP");
         ensemble.wait_until_logged(id, "its certificate was not issued by a CA");
     }
-    ensemble.wait_for("server 3 stops serving", |ensemble| ensemble.mode(3).is_empty().then_some(()));
+    ensemble.wait_for("server 3 stops serving", |ensemble| {
+        ensemble.mode(3).is_empty().then_some(())
+    });
     ensemble.wait_for_leader();
 }
 
@@ -80,8 +115,14 @@ fn rotating_the_secret_and_certificates_keeps_all_peers() {
     };
     let secret = put("secret", b"the first secret of this small ensemble\n");
     let certificate = put("own.pem", &fs::read(file("server.pem")).unwrap());
-    let settings = section(&certificate, &format!("[replication]\npeer_secret_file = {secret:?}\n"));
-    let mut ensemble = Ensemble::of(&EnsembleSpec { settings, ..EnsembleSpec::voters(3) });
+    let settings = section(
+        &certificate,
+        &format!("[replication]\npeer_secret_file = {secret:?}\n"),
+    );
+    let mut ensemble = Ensemble::of(&EnsembleSpec {
+        settings,
+        ..EnsembleSpec::voters(3)
+    });
     // All three servers share the files and reload them on SIGHUP.
     let change = |ensemble: &mut Ensemble, round: usize| {
         for id in ensemble.ids() {

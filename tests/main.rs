@@ -1,4 +1,5 @@
-//! The integration tests. They form one binary, because each further one would link the whole server again.
+//! The integration tests. They form one binary, because each further one would link the whole
+//! server again.
 
 mod amplification;
 mod cli;

@@ -1,5 +1,5 @@
-//! Runs the recipes in examples/ as competing processes against a real server, which is killed with SIGKILL while locks and queues
-//! are in use.
+//! Runs the recipes in examples/ as competing processes against a real server, which is killed with
+//! SIGKILL while locks and queues are in use.
 
 use crate::process::{Process, Server, WAIT_TIMEOUT, data_dir, free_port, poll};
 use std::collections::BTreeMap;
@@ -9,8 +9,16 @@ use std::time::Duration;
 use zookeeper_client as zk;
 
 fn example(name: &str) -> PathBuf {
-    let built = Path::new(env!("CARGO_BIN_EXE_falconer")).parent().expect("binaries have a folder").join("examples").join(name);
-    assert!(built.exists(), "{} is missing: `cargo test` builds it, as does `cargo build --examples`", built.display());
+    let built = Path::new(env!("CARGO_BIN_EXE_falconer"))
+        .parent()
+        .expect("binaries have a folder")
+        .join("examples")
+        .join(name);
+    assert!(
+        built.exists(),
+        "{} is missing: `cargo test` builds it, as does `cargo build --examples`",
+        built.display()
+    );
     built
 }
 
@@ -20,7 +28,13 @@ struct Recipe(Process);
 impl Recipe {
     fn start(name: &str, server: &Server, words: &[&str]) -> Recipe {
         let mut command = Command::new(example(name));
-        Recipe(Process::spawn(command.arg(&server.address).args(words).stdin(Stdio::null()).stdout(Stdio::piped())))
+        Recipe(Process::spawn(
+            command
+                .arg(&server.address)
+                .args(words)
+                .stdin(Stdio::null())
+                .stdout(Stdio::piped()),
+        ))
     }
 
     fn lines(&self) -> Vec<String> {
@@ -29,7 +43,11 @@ impl Recipe {
 
     /// Returns the rest of each output line that starts with `word`.
     fn printed(&self, word: &str) -> Vec<String> {
-        self.lines().iter().filter_map(|line| line.strip_prefix(word)).map(|rest| rest.trim().to_string()).collect()
+        self.lines()
+            .iter()
+            .filter_map(|line| line.strip_prefix(word))
+            .map(|rest| rest.trim().to_string())
+            .collect()
     }
 
     fn last(&self) -> String {
@@ -79,11 +97,21 @@ fn a_lock_has_one_holder_at_a_time_across_a_kill_of_the_server() {
     const ROUNDS: usize = 6;
     let (dir, scratch, port) = (data_dir(), data_dir(), free_port());
     let mut server = Server::start(dir.path(), port);
-    // The file system checks mutual exclusion independently of the server: a second holder would fail to create the directory.
+    // The file system checks mutual exclusion independently of the server: a second holder would
+    // fail to create the directory.
     let (held, tokens) = (scratch.path().join("held"), scratch.path().join("tokens"));
-    let script = format!("mkdir {0} && echo $LOCK_TOKEN >> {1} && sleep 0.1 && rmdir {0}", held.display(), tokens.display());
+    let script = format!(
+        "mkdir {0} && echo $LOCK_TOKEN >> {1} && sleep 0.1 && rmdir {0}",
+        held.display(),
+        tokens.display()
+    );
     let run = |server: &Server| Recipe::start("lock", server, &["/locks/one", "sh", "-c", &script]);
-    let seen = || std::fs::read_to_string(&tokens).unwrap_or_default().lines().count();
+    let seen = || {
+        std::fs::read_to_string(&tokens)
+            .unwrap_or_default()
+            .lines()
+            .count()
+    };
 
     let mut running: Vec<Recipe> = (0..CONTENDERS).map(|_| run(&server)).collect();
     let (mut started, mut killed) = (CONTENDERS, false);
@@ -97,7 +125,10 @@ fn a_lock_has_one_holder_at_a_time_across_a_kill_of_the_server() {
             match recipe.0.exit_status() {
                 None => still.push(recipe),
                 Some(status) => {
-                    assert!(status.success(), "{status:?}: two processes held the lock, or the holder lost it");
+                    assert!(
+                        status.success(),
+                        "{status:?}: two processes held the lock, or the holder lost it"
+                    );
                     if started < CONTENDERS * ROUNDS {
                         started += 1;
                         still.push(run(&server));
@@ -112,7 +143,10 @@ fn a_lock_has_one_holder_at_a_time_across_a_kill_of_the_server() {
     let text = std::fs::read_to_string(&tokens).unwrap();
     let tokens: Vec<i64> = text.lines().map(|line| line.parse().unwrap()).collect();
     assert_eq!(tokens.len(), CONTENDERS * ROUNDS);
-    assert!(tokens.is_sorted_by(|a, b| a < b), "a later holder has a greater token: {tokens:?}");
+    assert!(
+        tokens.is_sorted_by(|a, b| a < b),
+        "a later holder has a greater token: {tokens:?}"
+    );
 }
 
 #[test]
@@ -122,10 +156,17 @@ fn a_lock_that_may_be_lost_stops_its_command() {
     let running = scratch.path().join("pid");
     let script = format!("echo $$ > {} && exec sleep 60", running.display());
     let mut holder = Recipe::start("lock", &server, &["/locks/two", "sh", "-c", &script]);
-    let pid = eventually("the command runs", || std::fs::read_to_string(&running).ok().filter(|text| text.ends_with('\n')));
+    let pid = eventually("the command runs", || {
+        std::fs::read_to_string(&running)
+            .ok()
+            .filter(|text| text.ends_with('\n'))
+    });
     server.kill();
     assert_eq!(holder.exit_code(), Some(75));
-    assert!(!Path::new("/proc").join(pid.trim()).exists(), "the command still runs");
+    assert!(
+        !Path::new("/proc").join(pid.trim()).exists(),
+        "the command still runs"
+    );
 }
 
 #[test]
@@ -135,13 +176,22 @@ fn a_queue_neither_loses_nor_repeats_across_a_kill_of_the_server() {
     let server = Server::start(dir.path(), port);
     let mut producers = Vec::new();
     for producer in 0..3 {
-        let items: Vec<String> = (0..ITEMS).map(|item| format!("{producer}-{item:03}")).collect();
+        let items: Vec<String> = (0..ITEMS)
+            .map(|item| format!("{producer}-{item:03}"))
+            .collect();
         let mut words = vec!["/queue", "put"];
         words.extend(items.iter().map(String::as_str));
         producers.push(Recipe::start("queue", &server, &words));
     }
-    let consumers: Vec<Recipe> = (0..3).map(|_| Recipe::start("queue", &server, &["/queue", "take"])).collect();
-    let done = || consumers.iter().flat_map(|consumer| consumer.printed("done")).collect::<Vec<_>>();
+    let consumers: Vec<Recipe> = (0..3)
+        .map(|_| Recipe::start("queue", &server, &["/queue", "take"]))
+        .collect();
+    let done = || {
+        consumers
+            .iter()
+            .flat_map(|consumer| consumer.printed("done"))
+            .collect::<Vec<_>>()
+    };
     holds("processing has started", || done().len() >= ITEMS / 2);
     let _server = kill_and_restart(server, dir.path(), port);
     for producer in &mut producers {
@@ -149,7 +199,10 @@ fn a_queue_neither_loses_nor_repeats_across_a_kill_of_the_server() {
     }
     holds("all items are processed", || done().len() >= 3 * ITEMS);
     std::thread::sleep(Duration::from_millis(300)); // time for a duplicate item to appear
-    let mut put: Vec<String> = producers.iter().flat_map(|producer| producer.printed("put")).collect();
+    let mut put: Vec<String> = producers
+        .iter()
+        .flat_map(|producer| producer.printed("put"))
+        .collect();
     let mut done = done();
     put.sort_unstable();
     done.sort_unstable();
@@ -160,7 +213,10 @@ fn a_queue_neither_loses_nor_repeats_across_a_kill_of_the_server() {
         let mut last: BTreeMap<String, String> = BTreeMap::new();
         for item in consumer.printed("done") {
             let before = last.insert(item[..1].to_string(), item.clone());
-            assert!(before.is_none_or(|before| before < item), "{item} is out of order");
+            assert!(
+                before.is_none_or(|before| before < item),
+                "{item} is out of order"
+            );
         }
     }
 }
@@ -170,7 +226,8 @@ fn a_consumer_that_dies_leaves_its_item_to_others() {
     let (dir, port) = (data_dir(), free_port());
     let server = Server::start(dir.path(), port);
     Recipe::start("queue", &server, &["/queue", "put", "a", "b", "c"]).wait_for_success();
-    // A client claims the first item and later dies without closing its session, which then expires.
+    // A client claims the first item and later dies without closing its session, which then
+    // expires.
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let claimant = runtime.block_on(async {
         let client = zookeeper_client::Client::connector()
@@ -179,12 +236,18 @@ fn a_consumer_that_dies_leaves_its_item_to_others() {
             .connect(&server.address)
             .await
             .unwrap();
-        let ephemeral = zookeeper_client::CreateMode::Ephemeral.with_acls(zookeeper_client::Acls::anyone_all());
-        client.create("/queue/claims/item-0000000000", b"", &ephemeral).await.unwrap();
+        let ephemeral =
+            zookeeper_client::CreateMode::Ephemeral.with_acls(zookeeper_client::Acls::anyone_all());
+        client
+            .create("/queue/claims/item-0000000000", b"", &ephemeral)
+            .await
+            .unwrap();
         client
     });
     let mut consumer = Recipe::start("queue", &server, &["/queue", "take", "3"]);
-    holds("the unclaimed items are done", || consumer.printed("done").len() >= 2);
+    holds("the unclaimed items are done", || {
+        consumer.printed("done").len() >= 2
+    });
     runtime.shutdown_background();
     drop(claimant);
     consumer.wait_for_success();
@@ -196,24 +259,52 @@ fn configuration_keeps_every_edit_and_watchers_see_the_last() {
     const EDITORS: usize = 8;
     let (dir, port) = (data_dir(), free_port());
     let server = Server::start(dir.path(), port);
-    let watchers: Vec<Recipe> = (0..2).map(|_| Recipe::start("configuration", &server, &["/config", "watch"])).collect();
-    holds("watchers report the absent node", || watchers.iter().all(|watcher| watcher.last() == "absent"));
-    let edits: Vec<String> = (0..EDITORS).map(|key| format!("key{key}={}", key * key)).collect();
-    let mut editors: Vec<Recipe> = edits.iter().map(|edit| Recipe::start("configuration", &server, &["/config", "set", edit])).collect();
+    let watchers: Vec<Recipe> = (0..2)
+        .map(|_| Recipe::start("configuration", &server, &["/config", "watch"]))
+        .collect();
+    holds("watchers report the absent node", || {
+        watchers.iter().all(|watcher| watcher.last() == "absent")
+    });
+    let edits: Vec<String> = (0..EDITORS)
+        .map(|key| format!("key{key}={}", key * key))
+        .collect();
+    let mut editors: Vec<Recipe> = edits
+        .iter()
+        .map(|edit| Recipe::start("configuration", &server, &["/config", "set", edit]))
+        .collect();
     for editor in &mut editors {
         editor.wait_for_success();
     }
-    let mut versions: Vec<String> =
-        editors.iter().map(|editor| editor.printed("version").pop().expect("the command prints the version")).collect();
+    let mut versions: Vec<String> = editors
+        .iter()
+        .map(|editor| {
+            editor
+                .printed("version")
+                .pop()
+                .expect("the command prints the version")
+        })
+        .collect();
     versions.sort_unstable();
-    assert_eq!(versions, (1..=EDITORS).map(|version| version.to_string()).collect::<Vec<_>>());
+    assert_eq!(
+        versions,
+        (1..=EDITORS)
+            .map(|version| version.to_string())
+            .collect::<Vec<_>>()
+    );
     let last = format!("version {EDITORS}: {}", edits.join(" "));
-    holds("watchers see the last version", || watchers.iter().all(|watcher| watcher.last() == last));
+    holds("watchers see the last version", || {
+        watchers.iter().all(|watcher| watcher.last() == last)
+    });
 
     let server = kill_and_restart(server, dir.path(), port);
     Recipe::start("configuration", &server, &["/config", "set", "key0=again"]).wait_for_success();
-    let last = last.replace(&format!("version {EDITORS}: key0=0"), &format!("version {}: key0=again", EDITORS + 1));
-    holds("watches outlive the restart", || watchers.iter().all(|watcher| watcher.last() == last));
+    let last = last.replace(
+        &format!("version {EDITORS}: key0=0"),
+        &format!("version {}: key0=again", EDITORS + 1),
+    );
+    holds("watches outlive the restart", || {
+        watchers.iter().all(|watcher| watcher.last() == last)
+    });
 }
 
 #[test]
@@ -231,15 +322,24 @@ fn group_members_see_joins_and_departures() {
     all_see(&[&one, &three], "members: one three");
     // A member that restarts while its old session is alive joins after that session expires.
     let owner = || {
-        let stat = Command::new(crate::process::binary()).args(["stat", "/group/three", "--server", &server.address]).output().unwrap();
-        String::from_utf8(stat.stdout).unwrap().lines().find(|line| line.starts_with("ephemeralOwner")).expect("a member").to_owned()
+        let stat = Command::new(crate::process::binary())
+            .args(["stat", "/group/three", "--server", &server.address])
+            .output()
+            .unwrap();
+        String::from_utf8(stat.stdout)
+            .unwrap()
+            .lines()
+            .find(|line| line.starts_with("ephemeralOwner"))
+            .expect("a member")
+            .to_owned()
     };
     let old_session = owner();
     three.signal("-KILL");
     let again = join("three");
     all_see(&[&one, &again], "members: one three");
     assert_ne!(owner(), old_session);
-    // A watcher may miss the short gap between those two sessions, but not a member that stays away.
+    // A watcher may miss the short gap between those two sessions, but not a member that stays
+    // away.
     again.signal("-KILL");
     all_see(&[&one], "members: one");
 }
@@ -248,16 +348,29 @@ fn group_members_see_joins_and_departures() {
 fn an_election_has_one_leader_and_the_next_in_line_follows() {
     let (dir, port) = (data_dir(), free_port());
     let server = Server::start(dir.path(), port);
-    let mut candidates: Vec<(&str, Recipe)> =
-        ["anna", "ben", "cleo"].map(|name| (name, Recipe::start("election", &server, &["/election", name]))).into();
+    let mut candidates: Vec<(&str, Recipe)> = ["anna", "ben", "cleo"]
+        .map(|name| {
+            (
+                name,
+                Recipe::start("election", &server, &["/election", name]),
+            )
+        })
+        .into();
     let mut epochs: Vec<i64> = Vec::new();
     for signal in ["-INT", "-KILL", "-INT"] {
-        let epoch_of = |name: &str, recipe: &Recipe| recipe.printed(&format!("{name} leads, epoch")).pop();
+        let epoch_of =
+            |name: &str, recipe: &Recipe| recipe.printed(&format!("{name} leads, epoch")).pop();
         let (leader, epoch) = eventually("a leader is elected", || {
-            candidates.iter().enumerate().find_map(|(at, (name, recipe))| Some((at, epoch_of(name, recipe)?)))
+            candidates
+                .iter()
+                .enumerate()
+                .find_map(|(at, (name, recipe))| Some((at, epoch_of(name, recipe)?)))
         });
         std::thread::sleep(Duration::from_millis(200)); // time for a second leader to appear
-        let leaders = candidates.iter().filter(|(name, recipe)| epoch_of(name, recipe).is_some()).count();
+        let leaders = candidates
+            .iter()
+            .filter(|(name, recipe)| epoch_of(name, recipe).is_some())
+            .count();
         assert_eq!(leaders, 1);
         epochs.push(epoch.parse().unwrap());
         candidates.remove(leader).1.signal(signal);
@@ -276,10 +389,18 @@ fn every_handler_sees_every_event_with_one_active_process_each() {
     let mut words = vec!["/news", "publish"];
     words.extend(texts.iter().map(String::as_str));
     let mut publisher = Recipe::start("events", &server, &words);
-    let seen = |recipe: &Recipe| recipe.printed("handling").into_iter().chain(recipe.printed("again")).collect::<Vec<_>>();
+    let seen = |recipe: &Recipe| {
+        recipe
+            .printed("handling")
+            .into_iter()
+            .chain(recipe.printed("again"))
+            .collect::<Vec<_>>()
+    };
     holds("processing has started", || seen(&billing).len() > 5);
     // Kill the active mailer and the server.
-    let active = eventually("one mailer is active", || mailers.iter().position(|mailer| !mailer.lines().is_empty()));
+    let active = eventually("one mailer is active", || {
+        mailers.iter().position(|mailer| !mailer.lines().is_empty())
+    });
     let dead = mailers.remove(active);
     dead.signal("-KILL");
     dead.wait_for_output();
@@ -287,17 +408,35 @@ fn every_handler_sees_every_event_with_one_active_process_each() {
     publisher.wait_for_success();
     let published = publisher.printed("published");
     assert_eq!(published.len(), EVENTS);
-    holds("billing has received every event", || seen(&billing).len() >= EVENTS);
-    assert_eq!(billing.printed("handling"), published, "in order, and none twice");
-    // Counting lines would not do: both mailers may print the event that was in progress at the kill.
+    holds("billing has received every event", || {
+        seen(&billing).len() >= EVENTS
+    });
+    assert_eq!(
+        billing.printed("handling"),
+        published,
+        "in order, and none twice"
+    );
+    // Counting lines would not do: both mailers may print the event that was in progress at the
+    // kill.
     holds("the other mailer has taken over", || {
-        [&dead, &mailers[0]].into_iter().any(|mailer| seen(mailer).contains(&published[EVENTS - 1]))
+        [&dead, &mailers[0]]
+            .into_iter()
+            .any(|mailer| seen(mailer).contains(&published[EVENTS - 1]))
     });
     let begun_twice = mailers[0].printed("again");
     let mut both = dead.printed("handling");
-    both.extend(mailers[0].lines().iter().filter_map(|line| line.split_once(' ')).map(|(_, event)| event.to_string()));
+    both.extend(
+        mailers[0]
+            .lines()
+            .iter()
+            .filter_map(|line| line.split_once(' '))
+            .map(|(_, event)| event.to_string()),
+    );
     both.dedup();
-    assert_eq!(both, published, "the second mailer resumes where the first stopped");
+    assert_eq!(
+        both, published,
+        "the second mailer resumes where the first stopped"
+    );
     assert!(begun_twice.len() <= 1, "{begun_twice:?}");
     let mut question = Recipe::start("events", &server, &["/news", "ask", "billing", "how much?"]);
     question.wait_for_success();
@@ -317,12 +456,22 @@ async fn the_feed_keeps_a_cache_and_a_total_exact_across_kills() {
     let cache = Recipe::start("feed_cache", &server, &["/orders"]);
     let handle = |server: &Server| Recipe::start("feed_handler", server, &["/orders", "/ledger"]);
     let mut handlers = [handle(&server), handle(&server)];
-    holds("both have their snapshot", || !cache.lines().is_empty() && handlers.iter().any(|handler| !handler.lines().is_empty()));
+    holds("both have their snapshot", || {
+        !cache.lines().is_empty() && handlers.iter().any(|handler| !handler.lines().is_empty())
+    });
     for order in 1..ORDERS {
         // Every order has its own bit, so a lost and a repeated one cannot cancel out.
         let mut multi = client.new_multi_writer();
-        multi.add_create(&format!("/orders/{order}"), (1u64 << order).to_string().as_bytes(), &open).unwrap();
-        multi.add_delete(&format!("/orders/{}", order - 1), None).unwrap();
+        multi
+            .add_create(
+                &format!("/orders/{order}"),
+                (1u64 << order).to_string().as_bytes(),
+                &open,
+            )
+            .unwrap();
+        multi
+            .add_delete(&format!("/orders/{}", order - 1), None)
+            .unwrap();
         multi.commit().await.unwrap();
         if order % 8 == 0 {
             handlers[0].signal("-KILL");
@@ -336,11 +485,22 @@ async fn the_feed_keeps_a_cache_and_a_total_exact_across_kills() {
         }
     }
     cache.signal("-CONT");
-    let states: Vec<_> = (0..ORDERS).map(|order| format!(r#"{{"/orders":"","/orders/{order}":"{}"}}"#, 1u64 << order)).collect();
-    holds("the cache has caught up", || cache.lines().len() >= states.len());
+    let states: Vec<_> = (0..ORDERS)
+        .map(|order| format!(r#"{{"/orders":"","/orders/{order}":"{}"}}"#, 1u64 << order))
+        .collect();
+    holds("the cache has caught up", || {
+        cache.lines().len() >= states.len()
+    });
     assert_eq!(cache.lines(), states);
     let total = ((1u64 << ORDERS) - 1).to_string();
-    holds("the last order is handled", || handlers.iter().any(|handler| !handler.printed(&format!("total {total} ")).is_empty()));
+    holds("the last order is handled", || {
+        handlers
+            .iter()
+            .any(|handler| !handler.printed(&format!("total {total} ")).is_empty())
+    });
     let client = zk::Client::connect(&server.address).await.unwrap();
-    assert_eq!(client.get_data("/ledger/total").await.unwrap().0, total.as_bytes());
+    assert_eq!(
+        client.get_data("/ledger/total").await.unwrap().0,
+        total.as_bytes()
+    );
 }

@@ -1,19 +1,33 @@
-//! Structural rules of the source tree. The compiler enforces the layering of the crates; these tests cover the rest.
+//! Structural rules of the source tree. The compiler enforces the layering of the crates; these
+//! tests cover the rest.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Source directories whose top-level modules must not import each other in cycles.
-const ACYCLIC: &[&str] =
-    &["src/auth/", "src/cli/", "src/client/", "src/config/", "src/core/", "src/host/", "src/runtime/", "src/wire/", "loadgen/src/"];
+const ACYCLIC: &[&str] = &[
+    "src/auth/",
+    "src/cli/",
+    "src/client/",
+    "src/config/",
+    "src/core/",
+    "src/host/",
+    "src/runtime/",
+    "src/wire/",
+    "loadgen/src/",
+];
 /// Modules whose files must not import each other in cycles.
 const ACYCLIC_FILES: &[&str] = &["src/core/log/"];
 
 /// Code that uses no clock, file, socket, thread or random source.
 const DETERMINISTIC: &[&str] = &["src/wire/", "src/auth/", "src/client/", "src/core/"];
 /// The exceptions within that code.
-const DOES_IO: &[&str] = &["src/auth/gssapi.rs", "src/client/blocking/", "src/client/config/"];
+const DOES_IO: &[&str] = &[
+    "src/auth/gssapi.rs",
+    "src/client/blocking/",
+    "src/client/config/",
+];
 
 const UNSAFE_ALLOWED: &[&str] = &[
     "src/core/tree/heap.rs",
@@ -52,18 +66,38 @@ fn all() -> Vec<(String, String)> {
     for dir in ["src", "loadgen", "tests", "benches", "examples", "fuzz"] {
         sources(&root.join(dir), &mut found);
     }
-    let name = |path: &Path| path.strip_prefix(root).expect("below the root").to_string_lossy().into_owned();
-    found.iter().map(|path| (name(path), fs::read_to_string(path).expect("source files are UTF-8"))).collect()
+    let name = |path: &Path| {
+        path.strip_prefix(root)
+            .expect("below the root")
+            .to_string_lossy()
+            .into_owned()
+    };
+    found
+        .iter()
+        .map(|path| {
+            (
+                name(path),
+                fs::read_to_string(path).expect("source files are UTF-8"),
+            )
+        })
+        .collect()
 }
 
 /// Returns formatted source text without the items that are marked `#[cfg(test)]`.
 fn code(text: &str) -> String {
     let (mut lines, mut kept) = (text.split_inclusive('\n'), String::new());
     while let Some(line) = lines.next() {
-        match line.strip_suffix("#[cfg(test)]\n").filter(|indent| indent.trim().is_empty()) {
+        match line
+            .strip_suffix("#[cfg(test)]\n")
+            .filter(|indent| indent.trim().is_empty())
+        {
             Some(indent) => {
-                let is_last = |rest: &str| !rest.starts_with([' ', '/']) && rest.trim_end().ends_with([';', '}', ',']);
-                lines.find(|line| line.strip_prefix(indent).is_some_and(is_last)).expect("the item ends");
+                let is_last = |rest: &str| {
+                    !rest.starts_with([' ', '/']) && rest.trim_end().ends_with([';', '}', ','])
+                };
+                lines
+                    .find(|line| line.strip_prefix(indent).is_some_and(is_last))
+                    .expect("the item ends");
             }
             None => kept += line,
         }
@@ -73,21 +107,49 @@ fn code(text: &str) -> String {
 
 #[test]
 fn only_test_items_are_skipped() {
-    let parts = ["mod a;\n", "#[cfg(test)]\nmod tests;\n", "impl A {\n", "    #[cfg(test)]\n    fn b() {\n        c();\n    }\n", "}\n"];
+    let parts = [
+        "mod a;\n",
+        "#[cfg(test)]\nmod tests;\n",
+        "impl A {\n",
+        "    #[cfg(test)]\n    fn b() {\n        c();\n    }\n",
+        "}\n",
+    ];
     assert_eq!(code(&parts.concat()), "mod a;\nimpl A {\n}\n");
 }
 
-/// Returns, for each top-level module of a crate, the other top-level modules that it imports outside its tests.
+/// Returns, for each top-level module of a crate, the other top-level modules that it imports
+/// outside its tests.
 fn imports(directory: &str) -> BTreeMap<String, BTreeSet<String>> {
     let mut imports: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for (file, text) in all().into_iter().filter(|(file, _)| !file.contains("tests")) {
-        let Some(path) = file.strip_prefix(directory) else { continue };
-        let modules: Vec<&str> = path.trim_end_matches(".rs").trim_end_matches("/mod").split('/').collect();
+    for (file, text) in all()
+        .into_iter()
+        .filter(|(file, _)| !file.contains("tests"))
+    {
+        let Some(path) = file.strip_prefix(directory) else {
+            continue;
+        };
+        let modules: Vec<&str> = path
+            .trim_end_matches(".rs")
+            .trim_end_matches("/mod")
+            .split('/')
+            .collect();
         let relative = format!("use {}", "super::".repeat(modules.len()));
-        for line in code(&text).lines().filter(|line| !line.trim_start().starts_with("//")) {
-            let paths = line.split("crate::").skip(1).chain(line.trim_start_matches("pub ").strip_prefix(&relative));
-            let used = paths.filter_map(|path| path.split(|c: char| !c.is_alphanumeric() && c != '_').next());
-            imports.entry(modules[0].into()).or_default().extend(used.filter(|used| *used != modules[0]).map(String::from));
+        for line in code(&text)
+            .lines()
+            .filter(|line| !line.trim_start().starts_with("//"))
+        {
+            let paths = line
+                .split("crate::")
+                .skip(1)
+                .chain(line.trim_start_matches("pub ").strip_prefix(&relative));
+            let used = paths.filter_map(|path| {
+                path.split(|c: char| !c.is_alphanumeric() && c != '_')
+                    .next()
+            });
+            imports
+                .entry(modules[0].into())
+                .or_default()
+                .extend(used.filter(|used| *used != modules[0]).map(String::from));
         }
     }
     imports
@@ -95,8 +157,11 @@ fn imports(directory: &str) -> BTreeMap<String, BTreeSet<String>> {
 
 #[test]
 fn every_file_has_a_module_comment() {
-    let bad: Vec<_> =
-        all().into_iter().filter(|(_, text)| !text.starts_with("//! ") || text.starts_with("//! To come")).map(|f| f.0).collect();
+    let bad: Vec<_> = all()
+        .into_iter()
+        .filter(|(_, text)| !text.starts_with("//! ") || text.starts_with("//! To come"))
+        .map(|f| f.0)
+        .collect();
     assert!(bad.is_empty(), "no module comment: {bad:?}");
 }
 
@@ -104,11 +169,21 @@ fn every_file_has_a_module_comment() {
 fn modules_do_not_import_each_other_in_cycles() {
     for directory in ACYCLIC.iter().chain(ACYCLIC_FILES) {
         let mut left = imports(directory);
-        assert!(left.values().any(|used| !used.is_empty()), "found no imports in {directory}");
-        while let Some(leaf) = left.keys().find(|module| left[*module].iter().all(|used| !left.contains_key(used))).cloned() {
+        assert!(
+            left.values().any(|used| !used.is_empty()),
+            "found no imports in {directory}"
+        );
+        while let Some(leaf) = left
+            .keys()
+            .find(|module| left[*module].iter().all(|used| !left.contains_key(used)))
+            .cloned()
+        {
             left.remove(&leaf);
         }
-        assert!(left.is_empty(), "these modules of {directory} are in a cycle or depend on one: {left:?}");
+        assert!(
+            left.is_empty(),
+            "these modules of {directory} are in a cycle or depend on one: {left:?}"
+        );
     }
 }
 
@@ -118,17 +193,31 @@ fn files_without_cycles_name_the_files_that_they_import() {
     for directory in ACYCLIC_FILES {
         let imports = imports(directory);
         for (file, used) in &imports {
-            assert!(used.iter().all(|name| imports.contains_key(name)), "{directory}{file}.rs imports {used:?}, which are not all files");
+            assert!(
+                used.iter().all(|name| imports.contains_key(name)),
+                "{directory}{file}.rs imports {used:?}, which are not all files"
+            );
         }
     }
 }
 
 #[test]
 fn state_machines_do_no_io_and_read_no_clock() {
-    let forbidden =
-        ["std::fs", "std::thread", "Instant::now", "SystemTime", "std::net::Tcp", "getrandom", "async ", "println!", "RandomState"];
+    let forbidden = [
+        "std::fs",
+        "std::thread",
+        "Instant::now",
+        "SystemTime",
+        "std::net::Tcp",
+        "getrandom",
+        "async ",
+        "println!",
+        "RandomState",
+    ];
     for (file, text) in all() {
-        if DETERMINISTIC.iter().any(|prefix| file.starts_with(prefix)) && !DOES_IO.iter().any(|prefix| file.starts_with(prefix)) {
+        if DETERMINISTIC.iter().any(|prefix| file.starts_with(prefix))
+            && !DOES_IO.iter().any(|prefix| file.starts_with(prefix))
+        {
             let code = code(&text);
             for word in forbidden {
                 assert!(!code.contains(word), "{file} contains {word}");
@@ -140,12 +229,23 @@ fn state_machines_do_no_io_and_read_no_clock() {
 #[test]
 fn unsafe_stays_where_it_is_needed() {
     for (file, text) in all() {
-        let uses = text.lines().filter(|l| !l.trim_start().starts_with("//")).any(|l| l.contains("unsafe "));
+        let uses = text
+            .lines()
+            .filter(|l| !l.trim_start().starts_with("//"))
+            .any(|l| l.contains("unsafe "));
         if file.starts_with("src/") && uses {
-            assert!(UNSAFE_ALLOWED.contains(&file.as_str()), "{file} uses unsafe");
-            let (blocks, reasons) =
-                (text.matches("unsafe {").count() + text.matches("unsafe impl").count(), text.matches("SAFETY:").count());
-            assert!(reasons >= blocks, "{file}: {blocks} unsafe blocks, {reasons} SAFETY comments");
+            assert!(
+                UNSAFE_ALLOWED.contains(&file.as_str()),
+                "{file} uses unsafe"
+            );
+            let (blocks, reasons) = (
+                text.matches("unsafe {").count() + text.matches("unsafe impl").count(),
+                text.matches("SAFETY:").count(),
+            );
+            assert!(
+                reasons >= blocks,
+                "{file}: {blocks} unsafe blocks, {reasons} SAFETY comments"
+            );
         }
     }
 }
@@ -154,18 +254,38 @@ fn unsafe_stays_where_it_is_needed() {
 fn the_client_and_loadgen_do_not_depend_on_the_server() {
     let crates = ["src/wire", "src/auth", "src/host", "src/client", "loadgen"];
     for directory in crates {
-        let manifest = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(directory).join("Cargo.toml")).unwrap();
+        let manifest = fs::read_to_string(
+            Path::new(env!("CARGO_MANIFEST_DIR"))
+                .join(directory)
+                .join("Cargo.toml"),
+        )
+        .unwrap();
         let manifest: toml::Table = manifest.parse().unwrap();
-        for name in manifest["dependencies"].as_table().unwrap().keys().filter(|name| name.starts_with("falconer")) {
-            assert!(crates.contains(&name.replace("falconer-", "src/").as_str()), "{directory} depends on {name}");
+        for name in manifest["dependencies"]
+            .as_table()
+            .unwrap()
+            .keys()
+            .filter(|name| name.starts_with("falconer"))
+        {
+            assert!(
+                crates.contains(&name.replace("falconer-", "src/").as_str()),
+                "{directory} depends on {name}"
+            );
         }
     }
 }
 
 #[test]
 fn the_library_exports_no_glob() {
-    for text in [include_str!("../src/lib.rs"), include_str!("../src/compat.rs")] {
-        assert_eq!(text.lines().find(|line| line.contains("falconer_") && line.contains("::*")), None);
+    for text in [
+        include_str!("../src/lib.rs"),
+        include_str!("../src/compat.rs"),
+    ] {
+        assert_eq!(
+            text.lines()
+                .find(|line| line.contains("falconer_") && line.contains("::*")),
+            None
+        );
     }
 }
 
@@ -173,24 +293,39 @@ fn the_library_exports_no_glob() {
 fn file_names_are_not_generic() {
     for (file, _) in all() {
         for empty in ["util", "helper", "manager", "common"] {
-            assert!(!file.contains(empty), "{file}: {empty} is too generic for a file name");
+            assert!(
+                !file.contains(empty),
+                "{file}: {empty} is too generic for a file name"
+            );
         }
     }
 }
 
-/// Every message quoted in the troubleshooting tables occurs in the sources. `...` stands for a variable part.
+/// Every message quoted in the troubleshooting tables occurs in the sources. `...` stands for a
+/// variable part.
 #[test]
 fn messages_quoted_in_troubleshooting_exist_in_the_sources() {
-    let sources: String = all().into_iter().filter(|(file, _)| file.starts_with("src/")).map(|(_, text)| code(&text)).collect();
+    let sources: String = all()
+        .into_iter()
+        .filter(|(file, _)| file.starts_with("src/"))
+        .map(|(_, text)| code(&text))
+        .collect();
     // Joins string literals that continue on the next line.
     let said: String = sources.split("\\\n").map(str::trim_start).collect();
     let page = include_str!("../docs/operating/troubleshooting.md");
-    let quotes: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next()).collect();
+    let quotes: Vec<&str> = page
+        .lines()
+        .filter_map(|line| line.strip_prefix("| `")?.split('`').next())
+        .collect();
     assert!(quotes.len() > 15);
     for quote in quotes {
         // This suffix comes from the operating system.
         let ours = quote.trim_end_matches(": Connection refused");
-        let missing: Vec<&str> = ours.split("...").map(str::trim).filter(|part| !said.contains(part)).collect();
+        let missing: Vec<&str> = ours
+            .split("...")
+            .map(str::trim)
+            .filter(|part| !said.contains(part))
+            .collect();
         assert!(missing.is_empty(), "{quote}: {missing:?}");
     }
 }

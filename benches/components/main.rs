@@ -1,8 +1,9 @@
-//! Microbenchmarks of the server's components, each a small fixed amount of work: codec, tree, write validation, commit
-//! ring, log batch, watch fan-out, snapshot chunk and whole loop iterations.
+//! Microbenchmarks of the server's components, each a small fixed amount of work: codec, tree,
+//! write validation, commit ring, log batch, watch fan-out, snapshot chunk and whole loop
+//! iterations.
 //!
-//! `cargo bench --bench components` times them with criterion, and `cargo test` runs each once. `components --run NAME COUNT` runs
-//! only one, COUNT times, for benches/instructions.
+//! `cargo bench --bench components` times them with criterion, and `cargo test` runs each once.
+//! `components --run NAME COUNT` runs only one, COUNT times, for benches/instructions.
 
 mod peer_frames;
 mod trees;
@@ -12,7 +13,8 @@ mod wires;
 use criterion::Criterion;
 use std::process::ExitCode;
 
-/// One iteration of a benchmark. The result depends on the work, so that the compiler cannot remove it.
+/// One iteration of a benchmark. The result depends on the work, so that the compiler cannot remove
+/// it.
 type Work = Box<dyn FnMut() -> usize>;
 
 /// Prepares a benchmark. This is not measured.
@@ -23,7 +25,10 @@ const COMPONENTS: [(&str, SetUp); 18] = [
     ("codec/encode-100-replies", wires::encode_replies),
     ("tree/read-100", trees::read),
     ("tree/apply-100-sets", trees::apply_sets),
-    ("tree/apply-100-creates-and-deletes", trees::apply_creates_and_deletes),
+    (
+        "tree/apply-100-creates-and-deletes",
+        trees::apply_creates_and_deletes,
+    ),
     ("tree/apply-multi-of-1000", trees::apply_multi),
     ("prepare/100-sets", trees::prepare_sets),
     ("prepare/100-sequential-creates", trees::prepare_creates),

@@ -1,12 +1,21 @@
 //! Authentication of peer frames.
 
 use criterion::{Criterion, Throughput};
-use falconer_core::peer::{FrameReceiver, PeerHandshake, PeerHello, PeerSecretKey, SessionKeys, frame_around};
+use falconer_core::peer::{
+    FrameReceiver, PeerHandshake, PeerHello, PeerSecretKey, SessionKeys, frame_around,
+};
 use std::hint::black_box;
 
 /// Performs a peer handshake and returns the session keys of both ends.
 fn session() -> Vec<SessionKeys> {
-    let us = |server| PeerHello { server, cluster: 7, has_history: true, incarnation: 9, uses: 1, reads: 2 };
+    let us = |server| PeerHello {
+        server,
+        cluster: 7,
+        has_history: true,
+        incarnation: 9,
+        uses: 1,
+        reads: 2,
+    };
     let mut said = Vec::new();
     let mut sides = [
         PeerHandshake::listen(us(1), vec![2], PeerSecretKey::none(), [2; 32]),
@@ -17,7 +26,11 @@ fn session() -> Vec<SessionKeys> {
         let (side, mut out) = (&mut sides[step % 2], Vec::new());
         while !said.is_empty() {
             let rest = said.split_off(side.wanted().min(said.len()));
-            keys.extend(side.receive(&said, &mut out).unwrap().map(|established| established.keys));
+            keys.extend(
+                side.receive(&said, &mut out)
+                    .unwrap()
+                    .map(|established| established.keys),
+            );
             said = rest;
         }
         said = out;
@@ -25,12 +38,20 @@ fn session() -> Vec<SessionKeys> {
     keys
 }
 
-/// Measures one peer frame: computing its MAC, copying it once as the kernel would, verifying it and parsing it.
+/// Measures one peer frame: computing its MAC, copying it once as the kernel would, verifying it
+/// and parsing it.
 pub(crate) fn measure(c: &mut Criterion) {
     let mut group = c.benchmark_group("peer-frame");
-    for (name, bytes) in [("heartbeat", 0), ("batch of 4 KiB", 4 << 10), ("batch of 256 KiB", 256 << 10)] {
+    for (name, bytes) in [
+        ("heartbeat", 0),
+        ("batch of 4 KiB", 4 << 10),
+        ("batch of 256 KiB", 256 << 10),
+    ] {
         let mut keys = session().into_iter();
-        let (mut receive, mut send) = (FrameReceiver::new(keys.next().unwrap().receive), keys.next().unwrap().send);
+        let (mut receive, mut send) = (
+            FrameReceiver::new(keys.next().unwrap().receive),
+            keys.next().unwrap().send,
+        );
         let batch = vec![7; bytes];
         let head = [&((21 + bytes) as u32).to_le_bytes()[..], &[9; 21]].concat();
         group.throughput(Throughput::Bytes(bytes.max(1) as u64));

@@ -1,4 +1,5 @@
-//! Benchmarks of the tree, write validation and watches. All use the same tree of 10,000 nodes in ten directories.
+//! Benchmarks of the tree, write validation and watches. All use the same tree of 10,000 nodes in
+//! ten directories.
 
 use crate::Work;
 use falconer_core::acl::identities::Identities;
@@ -41,7 +42,12 @@ struct TreeFixture {
 impl TreeFixture {
     fn new() -> TreeFixture {
         let spare = Some(AlignedBuf::with_capacity(BATCH_BYTES_POOLED));
-        let mut grown = TreeFixture { state: TreeState::new(false), builder: BatchBuilder::default(), spare, zxid: Zxid::begin(1) };
+        let mut grown = TreeFixture {
+            state: TreeState::new(false),
+            builder: BatchBuilder::default(),
+            spare,
+            zxid: Zxid::begin(1),
+        };
         for directory in 0..DIRECTORIES {
             grown.create(&format!("/tenant-{directory}"), directory as u32 + 1);
         }
@@ -55,27 +61,55 @@ impl TreeFixture {
     }
 
     fn push_op(&mut self, op: Op<'_>) {
-        let txn = Txn { zxid: self.zxid.next(), time_ms: 1, session: SESSION, origin: Origin::default(), op };
+        let txn = Txn {
+            zxid: self.zxid.next(),
+            time_ms: 1,
+            session: SESSION,
+            origin: Origin::default(),
+            op,
+        };
         if self.builder.count() == 512 || self.builder.push(&txn).is_err() {
             self.apply();
-            self.builder.push(&txn).expect("the transaction fits an empty batch");
+            self.builder
+                .push(&txn)
+                .expect("the transaction fits an empty batch");
         }
         self.zxid = self.zxid.next();
     }
 
     fn create(&mut self, path: &str, parent_creates: u32) {
         let path_hash = path::hash(path);
-        self.push(Change::Create { path, path_hash, data: Some(&DATA), acl: None, owner: 0, parent_creates, with_stat: false });
+        self.push(Change::Create {
+            path,
+            path_hash,
+            data: Some(&DATA),
+            acl: None,
+            owner: 0,
+            parent_creates,
+            with_stat: false,
+        });
     }
 
     fn apply(&mut self) {
         if self.builder.is_empty() {
             return;
         }
-        let batch = self.builder.close(1, Zxid::ZERO, 0, self.spare.take().expect("the buffer was returned"));
+        let batch = self.builder.close(
+            1,
+            Zxid::ZERO,
+            0,
+            self.spare.take().expect("the buffer was returned"),
+        );
         let mut applied = ApplyOutput::default();
         for txn in batch.txns() {
-            self.state.apply(txn, &mut applied, ApplyOptions { results: true, paths: true });
+            self.state.apply(
+                txn,
+                &mut applied,
+                ApplyOptions {
+                    results: true,
+                    paths: true,
+                },
+            );
         }
         drop(applied);
         self.spare = Some(batch.into_buffer());
@@ -85,8 +119,12 @@ impl TreeFixture {
 pub(crate) fn read() -> Work {
     let (grown, paths) = (TreeFixture::new(), hundred());
     Box::new(move || {
-        let found = paths.iter().map(|path| grown.state.find(path).expect("the node exists"));
-        found.map(|node| node.stat().version as usize + node.data().map_or(0, <[u8]>::len)).sum()
+        let found = paths
+            .iter()
+            .map(|path| grown.state.find(path).expect("the node exists"));
+        found
+            .map(|node| node.stat().version as usize + node.data().map_or(0, <[u8]>::len))
+            .sum()
     })
 }
 
@@ -94,7 +132,12 @@ pub(crate) fn apply_sets() -> Work {
     let (mut grown, paths) = (TreeFixture::new(), hundred());
     Box::new(move || {
         for path in &paths {
-            grown.push(Change::SetData { path, path_hash: path::hash(path), data: Some(&DATA), version: 1 });
+            grown.push(Change::SetData {
+                path,
+                path_hash: path::hash(path),
+                data: Some(&DATA),
+                version: 1,
+            });
         }
         grown.apply();
         grown.state.applied().0 as usize
@@ -103,7 +146,9 @@ pub(crate) fn apply_sets() -> Work {
 
 pub(crate) fn apply_creates_and_deletes() -> Work {
     let mut grown = TreeFixture::new();
-    let paths: Vec<String> = (0..50).map(|i| format!("/tenant-{}/more-{i}", i % DIRECTORIES)).collect();
+    let paths: Vec<String> = (0..50)
+        .map(|i| format!("/tenant-{}/more-{i}", i % DIRECTORIES))
+        .collect();
     let mut creates = (NODES / DIRECTORIES) as u32;
     Box::new(move || {
         // Five creates per directory, round-robin.
@@ -111,7 +156,12 @@ pub(crate) fn apply_creates_and_deletes() -> Work {
             grown.create(path, creates + (nth / DIRECTORIES) as u32 + 1);
         }
         creates += (paths.len() / DIRECTORIES) as u32;
-        paths.iter().for_each(|path| grown.push(Change::Delete { path, path_hash: path::hash(path) }));
+        paths.iter().for_each(|path| {
+            grown.push(Change::Delete {
+                path,
+                path_hash: path::hash(path),
+            })
+        });
         grown.apply();
         grown.state.node_count()
     })
@@ -125,9 +175,20 @@ pub(crate) fn apply_multi() -> Work {
     Box::new(move || {
         let creates = paths.iter().map(|path| {
             parent_creates += 1;
-            Change::Create { path, path_hash: path::hash(path), data: None, acl: None, owner: 0, parent_creates, with_stat: false }
+            Change::Create {
+                path,
+                path_hash: path::hash(path),
+                data: None,
+                acl: None,
+                owner: 0,
+                parent_creates,
+                with_stat: false,
+            }
         });
-        let deletes = paths.iter().map(|path| Change::Delete { path, path_hash: path::hash(path) });
+        let deletes = paths.iter().map(|path| Change::Delete {
+            path,
+            path_hash: path::hash(path),
+        });
         grown.push_op(Op::Multi(creates.chain(deletes).collect()));
         grown.apply();
         assert_eq!(grown.state.skipped_changes(), 0);
@@ -135,17 +196,27 @@ pub(crate) fn apply_multi() -> Work {
     })
 }
 
-/// Validates 100 `requests` in sequence, as the leader does, then clears the overlay as if they had been applied.
+/// Validates 100 `requests` in sequence, as the leader does, then clears the overlay as if they had
+/// been applied.
 fn plan(requests: impl Fn(usize) -> Request<'static> + 'static) -> Work {
-    let (grown, mut prepare, anonymous) = (TreeFixture::new(), Preparer::default(), Identities::default());
+    let (grown, mut prepare, anonymous) = (
+        TreeFixture::new(),
+        Preparer::default(),
+        Identities::default(),
+    );
     let mut zxid = grown.zxid;
     Box::new(move || {
         let mut bytes = 0;
         for i in 0..100 {
             zxid = zxid.next();
             let context = RequestContext::new(&grown.state, SESSION, &anonymous, zxid, 1);
-            bytes += match prepare.change(&context, &requests(i)).unwrap_or_else(|code| panic!("error {code}")) {
-                PlannedChange::Create { path, .. } | PlannedChange::SetData { path, .. } => path.len(),
+            bytes += match prepare
+                .change(&context, &requests(i))
+                .unwrap_or_else(|code| panic!("error {code}"))
+            {
+                PlannedChange::Create { path, .. } | PlannedChange::SetData { path, .. } => {
+                    path.len()
+                }
                 _ => unreachable!("creates and sets only"),
             };
         }
@@ -156,7 +227,11 @@ fn plan(requests: impl Fn(usize) -> Request<'static> + 'static) -> Work {
 
 pub(crate) fn prepare_sets() -> Work {
     let paths = hundred();
-    plan(move |i| Request::SetData { path: paths[i].clone().into(), data: Some(&DATA), version: -1 })
+    plan(move |i| Request::SetData {
+        path: paths[i].clone().into(),
+        data: Some(&DATA),
+        version: -1,
+    })
 }
 
 pub(crate) fn prepare_creates() -> Work {
@@ -183,7 +258,8 @@ pub(crate) fn watch_fan_out() -> Work {
     })
 }
 
-/// Writes one snapshot chunk of about 500 nodes. Starts a new snapshot when the last one is complete.
+/// Writes one snapshot chunk of about 500 nodes. Starts a new snapshot when the last one is
+/// complete.
 pub(crate) fn snapshot_piece() -> Work {
     let (mut grown, mut chunk) = (TreeFixture::new(), Vec::new());
     let mut walk = SnapshotEncoder::new(grown.state.publish());

@@ -1,5 +1,6 @@
-//! Benchmarks of whole loop iterations of a single-threaded server, from request bytes to response bytes. They include metrics
-//! collection, but not the clock reads and socket I/O of the event loop.
+//! Benchmarks of whole loop iterations of a single-threaded server, from request bytes to response
+//! bytes. They include metrics collection, but not the clock reads and socket I/O of the event
+//! loop.
 
 use crate::Work;
 use falconer_core::pipeline::solo::{SoloClient, SoloConfig, SoloServer};
@@ -12,8 +13,9 @@ use falconer_wire::request::{CreateRequest, OPEN_ACL, Request};
 const DATA: [u8; 100] = [7; 100];
 const PATH: &str = "/bench";
 const TURN_US: u64 = 20;
-/// Requests that a busy shard handles between two stats collections, which are one second apart. This determines the sampling rate
-/// during the benchmark. Debug builds measure nothing and use fewer.
+/// Requests that a busy shard handles between two stats collections, which are one second apart.
+/// This determines the sampling rate during the benchmark. Debug builds measure nothing and use
+/// fewer.
 const ANSWERS_PER_S: usize = if cfg!(debug_assertions) { 1000 } else { 50_000 };
 
 struct IterationBench {
@@ -23,7 +25,8 @@ struct IterationBench {
 }
 
 impl IterationBench {
-    /// Sets up a client that sends `request` `count` times per iteration, after one simulated second of warm-up.
+    /// Sets up a client that sends `request` `count` times per iteration, after one simulated
+    /// second of warm-up.
     fn of(request: &Request<'_>, count: usize) -> IterationBench {
         let config = SoloConfig {
             cluster: 1,
@@ -35,9 +38,18 @@ impl IterationBench {
         let mut server = SoloServer::start(config);
         let client = server.accept(0, [1; 16]);
         assert!(server.shake_hands(client, 0, &[0; 16], 5000) > 0);
-        let mut turns = IterationBench { server, client, requests: Vec::new() };
-        Request::Create(CreateRequest { path: PATH.into(), data: Some(&DATA), acl: OPEN_ACL, mode: CreateMode::Persistent })
-            .encode_frame(1, &mut turns.requests);
+        let mut turns = IterationBench {
+            server,
+            client,
+            requests: Vec::new(),
+        };
+        Request::Create(CreateRequest {
+            path: PATH.into(),
+            data: Some(&DATA),
+            acl: OPEN_ACL,
+            mode: CreateMode::Persistent,
+        })
+        .encode_frame(1, &mut turns.requests);
         assert!(turns.turn() > 0);
         turns.requests.clear();
         (0..100).for_each(|xid| request.encode_frame(xid, &mut turns.requests));
@@ -52,7 +64,8 @@ impl IterationBench {
         self.server.shards[0].begin_iteration(self.server.now.us);
     }
 
-    /// Runs one iteration in the order of `runtime`'s event loop. Returns the size of the responses in bytes.
+    /// Runs one iteration in the order of `runtime`'s event loop. Returns the size of the responses
+    /// in bytes.
     fn turn(&mut self) -> usize {
         self.begin();
         self.server.receive(self.client, &self.requests);
@@ -72,7 +85,11 @@ impl IterationBench {
     /// Collects the stats that a shard reports for metrics.
     fn take_stats(&mut self) -> usize {
         let shard = &mut self.server.shards[0];
-        let (figures, times, stages) = (shard.stats(), shard.meter().times().to_vec(), shard.meter().stages().to_vec());
+        let (figures, times, stages) = (
+            shard.stats(),
+            shard.meter().times().to_vec(),
+            shard.meter().stages().to_vec(),
+        );
         let (samples, slowest) = shard.take_samples();
         figures.sent() as usize + times.len() + stages.len() + samples.len() + slowest.len()
     }
@@ -83,8 +100,15 @@ fn turns(request: &Request<'_>, count: usize) -> Work {
     Box::new(move || turns.turn())
 }
 
-const READ: Request<'_> = Request::GetData { path: std::borrow::Cow::Borrowed(PATH), watch: false };
-const WRITE: Request<'_> = Request::SetData { path: std::borrow::Cow::Borrowed(PATH), data: Some(&DATA), version: -1 };
+const READ: Request<'_> = Request::GetData {
+    path: std::borrow::Cow::Borrowed(PATH),
+    watch: false,
+};
+const WRITE: Request<'_> = Request::SetData {
+    path: std::borrow::Cow::Borrowed(PATH),
+    data: Some(&DATA),
+    version: -1,
+};
 
 pub(crate) fn one_read() -> Work {
     turns(&READ, 1)

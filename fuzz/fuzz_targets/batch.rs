@@ -1,5 +1,6 @@
-//! Fuzzes batch validation. The hash is corrected first, so that the input reaches the checks of the offset table and the archived
-//! transactions. Every batch that passes must be fully readable in place.
+//! Fuzzes batch validation. The hash is corrected first, so that the input reaches the checks of
+//! the offset table and the archived transactions. Every batch that passes must be fully readable
+//! in place.
 #![no_main]
 
 use falconer::limits::BLOCK_BYTES;
@@ -11,15 +12,31 @@ use libfuzzer_sys::fuzz_target;
 
 fn change(change: &ArchivedChange<'_>) -> usize {
     match change {
-        ArchivedChange::Create { path, data, acl, .. } => {
-            let acl: usize = acl.iter().flat_map(|list| list.iter()).map(|a| a.scheme.chars().count() + a.id.chars().count()).sum();
-            path.chars().count() + data.iter().flat_map(|d| d.iter()).map(|b| usize::from(*b)).sum::<usize>() + acl
-        }
-        ArchivedChange::Delete { path, .. } | ArchivedChange::DeleteTree { path, .. } | ArchivedChange::CreateSkipped { path } => {
+        ArchivedChange::Create {
+            path, data, acl, ..
+        } => {
+            let acl: usize = acl
+                .iter()
+                .flat_map(|list| list.iter())
+                .map(|a| a.scheme.chars().count() + a.id.chars().count())
+                .sum();
             path.chars().count()
+                + data
+                    .iter()
+                    .flat_map(|d| d.iter())
+                    .map(|b| usize::from(*b))
+                    .sum::<usize>()
+                + acl
         }
-        ArchivedChange::SetData { path, data, .. } => path.chars().count() + data.iter().flat_map(|d| d.iter()).count(),
-        ArchivedChange::SetAcl { path, acl, .. } => path.chars().count() + acl.iter().flat_map(|list| list.iter()).count(),
+        ArchivedChange::Delete { path, .. }
+        | ArchivedChange::DeleteTree { path, .. }
+        | ArchivedChange::CreateSkipped { path } => path.chars().count(),
+        ArchivedChange::SetData { path, data, .. } => {
+            path.chars().count() + data.iter().flat_map(|d| d.iter()).count()
+        }
+        ArchivedChange::SetAcl { path, acl, .. } => {
+            path.chars().count() + acl.iter().flat_map(|list| list.iter()).count()
+        }
         ArchivedChange::Check | ArchivedChange::DeleteSkipped => 0,
     }
 }
@@ -28,7 +45,9 @@ fn read(txn: &ArchivedTxn<'_>) -> usize {
     match &txn.op {
         ArchivedOp::Change(one) => change(one),
         ArchivedOp::Multi(changes) => changes.iter().map(change).sum(),
-        ArchivedOp::MultiError { codes } => codes.iter().map(|c| c.to_native().0 as usize & 1).sum(),
+        ArchivedOp::MultiError { codes } => {
+            codes.iter().map(|c| c.to_native().0 as usize & 1).sum()
+        }
         _ => 0,
     }
 }

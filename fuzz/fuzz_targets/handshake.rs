@@ -1,4 +1,5 @@
-//! Fuzzes connection framing, both before the handshake (four-letter command, ConnectRequest or garbage) and after it.
+//! Fuzzes connection framing, both before the handshake (four-letter command, ConnectRequest or
+//! garbage) and after it.
 #![no_main]
 
 use falconer::admin::fourletter;
@@ -9,8 +10,14 @@ use falconer::wire::record::ConnectRequest;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {
-    let mut conn = ClientConn::new(ConnId::new(0, 1), "127.0.0.1:9".parse().expect("an address"), [0; 16], 0);
-    if let InputFrame::Whole(frame) = conn.frame(data, &ShardLimits::default(), fourletter::argument_bytes)
+    let mut conn = ClientConn::new(
+        ConnId::new(0, 1),
+        "127.0.0.1:9".parse().expect("an address"),
+        [0; 16],
+        0,
+    );
+    if let InputFrame::Whole(frame) =
+        conn.frame(data, &ShardLimits::default(), fourletter::argument_bytes)
         && let Ok(request) = ConnectRequest::decode(frame)
     {
         ConnectParams::of(&request);
@@ -20,7 +27,9 @@ fuzz_target!(|data: &[u8]| {
     }
     conn.phase = ConnPhase::Open;
     let mut rest = data;
-    while let InputFrame::Whole(frame) = conn.frame(rest, &ShardLimits::default(), fourletter::argument_bytes) {
+    while let InputFrame::Whole(frame) =
+        conn.frame(rest, &ShardLimits::default(), fourletter::argument_bytes)
+    {
         rest = &rest[4 + frame.len()..];
     }
 });

@@ -1,5 +1,6 @@
-//! Fuzzes startup on a corrupt data directory. The input selects the bytes to overwrite and whether to correct the checksums.
-//! Recovery, loading and the loss report must each return a result or an error.
+//! Fuzzes startup on a corrupt data directory. The input selects the bytes to overwrite and whether
+//! to correct the checksums. Recovery, loading and the loss report must each return a result or an
+//! error.
 #![no_main]
 
 use falconer::limits::BLOCK_BYTES;
@@ -25,7 +26,9 @@ fn corrupt(disk: &SimDisk, input: &mut Input<'_>) {
     let names = disk.list().expect("no fault");
     let choice = usize::from(input.u8());
     // The script may have deleted every file.
-    let Some(name) = choice.checked_rem(names.len()).map(|at| &names[at]) else { return };
+    let Some(name) = choice.checked_rem(names.len()).map(|at| &names[at]) else {
+        return;
+    };
     let mut bytes = disk.contents(name);
     let how = input.u8();
     if how == 0xff {
@@ -59,9 +62,17 @@ fuzz_target!(|data: &[u8]| {
     let _ = loss::describe_loss(&disk);
     if let Ok(found) = recovery::open(&disk) {
         let mut loader = SnapshotLoader::new(true);
-        if found.load_snapshot(&disk, |chunk| loader.push(chunk), |_, _| ()).is_ok() {
+        if found
+            .load_snapshot(&disk, |chunk| loader.push(chunk), |_, _| ())
+            .is_ok()
+        {
             let _ = loader.finish();
         }
-        let _ = found.replay(&disk, found.tail.zxid, |batch| assert!(batch.txns().len() > 0), |_, _| ());
+        let _ = found.replay(
+            &disk,
+            found.tail.zxid,
+            |batch| assert!(batch.txns().len() > 0),
+            |_, _| (),
+        );
     }
 });

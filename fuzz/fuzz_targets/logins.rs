@@ -1,4 +1,5 @@
-//! Fuzzes the parser of JAAS files, for both the server and the client section. A parsed section must survive a round trip.
+//! Fuzzes the parser of JAAS files, for both the server and the client section. A parsed section
+//! must survive a round trip.
 #![no_main]
 
 use falconer::config::SaslLogin;
@@ -7,12 +8,21 @@ use falconer::pipeline::sasl::SaslUsers;
 use libfuzzer_sys::fuzz_target;
 
 fn quoted(text: &str) -> String {
-    format!("\"{}\"", text.replace('\\', r"\\").replace('"', "\\\"").replace('\n', "\\n").replace('\r', "\\r"))
+    format!(
+        "\"{}\"",
+        text.replace('\\', r"\\")
+            .replace('"', "\\\"")
+            .replace('\n', "\\n")
+            .replace('\r', "\\r")
+    )
 }
 
 fn check_line(text: &str, error: &BadJaas) {
     if let BadJaas::Syntax(line) = error {
-        assert!((1..=text.matches('\n').count() + 1).contains(line), "{error}");
+        assert!(
+            (1..=text.matches('\n').count() + 1).contains(line),
+            "{error}"
+        );
     }
 }
 
@@ -21,22 +31,42 @@ fuzz_target!(|data: &[u8]| {
     match logins(&text, "Server") {
         Ok(found) => {
             let SaslUsers(users) = &found.users;
-            let users: String =
-                users.iter().map(|(name, password)| format!("{}={} ", quoted(&format!("user_{name}")), quoted(password))).collect();
+            let users: String = users
+                .iter()
+                .map(|(name, password)| {
+                    format!("{}={} ", quoted(&format!("user_{name}")), quoted(password))
+                })
+                .collect();
             let mut modules = format!("a.DigestLoginModule required {users};");
             if let Some(service) = &found.kerberos {
-                let (keytab, principal) =
-                    (service.keytab.to_str().expect("parsed from UTF-8"), service.principal.as_deref().unwrap_or("*"));
-                modules += &format!("a.Krb5LoginModule required keyTab={} principal={};", quoted(keytab), quoted(principal));
+                let (keytab, principal) = (
+                    service.keytab.to_str().expect("parsed from UTF-8"),
+                    service.principal.as_deref().unwrap_or("*"),
+                );
+                modules += &format!(
+                    "a.Krb5LoginModule required keyTab={} principal={};",
+                    quoted(keytab),
+                    quoted(principal)
+                );
             }
-            assert_eq!(logins(&format!("Server {{ {modules} }};"), "Server").as_ref(), Ok(&found));
+            assert_eq!(
+                logins(&format!("Server {{ {modules} }};"), "Server").as_ref(),
+                Ok(&found)
+            );
         }
         Err(error) => check_line(&text, &error),
     }
     match client_login(&text, "Client") {
         Ok(SaslLogin::Password { user, password }) => {
-            let again = format!("Client {{ DigestLoginModule required username={} password={}; }};", quoted(&user), quoted(&password));
-            assert_eq!(client_login(&again, "Client"), Ok(SaslLogin::Password { user, password }));
+            let again = format!(
+                "Client {{ DigestLoginModule required username={} password={}; }};",
+                quoted(&user),
+                quoted(&password)
+            );
+            assert_eq!(
+                client_login(&again, "Client"),
+                Ok(SaslLogin::Password { user, password })
+            );
         }
         Ok(SaslLogin::Kerberos) => {}
         Err(error) => check_line(&text, &error),

@@ -1,33 +1,58 @@
-//! Fuzzes peer framing with arbitrary fragmentation. Raw input must yield no frame, and the same input with valid MACs must be
-//! received unchanged. Every message that decodes must survive a round trip.
+//! Fuzzes peer framing with arbitrary fragmentation. Raw input must yield no frame, and the same
+//! input with valid MACs must be received unchanged. Every message that decodes must survive a
+//! round trip.
 #![no_main]
 
-use falconer::peer::{FrameReceiver, PeerFrame, PeerHandshake, PeerHello, PeerSecretKey, SessionKeys, frame_around};
+use falconer::peer::{
+    FrameReceiver, PeerFrame, PeerHandshake, PeerHello, PeerSecretKey, SessionKeys, frame_around,
+};
 use falconer::zab::message::PeerMessage;
 use libfuzzer_sys::fuzz_target;
 
 /// Performs a handshake and returns the session keys of the dialler and the listener.
 fn session() -> (SessionKeys, SessionKeys) {
-    let us = |server| PeerHello { server, cluster: 7, has_history: true, incarnation: 9, uses: 1, reads: 2 };
+    let us = |server| PeerHello {
+        server,
+        cluster: 7,
+        has_history: true,
+        incarnation: 9,
+        uses: 1,
+        reads: 2,
+    };
     let mut heard = vec![Vec::new()];
     let mut dials = PeerHandshake::dial(us(2), 1, PeerSecretKey::none(), [1; 32], &mut heard[0]);
     let mut listens = PeerHandshake::listen(us(1), vec![2], PeerSecretKey::none(), [2; 32]);
     let mut keys = Vec::new();
     for step in 0..4 {
-        let side = if step % 2 == 0 { &mut listens } else { &mut dials };
-        let (mut out, mut said) = (Vec::new(), heard.pop().expect("the other side has sent its message"));
+        let side = if step % 2 == 0 {
+            &mut listens
+        } else {
+            &mut dials
+        };
+        let (mut out, mut said) = (
+            Vec::new(),
+            heard.pop().expect("the other side has sent its message"),
+        );
         while !said.is_empty() {
             let rest = said.split_off(side.wanted().min(said.len()));
-            keys.extend(side.receive(&said, &mut out).expect("the handshake succeeds").map(|established| established.keys));
+            keys.extend(
+                side.receive(&said, &mut out)
+                    .expect("the handshake succeeds")
+                    .map(|established| established.keys),
+            );
             said = rest;
         }
         heard.push(out);
     }
     let dialled = keys.pop().expect("both sides complete the handshake");
-    (dialled, keys.pop().expect("both sides complete the handshake"))
+    (
+        dialled,
+        keys.pop().expect("both sides complete the handshake"),
+    )
 }
 
-/// Feeds `bytes` to a receiver, `piece` bytes at a time, and returns the frames received before the end or the first error.
+/// Feeds `bytes` to a receiver, `piece` bytes at a time, and returns the frames received before the
+/// end or the first error.
 fn read(mut bytes: &[u8], piece: usize) -> Vec<PeerFrame> {
     let mut receiver = FrameReceiver::new(session().1.receive);
     while !bytes.is_empty() {
@@ -47,14 +72,23 @@ fn read(mut bytes: &[u8], piece: usize) -> Vec<PeerFrame> {
 }
 
 fuzz_target!(|data: &[u8]| {
-    let Some((&[piece, fields, batch], bytes)) = data.split_first_chunk::<3>() else { return };
+    let Some((&[piece, fields, batch], bytes)) = data.split_first_chunk::<3>() else {
+        return;
+    };
     let piece = usize::from(piece) + 1;
-    assert!(read(bytes, piece).is_empty(), "a frame without a valid MAC was accepted");
+    assert!(
+        read(bytes, piece).is_empty(),
+        "a frame without a valid MAC was accepted"
+    );
     let mut keys = session().0;
     let (mut sealed, mut sent, mut rest) = (Vec::new(), Vec::new(), bytes);
     while !rest.is_empty() {
-        let fields = rest.split_off(..(usize::from(fields) + 1).min(rest.len())).expect("the range is in bounds");
-        let batch = rest.split_off(..usize::from(batch).min(rest.len())).expect("the range is in bounds");
+        let fields = rest
+            .split_off(..(usize::from(fields) + 1).min(rest.len()))
+            .expect("the range is in bounds");
+        let batch = rest
+            .split_off(..usize::from(batch).min(rest.len()))
+            .expect("the range is in bounds");
         let head = [&((fields.len() + batch.len()) as u32).to_le_bytes(), fields].concat();
         let (before, mac) = frame_around(&mut keys.send, &head, batch);
         sealed.extend([&before, &head[..], batch, &mac].concat());
@@ -63,7 +97,10 @@ fuzz_target!(|data: &[u8]| {
     let frames = read(&sealed, piece);
     assert_eq!(frames.len(), sent.len());
     for (PeerFrame { fields, batch }, (sent_fields, sent_batch)) in frames.into_iter().zip(sent) {
-        assert!(fields == sent_fields && batch.as_ref().map_or(&[][..], |batch| batch.bytes()) == sent_batch);
+        assert!(
+            fields == sent_fields
+                && batch.as_ref().map_or(&[][..], |batch| batch.bytes()) == sent_batch
+        );
         let message = match batch {
             Some(batch) => PeerMessage::with_batch(&fields, batch),
             None => PeerMessage::decode(&fields),

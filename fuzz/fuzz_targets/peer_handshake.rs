@@ -1,5 +1,5 @@
-//! Fuzzes both sides of the peer handshake with a peer that lacks the secret. The handshake must never succeed, and the bytes read
-//! and written must stay within `HANDSHAKE_BYTES_MAX`.
+//! Fuzzes both sides of the peer handshake with a peer that lacks the secret. The handshake must
+//! never succeed, and the bytes read and written must stay within `HANDSHAKE_BYTES_MAX`.
 #![no_main]
 
 use falconer::peer::{HANDSHAKE_BYTES_MAX, PeerHandshake, PeerHello, PeerSecretKey};
@@ -20,10 +20,33 @@ fn meet(mut handshake: PeerHandshake, mut said: &[u8], pieces: usize) {
 }
 
 fuzz_target!(|data: &[u8]| {
-    let Some((pieces, said)) = data.split_first() else { return };
-    let me = PeerHello { server: 1, cluster: 7, has_history: true, incarnation: 9, uses: 1, reads: 2 };
+    let Some((pieces, said)) = data.split_first() else {
+        return;
+    };
+    let me = PeerHello {
+        server: 1,
+        cluster: 7,
+        has_history: true,
+        incarnation: 9,
+        uses: 1,
+        reads: 2,
+    };
     let secret = PeerSecretKey::new(b"nobody in here knows it", None);
     let pieces = usize::from(*pieces).max(1);
-    meet(PeerHandshake::listen(me, vec![2, 3], secret.clone(), [5; 32]), said, pieces);
-    meet(PeerHandshake::dial(PeerHello { server: 3, ..me }, 1, secret, [5; 32], &mut Vec::new()), said, pieces);
+    meet(
+        PeerHandshake::listen(me, vec![2, 3], secret.clone(), [5; 32]),
+        said,
+        pieces,
+    );
+    meet(
+        PeerHandshake::dial(
+            PeerHello { server: 3, ..me },
+            1,
+            secret,
+            [5; 32],
+            &mut Vec::new(),
+        ),
+        said,
+        pieces,
+    );
 });

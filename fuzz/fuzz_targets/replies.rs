@@ -1,5 +1,5 @@
-//! Fuzzes the client's response decoding. The first byte selects the opcode, and the rest is decoded both as one record and as a
-//! stream. A record that decodes must survive a round trip.
+//! Fuzzes the client's response decoding. The first byte selects the opcode, and the rest is
+//! decoded both as one record and as a stream. A record that decodes must survive a round trip.
 #![no_main]
 
 use falconer::client::{ClientEvent, ClientSession, SessionTicket};
@@ -10,7 +10,8 @@ use falconer::wire::request::Request;
 use falconer::wire::response::{ReplyHeader, Response, WatchEvent};
 use libfuzzer_sys::fuzz_target;
 
-/// Maps a byte to an opcode. The four highest values stand for the extension opcodes whose responses have a body.
+/// Maps a byte to an opcode. The four highest values stand for the extension opcodes whose
+/// responses have a body.
 fn opcode(byte: u8) -> i32 {
     match byte {
         252 => opcode::FILTERED_LIST,
@@ -22,10 +23,14 @@ fn opcode(byte: u8) -> i32 {
 }
 
 fn record(op: i32, data: &[u8]) {
-    let Ok(response) = Response::decode(op, &mut JuteReader::new(data)) else { return };
+    let Ok(response) = Response::decode(op, &mut JuteReader::new(data)) else {
+        return;
+    };
     let (mut once, mut twice) = (Vec::new(), Vec::new());
     response.encode(&mut once);
-    Response::decode(op, &mut JuteReader::new(&once)).expect("an encoded response decodes").encode(&mut twice);
+    Response::decode(op, &mut JuteReader::new(&once))
+        .expect("an encoded response decodes")
+        .encode(&mut twice);
     assert_eq!(once, twice);
 }
 
@@ -33,15 +38,27 @@ fn stream(data: &[u8]) {
     let mut session = ClientSession::new(SessionTicket::default(), 5000);
     (0..4).for_each(|_| {
         session.send(&Request::Ping);
-        session.send(&Request::GetData { path: "/".into(), watch: true });
+        session.send(&Request::GetData {
+            path: "/".into(),
+            watch: true,
+        });
     });
     for piece in data.chunks(7) {
         session.receive(piece);
         loop {
             match session.next_event() {
                 Ok(Some(ClientEvent::Reply(reply))) => {
-                    let _ = (reply.stat(), reply.data_and_stat(), reply.path(), reply.path_and_stat());
-                    let _ = (reply.children(), reply.children_and_stat(), reply.children_page());
+                    let _ = (
+                        reply.stat(),
+                        reply.data_and_stat(),
+                        reply.path(),
+                        reply.path_and_stat(),
+                    );
+                    let _ = (
+                        reply.children(),
+                        reply.children_and_stat(),
+                        reply.children_page(),
+                    );
                 }
                 Ok(Some(_)) => {}
                 Ok(None) => break,
@@ -52,7 +69,9 @@ fn stream(data: &[u8]) {
 }
 
 fuzz_target!(|data: &[u8]| {
-    let Some((op, data)) = data.split_first() else { return };
+    let Some((op, data)) = data.split_first() else {
+        return;
+    };
     record(opcode(*op), data);
     let _ = ConnectResponse::decode(data);
     let mut reader = JuteReader::new(data);

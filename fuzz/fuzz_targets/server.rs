@@ -1,6 +1,7 @@
-//! Runs a whole server against a hostile client. The input scripts what that client sends on several connections, with its timing
-//! and fragmentation. The server must not panic and must stay within its limits (`server::check_bounds`). A bystander client on each
-//! shard must see no effect on its connection, requests, watches or ephemeral nodes.
+//! Runs a whole server against a hostile client. The input scripts what that client sends on
+//! several connections, with its timing and fragmentation. The server must not panic and must stay
+//! within its limits (`server::check_bounds`). A bystander client on each shard must see no effect
+//! on its connection, requests, watches or ephemeral nodes.
 #![no_main]
 
 use falconer::server::solo::{SoloClient, SoloServer};
@@ -16,11 +17,25 @@ use libfuzzer_sys::fuzz_target;
 use std::borrow::Cow;
 
 const OPCODES: &[i32] = &[
-    500, 501, 502, 503, 504, 505, 506, 2000, 1, 2, 3, 4, 5, 6, 7, 8, 9, 11, 12, 13, 14, 15, 16, 17, 18, 19, 21, 22, 100, 101, 103, 104,
-    105, 106, 107, -11, -10, -12, 0, 20,
+    500, 501, 502, 503, 504, 505, 506, 2000, 1, 2, 3, 4, 5, 6, 7, 8, 9, 11, 12, 13, 14, 15, 16, 17,
+    18, 19, 21, 22, 100, 101, 103, 104, 105, 106, 107, -11, -10, -12, 0, 20,
 ];
-const PATHS: &[&str] =
-    &["/", "/a", "/a/b", "/c", "/c/s-", "/quiet", "/quiet/n", "/quiet/e", "/calm", "/calm/n", "/zookeeper/config", "/a/", "bad", ""];
+const PATHS: &[&str] = &[
+    "/",
+    "/a",
+    "/a/b",
+    "/c",
+    "/c/s-",
+    "/quiet",
+    "/quiet/n",
+    "/quiet/e",
+    "/calm",
+    "/calm/n",
+    "/zookeeper/config",
+    "/a/",
+    "bad",
+    "",
+];
 /// Maximum number of steps in one script.
 const STEPS_MAX: usize = 400;
 /// Digest credentials that protect the bystanders' nodes.
@@ -39,16 +54,42 @@ impl Bystander {
     fn new(server: &mut SoloServer, shard: usize, base: &str) -> Bystander {
         let client = server::session(server, shard, [0xb5; 16]);
         let (changing, ephemeral) = (format!("{base}/n"), format!("{base}/e"));
-        let mut bystander = Bystander { client, changing, ephemeral, value: 0, xid: 0 };
-        server.send(client, -4, &Request::Auth { scheme: "digest".into(), credentials: Some(SECRET) });
+        let mut bystander = Bystander {
+            client,
+            changing,
+            ephemeral,
+            value: 0,
+            xid: 0,
+        };
+        server.send(
+            client,
+            -4,
+            &Request::Auth {
+                scheme: "digest".into(),
+                credentials: Some(SECRET),
+            },
+        );
         let mut acl = vec![0, 0, 0, 1, 0, 0, 0, 31];
         for text in ["auth", ""] {
             falconer::wire::jute::write_string(&mut acl, text);
         }
         let acl = AclList::from_encoded(&acl).expect("a list of one");
         let (persistent, ephemeral) = (CreateMode::Persistent, CreateMode::Ephemeral);
-        for (path, mode) in [(base, persistent), (&bystander.changing, persistent), (&bystander.ephemeral, ephemeral)] {
-            server.send(client, 1, &Request::Create(CreateRequest { path: path.into(), data: Some(&[0; 4]), acl, mode }));
+        for (path, mode) in [
+            (base, persistent),
+            (&bystander.changing, persistent),
+            (&bystander.ephemeral, ephemeral),
+        ] {
+            server.send(
+                client,
+                1,
+                &Request::Create(CreateRequest {
+                    path: path.into(),
+                    data: Some(&[0; 4]),
+                    acl,
+                    mode,
+                }),
+            );
         }
         server.settle();
         assert!(bystander.frames(server).iter().all(|f| f.0.err == Code::OK));
@@ -56,20 +97,26 @@ impl Bystander {
     }
 
     fn frames(&mut self, server: &mut SoloServer) -> Vec<(ReplyHeader, Vec<u8>)> {
-        assert!(!server.is_closed(self.client), "the bystander's connection was closed");
+        assert!(
+            !server.is_closed(self.client),
+            "the bystander's connection was closed"
+        );
         let bytes = server.take_received(self.client);
         let (mut rest, mut frames) = (&bytes[..], Vec::new());
         while let Some((len, tail)) = rest.split_first_chunk::<4>() {
             let (frame, tail) = tail.split_at(u32::from_be_bytes(*len) as usize);
             let mut reader = JuteReader::new(frame);
-            frames.push((ReplyHeader::decode(&mut reader).expect("a header"), reader.rest().to_vec()));
+            frames.push((
+                ReplyHeader::decode(&mut reader).expect("a header"),
+                reader.rest().to_vec(),
+            ));
             rest = tail;
         }
         frames
     }
 
-    /// Sends a ping, a read with a watch, a write, a read, and an exists for the ephemeral node. The responses must arrive in that
-    /// order, with the watch event before the write's response.
+    /// Sends a ping, a read with a watch, a write, a read, and an exists for the ephemeral node.
+    /// The responses must arrive in that order, with the watch event before the write's response.
     fn check(&mut self, server: &mut SoloServer) {
         let (before, after) = (self.value.to_be_bytes(), (self.value + 1).to_be_bytes());
         let version = self.value as i32;
@@ -78,15 +125,50 @@ impl Bystander {
         let [read, write, again, alive] = [self.xid, self.xid + 1, self.xid + 2, self.xid + 3];
         let path = || self.changing.as_str().into();
         server.send(self.client, -2, &Request::Ping);
-        server.send(self.client, read, &Request::GetData { path: path(), watch: true });
-        server.send(self.client, write, &Request::SetData { path: path(), data: Some(&after), version });
-        server.send(self.client, again, &Request::GetData { path: path(), watch: false });
-        server.send(self.client, alive, &Request::Exists { path: self.ephemeral.as_str().into(), watch: false });
+        server.send(
+            self.client,
+            read,
+            &Request::GetData {
+                path: path(),
+                watch: true,
+            },
+        );
+        server.send(
+            self.client,
+            write,
+            &Request::SetData {
+                path: path(),
+                data: Some(&after),
+                version,
+            },
+        );
+        server.send(
+            self.client,
+            again,
+            &Request::GetData {
+                path: path(),
+                watch: false,
+            },
+        );
+        server.send(
+            self.client,
+            alive,
+            &Request::Exists {
+                path: self.ephemeral.as_str().into(),
+                watch: false,
+            },
+        );
         server.settle();
         let frames = self.frames(server);
         let heads: Vec<_> = frames.iter().map(|f| (f.0.xid, f.0.err)).collect();
-        assert_eq!(heads, [-2, read, -1, write, again, alive].map(|xid| (xid, Code::OK)));
-        assert_eq!(JuteReader::new(&frames[1].1).buffer(), Ok(Some(&before[..])));
+        assert_eq!(
+            heads,
+            [-2, read, -1, write, again, alive].map(|xid| (xid, Code::OK))
+        );
+        assert_eq!(
+            JuteReader::new(&frames[1].1).buffer(),
+            Ok(Some(&before[..]))
+        );
         assert_eq!(JuteReader::new(&frames[4].1).buffer(), Ok(Some(&after[..])));
     }
 }
@@ -98,24 +180,58 @@ fn plausible(input: &mut Input<'_>, frame: &mut Vec<u8>) {
     let len = usize::from(input.u8());
     let data = (flag & 2 != 0).then(|| input.bytes(len));
     let watch = flag & 1 != 0;
-    let create = CreateRequest { path: path.clone(), data, acl: OPEN_ACL, mode: number.rem_euclid(8).into() };
+    let create = CreateRequest {
+        path: path.clone(),
+        data,
+        acl: OPEN_ACL,
+        mode: number.rem_euclid(8).into(),
+    };
     let request = match flag >> 2 & 31 {
         0..=4 => Request::Create(create),
         5 => Request::Create2(create),
-        6 => Request::CreateContainer(CreateRequest { mode: CreateMode::Container, ..create }),
-        7 => Request::CreateTtl(CreateRequest { mode: (5 + (number & 1)).into(), ..create }, i64::from(number) * 100),
-        8..=10 => Request::Delete { path, version: number.min(2) },
-        11 | 12 => Request::SetData { path, data, version: number.clamp(-1, 2) },
+        6 => Request::CreateContainer(CreateRequest {
+            mode: CreateMode::Container,
+            ..create
+        }),
+        7 => Request::CreateTtl(
+            CreateRequest {
+                mode: (5 + (number & 1)).into(),
+                ..create
+            },
+            i64::from(number) * 100,
+        ),
+        8..=10 => Request::Delete {
+            path,
+            version: number.min(2),
+        },
+        11 | 12 => Request::SetData {
+            path,
+            data,
+            version: number.clamp(-1, 2),
+        },
         13 => Request::GetData { path, watch },
         14 => Request::GetChildren2 { path, watch },
         15 => Request::Exists { path, watch },
         16 => Request::Sync { path },
-        17 => Request::AddWatch { path, mode: number & 3 },
-        18 => Request::RemoveWatches { path, kind: number & 7 },
-        19 => Request::SetAcl { path, acl: OPEN_ACL, version: -1 },
+        17 => Request::AddWatch {
+            path,
+            mode: number & 3,
+        },
+        18 => Request::RemoveWatches {
+            path,
+            kind: number & 7,
+        },
+        19 => Request::SetAcl {
+            path,
+            acl: OPEN_ACL,
+            version: -1,
+        },
         20 => Request::CloseSession,
         21 => Request::GetEphemerals { prefix: path },
-        22 => Request::Auth { scheme: "digest".into(), credentials: Some(input.bytes(len)) },
+        22 => Request::Auth {
+            scheme: "digest".into(),
+            credentials: Some(input.bytes(len)),
+        },
         23 => Request::WhoAmI,
         24 => Request::GetAllChildrenNumber { path },
         25 => Request::GetAcl { path },
@@ -128,17 +244,48 @@ fn plausible(input: &mut Input<'_>, frame: &mut Vec<u8>) {
 }
 
 /// Generates a request from Falconer's protocol extensions.
-fn extension<'a>(which: u8, path: Cow<'a, str>, create: CreateRequest<'a>, number: i32, watch: bool) -> ExtensionRequest<'a> {
-    let (version, filter) =
-        (number.clamp(-1, 2), [ChildFilter::All, ChildFilter::Persistent, ChildFilter::Ephemeral][number.rem_euclid(3) as usize]);
+fn extension<'a>(
+    which: u8,
+    path: Cow<'a, str>,
+    create: CreateRequest<'a>,
+    number: i32,
+    watch: bool,
+) -> ExtensionRequest<'a> {
+    let (version, filter) = (
+        number.clamp(-1, 2),
+        [
+            ChildFilter::All,
+            ChildFilter::Persistent,
+            ChildFilter::Ephemeral,
+        ][number.rem_euclid(3) as usize],
+    );
     match which % 8 {
-        0 | 1 => ExtensionRequest::RemoveRecursive { path, nodes_max: number.rem_euclid(8) as u32 },
+        0 | 1 => ExtensionRequest::RemoveRecursive {
+            path,
+            nodes_max: number.rem_euclid(8) as u32,
+        },
         2 => ExtensionRequest::CreateIfNotExists(create),
         3 => ExtensionRequest::TryRemove { path, version },
-        4 => ExtensionRequest::FilteredList { path, watch, filter },
-        5 => ExtensionRequest::ListWithStatsAndData { path, watch, filter, stats: number & 1 != 0, data: number & 2 != 0 },
+        4 => ExtensionRequest::FilteredList {
+            path,
+            watch,
+            filter,
+        },
+        5 => ExtensionRequest::ListWithStatsAndData {
+            path,
+            watch,
+            filter,
+            stats: number & 1 != 0,
+            data: number & 2 != 0,
+        },
         6 => ExtensionRequest::CheckNotExists { path, version },
-        _ => ExtensionRequest::ChildrenPage(ChildrenPageRequest { path, after: "a".into(), names_max: number, bytes_max: 0, watch }),
+        _ => ExtensionRequest::ChildrenPage(ChildrenPageRequest {
+            path,
+            after: "a".into(),
+            names_max: number,
+            bytes_max: 0,
+            watch,
+        }),
     }
 }
 
@@ -150,13 +297,37 @@ fn multi(input: &mut Input<'_>, frame: &mut Vec<u8>) {
     for path in &paths {
         let version = i32::from(input.u8() as i8).clamp(-1, 2);
         ops.push(match input.u8() % 8 {
-            0 | 1 => Request::Create(CreateRequest { path: (*path).into(), data: None, acl: OPEN_ACL, mode: version.rem_euclid(4).into() }),
-            2 => Request::Delete { path: (*path).into(), version },
-            3 => Request::SetData { path: (*path).into(), data: Some(b"m"), version },
-            4 => Request::Extension(ExtensionRequest::RemoveRecursive { path: (*path).into(), nodes_max: 9 }),
-            5 => Request::Extension(ExtensionRequest::CheckNotExists { path: (*path).into(), version }),
-            6 => Request::Extension(ExtensionRequest::TryRemove { path: (*path).into(), version }),
-            _ => Request::Check { path: (*path).into(), version },
+            0 | 1 => Request::Create(CreateRequest {
+                path: (*path).into(),
+                data: None,
+                acl: OPEN_ACL,
+                mode: version.rem_euclid(4).into(),
+            }),
+            2 => Request::Delete {
+                path: (*path).into(),
+                version,
+            },
+            3 => Request::SetData {
+                path: (*path).into(),
+                data: Some(b"m"),
+                version,
+            },
+            4 => Request::Extension(ExtensionRequest::RemoveRecursive {
+                path: (*path).into(),
+                nodes_max: 9,
+            }),
+            5 => Request::Extension(ExtensionRequest::CheckNotExists {
+                path: (*path).into(),
+                version,
+            }),
+            6 => Request::Extension(ExtensionRequest::TryRemove {
+                path: (*path).into(),
+                version,
+            }),
+            _ => Request::Check {
+                path: (*path).into(),
+                version,
+            },
         });
     }
     let raw = MultiOps::encode_ops(&ops);
@@ -180,7 +351,12 @@ struct Hostile {
 }
 
 impl Hostile {
-    fn step(&mut self, server: &mut SoloServer, bystanders: &mut [Bystander], input: &mut Input<'_>) {
+    fn step(
+        &mut self,
+        server: &mut SoloServer,
+        bystanders: &mut [Bystander],
+        input: &mut Input<'_>,
+    ) {
         let choice = input.u8();
         let who = usize::from(choice >> 6) % 3;
         let client = self.clients[who];
@@ -195,18 +371,32 @@ impl Hostile {
             9 => server.settle(),
             10 => {
                 server.wait(u64::from(input.u8()) * 20);
-                bystanders.iter_mut().for_each(|bystander| bystander.check(server));
+                bystanders
+                    .iter_mut()
+                    .for_each(|bystander| bystander.check(server));
             }
-            11 => bystanders.iter_mut().for_each(|bystander| bystander.check(server)),
+            11 => bystanders
+                .iter_mut()
+                .for_each(|bystander| bystander.check(server)),
             12 => {
                 server.hang_up(client);
-                self.clients[who] = server.accept(usize::from(input.u8()) % SHARDS, [1 + who as u8; 16]);
+                self.clients[who] =
+                    server.accept(usize::from(input.u8()) % SHARDS, [1 + who as u8; 16]);
             }
             13 => {
-                let [session, password] = [self.sessions[usize::from(input.u8()) % 3], i64::from(input.u8())];
+                let [session, password] = [
+                    self.sessions[usize::from(input.u8()) % 3],
+                    i64::from(input.u8()),
+                ];
                 let session = if password & 1 == 0 { session } else { 0 };
                 let entropy = [1 + who as u8; 16];
-                if let Some((fresh, session)) = server::connect(server, usize::from(input.u8()) % SHARDS, session, entropy, entropy) {
+                if let Some((fresh, session)) = server::connect(
+                    server,
+                    usize::from(input.u8()) % SHARDS,
+                    session,
+                    entropy,
+                    entropy,
+                ) {
                     (self.clients[who], self.sessions[who]) = (fresh, session);
                 }
             }
@@ -224,9 +414,16 @@ impl Hostile {
 
 fuzz_target!(|data: &[u8]| {
     let mut server = server::start(1, false);
-    let mut bystanders = [(0, "/quiet"), (1, "/calm")].map(|(shard, base)| Bystander::new(&mut server, shard, base));
-    let connected = [0, 1, 0].map(|shard| server::connect(&mut server, shard, 0, [0; 16], [shard as u8 + 1; 16]).expect("a new session"));
-    let mut hostile = Hostile { clients: connected.map(|c| c.0), sessions: connected.map(|c| c.1) };
+    let mut bystanders =
+        [(0, "/quiet"), (1, "/calm")].map(|(shard, base)| Bystander::new(&mut server, shard, base));
+    let connected = [0, 1, 0].map(|shard| {
+        server::connect(&mut server, shard, 0, [0; 16], [shard as u8 + 1; 16])
+            .expect("a new session")
+    });
+    let mut hostile = Hostile {
+        clients: connected.map(|c| c.0),
+        sessions: connected.map(|c| c.1),
+    };
     let mut input = Input(data);
     for _ in 0..STEPS_MAX {
         if input.is_empty() {
@@ -234,5 +431,7 @@ fuzz_target!(|data: &[u8]| {
         }
         hostile.step(&mut server, &mut bystanders, &mut input);
     }
-    bystanders.iter_mut().for_each(|bystander| bystander.check(&mut server));
+    bystanders
+        .iter_mut()
+        .for_each(|bystander| bystander.check(&mut server));
 });

@@ -1,4 +1,5 @@
-//! Reads the input as a snapshot file, which must yield chunks or an error. The checksums are corrected if the first byte is even.
+//! Reads the input as a snapshot file, which must yield chunks or an error. The checksums are
+//! corrected if the first byte is even.
 #![no_main]
 
 use falconer::log::disk::Disk;
@@ -9,7 +10,9 @@ use falconer_fuzz::{history, sums};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {
-    let Some((how, data)) = data.split_first() else { return };
+    let Some((how, data)) = data.split_first() else {
+        return;
+    };
     let mut bytes = data.to_vec();
     if how % 2 == 0 {
         sums::snapshot(&mut bytes);
@@ -19,7 +22,13 @@ fuzz_target!(|data: &[u8]| {
     let file = disk.create(&name).expect("no fault");
     disk.write_at(&file, 0, &bytes).expect("no fault");
     let mut payload = 0;
-    let read = snapshot::read(&disk, &name, history::CLUSTER, |chunk| payload += chunk.len(), |_| ());
+    let read = snapshot::read(
+        &disk,
+        &name,
+        history::CLUSTER,
+        |chunk| payload += chunk.len(),
+        |_| (),
+    );
     assert!(payload <= bytes.len());
     if let Ok(pointer) = read {
         assert_eq!(pointer.bytes, bytes.len() as u64);

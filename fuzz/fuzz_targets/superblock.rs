@@ -1,4 +1,5 @@
-//! Splits the input into superblock copies. The bits of the first byte select the copies whose checksums are corrected.
+//! Splits the input into superblock copies. The bits of the first byte select the copies whose
+//! checksums are corrected.
 #![no_main]
 
 use falconer::limits::BLOCK_BYTES;
@@ -9,7 +10,9 @@ use falconer_fuzz::sums;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {
-    let Some((how, data)) = data.split_first() else { return };
+    let Some((how, data)) = data.split_first() else {
+        return;
+    };
     let all = FILES.len() * COPIES;
     let mut copies = vec![0; all * BLOCK_BYTES];
     let piece = (data.len() / all).clamp(1, BLOCK_BYTES);
@@ -29,7 +32,13 @@ fuzz_target!(|data: &[u8]| {
         if superblock.sequence == u64::MAX {
             return; // No real server reaches this sequence number, and it has no successor.
         }
-        superblock.successor().write(&disk, spare).expect("no fault");
-        assert_eq!(Superblock::read(&disk).map(|found| found.map(|f| f.0)), Ok(Some(superblock.successor())));
+        superblock
+            .successor()
+            .write(&disk, spare)
+            .expect("no fault");
+        assert_eq!(
+            Superblock::read(&disk).map(|found| found.map(|f| f.0)),
+            Ok(Some(superblock.successor()))
+        );
     }
 });

@@ -1,4 +1,5 @@
-//! Imports a ZooKeeper snapshot and log with valid checksums. If the converted records load, they must contain every node.
+//! Imports a ZooKeeper snapshot and log with valid checksums. If the converted records load, they
+//! must contain every node.
 #![no_main]
 
 use falconer::tree::snapshot::SnapshotLoader;
@@ -9,7 +10,9 @@ use std::convert::Infallible;
 use std::io::{Cursor, Read};
 
 fuzz_target!(|data: &[u8]| {
-    let Some((len, rest)) = data.split_first_chunk::<2>() else { return };
+    let Some((len, rest)) = data.split_first_chunk::<2>() else {
+        return;
+    };
     let (body, entries) = rest.split_at(usize::from(u16::from_be_bytes(*len)).min(rest.len()));
     let (snapshot, log) = (zookeeper_snapshot(body), zookeeper_log(entries));
     let files = ZkDataFiles::among(["snapshot.0", "log.1"].map(String::from));
@@ -17,9 +20,14 @@ fuzz_target!(|data: &[u8]| {
         let bytes = if name == "log.1" { &log } else { &snapshot };
         Ok(Box::new(Cursor::new(bytes.clone())) as Box<dyn Read>)
     };
-    let Ok(history) = load(&files, &mut open) else { return };
+    let Ok(history) = load(&files, &mut open) else {
+        return;
+    };
     let mut loader = SnapshotLoader::new(true);
-    let records = ZkTreeRecords { tree: &history.tree, zxid: history.last };
+    let records = ZkTreeRecords {
+        tree: &history.tree,
+        zxid: history.last,
+    };
     let Ok(_) = records.write(|piece| {
         loader.push(piece);
         Ok::<_, Infallible>(())

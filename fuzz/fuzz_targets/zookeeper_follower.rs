@@ -1,5 +1,6 @@
-//! Fuzzes the messages of a ZooKeeper follower after a valid handshake, and ZooKeeper's election messages. Falconer's own clients must
-//! be unaffected, unless the follower takes over their sessions.
+//! Fuzzes the messages of a ZooKeeper follower after a valid handshake, and ZooKeeper's election
+//! messages. Falconer's own clients must be unaffected, unless the follower takes over their
+//! sessions.
 #![no_main]
 
 use falconer::pipeline::learners::ZkLearnersConfig;
@@ -13,13 +14,24 @@ use falconer::zookeeper::packet::ZkLearnerPacket;
 use falconer_fuzz::server;
 use libfuzzer_sys::fuzz_target;
 
-const CONFIG: ZkLearnersConfig = ZkLearnersConfig { server: 1, shard: 1, boot: 1, ping_ms: 500, greeting_ms: 5000, silence_ms: 3000 };
+const CONFIG: ZkLearnersConfig = ZkLearnersConfig {
+    server: 1,
+    shard: 1,
+    boot: 1,
+    ping_ms: 500,
+    greeting_ms: 5000,
+    silence_ms: 3000,
+};
 /// The session of the follower's only client.
 const SESSION: i64 = 5 << 56 | 1;
 const CREATE_SESSION: i32 = -10;
 
 fn say(server: &mut SoloServer, link: ConnId, said: ZkLearnerPacket) {
-    server.learners.as_mut().expect("learners are enabled").take(link, said);
+    server
+        .learners
+        .as_mut()
+        .expect("learners are enabled")
+        .take(link, said);
 }
 
 fn follow(server: &mut SoloServer) -> ConnId {
@@ -29,10 +41,23 @@ fn follow(server: &mut SoloServer) -> ConnId {
     learners.lead(Some(last.epoch()));
     let link = learners.accept("127.0.0.1:5000".into());
     let record = 4000i32.to_be_bytes().to_vec();
-    let request = ZkLearnerPacket::Request { session: SESSION, cxid: 0, opcode: CREATE_SESSION, identities: vec![0; 4], record };
-    for said in
-        [ZkLearnerPacket::Info { server: 5, observes: true, epoch: 0 }, ZkLearnerPacket::AckEpoch { last }, ZkLearnerPacket::Ack, request]
-    {
+    let request = ZkLearnerPacket::Request {
+        session: SESSION,
+        cxid: 0,
+        opcode: CREATE_SESSION,
+        identities: vec![0; 4],
+        record,
+    };
+    for said in [
+        ZkLearnerPacket::Info {
+            server: 5,
+            observes: true,
+            epoch: 0,
+        },
+        ZkLearnerPacket::AckEpoch { last },
+        ZkLearnerPacket::Ack,
+        request,
+    ] {
         say(server, link, said);
     }
     server.settle();
@@ -50,13 +75,25 @@ fuzz_target!(|data: &[u8]| {
     while let Ok(said) = ZkLearnerPacket::read(&mut input) {
         say(&mut server, link, said);
         server.settle();
-        let _ = server.learners.as_mut().expect("learners are enabled").take_effects();
+        let _ = server
+            .learners
+            .as_mut()
+            .expect("learners are enabled")
+            .take_effects();
     }
     if !server.is_closed(client) {
         server.take_received(client);
-        let create = CreateRequest { path: "/here-".into(), data: None, acl: OPEN_ACL, mode: CreateMode::EphemeralSequential };
+        let create = CreateRequest {
+            path: "/here-".into(),
+            data: None,
+            acl: OPEN_ACL,
+            mode: CreateMode::EphemeralSequential,
+        };
         server.send(client, 1, &Request::Create(create));
         server.settle();
-        assert!(!server.take_received(client).is_empty(), "the server stopped serving its own client");
+        assert!(
+            !server.take_received(client).is_empty(),
+            "the server stopped serving its own client"
+        );
     }
 });

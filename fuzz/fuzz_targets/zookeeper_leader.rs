@@ -1,4 +1,5 @@
-//! Fuzzes the messages and snapshots that a ZooKeeper leader sends during a takeover. The commit position must never decrease.
+//! Fuzzes the messages and snapshots that a ZooKeeper leader sends during a takeover. The commit
+//! position must never decrease.
 #![no_main]
 
 use falconer::zookeeper::{ZkFollower, ZkInput, ZkLeaderPacket, read_streamed};

@@ -1,5 +1,6 @@
-//! Builds a realistic data directory on the simulated disk, with several log segments and a snapshot. The result is deterministic.
-//! Targets build it once per process and copy it for each input.
+//! Builds a realistic data directory on the simulated disk, with several log segments and a
+//! snapshot. The result is deterministic. Targets build it once per process and copy it for each
+//! input.
 
 use crate::server;
 use falconer::limits::BLOCK_BYTES;
@@ -19,7 +20,14 @@ const SEGMENT_BYTES: u64 = 16 * BLOCK_BYTES as u64;
 pub const CLUSTER: u128 = 1;
 
 fn config() -> LogConfig {
-    LogConfig { slots: 3, snapshot_payload_bytes: 8 << 10, snapshot_txns: 30, snapshots_retained: 2, retry_ms: 100, ..LogConfig::default() }
+    LogConfig {
+        slots: 3,
+        snapshot_payload_bytes: 8 << 10,
+        snapshot_txns: 30,
+        snapshots_retained: 2,
+        retry_ms: 100,
+        ..LogConfig::default()
+    }
 }
 
 /// Returns the batches of a short history: one session that creates 40 nodes.
@@ -29,11 +37,20 @@ pub fn batches() -> Vec<Batch> {
     for i in 0..40 {
         let path = format!("/node-{i}");
         let data = vec![i as u8; 100 * i];
-        let create = CreateRequest { path: path.as_str().into(), data: Some(&data), acl: OPEN_ACL, mode: (i as i32 % 3).into() };
+        let create = CreateRequest {
+            path: path.as_str().into(),
+            data: Some(&data),
+            acl: OPEN_ACL,
+            mode: (i as i32 % 3).into(),
+        };
         server.send(client, i as i32, &Request::Create2(create));
         server.settle();
     }
-    server.batches().iter().map(|batch| copy(batch.frame())).collect()
+    server
+        .batches()
+        .iter()
+        .map(|batch| copy(batch.frame()))
+        .collect()
 }
 
 /// Copies the bytes of a frame into a new batch.
@@ -59,7 +76,16 @@ pub fn state_of(batches: &[Batch]) -> TreeState {
 
 fn apply(state: &mut TreeState, batch: &Batch) {
     let mut applied = ApplyOutput::default();
-    batch.txns().for_each(|txn| state.apply(txn, &mut applied, ApplyOptions { results: false, paths: false }));
+    batch.txns().for_each(|txn| {
+        state.apply(
+            txn,
+            &mut applied,
+            ApplyOptions {
+                results: false,
+                paths: false,
+            },
+        )
+    });
 }
 
 /// Builds the data directory.
@@ -82,7 +108,9 @@ pub fn disk() -> SimDisk {
     for batch in batches() {
         now_ms += 10;
         while !journal.ready() {
-            step(&disk, &mut journal, now_ms, |journal, out| journal.tick(now_ms, out));
+            step(&disk, &mut journal, now_ms, |journal, out| {
+                journal.tick(now_ms, out)
+            });
             now_ms += 100;
         }
         let position = batch.position();
@@ -90,11 +118,15 @@ pub fn disk() -> SimDisk {
         step(&disk, &mut journal, now_ms, |journal, out| {
             journal.append(batch, |_| None, out);
         });
-        step(&disk, &mut journal, now_ms + 6, |journal, out| journal.tick(now_ms + 6, out));
+        step(&disk, &mut journal, now_ms + 6, |journal, out| {
+            journal.tick(now_ms + 6, out)
+        });
         if journal.wants_snapshot() {
             journal.snapshot_started();
             let written = write_snapshot(&disk, position, &mut state);
-            step(&disk, &mut journal, now_ms, |journal, out| journal.snapshot_written(Ok(written), now_ms, out));
+            step(&disk, &mut journal, now_ms, |journal, out| {
+                journal.snapshot_written(Ok(written), now_ms, out)
+            });
         }
     }
     disk
@@ -108,14 +140,28 @@ fn write_snapshot(disk: &SimDisk, position: LogPosition, state: &mut TreeState) 
     file.finish().expect("nothing fails here")
 }
 
-fn step(disk: &SimDisk, journal: &mut Journal, now_ms: u64, act: impl FnOnce(&mut Journal, &mut Vec<JournalEffect>)) {
+fn step(
+    disk: &SimDisk,
+    journal: &mut Journal,
+    now_ms: u64,
+    act: impl FnOnce(&mut Journal, &mut Vec<JournalEffect>),
+) {
     let mut effects = Vec::new();
     act(journal, &mut effects);
     while let Some(effect) = effects.pop() {
         match effect {
-            JournalEffect::Write { op, slot, offset, frame } => {
-                let file = disk.open(&file_name(slot)).expect("no fault").expect("a slot that exists");
-                disk.write_at(&file, offset, frame.bytes()).expect("no fault");
+            JournalEffect::Write {
+                op,
+                slot,
+                offset,
+                frame,
+            } => {
+                let file = disk
+                    .open(&file_name(slot))
+                    .expect("no fault")
+                    .expect("a slot that exists");
+                disk.write_at(&file, offset, frame.bytes())
+                    .expect("no fault");
                 disk.sync(&file).expect("no fault");
                 journal.on_written(op, Ok(()), now_ms, &mut effects);
             }
@@ -123,7 +169,9 @@ fn step(disk: &SimDisk, journal: &mut Journal, now_ms: u64, act: impl FnOnce(&mu
                 let result = job.run(disk);
                 journal.background_done(result, now_ms, &mut effects);
             }
-            JournalEffect::Durable(_) | JournalEffect::Promised(_) | JournalEffect::Installed(_) => {}
+            JournalEffect::Durable(_)
+            | JournalEffect::Promised(_)
+            | JournalEffect::Installed(_) => {}
             JournalEffect::Fatal(failure) => panic!("{failure}"),
         }
     }

@@ -1,4 +1,5 @@
-//! Reads choices from the fuzzer's input. Missing bytes read as zero, so every input is a valid script.
+//! Reads choices from the fuzzer's input. Missing bytes read as zero, so every input is a valid
+//! script.
 
 /// A cursor over an input.
 pub struct Input<'a>(pub &'a [u8]);

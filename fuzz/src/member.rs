@@ -1,8 +1,9 @@
-//! One ensemble member, with one shard and one client, whose peers send arbitrary messages chosen by the input.
+//! One ensemble member, with one shard and one client, whose peers send arbitrary messages chosen
+//! by the input.
 //!
-//! The sequencer and the shard are the production code, and the log is an in-memory list. The harness behaves like a correct event
-//! loop, so only the peers are faulty. A closed link reopens immediately. Peers sometimes respond correctly, so that scripts reach
-//! deep states.
+//! The sequencer and the shard are the production code, and the log is an in-memory list. The
+//! harness behaves like a correct event loop, so only the peers are faulty. A closed link reopens
+//! immediately. Peers sometimes respond correctly, so that scripts reach deep states.
 
 use falconer::log::EpochPromise;
 use falconer::log::snapshot::SnapshotPointer;
@@ -60,8 +61,15 @@ pub struct Member {
 impl Default for Member {
     fn default() -> Member {
         let ensemble = Ensemble::majority(1..=3, [4]);
-        let config = SequencerConfig { zab: ZabConfig::new(ME, ensemble), ..SequencerConfig::alone(ME, 1) };
-        let replica = ShardConfig { server: ME, alone: false, ..ShardConfig::default() };
+        let config = SequencerConfig {
+            zab: ZabConfig::new(ME, ensemble),
+            ..SequencerConfig::alone(ME, 1)
+        };
+        let replica = ShardConfig {
+            server: ME,
+            alone: false,
+            ..ShardConfig::default()
+        };
         let mut state = TreeState::new(true);
         let mut member = Member {
             shard: Shard::new(replica, state.publish()),
@@ -74,11 +82,16 @@ impl Default for Member {
             promises: VecDeque::new(),
             snapshot: None,
             published: LogPosition::default(),
-            known: ProtocolFacts { cluster: CLUSTER, ..ProtocolFacts::default() },
+            known: ProtocolFacts {
+                cluster: CLUSTER,
+                ..ProtocolFacts::default()
+            },
             honest: VecDeque::new(),
             now_ms: 0,
         };
-        OTHERS.into_iter().for_each(|peer| member.node.peer_up(peer, version::NEWEST, 0));
+        OTHERS
+            .into_iter()
+            .for_each(|peer| member.node.peer_up(peer, version::NEWEST, 0));
         member
     }
 }
@@ -92,32 +105,84 @@ fn remember<T: PartialEq>(list: &mut Vec<T>, item: T) {
     }
 }
 
-/// Returns the responses to `message` of a correct peer that has no history or has just become leader.
+/// Returns the responses to `message` of a correct peer that has no history or has just become
+/// leader.
 fn honest_answers(message: PeerMessage<'_>) -> Vec<Vec<u8>> {
     let (last, member, granted) = (LogPosition::default(), true, true);
     let answers = match message {
         PeerMessage::PreVote { round, .. } => {
-            vec![PeerMessage::PreVoteReply { round, granted, member, founds: false, cluster: CLUSTER, promised: 0, last }]
+            vec![PeerMessage::PreVoteReply {
+                round,
+                granted,
+                member,
+                founds: false,
+                cluster: CLUSTER,
+                promised: 0,
+                last,
+            }]
         }
         PeerMessage::NewEpoch { epoch, .. } => {
-            vec![PeerMessage::AckEpoch { epoch, attempt: 1, granted, member, incarnation: 1, promised: epoch, table: vec![last] }]
+            vec![PeerMessage::AckEpoch {
+                epoch,
+                attempt: 1,
+                granted,
+                member,
+                incarnation: 1,
+                promised: epoch,
+                table: vec![last],
+            }]
         }
-        PeerMessage::AckEpoch { epoch, attempt, granted: true, table, .. } => {
+        PeerMessage::AckEpoch {
+            epoch,
+            attempt,
+            granted: true,
+            table,
+            ..
+        } => {
             let first = Zxid::begin(epoch);
             let mut builder = BatchBuilder::default();
             let op = Op::NewEpoch { leader: 1 };
-            builder.push(&Txn { zxid: first, time_ms: 0, session: 0, origin: Origin::default(), op }).expect("the record fits");
+            builder
+                .push(&Txn {
+                    zxid: first,
+                    time_ms: 0,
+                    session: 0,
+                    origin: Origin::default(),
+                    op,
+                })
+                .expect("the record fits");
             let after = table.last().expect("the epoch table is not empty").chain;
             let batch = builder.close(CLUSTER, Zxid::ZERO, after, AlignedBuf::with_capacity(0));
             let batch = Some(RawBatch::copy_of(batch.bytes()));
             vec![
-                PeerMessage::SyncStart { epoch, attempt, sync: SyncMode::Diff },
-                PeerMessage::Append { epoch, committed: first, round: 1, batch },
+                PeerMessage::SyncStart {
+                    epoch,
+                    attempt,
+                    sync: SyncMode::Diff,
+                },
+                PeerMessage::Append {
+                    epoch,
+                    committed: first,
+                    round: 1,
+                    batch,
+                },
             ]
         }
-        PeerMessage::Append { epoch, round, batch, .. } => {
-            let upto = batch.and_then(|batch| batch.check().ok()).map_or(last, |batch| batch.position());
-            vec![PeerMessage::Ack { epoch, upto, round, full: false }]
+        PeerMessage::Append {
+            epoch,
+            round,
+            batch,
+            ..
+        } => {
+            let upto = batch
+                .and_then(|batch| batch.check().ok())
+                .map_or(last, |batch| batch.position());
+            vec![PeerMessage::Ack {
+                epoch,
+                upto,
+                round,
+                full: false,
+            }]
         }
         _ => Vec::new(),
     };
@@ -130,11 +195,14 @@ fn honest_answers(message: PeerMessage<'_>) -> Vec<Vec<u8>> {
 }
 
 fn copy(batch: &Batch) -> Batch {
-    RawBatch::copy_of(batch.bytes()).check().expect("a copy of a valid batch is valid")
+    RawBatch::copy_of(batch.bytes())
+        .check()
+        .expect("a copy of a valid batch is valid")
 }
 
 impl Member {
-    /// Runs a script. `choose(n)` returns the next choice, which is less than `n`, or `None` at the end of the script.
+    /// Runs a script. `choose(n)` returns the next choice, which is less than `n`, or `None` at the
+    /// end of the script.
     pub fn live(&mut self, mut choose: impl FnMut(usize) -> Option<usize>) {
         for _ in 0..STEPS_MAX {
             let Some(step) = choose(18) else { return };
@@ -151,8 +219,12 @@ impl Member {
                     }
                 }
                 16.. => {
-                    if let (RoleStatus::Following { leader, .. }, Some(last)) = (self.node.role_status(), self.log.last()) {
-                        let frame = lies::invent_history(&self.known, last.position(), &mut |n| choose(n).unwrap_or(0));
+                    if let (RoleStatus::Following { leader, .. }, Some(last)) =
+                        (self.node.role_status(), self.log.last())
+                    {
+                        let frame = lies::invent_history(&self.known, last.position(), &mut |n| {
+                            choose(n).unwrap_or(0)
+                        });
                         self.on_peer_bytes(leader, &frame);
                     }
                 }
@@ -165,18 +237,24 @@ impl Member {
         }
     }
 
-    /// Returns the server's role and whether it has applied anything. Shows how far a script has progressed.
+    /// Returns the server's role and whether it has applied anything. Shows how far a script has
+    /// progressed.
     pub fn role_status(&self) -> (RoleStatus, bool) {
         (self.node.role_status(), self.published.zxid > Zxid::ZERO)
     }
 
-    /// Returns the tree, after checking that it passes a scrub and that a snapshot of it loads with the same digest.
+    /// Returns the tree, after checking that it passes a scrub and that a snapshot of it loads with
+    /// the same digest.
     pub fn checked_tree(&mut self) -> Arc<TreeView> {
-        let (view, mut records, mut loader) = (self.state.publish(), Vec::new(), SnapshotLoader::new(true));
+        let (view, mut records, mut loader) =
+            (self.state.publish(), Vec::new(), SnapshotLoader::new(true));
         assert_eq!(view.scrub(), Ok(()));
         SnapshotEncoder::new(view.clone()).write(usize::MAX, &mut records);
         loader.push(&records);
-        assert_eq!(loader.finish().expect("a written snapshot loads").digest(), view.digest());
+        assert_eq!(
+            loader.finish().expect("a written snapshot loads").digest(),
+            view.digest()
+        );
         view
     }
 
@@ -197,16 +275,22 @@ impl Member {
         let wall_ms = self.wall_ms();
         while !bytes.is_empty() {
             let (frame, rest) = bytes.split_at(frame_len(bytes).ok()??);
-            self.node.peer_frame(peer, &frame[4..], None, &self.state, self.now_ms, wall_ms)?;
+            self.node
+                .peer_frame(peer, &frame[4..], None, &self.state, self.now_ms, wall_ms)?;
             bytes = rest;
         }
         Some(())
     }
 
-    /// Closes the link to `peer` and reopens it immediately. A peer that cannot read the ensemble's version would fail the handshake.
+    /// Closes the link to `peer` and reopens it immediately. A peer that cannot read the ensemble's
+    /// version would fail the handshake.
     fn reset_link(&mut self, peer: u16) {
         self.node.peer_down(peer, self.now_ms);
-        self.node.peer_up(peer, version::NEWEST.max(self.node.zab().version()), self.now_ms);
+        self.node.peer_up(
+            peer,
+            version::NEWEST.max(self.node.zab().version()),
+            self.now_ms,
+        );
     }
 
     fn advance_time(&mut self, ms: u64) {
@@ -233,7 +317,11 @@ impl Member {
     /// Reports a snapshot at the applied position.
     fn cut_snapshot(&mut self) {
         if self.published.zxid > Zxid::ZERO && self.writing.is_empty() {
-            self.snapshot = Some(SnapshotPointer { position: self.published, bytes: 900, digest: 1 });
+            self.snapshot = Some(SnapshotPointer {
+                position: self.published,
+                bytes: 900,
+                digest: 1,
+            });
             self.node.log_kept(LogPosition::default(), self.snapshot);
         }
     }
@@ -244,7 +332,12 @@ impl Member {
         let client = match self.client {
             Some(client) => {
                 let path = format!("/{}", self.requests);
-                let create = CreateRequest { path: path.into(), data: None, acl: OPEN_ACL, mode: CreateMode::Persistent };
+                let create = CreateRequest {
+                    path: path.into(),
+                    data: None,
+                    acl: OPEN_ACL,
+                    mode: CreateMode::Persistent,
+                };
                 Request::Create(create).encode_frame(self.requests as i32, &mut frame);
                 client
             }
@@ -259,7 +352,9 @@ impl Member {
                 };
                 request.encode(&mut frame);
                 let peer = "127.0.0.1:5000".parse().expect("an address");
-                self.shard.accept(peer, ConnectionCounts::default(), [1; 16]).expect("no limit is set")
+                self.shard
+                    .accept(peer, ConnectionCounts::default(), [1; 16])
+                    .expect("no limit is set")
             }
         };
         self.client = Some(client);
@@ -295,18 +390,27 @@ impl Member {
         while let Some((record, behind)) = next_record(rest) {
             let up = ToSequencer::decode(record);
             if let ToSequencer::Submit(submit) = up {
-                let origin = Origin { conn: submit.conn.0, sequence: submit.sequence, boot: 1, server: ME, shard: 0 };
+                let origin = Origin {
+                    conn: submit.conn.0,
+                    sequence: submit.sequence,
+                    boot: 1,
+                    server: ME,
+                    shard: 0,
+                };
                 remember(&mut self.known.origins, origin);
             }
             let wall_ms = self.wall_ms();
-            self.node.on_shard_message(0, up, &self.state, self.now_ms, wall_ms);
+            self.node
+                .on_shard_message(0, up, &self.state, self.now_ms, wall_ms);
             rest = behind;
         }
     }
 
     fn serve_client(&mut self) {
         while let Some(action) = self.shard.next_action() {
-            let (ShardAction::Flush(conn) | ShardAction::Close(conn)) = action else { continue };
+            let (ShardAction::Flush(conn) | ShardAction::Close(conn)) = action else {
+                continue;
+            };
             let bytes = self.shard.take_output(conn);
             self.shard.sent(conn, bytes);
             if matches!(action, ShardAction::Close(_)) {
@@ -326,7 +430,12 @@ impl Member {
         match effect {
             SequencerEffect::Publish(batch) => {
                 self.published = batch.position();
-                self.shard.apply(&Arc::new(CommittedBatch::new(&mut self.state, batch, 1, ME)));
+                self.shard.apply(&Arc::new(CommittedBatch::new(
+                    &mut self.state,
+                    batch,
+                    1,
+                    ME,
+                )));
             }
             SequencerEffect::Down { message, .. } => self.shard.on_sequencer_message(message),
             SequencerEffect::Members(_) => {}
@@ -340,28 +449,54 @@ impl Member {
             ZabEffect::Send { peer, message } => {
                 let frame = message.to_frame();
                 self.record_outgoing(&frame);
-                let answers = honest_answers(PeerMessage::decode(&frame[4..]).expect("the server sends valid messages"));
-                self.honest.extend(answers.into_iter().map(|answer| (peer, answer)));
-                self.honest.drain(..self.honest.len().saturating_sub(REMEMBERED));
+                let answers = honest_answers(
+                    PeerMessage::decode(&frame[4..]).expect("the server sends valid messages"),
+                );
+                self.honest
+                    .extend(answers.into_iter().map(|answer| (peer, answer)));
+                self.honest
+                    .drain(..self.honest.len().saturating_sub(REMEMBERED));
             }
             ZabEffect::Disconnect { peer, .. } => self.reset_link(peer),
             ZabEffect::Promise(promise) => self.promises.push_back(promise),
             ZabEffect::Truncate(to) => {
-                assert!(to == LogPosition::default() || self.log.iter().any(|batch| batch.position() == to), "truncation inside a batch");
-                assert!(to.zxid >= self.published.zxid, "truncation of an applied batch");
+                assert!(
+                    to == LogPosition::default()
+                        || self.log.iter().any(|batch| batch.position() == to),
+                    "truncation inside a batch"
+                );
+                assert!(
+                    to.zxid >= self.published.zxid,
+                    "truncation of an applied batch"
+                );
                 self.log.retain(|batch| batch.position().zxid <= to.zxid);
                 self.writing.clear();
             }
             ZabEffect::Feed { after, token } => {
-                let batches = self.log.iter().filter(|batch| batch.position().zxid > after.zxid).map(|batch| copy(batch));
-                self.node.on_batches_read(token, Some(batches.collect()), now_ms);
+                let batches = self
+                    .log
+                    .iter()
+                    .filter(|batch| batch.position().zxid > after.zxid)
+                    .map(|batch| copy(batch));
+                self.node
+                    .on_batches_read(token, Some(batches.collect()), now_ms);
             }
-            ZabEffect::ReadSnapshot { peer, pointer, offset } => {
+            ZabEffect::ReadSnapshot {
+                peer,
+                pointer,
+                offset,
+            } => {
                 let bytes = vec![1; 300.min(pointer.bytes - offset) as usize];
-                self.node.snapshot_read(peer, pointer, offset, Some(&bytes), now_ms);
+                self.node
+                    .snapshot_read(peer, pointer, offset, Some(&bytes), now_ms);
             }
             // A completed snapshot always fails verification.
-            ZabEffect::WriteSnapshot { pointer, offset, bytes, last } => {
+            ZabEffect::WriteSnapshot {
+                pointer,
+                offset,
+                bytes,
+                last,
+            } => {
                 let end = (!last).then_some(offset + bytes.len() as u64);
                 self.node.snapshot_wrote(pointer, end, now_ms);
             }
@@ -369,11 +504,14 @@ impl Member {
             ZabEffect::SetAside | ZabEffect::Remember(_) => {}
             ZabEffect::Find { peer, missing } => self.node.found(peer, missing, None, now_ms),
             ZabEffect::Fill { .. } => unreachable!("the log is never corrupt"),
-            ZabEffect::Commit(_) | ZabEffect::Change(_) => unreachable!("the sequencer handles these effects"),
+            ZabEffect::Commit(_) | ZabEffect::Change(_) => {
+                unreachable!("the sequencer handles these effects")
+            }
         }
     }
 
-    /// Records values from an outgoing message, so that the peers can use them in plausible messages.
+    /// Records values from an outgoing message, so that the peers can use them in plausible
+    /// messages.
     fn record_outgoing(&mut self, frame: &[u8]) {
         let known = &mut self.known;
         match PeerMessage::decode(&frame[4..]).expect("the server sends valid messages") {
@@ -385,14 +523,24 @@ impl Member {
                 known.epoch = epoch;
                 remember(&mut known.positions, last);
             }
-            PeerMessage::AckEpoch { attempt, promised, table, .. } => {
+            PeerMessage::AckEpoch {
+                attempt,
+                promised,
+                table,
+                ..
+            } => {
                 known.epoch = promised;
                 remember(&mut known.numbers, attempt);
-                table.into_iter().for_each(|position| remember(&mut known.positions, position));
+                table
+                    .into_iter()
+                    .for_each(|position| remember(&mut known.positions, position));
             }
             PeerMessage::Append { round, batch, .. } => {
                 remember(&mut known.numbers, round);
-                batch.and_then(|batch| batch.check().ok()).into_iter().for_each(|b| remember(&mut known.positions, b.position()));
+                batch
+                    .and_then(|batch| batch.check().ok())
+                    .into_iter()
+                    .for_each(|b| remember(&mut known.positions, b.position()));
             }
             PeerMessage::Ack { upto, round, .. } => {
                 remember(&mut known.numbers, round);

@@ -1,4 +1,5 @@
-//! A standalone server for fuzz targets, with two shards and default limits, and checks of the bounds that no client may break.
+//! A standalone server for fuzz targets, with two shards and default limits, and checks of the
+//! bounds that no client may break.
 
 use falconer::limits::{OUTPUT_BYTES_MAX, PENDING_REQUESTS_MAX, SUBMITS_BYTES_MAX};
 use falconer::pipeline::auth::AuthConfig;
@@ -16,11 +17,22 @@ const REPLY_BYTES: usize = 4 << 20;
 
 /// Starts a server whose batches carry the cluster id `cluster`.
 pub fn start(cluster: u128, keeps_batches: bool) -> SoloServer {
-    let auth = AuthConfig { digest_enabled: true, ..AuthConfig::default() };
+    let auth = AuthConfig {
+        digest_enabled: true,
+        ..AuthConfig::default()
+    };
     let node = SequencerConfig {
         tick_ms: 10_000,
-        prepare: PrepareConfig { auth: auth.clone(), extended_types_enabled: true, enforce_quota: true, ..PrepareConfig::default() },
-        reap: ReapConfig { interval_ms: 1000, ..ReapConfig::default() },
+        prepare: PrepareConfig {
+            auth: auth.clone(),
+            extended_types_enabled: true,
+            enforce_quota: true,
+            ..PrepareConfig::default()
+        },
+        reap: ReapConfig {
+            interval_ms: 1000,
+            ..ReapConfig::default()
+        },
         ..SequencerConfig::alone(1, SHARDS)
     };
     let replica = ShardConfig {
@@ -30,11 +42,24 @@ pub fn start(cluster: u128, keeps_batches: bool) -> SoloServer {
         word_argument: falconer::admin::fourletter::argument_bytes,
         ..ShardConfig::default()
     };
-    SoloServer::start(SoloConfig { cluster, replica, node, state: TreeState::new(false), keeps_batches })
+    SoloServer::start(SoloConfig {
+        cluster,
+        replica,
+        node,
+        state: TreeState::new(false),
+        keeps_batches,
+    })
 }
 
-/// Connects and creates a session, or resumes `session` if it is not 0. Returns `None` if the server rejects the handshake.
-pub fn connect(server: &mut SoloServer, shard: usize, session: i64, password: [u8; 16], entropy: [u8; 16]) -> Option<(SoloClient, i64)> {
+/// Connects and creates a session, or resumes `session` if it is not 0. Returns `None` if the
+/// server rejects the handshake.
+pub fn connect(
+    server: &mut SoloServer,
+    shard: usize,
+    session: i64,
+    password: [u8; 16],
+    entropy: [u8; 16],
+) -> Option<(SoloClient, i64)> {
     let client = server.accept(shard, entropy);
     let session = server.shake_hands(client, session, &password, TIMEOUT_MS);
     (session != 0).then_some((client, session))
@@ -42,7 +67,9 @@ pub fn connect(server: &mut SoloServer, shard: usize, session: i64, password: [u
 
 /// Connects with a new session.
 pub fn session(server: &mut SoloServer, shard: usize, entropy: [u8; 16]) -> SoloClient {
-    connect(server, shard, 0, [0; 16], entropy).expect("a new session is never refused").0
+    connect(server, shard, 0, [0; 16], entropy)
+        .expect("a new session is never refused")
+        .0
 }
 
 /// Checks every shard's bounds and accounting. Call it after delivering client input.
@@ -51,13 +78,29 @@ pub fn check_bounds(server: &mut SoloServer) {
 }
 
 fn check_shard(shard: &mut Shard) {
-    assert!(shard.submits().len() < SUBMITS_BYTES_MAX + (2 << 20), "the submit buffer exceeds its bound");
+    assert!(
+        shard.submits().len() < SUBMITS_BYTES_MAX + (2 << 20),
+        "the submit buffer exceeds its bound"
+    );
     let (mut unparsed, mut queued) = (0, 0);
     for conn in shard.conns() {
-        (unparsed, queued) = (unparsed + conn.unparsed() as u64, queued + conn.queued() as u64);
-        assert!(conn.pending.len() <= PENDING_REQUESTS_MAX, "pending requests exceed their bound");
-        assert!(conn.output.len() < 2 * OUTPUT_BYTES_MAX + REPLY_BYTES, "the output buffer exceeds its bound");
+        (unparsed, queued) = (
+            unparsed + conn.unparsed() as u64,
+            queued + conn.queued() as u64,
+        );
+        assert!(
+            conn.pending.len() <= PENDING_REQUESTS_MAX,
+            "pending requests exceed their bound"
+        );
+        assert!(
+            conn.output.len() < 2 * OUTPUT_BYTES_MAX + REPLY_BYTES,
+            "the output buffer exceeds its bound"
+        );
     }
     let figures = shard.stats();
-    assert_eq!((figures.unparsed_bytes, figures.queued_bytes), (unparsed, queued), "the shard's byte counts differ from its buffers");
+    assert_eq!(
+        (figures.unparsed_bytes, figures.queued_bytes),
+        (unparsed, queued),
+        "the shard's byte counts differ from its buffers"
+    );
 }

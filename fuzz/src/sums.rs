@@ -1,5 +1,5 @@
-//! Recomputes the checksums of each on-disk format, so that corrupt input passes verification and reaches the decoders.
-//! The offsets are those of `docs/internals/data-files.md`.
+//! Recomputes the checksums of each on-disk format, so that corrupt input passes verification and
+//! reaches the decoders. The offsets are those of `docs/internals/data-files.md`.
 
 use crc32c::{crc32c, crc32c_append};
 use falconer::wire::batch::LOCAL_HEADER_BYTES;
@@ -8,7 +8,9 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 /// Reads the `u32` at `at`, or 0 if it is out of bounds.
 fn u32_at(bytes: &[u8], at: usize) -> usize {
-    bytes.get(at..at + 4).map_or(0, |b| u32::from_le_bytes(b.try_into().expect("four bytes")) as usize)
+    bytes.get(at..at + 4).map_or(0, |b| {
+        u32::from_le_bytes(b.try_into().expect("four bytes")) as usize
+    })
 }
 
 fn put(bytes: &mut [u8], at: usize, value: &[u8]) {
@@ -17,10 +19,16 @@ fn put(bytes: &mut [u8], at: usize, value: &[u8]) {
     }
 }
 
-/// Corrects the chain hash of the batch that follows the 64-byte local header. The batch's own header gives its length.
+/// Corrects the chain hash of the batch that follows the 64-byte local header. The batch's own
+/// header gives its length.
 pub fn batch(frame: &mut [u8]) {
     let len = u32_at(frame, LOCAL_HEADER_BYTES + 56);
-    let Some(all) = frame.get(LOCAL_HEADER_BYTES..LOCAL_HEADER_BYTES + len).filter(|all| all.len() >= 96) else { return };
+    let Some(all) = frame
+        .get(LOCAL_HEADER_BYTES..LOCAL_HEADER_BYTES + len)
+        .filter(|all| all.len() >= 96)
+    else {
+        return;
+    };
     let mut hash = Xxh3::new();
     hash.update(&all[..80]);
     hash.update(&[0; 16]);
@@ -33,7 +41,9 @@ pub fn batch(frame: &mut [u8]) {
 pub fn frame(bytes: &mut [u8]) {
     let len = u32_at(bytes, 36);
     batch(bytes);
-    let Some(body) = bytes.get(LOCAL_HEADER_BYTES..LOCAL_HEADER_BYTES + len) else { return };
+    let Some(body) = bytes.get(LOCAL_HEADER_BYTES..LOCAL_HEADER_BYTES + len) else {
+        return;
+    };
     let sum = crc32c_append(crc32c(&bytes[..56]), body).to_le_bytes();
     put(bytes, 56, &sum);
     let sum = crc32c(&bytes[..60]).to_le_bytes();
@@ -58,10 +68,13 @@ pub fn superblock(block: &mut [u8]) {
     }
 }
 
-/// Corrects the header, chunks and trailer of a snapshot file. Skips the remaining chunks after one whose length is out of bounds.
+/// Corrects the header, chunks and trailer of a snapshot file. Skips the remaining chunks after one
+/// whose length is out of bounds.
 pub fn snapshot(file: &mut [u8]) {
     const END: usize = 64;
-    let Some(end) = file.len().checked_sub(END).filter(|end| *end >= END) else { return };
+    let Some(end) = file.len().checked_sub(END).filter(|end| *end >= END) else {
+        return;
+    };
     let sum = crc32c(&file[..60]).to_le_bytes();
     put(file, 60, &sum);
     let (mut at, mut chunks, mut payload_bytes) = (END, 0u64, 0u64);
@@ -70,7 +83,8 @@ pub fn snapshot(file: &mut [u8]) {
         if len > end - at - 16 {
             break;
         }
-        let sum = crc32c_append(crc32c(&file[at..at + 12]), &file[at + 16..at + 16 + len]).to_le_bytes();
+        let sum =
+            crc32c_append(crc32c(&file[at..at + 12]), &file[at + 16..at + 16 + len]).to_le_bytes();
         put(file, at + 12, &sum);
         (at, chunks, payload_bytes) = (at + 16 + len, chunks + 1, payload_bytes + len as u64);
     }
@@ -82,9 +96,17 @@ pub fn snapshot(file: &mut [u8]) {
     put(file, end + 60, &sum);
 }
 
-/// Wraps `body` (sessions, ACLs and nodes) in the header, end marker and checksum of a ZooKeeper snapshot.
+/// Wraps `body` (sessions, ACLs and nodes) in the header, end marker and checksum of a ZooKeeper
+/// snapshot.
 pub fn zookeeper_snapshot(body: &[u8]) -> Vec<u8> {
-    let mut file = [b"ZKSN", &2i32.to_be_bytes()[..], &[0; 8], body, &[0, 0, 0, 1, b'/']].concat();
+    let mut file = [
+        b"ZKSN",
+        &2i32.to_be_bytes()[..],
+        &[0; 8],
+        body,
+        &[0, 0, 0, 1, b'/'],
+    ]
+    .concat();
     let seal = i64::from(adler32(&file.as_slice())).to_be_bytes();
     file.extend(seal);
     file.extend([0, 0, 0, 1, b'/']);

@@ -1,4 +1,5 @@
-//! The ACL that a workload's TOML sets on its nodes. Enforcement is not verified: a denied request counts as an error like any other.
+//! The ACL that a workload's TOML sets on its nodes. Enforcement is not verified: a denied request
+//! counts as an error like any other.
 
 use falconer_wire::jute::{write_i32, write_string};
 use falconer_wire::request::AclList;
@@ -26,7 +27,11 @@ impl EncodedAcl {
     /// Encodes `entries`. An empty list gives the open ACL.
     pub fn new(entries: &[AclEntrySpec]) -> Result<EncodedAcl, String> {
         if entries.is_empty() {
-            return EncodedAcl::new(&[AclEntrySpec { perms: "cdrwa".into(), scheme: "world".into(), id: "anyone".into() }]);
+            return EncodedAcl::new(&[AclEntrySpec {
+                perms: "cdrwa".into(),
+                scheme: "world".into(),
+                id: "anyone".into(),
+            }]);
         }
         let mut raw = Vec::new();
         write_i32(&mut raw, entries.len() as i32);
@@ -44,8 +49,17 @@ impl EncodedAcl {
 }
 
 fn bits(perms: &str) -> Result<i32, String> {
-    let bit = |letter: char| PERMISSIONS.iter().find(|(known, _)| *known == letter).map(|(_, bit)| *bit);
-    let all = perms.chars().map(bit).try_fold(0, |sum, bit| Some(sum | bit?)).filter(|sum| *sum > 0);
+    let bit = |letter: char| {
+        PERMISSIONS
+            .iter()
+            .find(|(known, _)| *known == letter)
+            .map(|(_, bit)| *bit)
+    };
+    let all = perms
+        .chars()
+        .map(bit)
+        .try_fold(0, |sum, bit| Some(sum | bit?))
+        .filter(|sum| *sum > 0);
     all.ok_or_else(|| format!("acl: invalid perms {perms:?}: expected letters from cdrwa"))
 }
 
@@ -55,9 +69,16 @@ mod tests {
 
     #[test]
     fn permissions_are_encoded_and_the_default_is_open() {
-        let entry = |perms: &str| AclEntrySpec { perms: perms.into(), scheme: "auth".into(), id: String::new() };
+        let entry = |perms: &str| AclEntrySpec {
+            perms: perms.into(),
+            scheme: "auth".into(),
+            id: String::new(),
+        };
         let raw = EncodedAcl::new(&[entry("cdrwa"), entry("r")]).unwrap();
-        assert_eq!(raw.0, b"\0\0\0\x02\0\0\0\x1f\0\0\0\x04auth\0\0\0\0\0\0\0\x01\0\0\0\x04auth\0\0\0\0");
+        assert_eq!(
+            raw.0,
+            b"\0\0\0\x02\0\0\0\x1f\0\0\0\x04auth\0\0\0\0\0\0\0\x01\0\0\0\x04auth\0\0\0\0"
+        );
         assert!(EncodedAcl::new(&[]).unwrap().list().is_open());
         assert!(EncodedAcl::new(&[entry("x")]).is_err() && EncodedAcl::new(&[entry("")]).is_err());
     }

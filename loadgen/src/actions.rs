@@ -1,4 +1,5 @@
-//! Shell commands scheduled during a run (`--at 10s 'command'`), and the time that throughput takes to recover from each.
+//! Shell commands scheduled during a run (`--at 10s 'command'`), and the time that throughput takes
+//! to recover from each.
 //!
 //! Commands are never waited for, and their output goes to standard error.
 
@@ -31,7 +32,8 @@ pub struct ActionResult {
     pub at_s: f64,
     /// Exit status; `None` if the command was still running at the end of the phase.
     pub exit: Option<i32>,
-    /// Seconds from its start until throughput stayed above 90% of its earlier mean; `None` if it never did.
+    /// Seconds from its start until throughput stayed above 90% of its earlier mean; `None` if it
+    /// never did.
     pub recovery_s: Option<f64>,
 }
 
@@ -45,21 +47,39 @@ impl<'a> ActionSchedule<'a> {
     pub fn new(actions: &'a [Action]) -> ActionSchedule<'a> {
         let mut waiting: Vec<&Action> = actions.iter().collect();
         waiting.sort_by_key(|action| action.at);
-        ActionSchedule { waiting, started: Vec::new() }
+        ActionSchedule {
+            waiting,
+            started: Vec::new(),
+        }
     }
 
     /// Starts the commands that are due.
     pub fn start_due(&mut self, elapsed: Duration) {
-        while self.waiting.first().is_some_and(|action| action.at <= elapsed) {
+        while self
+            .waiting
+            .first()
+            .is_some_and(|action| action.at <= elapsed)
+        {
             let action = self.waiting.remove(0);
             let mut command = Command::new("sh");
-            command.args(["-c", &action.command]).stdin(Stdio::null()).stdout(std::io::stderr());
+            command
+                .args(["-c", &action.command])
+                .stdin(Stdio::null())
+                .stdout(std::io::stderr());
             command.envs(action.side.iter().map(|side| ("FALCONER_SIDE", side)));
             let child = command.spawn();
             if let Err(error) = &child {
-                crate::output::warn(format_args!("--at {:?}: cannot start the command: {error}", action.at));
+                crate::output::warn(format_args!(
+                    "--at {:?}: cannot start the command: {error}",
+                    action.at
+                ));
             }
-            let done = ActionResult { command: action.command.clone(), at_s: elapsed.as_secs_f64(), exit: None, recovery_s: None };
+            let done = ActionResult {
+                command: action.command.clone(),
+                at_s: elapsed.as_secs_f64(),
+                exit: None,
+                recovery_s: None,
+            };
             self.started.push((done, child.ok()));
         }
     }
@@ -67,10 +87,15 @@ impl<'a> ActionSchedule<'a> {
     /// Returns the commands that were started, with the exit status of those that have ended.
     pub fn finish(self) -> Vec<ActionResult> {
         for action in &self.waiting {
-            crate::output::warn(format_args!("--at {:?}: the run ended before the command was due", action.at));
+            crate::output::warn(format_args!(
+                "--at {:?}: the run ended before the command was due",
+                action.at
+            ));
         }
         let finish = |(mut done, child): (ActionResult, Option<Child>)| {
-            done.exit = child.and_then(|mut child| child.try_wait().ok().flatten()).and_then(|status| status.code());
+            done.exit = child
+                .and_then(|mut child| child.try_wait().ok().flatten())
+                .and_then(|status| status.code());
             done
         };
         self.started.into_iter().map(finish).collect()
@@ -80,15 +105,21 @@ impl<'a> ActionSchedule<'a> {
 /// Computes the recovery times. `ticks` holds the operations completed per 100 ms.
 pub fn compute_recovery_times(actions: &mut [ActionResult], ticks: &[u32]) {
     let tick_s = TICK_NS as f64 / 1e9;
-    let starts: Vec<usize> = actions.iter().map(|action| (action.at_s / tick_s) as usize).collect();
+    let starts: Vec<usize> = actions
+        .iter()
+        .map(|action| (action.at_s / tick_s) as usize)
+        .collect();
     for (at, action) in actions.iter_mut().enumerate() {
         let from = starts[at];
-        let end = starts.get(at + 1).map_or(ticks.len(), |&next| next.min(ticks.len()));
+        let end = starts
+            .get(at + 1)
+            .map_or(ticks.len(), |&next| next.min(ticks.len()));
         let before = &ticks[..from.min(ticks.len())];
         if before.is_empty() || from >= end {
             continue;
         }
-        let mean = before.iter().map(|&ops| f64::from(ops)).sum::<f64>() / before.len() as f64 * WINDOW_TICKS as f64;
+        let mean = before.iter().map(|&ops| f64::from(ops)).sum::<f64>() / before.len() as f64
+            * WINDOW_TICKS as f64;
         let least = (RECOVERED * mean).min(mean - NOISE_DEVIATIONS * mean.sqrt());
         let windows = ticks[from..end].windows(WINDOW_TICKS);
         let is_low = |window: &[u32]| f64::from(window.iter().sum::<u32>()) < least;
@@ -107,7 +138,12 @@ mod tests {
     use super::*;
 
     fn action(at_s: f64) -> ActionResult {
-        ActionResult { command: "x".into(), at_s, exit: None, recovery_s: None }
+        ActionResult {
+            command: "x".into(),
+            at_s,
+            exit: None,
+            recovery_s: None,
+        }
     }
 
     #[test]
@@ -144,6 +180,9 @@ mod tests {
             child.as_mut().unwrap().wait().unwrap();
         }
         let done = actions.finish();
-        assert_eq!(done.iter().map(|done| done.exit).collect::<Vec<_>>(), [Some(0), Some(3)]);
+        assert_eq!(
+            done.iter().map(|done| done.exit).collect::<Vec<_>>(),
+            [Some(0), Some(3)]
+        );
     }
 }

@@ -20,9 +20,14 @@ use falconer_host::duration::parse_duration;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Load generator for servers that speak the ZooKeeper client protocol. Verifies every response and exits with status 1 if one is wrong.
+/// Load generator for servers that speak the ZooKeeper client protocol. Verifies every response and
+/// exits with status 1 if one is wrong.
 #[derive(Parser, Debug)]
-#[command(name = "falconer-loadgen", version, args_conflicts_with_subcommands = true)]
+#[command(
+    name = "falconer-loadgen",
+    version,
+    args_conflicts_with_subcommands = true
+)]
 pub struct Arguments {
     #[command(subcommand)]
     pub command: Option<Command>,
@@ -34,14 +39,17 @@ impl Arguments {
     /// Parses the command line, warns of flags without an effect, and loads the TLS files.
     pub fn read() -> Result<Arguments, String> {
         let matches = Arguments::command().get_matches();
-        let mut arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-        crate::unused_flags::warnings(&Arguments::command(), &matches).iter().for_each(crate::output::warn);
+        let mut arguments =
+            Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+        crate::unused_flags::warnings(&Arguments::command(), &matches)
+            .iter()
+            .for_each(crate::output::warn);
         let target = match &mut arguments.command {
             None => &mut arguments.run.target,
             Some(Command::Replay(run)) => &mut run.target,
-            Some(Command::Tune(TuneArgs { local, .. }) | Command::Scale(ScaleArgs { local, .. })) if local.restart.is_some() => {
-                &mut local.target
-            }
+            Some(
+                Command::Tune(TuneArgs { local, .. }) | Command::Scale(ScaleArgs { local, .. }),
+            ) if local.restart.is_some() => &mut local.target,
             Some(Command::Compare(compare)) => &mut compare.target,
             Some(Command::Fill(fill)) => &mut fill.target,
             Some(Command::Clean { target, .. }) => target,
@@ -55,10 +63,14 @@ impl Arguments {
     pub(crate) fn into_load(self) -> Option<(TargetArgs, LoadArgs)> {
         match self.command {
             None => Some((self.run.target, self.run.load)),
-            Some(Command::Replay(RunArgs { target, load, .. }) | Command::Compare(CompareArgs { target, load, .. })) => {
-                Some((target, load))
-            }
-            Some(Command::Tune(TuneArgs { local, load, .. }) | Command::Scale(ScaleArgs { local, load, .. })) => Some((local.target, load)),
+            Some(
+                Command::Replay(RunArgs { target, load, .. })
+                | Command::Compare(CompareArgs { target, load, .. }),
+            ) => Some((target, load)),
+            Some(
+                Command::Tune(TuneArgs { local, load, .. })
+                | Command::Scale(ScaleArgs { local, load, .. }),
+            ) => Some((local.target, load)),
             Some(_) => None,
         }
     }
@@ -68,12 +80,15 @@ impl Arguments {
 pub enum Command {
     /// List the built-in workloads, or print the TOML of one.
     List { workload: Option<String> },
-    /// Run the same load against several services in alternating rounds, and print ratios with confidence intervals.
+    /// Run the same load against several services in alternating rounds, and print ratios with
+    /// confidence intervals.
     #[command(mut_arg("servers", |arg| arg.hide(true)), mut_arg("server_pids", |arg| arg.hide(true)))]
     Compare(CompareArgs),
-    /// Forward clients to their servers, and write their traffic to a trace. Stores no values or credentials.
+    /// Forward clients to their servers, and write their traffic to a trace. Stores no values or
+    /// credentials.
     Record(RecordArgs),
-    /// Make a trace from ZooKeeper's transaction logs, or from an export of ClickHouse's system.zookeeper_log.
+    /// Make a trace from ZooKeeper's transaction logs, or from an export of ClickHouse's
+    /// system.zookeeper_log.
     Import(ImportArgs),
     /// Replay a trace, and report how many results differ from the recording.
     #[command(mut_args = replay_arg)]
@@ -97,7 +112,8 @@ pub enum Command {
     /// Start or restart Falconer with candidate settings, and write the best as a profile.
     #[command(mut_args = local_load_arg)]
     Tune(TuneArgs),
-    /// Start or restart Falconer with several shard counts, and report throughput, CPU time per stage and the limit.
+    /// Start or restart Falconer with several shard counts, and report throughput, CPU time per
+    /// stage and the limit.
     #[command(mut_args = local_load_arg)]
     Scale(ScaleArgs),
     /// Create many nodes in a two-level tree and keep them.
@@ -116,7 +132,8 @@ pub enum Command {
 pub struct RunArgs {
     /// A workload from `falconer-loadgen list`, a TOML file or a trace. Defaults to mixed.
     pub workload: Option<String>,
-    /// Start to measure at this Unix time, together with other generators. Give each its own --root, and `merge` their reports.
+    /// Start to measure at this Unix time, together with other generators. Give each its own
+    /// --root, and `merge` their reports.
     #[arg(long, value_name = "SECONDS", value_parser = StartTime::parse, conflicts_with_all = ["ops", "repeat", "find_max", "generators"])]
     pub start_at: Option<StartTime>,
     #[command(flatten)]
@@ -130,7 +147,8 @@ pub struct RunArgs {
 /// Run the same load against several services.
 #[derive(Args, Clone, Debug)]
 pub struct CompareArgs {
-    /// Services as NAME=HOST:PORT, with commas between servers. Append @PID to report CPU and memory: zk=127.0.0.1:2182@4711.
+    /// Services as NAME=HOST:PORT, with commas between servers. Append @PID to report CPU and
+    /// memory: zk=127.0.0.1:2182@4711.
     #[arg(required = true, num_args = 2.., value_parser = parse_side)]
     pub sides: Vec<Side>,
     /// A workload from `falconer-loadgen list`, a TOML file or a trace.
@@ -139,8 +157,9 @@ pub struct CompareArgs {
     /// Number of runs per service. More rounds detect smaller differences.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=100))]
     pub rounds: u32,
-    /// Run a shell command repeatedly while the named service is under load: backup='falconer backup /tmp/all'. Use the same servers on
-    /// both sides to measure the command's impact on clients.
+    /// Run a shell command repeatedly while the named service is under load: backup='falconer
+    /// backup /tmp/all'. Use the same servers on both sides to measure the command's impact on
+    /// clients.
     #[arg(long, value_name = "NAME=COMMAND", value_parser = BackgroundCommand::parse)]
     pub during: Vec<BackgroundCommand>,
     /// Write an HTML report with each service's latency percentiles and each round's throughput.
@@ -161,12 +180,17 @@ pub struct RecordArgs {
     #[arg(long, value_name = "HOST:PORT")]
     pub listen: Server,
     /// Comma-separated HOST:PORT list. Connections are spread over these servers.
-    #[arg(long = "server", default_value = "127.0.0.1:2181", value_delimiter = ',')]
+    #[arg(
+        long = "server",
+        default_value = "127.0.0.1:2181",
+        value_delimiter = ','
+    )]
     pub servers: Vec<Server>,
     /// Stop after this time instead of at Ctrl-C.
     #[arg(long, short, value_name = "TIME", value_parser = parse_duration)]
     pub duration: Option<Duration>,
-    /// Traffic that may wait to be recorded. If there is more, the trace ends and is marked as incomplete.
+    /// Traffic that may wait to be recorded. If there is more, the trace ends and is marked as
+    /// incomplete.
     #[arg(long, default_value_t = 256, value_name = "MIB", value_parser = clap::value_parser!(u32).range(1..=65_536))]
     pub buffer_mib: u32,
     #[command(flatten)]
@@ -175,7 +199,8 @@ pub struct RecordArgs {
 
 #[derive(Args, Clone, Debug)]
 pub struct ImportArgs {
-    /// Transaction logs (version-2/log.*), or the result of `SELECT * FROM system.zookeeper_log ORDER BY event_time FORMAT JSONEachRow`.
+    /// Transaction logs (version-2/log.*), or the result of `SELECT * FROM system.zookeeper_log
+    /// ORDER BY event_time FORMAT JSONEachRow`.
     #[arg(required = true, value_name = "FILE")]
     pub files: Vec<PathBuf>,
     #[command(flatten)]
@@ -195,7 +220,10 @@ pub struct NewTraceArgs {
 /// Adapts an option of [`RunArgs`] to `replay`.
 fn replay_arg(arg: clap::Arg) -> clap::Arg {
     match arg.get_id().as_str() {
-        "workload" => arg.required(true).value_name("TRACE").help("A file written by `record` or `import`"),
+        "workload" => arg
+            .required(true)
+            .value_name("TRACE")
+            .help("A file written by `record` or `import`"),
         id if NOT_FOR_TRACES.contains(&id) => arg.hide(true),
         "at" | "reconnect" => arg.hide(true),
         _ => arg,
@@ -214,10 +242,12 @@ pub struct TuneArgs {
     /// The profile to write.
     #[arg(long, value_name = "FILE", default_value = "tuned.toml")]
     pub output: PathBuf,
-    /// Search these values of a setting instead of the built-in candidates: threads.shards=2,4. Can be repeated.
+    /// Search these values of a setting instead of the built-in candidates: threads.shards=2,4. Can
+    /// be repeated.
     #[arg(long = "try", value_name = "KEY=VALUES", value_parser = Knob::parse)]
     pub knobs: Vec<Knob>,
-    /// Number of rounds that compare the best candidate with the default. More rounds detect smaller gains.
+    /// Number of rounds that compare the best candidate with the default. More rounds detect
+    /// smaller gains.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(2..=100))]
     pub rounds: u32,
     /// Aim to finish within this time, by testing fewer candidates.
@@ -259,10 +289,12 @@ pub struct LocalArgs {
     /// Start an ensemble of this many servers on this machine instead of a standalone server.
     #[arg(long, value_name = "SERVERS", value_parser = clap::value_parser!(u32).range(2..=9), conflicts_with = "restart")]
     pub ensemble: Option<u32>,
-    /// Use the servers of --server. This shell command must restart them all with the profile in the file $CANDIDATE_PROFILE.
+    /// Use the servers of --server. This shell command must restart them all with the profile in
+    /// the file $CANDIDATE_PROFILE.
     #[arg(long, value_name = "COMMAND", requires = "servers")]
     pub restart: Option<String>,
-    /// The CPUs of each restarted server, which determine the shard counts to try. Defaults to those of this machine.
+    /// The CPUs of each restarted server, which determine the shard counts to try. Defaults to
+    /// those of this machine.
     #[arg(long, value_name = "N", requires = "restart", value_parser = clap::value_parser!(u32).range(1..=4096))]
     pub server_cpus: Option<u32>,
     #[command(flatten)]
@@ -278,7 +310,9 @@ fn local_load_arg(arg: clap::Arg) -> clap::Arg {
             let cpus = std::thread::available_parallelism().map_or(1, usize::from);
             arg.default_value(&*(cpus / 3).clamp(1, 16).to_string().leak())
         }
-        "ops" | "rate" | "at" | "find_max" | "repeat" | "keep" | "speed" | "server_pids" => arg.hide(true),
+        "ops" | "rate" | "at" | "find_max" | "repeat" | "keep" | "speed" | "server_pids" => {
+            arg.hide(true)
+        }
         _ => arg,
     }
 }
@@ -286,13 +320,23 @@ fn local_load_arg(arg: clap::Arg) -> clap::Arg {
 /// The service under test.
 #[derive(Args, Clone, Debug)]
 pub struct TargetArgs {
-    /// Comma-separated HOST:PORT list. Connections are spread over these servers; only this option selects the target.
-    #[arg(long = "server", default_value = "127.0.0.1:2181", value_delimiter = ',')]
+    /// Comma-separated HOST:PORT list. Connections are spread over these servers; only this option
+    /// selects the target.
+    #[arg(
+        long = "server",
+        default_value = "127.0.0.1:2181",
+        value_delimiter = ','
+    )]
     pub servers: Vec<Server>,
     #[command(flatten)]
     pub tls: TlsOptions,
     /// Authenticate every session with SASL, using a password or a Kerberos ticket from kinit.
-    #[arg(long, value_name = "USER:PASSWORD|kerberos", env = "FALCONER_SASL", hide_env_values = true)]
+    #[arg(
+        long,
+        value_name = "USER:PASSWORD|kerberos",
+        env = "FALCONER_SASL",
+        hide_env_values = true
+    )]
     pub sasl: Option<SaslLogin>,
     /// Derived from `tls` and `sasl` by [`Arguments::read`].
     #[arg(skip)]
@@ -300,10 +344,12 @@ pub struct TargetArgs {
     /// Report the CPU time and memory of this server process. Can be repeated.
     #[arg(long = "server-pid", value_name = "PID")]
     pub server_pids: Vec<u32>,
-    /// Report the values of this /metrics endpoint along with those of mntr. Can be repeated. Falconer's admin port is found without it.
+    /// Report the values of this /metrics endpoint along with those of mntr. Can be repeated.
+    /// Falconer's admin port is found without it.
     #[arg(long, value_name = "HOST:PORT")]
     pub metrics: Vec<Server>,
-    /// Measure durable writes in this directory on the server's disk for two seconds before the run.
+    /// Measure durable writes in this directory on the server's disk for two seconds before the
+    /// run.
     #[arg(long, value_name = "DIR")]
     pub disk: Option<PathBuf>,
     /// The node under which all test nodes are created.
@@ -344,7 +390,8 @@ pub struct LoadArgs {
     /// Number of connections that follow the change feed, in addition to the writers.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub consumers: Option<u32>,
-    /// Put the test nodes this many levels further below the root. Each level adds 12 bytes to a path.
+    /// Put the test nodes this many levels further below the root. Each level adds 12 bytes to a
+    /// path.
     #[arg(long, value_name = "LEVELS")]
     pub depth: Option<u32>,
     /// Number of further sessions that each watch a path that never changes.
@@ -359,17 +406,23 @@ pub struct LoadArgs {
     /// Duration of the measured phase. Defaults to 5 s, or to the whole of a trace.
     #[arg(long, short, value_name = "TIME", value_parser = parse_duration)]
     pub duration: Option<Duration>,
-    /// Replay a trace at this multiple of its recorded speed, or at the `max` that its dependencies allow.
+    /// Replay a trace at this multiple of its recorded speed, or at the `max` that its dependencies
+    /// allow.
     #[arg(long, value_name = "FACTOR|max", value_parser = Speed::parse, conflicts_with_all = ["rate", "find_max"])]
     pub speed: Option<Speed>,
     /// Replay this many independent copies of a trace at once.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub copies: u32,
-    /// Apply the load from these comma-separated hosts. They share --rate and --ops; every other option applies to each.
+    /// Apply the load from these comma-separated hosts. They share --rate and --ops; every other
+    /// option applies to each.
     #[arg(long, value_name = "HOSTS", value_delimiter = ',', value_parser = host)]
     pub generators: Vec<String>,
     /// The shell command that starts falconer-loadgen on one of --generators.
-    #[arg(long, value_name = "COMMAND", default_value = "ssh -o BatchMode=yes {host} falconer-loadgen")]
+    #[arg(
+        long,
+        value_name = "COMMAND",
+        default_value = "ssh -o BatchMode=yes {host} falconer-loadgen"
+    )]
     pub launch: String,
     /// Measure this many operations instead of a fixed duration.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
@@ -377,7 +430,8 @@ pub struct LoadArgs {
     /// Duration of the unmeasured warm-up.
     #[arg(long, short, default_value = "2", value_name = "TIME", value_parser = parse_duration)]
     pub warmup: Duration,
-    /// Run an open loop at this many operations per second (50k), or in repeating steps (10k:5s,50k:1s).
+    /// Run an open loop at this many operations per second (50k), or in repeating steps
+    /// (10k:5s,50k:1s).
     #[arg(long, value_parser = Schedule::parse, value_name = "RATE")]
     pub rate: Option<std::vec::Vec<RateStep>>,
     /// Distribution of arrival times in an open loop.
@@ -389,11 +443,12 @@ pub struct LoadArgs {
     /// Resume sessions after a connection loss instead of ending the run.
     #[arg(long)]
     pub reconnect: bool,
-    /// Start a shell command at this time in the measured phase and report the recovery time. Implies --reconnect. In
-    /// `compare`, $FALCONER_SIDE names the service under load.
+    /// Start a shell command at this time in the measured phase and report the recovery time.
+    /// Implies --reconnect. In `compare`, $FALCONER_SIDE names the service under load.
     #[arg(long, num_args = 2, value_names = ["TIME", "COMMAND"])]
     pub at: Vec<String>,
-    /// Find the highest rate that meets conditions such as 'p99<5ms'. The search starts at --rate, or at 1000.
+    /// Find the highest rate that meets conditions such as 'p99<5ms'. The search starts at --rate,
+    /// or at 1000.
     #[arg(long, value_name = "CONDITIONS", conflicts_with_all = ["ops", "repeat"])]
     pub find_max: Option<Gates>,
     /// Number of runs. Reports the run with the median throughput, and the range of all runs.
@@ -457,7 +512,8 @@ pub struct FillOptions {
     /// Bytes of data per node.
     #[arg(long, short, default_value_t = 100, value_parser = clap::value_parser!(u32).range(..=8 << 20))]
     pub size: u32,
-    /// Create the tree of a large ClickHouse site: tables of 2,000 parts and blocks, with long paths and 46 bytes of data on average.
+    /// Create the tree of a large ClickHouse site: tables of 2,000 parts and blocks, with long
+    /// paths and 46 bytes of data on average.
     #[arg(long, conflicts_with = "size")]
     pub clickhouse: bool,
     /// Number of connections.
@@ -488,7 +544,12 @@ impl LoadArgs {
             ("--keep", self.keep),
             ("--speed", self.speed.is_some()),
         ];
-        options.iter().find(|(_, is_given)| *is_given).map_or(Ok(()), |(option, _)| Err(format!("{option} does not apply to `{command}`")))
+        options
+            .iter()
+            .find(|(_, is_given)| *is_given)
+            .map_or(Ok(()), |(option, _)| {
+                Err(format!("{option} does not apply to `{command}`"))
+            })
     }
 
     /// Applies the command-line overrides to `spec` and validates it.
@@ -498,7 +559,10 @@ impl LoadArgs {
         if let Some(trace) = &spec.trace {
             spec.connections = trace.header.lanes.saturating_mul(self.copies);
             if self.threads > self.copies {
-                return Err(format!("{} threads for --copies {}: each thread needs at least one copy", self.threads, self.copies));
+                return Err(format!(
+                    "{} threads for --copies {}: each thread needs at least one copy",
+                    self.threads, self.copies
+                ));
             }
             return spec.validate();
         }
@@ -517,27 +581,45 @@ impl LoadArgs {
         spec.validate()?;
         match self.threads <= spec.connections {
             true => spec.validate_watches(self.threads),
-            false => {
-                Err(format!("{} threads for {} connections: each thread needs at least one connection", self.threads, spec.connections))
-            }
+            false => Err(format!(
+                "{} threads for {} connections: each thread needs at least one connection",
+                self.threads, spec.connections
+            )),
         }
     }
 
     /// Returns the open-loop schedule, or `None` for a closed loop.
     pub fn schedule(&self) -> Option<Schedule> {
-        self.rate.clone().map(|steps| Schedule { steps, arrivals: self.arrivals })
+        self.rate.clone().map(|steps| Schedule {
+            steps,
+            arrivals: self.arrivals,
+        })
     }
 
     /// Returns the commands scheduled with `--at`, for one side of a comparison or for none.
     pub fn actions(&self, side: Option<&str>) -> Result<Vec<Action>, String> {
-        let action = |pair: &[String]| Ok(Action { at: parse_duration(&pair[0])?, command: pair[1].clone(), side: side.map(Into::into) });
+        let action = |pair: &[String]| {
+            Ok(Action {
+                at: parse_duration(&pair[0])?,
+                command: pair[1].clone(),
+                side: side.map(Into::into),
+            })
+        };
         self.at.chunks(2).map(action).collect()
     }
 }
 
 fn set_read_percent(spec: &mut WorkloadSpec, percent: u32) -> Result<(), String> {
-    let kind = |wanted| spec.operation.iter().position(|operation| operation.kind == wanted);
-    match (kind(OperationKind::Get), kind(OperationKind::Set), spec.operation.len()) {
+    let kind = |wanted| {
+        spec.operation
+            .iter()
+            .position(|operation| operation.kind == wanted)
+    };
+    match (
+        kind(OperationKind::Get),
+        kind(OperationKind::Set),
+        spec.operation.len(),
+    ) {
         (Some(get), Some(set), 2) => {
             (spec.operation[get].weight, spec.operation[set].weight) = (percent, 100 - percent);
             Ok(())
@@ -548,12 +630,23 @@ fn set_read_percent(spec: &mut WorkloadSpec, percent: u32) -> Result<(), String>
 
 /// A host becomes part of a shell command.
 fn host(text: &str) -> Result<String, &'static str> {
-    let is_plain = text.starts_with(char::is_alphanumeric) && text.chars().all(|c| c.is_alphanumeric() || "@.:_-/".contains(c));
-    if is_plain { Ok(text.into()) } else { Err("expected a name such as g1 or user@g1.example.com") }
+    let is_plain = text.starts_with(char::is_alphanumeric)
+        && text
+            .chars()
+            .all(|c| c.is_alphanumeric() || "@.:_-/".contains(c));
+    if is_plain {
+        Ok(text.into())
+    } else {
+        Err("expected a name such as g1 or user@g1.example.com")
+    }
 }
 
 fn root(text: &str) -> Result<String, String> {
-    let right = text.len() > 1 && text.split('/').skip(1).all(|part| !part.is_empty() && part != "." && part != "..");
+    let right = text.len() > 1
+        && text
+            .split('/')
+            .skip(1)
+            .all(|part| !part.is_empty() && part != "." && part != "..");
     match right && text.starts_with('/') && !text.starts_with("/zookeeper") {
         true => Ok(text.into()),
         false => Err("expected an absolute path such as /falconer-loadgen, other than / and outside /zookeeper".into()),
@@ -567,7 +660,8 @@ mod tests {
     fn parse(line: &str) -> Result<(RunArgs, WorkloadSpec), String> {
         let words = std::iter::once("x").chain(line.split_whitespace());
         let arguments = Arguments::try_parse_from(words).map_err(|error| error.to_string())?;
-        let (_, mut spec) = WorkloadSpec::find(arguments.run.workload.as_deref().unwrap_or("mixed"))?;
+        let (_, mut spec) =
+            WorkloadSpec::find(arguments.run.workload.as_deref().unwrap_or("mixed"))?;
         arguments.run.load.apply(&mut spec)?;
         Ok((arguments.run, spec))
     }
@@ -579,17 +673,46 @@ mod tests {
 
     #[test]
     fn the_default_workload_takes_its_options_from_the_flags() {
-        let (run, spec) = parse("--connections 7 --warmup 500ms --rate 10k --read-percent 90").unwrap();
-        assert_eq!((spec.connections, spec.keys, run.load.warmup), (7, 10_000, Duration::from_millis(500)));
-        assert_eq!((spec.operation[0].weight, spec.operation[1].weight), (90, 10));
-        assert_eq!(run.load.schedule().unwrap().steps, [RateStep { rate: 10_000.0, length: None }]);
+        let (run, spec) =
+            parse("--connections 7 --warmup 500ms --rate 10k --read-percent 90").unwrap();
+        assert_eq!(
+            (spec.connections, spec.keys, run.load.warmup),
+            (7, 10_000, Duration::from_millis(500))
+        );
+        assert_eq!(
+            (spec.operation[0].weight, spec.operation[1].weight),
+            (90, 10)
+        );
+        assert_eq!(
+            run.load.schedule().unwrap().steps,
+            [RateStep {
+                rate: 10_000.0,
+                length: None
+            }]
+        );
     }
 
     #[test]
     fn the_at_option_takes_a_time_and_a_command() {
-        let arguments = Arguments::try_parse_from(["x", "read", "--at", "2s", "kill -9 7", "--at", "5s", "true"]).unwrap();
+        let arguments = Arguments::try_parse_from([
+            "x",
+            "read",
+            "--at",
+            "2s",
+            "kill -9 7",
+            "--at",
+            "5s",
+            "true",
+        ])
+        .unwrap();
         let actions = arguments.run.load.actions(None).unwrap();
-        assert_eq!(actions.iter().map(|action| action.at.as_secs()).collect::<Vec<_>>(), [2, 5]);
+        assert_eq!(
+            actions
+                .iter()
+                .map(|action| action.at.as_secs())
+                .collect::<Vec<_>>(),
+            [2, 5]
+        );
         assert_eq!(actions[0].command, "kill -9 7");
     }
 

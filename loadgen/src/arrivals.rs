@@ -1,4 +1,5 @@
-//! Open-loop arrival times: constant or Poisson, in one or more rate steps, divided among the workers.
+//! Open-loop arrival times: constant or Poisson, in one or more rate steps, divided among the
+//! workers.
 //!
 //! The schedule never slips or skips: an operation keeps its due time, however late the worker is.
 
@@ -49,9 +50,16 @@ impl Schedule {
             if length.is_some_and(|length| length.is_zero()) {
                 return Err(format!("{part}: the duration must be positive"));
             }
-            Ok(RateStep { rate: count(rate)?, length })
+            Ok(RateStep {
+                rate: count(rate)?,
+                length,
+            })
         };
-        let steps = parts.iter().enumerate().map(step).collect::<Result<Vec<_>, String>>()?;
+        let steps = parts
+            .iter()
+            .enumerate()
+            .map(step)
+            .collect::<Result<Vec<_>, String>>()?;
         match steps.iter().any(|step| step.rate > 0.0) {
             true => Ok(steps),
             false => Err("at least one rate must be positive".into()),
@@ -63,7 +71,9 @@ impl Schedule {
         let (mut left, mut due, mut at) = (duration.as_secs_f64(), 0.0, 0);
         while left > 0.0 {
             let step = self.steps[at % self.steps.len()];
-            let length = step.length.map_or(left, |length| length.as_secs_f64().min(left));
+            let length = step
+                .length
+                .map_or(left, |length| length.as_secs_f64().min(left));
             due += step.rate * length;
             left -= length;
             at += 1;
@@ -85,10 +95,18 @@ pub struct ArrivalGenerator {
 }
 
 impl ArrivalGenerator {
-    /// Creates the arrivals of worker `part` out of `parts`. Nothing is due before [`ArrivalGenerator::hold`] or [`ArrivalGenerator::start`].
+    /// Creates the arrivals of worker `part` out of `parts`. Nothing is due before
+    /// [`ArrivalGenerator::hold`] or [`ArrivalGenerator::start`].
     pub fn new(schedule: Schedule, part: u32, parts: u32, seed: u64) -> ArrivalGenerator {
         let rng = XorShiftRng::new(seed ^ (u64::from(part) + 1) << 40);
-        ArrivalGenerator { schedule, share: 1.0 / f64::from(parts), rng, step: 0, step_end_ns: u64::MAX, next_ns: u64::MAX }
+        ArrivalGenerator {
+            schedule,
+            share: 1.0 / f64::from(parts),
+            rng,
+            step: 0,
+            step_end_ns: u64::MAX,
+            next_ns: u64::MAX,
+        }
     }
 
     /// Holds the first step's rate indefinitely, for the warm-up.
@@ -113,7 +131,9 @@ impl ArrivalGenerator {
 
     fn end_after(&self, from_ns: u64) -> u64 {
         let length = self.schedule.steps[self.step].length;
-        length.map_or(u64::MAX, |length| from_ns.saturating_add(length.as_nanos() as u64))
+        length.map_or(u64::MAX, |length| {
+            from_ns.saturating_add(length.as_nanos() as u64)
+        })
     }
 
     /// Advances to the following arrival.
@@ -136,7 +156,8 @@ impl ArrivalGenerator {
                 self.next_ns = u64::MAX;
                 return;
             }
-            // Poisson arrivals are memoryless, so drawing a new gap at the step boundary introduces no bias.
+            // Poisson arrivals are memoryless, so drawing a new gap at the step boundary introduces
+            // no bias.
             from_ns = self.step_end_ns;
             self.step = (self.step + 1) % self.schedule.steps.len();
             self.step_end_ns = self.end_after(from_ns);
@@ -165,7 +186,10 @@ mod tests {
     const SECOND: u64 = 1_000_000_000;
 
     fn due(text: &str, arrivals: Arrivals, parts: u32, seconds: u64) -> Vec<u64> {
-        let schedule = Schedule { steps: Schedule::parse(text).unwrap(), arrivals };
+        let schedule = Schedule {
+            steps: Schedule::parse(text).unwrap(),
+            arrivals,
+        };
         let mut all = Vec::new();
         for part in 0..parts {
             let mut pace = ArrivalGenerator::new(schedule.clone(), part, parts, 1);
@@ -191,21 +215,38 @@ mod tests {
         let times = due("10k", Arrivals::Poisson, 3, 10);
         assert!((98_000..102_000).contains(&times.len()), "{}", times.len());
         let mut per_ms = vec![0u32; 10_000];
-        times.iter().for_each(|at| per_ms[(at / 1_000_000) as usize] += 1);
+        times
+            .iter()
+            .for_each(|at| per_ms[(at / 1_000_000) as usize] += 1);
         let mean = times.len() as f64 / 10_000.0;
-        let variance = per_ms.iter().map(|&n| (f64::from(n) - mean).powi(2)).sum::<f64>() / 10_000.0;
-        assert!((0.9..1.1).contains(&(variance / mean)), "variance {variance}, mean {mean}");
+        let variance = per_ms
+            .iter()
+            .map(|&n| (f64::from(n) - mean).powi(2))
+            .sum::<f64>()
+            / 10_000.0;
+        assert!(
+            (0.9..1.1).contains(&(variance / mean)),
+            "variance {variance}, mean {mean}"
+        );
     }
 
     #[test]
     fn steps_follow_each_other_and_repeat() {
         let times = due("1k:1s,0:500ms,3k:500ms", Arrivals::Constant, 1, 4);
-        let between = |from: f64, to: f64| times.iter().filter(|&&at| (from..to).contains(&(at as f64 / 1e9))).count();
+        let between = |from: f64, to: f64| {
+            times
+                .iter()
+                .filter(|&&at| (from..to).contains(&(at as f64 / 1e9)))
+                .count()
+        };
         assert!((999..=1000).contains(&between(0.0, 1.0)));
         assert_eq!(between(1.0, 1.5), 0);
         assert!((1499..=1500).contains(&between(1.5, 2.0)));
         assert!((999..=1001).contains(&between(2.0, 3.0)));
-        let schedule = Schedule { steps: Schedule::parse("1k:1s,0:500ms,3k:500ms").unwrap(), arrivals: Arrivals::Constant };
+        let schedule = Schedule {
+            steps: Schedule::parse("1k:1s,0:500ms,3k:500ms").unwrap(),
+            arrivals: Arrivals::Constant,
+        };
         assert!((schedule.mean_rate(Duration::from_secs(4)) - 1250.0).abs() < 1e-6);
     }
 

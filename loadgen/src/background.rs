@@ -1,4 +1,5 @@
-//! A shell command, such as a backup, that runs in a loop while one side of a comparison is under load.
+//! A shell command, such as a backup, that runs in a loop while one side of a comparison is under
+//! load.
 //!
 //! The command is terminated when the run ends. If it fails, so does the run.
 
@@ -22,16 +23,28 @@ pub struct RunningCommand<'a> {
 impl BackgroundCommand {
     pub fn parse(text: &str) -> Result<BackgroundCommand, String> {
         let (side, command) = text.split_once('=').ok_or("expected NAME=COMMAND")?;
-        Ok(BackgroundCommand { side: side.into(), command: command.into() })
+        Ok(BackgroundCommand {
+            side: side.into(),
+            command: command.into(),
+        })
     }
 
     pub fn start(&self) -> Result<RunningCommand<'_>, String> {
         let again = format!("while {{ {}\n}}; do :; done; exit 1", self.command);
         let mut shell = Command::new("sh");
         // Use a separate process group, so that the shell's children are terminated with it.
-        shell.args(["-c", &again]).process_group(0).stdin(Stdio::null()).stdout(Stdio::null());
-        let child = shell.spawn().map_err(|error| format!("cannot start `{}`: {error}", self.command))?;
-        Ok(RunningCommand { during: self, child })
+        shell
+            .args(["-c", &again])
+            .process_group(0)
+            .stdin(Stdio::null())
+            .stdout(Stdio::null());
+        let child = shell
+            .spawn()
+            .map_err(|error| format!("cannot start `{}`: {error}", self.command))?;
+        Ok(RunningCommand {
+            during: self,
+            child,
+        })
     }
 }
 
@@ -40,7 +53,10 @@ impl RunningCommand<'_> {
     pub fn stop(mut self) -> Result<(), String> {
         match self.child.try_wait() {
             Ok(None) => Ok(()),
-            _ => Err(format!("--during {}: `{}` failed", self.during.side, self.during.command)),
+            _ => Err(format!(
+                "--during {}: `{}` failed",
+                self.during.side, self.during.command
+            )),
         }
     }
 }
@@ -63,10 +79,17 @@ mod tests {
     #[test]
     fn the_command_restarts_until_stopped() {
         let file = std::env::temp_dir().join(format!("during-{}", std::process::id()));
-        let during = BackgroundCommand::parse(&format!("a=echo x >>{}; sleep 0.01", file.display())).unwrap();
+        let during =
+            BackgroundCommand::parse(&format!("a=echo x >>{}; sleep 0.01", file.display()))
+                .unwrap();
         assert_eq!(during.side, "a");
         let running = during.start().unwrap();
-        let lines = || std::fs::read_to_string(&file).unwrap_or_default().lines().count();
+        let lines = || {
+            std::fs::read_to_string(&file)
+                .unwrap_or_default()
+                .lines()
+                .count()
+        };
         let begin = Instant::now();
         while lines() < 3 {
             assert!(begin.elapsed() < Duration::from_secs(20), "{}", lines());

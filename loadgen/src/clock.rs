@@ -1,4 +1,5 @@
-//! Monotonic time in nanoseconds since the first reading. Measurements never use the wall clock; only an agreed start does.
+//! Monotonic time in nanoseconds since the first reading. Measurements never use the wall clock;
+//! only an agreed start does.
 
 use std::sync::OnceLock;
 use std::time::{Duration, Instant, SystemTime};
@@ -16,12 +17,17 @@ pub struct StartTime(pub u64);
 
 impl StartTime {
     pub fn parse(text: &str) -> Result<StartTime, &'static str> {
-        text.parse().map(StartTime).map_err(|_| "expected seconds since the Unix epoch, such as $(date -d '+1 minute' +%s)")
+        text.parse().map(StartTime).map_err(
+            |_| "expected seconds since the Unix epoch, such as $(date -d '+1 minute' +%s)",
+        )
     }
 
     /// Returns the time until the start, or as an error the time since.
     pub fn remaining(self) -> Result<Duration, Duration> {
-        let (start, now) = (Duration::from_secs(self.0), SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default());
+        let (start, now) = (
+            Duration::from_secs(self.0),
+            SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default(),
+        );
         start.checked_sub(now).ok_or_else(|| now - start)
     }
 
@@ -29,8 +35,15 @@ impl StartTime {
     pub fn check(self, limit: Duration) -> Result<(), String> {
         match self.remaining() {
             Ok(wait) if wait <= limit => Ok(()),
-            Ok(wait) => Err(format!("--start-at is {} s from now, which exceeds --limit ({} s)", wait.as_secs(), limit.as_secs())),
-            Err(late) => Err(format!("--start-at was {:.1} s ago by this machine's clock", late.as_secs_f64())),
+            Ok(wait) => Err(format!(
+                "--start-at is {} s from now, which exceeds --limit ({} s)",
+                wait.as_secs(),
+                limit.as_secs()
+            )),
+            Err(late) => Err(format!(
+                "--start-at was {:.1} s ago by this machine's clock",
+                late.as_secs_f64()
+            )),
         }
     }
 }

@@ -1,4 +1,5 @@
-//! A session's non-blocking socket, and the sub-millisecond timer that wakes a worker. The worker decides how to handle a lost connection.
+//! A session's non-blocking socket, and the sub-millisecond timer that wakes a worker. The worker
+//! decides how to handle a lost connection.
 
 use crate::failure::DisconnectCause;
 use crate::meter::Meter;
@@ -10,7 +11,10 @@ use falconer_client::ClientStream;
 use mio::net::TcpStream;
 use mio::unix::SourceFd;
 use mio::{Interest, Registry, Token};
-use rustix::time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime};
+use rustix::time::{
+    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
+    timerfd_settime,
+};
 use socket2::{Domain, SockRef, Socket, Type};
 use std::io::{self};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -19,22 +23,32 @@ use std::time::Duration;
 
 /// Delay before reconnecting.
 const RETRY_NS: u64 = 20_000_000;
-/// Loopback connections per source address. The kernel searches linearly for a free port, starting with the ports of one parity (14,116 by
-/// default); once those are taken, every connect scans all of them.
+/// Loopback connections per source address. The kernel searches linearly for a free port, starting
+/// with the ports of one parity (14,116 by default); once those are taken, every connect scans all
+/// of them.
 const CONNECTIONS_PER_SOURCE: u32 = 4000;
 
-/// Returns the source address for a loopback connection (127.0.0.2 and up), or `None` to let the kernel choose.
+/// Returns the source address for a loopback connection (127.0.0.2 and up), or `None` to let the
+/// kernel choose.
 fn source(server: SocketAddr, number: u32) -> Option<SocketAddr> {
     let block = number / CONNECTIONS_PER_SOURCE;
-    (server.is_ipv4() && server.ip().is_loopback() && block > 0)
-        .then(|| SocketAddr::from((Ipv4Addr::from_bits(Ipv4Addr::LOCALHOST.to_bits() + block), 0)))
+    (server.is_ipv4() && server.ip().is_loopback() && block > 0).then(|| {
+        SocketAddr::from((
+            Ipv4Addr::from_bits(Ipv4Addr::LOCALHOST.to_bits() + block),
+            0,
+        ))
+    })
 }
 
 fn connect_from(source: SocketAddr, server: SocketAddr) -> io::Result<TcpStream> {
     let socket = Socket::new(Domain::IPV4, Type::STREAM.nonblocking(), None)?;
     socket.bind(&source.into())?;
     match socket.connect(&server.into()) {
-        Err(error) if error.raw_os_error() != Some(rustix::io::Errno::INPROGRESS.raw_os_error()) => Err(error),
+        Err(error)
+            if error.raw_os_error() != Some(rustix::io::Errno::INPROGRESS.raw_os_error()) =>
+        {
+            Err(error)
+        }
         _ => Ok(TcpStream::from_std(socket.into())),
     }
 }
@@ -64,7 +78,10 @@ pub struct WorkerConnection<S> {
 
 impl<S> WorkerConnection<S> {
     pub fn new(server: usize, session: Session<S>, now_ns: u64) -> WorkerConnection<S> {
-        let opening = OpTiming { due_ns: now_ns, begun_ns: now_ns };
+        let opening = OpTiming {
+            due_ns: now_ns,
+            begun_ns: now_ns,
+        };
         WorkerConnection {
             stream: None,
             session,
@@ -112,7 +129,10 @@ impl<S> WorkerConnection<S> {
     /// Drops the socket and all in-flight operations, and schedules a reconnect to the next server.
     pub fn schedule_reconnect(&mut self, session: Session<S>, servers: usize, now_ns: u64) {
         if self.session.is_open() {
-            self.opening = OpTiming { due_ns: now_ns, begun_ns: now_ns };
+            self.opening = OpTiming {
+                due_ns: now_ns,
+                begun_ns: now_ns,
+            };
         }
         self.stream = None;
         self.session = session;
@@ -121,25 +141,48 @@ impl<S> WorkerConnection<S> {
         self.retry_ns = now_ns + RETRY_NS;
     }
 
-    /// Replaces a closed session with a new one. In an open loop, its connect latency counts from when the close was due.
+    /// Replaces a closed session with a new one. In an open loop, its connect latency counts from
+    /// when the close was due.
     pub fn reopen(&mut self, session: Session<S>, scheduled: bool, now_ns: u64) {
         if let Some(stream) = &self.stream {
-            // All responses have arrived. Close with RST instead of FIN to avoid TIME_WAIT, which would exhaust the ports within seconds in
-            // a session storm. An error only means that the server closed first.
+            // All responses have arrived. Close with RST instead of FIN to avoid TIME_WAIT, which
+            // would exhaust the ports within seconds in a session storm. An error only means that
+            // the server closed first.
             let _ = SockRef::from(stream.socket()).set_linger(Some(Duration::ZERO));
         }
-        self.opening = OpTiming { due_ns: if scheduled { self.last_operation.due_ns } else { now_ns }, begun_ns: now_ns };
+        self.opening = OpTiming {
+            due_ns: if scheduled {
+                self.last_operation.due_ns
+            } else {
+                now_ns
+            },
+            begun_ns: now_ns,
+        };
         (self.stream, self.session, self.was_open) = (None, session, false);
     }
 
     /// Writes as much output as the socket accepts.
     pub fn flush(&mut self) -> io::Result<()> {
-        self.stream.as_mut().map_or(Ok(()), |stream| stream.send(self.session.output()).map(drop))
+        self.stream.as_mut().map_or(Ok(()), |stream| {
+            stream.send(self.session.output()).map(drop)
+        })
     }
 
     /// Returns the workload's view of this connection.
-    pub fn handle<'a>(&'a mut self, index: usize, meter: &'a mut Meter, now_ns: u64) -> ConnectionHandle<'a, S> {
-        ConnectionHandle { index, server: self.server, now_ns, session: &mut self.session, meter, running: &mut self.running }
+    pub fn handle<'a>(
+        &'a mut self,
+        index: usize,
+        meter: &'a mut Meter,
+        now_ns: u64,
+    ) -> ConnectionHandle<'a, S> {
+        ConnectionHandle {
+            index,
+            server: self.server,
+            now_ns,
+            session: &mut self.session,
+            meter,
+            running: &mut self.running,
+        }
     }
 }
 
@@ -148,16 +191,33 @@ pub struct Timer(OwnedFd);
 
 impl Timer {
     pub fn new(registry: &Registry, token: Token) -> io::Result<Timer> {
-        let timer = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?;
+        let timer = timerfd_create(
+            TimerfdClockId::Monotonic,
+            TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC,
+        )?;
         registry.register(&mut SourceFd(&timer.as_raw_fd()), token, Interest::READABLE)?;
         Ok(Timer(timer))
     }
 
-    /// Arms the timer, replacing any earlier deadline. `wait_ns` must be positive and below one second.
+    /// Arms the timer, replacing any earlier deadline. `wait_ns` must be positive and below one
+    /// second.
     pub fn arm(&self, wait_ns: u64) -> io::Result<()> {
-        let none = Timespec { tv_sec: 0, tv_nsec: 0 };
-        let value = Timespec { tv_sec: 0, tv_nsec: wait_ns as _ };
-        timerfd_settime(&self.0, TimerfdTimerFlags::empty(), &Itimerspec { it_interval: none, it_value: value })?;
+        let none = Timespec {
+            tv_sec: 0,
+            tv_nsec: 0,
+        };
+        let value = Timespec {
+            tv_sec: 0,
+            tv_nsec: wait_ns as _,
+        };
+        timerfd_settime(
+            &self.0,
+            TimerfdTimerFlags::empty(),
+            &Itimerspec {
+                it_interval: none,
+                it_value: value,
+            },
+        )?;
         Ok(())
     }
 }
@@ -180,7 +240,11 @@ mod tests {
     #[test]
     fn a_connection_uses_its_source_address() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let stream = connect_from("127.0.0.3:0".parse().unwrap(), listener.local_addr().unwrap()).unwrap();
+        let stream = connect_from(
+            "127.0.0.3:0".parse().unwrap(),
+            listener.local_addr().unwrap(),
+        )
+        .unwrap();
         let (_, from) = listener.accept().unwrap();
         assert_eq!(from.ip(), Ipv4Addr::new(127, 0, 0, 3));
         assert_eq!(from, stream.local_addr().unwrap());

@@ -1,4 +1,5 @@
-//! Node names and data. Both are deterministic functions of key and version, so a response can be verified without storing what was sent.
+//! Node names and data. Both are deterministic functions of key and version, so a response can be
+//! verified without storing what was sent.
 
 use serde::Deserialize;
 use std::ops::Range;
@@ -6,7 +7,8 @@ use std::sync::Arc;
 
 /// Size of the header before the filler: a tag, the key and the version.
 const HEAD_BYTES: usize = 12;
-/// Number of distinct offsets into the filler. It is prime, so that adjacent keys get different data.
+/// Number of distinct offsets into the filler. It is prime, so that adjacent keys get different
+/// data.
 const STARTS: u64 = 4093;
 
 /// Distribution of data sizes in bytes. A given key and version always get the same size.
@@ -44,16 +46,25 @@ impl SizeDistribution {
         let drawn = || XorShiftRng::new((u64::from(key) << 32) | u64::from(version as u32)).draw();
         let size = match self {
             SizeDistribution::Fixed(size) => *size,
-            SizeDistribution::Between([first, last]) => first + ((u64::from(drawn()) * u64::from(last - first + 1)) >> 32) as u32,
+            SizeDistribution::Between([first, last]) => {
+                first + ((u64::from(drawn()) * u64::from(last - first + 1)) >> 32) as u32
+            }
             SizeDistribution::OneOf(list) => {
-                let mut point = (u64::from(drawn()) * list.iter().map(|entry| u64::from(entry.weight)).sum::<u64>()) >> 32;
-                let hit = list.iter().find(|entry| match point.checked_sub(u64::from(entry.weight)) {
-                    None => true,
-                    Some(rest) => {
-                        point = rest;
-                        false
-                    }
-                });
+                let mut point = (u64::from(drawn())
+                    * list
+                        .iter()
+                        .map(|entry| u64::from(entry.weight))
+                        .sum::<u64>())
+                    >> 32;
+                let hit =
+                    list.iter()
+                        .find(|entry| match point.checked_sub(u64::from(entry.weight)) {
+                            None => true,
+                            Some(rest) => {
+                                point = rest;
+                                false
+                            }
+                        });
                 hit.map_or(0, |entry| entry.size)
             }
         };
@@ -63,11 +74,15 @@ impl SizeDistribution {
     /// Checks that the distribution is well formed and within the size limit.
     pub fn validate(&self) -> Result<(), String> {
         match self {
-            SizeDistribution::Between([first, last]) if first > last => {
-                Err(format!("size [{first}, {last}]: the minimum exceeds the maximum"))
+            SizeDistribution::Between([first, last]) if first > last => Err(format!(
+                "size [{first}, {last}]: the minimum exceeds the maximum"
+            )),
+            SizeDistribution::OneOf(list) if list.iter().all(|entry| entry.weight == 0) => {
+                Err("size: no entry has a weight".into())
             }
-            SizeDistribution::OneOf(list) if list.iter().all(|entry| entry.weight == 0) => Err("size: no entry has a weight".into()),
-            _ if self.max() > 8 << 20 => Err(format!("size {}: exceeds the maximum of 8 MiB", self.max())),
+            _ if self.max() > 8 << 20 => {
+                Err(format!("size {}: exceeds the maximum of 8 MiB", self.max()))
+            }
             _ => Ok(()),
         }
     }
@@ -79,7 +94,10 @@ impl std::fmt::Display for SizeDistribution {
             SizeDistribution::Fixed(size) => write!(f, "{size} B"),
             SizeDistribution::Between([first, last]) => write!(f, "{first} to {last} B"),
             SizeDistribution::OneOf(list) => {
-                let parts: Vec<String> = list.iter().map(|entry| format!("{} x{}", entry.size, entry.weight)).collect();
+                let parts: Vec<String> = list
+                    .iter()
+                    .map(|entry| format!("{} x{}", entry.size, entry.weight))
+                    .collect();
                 write!(f, "{} B", parts.join(", "))
             }
         }
@@ -95,7 +113,9 @@ pub struct Content {
 impl Content {
     pub fn new(sizes: SizeDistribution) -> Content {
         let mut rng = XorShiftRng::new(0x5eed);
-        let filler = (0..sizes.max() + STARTS as usize).map(|_| rng.draw() as u8).collect();
+        let filler = (0..sizes.max() + STARTS as usize)
+            .map(|_| rng.draw() as u8)
+            .collect();
         Content { sizes, filler }
     }
 
@@ -119,7 +139,8 @@ impl Content {
 
     /// Returns the version in the data's header, or `None` if the data is too short to have one.
     pub fn version_in(data: &[u8]) -> Option<i32> {
-        data.get(8..HEAD_BYTES).map(|bytes| i32::from_be_bytes(bytes.try_into().expect("four bytes")))
+        data.get(8..HEAD_BYTES)
+            .map(|bytes| i32::from_be_bytes(bytes.try_into().expect("four bytes")))
     }
 
     /// Replaces `out` with the data of a key at a version.
@@ -134,7 +155,9 @@ impl Content {
     pub fn matches(&self, key: u32, version: i32, data: &[u8]) -> bool {
         let size = self.size(key, version);
         let head = &Content::head(key, version)[..HEAD_BYTES.min(size)];
-        data.len() == size && data.starts_with(head) && &data[head.len()..] == self.tail(key, version, size)
+        data.len() == size
+            && data.starts_with(head)
+            && &data[head.len()..] == self.tail(key, version, size)
     }
 }
 
@@ -148,10 +171,13 @@ fn push_decimal(out: &mut String, mut value: u64, width: usize) {
         digits[start] = b'0' + (value % 10) as u8;
         value /= 10;
     }
-    digits[start..].iter().for_each(|&digit| out.push(digit as char));
+    digits[start..]
+        .iter()
+        .for_each(|&digit| out.push(digit as char));
 }
 
-/// Assignment of keys to directories. `Uneven` holds the first key of each directory, followed by the total number of keys.
+/// Assignment of keys to directories. `Uneven` holds the first key of each directory, followed by
+/// the total number of keys.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Directories {
     /// The same number of keys in each directory.
@@ -160,7 +186,8 @@ pub enum Directories {
 }
 
 impl Directories {
-    /// Distributes `keys` keys over directories whose sizes are drawn from `counts`, with at least one key each.
+    /// Distributes `keys` keys over directories whose sizes are drawn from `counts`, with at least
+    /// one key each.
     pub fn new(counts: &SizeDistribution, keys: u32) -> Directories {
         if let SizeDistribution::Fixed(count) = counts {
             return Directories::Even((*count).max(1));
@@ -177,15 +204,21 @@ impl Directories {
     fn of(&self, key: u32) -> u32 {
         match self {
             Directories::Even(count) => key / count,
-            Directories::Uneven(starts) => starts.partition_point(|start| *start <= key).saturating_sub(1) as u32,
+            Directories::Uneven(starts) => starts
+                .partition_point(|start| *start <= key)
+                .saturating_sub(1) as u32,
         }
     }
 
     /// Returns the keys in a directory, given `keys` keys in total.
     pub fn keys(&self, directory: u32, keys: u32) -> Range<u32> {
         match self {
-            Directories::Even(count) => directory * count..keys.min((directory + 1).saturating_mul(*count)),
-            Directories::Uneven(starts) => starts[directory as usize]..starts[directory as usize + 1],
+            Directories::Even(count) => {
+                directory * count..keys.min((directory + 1).saturating_mul(*count))
+            }
+            Directories::Uneven(starts) => {
+                starts[directory as usize]..starts[directory as usize + 1]
+            }
         }
     }
 
@@ -204,7 +237,8 @@ pub struct NodePaths {
     /// The node under which all test nodes are created.
     pub root: String,
     pub directories: Directories,
-    /// Name lengths of keys and per-connection nodes. A name is never shorter than its number requires.
+    /// Name lengths of keys and per-connection nodes. A name is never shorter than its number
+    /// requires.
     pub names: SizeDistribution,
 }
 
@@ -306,32 +340,61 @@ mod tests {
 
     #[test]
     fn sizes_follow_their_distribution_and_stay_the_same() {
-        let list = vec![WeightedSize { size: 10, weight: 9 }, WeightedSize { size: 4000, weight: 1 }];
+        let list = vec![
+            WeightedSize {
+                size: 10,
+                weight: 9,
+            },
+            WeightedSize {
+                size: 4000,
+                weight: 1,
+            },
+        ];
         let content = Content::new(SizeDistribution::OneOf(list));
-        let large = (0..10_000).filter(|&key| content.size(key, 3) == 4000).count();
+        let large = (0..10_000)
+            .filter(|&key| content.size(key, 3) == 4000)
+            .count();
         assert!((800..1200).contains(&large), "{large}");
-        let (content, mut seen, mut data) = (Content::new(SizeDistribution::Between([5, 14])), [0; 20], Vec::new());
+        let (content, mut seen, mut data) = (
+            Content::new(SizeDistribution::Between([5, 14])),
+            [0; 20],
+            Vec::new(),
+        );
         for key in 0..10_000 {
             content.write(key, 1, &mut data);
             assert!(content.matches(key, 1, &data));
             seen[data.len()] += 1;
         }
-        assert!(seen.iter().enumerate().all(|(len, &count)| (count > 800) == (5..=14).contains(&len)), "{seen:?}");
-        assert!(SizeDistribution::Between([9, 8]).validate().is_err() && SizeDistribution::Fixed(9 << 20).validate().is_err());
+        assert!(
+            seen.iter()
+                .enumerate()
+                .all(|(len, &count)| (count > 800) == (5..=14).contains(&len)),
+            "{seen:?}"
+        );
+        assert!(
+            SizeDistribution::Between([9, 8]).validate().is_err()
+                && SizeDistribution::Fixed(9 << 20).validate().is_err()
+        );
     }
 
     #[test]
     fn paths_are_derived_from_key_numbers() {
         let mut path = String::new();
-        let mut paths =
-            NodePaths { root: "/falconer-loadgen".into(), directories: Directories::Even(1000), names: SizeDistribution::Fixed(0) };
+        let mut paths = NodePaths {
+            root: "/falconer-loadgen".into(),
+            directories: Directories::Even(1000),
+            names: SizeDistribution::Fixed(0),
+        };
         paths.key(&mut path, 12_345);
         assert_eq!(path, "/falconer-loadgen/d0012/k0012345");
         paths.own(&mut path, 7, 123_456_789);
         assert_eq!(path, "/falconer-loadgen/c0007/n123456789");
         paths.names = SizeDistribution::Fixed(30);
         paths.own(&mut path, 7, 12);
-        assert_eq!(path, "/falconer-loadgen/c0007/n00000000000000000000000000012");
+        assert_eq!(
+            path,
+            "/falconer-loadgen/c0007/n00000000000000000000000000012"
+        );
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! A blocking client for setup and cleanup: creates directories, lists and deletes nodes. Bulk operations are pipelined, and every socket
-//! operation has a timeout.
+//! A blocking client for setup and cleanup: creates directories, lists and deletes nodes. Bulk
+//! operations are pipelined, and every socket operation has a timeout.
 
 use crate::clock::now_ns;
 use crate::security::Security;
@@ -18,7 +18,8 @@ use std::time::Duration;
 const DEPTH: usize = 200;
 /// Deletes per multi request.
 const DELETES_PER_MULTI: usize = 200;
-/// Directories whose children are held in memory at once, on each level of a tree that is being deleted.
+/// Directories whose children are held in memory at once, on each level of a tree that is being
+/// deleted.
 const DIRECTORIES_AT_ONCE: usize = 100;
 const SESSION_TIMEOUT_MS: u32 = 30_000;
 
@@ -34,7 +35,11 @@ pub enum ControlError {
     #[error("malformed response")]
     Malformed(#[from] Malformed),
     #[error("cannot {action} {path}: error {code} ({})", code.name())]
-    Code { action: &'static str, path: String, code: Code },
+    Code {
+        action: &'static str,
+        path: String,
+        code: Code,
+    },
 }
 
 /// Error code and body of one response.
@@ -50,17 +55,29 @@ pub struct ControlClient {
 
 impl ControlClient {
     /// Opens a session. `reply_timeout_ms` bounds every wait for the server.
-    pub fn connect(server: &Server, security: &Security, reply_timeout_ms: u64) -> Result<ControlClient, ControlError> {
+    pub fn connect(
+        server: &Server,
+        security: &Security,
+        reply_timeout_ms: u64,
+    ) -> Result<ControlClient, ControlError> {
         let limit = Duration::from_millis(reply_timeout_ms);
         let stream = TcpStream::connect_timeout(&server.address, limit);
-        let stream = stream.map_err(|error| ControlError::Connect { server: server.clone(), error })?;
+        let stream = stream.map_err(|error| ControlError::Connect {
+            server: server.clone(),
+            error,
+        })?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(limit))?;
         stream.set_write_timeout(Some(limit))?;
         let stream = security.stream(stream, server)?;
         let mut session = SessionMachine::new(SESSION_TIMEOUT_MS, now_ns());
         security.authenticate(&mut session, server)?;
-        let mut control = ControlClient { stream, session, responses: VecDeque::new(), scratch: vec![0; 256 << 10] };
+        let mut control = ControlClient {
+            stream,
+            session,
+            responses: VecDeque::new(),
+            scratch: vec![0; 256 << 10],
+        };
         control.flush()?;
         while !control.session.is_open() {
             control.read()?;
@@ -70,7 +87,11 @@ impl ControlClient {
     }
 
     fn flush(&mut self) -> Result<(), ControlError> {
-        if self.stream.send(self.session.output())? { Ok(()) } else { Err(io::Error::from(io::ErrorKind::TimedOut).into()) }
+        if self.stream.send(self.session.output())? {
+            Ok(())
+        } else {
+            Err(io::Error::from(io::ErrorKind::TimedOut).into())
+        }
     }
 
     fn read(&mut self) -> Result<(), ControlError> {
@@ -81,15 +102,17 @@ impl ControlClient {
             Err(error) => return Err(error.into()),
         };
         let responses = &mut self.responses;
-        self.session.receive(&self.scratch[..count], |_, incoming| {
-            if let Incoming::Reply(reply, ()) = incoming {
-                responses.push_back((reply.err, reply.body.to_vec()));
-            }
-        })?;
+        self.session
+            .receive(&self.scratch[..count], |_, incoming| {
+                if let Incoming::Reply(reply, ()) = incoming {
+                    responses.push_back((reply.err, reply.body.to_vec()));
+                }
+            })?;
         Ok(())
     }
 
-    /// Sends `count` requests built by `request(i, send)`, and passes each response to `answered(i, response)`.
+    /// Sends `count` requests built by `request(i, send)`, and passes each response to
+    /// `answered(i, response)`.
     fn pipeline(
         &mut self,
         count: usize,
@@ -122,7 +145,11 @@ impl ControlClient {
     }
 
     /// Like [`ControlClient::create_all`], with `data(i)` in the node `paths[i]`.
-    pub(crate) fn create_with_data<'a>(&mut self, paths: &[String], data: impl Fn(usize) -> &'a [u8]) -> Result<(), ControlError> {
+    pub(crate) fn create_with_data<'a>(
+        &mut self,
+        paths: &[String],
+        data: impl Fn(usize) -> &'a [u8],
+    ) -> Result<(), ControlError> {
         self.pipeline(
             paths.len(),
             |i, send| {
@@ -135,7 +162,11 @@ impl ControlClient {
             },
             |i, (err, _)| match err {
                 Code::OK | Code::NODE_EXISTS => Ok(()),
-                code => Err(ControlError::Code { action: "create", path: paths[i].clone(), code }),
+                code => Err(ControlError::Code {
+                    action: "create",
+                    path: paths[i].clone(),
+                    code,
+                }),
             },
         )
     }
@@ -148,9 +179,22 @@ impl ControlClient {
                 exists = err == Code::OK;
                 Ok(())
             }
-            code => Err(ControlError::Code { action: "stat", path: path.into(), code }),
+            code => Err(ControlError::Code {
+                action: "stat",
+                path: path.into(),
+                code,
+            }),
         };
-        self.pipeline(1, |_, send| send(&Request::Exists { path: path.into(), watch: false }), on_response)?;
+        self.pipeline(
+            1,
+            |_, send| {
+                send(&Request::Exists {
+                    path: path.into(),
+                    watch: false,
+                })
+            },
+            on_response,
+        )?;
         Ok(exists)
     }
 
@@ -159,19 +203,39 @@ impl ControlClient {
         Ok(self.children_of_each(&[path.into()])?.remove(0))
     }
 
-    fn children_of_each(&mut self, paths: &[String]) -> Result<Vec<Option<Vec<String>>>, ControlError> {
+    fn children_of_each(
+        &mut self,
+        paths: &[String],
+    ) -> Result<Vec<Option<Vec<String>>>, ControlError> {
         let mut lists = vec![None; paths.len()];
         let on_response = |i: usize, (err, body): ControlResponse| match err {
             Code::NO_NODE => Ok(()),
             Code::OK => {
                 let mut reader = JuteReader::new(&body);
                 let count = reader.vector(4)?.unwrap_or(0);
-                lists[i] = Some((0..count).map(|_| Ok(reader.required()?.into_owned())).collect::<Result<Vec<_>, Malformed>>()?);
+                lists[i] = Some(
+                    (0..count)
+                        .map(|_| Ok(reader.required()?.into_owned()))
+                        .collect::<Result<Vec<_>, Malformed>>()?,
+                );
                 Ok(())
             }
-            code => Err(ControlError::Code { action: "list", path: paths[i].clone(), code }),
+            code => Err(ControlError::Code {
+                action: "list",
+                path: paths[i].clone(),
+                code,
+            }),
         };
-        self.pipeline(paths.len(), |i, send| send(&Request::GetChildren { path: paths[i].as_str().into(), watch: false }), on_response)?;
+        self.pipeline(
+            paths.len(),
+            |i, send| {
+                send(&Request::GetChildren {
+                    path: paths[i].as_str().into(),
+                    watch: false,
+                })
+            },
+            on_response,
+        )?;
         Ok(lists)
     }
 
@@ -185,28 +249,51 @@ impl ControlClient {
     fn remove_trees(&mut self, paths: &[String], gone: &mut u64) -> Result<(), ControlError> {
         for directories in paths.chunks(DIRECTORIES_AT_ONCE) {
             let lists = directories.iter().zip(self.children_of_each(directories)?);
-            let children: Vec<String> =
-                lists.flat_map(|(path, names)| names.into_iter().flatten().map(move |name| format!("{path}/{name}"))).collect();
+            let children: Vec<String> = lists
+                .flat_map(|(path, names)| {
+                    names
+                        .into_iter()
+                        .flatten()
+                        .map(move |name| format!("{path}/{name}"))
+                })
+                .collect();
             let inner = self.delete_batched(&children, gone)?;
             self.remove_trees(&inner, gone)?;
             if let Some(path) = self.delete_each(directories, gone)?.pop() {
-                return Err(ControlError::Code { action: "delete", path, code: Code::NOT_EMPTY });
+                return Err(ControlError::Code {
+                    action: "delete",
+                    path,
+                    code: Code::NOT_EMPTY,
+                });
             }
         }
         Ok(())
     }
 
     /// Deletes leaf nodes in multi requests. Returns the paths that have children.
-    fn delete_batched(&mut self, paths: &[String], gone: &mut u64) -> Result<Vec<String>, ControlError> {
+    fn delete_batched(
+        &mut self,
+        paths: &[String],
+        gone: &mut u64,
+    ) -> Result<Vec<String>, ControlError> {
         let batches: Vec<&[String]> = paths.chunks(DELETES_PER_MULTI).collect();
         let mut refused = Vec::new();
         let request = |i: usize, send: &mut dyn FnMut(&Request<'_>)| {
-            let ops: Vec<_> = batches[i].iter().map(|path| Request::Delete { path: path.as_str().into(), version: -1 }).collect();
+            let ops: Vec<_> = batches[i]
+                .iter()
+                .map(|path| Request::Delete {
+                    path: path.as_str().into(),
+                    version: -1,
+                })
+                .collect();
             let raw = MultiOps::encode_ops(&ops);
-            send(&Request::Multi(MultiOps::from_encoded(&raw).expect("just encoded")));
+            send(&Request::Multi(
+                MultiOps::from_encoded(&raw).expect("just encoded"),
+            ));
         };
         self.pipeline(batches.len(), request, |i, (err, body)| {
-            // In a failed multi every result is an error (type -1), so checking the first is enough.
+            // In a failed multi every result is an error (type -1), so checking the first is
+            // enough.
             if err == Code::OK && JuteReader::new(&body).i32()? != -1 {
                 *gone += batches[i].len() as u64;
             } else {
@@ -222,17 +309,32 @@ impl ControlClient {
     }
 
     /// Deletes nodes individually. Returns the paths that have children.
-    fn delete_each(&mut self, paths: &[String], gone: &mut u64) -> Result<Vec<String>, ControlError> {
+    fn delete_each(
+        &mut self,
+        paths: &[String],
+        gone: &mut u64,
+    ) -> Result<Vec<String>, ControlError> {
         let mut inner = Vec::new();
         self.pipeline(
             paths.len(),
-            |i, send| send(&Request::Delete { path: paths[i].as_str().into(), version: -1 }),
+            |i, send| {
+                send(&Request::Delete {
+                    path: paths[i].as_str().into(),
+                    version: -1,
+                })
+            },
             |i, (err, _)| {
                 match err {
                     Code::OK => *gone += 1,
                     Code::NO_NODE => {}
                     Code::NOT_EMPTY => inner.push(paths[i].clone()),
-                    code => return Err(ControlError::Code { action: "delete", path: paths[i].clone(), code }),
+                    code => {
+                        return Err(ControlError::Code {
+                            action: "delete",
+                            path: paths[i].clone(),
+                            code,
+                        });
+                    }
                 }
                 Ok(())
             },

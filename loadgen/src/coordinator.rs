@@ -1,7 +1,8 @@
-//! Drives all workers through the phases of a run: open sessions, warm up, measure, drain. Merges their per-second stats, samples the
-//! processes and starts scheduled commands.
+//! Drives all workers through the phases of a run: open sessions, warm up, measure, drain. Merges
+//! their per-second stats, samples the processes and starts scheduled commands.
 //!
-//! Waits for workers have a time limit. A protocol violation ends the run early and keeps the measurements taken so far.
+//! Waits for workers have a time limit. A protocol violation ends the run early and keeps the
+//! measurements taken so far.
 
 use crate::actions::{Action, ActionResult, ActionSchedule};
 use crate::clock::{StartTime, now_ns};
@@ -75,7 +76,10 @@ pub enum RunError {
     #[error("cannot start a worker: {0}")]
     Start(#[from] io::Error),
     #[error("{phase} took longer than {limit:?}")]
-    TooLong { phase: &'static str, limit: Duration },
+    TooLong {
+        phase: &'static str,
+        limit: Duration,
+    },
     #[error("interrupted before the measured phase")]
     Interrupted,
     #[error("the setup ended {:.1} s after --start-at; choose a later time", .0.as_secs_f64())]
@@ -121,7 +125,8 @@ pub struct RunMeasurements {
     pub opening: Duration,
     /// Duration of the measured phase.
     pub elapsed: Duration,
-    /// Process samples: before the first connection, with all sessions open, and at the end of the measured phase.
+    /// Process samples: before the first connection, with all sessions open, and at the end of the
+    /// measured phase.
     pub before: MonitorSample,
     pub opened: MonitorSample,
     pub after: MonitorSample,
@@ -136,7 +141,11 @@ pub struct RunMeasurements {
 }
 
 /// Runs all phases, with one thread per entry of `workers`.
-pub fn run<W: Workload>(workers: Vec<(WorkerSettings, W)>, phases: Phases, hooks: &mut RunHooks<'_>) -> Result<RunMeasurements, RunError> {
+pub fn run<W: Workload>(
+    workers: Vec<(WorkerSettings, W)>,
+    phases: Phases,
+    hooks: &mut RunHooks<'_>,
+) -> Result<RunMeasurements, RunError> {
     let before = hooks.monitor.sample()?;
     let begin = Instant::now();
     let mut pool = WorkerPool::start(workers)?;
@@ -165,15 +174,29 @@ impl WorkerPool {
         let shared = Arc::new(SharedRunState::default());
         let (notify, events) = channel();
         let mut threads = Vec::new();
-        let servers = workers.first().map_or(1, |(settings, _)| settings.servers.len());
+        let servers = workers
+            .first()
+            .map_or(1, |(settings, _)| settings.servers.len());
         for (settings, workload) in workers {
             let worker = Worker::new(settings, workload, shared.clone())?;
             let notify = notify.clone();
             // The receiver is dropped only after the run has failed.
             let body = move || worker.run(|event| drop(notify.send(event)));
-            threads.push(std::thread::Builder::new().name("worker".into()).spawn(body)?);
+            threads.push(
+                std::thread::Builder::new()
+                    .name("worker".into())
+                    .spawn(body)?,
+            );
         }
-        Ok(WorkerPool { shared, events, threads, servers, seconds: BTreeMap::new(), rows: Vec::new(), failure: None })
+        Ok(WorkerPool {
+            shared,
+            events,
+            threads,
+            servers,
+            seconds: BTreeMap::new(),
+            rows: Vec::new(),
+            failure: None,
+        })
     }
 
     fn measure(
@@ -184,25 +207,47 @@ impl WorkerPool {
         begin: Instant,
     ) -> Result<RunMeasurements, RunError> {
         let mut nothing = ActionSchedule::new(&[]);
-        self.wait("opening the sessions", WaitCondition::Reports(phases.limit), &mut nothing, hooks)?;
+        self.wait(
+            "opening the sessions",
+            WaitCondition::Reports(phases.limit),
+            &mut nothing,
+            hooks,
+        )?;
         let opening = begin.elapsed();
         let opened = hooks.monitor.sample()?;
         (hooks.on_step)(RunStep::Opened);
         let mut warm_up = phases.warm_up;
         if let Some(start_at) = phases.start_at.filter(|_| self.failure.is_none()) {
-            let pause = start_at.remaining().map_err(RunError::Late)?.saturating_sub(warm_up);
-            self.wait("the wait for the start", WaitCondition::Pause(pause), &mut nothing, hooks)?;
+            let pause = start_at
+                .remaining()
+                .map_err(RunError::Late)?
+                .saturating_sub(warm_up);
+            self.wait(
+                "the wait for the start",
+                WaitCondition::Pause(pause),
+                &mut nothing,
+                hooks,
+            )?;
             warm_up = start_at.remaining().unwrap_or_default();
         }
         if !warm_up.is_zero() && self.failure.is_none() {
             self.shared.set(RunPhase::WarmUp);
-            self.wait("the warm-up", WaitCondition::Pause(warm_up), &mut nothing, hooks)?;
+            self.wait(
+                "the warm-up",
+                WaitCondition::Pause(warm_up),
+                &mut nothing,
+                hooks,
+            )?;
         }
         if hooks.interrupted.load(Ordering::Relaxed) {
             return Err(RunError::Interrupted);
         }
         let start = hooks.monitor.sample_with_metrics()?;
-        let length = if let PhaseEnd::Elapsed(duration) = phases.until { Some(duration.as_nanos() as u64) } else { None };
+        let length = if let PhaseEnd::Elapsed(duration) = phases.until {
+            Some(duration.as_nanos() as u64)
+        } else {
+            None
+        };
         self.shared.begin(now_ns(), length);
         (hooks.on_step)(RunStep::Measuring);
         let mut actions = ActionSchedule::new(hooks.actions);
@@ -228,13 +273,20 @@ impl WorkerPool {
             start,
             after,
             rows: Vec::new(),
-            stall: (stall_from_ns.saturating_sub(from_ns) as f64 / 1e9, Duration::from_nanos(stall_ns)),
+            stall: (
+                stall_from_ns.saturating_sub(from_ns) as f64 / 1e9,
+                Duration::from_nanos(stall_ns),
+            ),
             actions: actions.finish(),
-            ended_early: hooks.interrupted.load(Ordering::Relaxed).then(|| "interrupted".to_string()),
+            ended_early: hooks
+                .interrupted
+                .load(Ordering::Relaxed)
+                .then(|| "interrupted".to_string()),
         })
     }
 
-    /// Waits for a report from every worker, or for a fixed time. Returns early on a worker failure or an interrupt.
+    /// Waits for a report from every worker, or for a fixed time. Returns early on a worker failure
+    /// or an interrupt.
     fn wait(
         &mut self,
         phase: &'static str,
@@ -253,24 +305,39 @@ impl WorkerPool {
             match self.events.recv_timeout(left.min(POLL_INTERVAL)) {
                 Ok(event) => missing -= usize::from(self.on_event(event, hooks)?),
                 Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) if self.failure.is_none() => return Err(RunError::Died),
+                Err(RecvTimeoutError::Disconnected) if self.failure.is_none() => {
+                    return Err(RunError::Died);
+                }
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
             }
             let reports = matches!(wait, WaitCondition::Reports(_));
-            if self.failure.is_some() || hooks.interrupted.load(Ordering::Relaxed) || (reports && missing == 0) {
+            if self.failure.is_some()
+                || hooks.interrupted.load(Ordering::Relaxed)
+                || (reports && missing == 0)
+            {
                 return Ok(());
             }
             if begin.elapsed() >= length {
-                return if reports { Err(RunError::TooLong { phase, limit: length }) } else { Ok(()) };
+                return if reports {
+                    Err(RunError::TooLong {
+                        phase,
+                        limit: length,
+                    })
+                } else {
+                    Ok(())
+                };
             }
         }
     }
 
-    /// Handles a worker event. Returns true for `TlsInput` and `Finished`, the reports that `wait` counts.
+    /// Handles a worker event. Returns true for `TlsInput` and `Finished`, the reports that `wait`
+    /// counts.
     fn on_event(&mut self, event: WorkerEvent, hooks: &mut RunHooks<'_>) -> Result<bool, RunError> {
         match event {
             WorkerEvent::Opened | WorkerEvent::Finished => return Ok(true),
-            WorkerEvent::Failed(error) if error.violation_kind().is_none() => return Err(error.into()),
+            WorkerEvent::Failed(error) if error.violation_kind().is_none() => {
+                return Err(error.into());
+            }
             WorkerEvent::Failed(error) => self.failure = self.failure.take().or(Some(error)),
             WorkerEvent::Second(second) => self.add_second(second, hooks),
         }
@@ -286,7 +353,11 @@ impl WorkerPool {
             }
             None => drop(self.seconds.insert(index, (1, second))),
         }
-        while let Some(entry) = self.seconds.first_entry().filter(|entry| entry.get().0 == self.threads.len()) {
+        while let Some(entry) = self
+            .seconds
+            .first_entry()
+            .filter(|entry| entry.get().0 == self.threads.len())
+        {
             let row = SecondStats::of(&entry.remove().1);
             (hooks.on_row)(&row);
             self.rows.push(row);
@@ -294,11 +365,19 @@ impl WorkerPool {
     }
 
     /// Waits for the workers to drain and merges their results.
-    fn join(&mut self, limit: Duration, measured: &mut RunMeasurements, hooks: &mut RunHooks<'_>) -> Result<(), RunError> {
+    fn join(
+        &mut self,
+        limit: Duration,
+        measured: &mut RunMeasurements,
+        hooks: &mut RunHooks<'_>,
+    ) -> Result<(), RunError> {
         let end = Instant::now() + limit;
         while self.threads.iter().any(|thread| !thread.is_finished()) {
             if Instant::now() > end {
-                return Err(RunError::TooLong { phase: "closing the sessions", limit });
+                return Err(RunError::TooLong {
+                    phase: "closing the sessions",
+                    limit,
+                });
             }
             if let Ok(event) = self.events.recv_timeout(Duration::from_millis(1)) {
                 self.on_event(event, hooks)?;
@@ -315,8 +394,12 @@ impl WorkerPool {
         measured.rows = std::mem::take(&mut self.rows);
         if let Some(failure) = self.failure.take() {
             let text = failure.to_string();
-            let violation_kind = failure.violation_kind().expect("only server faults are stored in `failure`");
-            measured.tally.violation(Violation::new(violation_kind, text.clone()));
+            let violation_kind = failure
+                .violation_kind()
+                .expect("only server faults are stored in `failure`");
+            measured
+                .tally
+                .violation(Violation::new(violation_kind, text.clone()));
             measured.ended_early = Some(text);
             measured.ledger = Ledger::default();
         }

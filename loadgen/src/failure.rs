@@ -1,4 +1,5 @@
-//! Worker failures, and whether they count as server faults. Failing to establish a session is an error, not a server fault.
+//! Worker failures, and whether they count as server faults. Failing to establish a session is an
+//! error, not a server fault.
 
 use crate::stats::ViolationKind;
 use falconer_client::{ProtocolError, SessionError};
@@ -38,14 +39,22 @@ fn hint(error: &io::Error) -> &'static str {
 /// A server closes a connection above its limit without a response.
 fn limit_hint(was_open: bool, cause: &DisconnectCause) -> &'static str {
     let is_closed = match cause {
-        DisconnectCause::Socket(error) => matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe),
+        DisconnectCause::Socket(error) => matches!(
+            error.kind(),
+            io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe
+        ),
         DisconnectCause::Session(error) => matches!(error, SessionError::Refused),
     };
-    if is_closed && !was_open { " (is -c above the server's maxClientCnxns? The default is 60 connections per address)" } else { "" }
+    if is_closed && !was_open {
+        " (is -c above the server's maxClientCnxns? The default is 60 connections per address)"
+    } else {
+        ""
+    }
 }
 
 impl DisconnectCause {
-    /// Returns true if the session can continue on a new connection. A protocol violation ends the run instead.
+    /// Returns true if the session can continue on a new connection. A protocol violation ends the
+    /// run instead.
     pub fn is_lost_connection(&self) -> bool {
         match self {
             DisconnectCause::Socket(error) => error.raw_os_error() != Some(24),
@@ -64,15 +73,25 @@ impl DisconnectCause {
 impl WorkerError {
     /// Returns the server's violation, or `None` if the run could not be performed.
     pub fn violation_kind(&self) -> Option<ViolationKind> {
-        let WorkerError::Connection { open, cause, .. } = self else { return None };
+        let WorkerError::Connection { open, cause, .. } = self else {
+            return None;
+        };
         match cause {
-            DisconnectCause::Session(SessionError::Protocol(ProtocolError::Order { .. })) => Some(ViolationKind::ReplyOrder),
-            DisconnectCause::Session(SessionError::ZxidDecreased { .. }) => Some(ViolationKind::ZxidWentBack),
-            DisconnectCause::Session(SessionError::LostReply { .. }) => Some(ViolationKind::LostReply),
-            DisconnectCause::Session(SessionError::Protocol(_)) => Some(ViolationKind::Malformed),
-            DisconnectCause::Session(SessionError::ClosedByServer { .. } | SessionError::Silent(_) | SessionError::Expired) => {
-                Some(ViolationKind::Connection)
+            DisconnectCause::Session(SessionError::Protocol(ProtocolError::Order { .. })) => {
+                Some(ViolationKind::ReplyOrder)
             }
+            DisconnectCause::Session(SessionError::ZxidDecreased { .. }) => {
+                Some(ViolationKind::ZxidWentBack)
+            }
+            DisconnectCause::Session(SessionError::LostReply { .. }) => {
+                Some(ViolationKind::LostReply)
+            }
+            DisconnectCause::Session(SessionError::Protocol(_)) => Some(ViolationKind::Malformed),
+            DisconnectCause::Session(
+                SessionError::ClosedByServer { .. }
+                | SessionError::Silent(_)
+                | SessionError::Expired,
+            ) => Some(ViolationKind::Connection),
             DisconnectCause::Session(
                 SessionError::Refused
                 | SessionError::NoHandshake { .. }

@@ -1,4 +1,5 @@
-//! Pass/fail conditions on a report, such as `p99<5ms,errors=0,worst>0.8*mean`, and comparison with a baseline.
+//! Pass/fail conditions on a report, such as `p99<5ms,errors=0,worst>0.8*mean`, and comparison with
+//! a baseline.
 //!
 //! An assertion always fails if the load generator was the bottleneck.
 
@@ -43,7 +44,13 @@ impl GateField {
     fn is_time(self) -> bool {
         matches!(
             self,
-            GateField::P50 | GateField::P90 | GateField::P99 | GateField::P999 | GateField::P9999 | GateField::Max | GateField::Stall
+            GateField::P50
+                | GateField::P90
+                | GateField::P99
+                | GateField::P999
+                | GateField::P9999
+                | GateField::Max
+                | GateField::Stall
         )
     }
 
@@ -91,37 +98,69 @@ impl FromStr for Gates {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Gates, String> {
-        text.split(',').map(|part| parse_gate(part.trim())).collect::<Result<_, _>>().map(Gates)
+        text.split(',')
+            .map(|part| parse_gate(part.trim()))
+            .collect::<Result<_, _>>()
+            .map(Gates)
     }
 }
 
 impl std::fmt::Display for Gates {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.0.iter().map(|gate| gate.text.as_str()).collect::<Vec<_>>().join(","))
+        f.write_str(
+            &self
+                .0
+                .iter()
+                .map(|gate| gate.text.as_str())
+                .collect::<Vec<_>>()
+                .join(","),
+        )
     }
 }
 
 fn parse_gate(text: &str) -> Result<Gate, String> {
-    let at =
-        text.find(['<', '>', '=']).ok_or_else(|| format!("invalid condition {text:?}: expected a form such as p99<5ms or errors=0"))?;
-    let (name, relation, value) = (text[..at].trim(), text.as_bytes()[at] as char, text[at + 1..].trim());
+    let at = text.find(['<', '>', '=']).ok_or_else(|| {
+        format!("invalid condition {text:?}: expected a form such as p99<5ms or errors=0")
+    })?;
+    let (name, relation, value) = (
+        text[..at].trim(),
+        text.as_bytes()[at] as char,
+        text[at + 1..].trim(),
+    );
     let Some((_, field)) = FIELDS.iter().find(|(known, _)| *known == name) else {
         let known: Vec<&str> = FIELDS.iter().map(|(known, _)| *known).collect();
-        return Err(format!("unknown quantity {name:?}: expected one of {}", known.join(", ")));
+        return Err(format!(
+            "unknown quantity {name:?}: expected one of {}",
+            known.join(", ")
+        ));
     };
     let limit = match value.strip_suffix("*mean") {
         Some(factor) if matches!(field, GateField::Worst) => GateLimit::OfMean(count(factor)?),
-        _ if field.is_time() && value.ends_with('s') => GateLimit::Value(parse_duration(value)?.as_secs_f64() * 1e6),
-        _ if field.is_time() => return Err(format!("{text:?}: expected a duration with a unit, such as 5ms")),
+        _ if field.is_time() && value.ends_with('s') => {
+            GateLimit::Value(parse_duration(value)?.as_secs_f64() * 1e6)
+        }
+        _ if field.is_time() => {
+            return Err(format!(
+                "{text:?}: expected a duration with a unit, such as 5ms"
+            ));
+        }
         _ => GateLimit::Value(count(value)?),
     };
-    Ok(Gate { text: text.into(), field: *field, relation, limit })
+    Ok(Gate {
+        text: text.into(),
+        field: *field,
+        relation,
+        limit,
+    })
 }
 
 impl Gates {
     /// Returns a message for each condition that does not hold.
     pub fn unmet(&self, report: &Report) -> Vec<String> {
-        self.0.iter().filter_map(|gate| gate.failures(report)).collect()
+        self.0
+            .iter()
+            .filter_map(|gate| gate.failures(report))
+            .collect()
     }
 
     /// Like [`Gates::unmet`], but an invalid run fails too.
@@ -136,7 +175,9 @@ impl Gates {
     /// Returns the latency limits to draw in a chart: label and microseconds.
     pub fn times(&self) -> Vec<(String, f64)> {
         let time = |gate: &Gate| match gate.limit {
-            GateLimit::Value(us) if gate.field.is_time() && gate.field != GateField::Stall => Some((gate.text.clone(), us)),
+            GateLimit::Value(us) if gate.field.is_time() && gate.field != GateField::Stall => {
+                Some((gate.text.clone(), us))
+            }
             _ => None,
         };
         self.0.iter().filter_map(time).collect()
@@ -145,7 +186,9 @@ impl Gates {
 
 impl Gate {
     fn failures(&self, report: &Report) -> Option<String> {
-        let Some(value) = self.field.of(report) else { return Some(format!("{}: not measured in this run", self.text)) };
+        let Some(value) = self.field.of(report) else {
+            return Some(format!("{}: not measured in this run", self.text));
+        };
         let limit = match self.limit {
             GateLimit::Value(limit) => limit,
             GateLimit::OfMean(factor) => factor * report.ops_per_s,
@@ -155,7 +198,11 @@ impl Gate {
             '>' => value > limit,
             _ => value == limit,
         };
-        let shown = if self.field.is_time() { us_text(value) } else { format!("{value:.0}") };
+        let shown = if self.field.is_time() {
+            us_text(value)
+        } else {
+            format!("{value:.0}")
+        };
         (!holds).then(|| format!("{}: measured {shown}", self.text))
     }
 }
@@ -163,19 +210,53 @@ impl Gate {
 /// Returns a message for each regression beyond `tolerance` (0.1 means 10%).
 pub fn regressions(report: &Report, baseline: &Report, tolerance: f64) -> Vec<String> {
     let mut worse = Vec::new();
-    let mut compare_field = |name: &str, now: Option<f64>, before: Option<f64>, more_is_better: bool| {
-        let (Some(now), Some(before)) = (now, before) else { return };
-        let ratio = now / before;
-        if before > 0.0 && (if more_is_better { ratio < 1.0 - tolerance } else { ratio > 1.0 + tolerance }) {
-            worse.push(format!("{name}: {now:.2}, baseline {before:.2} ({ratio:.2}x)"));
-        }
-    };
-    compare_field("ops/s", Some(report.ops_per_s), Some(baseline.ops_per_s), true);
-    compare_field("p50 in us", GateField::P50.of(report), GateField::P50.of(baseline), false);
-    compare_field("p99 in us", GateField::P99.of(report), GateField::P99.of(baseline), false);
-    compare_field("server CPU in us/op", report.server_cpu_us_per_op, baseline.server_cpu_us_per_op, false);
+    let mut compare_field =
+        |name: &str, now: Option<f64>, before: Option<f64>, more_is_better: bool| {
+            let (Some(now), Some(before)) = (now, before) else {
+                return;
+            };
+            let ratio = now / before;
+            if before > 0.0
+                && (if more_is_better {
+                    ratio < 1.0 - tolerance
+                } else {
+                    ratio > 1.0 + tolerance
+                })
+            {
+                worse.push(format!(
+                    "{name}: {now:.2}, baseline {before:.2} ({ratio:.2}x)"
+                ));
+            }
+        };
+    compare_field(
+        "ops/s",
+        Some(report.ops_per_s),
+        Some(baseline.ops_per_s),
+        true,
+    );
+    compare_field(
+        "p50 in us",
+        GateField::P50.of(report),
+        GateField::P50.of(baseline),
+        false,
+    );
+    compare_field(
+        "p99 in us",
+        GateField::P99.of(report),
+        GateField::P99.of(baseline),
+        false,
+    );
+    compare_field(
+        "server CPU in us/op",
+        report.server_cpu_us_per_op,
+        baseline.server_cpu_us_per_op,
+        false,
+    );
     if report.scenario != baseline.scenario {
-        worse.push(format!("{} cannot be compared with {}", report.scenario, baseline.scenario));
+        worse.push(format!(
+            "{} cannot be compared with {}",
+            report.scenario, baseline.scenario
+        ));
     }
     worse
 }
@@ -186,8 +267,18 @@ mod tests {
     use crate::report::LatencySummary;
 
     fn report() -> Report {
-        let all = LatencySummary { p50_us: 100.0, p99_us: 4000.0, p999_us: 9000.0, ..LatencySummary::default() };
-        Report { ops_per_s: 1000.0, worst_second_ops: Some(850), all: Some(all), ..Report::default() }
+        let all = LatencySummary {
+            p50_us: 100.0,
+            p99_us: 4000.0,
+            p999_us: 9000.0,
+            ..LatencySummary::default()
+        };
+        Report {
+            ops_per_s: 1000.0,
+            worst_second_ops: Some(850),
+            all: Some(all),
+            ..Report::default()
+        }
     }
 
     fn failures(text: &str) -> usize {
@@ -202,7 +293,14 @@ mod tests {
         assert_eq!(failures("worst>0.9*mean"), 1);
         let mut invalid = report();
         invalid.generator.invalid.push("slow".into());
-        assert_eq!("errors=0".parse::<Gates>().unwrap().failures(&invalid).len(), 1);
+        assert_eq!(
+            "errors=0"
+                .parse::<Gates>()
+                .unwrap()
+                .failures(&invalid)
+                .len(),
+            1
+        );
         for bad in ["", "p99", "p98<5ms", "p99<5", "ops<x", "errors=0,"] {
             assert!(bad.parse::<Gates>().is_err(), "{bad}");
         }

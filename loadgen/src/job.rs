@@ -1,4 +1,5 @@
-//! `worker`: performs the job of one generator for a command with `--generators`, whose module describes the messages.
+//! `worker`: performs the job of one generator for a command with `--generators`, whose module
+//! describes the messages.
 
 use crate::args::{Arguments, LoadArgs, TargetArgs};
 use crate::arrivals::RateStep;
@@ -32,7 +33,10 @@ pub(crate) fn serve(interrupted: &Arc<AtomicBool>) -> bool {
             send(&Message::Alive);
         }
     });
-    let message = perform(interrupted).map_or_else(|error| Message::Failed(error.to_string()), |report| Message::Report(Box::new(report)));
+    let message = perform(interrupted).map_or_else(
+        |error| Message::Failed(error.to_string()),
+        |report| Message::Report(Box::new(report)),
+    );
     send(&message);
     matches!(message, Message::Report(_))
 }
@@ -45,14 +49,25 @@ fn perform(interrupted: &Arc<AtomicBool>) -> Result<Report, Box<dyn Error>> {
     })?;
     let mut file = None;
     if let Some(bytes) = job.file_bytes {
-        io::copy(&mut io::stdin().take(bytes), file.insert(tempfile::NamedTempFile::new()?))?;
+        io::copy(
+            &mut io::stdin().take(bytes),
+            file.insert(tempfile::NamedTempFile::new()?),
+        )?;
     }
     let (target, load) = options(&job)?;
-    let (_, spec) = spec_of(&file.as_ref().map_or(job.workload.as_str().into(), |file| file.path().to_string_lossy()), &load)?;
+    let (_, spec) = spec_of(
+        &file.as_ref().map_or(job.workload.as_str().into(), |file| {
+            file.path().to_string_lossy()
+        }),
+        &load,
+    )?;
 
     let ((go, gone), stop) = (std::sync::mpsc::channel(), interrupted.clone());
     thread::spawn(move || {
-        let _ = io::stdin().lines().map_while(Result::ok).try_for_each(|_| go.send(()));
+        let _ = io::stdin()
+            .lines()
+            .map_while(Result::ok)
+            .try_for_each(|_| go.send(()));
         stop.store(true, Ordering::Relaxed);
     });
     let on_step = |step| {
@@ -62,19 +77,33 @@ fn perform(interrupted: &Arc<AtomicBool>) -> Result<Report, Box<dyn Error>> {
             let _ = gone.recv();
         }
     };
-    let plan = RunPlan { on_step: Some(&on_step), ..RunPlan::new(&target, &spec, &load) };
-    Ok(run_once(&job.workload, &plan, &mut ProgressDisplay::new(false), interrupted)?)
+    let plan = RunPlan {
+        on_step: Some(&on_step),
+        ..RunPlan::new(&target, &spec, &load)
+    };
+    Ok(run_once(
+        &job.workload,
+        &plan,
+        &mut ProgressDisplay::new(false),
+        interrupted,
+    )?)
 }
 
 /// Returns the options of the original command, without what that command does itself.
 fn options(job: &Job) -> Result<(TargetArgs, LoadArgs), Box<dyn Error>> {
-    let (target, load) = Arguments::try_parse_from(&job.arguments)?.into_load().ok_or("the command applies no load")?;
+    let (target, load) = Arguments::try_parse_from(&job.arguments)?
+        .into_load()
+        .ok_or("the command applies no load")?;
     let sasl = match &job.sasl {
         Some(login) if target.sasl.is_none() => Some(login.parse()?),
         _ => target.sasl.clone(),
     };
     let target = TargetArgs {
-        servers: job.servers.iter().map(|server| server.parse()).collect::<Result<_, _>>()?,
+        servers: job
+            .servers
+            .iter()
+            .map(|server| server.parse())
+            .collect::<Result<_, _>>()?,
         security: Security::of(&target.tls, sasl)?,
         root: job.root.clone(),
         server_pids: Vec::new(),
@@ -83,7 +112,15 @@ fn options(job: &Job) -> Result<(TargetArgs, LoadArgs), Box<dyn Error>> {
         ..target
     };
     let load = LoadArgs {
-        rate: job.rates.as_ref().map(|steps| steps.iter().map(|(rate, length)| RateStep { rate: *rate, length: *length }).collect()),
+        rate: job.rates.as_ref().map(|steps| {
+            steps
+                .iter()
+                .map(|(rate, length)| RateStep {
+                    rate: *rate,
+                    length: *length,
+                })
+                .collect()
+        }),
         reconnect: load.reconnect || !load.at.is_empty(),
         generators: Vec::new(),
         speed: job.speed,

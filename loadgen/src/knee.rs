@@ -1,4 +1,5 @@
-//! Finds the knee: the highest rate that the server sustains while meeting the conditions. Doubles the rate until it fails, then bisects.
+//! Finds the knee: the highest rate that the server sustains while meeting the conditions. Doubles
+//! the rate until it fails, then bisects.
 //!
 //! A failed rate is retried, because a single failure may be noise on the machine.
 
@@ -11,11 +12,17 @@ pub const FIRST_RATE: f64 = 1000.0;
 const DOUBLINGS_MAX: usize = 20;
 /// Bisection steps between the highest sustained rate and the lowest failed one.
 const HALVINGS: usize = 4;
-/// Retries of a run in which the generator was the bottleneck. Such a run does not measure the server.
+/// Retries of a run in which the generator was the bottleneck. Such a run does not measure the
+/// server.
 const INVALID_MAX: usize = 2;
 
-/// Runs the search. Returns the report of the highest sustained rate, with the whole load-latency curve.
-pub fn find_max(first_rate: f64, gates: &Gates, mut run: impl FnMut(f64) -> Result<Report, PlanError>) -> Result<Report, PlanError> {
+/// Runs the search. Returns the report of the highest sustained rate, with the whole load-latency
+/// curve.
+pub fn find_max(
+    first_rate: f64,
+    gates: &Gates,
+    mut run: impl FnMut(f64) -> Result<Report, PlanError>,
+) -> Result<Report, PlanError> {
     let (mut curve, mut best): (Vec<CurvePoint>, Option<(f64, Report)>) = (Vec::new(), None);
     let mut failed_at = None;
     let mut rate = first_rate;
@@ -36,14 +43,20 @@ pub fn find_max(first_rate: f64, gates: &Gates, mut run: impl FnMut(f64) -> Resu
             None => rate * 2.0,
             Some((failed, _)) => (lowest + failed) / 2.0,
         };
-        let close_enough = failed_at.as_ref().is_some_and(|(failed, _)| failed - lowest < failed / f64::from(1 << HALVINGS));
+        let close_enough = failed_at
+            .as_ref()
+            .is_some_and(|(failed, _)| failed - lowest < failed / f64::from(1 << HALVINGS));
         if interrupted || close_enough || rate < 1.0 {
             break;
         }
     }
     curve.sort_by(|a, b| a.offered_per_s.total_cmp(&b.offered_per_s));
     match best {
-        Some((_, report)) => Ok(Report { curve, curve_limits: gates.times(), ..report }),
+        Some((_, report)) => Ok(Report {
+            curve,
+            curve_limits: gates.times(),
+            ..report
+        }),
         None => {
             let (rate, why) = failed_at.unwrap_or_default();
             Err(PlanError::NoRate { rate, why })
@@ -51,14 +64,22 @@ pub fn find_max(first_rate: f64, gates: &Gates, mut run: impl FnMut(f64) -> Resu
     }
 }
 
-/// Tests a rate: it passes if the first run does, or else if the next two do. Returns the last report and the failure reason, which is
-/// empty on success.
-fn test_rate(rate: f64, gates: &Gates, run: &mut impl FnMut(f64) -> Result<Report, PlanError>) -> Result<(Report, String), PlanError> {
+/// Tests a rate: it passes if the first run does, or else if the next two do. Returns the last
+/// report and the failure reason, which is empty on success.
+fn test_rate(
+    rate: f64,
+    gates: &Gates,
+    run: &mut impl FnMut(f64) -> Result<Report, PlanError>,
+) -> Result<(Report, String), PlanError> {
     let (mut held, mut failed) = (0, 0);
     loop {
         let report = run_until_valid(rate, gates, run)?;
         let why = failure_reasons(rate, gates, &report);
-        *if why.is_empty() { &mut held } else { &mut failed } += 1;
+        *if why.is_empty() {
+            &mut held
+        } else {
+            &mut failed
+        } += 1;
         if failed != 1 || held == 2 || report.ended_early.is_some() {
             return Ok((report, why));
         }
@@ -66,7 +87,11 @@ fn test_rate(rate: f64, gates: &Gates, run: &mut impl FnMut(f64) -> Result<Repor
 }
 
 /// Runs at `rate`, retrying a few times while the generator is the bottleneck.
-fn run_until_valid(rate: f64, gates: &Gates, run: &mut impl FnMut(f64) -> Result<Report, PlanError>) -> Result<Report, PlanError> {
+fn run_until_valid(
+    rate: f64,
+    gates: &Gates,
+    run: &mut impl FnMut(f64) -> Result<Report, PlanError>,
+) -> Result<Report, PlanError> {
     let mut report = run(rate)?;
     for _ in 0..INVALID_MAX {
         if !is_inconclusive(rate, gates, &report) || report.ended_early.is_some() {
@@ -80,9 +105,11 @@ fn run_until_valid(rate: f64, gates: &Gates, run: &mut impl FnMut(f64) -> Result
     Ok(report)
 }
 
-/// Returns whether the generator may have caused a run to fail. Its lag only adds to the latencies, so a run that passes despite it counts.
+/// Returns whether the generator may have caused a run to fail. Its lag only adds to the latencies,
+/// so a run that passes despite it counts.
 pub fn is_inconclusive(rate: f64, gates: &Gates, report: &Report) -> bool {
-    !report.generator.invalid.is_empty() && (!gates.unmet(report).is_empty() || report.unsent > 0 || report.fell_behind(rate))
+    !report.generator.invalid.is_empty()
+        && (!gates.unmet(report).is_empty() || report.unsent > 0 || report.fell_behind(rate))
 }
 
 /// Returns the reasons the rate was not sustained; empty if it was.
@@ -106,12 +133,21 @@ mod tests {
     use crate::coordinator::RunError;
     use crate::report::LatencySummary;
 
-    /// Models a server with a capacity of 10,000 ops/s, whose latency grows as the load approaches it.
+    /// Models a server with a capacity of 10,000 ops/s, whose latency grows as the load approaches
+    /// it.
     fn server(rate: f64) -> Report {
         let ops_per_s = rate.min(10_000.0);
         let p99_us = 500.0 / (1.0 - (rate / 10_000.0).min(0.999));
-        let all = LatencySummary { p99_us, ..LatencySummary::default() };
-        Report { ops_per_s, all: Some(all), unsent: u64::from(rate > 10_000.0), ..Report::default() }
+        let all = LatencySummary {
+            p99_us,
+            ..LatencySummary::default()
+        };
+        Report {
+            ops_per_s,
+            all: Some(all),
+            unsent: u64::from(rate > 10_000.0),
+            ..Report::default()
+        }
     }
 
     #[test]
@@ -119,9 +155,23 @@ mod tests {
         let gates: Gates = "p99<2ms".parse().unwrap();
         let report = find_max(FIRST_RATE, &gates, |rate| Ok(server(rate))).unwrap();
         // 500 us / (1 - r) < 2 ms: r < 0.75.
-        assert!((6900.0..7500.0).contains(&report.ops_per_s), "{}", report.ops_per_s);
-        assert!(report.curve.windows(2).all(|pair| pair[0].offered_per_s < pair[1].offered_per_s));
-        assert!(report.curve.iter().any(|point| point.why.starts_with("p99<2ms: measured")));
+        assert!(
+            (6900.0..7500.0).contains(&report.ops_per_s),
+            "{}",
+            report.ops_per_s
+        );
+        assert!(
+            report
+                .curve
+                .windows(2)
+                .all(|pair| pair[0].offered_per_s < pair[1].offered_per_s)
+        );
+        assert!(
+            report
+                .curve
+                .iter()
+                .any(|point| point.why.starts_with("p99<2ms: measured"))
+        );
     }
 
     #[test]
@@ -147,7 +197,10 @@ mod tests {
             runs += 1;
             let mut report = server(rate);
             if runs % 3 != 0 {
-                report.generator.invalid.push("a thread ran out of time".into());
+                report
+                    .generator
+                    .invalid
+                    .push("a thread ran out of time".into());
                 report.all.as_mut().unwrap().p99_us += 5000.0;
             }
             Ok(report)
@@ -172,7 +225,11 @@ mod tests {
             let mut runs = 0;
             find_max(FIRST_RATE, &gates, |rate| {
                 runs += 1;
-                if runs < last { Ok(server(rate)) } else { Err(RunError::Interrupted.into()) }
+                if runs < last {
+                    Ok(server(rate))
+                } else {
+                    Err(RunError::Interrupted.into())
+                }
             })
         };
         assert_eq!(breaks_off_at(4).unwrap().ops_per_s, 4000.0);
@@ -182,7 +239,10 @@ mod tests {
     #[test]
     fn a_condition_that_never_holds_has_no_knee() {
         let gates: Gates = "p99<1us".parse().unwrap();
-        let error = find_max(FIRST_RATE, &gates, |rate| Ok(server(rate))).err().unwrap().to_string();
+        let error = find_max(FIRST_RATE, &gates, |rate| Ok(server(rate)))
+            .err()
+            .unwrap()
+            .to_string();
         assert!(error.contains("p99<1us: measured"), "{error}");
     }
 }

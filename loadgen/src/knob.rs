@@ -23,20 +23,41 @@ pub struct Knob {
 impl Knob {
     /// Parses `KEY=VALUE,VALUE`. A value that is not valid TOML is a string.
     pub fn parse(text: &str) -> Result<Knob, String> {
-        let (key, values) = text.split_once('=').ok_or("expected KEY=VALUE,VALUE, such as threads.shards=2,4")?;
-        let is_name = |name: &str| !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-        if !key.split_once('.').is_some_and(|(section, name)| [section, name].into_iter().all(is_name)) {
-            return Err(format!("unknown setting {key:?}; expected a key of the settings reference, such as threads.shards"));
+        let (key, values) = text
+            .split_once('=')
+            .ok_or("expected KEY=VALUE,VALUE, such as threads.shards=2,4")?;
+        let is_name = |name: &str| {
+            !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+        };
+        if !key
+            .split_once('.')
+            .is_some_and(|(section, name)| [section, name].into_iter().all(is_name))
+        {
+            return Err(format!(
+                "unknown setting {key:?}; expected a key of the settings reference, such as threads.shards"
+            ));
         }
         let value = |text: &str| text.parse::<toml::Value>().unwrap_or_else(|_| text.into());
-        Ok(Knob { key: key.into(), values: values.split(',').map(value).collect() })
+        Ok(Knob {
+            key: key.into(),
+            values: values.split(',').map(value).collect(),
+        })
     }
 
     pub fn defaults(cpus: usize) -> Vec<Knob> {
         let mut shards = vec![cpus / 4, cpus / 2];
         shards.retain(|count| *count > 0);
-        let shards = Knob { key: "threads.shards".into(), values: shards.into_iter().map(|count| (count as i64).into()).collect() };
-        [shards].into_iter().chain(KNOBS.map(|text| Knob::parse(text).expect("the syntax is valid"))).collect()
+        let shards = Knob {
+            key: "threads.shards".into(),
+            values: shards
+                .into_iter()
+                .map(|count| (count as i64).into())
+                .collect(),
+        };
+        [shards]
+            .into_iter()
+            .chain(KNOBS.map(|text| Knob::parse(text).expect("the syntax is valid")))
+            .collect()
     }
 }
 

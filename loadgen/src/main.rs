@@ -1,4 +1,5 @@
-//! `falconer-loadgen`: a load generator for servers that speak the ZooKeeper client protocol. It verifies every response.
+//! `falconer-loadgen`: a load generator for servers that speak the ZooKeeper client protocol. It
+//! verifies every response.
 //!
 //! ```text
 //! main ── args, spec (TOML) ──> plan ── control ──> setup and cleanup of the tree
@@ -6,10 +7,11 @@
 //!                        report <── meter, tally <───────────── connection, session + workload (requests, checks)
 //! ```
 //!
-//! `record` and `import` write a `trace`, which a plan replays like any workload. With `generators`, each host runs its plan as a `job`.
+//! `record` and `import` write a `trace`, which a plan replays like any workload. With
+//! `generators`, each host runs its plan as a `job`.
 //!
-//! Exit status: 0 if every response was correct, 1 if one was wrong, 2 if the run could not be performed, 3 if a condition failed. All test
-//! nodes are created under the root node (`--root`).
+//! Exit status: 0 if every response was correct, 1 if one was wrong, 2 if the run could not be
+//! performed, 3 if a condition failed. All test nodes are created under the root node (`--root`).
 
 #![forbid(unsafe_code)]
 
@@ -80,7 +82,11 @@ use std::time::Instant;
 
 fn main() -> ExitCode {
     let status = run_command();
-    if status == ExitCode::SUCCESS && output::has_failed() { ExitCode::from(2) } else { status }
+    if status == ExitCode::SUCCESS && output::has_failed() {
+        ExitCode::from(2)
+    } else {
+        status
+    }
 }
 
 fn run_command() -> ExitCode {
@@ -94,8 +100,9 @@ fn run_command() -> ExitCode {
     let interrupted = Arc::new(AtomicBool::new(false));
     for signal in [signal_hook::consts::SIGINT, signal_hook::consts::SIGTERM] {
         // The first signal ends the measured phase; the second ends the program.
-        let registered = signal_hook::flag::register_conditional_shutdown(signal, 2, interrupted.clone())
-            .and_then(|_| signal_hook::flag::register(signal, interrupted.clone()));
+        let registered =
+            signal_hook::flag::register_conditional_shutdown(signal, 2, interrupted.clone())
+                .and_then(|_| signal_hook::flag::register(signal, interrupted.clone()));
         if let Err(error) = registered {
             warn(format_args!("cannot install signal handlers: {error}"));
             return ExitCode::from(2);
@@ -103,17 +110,27 @@ fn run_command() -> ExitCode {
     }
     let result = match &arguments.command {
         None => run(&arguments.run, &interrupted).map(|report| (report, &arguments.run.output)),
-        Some(Command::Replay(options)) => replay(options, &interrupted).map(|report| (report, &options.output)),
-        Some(Command::Record(options)) => return exit_code(record::record(options, &interrupted).map_err(PlanError::Refused)),
-        Some(Command::Import(options)) => return exit_code(import::import(options, &interrupted).map_err(PlanError::Refused)),
-        Some(Command::Worker) => return ExitCode::from(if job::serve(&interrupted) { 0 } else { 2 }),
+        Some(Command::Replay(options)) => {
+            replay(options, &interrupted).map(|report| (report, &options.output))
+        }
+        Some(Command::Record(options)) => {
+            return exit_code(record::record(options, &interrupted).map_err(PlanError::Refused));
+        }
+        Some(Command::Import(options)) => {
+            return exit_code(import::import(options, &interrupted).map_err(PlanError::Refused));
+        }
+        Some(Command::Worker) => {
+            return ExitCode::from(if job::serve(&interrupted) { 0 } else { 2 });
+        }
         Some(Command::List { workload }) => return list(workload.as_deref()),
         Some(Command::Man { directory }) => return exit_code(write_man_pages(directory)),
         Some(Command::Compare(options)) => return compare(options, &interrupted),
         Some(Command::Merge { reports, output }) => merge(reports).map(|report| (report, output)),
         Some(Command::Tune(options)) => return exit_code(tune::tune(options, &interrupted)),
         Some(Command::Scale(options)) => return exit_code(scale::scale(options, &interrupted)),
-        Some(Command::Fill(options)) => fill(options, &interrupted).map(|report| (report, &options.output)),
+        Some(Command::Fill(options)) => {
+            fill(options, &interrupted).map(|report| (report, &options.output))
+        }
         Some(Command::Clean { target, output }) => clean(target).map(|report| (report, output)),
     };
     match result.and_then(|(report, output)| publish_report(&report, output)) {
@@ -124,7 +141,11 @@ fn run_command() -> ExitCode {
 
 fn failed(error: &PlanError) -> ExitCode {
     warn(error);
-    ExitCode::from(if matches!(error, PlanError::Incorrect(_)) { 1 } else { 2 })
+    ExitCode::from(if matches!(error, PlanError::Incorrect(_)) {
+        1
+    } else {
+        2
+    })
 }
 
 fn exit_code(result: Result<(), PlanError>) -> ExitCode {
@@ -136,7 +157,8 @@ fn unusable(path: &Path, error: &dyn std::fmt::Display) -> PlanError {
 }
 
 fn write_man_pages(directory: &Path) -> Result<(), PlanError> {
-    let written = std::fs::create_dir_all(directory).and_then(|()| clap_mangen::generate_to(Arguments::command(), directory));
+    let written = std::fs::create_dir_all(directory)
+        .and_then(|()| clap_mangen::generate_to(Arguments::command(), directory));
     written.map_err(|error| unusable(directory, &error))
 }
 
@@ -147,10 +169,17 @@ fn read_report(path: &Path) -> Result<Report, PlanError> {
 
 fn merge(files: &[PathBuf]) -> Result<Report, PlanError> {
     let read = |path: &PathBuf| Ok((path.display().to_string(), read_report(path)?));
-    report::merge(&files.iter().map(read).collect::<Result<Vec<_>, PlanError>>()?).map_err(PlanError::Refused)
+    report::merge(
+        &files
+            .iter()
+            .map(read)
+            .collect::<Result<Vec<_>, PlanError>>()?,
+    )
+    .map_err(PlanError::Refused)
 }
 
-/// Prints the report, writes the output files and evaluates the conditions. Returns the exit status.
+/// Prints the report, writes the output files and evaluates the conditions. Returns the exit
+/// status.
 fn publish_report(report: &Report, output: &OutputArgs) -> Result<u8, PlanError> {
     match (output.json, output.quiet) {
         (true, _) => print_line(report.to_json()),
@@ -165,14 +194,26 @@ fn publish_report(report: &Report, output: &OutputArgs) -> Result<u8, PlanError>
         (&output.hgrm, report::hgrm),
         (&output.html, report::html),
     ];
-    for (path, format) in files.iter().filter_map(|(path, format)| Some((path.as_ref()?, format))) {
+    for (path, format) in files
+        .iter()
+        .filter_map(|(path, format)| Some((path.as_ref()?, format)))
+    {
         std::fs::write(path, format(report)).map_err(|error| unusable(path, &error))?;
     }
-    let mut failures = output.gates.as_ref().map_or(Vec::new(), |gates| gates.failures(report));
+    let mut failures = output
+        .gates
+        .as_ref()
+        .map_or(Vec::new(), |gates| gates.failures(report));
     if let Some(path) = &output.baseline {
-        failures.extend(gates::regressions(report, &read_report(path)?, f64::from(output.tolerance) / 100.0));
+        failures.extend(gates::regressions(
+            report,
+            &read_report(path)?,
+            f64::from(output.tolerance) / 100.0,
+        ));
     }
-    failures.iter().for_each(|text| warn(format_args!("FAILED {text}")));
+    failures
+        .iter()
+        .for_each(|text| warn(format_args!("FAILED {text}")));
     Ok(match (report.is_clean(), failures.is_empty()) {
         (false, _) => 1,
         (true, false) => 3,
@@ -202,7 +243,8 @@ fn list(workload: Option<&str>) -> ExitCode {
 
 /// Like a plain run, but never takes its file for anything else than a trace.
 fn replay(options: &RunArgs, interrupted: &AtomicBool) -> Result<Report, PlanError> {
-    trace::TraceReader::open(Path::new(options.workload.as_deref().unwrap_or_default())).map_err(PlanError::Refused)?;
+    trace::TraceReader::open(Path::new(options.workload.as_deref().unwrap_or_default()))
+        .map_err(PlanError::Refused)?;
     run(options, interrupted)
 }
 
@@ -211,18 +253,29 @@ fn run(options: &RunArgs, interrupted: &AtomicBool) -> Result<Report, PlanError>
     let (name, spec) = spec_of(options.workload.as_deref().unwrap_or("mixed"), load)?;
     let actions = load.actions(None).map_err(PlanError::Refused)?;
     let mut live = ProgressDisplay::new(!options.output.quiet && !options.output.json);
-    let plan = RunPlan { actions: &actions, start_at: options.start_at, ..RunPlan::new(&options.target, &spec, load) };
+    let plan = RunPlan {
+        actions: &actions,
+        start_at: options.start_at,
+        ..RunPlan::new(&options.target, &spec, load)
+    };
     measure(&name, plan, &mut live, interrupted)
 }
 
 /// Performs the runs that `--find-max` or `--repeat` ask for, or else one.
-fn measure(name: &str, plan: RunPlan<'_>, live: &mut ProgressDisplay, interrupted: &AtomicBool) -> Result<Report, PlanError> {
+fn measure(
+    name: &str,
+    plan: RunPlan<'_>,
+    live: &mut ProgressDisplay,
+    interrupted: &AtomicBool,
+) -> Result<Report, PlanError> {
     let load = plan.load;
     if let Some(gates) = &load.find_max {
         return find_max(name, plan, gates, live, interrupted);
     }
     let mut reports = Vec::new();
-    while (reports.len() as u32) < load.repeat && (reports.is_empty() || !interrupted.load(Ordering::Relaxed)) {
+    while (reports.len() as u32) < load.repeat
+        && (reports.is_empty() || !interrupted.load(Ordering::Relaxed))
+    {
         reports.push(run_once(name, &plan, live, interrupted)?);
     }
     Ok(Report::median(reports))
@@ -235,11 +288,28 @@ fn find_max(
     live: &mut ProgressDisplay,
     interrupted: &AtomicBool,
 ) -> Result<Report, PlanError> {
-    let first = plan.schedule.as_ref().map_or(knee::FIRST_RATE, |schedule| schedule.steps[0].rate);
+    let first = plan
+        .schedule
+        .as_ref()
+        .map_or(knee::FIRST_RATE, |schedule| schedule.steps[0].rate);
     let at_rate = |rate| {
-        let schedule = Schedule { steps: vec![RateStep { rate, length: None }], arrivals: plan.load.arrivals };
-        let report = run_once(name, &RunPlan { schedule: Some(schedule), ..plan.clone() }, live, interrupted)?;
-        live.note(&format!("{rate:.0}/s offered: {}", report::one_line(&report)));
+        let schedule = Schedule {
+            steps: vec![RateStep { rate, length: None }],
+            arrivals: plan.load.arrivals,
+        };
+        let report = run_once(
+            name,
+            &RunPlan {
+                schedule: Some(schedule),
+                ..plan.clone()
+            },
+            live,
+            interrupted,
+        )?;
+        live.note(&format!(
+            "{rate:.0}/s offered: {}",
+            report::one_line(&report)
+        ));
         Ok(report)
     };
     knee::find_max(first, gates, at_rate)
@@ -248,18 +318,32 @@ fn find_max(
 /// Runs the `compare` command and returns its exit status.
 fn compare(options: &args::CompareArgs, interrupted: &AtomicBool) -> ExitCode {
     let runs = u64::from(options.rounds) * options.sides.len() as u64;
-    match ProgressDisplay::new(true).with_bar("runs", runs, |live| compare_sides(options, live, interrupted)) {
+    match ProgressDisplay::new(true).with_bar("runs", runs, |live| {
+        compare_sides(options, live, interrupted)
+    }) {
         Ok(sides) => {
-            print(if options.json { compare::json(&sides) + "\n" } else { compare::text(&sides) });
+            print(if options.json {
+                compare::json(&sides) + "\n"
+            } else {
+                compare::text(&sides)
+            });
             if let Some(path) = &options.html
                 && let Err(error) = std::fs::write(path, report::compare_html(&sides))
             {
-                return failed(&PlanError::Refused(format!("cannot write {}: {error}", path.display())));
+                return failed(&PlanError::Refused(format!(
+                    "cannot write {}: {error}",
+                    path.display()
+                )));
             }
             let all = || sides.iter().flat_map(|side| &side.reports);
             if !options.json {
-                compare::generator_warning(&sides).iter().for_each(|why| print_line(format_args!("\n{why}")));
-                all().flat_map(|report| &report.examples).take(5).for_each(|example| print_line(format_args!("wrong: {example}")));
+                compare::generator_warning(&sides)
+                    .iter()
+                    .for_each(|why| print_line(format_args!("\n{why}")));
+                all()
+                    .flat_map(|report| &report.examples)
+                    .take(5)
+                    .for_each(|example| print_line(format_args!("wrong: {example}")));
             }
             ExitCode::from(u8::from(!all().all(Report::is_clean)))
         }
@@ -267,17 +351,32 @@ fn compare(options: &args::CompareArgs, interrupted: &AtomicBool) -> ExitCode {
     }
 }
 
-fn compare_sides(options: &args::CompareArgs, live: &mut ProgressDisplay, interrupted: &AtomicBool) -> Result<Vec<SideReports>, PlanError> {
+fn compare_sides(
+    options: &args::CompareArgs,
+    live: &mut ProgressDisplay,
+    interrupted: &AtomicBool,
+) -> Result<Vec<SideReports>, PlanError> {
     let (name, spec) = spec_of(&options.workload, &options.load)?;
-    if let Some(BackgroundCommand { side, .. }) =
-        options.during.iter().find(|during| options.sides.iter().all(|side| side.name != during.side))
+    if let Some(BackgroundCommand { side, .. }) = options
+        .during
+        .iter()
+        .find(|during| options.sides.iter().all(|side| side.name != during.side))
     {
-        return Err(PlanError::Refused(format!("--during: no service is named {side}")));
+        return Err(PlanError::Refused(format!(
+            "--during: no service is named {side}"
+        )));
     }
-    let mut sides: Vec<SideReports> =
-        options.sides.iter().map(|side| SideReports { name: side.name.clone(), reports: Vec::new() }).collect();
+    let mut sides: Vec<SideReports> = options
+        .sides
+        .iter()
+        .map(|side| SideReports {
+            name: side.name.clone(),
+            reports: Vec::new(),
+        })
+        .collect();
     for round in 0..options.rounds {
-        // Alternate the order, since the second service may find the machine warmed up or throttled.
+        // Alternate the order, since the second service may find the machine warmed up or
+        // throttled.
         let mut order: Vec<usize> = (0..options.sides.len()).collect();
         if round % 2 == 1 {
             order.reverse();
@@ -285,18 +384,42 @@ fn compare_sides(options: &args::CompareArgs, live: &mut ProgressDisplay, interr
         for at in order {
             let (side, reports) = (&options.sides[at], &mut sides[at]);
             let (servers, server_pids) = (side.servers.clone(), side.pid.into_iter().collect());
-            let target = args::TargetArgs { servers, server_pids, ..options.target.clone() };
-            let actions = options.load.actions(Some(&side.name)).map_err(PlanError::Refused)?;
-            let plan = RunPlan { actions: &actions, ..RunPlan::new(&target, &spec, &options.load) };
-            let background = options.during.iter().filter(|during| during.side == side.name);
-            let background = background.map(BackgroundCommand::start).collect::<Result<Vec<_>, _>>().map_err(PlanError::Refused)?;
+            let target = args::TargetArgs {
+                servers,
+                server_pids,
+                ..options.target.clone()
+            };
+            let actions = options
+                .load
+                .actions(Some(&side.name))
+                .map_err(PlanError::Refused)?;
+            let plan = RunPlan {
+                actions: &actions,
+                ..RunPlan::new(&target, &spec, &options.load)
+            };
+            let background = options
+                .during
+                .iter()
+                .filter(|during| during.side == side.name);
+            let background = background
+                .map(BackgroundCommand::start)
+                .collect::<Result<Vec<_>, _>>()
+                .map_err(PlanError::Refused)?;
             let report = match measure(&name, plan, live, interrupted) {
                 // Report the rounds completed before the interrupt.
                 Err(error) if error.is_interruption() && round > 0 => return Ok(sides),
                 report => report?,
             };
-            background.into_iter().try_for_each(RunningCommand::stop).map_err(PlanError::Refused)?;
-            live.note(&format!("{} {}: {}", side.name, round + 1, report::one_line(&report)));
+            background
+                .into_iter()
+                .try_for_each(RunningCommand::stop)
+                .map_err(PlanError::Refused)?;
+            live.note(&format!(
+                "{} {}: {}",
+                side.name,
+                round + 1,
+                report::one_line(&report)
+            ));
             live.advance(1);
             reports.reports.push(report);
         }
@@ -310,19 +433,42 @@ fn compare_sides(options: &args::CompareArgs, live: &mut ProgressDisplay, interr
 fn fill(options: &args::FillOptions, interrupted: &AtomicBool) -> Result<Report, PlanError> {
     let header = environment(&options.target, 0)?;
     let mut live = ProgressDisplay::new(!options.output.quiet && !options.output.json);
-    let measured = plan::fill(options, &mut RunObserver { display: &mut live, interrupted })?;
+    let measured = plan::fill(
+        options,
+        &mut RunObserver {
+            display: &mut live,
+            interrupted,
+        },
+    )?;
     live.end();
-    let shape = if options.clickhouse { "ClickHouse tables".into() } else { format!("{} B", options.size) };
+    let shape = if options.clickhouse {
+        "ClickHouse tables".into()
+    } else {
+        format!("{} B", options.size)
+    };
     let title = format!(
         "fill on {}: {} nodes of {shape}, {} connections x {} outstanding",
         options.target.servers[0], options.nodes, options.connections, options.outstanding
     );
-    let report = Report::new("fill", title, header, &measured, MemoryUnit::Nodes(options.nodes));
-    Ok(Report { under_way: options.connections.saturating_mul(options.outstanding), ..report })
+    let report = Report::new(
+        "fill",
+        title,
+        header,
+        &measured,
+        MemoryUnit::Nodes(options.nodes),
+    );
+    Ok(Report {
+        under_way: options.connections.saturating_mul(options.outstanding),
+        ..report
+    })
 }
 
 fn clean(target: &args::TargetArgs) -> Result<Report, PlanError> {
     let begin = Instant::now();
     let gone = plan::remove_root(target)?;
-    Ok(Report::cleaned(format!("clean on {}", target.servers[0]), gone, begin.elapsed()))
+    Ok(Report::cleaned(
+        format!("clean on {}", target.servers[0]),
+        gone,
+        begin.elapsed(),
+    ))
 }

@@ -1,7 +1,9 @@
-//! Per-worker measurement: records the operations of the measured phase and produces per-second stats.
+//! Per-worker measurement: records the operations of the measured phase and produces per-second
+//! stats.
 //!
-//! In a closed loop, an operation counts if it completes within the phase. In an open loop, it counts if it was due within the phase,
-//! however late it completes. The coordinator sets the phase boundaries.
+//! In a closed loop, an operation counts if it completes within the phase. In an open loop, it
+//! counts if it was due within the phase, however late it completes. The coordinator sets the phase
+//! boundaries.
 
 use crate::operation::OpTiming;
 use crate::stats::{Op, TICK_NS, Tally, Violation};
@@ -29,7 +31,8 @@ pub struct SharedRunState {
     /// Bounds of the measured phase on the `now_ns` clock; `u64::MAX` until known.
     from_ns: AtomicU64,
     to_ns: AtomicU64,
-    /// Time of the latest completion on any worker, and the length and start of the longest gap between completions.
+    /// Time of the latest completion on any worker, and the length and start of the longest gap
+    /// between completions.
     replied_ns: AtomicU64,
     stall_ns: AtomicU64,
     stall_from_ns: AtomicU64,
@@ -66,7 +69,10 @@ impl SharedRunState {
     /// Starts the measured phase. Without a length, it lasts until [`SharedRunState::end`].
     pub fn begin(&self, from_ns: u64, length_ns: Option<u64>) {
         self.replied_ns.store(from_ns, Ordering::Relaxed);
-        self.to_ns.store(length_ns.map_or(u64::MAX, |length_ns| from_ns + length_ns), Ordering::Release);
+        self.to_ns.store(
+            length_ns.map_or(u64::MAX, |length_ns| from_ns + length_ns),
+            Ordering::Release,
+        );
         self.from_ns.store(from_ns, Ordering::Release);
         self.set(RunPhase::Measure);
     }
@@ -87,9 +93,13 @@ impl SharedRunState {
         }
     }
 
-    /// Returns the start and length of the longest interval in which no worker completed an operation.
+    /// Returns the start and length of the longest interval in which no worker completed an
+    /// operation.
     pub fn longest_stall(&self) -> (u64, u64) {
-        (self.stall_from_ns.load(Ordering::Relaxed), self.stall_ns.load(Ordering::Relaxed))
+        (
+            self.stall_from_ns.load(Ordering::Relaxed),
+            self.stall_ns.load(Ordering::Relaxed),
+        )
     }
 }
 
@@ -97,7 +107,8 @@ impl SharedRunState {
 pub struct SecondHistogram {
     /// Seconds since the start of the measured phase.
     pub index: u32,
-    /// Response times of the operations completed in this second, in nanoseconds with two significant digits.
+    /// Response times of the operations completed in this second, in nanoseconds with two
+    /// significant digits.
     pub latencies: Histogram<u64>,
     pub wrong: u64,
     pub disconnects: u64,
@@ -105,8 +116,14 @@ pub struct SecondHistogram {
 
 impl SecondHistogram {
     pub fn new(index: u32) -> SecondHistogram {
-        let latencies = Histogram::new_with_bounds(1000, 120 * SECOND_NS, 2).expect("constant bounds");
-        SecondHistogram { index, latencies, wrong: 0, disconnects: 0 }
+        let latencies =
+            Histogram::new_with_bounds(1000, 120 * SECOND_NS, 2).expect("constant bounds");
+        SecondHistogram {
+            index,
+            latencies,
+            wrong: 0,
+            disconnects: 0,
+        }
     }
 
     pub fn add(&mut self, other: &SecondHistogram) {
@@ -134,7 +151,12 @@ pub struct Meter {
 }
 
 impl Meter {
-    pub fn new(servers: usize, open_loop: bool, ops_max: Option<u64>, shared: Arc<SharedRunState>) -> Meter {
+    pub fn new(
+        servers: usize,
+        open_loop: bool,
+        ops_max: Option<u64>,
+        shared: Arc<SharedRunState>,
+    ) -> Meter {
         Meter {
             tally: Tally::new(servers),
             open_loop,
@@ -156,7 +178,8 @@ impl Meter {
         }
         self.to_ns = self.shared.to_ns.load(Ordering::Acquire);
         if self.from_ns < now_ns {
-            while u64::from(self.now.index + 1) * SECOND_NS <= now_ns.min(self.to_ns) - self.from_ns {
+            while u64::from(self.now.index + 1) * SECOND_NS <= now_ns.min(self.to_ns) - self.from_ns
+            {
                 self.close_second();
             }
         }
@@ -170,7 +193,10 @@ impl Meter {
     fn close_second(&mut self) {
         let next = SecondHistogram::new(self.now.index + 1);
         let mut over = std::mem::replace(&mut self.now, next);
-        (over.wrong, over.disconnects) = (self.tally.wrong() - self.wrong_before, self.tally.disconnects - self.disconnects_before);
+        (over.wrong, over.disconnects) = (
+            self.tally.wrong() - self.wrong_before,
+            self.tally.disconnects - self.disconnects_before,
+        );
         (self.wrong_before, self.disconnects_before) = (self.tally.wrong(), self.tally.disconnects);
         self.passed.push(over);
     }
@@ -193,9 +219,15 @@ impl Meter {
             }
             self.tally.ticks[tick] += 1;
         }
-        let judged_ns = if self.open_loop { timing.due_ns } else { now_ns };
+        let judged_ns = if self.open_loop {
+            timing.due_ns
+        } else {
+            now_ns
+        };
         if (self.from_ns..self.to_ns).contains(&judged_ns) && self.tally.count() < self.ops_max {
-            let service_ns = self.open_loop.then(|| now_ns.saturating_sub(timing.begun_ns));
+            let service_ns = self
+                .open_loop
+                .then(|| now_ns.saturating_sub(timing.begun_ns));
             self.tally.record(op, server, response_ns, service_ns);
         }
     }
@@ -203,15 +235,19 @@ impl Meter {
     /// Records the generator's lag for an operation that was due at `due_ns`.
     pub fn record_lag(&mut self, due_ns: u64, now_ns: u64) {
         if (self.from_ns..self.to_ns).contains(&due_ns) {
-            self.tally.lag.saturating_record(now_ns.saturating_sub(due_ns));
+            self.tally
+                .lag
+                .saturating_record(now_ns.saturating_sub(due_ns));
         }
     }
 
-    /// Records an operation that was due but never sent, with its waiting time as a lower bound on its latency.
+    /// Records an operation that was due but never sent, with its waiting time as a lower bound on
+    /// its latency.
     pub fn unsent(&mut self, op: Op, due_ns: u64, now_ns: u64) {
         if (self.from_ns..self.to_ns).contains(&due_ns) {
             self.tally.unsent += 1;
-            self.tally.record(op, 0, now_ns.saturating_sub(due_ns), None);
+            self.tally
+                .record(op, 0, now_ns.saturating_sub(due_ns), None);
         }
     }
 
@@ -235,7 +271,10 @@ mod tests {
     }
 
     fn timing(due_ms: u64, begun_ms: u64) -> OpTiming {
-        OpTiming { due_ns: due_ms * MS, begun_ns: begun_ms * MS }
+        OpTiming {
+            due_ns: due_ms * MS,
+            begun_ns: begun_ms * MS,
+        }
     }
 
     #[test]
@@ -254,7 +293,14 @@ mod tests {
         meter.done(Op::Get, 0, timing(2999, 3400), 3500 * MS);
         meter.unsent(Op::Get, 2000 * MS, 3000 * MS);
         let times = meter.tally.times(|_| true);
-        assert_eq!((times.response.len(), times.service.len(), meter.tally.unsent), (2, 1, 1));
+        assert_eq!(
+            (
+                times.response.len(),
+                times.service.len(),
+                meter.tally.unsent
+            ),
+            (2, 1, 1)
+        );
         assert!(times.response.max() >= 1000 * MS && times.service.max() < 101 * MS);
     }
 
@@ -264,13 +310,22 @@ mod tests {
         meter.done(Op::Get, 0, timing(1000, 1000), 1100 * MS);
         meter.done(Op::Get, 0, timing(1000, 1000), 1700 * MS);
         meter.refresh(2500 * MS);
-        let seconds: Vec<_> = meter.passed_seconds().map(|second| (second.index, second.latencies.len())).collect();
+        let seconds: Vec<_> = meter
+            .passed_seconds()
+            .map(|second| (second.index, second.latencies.len()))
+            .collect();
         assert_eq!(seconds, [(0, 2)]);
         meter.done(Op::Get, 0, timing(1000, 1000), 2500 * MS);
         assert_eq!(shared.end(9000 * MS), (1000 * MS, 3000 * MS));
         assert_eq!(shared.longest_stall(), (1700 * MS, 800 * MS));
         meter.refresh(4000 * MS);
-        assert_eq!(meter.passed_seconds().map(|second| second.index).collect::<Vec<_>>(), [1]);
+        assert_eq!(
+            meter
+                .passed_seconds()
+                .map(|second| second.index)
+                .collect::<Vec<_>>(),
+            [1]
+        );
         assert_eq!(meter.tally.ticks[1], 1);
     }
 }

@@ -1,4 +1,5 @@
-//! Standard output and standard error. Unlike `print!`, these never abort a run, whose files and exit status matter more than its text.
+//! Standard output and standard error. Unlike `print!`, these never abort a run, whose files and
+//! exit status matter more than its text.
 
 use std::fmt::Display;
 use std::io::{self, ErrorKind, Write};
@@ -6,7 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 static HAS_FAILED: AtomicBool = AtomicBool::new(false);
 
-/// Writes to standard output. A reader that has closed the pipe wants no more, so that is not a failure.
+/// Writes to standard output. A reader that has closed the pipe wants no more, so that is not a
+/// failure.
 pub fn print(text: impl Display) {
     let mut out = io::stdout();
     if let Err(error) = write!(out, "{text}").and_then(|()| out.flush())

@@ -4,7 +4,8 @@ use crate::trace::{TraceFile, TraceReader};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// The starts of the copies are spread over this share of the run, so that their bursts do not coincide.
+/// The starts of the copies are spread over this share of the run, so that their bursts do not
+/// coincide.
 const STAGGER: f64 = 0.02;
 
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
@@ -41,18 +42,45 @@ pub(crate) struct Pace {
 
 impl Pace {
     /// `duration` and `ops` select the beginning of the trace.
-    pub(crate) fn new(trace: &TraceFile, copies: u32, speed: Speed, duration: Option<Duration>, ops: Option<u64>) -> Result<Pace, String> {
-        let (seconds, all) = (duration.filter(|_| ops.is_none()).map_or(f64::INFINITY, |time| time.as_secs_f64()), f64::from(copies));
+    pub(crate) fn new(
+        trace: &TraceFile,
+        copies: u32,
+        speed: Speed,
+        duration: Option<Duration>,
+        ops: Option<u64>,
+    ) -> Result<Pace, String> {
+        let (seconds, all) = (
+            duration
+                .filter(|_| ops.is_none())
+                .map_or(f64::INFINITY, |time| time.as_secs_f64()),
+            f64::from(copies),
+        );
         let requests_max = ops.map_or(u64::MAX, |ops| ops.div_ceil(copies.into()));
         let (requests, recorded_us) = match speed {
             Speed::Times(times) => beginning(trace, requests_max, (seconds * times * 1e6) as u64)?,
-            Speed::Rate(rate) => beginning(trace, requests_max.min((seconds * rate / all).ceil() as u64), u64::MAX)?,
+            Speed::Rate(rate) => beginning(
+                trace,
+                requests_max.min((seconds * rate / all).ceil() as u64),
+                u64::MAX,
+            )?,
             Speed::Max => beginning(trace, requests_max, u64::MAX)?,
         };
-        let mut pace = Pace { copies, requests, length: Duration::ZERO, cut: None, recorded_us: recorded_us.max(1) };
-        let length = |seconds| Duration::try_from_secs_f64(seconds).map_err(|_| "the replay would never end; raise its speed");
+        let mut pace = Pace {
+            copies,
+            requests,
+            length: Duration::ZERO,
+            cut: None,
+            recorded_us: recorded_us.max(1),
+        };
+        let length = |seconds| {
+            Duration::try_from_secs_f64(seconds)
+                .map_err(|_| "the replay would never end; raise its speed")
+        };
         match speed {
-            Speed::Times(times) => pace.length = length(pace.recorded_us as f64 / 1e6 / times / (1.0 - pace.stagger()))?,
+            Speed::Times(times) => {
+                pace.length =
+                    length(pace.recorded_us as f64 / 1e6 / times / (1.0 - pace.stagger()))?
+            }
             Speed::Rate(rate) => pace.length = length(requests as f64 * all / rate)?,
             Speed::Max => pace.cut = duration.filter(|_| ops.is_none()),
         }
@@ -60,7 +88,10 @@ impl Pace {
     }
 
     pub(crate) fn cut_at(self, time: Duration) -> Pace {
-        Pace { cut: Some(time), ..self }
+        Pace {
+            cut: Some(time),
+            ..self
+        }
     }
 
     fn stagger(&self) -> f64 {
@@ -69,28 +100,36 @@ impl Pace {
 
     /// Returns when a copy sends the request of this recorded time, in nanoseconds since the start.
     pub(crate) fn due_ns(&self, copy: u32, us: u64) -> u64 {
-        let share = STAGGER * f64::from(copy) / f64::from(self.copies) + (1.0 - self.stagger()) * us as f64 / self.recorded_us as f64;
+        let share = STAGGER * f64::from(copy) / f64::from(self.copies)
+            + (1.0 - self.stagger()) * us as f64 / self.recorded_us as f64;
         (self.length.as_secs_f64() * 1e9 * share) as u64
     }
 
     /// Returns the mean rate of all copies, or `None` at the maximum speed.
     pub(crate) fn offered_per_s(&self) -> Option<f64> {
-        (!self.length.is_zero()).then(|| self.requests as f64 * f64::from(self.copies) / self.length.as_secs_f64())
+        (!self.length.is_zero())
+            .then(|| self.requests as f64 * f64::from(self.copies) / self.length.as_secs_f64())
     }
 
     /// Returns the multiple of the recorded speed, or `None` at the maximum speed.
     pub(crate) fn times(&self) -> Option<f64> {
-        (!self.length.is_zero()).then(|| self.recorded_us as f64 / 1e6 / (1.0 - self.stagger()) / self.length.as_secs_f64())
+        (!self.length.is_zero()).then(|| {
+            self.recorded_us as f64 / 1e6 / (1.0 - self.stagger()) / self.length.as_secs_f64()
+        })
     }
 }
 
-/// Returns the number and the recorded duration of the first requests within both limits, which are at least one.
+/// Returns the number and the recorded duration of the first requests within both limits, which are
+/// at least one.
 fn beginning(trace: &TraceFile, requests_max: u64, us_max: u64) -> Result<(u64, u64), String> {
     if trace.header.requests <= requests_max && trace.header.duration_us <= us_max {
         return Ok((trace.header.requests, trace.header.duration_us));
     }
     let (mut reader, mut requests, mut us) = (TraceReader::open(&trace.path)?, 0, 0);
-    while let Some(request) = reader.next_request()?.filter(|request| requests == 0 || (requests < requests_max && request.us <= us_max)) {
+    while let Some(request) = reader
+        .next_request()?
+        .filter(|request| requests == 0 || (requests < requests_max && request.us <= us_max))
+    {
         (requests, us) = (requests + 1, us.max(request.us));
     }
     Ok((requests, us))

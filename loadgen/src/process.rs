@@ -1,7 +1,7 @@
 //! CPU time and resident memory of processes, read from `/proc`. An unreadable process is an error.
 //!
-//! CPU time is the sum of the threads' `schedstat`, accurate to a scheduler tick. That sum omits threads that have exited, so the coarser
-//! process-wide counter is used when it is clearly larger.
+//! CPU time is the sum of the threads' `schedstat`, accurate to a scheduler tick. That sum omits
+//! threads that have exited, so the coarser process-wide counter is used when it is clearly larger.
 
 use crate::security::Security;
 use crate::server::Server;
@@ -43,38 +43,74 @@ impl ProcessSample {
         let tasks = fs::read_dir(format!("/proc/{pid}/task")).map_err(|e| error(e.to_string()))?;
         for task in tasks.flatten() {
             // A thread may exit after the directory is listed.
-            let Ok(text) = fs::read_to_string(task.path().join("schedstat")) else { continue };
-            let (Some(tid), Some(run_ns)) = (task.file_name().to_str().and_then(|name| name.parse().ok()), first_number(&text)) else {
+            let Ok(text) = fs::read_to_string(task.path().join("schedstat")) else {
+                continue;
+            };
+            let (Some(tid), Some(run_ns)) = (
+                task.file_name().to_str().and_then(|name| name.parse().ok()),
+                first_number(&text),
+            ) else {
                 continue;
             };
             threads.insert(tid, run_ns);
-            names.insert(tid, fs::read_to_string(task.path().join("comm")).unwrap_or_default().trim_end().to_string());
+            names.insert(
+                tid,
+                fs::read_to_string(task.path().join("comm"))
+                    .unwrap_or_default()
+                    .trim_end()
+                    .to_string(),
+            );
         }
         if threads.is_empty() {
-            return Err(error("no readable thread in /proc (does the kernel have schedstat?)".into()));
+            return Err(error(
+                "no readable thread in /proc (does the kernel have schedstat?)".into(),
+            ));
         }
-        let process_cpu_ns = process_cpu_ns(pid).ok_or_else(|| error("no readable stat in /proc".into()))?;
-        let rss_bytes = rss_bytes(pid).ok_or_else(|| error("no readable resident set in /proc".into()))?;
-        Ok(ProcessSample { threads, names, process_cpu_ns, rss_bytes, disk_bytes: disk_bytes(pid).unwrap_or(0) })
+        let process_cpu_ns =
+            process_cpu_ns(pid).ok_or_else(|| error("no readable stat in /proc".into()))?;
+        let rss_bytes =
+            rss_bytes(pid).ok_or_else(|| error("no readable resident set in /proc".into()))?;
+        Ok(ProcessSample {
+            threads,
+            names,
+            process_cpu_ns,
+            rss_bytes,
+            disk_bytes: disk_bytes(pid).unwrap_or(0),
+        })
     }
 
     /// Returns the CPU time used since an earlier sample, in nanoseconds.
     pub fn cpu_ns_since(&self, earlier: &ProcessSample) -> u64 {
-        let exact = self.thread_ns_since(earlier).map(|(_, run_ns)| run_ns).sum();
+        let exact = self
+            .thread_ns_since(earlier)
+            .map(|(_, run_ns)| run_ns)
+            .sum();
         let whole = self.process_cpu_ns.saturating_sub(earlier.process_cpu_ns);
-        if whole > exact + ROUNDING_NS { whole } else { exact }
+        if whole > exact + ROUNDING_NS {
+            whole
+        } else {
+            exact
+        }
     }
 
-    /// Returns the name of each live thread, and the CPU time that it has used since an earlier sample.
-    fn thread_ns_since<'a>(&'a self, earlier: &'a ProcessSample) -> impl Iterator<Item = (&'a str, u64)> {
+    /// Returns the name of each live thread, and the CPU time that it has used since an earlier
+    /// sample.
+    fn thread_ns_since<'a>(
+        &'a self,
+        earlier: &'a ProcessSample,
+    ) -> impl Iterator<Item = (&'a str, u64)> {
         self.threads.iter().map(|(tid, run_ns)| {
             let before_ns = earlier.threads.get(tid).copied().unwrap_or(0);
-            (self.names.get(tid).map_or("", String::as_str), run_ns.saturating_sub(before_ns))
+            (
+                self.names.get(tid).map_or("", String::as_str),
+                run_ns.saturating_sub(before_ns),
+            )
         })
     }
 }
 
-/// Returns user plus system time. The command name before these fields can contain anything, but ends at the last parenthesis.
+/// Returns user plus system time. The command name before these fields can contain anything, but
+/// ends at the last parenthesis.
 fn process_cpu_ns(pid: u32) -> Option<u64> {
     let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let mut fields = text.rsplit_once(')')?.1.split_whitespace().skip(11);
@@ -86,7 +122,8 @@ fn first_number(text: &str) -> Option<u64> {
     text.split_whitespace().next()?.parse().ok()
 }
 
-/// Prefers the exact `smaps_rollup`, and falls back to the estimate in `status`, which needs fewer permissions.
+/// Prefers the exact `smaps_rollup`, and falls back to the estimate in `status`, which needs fewer
+/// permissions.
 fn rss_bytes(pid: u32) -> Option<u64> {
     let from = |file: &str, field: &str| {
         let text = fs::read_to_string(format!("/proc/{pid}/{file}")).ok()?;
@@ -103,10 +140,13 @@ pub fn thread_run_wait_ns() -> Option<(u64, u64)> {
     Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
 }
 
-/// Returns the bytes that a process has written to disk, or `None` if that is unavailable or not permitted.
+/// Returns the bytes that a process has written to disk, or `None` if that is unavailable or not
+/// permitted.
 fn disk_bytes(pid: u32) -> Option<u64> {
     let text = fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
-    text.lines().find_map(|line| line.strip_prefix("write_bytes:")).and_then(first_number)
+    text.lines()
+        .find_map(|line| line.strip_prefix("write_bytes:"))
+        .and_then(first_number)
 }
 
 /// The server processes to sample in addition to this one, and the endpoints to query for metrics.
@@ -130,38 +170,72 @@ pub struct MonitorSample {
 
 impl ProcessMonitor {
     pub fn sample(&self) -> Result<MonitorSample, ProcessError> {
-        let servers = self.servers.iter().map(|&pid| ProcessSample::of(pid)).collect::<Result<_, _>>()?;
-        Ok(MonitorSample { servers, own: ProcessSample::of(std::process::id())?, metrics: BTreeMap::new() })
+        let servers = self
+            .servers
+            .iter()
+            .map(|&pid| ProcessSample::of(pid))
+            .collect::<Result<_, _>>()?;
+        Ok(MonitorSample {
+            servers,
+            own: ProcessSample::of(std::process::id())?,
+            metrics: BTreeMap::new(),
+        })
     }
 
     /// Like [`ProcessMonitor::sample`], but also collects the servers' metrics.
     pub fn sample_with_metrics(&self) -> Result<MonitorSample, ProcessError> {
-        let from_mntr = self.mntr.iter().map(|server| (server.to_string(), server_metrics::from_mntr(server, &self.security)));
-        let of_pages = self.pages.iter().map(|page| (format!("{page}/metrics"), server_metrics::from_http(page)));
-        let metrics = from_mntr.chain(of_pages).filter(|(_, metrics)| !metrics.is_empty()).collect();
-        Ok(MonitorSample { metrics, ..self.sample()? })
+        let from_mntr = self.mntr.iter().map(|server| {
+            (
+                server.to_string(),
+                server_metrics::from_mntr(server, &self.security),
+            )
+        });
+        let of_pages = self
+            .pages
+            .iter()
+            .map(|page| (format!("{page}/metrics"), server_metrics::from_http(page)));
+        let metrics = from_mntr
+            .chain(of_pages)
+            .filter(|(_, metrics)| !metrics.is_empty())
+            .collect();
+        Ok(MonitorSample {
+            metrics,
+            ..self.sample()?
+        })
     }
 }
 
 impl MonitorSample {
-    /// Returns the servers' total CPU time since an earlier sample in nanoseconds, or `None` if no server is monitored.
+    /// Returns the servers' total CPU time since an earlier sample in nanoseconds, or `None` if no
+    /// server is monitored.
     pub fn server_cpu_ns_since(&self, earlier: &MonitorSample) -> Option<u64> {
         let pairs = self.servers.iter().zip(&earlier.servers);
-        (!self.servers.is_empty()).then(|| pairs.map(|(now, before)| now.cpu_ns_since(before)).sum())
+        (!self.servers.is_empty())
+            .then(|| pairs.map(|(now, before)| now.cpu_ns_since(before)).sum())
     }
 
-    /// Returns the name and CPU time in nanoseconds of each server thread that has run since an earlier sample, busiest first.
+    /// Returns the name and CPU time in nanoseconds of each server thread that has run since an
+    /// earlier sample, busiest first.
     pub fn server_thread_ns_since<'a>(&'a self, earlier: &'a MonitorSample) -> Vec<(&'a str, u64)> {
-        let all = self.servers.iter().zip(&earlier.servers).flat_map(|(now, before)| now.thread_ns_since(before));
+        let all = self
+            .servers
+            .iter()
+            .zip(&earlier.servers)
+            .flat_map(|(now, before)| now.thread_ns_since(before));
         let mut threads: Vec<_> = all.filter(|(_, run_ns)| *run_ns > 0).collect();
         threads.sort_by_key(|(_, run_ns)| std::cmp::Reverse(*run_ns));
         threads
     }
 
-    /// Returns the bytes that the servers wrote to disk since an earlier sample, or `None` if no server is monitored.
+    /// Returns the bytes that the servers wrote to disk since an earlier sample, or `None` if no
+    /// server is monitored.
     pub fn server_disk_bytes_since(&self, earlier: &MonitorSample) -> Option<u64> {
         let pairs = self.servers.iter().zip(&earlier.servers);
-        (!self.servers.is_empty()).then(|| pairs.map(|(now, before)| now.disk_bytes.saturating_sub(before.disk_bytes)).sum())
+        (!self.servers.is_empty()).then(|| {
+            pairs
+                .map(|(now, before)| now.disk_bytes.saturating_sub(before.disk_bytes))
+                .sum()
+        })
     }
 
     pub fn own_cpu_ns_since(&self, earlier: &MonitorSample) -> u64 {
@@ -189,40 +263,66 @@ mod tests {
 
     #[test]
     fn own_cpu_time_and_memory_are_measured() {
-        let monitor = ProcessMonitor { servers: vec![std::process::id()], ..ProcessMonitor::default() };
+        let monitor = ProcessMonitor {
+            servers: vec![std::process::id()],
+            ..ProcessMonitor::default()
+        };
         let before = monitor.sample().unwrap();
         let allocation = std::hint::black_box(vec![1u8; 64 << 20]);
         use_cpu(20);
         let after = monitor.sample().unwrap();
         drop(allocation);
         assert!(after.own_cpu_ns_since(&before) > 5_000_000);
-        assert!(after.server_rss_bytes().unwrap() > before.server_rss_bytes().unwrap() + (48 << 20));
+        assert!(
+            after.server_rss_bytes().unwrap() > before.server_rss_bytes().unwrap() + (48 << 20)
+        );
     }
 
     #[test]
     fn cpu_time_is_attributed_to_named_threads() {
-        let monitor = ProcessMonitor { servers: vec![std::process::id()], ..ProcessMonitor::default() };
+        let monitor = ProcessMonitor {
+            servers: vec![std::process::id()],
+            ..ProcessMonitor::default()
+        };
         let before = monitor.sample().unwrap();
         let work = move || {
             use_cpu(20);
             monitor.sample().unwrap()
         };
-        let after = std::thread::Builder::new().name("stage".into()).spawn(work).unwrap().join().unwrap();
+        let after = std::thread::Builder::new()
+            .name("stage".into())
+            .spawn(work)
+            .unwrap()
+            .join()
+            .unwrap();
         let threads = after.server_thread_ns_since(&before);
-        assert!(threads.iter().any(|(name, run_ns)| *name == "stage" && *run_ns >= 20_000_000), "{threads:?}");
+        assert!(
+            threads
+                .iter()
+                .any(|(name, run_ns)| *name == "stage" && *run_ns >= 20_000_000),
+            "{threads:?}"
+        );
     }
 
     #[test]
     fn threads_that_exit_between_samples_do_not_reduce_cpu_time() {
-        let sample = |threads: &[(u32, u64)]| ProcessSample { threads: threads.iter().copied().collect(), ..ProcessSample::default() };
-        assert_eq!(sample(&[(1, 50), (3, 7)]).cpu_ns_since(&sample(&[(1, 20), (2, 1000)])), 37);
+        let sample = |threads: &[(u32, u64)]| ProcessSample {
+            threads: threads.iter().copied().collect(),
+            ..ProcessSample::default()
+        };
+        assert_eq!(
+            sample(&[(1, 50), (3, 7)]).cpu_ns_since(&sample(&[(1, 20), (2, 1000)])),
+            37
+        );
     }
 
     #[test]
     fn cpu_time_includes_exited_threads() {
         let before = ProcessSample::of(std::process::id()).unwrap();
         std::thread::spawn(|| use_cpu(200)).join().unwrap();
-        let used_ns = ProcessSample::of(std::process::id()).unwrap().cpu_ns_since(&before);
+        let used_ns = ProcessSample::of(std::process::id())
+            .unwrap()
+            .cpu_ns_since(&before);
         assert!(used_ns > 50_000_000, "{used_ns} ns");
     }
 

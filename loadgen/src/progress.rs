@@ -1,4 +1,5 @@
-//! Progress on standard error, shown only if that is a terminal: lines of results, and below them a bar for work of a known size.
+//! Progress on standard error, shown only if that is a terminal: lines of results, and below them a
+//! bar for work of a known size.
 
 use crate::coordinator::SecondStats;
 use crate::report::{si, us_text};
@@ -19,8 +20,20 @@ impl ProgressBar {
     fn text(&self, elapsed: Duration) -> String {
         let share = (self.done as f64 / self.total.max(1) as f64).min(1.0);
         let bar = "█".repeat((share * BAR_WIDTH as f64) as usize);
-        let left = if self.done > 0 { format!(", {:.0} s left", elapsed.as_secs_f64() * (1.0 - share) / share) } else { String::new() };
-        format!("{} {bar:░<BAR_WIDTH$} {} of {}{left}", self.label, si(self.done as f64), si(self.total as f64))
+        let left = if self.done > 0 {
+            format!(
+                ", {:.0} s left",
+                elapsed.as_secs_f64() * (1.0 - share) / share
+            )
+        } else {
+            String::new()
+        };
+        format!(
+            "{} {bar:░<BAR_WIDTH$} {} of {}{left}",
+            self.label,
+            si(self.done as f64),
+            si(self.total as f64)
+        )
     }
 }
 
@@ -35,21 +48,38 @@ pub struct ProgressDisplay {
 impl ProgressDisplay {
     /// `wanted` is false for quiet or JSON output.
     pub fn new(wanted: bool) -> ProgressDisplay {
-        ProgressDisplay { shown: wanted && std::io::stderr().is_terminal(), has_rows: false, bars: Vec::new() }
+        ProgressDisplay {
+            shown: wanted && std::io::stderr().is_terminal(),
+            has_rows: false,
+            bars: Vec::new(),
+        }
     }
 
     /// Writes `lines` above the bar.
     fn draw(&self, lines: &str) {
         if self.shown {
-            let bar = self.bars.last().map_or(String::new(), |bar| bar.text(bar.started.elapsed()));
+            let bar = self
+                .bars
+                .last()
+                .map_or(String::new(), |bar| bar.text(bar.started.elapsed()));
             // Ignore errors: the terminal may have been closed.
             let _ = write!(std::io::stderr(), "{CLEAR_LINE}{lines}{bar}");
         }
     }
 
     /// Shows a bar of `total` steps while `work` runs.
-    pub fn with_bar<T>(&mut self, label: &'static str, total: u64, work: impl FnOnce(&mut ProgressDisplay) -> T) -> T {
-        self.bars.push(ProgressBar { label, done: 0, total, started: Instant::now() });
+    pub fn with_bar<T>(
+        &mut self,
+        label: &'static str,
+        total: u64,
+        work: impl FnOnce(&mut ProgressDisplay) -> T,
+    ) -> T {
+        self.bars.push(ProgressBar {
+            label,
+            done: 0,
+            total,
+            started: Instant::now(),
+        });
         self.draw("");
         let result = work(self);
         self.bars.pop();
@@ -58,7 +88,10 @@ impl ProgressDisplay {
     }
 
     pub fn advance(&mut self, steps: u64) {
-        self.bars.last_mut().into_iter().for_each(|bar| bar.done += steps);
+        self.bars
+            .last_mut()
+            .into_iter()
+            .for_each(|bar| bar.done += steps);
         self.draw("");
     }
 
@@ -69,16 +102,31 @@ impl ProgressDisplay {
 
     /// Like [`ProgressDisplay::note`], but also without a terminal.
     pub fn announce(&self, text: &str) {
-        if self.shown { self.note(text) } else { crate::output::warn(text) }
+        if self.shown {
+            self.note(text)
+        } else {
+            crate::output::warn(text)
+        }
     }
 
     /// Prints the stats of a completed second.
     pub fn row(&mut self, row: &SecondStats) {
         self.has_rows = true;
-        let (p50, p99, max) = (us_text(row.p50_us), us_text(row.p99_us), us_text(row.max_us));
-        let mut line = format!("{:4} s  {:>8} ops/s  p50 {p50:>8}  p99 {p99:>8}  max {max:>8}", row.second + 1, si(row.ops as f64));
+        let (p50, p99, max) = (
+            us_text(row.p50_us),
+            us_text(row.p99_us),
+            us_text(row.max_us),
+        );
+        let mut line = format!(
+            "{:4} s  {:>8} ops/s  p50 {p50:>8}  p99 {p99:>8}  max {max:>8}",
+            row.second + 1,
+            si(row.ops as f64)
+        );
         if row.wrong + row.disconnects > 0 {
-            line += &format!("  {} errors, {} connections lost", row.wrong, row.disconnects);
+            line += &format!(
+                "  {} errors, {} connections lost",
+                row.wrong, row.disconnects
+            );
         }
         self.note(&line);
     }
@@ -97,8 +145,25 @@ mod tests {
 
     #[test]
     fn a_bar_estimates_the_time_left() {
-        let bar = |done| ProgressBar { label: "setup", done, total: 30_000, started: Instant::now() }.text(Duration::from_secs(4));
-        assert_eq!(bar(10_000), format!("setup {}{} 10.0k of 30.0k, 8 s left", "█".repeat(10), "░".repeat(20)));
-        assert!(bar(0).ends_with("░ 0 of 30.0k") && bar(40_000).ends_with("█ 40.0k of 30.0k, 0 s left"));
+        let bar = |done| {
+            ProgressBar {
+                label: "setup",
+                done,
+                total: 30_000,
+                started: Instant::now(),
+            }
+            .text(Duration::from_secs(4))
+        };
+        assert_eq!(
+            bar(10_000),
+            format!(
+                "setup {}{} 10.0k of 30.0k, 8 s left",
+                "█".repeat(10),
+                "░".repeat(20)
+            )
+        );
+        assert!(
+            bar(0).ends_with("░ 0 of 30.0k") && bar(40_000).ends_with("█ 40.0k of 30.0k, 0 s left")
+        );
     }
 }

@@ -5,16 +5,29 @@ use falconer_wire::jute::{JuteReader, Malformed};
 use falconer_wire::request::opcode;
 use falconer_wire::response::Response;
 
-/// Returns the code and the record of each of the `count` operations of a request. A failed operation has no record.
+/// Returns the code and the record of each of the `count` operations of a request. A failed
+/// operation has no record.
 ///
 /// Unlike [`Response::decode`], this accepts the extensions of ClickHouse Keeper within a multi.
-pub(crate) fn op_results(op: i32, count: usize, err: Code, body: &[u8]) -> Result<Vec<(Code, Response<'_>)>, Malformed> {
-    let (mut reader, is_multi) = (JuteReader::new(body), matches!(op, opcode::MULTI | opcode::MULTI_READ));
+pub(crate) fn op_results(
+    op: i32,
+    count: usize,
+    err: Code,
+    body: &[u8],
+) -> Result<Vec<(Code, Response<'_>)>, Malformed> {
+    let (mut reader, is_multi) = (
+        JuteReader::new(body),
+        matches!(op, opcode::MULTI | opcode::MULTI_READ),
+    );
     let result = |_| {
         if err != Code::OK && (!is_multi || body.is_empty()) {
             return Ok((err, Response::Done));
         }
-        match if is_multi { (reader.i32()?, reader.bool()?, reader.i32()?) } else { (op, false, 0) } {
+        match if is_multi {
+            (reader.i32()?, reader.bool()?, reader.i32()?)
+        } else {
+            (op, false, 0)
+        } {
             (_, true, _) => Err(Malformed),
             (-1, ..) => Ok((Code(reader.i32()?), Response::Done)),
             (kind, ..) => Ok((Code::OK, Response::decode(kind, &mut reader)?)),

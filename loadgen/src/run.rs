@@ -1,4 +1,5 @@
-//! One run of a workload, from its name to its report. Every command that measures is made of such runs.
+//! One run of a workload, from its name to its report. Every command that measures is made of such
+//! runs.
 
 use crate::args::{LoadArgs, TargetArgs};
 use crate::generators;
@@ -10,10 +11,22 @@ use crate::spec::{Recipe, WorkloadSpec};
 use std::sync::atomic::AtomicBool;
 
 pub fn environment(target: &TargetArgs, seed: u64) -> Result<RunEnvironment, PlanError> {
-    for page in target.metrics.iter().filter(|page| crate::server_metrics::from_http(page).is_empty()) {
-        crate::output::warn(format_args!("--metrics: http://{page}/metrics returns no metrics, so the report may lack them"));
+    for page in target
+        .metrics
+        .iter()
+        .filter(|page| crate::server_metrics::from_http(page).is_empty())
+    {
+        crate::output::warn(format_args!(
+            "--metrics: http://{page}/metrics returns no metrics, so the report may lack them"
+        ));
     }
-    RunEnvironment::collect(&target.servers, &target.security, target.disk.as_deref(), seed).map_err(PlanError::Refused)
+    RunEnvironment::collect(
+        &target.servers,
+        &target.security,
+        target.disk.as_deref(),
+        seed,
+    )
+    .map_err(PlanError::Refused)
 }
 
 /// Loads a workload and applies the command-line overrides.
@@ -24,31 +37,73 @@ pub fn spec_of(workload: &str, load: &LoadArgs) -> Result<(String, WorkloadSpec)
 }
 
 /// Performs one run and builds its report.
-pub fn run_once(name: &str, plan: &RunPlan<'_>, live: &mut ProgressDisplay, interrupted: &AtomicBool) -> Result<Report, PlanError> {
+pub fn run_once(
+    name: &str,
+    plan: &RunPlan<'_>,
+    live: &mut ProgressDisplay,
+    interrupted: &AtomicBool,
+) -> Result<Report, PlanError> {
     let header = environment(plan.target, plan.load.seed)?;
-    let plan = &RunPlan { responsive_servers: header.responsive_servers(&plan.target.servers), ..plan.clone() };
+    let plan = &RunPlan {
+        responsive_servers: header.responsive_servers(&plan.target.servers),
+        ..plan.clone()
+    };
     if !plan.load.generators.is_empty() {
         return generators::run(name, plan, header, interrupted);
     }
-    let findings = plan.execute(&mut RunObserver { display: live, interrupted })?;
+    let findings = plan.execute(&mut RunObserver {
+        display: live,
+        interrupted,
+    })?;
     live.end();
-    let extra = if plan.spec.recipe == Recipe::Idle { MemoryUnit::Sessions(plan.spec.connections) } else { MemoryUnit::None };
-    let mut report = Report::new(name, title(name, plan, &header, findings.pace), header, &findings.measured, extra);
-    report.offered_per_s = plan.schedule.as_ref().map(|schedule| schedule.mean_rate(findings.measured.elapsed));
+    let extra = if plan.spec.recipe == Recipe::Idle {
+        MemoryUnit::Sessions(plan.spec.connections)
+    } else {
+        MemoryUnit::None
+    };
+    let mut report = Report::new(
+        name,
+        title(name, plan, &header, findings.pace),
+        header,
+        &findings.measured,
+        extra,
+    );
+    report.offered_per_s = plan
+        .schedule
+        .as_ref()
+        .map(|schedule| schedule.mean_rate(findings.measured.elapsed));
     if let (Some(trace), Some(pace)) = (&plan.spec.trace, findings.pace) {
         report.offered_per_s = pace.offered_per_s();
-        report.replay = Some(ReplaySummary { trace: trace.header.clone(), results: findings.measured.tally.comparison.clone() });
+        report.replay = Some(ReplaySummary {
+            trace: trace.header.clone(),
+            results: findings.measured.tally.comparison.clone(),
+        });
     }
     report.events_unchecked = matches!(plan.spec.recipe, Recipe::Described | Recipe::Replay);
-    let joint = |start_at: u64| JointRun::new(start_at, vec![plan.target.root.clone()], &findings.measured.tally, &report.header.servers);
-    report.joint = plan.start_at.map(|start| start.0).or(plan.on_step.map(|_| 0)).map(joint);
+    let joint = |start_at: u64| {
+        JointRun::new(
+            start_at,
+            vec![plan.target.root.clone()],
+            &findings.measured.tally,
+            &report.header.servers,
+        )
+    };
+    report.joint = plan
+        .start_at
+        .map(|start| start.0)
+        .or(plan.on_step.map(|_| 0))
+        .map(joint);
     report.checked_at_end = findings.checked_at_end;
     report.under_way = plan.spec.connections.saturating_mul(plan.spec.outstanding);
     Ok(report)
 }
 
 fn copies(count: u32) -> String {
-    if count == 1 { "1 copy".into() } else { format!("{count} copies") }
+    if count == 1 {
+        "1 copy".into()
+    } else {
+        format!("{count} copies")
+    }
 }
 
 fn title(name: &str, plan: &RunPlan<'_>, header: &RunEnvironment, pace: Option<Pace>) -> String {
@@ -59,7 +114,9 @@ fn title(name: &str, plan: &RunPlan<'_>, header: &RunEnvironment, pace: Option<P
     };
     let servers = header.servers.join(",");
     if let Some(pace) = pace {
-        let speed = pace.times().map_or("the maximum speed".into(), |times| format!("{times:.2} times the recorded speed"));
+        let speed = pace.times().map_or("the maximum speed".into(), |times| {
+            format!("{times:.2} times the recorded speed")
+        });
         return format!(
             "{name} on {servers}: {} connections, {} of the trace at {speed}, {} thread(s)",
             spec.connections,

@@ -1,7 +1,9 @@
-//! `scale`: measures throughput and CPU time per stage for several shard counts, names the limit, and projects to larger machines.
+//! `scale`: measures throughput and CPU time per stage for several shard counts, names the limit,
+//! and projects to larger machines.
 //!
-//! The projection assumes a core for every thread. A serial stage keeps its measured cost per operation. Each of `n` shards costs
-//! `divided / n + repeated`, because shards share the requests but each of them reads every commit.
+//! The projection assumes a core for every thread. A serial stage keeps its measured cost per
+//! operation. Each of `n` shards costs `divided / n + repeated`, because shards share the requests
+//! but each of them reads every commit.
 
 use crate::args::{LoadArgs, ScaleArgs};
 use crate::local::{LocalBench, Settings, bench_load};
@@ -25,14 +27,24 @@ struct Point {
 
 impl Point {
     fn stage_us(&self, stage: Stage) -> f64 {
-        let threads = self.report.server_threads.iter().filter(|thread| Stage::of(&thread.name, self.shards) == stage);
+        let threads = self
+            .report
+            .server_threads
+            .iter()
+            .filter(|thread| Stage::of(&thread.name, self.shards) == stage);
         threads.fold(0.0, |sum, thread| sum + thread.cpu_us_per_op)
     }
 
     /// Returns the stage of the busiest thread that requests pass through, and its load in percent.
     fn busiest(&self) -> (Stage, f64) {
-        let mut threads = self.report.server_threads.iter().map(|thread| (Stage::of(&thread.name, self.shards), thread.cpu_percent));
-        threads.find(|(stage, _)| *stage != Stage::Background).unwrap_or((Stage::Shards, 0.0))
+        let mut threads = self
+            .report
+            .server_threads
+            .iter()
+            .map(|thread| (Stage::of(&thread.name, self.shards), thread.cpu_percent));
+        threads
+            .find(|(stage, _)| *stage != Stage::Background)
+            .unwrap_or((Stage::Shards, 0.0))
     }
 
     fn limit(&self, cpus: usize) -> &'static str {
@@ -49,12 +61,27 @@ impl Point {
     }
 
     fn row(&self, cpus: usize) -> Vec<String> {
-        let mark = if (self.shards + SERIAL_THREADS) as usize > cpus { "*" } else { "" };
-        let p99 = self.report.all.as_ref().map_or("-".into(), |all| us_text(all.p99_us));
+        let mark = if (self.shards + SERIAL_THREADS) as usize > cpus {
+            "*"
+        } else {
+            ""
+        };
+        let p99 = self
+            .report
+            .all
+            .as_ref()
+            .map_or("-".into(), |all| us_text(all.p99_us));
         let (stage, percent) = self.busiest();
-        let mut row = vec![format!("{}{mark}", self.shards), si(self.report.ops_per_s), p99];
+        let mut row = vec![
+            format!("{}{mark}", self.shards),
+            si(self.report.ops_per_s),
+            p99,
+        ];
         row.extend(STAGES.map(|(stage, _)| format!("{:.2}", self.stage_us(stage))));
-        row.extend([format!("{} {percent:.0} %", stage.name()), self.limit(cpus).into()]);
+        row.extend([
+            format!("{} {percent:.0} %", stage.name()),
+            self.limit(cpus).into(),
+        ]);
         row
     }
 }
@@ -68,70 +95,143 @@ struct CostModel {
 }
 
 impl CostModel {
-    /// Fits a line to the shards' total cost by least squares. Needs two different shard counts, in ascending order.
+    /// Fits a line to the shards' total cost by least squares. Needs two different shard counts, in
+    /// ascending order.
     fn fit(points: &[Point]) -> Option<CostModel> {
         let [_, .., last] = points else { return None };
-        let costs: Vec<(f64, f64)> = points.iter().map(|point| (f64::from(point.shards), point.stage_us(Stage::Shards))).collect();
-        let mean = |term: &dyn Fn(f64, f64) -> f64| costs.iter().map(|(n, us)| term(*n, *us)).sum::<f64>() / costs.len() as f64;
+        let costs: Vec<(f64, f64)> = points
+            .iter()
+            .map(|point| (f64::from(point.shards), point.stage_us(Stage::Shards)))
+            .collect();
+        let mean = |term: &dyn Fn(f64, f64) -> f64| {
+            costs.iter().map(|(n, us)| term(*n, *us)).sum::<f64>() / costs.len() as f64
+        };
         let (mean_n, mean_us) = (mean(&|n, _| n), mean(&|_, us| us));
-        let slope = mean(&|n, us| (n - mean_n) * (us - mean_us)) / mean(&|n, _| (n - mean_n).powi(2));
+        let slope =
+            mean(&|n, us| (n - mean_n) * (us - mean_us)) / mean(&|n, _| (n - mean_n).powi(2));
         // Noise must not make either part negative.
         let repeated_us = slope.clamp(0.0, mean_us / mean_n);
         let serial = [Stage::Pipeline, Stage::Apply].map(|stage| (stage, last.stage_us(stage)));
-        let serial = if serial[1].1 > serial[0].1 { serial[1] } else { serial[0] };
-        Some(CostModel { divided_us: mean_us - repeated_us * mean_n, repeated_us, serial })
+        let serial = if serial[1].1 > serial[0].1 {
+            serial[1]
+        } else {
+            serial[0]
+        };
+        Some(CostModel {
+            divided_us: mean_us - repeated_us * mean_n,
+            repeated_us,
+            serial,
+        })
     }
 
     /// Returns the stage that saturates first, and the operations per second at that point.
     fn project(&self, shards: u32) -> (Stage, f64) {
         let shard_us = self.divided_us / f64::from(shards) + self.repeated_us;
-        let (stage, us) = if shard_us > self.serial.1 { (Stage::Shards, shard_us) } else { self.serial };
+        let (stage, us) = if shard_us > self.serial.1 {
+            (Stage::Shards, shard_us)
+        } else {
+            self.serial
+        };
         (stage, 1e6 / us)
     }
 }
 
 fn tables(points: &[Point], cpus: usize) -> String {
-    let header = ["shards", "ops/s", "p99", "shards, us/op", "pipeline", "apply", "background", "busiest thread", "limited by"];
-    let rows: Vec<Vec<String>> =
-        [header.map(String::from).to_vec()].into_iter().chain(points.iter().map(|point| point.row(cpus))).collect();
+    let header = [
+        "shards",
+        "ops/s",
+        "p99",
+        "shards, us/op",
+        "pipeline",
+        "apply",
+        "background",
+        "busiest thread",
+        "limited by",
+    ];
+    let rows: Vec<Vec<String>> = [header.map(String::from).to_vec()]
+        .into_iter()
+        .chain(points.iter().map(|point| point.row(cpus)))
+        .collect();
     let mut text = format!("Measured:\n\n{}", markdown_table(&rows));
-    let beyond: Vec<u32> = PROJECTED_SHARDS.into_iter().filter(|shards| (shards + SERIAL_THREADS) as usize > cpus).collect();
+    let beyond: Vec<u32> = PROJECTED_SHARDS
+        .into_iter()
+        .filter(|shards| (shards + SERIAL_THREADS) as usize > cpus)
+        .collect();
     if let Some(model) = CostModel::fit(points).filter(|_| !beyond.is_empty()) {
-        let mut rows = vec![["shards", "cores", "projected ops/s", "projected limit"].map(String::from).to_vec()];
+        let mut rows = vec![
+            ["shards", "cores", "projected ops/s", "projected limit"]
+                .map(String::from)
+                .to_vec(),
+        ];
         for shards in beyond {
             let (stage, rate) = model.project(shards);
-            rows.push(vec![shards.to_string(), (shards + SERIAL_THREADS).to_string(), si(rate), stage.name().into()]);
+            rows.push(vec![
+                shards.to_string(),
+                (shards + SERIAL_THREADS).to_string(),
+                si(rate),
+                stage.name().into(),
+            ]);
         }
         text += &format!("\nProjection, not measured:\n\n{}", markdown_table(&rows));
     }
     text
 }
 
-/// Returns powers of two up to the most shards that have a CPU each, and that number. A projection needs at least 1, 2 and 4.
+/// Returns powers of two up to the most shards that have a CPU each, and that number. A projection
+/// needs at least 1, 2 and 4.
 fn default_shards(cpus: usize) -> Vec<u32> {
     let most = (cpus as u32).saturating_sub(SERIAL_THREADS).clamp(4, 256);
-    (0..).map(|power| 1 << power).take_while(|count| *count < most).chain([most]).collect()
+    (0..)
+        .map(|power| 1 << power)
+        .take_while(|count| *count < most)
+        .chain([most])
+        .collect()
 }
 
 fn settings(shards: u32) -> Settings {
-    let pairs: [(&str, toml::Value); 3] =
-        [("threads.shards", shards.into()), ("threads.pipeline", "dedicated".into()), ("tuning.apply", "dedicated".into())];
-    pairs.into_iter().map(|(key, value)| (key.into(), value)).collect()
+    let pairs: [(&str, toml::Value); 3] = [
+        ("threads.shards", shards.into()),
+        ("threads.pipeline", "dedicated".into()),
+        ("tuning.apply", "dedicated".into()),
+    ];
+    pairs
+        .into_iter()
+        .map(|(key, value)| (key.into(), value))
+        .collect()
 }
 
-/// Replaces the threads of a report by those of the server that limits an ensemble, from that server's own metrics.
+/// Replaces the threads of a report by those of the server that limits an ensemble, from that
+/// server's own metrics.
 fn keep_busiest_server(report: &mut Report) -> Result<(), PlanError> {
-    let busiest = report.server_utilization.iter().max_by(|a, b| a.busy_percent.total_cmp(&b.busy_percent));
-    let busiest =
-        busiest.ok_or_else(|| PlanError::Refused("the servers report no load per thread; allow mntr or give --metrics".into()))?;
-    let threads = report.server_utilization.iter().filter(|thread| thread.server == busiest.server).map(|thread| ThreadCpu {
-        name: thread.name.clone(),
-        cpu_us_per_op: thread.busy_percent * 1e4 / report.ops_per_s,
-        cpu_percent: thread.busy_percent,
-    });
+    let busiest = report
+        .server_utilization
+        .iter()
+        .max_by(|a, b| a.busy_percent.total_cmp(&b.busy_percent));
+    let busiest = busiest.ok_or_else(|| {
+        PlanError::Refused(
+            "the servers report no load per thread; allow mntr or give --metrics".into(),
+        )
+    })?;
+    let threads = report
+        .server_utilization
+        .iter()
+        .filter(|thread| thread.server == busiest.server)
+        .map(|thread| ThreadCpu {
+            name: thread.name.clone(),
+            cpu_us_per_op: thread.busy_percent * 1e4 / report.ops_per_s,
+            cpu_percent: thread.busy_percent,
+        });
     report.server_threads = threads.collect();
-    report.server_threads.sort_by(|a, b| b.cpu_percent.total_cmp(&a.cpu_percent));
-    report.server_cpu_percent = Some(report.server_threads.iter().map(|thread| thread.cpu_percent).sum());
+    report
+        .server_threads
+        .sort_by(|a, b| b.cpu_percent.total_cmp(&a.cpu_percent));
+    report.server_cpu_percent = Some(
+        report
+            .server_threads
+            .iter()
+            .map(|thread| thread.cpu_percent)
+            .sum(),
+    );
     Ok(())
 }
 
@@ -139,30 +239,54 @@ fn keep_busiest_server(report: &mut Report) -> Result<(), PlanError> {
 pub fn scale(options: &ScaleArgs, interrupted: &AtomicBool) -> Result<(), PlanError> {
     let (load, workloads) = bench_load("scale", &options.local, &options.load, &options.workloads)?;
     // A run on its own servers has no need to delete its nodes.
-    let load = LoadArgs { keep: options.local.restart.is_none(), ..load };
-    let (bench, mut live) = (LocalBench::new(&options.local, load.threads, interrupted), ProgressDisplay::new(true));
-    let mut counts = if options.shards.is_empty() { default_shards(bench.cpus) } else { options.shards.clone() };
+    let load = LoadArgs {
+        keep: options.local.restart.is_none(),
+        ..load
+    };
+    let (bench, mut live) = (
+        LocalBench::new(&options.local, load.threads, interrupted),
+        ProgressDisplay::new(true),
+    );
+    let mut counts = if options.shards.is_empty() {
+        default_shards(bench.cpus)
+    } else {
+        options.shards.clone()
+    };
     counts.sort_unstable();
     counts.dedup();
     for (number, workload) in workloads.iter().enumerate() {
         let mut runs = vec![Vec::new(); counts.len()];
-        live.with_bar("runs", u64::from(options.rounds) * counts.len() as u64, |live| {
-            for (at, shards) in (0..options.rounds).flat_map(|_| counts.iter().enumerate()) {
-                let mut report = bench.run(&bench.start(&settings(*shards))?, workload, &load, None)?;
-                if report.ops == 0 {
-                    return Err(PlanError::Refused(format!("the workload {} completed no operations", workload.0)));
+        live.with_bar(
+            "runs",
+            u64::from(options.rounds) * counts.len() as u64,
+            |live| {
+                for (at, shards) in (0..options.rounds).flat_map(|_| counts.iter().enumerate()) {
+                    let mut report =
+                        bench.run(&bench.start(&settings(*shards))?, workload, &load, None)?;
+                    if report.ops == 0 {
+                        return Err(PlanError::Refused(format!(
+                            "the workload {} completed no operations",
+                            workload.0
+                        )));
+                    }
+                    if bench.is_ensemble() {
+                        keep_busiest_server(&mut report)?;
+                    }
+                    live.note(&format!("shards {shards}, {}", one_line(&report)));
+                    live.advance(1);
+                    runs[at].push(report);
                 }
-                if bench.is_ensemble() {
-                    keep_busiest_server(&mut report)?;
-                }
-                live.note(&format!("shards {shards}, {}", one_line(&report)));
-                live.advance(1);
-                runs[at].push(report);
-            }
-            Ok(())
-        })?;
-        let points: Vec<Point> =
-            counts.iter().zip(runs).map(|(shards, runs)| Point { shards: *shards, report: Report::median(runs) }).collect();
+                Ok(())
+            },
+        )?;
+        let points: Vec<Point> = counts
+            .iter()
+            .zip(runs)
+            .map(|(shards, runs)| Point {
+                shards: *shards,
+                report: Report::median(runs),
+            })
+            .collect();
         if number == 0 {
             print_line(format_args!(
                 "{}\nRounds: {}. Each row is the run with the median throughput.",
@@ -176,13 +300,20 @@ pub fn scale(options: &ScaleArgs, interrupted: &AtomicBool) -> Result<(), PlanEr
         } else {
             format!(" x {} outstanding, {}", spec.outstanding, spec.size)
         };
-        print_line(format_args!("\n## {name}: {} connections{shape}\n", spec.connections));
+        print_line(format_args!(
+            "\n## {name}: {} connections{shape}\n",
+            spec.connections
+        ));
         print(tables(&points, bench.cpus));
     }
     if bench.is_ensemble() {
-        print_line("\nCPU times are those of the busiest server per operation of the ensemble. Its metrics omit background threads.");
+        print_line(
+            "\nCPU times are those of the busiest server per operation of the ensemble. Its metrics omit background threads.",
+        );
     }
-    print_line("\n* marks more threads than the server has CPUs. Such a row shows what the stages cost, not what more cores gain.");
+    print_line(
+        "\n* marks more threads than the server has CPUs. Such a row shows what the stages cost, not what more cores gain.",
+    );
     print_line(
         "A projection assumes a core for every thread, the measured CPU time per operation, and no limit in the disk or the network.",
     );
@@ -194,20 +325,40 @@ mod tests {
     use super::*;
     use crate::report::ThreadCpu;
 
-    /// A run at 100,000 operations per second. The shards divide 4 us, and each repeats 0.1 us. The pipeline takes 0.5 us.
+    /// A run at 100,000 operations per second. The shards divide 4 us, and each repeats 0.1 us. The
+    /// pipeline takes 0.5 us.
     fn point(shards: u32) -> Point {
-        let thread = |name: String, us: f64| ThreadCpu { name, cpu_us_per_op: us, cpu_percent: us * 10.0 };
+        let thread = |name: String, us: f64| ThreadCpu {
+            name,
+            cpu_us_per_op: us,
+            cpu_percent: us * 10.0,
+        };
         let mut threads = vec![thread("snapshots".into(), 9.0)];
-        threads.extend((0..shards).map(|core| thread(format!("shard-{core}"), 4.0 / f64::from(shards) + 0.1)));
+        threads.extend(
+            (0..shards).map(|core| thread(format!("shard-{core}"), 4.0 / f64::from(shards) + 0.1)),
+        );
         threads.extend([thread("pipeline".into(), 0.5), thread("apply".into(), 0.3)]);
-        Point { shards, report: Report { ops_per_s: 1e5, server_threads: threads, server_cpu_percent: Some(140.0), ..Report::default() } }
+        Point {
+            shards,
+            report: Report {
+                ops_per_s: 1e5,
+                server_threads: threads,
+                server_cpu_percent: Some(140.0),
+                ..Report::default()
+            },
+        }
     }
 
     #[test]
     fn the_projection_ends_at_the_most_expensive_serial_stage() {
         let model = CostModel::fit(&[point(1), point(2), point(4)]).unwrap();
-        let projected = [8, 64].map(|shards| model.project(shards)).map(|(stage, rate)| (stage, rate.round()));
-        assert_eq!(projected, [(Stage::Shards, 1_666_667.0), (Stage::Pipeline, 2_000_000.0)]);
+        let projected = [8, 64]
+            .map(|shards| model.project(shards))
+            .map(|(stage, rate)| (stage, rate.round()));
+        assert_eq!(
+            projected,
+            [(Stage::Shards, 1_666_667.0), (Stage::Pipeline, 2_000_000.0)]
+        );
         assert!(CostModel::fit(&[point(1)]).is_none());
     }
 
@@ -215,16 +366,31 @@ mod tests {
     fn only_shard_counts_beyond_the_machine_are_projected() {
         let text = tables(&[point(1), point(8)], 8);
         let (measured, projected) = text.split_once("Projection, not measured").unwrap();
-        assert!(measured.contains("| 1 ") && measured.contains("| 8*"), "{text}");
-        assert!(projected.contains("| 8 ") && !projected.contains("| 4 "), "{text}");
+        assert!(
+            measured.contains("| 1 ") && measured.contains("| 8*"),
+            "{text}"
+        );
+        assert!(
+            projected.contains("| 8 ") && !projected.contains("| 4 "),
+            "{text}"
+        );
         assert!(!tables(&[point(1), point(8)], 128).contains("Projection"));
-        assert_eq!([1, 14].map(default_shards), [vec![1, 2, 4], vec![1, 2, 4, 8, 12]]);
+        assert_eq!(
+            [1, 14].map(default_shards),
+            [vec![1, 2, 4], vec![1, 2, 4, 8, 12]]
+        );
     }
 
     #[test]
     fn the_saturated_resource_is_reported_as_the_limit() {
         let mut point = point(1);
-        assert_eq!([8, 1].map(|cpus| point.limit(cpus)), ["the disk or the number of requests in flight", "the server's CPUs"]);
+        assert_eq!(
+            [8, 1].map(|cpus| point.limit(cpus)),
+            [
+                "the disk or the number of requests in flight",
+                "the server's CPUs"
+            ]
+        );
         point.report.server_threads[1].cpu_percent = 95.0;
         assert_eq!(point.limit(8), "shards");
         point.report.generator.invalid.push("busy".into());

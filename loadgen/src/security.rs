@@ -20,16 +20,29 @@ impl Security {
     pub fn of(tls: &TlsOptions, sasl: Option<SaslLogin>) -> Result<Security, String> {
         let access = tls.named_access().map_err(|error| error.to_string())?;
         let tls = access.tls_config().map_err(|error| error.to_string())?;
-        Ok(Security { tls, sasl: sasl.or(access.sasl) })
+        Ok(Security {
+            tls,
+            sasl: sasl.or(access.sasl),
+        })
     }
 
     /// Wraps a new `socket` to `server`.
-    pub fn stream<S: Read + Write>(&self, socket: S, server: &Server) -> io::Result<ClientStream<S>> {
+    pub fn stream<S: Read + Write>(
+        &self,
+        socket: S,
+        server: &Server,
+    ) -> io::Result<ClientStream<S>> {
         ClientStream::new(socket, self.tls.as_ref(), &server.host)
     }
 
     /// Makes `session` authenticate with SASL after its handshake, if that is configured.
-    pub fn authenticate<T>(&self, session: &mut SessionMachine<T>, server: &Server) -> Result<(), SessionError> {
-        self.sasl.as_ref().map_or(Ok(()), |login| start_sasl(login, &server.host).map(|exchange| session.use_sasl(exchange)))
+    pub fn authenticate<T>(
+        &self,
+        session: &mut SessionMachine<T>,
+        server: &Server,
+    ) -> Result<(), SessionError> {
+        self.sasl.as_ref().map_or(Ok(()), |login| {
+            start_sasl(login, &server.host).map(|exchange| session.use_sasl(exchange))
+        })
     }
 }

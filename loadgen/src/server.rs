@@ -15,7 +15,11 @@ pub struct Server {
 impl Server {
     /// Returns `HOST:PORT` with the name that was given.
     pub(crate) fn name(&self) -> String {
-        if self.host.contains(':') { self.address.to_string() } else { format!("{}:{}", self.host, self.address.port()) }
+        if self.host.contains(':') {
+            self.address.to_string()
+        } else {
+            format!("{}:{}", self.host, self.address.port())
+        }
     }
 }
 
@@ -23,10 +27,17 @@ impl FromStr for Server {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Server, String> {
-        let mut addresses = text.to_socket_addrs().map_err(|error| format!("{error} (expected HOST:PORT)"))?;
-        let address = addresses.next().ok_or("the host name resolves to no address")?;
+        let mut addresses = text
+            .to_socket_addrs()
+            .map_err(|error| format!("{error} (expected HOST:PORT)"))?;
+        let address = addresses
+            .next()
+            .ok_or("the host name resolves to no address")?;
         let host = text.rsplit_once(':').map_or(text, |(host, _)| host);
-        Ok(Server { address, host: host.trim_matches(['[', ']']).into() })
+        Ok(Server {
+            address,
+            host: host.trim_matches(['[', ']']).into(),
+        })
     }
 }
 
@@ -42,10 +53,19 @@ mod tests {
 
     #[test]
     fn a_parsed_server_keeps_its_host_name() {
-        for (text, host) in [("localhost:1", "localhost"), ("127.0.0.1:1", "127.0.0.1"), ("[::1]:1", "::1")] {
+        for (text, host) in [
+            ("localhost:1", "localhost"),
+            ("127.0.0.1:1", "127.0.0.1"),
+            ("[::1]:1", "::1"),
+        ] {
             let server: Server = text.parse().unwrap();
             assert_eq!((&*server.host, server.address.port()), (host, 1));
         }
-        assert!("localhost".parse::<Server>().unwrap_err().contains("HOST:PORT"));
+        assert!(
+            "localhost"
+                .parse::<Server>()
+                .unwrap_err()
+                .contains("HOST:PORT")
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Collects a server's own metrics from `mntr` and `/metrics`. Names and values are reported unchanged.
+//! Collects a server's own metrics from `mntr` and `/metrics`. Names and values are reported
+//! unchanged.
 
 use crate::security::Security;
 use crate::server::Server;
@@ -15,12 +16,21 @@ pub type ServerMetrics = BTreeMap<String, f64>;
 
 fn query(server: &Server, security: &Security, request: &[u8]) -> Option<String> {
     let socket = TcpStream::connect_timeout(&server.address, RESPONSE_TIMEOUT).ok()?;
-    four_letters::query(socket, security.tls.as_ref(), &server.host, request, RESPONSE_TIMEOUT).ok()
+    four_letters::query(
+        socket,
+        security.tls.as_ref(),
+        &server.host,
+        request,
+        RESPONSE_TIMEOUT,
+    )
+    .ok()
 }
 
-/// Sends a four-letter command. Returns `None` if the server does not respond or the command is not whitelisted.
+/// Sends a four-letter command. Returns `None` if the server does not respond or the command is not
+/// whitelisted.
 pub fn four_letters(server: &Server, security: &Security, word: &str) -> Option<String> {
-    query(server, security, word.as_bytes()).filter(|response| !response.contains("not in the whitelist") && !response.is_empty())
+    query(server, security, word.as_bytes())
+        .filter(|response| !response.contains("not in the whitelist") && !response.is_empty())
 }
 
 /// Returns the metrics of `mntr`; empty if they are unavailable.
@@ -28,7 +38,8 @@ pub fn from_mntr(server: &Server, security: &Security) -> ServerMetrics {
     parse(&four_letters(server, security, "mntr").unwrap_or_default())
 }
 
-/// Returns the metrics of a `/metrics` endpoint, with labels as part of the names; empty if they are unavailable.
+/// Returns the metrics of a `/metrics` endpoint, with labels as part of the names; empty if they
+/// are unavailable.
 pub fn from_http(server: &Server) -> ServerMetrics {
     parse(&http_get(server, "/metrics").unwrap_or_default())
 }
@@ -36,13 +47,19 @@ pub fn from_http(server: &Server) -> ServerMetrics {
 fn http_get(server: &Server, path: &str) -> Option<String> {
     let request = format!("GET {path} HTTP/1.0\r\nHost: {server}\r\nConnection: close\r\n\r\n");
     let response = query(server, &Security::default(), request.as_bytes())?;
-    response.split_once("\r\n\r\n").filter(|(head, _)| head.split(' ').nth(1) == Some("200")).map(|(_, body)| body.into())
+    response
+        .split_once("\r\n\r\n")
+        .filter(|(head, _)| head.split(' ').nth(1) == Some("200"))
+        .map(|(_, body)| body.into())
 }
 
-/// Returns the admin port of a Falconer server that does not allow `mntr`. It is on the same host, and must prove to be the same process.
+/// Returns the admin port of a Falconer server that does not allow `mntr`. It is on the same host,
+/// and must prove to be the same process.
 pub fn find_metrics_page(server: &Server, security: &Security) -> Option<Server> {
     // ZooKeeper logs an error for a command that it does not know.
-    if !from_mntr(server, security).is_empty() || !four_letters(server, security, "srvr")?.contains("falconer") {
+    if !from_mntr(server, security).is_empty()
+        || !four_letters(server, security, "srvr")?.contains("falconer")
+    {
         return None;
     }
     let status: Value = serde_json::from_str(&four_letters(server, security, "stts")?).ok()?;
@@ -50,12 +67,16 @@ pub fn find_metrics_page(server: &Server, security: &Security) -> Option<Server>
     if !bound.ip().is_unspecified() && bound.ip() != server.address.ip() {
         return None;
     }
-    let page = Server { address: SocketAddr::new(server.address.ip(), bound.port()), host: server.host.clone() };
+    let page = Server {
+        address: SocketAddr::new(server.address.ip(), bound.port()),
+        host: server.host.clone(),
+    };
     let theirs: Value = serde_json::from_str(&http_get(&page, "/statusz")?).ok()?;
     (theirs["instance_id"].as_str()? == status["instance_id"]).then_some(page)
 }
 
-/// Parses one name and value per line, separated by spaces or a tab. Skips values that are not finite numbers.
+/// Parses one name and value per line, separated by spaces or a tab. Skips values that are not
+/// finite numbers.
 fn parse(text: &str) -> ServerMetrics {
     let line = |line: &str| {
         let (name, value) = line.trim().rsplit_once([' ', '\t'])?;
@@ -73,6 +94,13 @@ mod tests {
     fn only_numeric_values_are_parsed() {
         let text = "zk_version\t3.9.3-c2\nzk_znode_count\t5\nzk_avg_latency\t0.25\n# HELP x y\nx{quantile=\"0.5\",} NaN\ny{a=\"b c\"} 7\n";
         let names: Vec<_> = parse(text).into_iter().collect();
-        assert_eq!(names, [("y{a=\"b c\"}".to_string(), 7.0), ("zk_avg_latency".to_string(), 0.25), ("zk_znode_count".to_string(), 5.0)]);
+        assert_eq!(
+            names,
+            [
+                ("y{a=\"b c\"}".to_string(), 7.0),
+                ("zk_avg_latency".to_string(), 0.25),
+                ("zk_znode_count".to_string(), 5.0)
+            ]
+        );
     }
 }

@@ -1,6 +1,8 @@
-//! Significance test for paired rounds of two services: Student's t on the log ratios, with the Bonferroni correction.
+//! Significance test for paired rounds of two services: Student's t on the log ratios, with the
+//! Bonferroni correction.
 //!
-//! The false positive rate is at most 5% however many measures are compared. Differences below 2% are ignored.
+//! The false positive rate is at most 5% however many measures are compared. Differences below 2%
+//! are ignored.
 
 /// Maximum probability of reporting any difference between identical services.
 const FALSE_POSITIVE_RATE: f64 = 0.05;
@@ -16,15 +18,27 @@ pub struct Ratio {
 }
 
 impl Ratio {
-    /// Computes the ratio from one pair of values per round. `compared` is the total number of ratios. Returns `None` for fewer than two
-    /// rounds.
+    /// Computes the ratio from one pair of values per round. `compared` is the total number of
+    /// ratios. Returns `None` for fewer than two rounds.
     pub fn of(pairs: &[(f64, f64)], compared: usize) -> Option<Ratio> {
-        let logs: Vec<f64> = pairs.iter().filter(|(a, b)| *a > 0.0 && *b > 0.0).map(|(a, b)| (b / a).ln()).collect();
-        let (count, freedom) = (logs.len() as f64, logs.len().checked_sub(1).filter(|freedom| *freedom > 0)?);
+        let logs: Vec<f64> = pairs
+            .iter()
+            .filter(|(a, b)| *a > 0.0 && *b > 0.0)
+            .map(|(a, b)| (b / a).ln())
+            .collect();
+        let (count, freedom) = (
+            logs.len() as f64,
+            logs.len().checked_sub(1).filter(|freedom| *freedom > 0)?,
+        );
         let mean = logs.iter().sum::<f64>() / count;
         let variance = logs.iter().map(|log| (log - mean).powi(2)).sum::<f64>() / freedom as f64;
-        let reach = critical_t(freedom, FALSE_POSITIVE_RATE / compared as f64) * (variance / count).sqrt();
-        Some(Ratio { middle: mean.exp(), low: (mean - reach).exp(), high: (mean + reach).exp() })
+        let reach =
+            critical_t(freedom, FALSE_POSITIVE_RATE / compared as f64) * (variance / count).sqrt();
+        Some(Ratio {
+            middle: mean.exp(),
+            low: (mean - reach).exp(),
+            high: (mean + reach).exp(),
+        })
     }
 
     pub fn is_significant(&self) -> bool {
@@ -38,12 +52,17 @@ fn critical_t(freedom: usize, probability: f64) -> f64 {
     let (mut low, mut high) = (0.0, 1e6);
     for _ in 0..80 {
         let middle = (low + high) / 2.0;
-        if 1.0 - within(middle, freedom) > probability { low = middle } else { high = middle }
+        if 1.0 - within(middle, freedom) > probability {
+            low = middle
+        } else {
+            high = middle
+        }
     }
     high
 }
 
-/// Returns the probability that Student's t lies between -t and t (Abramowitz and Stegun, 26.7.3 and 26.7.4).
+/// Returns the probability that Student's t lies between -t and t (Abramowitz and Stegun, 26.7.3
+/// and 26.7.4).
 fn within(t: f64, freedom: usize) -> f64 {
     let angle = (t / (freedom as f64).sqrt()).atan();
     let (sine, cosine) = angle.sin_cos();
@@ -56,7 +75,11 @@ fn within(t: f64, freedom: usize) -> f64 {
         sum += term;
         power += 2;
     }
-    if is_odd { (angle + sine * sum) * std::f64::consts::FRAC_2_PI } else { sine * sum }
+    if is_odd {
+        (angle + sine * sum) * std::f64::consts::FRAC_2_PI
+    } else {
+        sine * sum
+    }
 }
 
 #[cfg(test)]
@@ -68,14 +91,26 @@ mod tests {
 
     #[test]
     fn critical_t_matches_the_published_tables() {
-        for (freedom, probability, t) in [(1, 0.05, 12.706), (2, 0.05, 4.303), (4, 0.05, 2.776), (7, 0.01, 3.499), (30, 0.05, 2.042)] {
-            assert!((critical_t(freedom, probability) - t).abs() < 0.001, "{freedom} {probability}: {}", critical_t(freedom, probability));
+        for (freedom, probability, t) in [
+            (1, 0.05, 12.706),
+            (2, 0.05, 4.303),
+            (4, 0.05, 2.776),
+            (7, 0.01, 3.499),
+            (30, 0.05, 2.042),
+        ] {
+            assert!(
+                (critical_t(freedom, probability) - t).abs() < 0.001,
+                "{freedom} {probability}: {}",
+                critical_t(freedom, probability)
+            );
         }
     }
 
-    /// Simulates rounds of a service and one `factor` times slower, with noise and occasional outliers.
+    /// Simulates rounds of a service and one `factor` times slower, with noise and occasional
+    /// outliers.
     fn rounds(rng: &mut XorShiftRng, factor: f64) -> Vec<(f64, f64)> {
-        let mut measure = || 100.0 * (1.0 + 0.1 * rng.unit()) * if rng.below(10) == 0 { 1.5 } else { 1.0 };
+        let mut measure =
+            || 100.0 * (1.0 + 0.1 * rng.unit()) * if rng.below(10) == 0 { 1.5 } else { 1.0 };
         (0..5).map(|_| (measure(), factor * measure())).collect()
     }
 
@@ -83,7 +118,13 @@ mod tests {
     fn false_positives_are_rare_and_a_slowdown_is_detected() {
         let mut rng = XorShiftRng::new(7);
         let mut found = |factor: f64, compared: usize| {
-            let differs = |_: &usize| (0..compared).any(|_| Ratio::of(&rounds(&mut rng, factor), COMPARED).unwrap().is_significant());
+            let differs = |_: &usize| {
+                (0..compared).any(|_| {
+                    Ratio::of(&rounds(&mut rng, factor), COMPARED)
+                        .unwrap()
+                        .is_significant()
+                })
+            };
             (0..1000).filter(differs).count()
         };
         let (itself, slower) = (found(1.0, COMPARED), found(4.0, 1));

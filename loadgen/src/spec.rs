@@ -1,5 +1,5 @@
-//! Workload definitions in TOML, built in or supplied by the user. Command-line flags override their values. Unknown keys and inconsistent
-//! settings are rejected.
+//! Workload definitions in TOML, built in or supplied by the user. Command-line flags override
+//! their values. Unknown keys and inconsistent settings are rejected.
 
 use crate::acl::{AclEntrySpec, EncodedAcl};
 use crate::content::SizeDistribution;
@@ -52,7 +52,9 @@ impl OperationKind {
             OperationKind::Set => Op::Set,
             OperationKind::Create | OperationKind::Churn => Op::Create,
             OperationKind::Delete => Op::Delete,
-            OperationKind::MultiSet | OperationKind::MultiCreate | OperationKind::MultiDelete => Op::Multi,
+            OperationKind::MultiSet | OperationKind::MultiCreate | OperationKind::MultiDelete => {
+                Op::Multi
+            }
             OperationKind::MultiGet => Op::MultiRead,
         }
     }
@@ -71,7 +73,13 @@ impl OperationKind {
     }
 
     fn is_multi(self) -> bool {
-        matches!(self, OperationKind::MultiSet | OperationKind::MultiCreate | OperationKind::MultiDelete | OperationKind::MultiGet)
+        matches!(
+            self,
+            OperationKind::MultiSet
+                | OperationKind::MultiCreate
+                | OperationKind::MultiDelete
+                | OperationKind::MultiGet
+        )
     }
 }
 
@@ -186,7 +194,8 @@ pub struct WorkloadSpec {
     /// Number of nodes created before the run.
     pub keys: u32,
     pub keys_per_directory: SizeDistribution,
-    /// Name length of keys and created nodes, in bytes. A name is never shorter than its number requires.
+    /// Name length of keys and created nodes, in bytes. A name is never shorter than its number
+    /// requires.
     pub name: SizeDistribution,
     pub pick: KeyDistribution,
     /// Number of nodes created for each connection before the run.
@@ -310,34 +319,59 @@ impl WorkloadSpec {
 
     /// Returns the TOML of a built-in workload.
     pub fn text(word: &str) -> Option<&'static str> {
-        BUILT_IN.iter().find(|(known, _)| *known == word).map(|(_, text)| *text)
+        BUILT_IN
+            .iter()
+            .find(|(known, _)| *known == word)
+            .map(|(_, text)| *text)
     }
 
     /// Loads a built-in workload, a TOML file or a trace. Returns its short name and definition.
     pub fn find(word: &str) -> Result<(String, WorkloadSpec), String> {
         if let Some(text) = WorkloadSpec::text(word) {
-            return Ok((word.into(), WorkloadSpec::parse(text).expect("the built-in workloads are valid")));
+            return Ok((
+                word.into(),
+                WorkloadSpec::parse(text).expect("the built-in workloads are valid"),
+            ));
         }
         let path = Path::new(word);
         if !path.is_file() {
-            return Err(format!("no workload or file named {word:?}; run `falconer-loadgen list` to see the workloads"));
+            return Err(format!(
+                "no workload or file named {word:?}; run `falconer-loadgen list` to see the workloads"
+            ));
         }
         let spec = if TraceFile::is_compressed(path) {
             let trace = Some(TraceFile::open(path)?);
-            WorkloadSpec { recipe: Recipe::Replay, outstanding: REPLAY_OUTSTANDING, trace, ..WorkloadSpec::default() }
+            WorkloadSpec {
+                recipe: Recipe::Replay,
+                outstanding: REPLAY_OUTSTANDING,
+                trace,
+                ..WorkloadSpec::default()
+            }
         } else {
-            let text = std::fs::read_to_string(path).map_err(|error| format!("cannot read {word}: {error}"))?;
+            let text = std::fs::read_to_string(path)
+                .map_err(|error| format!("cannot read {word}: {error}"))?;
             WorkloadSpec::parse(&text).map_err(|error| format!("{word}: {error}"))?
         };
-        let name = path.file_stem().map_or(word.into(), |stem| stem.to_string_lossy().into_owned());
-        Ok((name, WorkloadSpec { file: Some(path.into()), ..spec }))
+        let name = path
+            .file_stem()
+            .map_or(word.into(), |stem| stem.to_string_lossy().into_owned());
+        Ok((
+            name,
+            WorkloadSpec {
+                file: Some(path.into()),
+                ..spec
+            },
+        ))
     }
 
     fn parse(text: &str) -> Result<WorkloadSpec, String> {
         let spec: WorkloadSpec = toml::from_str(text).map_err(|error| error.to_string())?;
         match spec.recipe {
             _ if spec.task.is_empty() && spec.node.is_empty() => Ok(spec),
-            Recipe::Mix if spec.operation.is_empty() => Ok(WorkloadSpec { recipe: Recipe::Described, ..spec }),
+            Recipe::Mix if spec.operation.is_empty() => Ok(WorkloadSpec {
+                recipe: Recipe::Described,
+                ..spec
+            }),
             _ => Err("`node` and `task` cannot be combined with `recipe` or `operation`".into()),
         }
     }
@@ -345,16 +379,28 @@ impl WorkloadSpec {
     /// Checks that the settings are in range and consistent.
     pub fn validate(&self) -> Result<(), String> {
         self.size.validate()?;
-        let in_range = |name: &str, value: u32, min: u32, max: u32| match (min..=max).contains(&value) {
-            true => Ok(()),
-            false => Err(format!("{name} must be between {min} and {max}, got {value}")),
-        };
+        let in_range =
+            |name: &str, value: u32, min: u32, max: u32| match (min..=max).contains(&value) {
+                true => Ok(()),
+                false => Err(format!(
+                    "{name} must be between {min} and {max}, got {value}"
+                )),
+            };
         in_range("connections", self.connections, 1, 1_000_000)?;
         in_range("outstanding", self.outstanding, 1, 1_000_000)?;
         in_range("keys", self.keys, 0, 100_000_000)?;
-        self.keys_per_directory.validate().map_err(|error| format!("keys-per-directory: {error}"))?;
-        in_range("keys-per-directory", self.keys_per_directory.max() as u32, 1, 1_000_000)?;
-        self.name.validate().map_err(|error| format!("name: {error}"))?;
+        self.keys_per_directory
+            .validate()
+            .map_err(|error| format!("keys-per-directory: {error}"))?;
+        in_range(
+            "keys-per-directory",
+            self.keys_per_directory.max() as u32,
+            1,
+            1_000_000,
+        )?;
+        self.name
+            .validate()
+            .map_err(|error| format!("name: {error}"))?;
         in_range("name", self.name.max() as u32, 0, 1000)?;
         EncodedAcl::new(&self.acl)?;
         if self.auth.as_ref().is_some_and(|auth| !auth.contains(':')) {
@@ -368,13 +414,19 @@ impl WorkloadSpec {
         if self.herd_ms > 0 && !matches!(self.recipe, Recipe::Mix | Recipe::Feed) {
             return Err("herd-ms: valid only for mixes and feeds".into());
         }
-        if self.recipe != Recipe::Feed && (self.consumers > 0 || self.multi_percent > 0 || self.catch_up) {
-            return Err("consumers, multi-percent and catch-up are valid only for the feed recipe".into());
+        if self.recipe != Recipe::Feed
+            && (self.consumers > 0 || self.multi_percent > 0 || self.catch_up)
+        {
+            return Err(
+                "consumers, multi-percent and catch-up are valid only for the feed recipe".into(),
+            );
         }
         if let KeyDistribution::Zipf(skew) | KeyDistribution::Latest(skew) = self.pick
             && (skew <= 0.0 || skew > 5.0 || skew == 1.0)
         {
-            return Err(format!("zipf {skew}: the exponent must be above 0, at most 5, and not 1"));
+            return Err(format!(
+                "zipf {skew}: the exponent must be above 0, at most 5, and not 1"
+            ));
         }
         match self.recipe {
             Recipe::Mix => self.validate_mix(),
@@ -405,28 +457,55 @@ impl WorkloadSpec {
 
     /// Returns the size of the largest data of a described workload.
     pub(crate) fn data_bytes_max(&self) -> usize {
-        let written = self.task.iter().flat_map(|task| &task.steps).flat_map(|step| step.ops()).map(|op| &op.size);
-        written.chain(self.node.iter().map(|node| &node.size)).flatten().map(SizeDistribution::max).fold(self.size.max(), usize::max)
+        let written = self
+            .task
+            .iter()
+            .flat_map(|task| &task.steps)
+            .flat_map(|step| step.ops())
+            .map(|op| &op.size);
+        written
+            .chain(self.node.iter().map(|node| &node.size))
+            .flatten()
+            .map(SizeDistribution::max)
+            .fold(self.size.max(), usize::max)
     }
 
     fn validate_tasks(&self) -> Result<(), String> {
         let usual = WorkloadSpec::default();
-        let has_keys = self.keys > 0 || self.population > 0 || self.keys_per_directory != usual.keys_per_directory;
+        let has_keys = self.keys > 0
+            || self.population > 0
+            || self.keys_per_directory != usual.keys_per_directory;
         if has_keys || self.name != usual.name || self.pick != usual.pick || !self.acl.is_empty() {
             return Err("keys, keys-per-directory, population, name, pick and acl do not apply to a workload with tasks".into());
         }
-        if !(1..=u64::from(u32::MAX)).contains(&self.task.iter().map(|task| u64::from(task.weight)).sum()) {
-            return Err(format!("the weights of the tasks must add up to between 1 and {}", u32::MAX));
+        if !(1..=u64::from(u32::MAX))
+            .contains(&self.task.iter().map(|task| u64::from(task.weight)).sum())
+        {
+            return Err(format!(
+                "the weights of the tasks must add up to between 1 and {}",
+                u32::MAX
+            ));
         }
-        self.node.iter().try_for_each(|node| node.validate(self.actors()))?;
-        self.task.iter().zip(1..).try_for_each(|(task, number)| task.validate().map_err(|why| format!("task {number}: {why}")))
+        self.node
+            .iter()
+            .try_for_each(|node| node.validate(self.actors()))?;
+        self.task.iter().zip(1..).try_for_each(|(task, number)| {
+            task.validate()
+                .map_err(|why| format!("task {number}: {why}"))
+        })
     }
 
-    /// Checks that each of `threads` has enough keys and connections, so that no change triggers two watches of one connection.
+    /// Checks that each of `threads` has enough keys and connections, so that no change triggers
+    /// two watches of one connection.
     pub fn validate_watches(&self, threads: u32) -> Result<(), String> {
-        let (watch, keys, connections) = (self.watch, self.keys / threads, self.connections / threads);
-        let creates =
-            |operation: &MixEntry| matches!(operation.kind, OperationKind::Create | OperationKind::Churn | OperationKind::MultiCreate);
+        let (watch, keys, connections) =
+            (self.watch, self.keys / threads, self.connections / threads);
+        let creates = |operation: &MixEntry| {
+            matches!(
+                operation.kind,
+                OperationKind::Create | OperationKind::Churn | OperationKind::MultiCreate
+            )
+        };
         match () {
             () if watch == WatchCounts::default() => Ok(()),
             () if self.recipe != Recipe::Mix => Err("watch: valid only for mixes; recipes set their own watches".into()),
@@ -445,12 +524,22 @@ impl WorkloadSpec {
     }
 
     fn validate_mix(&self) -> Result<(), String> {
-        if self.operation.iter().map(|operation| u64::from(operation.weight)).sum::<u64>() == 0 {
+        if self
+            .operation
+            .iter()
+            .map(|operation| u64::from(operation.weight))
+            .sum::<u64>()
+            == 0
+        {
             return Err("no operation has a weight".into());
         }
         for operation in &self.operation {
             let [first, last] = operation.ops;
-            if first == 0 || first > last || last > 10_000 || (last > 1 && !operation.kind.is_multi()) {
+            if first == 0
+                || first > last
+                || last > 10_000
+                || (last > 1 && !operation.kind.is_multi())
+            {
                 return Err(format!(
                     "{:?}: ops [{first}, {last}]: expected a range within 1 to 10000, valid only for multis",
                     operation.kind
@@ -458,10 +547,14 @@ impl WorkloadSpec {
             }
             let creates = matches!(operation.kind, OperationKind::Create | OperationKind::Churn);
             if (operation.ephemeral || operation.sequential) && !creates {
-                return Err(format!("{:?}: only `create` and `churn` can be ephemeral or sequential", operation.kind));
+                return Err(format!(
+                    "{:?}: only `create` and `churn` can be ephemeral or sequential",
+                    operation.kind
+                ));
             }
-            let only_adds =
-                matches!(operation.kind, OperationKind::Get | OperationKind::Create) && !operation.ephemeral && !operation.sequential;
+            let only_adds = matches!(operation.kind, OperationKind::Get | OperationKind::Create)
+                && !operation.ephemeral
+                && !operation.sequential;
             if matches!(self.pick, KeyDistribution::Latest(_)) && !only_adds {
                 return Err("pick: `latest` is valid only with `get` and with creates that are neither ephemeral nor sequential".into());
             }
@@ -470,10 +563,17 @@ impl WorkloadSpec {
             }
             if operation.kind.needs_keys() && self.keys < self.connections {
                 let (keys, connections) = (self.keys, self.connections);
-                return Err(format!("{keys} keys for {connections} connections: every connection needs at least one key"));
+                return Err(format!(
+                    "{keys} keys for {connections} connections: every connection needs at least one key"
+                ));
             }
         }
-        let kinds: Vec<bool> = self.operation.iter().filter(|op| op.kind.op() == Op::Create).map(|op| op.ephemeral).collect();
+        let kinds: Vec<bool> = self
+            .operation
+            .iter()
+            .filter(|op| op.kind.op() == Op::Create)
+            .map(|op| op.ephemeral)
+            .collect();
         match kinds.windows(2).all(|pair| pair[0] == pair[1]) {
             true => Ok(()),
             false => Err("either all creates must be ephemeral or none".into()),
@@ -491,9 +591,18 @@ impl WorkloadSpec {
 
     /// Returns true if each connection has its own directory of nodes.
     pub fn has_own_nodes(&self) -> bool {
-        let own =
-            [OperationKind::Create, OperationKind::Delete, OperationKind::Churn, OperationKind::MultiCreate, OperationKind::MultiDelete];
-        self.population > 0 || self.operation.iter().any(|operation| own.contains(&operation.kind))
+        let own = [
+            OperationKind::Create,
+            OperationKind::Delete,
+            OperationKind::Churn,
+            OperationKind::MultiCreate,
+            OperationKind::MultiDelete,
+        ];
+        self.population > 0
+            || self
+                .operation
+                .iter()
+                .any(|operation| own.contains(&operation.kind))
     }
 }
 
@@ -507,30 +616,62 @@ mod tests {
             let (name, spec) = WorkloadSpec::find(word).unwrap();
             assert_eq!(name, word);
             assert_eq!(spec.validate(), Ok(()), "{word}");
-            assert!(!spec.about.is_empty() && spec.about.len() <= 90, "{word}: {}", spec.about);
+            assert!(
+                !spec.about.is_empty() && spec.about.len() <= 90,
+                "{word}: {}",
+                spec.about
+            );
         }
     }
 
     #[test]
     fn invalid_input_is_rejected() {
-        let refused = |text: &str| WorkloadSpec::parse(text).and_then(|spec| spec.validate()).unwrap_err();
+        let refused = |text: &str| {
+            WorkloadSpec::parse(text)
+                .and_then(|spec| spec.validate())
+                .unwrap_err()
+        };
         assert!(refused("nonsense = 1").contains("nonsense"));
         assert!(refused("keys = 10").contains("no operation"));
         assert!(refused("keys = 10\n[[operation]]\ndo = 'get'").contains("every connection"));
-        assert!(refused("keys = 100\n[[operation]]\ndo = 'get'\nops = [2, 3]").contains("only for multis"));
-        assert!(refused("keys = 100\n[[operation]]\ndo = 'get'\nephemeral = true").contains("can be ephemeral"));
+        assert!(
+            refused("keys = 100\n[[operation]]\ndo = 'get'\nops = [2, 3]")
+                .contains("only for multis")
+        );
+        assert!(
+            refused("keys = 100\n[[operation]]\ndo = 'get'\nephemeral = true")
+                .contains("can be ephemeral")
+        );
         assert!(refused("acl = [{ perms = 'q', scheme = 'world' }]").contains("cdrwa"));
         assert!(refused("auth = 'me'").contains("USER:PASSWORD"));
         assert!(refused("keys-per-directory = 0").contains("keys-per-directory"));
-        let watches = |text: &str, threads| WorkloadSpec::parse(text).unwrap().validate_watches(threads);
-        let churn = "connections = 4\nkeys = 10\n[watch]\nchild = 2\ndata = 3\n[[operation]]\ndo = 'churn'";
+        let watches =
+            |text: &str, threads| WorkloadSpec::parse(text).unwrap().validate_watches(threads);
+        let churn =
+            "connections = 4\nkeys = 10\n[watch]\nchild = 2\ndata = 3\n[[operation]]\ndo = 'churn'";
         assert_eq!(watches(churn, 1), Ok(()));
-        assert!(watches(churn, 2).unwrap_err().contains("2 connections") && watches(churn, 4).unwrap_err().contains("3 keys"));
-        assert!(watches("keys = 100\n[watch]\nchild = 1\n[[operation]]\ndo = 'get'", 1).unwrap_err().contains("creates"));
-        assert!(watches("recipe = 'idle'\n[watch]\ndata = 1", 1).unwrap_err().contains("only for mixes"));
+        assert!(
+            watches(churn, 2).unwrap_err().contains("2 connections")
+                && watches(churn, 4).unwrap_err().contains("3 keys")
+        );
+        assert!(
+            watches(
+                "keys = 100\n[watch]\nchild = 1\n[[operation]]\ndo = 'get'",
+                1
+            )
+            .unwrap_err()
+            .contains("creates")
+        );
+        assert!(
+            watches("recipe = 'idle'\n[watch]\ndata = 1", 1)
+                .unwrap_err()
+                .contains("only for mixes")
+        );
         assert!(refused("size = [9, 8]\n[[operation]]\ndo = 'create'").contains("size"));
         assert!(refused("pick = { zipf = 1.0 }\n[[operation]]\ndo = 'create'").contains("zipf"));
-        assert!(refused("pick = { latest = 0.99 }\n[[operation]]\ndo = 'churn'").contains("latest"));
+        assert!(
+            refused("pick = { latest = 0.99 }\n[[operation]]\ndo = 'churn'").contains("latest")
+        );
         let mixed = "[[operation]]\ndo = 'create'\n[[operation]]\ndo = 'churn'\nephemeral = true";
         assert!(refused(mixed).contains("all creates"));
     }

@@ -5,17 +5,26 @@ pub enum Stage {
     Shards,
     Pipeline,
     Apply,
-    /// Snapshots, the kernel's I/O workers and other threads for which requests do not wait in turn.
+    /// Snapshots, the kernel's I/O workers and other threads for which requests do not wait in
+    /// turn.
     Background,
 }
 
-pub const STAGES: [(Stage, &str); 4] =
-    [(Stage::Shards, "shards"), (Stage::Pipeline, "pipeline"), (Stage::Apply, "apply"), (Stage::Background, "background")];
+pub const STAGES: [(Stage, &str); 4] = [
+    (Stage::Shards, "shards"),
+    (Stage::Pipeline, "pipeline"),
+    (Stage::Apply, "apply"),
+    (Stage::Background, "background"),
+];
 
 impl Stage {
-    /// Release 0.2.0 names its event loops `core-N`, possibly with a suffix, and the pipeline's follows those of the shards.
+    /// Release 0.2.0 names its event loops `core-N`, possibly with a suffix, and the pipeline's
+    /// follows those of the shards.
     pub fn of(thread: &str, shards: u32) -> Stage {
-        match thread.strip_prefix("core-").and_then(|rest| rest.split('-').next()?.parse::<u32>().ok()) {
+        match thread
+            .strip_prefix("core-")
+            .and_then(|rest| rest.split('-').next()?.parse::<u32>().ok())
+        {
             Some(core) if core < shards => Stage::Shards,
             Some(_) => Stage::Pipeline,
             None if thread.starts_with("shard-") => Stage::Shards,

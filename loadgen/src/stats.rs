@@ -1,5 +1,5 @@
-//! One worker's measurements and violations, mergeable across workers. Latencies are histograms with three significant digits and a maximum
-//! of two minutes.
+//! One worker's measurements and violations, mergeable across workers. Latencies are histograms
+//! with three significant digits and a maximum of two minutes.
 
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
@@ -63,7 +63,10 @@ impl Op {
     }
 
     pub fn is_read(self) -> bool {
-        matches!(self, Op::Get | Op::Exists | Op::List | Op::MultiRead | Op::Sync | Op::Watch)
+        matches!(
+            self,
+            Op::Get | Op::Exists | Op::List | Op::MultiRead | Op::Sync | Op::Watch
+        )
     }
 }
 
@@ -123,7 +126,10 @@ pub struct Violation {
 
 impl Violation {
     pub fn new(kind: ViolationKind, text: impl Into<String>) -> Violation {
-        Violation { kind, text: text.into() }
+        Violation {
+            kind,
+            text: text.into(),
+        }
     }
 }
 
@@ -140,7 +146,8 @@ impl Comparison {
     pub(crate) fn count(&mut self, difference: Option<String>) {
         self.compared += 1;
         self.different += u64::from(difference.is_some());
-        self.examples.extend(difference.filter(|_| self.examples.len() < EXAMPLES_MAX));
+        self.examples
+            .extend(difference.filter(|_| self.examples.len() < EXAMPLES_MAX));
     }
 
     pub(crate) fn add(&mut self, other: &Comparison) {
@@ -158,7 +165,8 @@ pub fn latencies() -> Latencies {
     Histogram::new_with_bounds(1000, LATENCY_NS_MAX, 3).expect("constant bounds")
 }
 
-/// Response and service times of one operation type, in nanoseconds. In a closed loop they are equal, and `service` stays empty.
+/// Response and service times of one operation type, in nanoseconds. In a closed loop they are
+/// equal, and `service` stays empty.
 #[derive(Clone)]
 pub struct OpLatencies {
     /// Measured from when the operation was due.
@@ -169,7 +177,10 @@ pub struct OpLatencies {
 
 impl Default for OpLatencies {
     fn default() -> Self {
-        OpLatencies { response: latencies(), service: latencies() }
+        OpLatencies {
+            response: latencies(),
+            service: latencies(),
+        }
     }
 }
 
@@ -192,7 +203,11 @@ pub struct ThreadTime {
 impl ThreadTime {
     /// Returns the fraction of time that the thread was running or runnable.
     pub fn wanted(&self) -> f64 {
-        if self.elapsed == 0 { 0.0 } else { (self.running + self.waiting) as f64 / self.elapsed as f64 }
+        if self.elapsed == 0 {
+            0.0
+        } else {
+            (self.running + self.waiting) as f64 / self.elapsed as f64
+        }
     }
 }
 
@@ -291,7 +306,10 @@ impl Tally {
         if self.ticks.len() < other.ticks.len() {
             self.ticks.resize(other.ticks.len(), 0);
         }
-        self.ticks.iter_mut().zip(&other.ticks).for_each(|(own, theirs)| *own += theirs);
+        self.ticks
+            .iter_mut()
+            .zip(&other.ticks)
+            .for_each(|(own, theirs)| *own += theirs);
         if other.thread.wanted() > self.thread.wanted() {
             self.thread = other.thread;
         }
@@ -299,16 +317,26 @@ impl Tally {
 
     /// Merges only the violations and error codes of another tally.
     pub fn add_violations(&mut self, other: &Tally) {
-        other.codes.iter().for_each(|(code, count)| *self.codes.entry(*code).or_default() += count);
-        other.misses.iter().for_each(|(kind, count)| *self.misses.entry(*kind).or_default() += count);
+        other
+            .codes
+            .iter()
+            .for_each(|(code, count)| *self.codes.entry(*code).or_default() += count);
+        other
+            .misses
+            .iter()
+            .for_each(|(kind, count)| *self.misses.entry(*kind).or_default() += count);
         let room = EXAMPLES_MAX - self.examples.len();
-        self.examples.extend(other.examples.iter().take(room).cloned());
+        self.examples
+            .extend(other.examples.iter().take(room).cloned());
     }
 
     /// Returns the merged times of the operation types that `wanted` selects.
     pub fn times(&self, wanted: impl Fn(Op) -> bool) -> OpLatencies {
         let mut all = OpLatencies::default();
-        self.ops.iter().filter(|(op, _)| wanted(**op)).for_each(|(_, times)| all.add(times));
+        self.ops
+            .iter()
+            .filter(|(op, _)| wanted(**op))
+            .for_each(|(_, times)| all.add(times));
         all
     }
 }
@@ -325,7 +353,11 @@ mod tests {
         two.record(Op::Set, 1, 9_000, Some(8_000));
         two.ticks = vec![0, 3];
         two.violation(Violation::new(ViolationKind::Data, "bad"));
-        two.thread = ThreadTime { running: 5, waiting: 1, elapsed: 10 };
+        two.thread = ThreadTime {
+            running: 5,
+            waiting: 1,
+            elapsed: 10,
+        };
         one.add(&two);
         assert_eq!((one.count(), one.wrong(), one.examples.len()), (3, 1, 1));
         assert_eq!((one.servers[0].len(), one.servers[1].len()), (1, 2));

@@ -35,14 +35,23 @@ impl TryFrom<String> for Template {
     fn try_from(text: String) -> Result<Template, String> {
         let (mut parts, mut rest) = (Vec::new(), text.as_str());
         while let Some((before, after)) = rest.split_once('{') {
-            let (inner, after) = after.split_once('}').ok_or_else(|| format!("{text}: a {{ is not closed"))?;
-            let expected =
-                || format!("{text}: invalid placeholder {{{inner}}}; expected one like {{actor}}, {{n+5}}, {{0..99:4}} or {{NAME}}");
+            let (inner, after) = after
+                .split_once('}')
+                .ok_or_else(|| format!("{text}: a {{ is not closed"))?;
+            let expected = || {
+                format!(
+                    "{text}: invalid placeholder {{{inner}}}; expected one like {{actor}}, {{n+5}}, {{0..99:4}} or {{NAME}}"
+                )
+            };
             let (placeholder, digits) = parse_placeholder(inner).ok_or_else(expected)?;
             parts.push((before.into(), placeholder, digits));
             rest = after;
         }
-        Ok(Template { end: rest.into(), parts, text })
+        Ok(Template {
+            end: rest.into(),
+            parts,
+            text,
+        })
     }
 }
 
@@ -56,7 +65,9 @@ fn parse_placeholder(text: &str) -> Option<(Placeholder, usize)> {
             let (first, last) = (first.parse().ok()?, last.parse().ok()?);
             (first <= last && last < u32::MAX).then_some(Placeholder::Range(first, last))?
         }
-        _ => name.starts_with(char::is_alphabetic).then(|| Placeholder::Saved(name.into()))?,
+        _ => name
+            .starts_with(char::is_alphabetic)
+            .then(|| Placeholder::Saved(name.into()))?,
     };
     Some((placeholder, digits.parse::<u8>().ok()?.into()))
 }
@@ -67,12 +78,18 @@ impl Template {
     }
 
     /// Replaces `out` with the text. `value` is called for each placeholder in turn.
-    pub(crate) fn fill<'a>(&self, out: &mut String, mut value: impl FnMut(&Placeholder) -> Value<'a>) {
+    pub(crate) fn fill<'a>(
+        &self,
+        out: &mut String,
+        mut value: impl FnMut(&Placeholder) -> Value<'a>,
+    ) {
         out.clear();
         for (before, placeholder, digits) in &self.parts {
             out.push_str(before);
             match value(placeholder) {
-                Value::Number(number) => write!(out, "{number:0digits$}").expect("a string has room"),
+                Value::Number(number) => {
+                    write!(out, "{number:0digits$}").expect("a string has room")
+                }
                 Value::Text(text) => out.push_str(text),
             }
         }

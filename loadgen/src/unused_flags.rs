@@ -1,10 +1,12 @@
-//! Finds the flags that a command accepts but cannot use. Earlier releases accepted them, so they cause a warning and not an error.
+//! Finds the flags that a command accepts but cannot use. Earlier releases accepted them, so they
+//! cause a warning and not an error.
 
 use crate::trace::TraceFile;
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 
-/// Flags, by id, that have no effect on these commands under a condition. The command "" is a plain run.
+/// Flags, by id, that have no effect on these commands under a condition. The command "" is a plain
+/// run.
 struct Rule {
     commands: &'static [&'static str],
     flags: &'static [&'static str],
@@ -23,7 +25,17 @@ enum Condition {
 }
 
 const REPORTING: &[&str] = &["", "replay", "merge", "fill", "clean"];
-const RESTARTED_ONLY: &[&str] = &["servers", "metrics", "sasl", "force", "tls_ca", "tls_cert", "tls_key", "tls_password", "client_config"];
+const RESTARTED_ONLY: &[&str] = &[
+    "servers",
+    "metrics",
+    "sasl",
+    "force",
+    "tls_ca",
+    "tls_cert",
+    "tls_key",
+    "tls_password",
+    "client_config",
+];
 const LOADING: &[&str] = &["", "replay", "compare", "tune", "scale"];
 /// The flags that shape what a trace has recorded.
 pub(crate) const NOT_FOR_TRACES: &[&str] = &[
@@ -40,51 +52,135 @@ pub(crate) const NOT_FOR_TRACES: &[&str] = &[
     "skip_final_check",
 ];
 const RULES: [Rule; 14] = [
-    Rule { commands: LOADING, flags: NOT_FOR_TRACES, condition: Condition::Trace(true) },
-    Rule { commands: LOADING, flags: &["speed", "copies"], condition: Condition::Trace(false) },
-    Rule { commands: LOADING, flags: &["launch"], condition: Condition::Without(&["generators"]) },
-    Rule { commands: &["tune", "scale"], flags: &["falconer", "dir"], condition: Condition::With("restart") },
-    Rule { commands: &["tune", "scale"], flags: &["server_pids", "disk"], condition: Condition::Always },
-    Rule { commands: &["tune", "scale"], flags: RESTARTED_ONLY, condition: Condition::Without(&["restart"]) },
-    Rule { commands: &["", "replay", "compare"], flags: &["spin"], condition: Condition::Unpaced },
-    Rule { commands: &["", "compare"], flags: &["arrivals"], condition: Condition::Without(&["rate", "find_max"]) },
-    Rule { commands: &["", "replay", "compare"], flags: &["duration"], condition: Condition::With("ops") },
-    Rule { commands: REPORTING, flags: &["tolerance"], condition: Condition::Without(&["baseline"]) },
-    Rule { commands: REPORTING, flags: &["quiet"], condition: Condition::With("json") },
-    Rule { commands: &["compare"], flags: &["servers", "server_pids"], condition: Condition::Always },
-    Rule { commands: &["scale"], flags: &["arrivals", "spin"], condition: Condition::Always },
+    Rule {
+        commands: LOADING,
+        flags: NOT_FOR_TRACES,
+        condition: Condition::Trace(true),
+    },
+    Rule {
+        commands: LOADING,
+        flags: &["speed", "copies"],
+        condition: Condition::Trace(false),
+    },
+    Rule {
+        commands: LOADING,
+        flags: &["launch"],
+        condition: Condition::Without(&["generators"]),
+    },
+    Rule {
+        commands: &["tune", "scale"],
+        flags: &["falconer", "dir"],
+        condition: Condition::With("restart"),
+    },
+    Rule {
+        commands: &["tune", "scale"],
+        flags: &["server_pids", "disk"],
+        condition: Condition::Always,
+    },
+    Rule {
+        commands: &["tune", "scale"],
+        flags: RESTARTED_ONLY,
+        condition: Condition::Without(&["restart"]),
+    },
+    Rule {
+        commands: &["", "replay", "compare"],
+        flags: &["spin"],
+        condition: Condition::Unpaced,
+    },
+    Rule {
+        commands: &["", "compare"],
+        flags: &["arrivals"],
+        condition: Condition::Without(&["rate", "find_max"]),
+    },
+    Rule {
+        commands: &["", "replay", "compare"],
+        flags: &["duration"],
+        condition: Condition::With("ops"),
+    },
+    Rule {
+        commands: REPORTING,
+        flags: &["tolerance"],
+        condition: Condition::Without(&["baseline"]),
+    },
+    Rule {
+        commands: REPORTING,
+        flags: &["quiet"],
+        condition: Condition::With("json"),
+    },
+    Rule {
+        commands: &["compare"],
+        flags: &["servers", "server_pids"],
+        condition: Condition::Always,
+    },
+    Rule {
+        commands: &["scale"],
+        flags: &["arrivals", "spin"],
+        condition: Condition::Always,
+    },
     Rule {
         commands: &["clean"],
-        flags: &["server_pids", "metrics", "disk", "force", "session_timeout_ms", "limit"],
+        flags: &[
+            "server_pids",
+            "metrics",
+            "disk",
+            "force",
+            "session_timeout_ms",
+            "limit",
+        ],
         condition: Condition::Always,
     },
 ];
 
-/// Returns a warning for each flag without an effect. `matches` is the result of parsing with `program`.
+/// Returns a warning for each flag without an effect. `matches` is the result of parsing with
+/// `program`.
 pub fn warnings(program: &clap::Command, matches: &ArgMatches) -> Vec<String> {
     let (name, matches) = matches.subcommand().unwrap_or(("", matches));
     let command = program.find_subcommand(name).unwrap_or(program);
     let is_given = |id: &&str| matches.value_source(id) == Some(ValueSource::CommandLine);
-    let flag =
-        |id: &&str| format!("--{}", command.get_arguments().find(|arg| arg.get_id() == id).and_then(clap::Arg::get_long).unwrap_or(id));
+    let flag = |id: &&str| {
+        format!(
+            "--{}",
+            command
+                .get_arguments()
+                .find(|arg| arg.get_id() == id)
+                .and_then(clap::Arg::get_long)
+                .unwrap_or(id)
+        )
+    };
     let words = |id| matches.try_get_raw(id).ok().flatten().into_iter().flatten();
-    let traces: Vec<bool> = words("workload").chain(words("workloads")).map(|word| TraceFile::is_compressed(word.as_ref())).collect();
+    let traces: Vec<bool> = words("workload")
+        .chain(words("workloads"))
+        .map(|word| TraceFile::is_compressed(word.as_ref()))
+        .collect();
     let has_trace = name == "replay" || traces.contains(&true);
     let mut warnings = Vec::new();
     for rule in RULES.iter().filter(|rule| rule.commands.contains(&name)) {
         let reason = match &rule.condition {
             Condition::Always => format!("on `{name}`"),
             Condition::Without(ids) if !ids.iter().any(is_given) => {
-                format!("without {}", ids.iter().map(flag).collect::<Vec<_>>().join(" or "))
+                format!(
+                    "without {}",
+                    ids.iter().map(flag).collect::<Vec<_>>().join(" or ")
+                )
             }
             Condition::With(id) if is_given(id) => format!("with {}", flag(id)),
             Condition::Trace(true) if has_trace && !traces.contains(&false) => "on a trace".into(),
             Condition::Trace(false) if !has_trace => "without a trace".into(),
-            Condition::Unpaced if !has_trace && !["rate", "find_max"].iter().any(is_given) => "without --rate or --find-max".into(),
-            Condition::Unpaced if words("speed").any(|speed| speed == "max") => "with --speed max".into(),
+            Condition::Unpaced if !has_trace && !["rate", "find_max"].iter().any(is_given) => {
+                "without --rate or --find-max".into()
+            }
+            Condition::Unpaced if words("speed").any(|speed| speed == "max") => {
+                "with --speed max".into()
+            }
             _ => continue,
         };
-        warnings.extend(rule.flags.iter().copied().filter(is_given).map(|id| format!("{} has no effect {reason}", flag(&id))));
+        warnings.extend(
+            rule.flags
+                .iter()
+                .copied()
+                .filter(is_given)
+                .map(|id| format!("{} has no effect {reason}", flag(&id))),
+        );
     }
     warnings
 }
@@ -100,25 +196,63 @@ mod tests {
     fn each_command_reports_the_flags_that_it_cannot_use() {
         for (line, expected) in [
             ("read --spin --rate 5 --tolerance 5 --baseline x", ""),
-            ("read --spin --ops 5 -d 1", "--spin has no effect without --rate or --find-max; --duration has no effect with --ops"),
-            ("compare a=127.0.0.1:1 b=127.0.0.1:2 --server 127.0.0.1:3", "--server has no effect on `compare`"),
-            ("scale --arrivals constant", "--arrivals has no effect on `scale`"),
+            (
+                "read --spin --ops 5 -d 1",
+                "--spin has no effect without --rate or --find-max; --duration has no effect with --ops",
+            ),
+            (
+                "compare a=127.0.0.1:1 b=127.0.0.1:2 --server 127.0.0.1:3",
+                "--server has no effect on `compare`",
+            ),
+            (
+                "scale --arrivals constant",
+                "--arrivals has no effect on `scale`",
+            ),
             ("tune --goal p99<1s --spin", ""),
             ("merge a b -q --json", "--quiet has no effect with --json"),
-            ("fill --tolerance 5", "--tolerance has no effect without --baseline"),
-            ("read --copies 2 --launch x", "--copies has no effect without a trace; --launch has no effect without --generators"),
-            ("replay TRACE --copies 2 --spin -o 1 --generators a --launch x", ""),
-            ("replay TRACE -c 2 --speed max --spin", "--connections has no effect on a trace; --spin has no effect with --speed max"),
-            ("compare a=127.0.0.1:1 b=127.0.0.1:2 --workload TRACE --seed 2", "--seed has no effect on a trace"),
+            (
+                "fill --tolerance 5",
+                "--tolerance has no effect without --baseline",
+            ),
+            (
+                "read --copies 2 --launch x",
+                "--copies has no effect without a trace; --launch has no effect without --generators",
+            ),
+            (
+                "replay TRACE --copies 2 --spin -o 1 --generators a --launch x",
+                "",
+            ),
+            (
+                "replay TRACE -c 2 --speed max --spin",
+                "--connections has no effect on a trace; --spin has no effect with --speed max",
+            ),
+            (
+                "compare a=127.0.0.1:1 b=127.0.0.1:2 --workload TRACE --seed 2",
+                "--seed has no effect on a trace",
+            ),
             ("scale read TRACE -c 2 --copies 2", ""),
-            ("scale --server 127.0.0.1:1 --ensemble 3", "--server has no effect without --restart"),
-            ("tune --goal p99<1s --server 127.0.0.1:1 --restart x --dir y", "--dir has no effect with --restart"),
+            (
+                "scale --server 127.0.0.1:1 --ensemble 3",
+                "--server has no effect without --restart",
+            ),
+            (
+                "tune --goal p99<1s --server 127.0.0.1:1 --restart x --dir y",
+                "--dir has no effect with --restart",
+            ),
             ("clean --force", "--force has no effect on `clean`"),
         ] {
-            let trace = concat!(env!("CARGO_MANIFEST_DIR"), "/../benches/traces/curator.trace");
-            let words = line.split(' ').map(|word| if word == "TRACE" { trace } else { word });
+            let trace = concat!(
+                env!("CARGO_MANIFEST_DIR"),
+                "/../benches/traces/curator.trace"
+            );
+            let words = line
+                .split(' ')
+                .map(|word| if word == "TRACE" { trace } else { word });
             let matches = Arguments::command().get_matches_from(["x"].into_iter().chain(words));
-            assert_eq!(warnings(&Arguments::command(), &matches).join("; "), expected);
+            assert_eq!(
+                warnings(&Arguments::command(), &matches).join("; "),
+                expected
+            );
         }
     }
 }

@@ -1,5 +1,6 @@
-//! One thread's event loop. Opens connections, starts operations when one completes (closed loop) or is due (open loop), passes responses
-//! to the workload, and closes the sessions. The coordinator sets the current phase.
+//! One thread's event loop. Opens connections, starts operations when one completes (closed loop)
+//! or is due (open loop), passes responses to the workload, and closes the sessions. The
+//! coordinator sets the current phase.
 
 mod connect;
 mod dispatch;
@@ -99,7 +100,8 @@ pub struct Worker<W: Workload> {
     run_phase: RunPhase,
     /// True once the workload has ended or `ops_max` is reached.
     finished: bool,
-    /// Deadline for the drain, in case some sessions cannot be resumed in order to close them, or a consumer never gets its last change.
+    /// Deadline for the drain, in case some sessions cannot be resumed in order to close them, or a
+    /// consumer never gets its last change.
     drain_deadline_ns: u64,
     /// Time at which all connections are next dropped.
     next_herd_ns: u64,
@@ -112,20 +114,33 @@ pub struct Worker<W: Workload> {
     next_link: usize,
     /// Connections with output to flush.
     dirty: Vec<usize>,
-    /// The thread's run and wait times at the start of the measured phase, and the time of that reading.
+    /// The thread's run and wait times at the start of the measured phase, and the time of that
+    /// reading.
     thread_before: Option<((u64, u64), u64)>,
     scratch: Vec<u8>,
 }
 
 impl<W: Workload> Worker<W> {
-    pub fn new(settings: WorkerSettings, workload: W, shared: Arc<SharedRunState>) -> io::Result<Worker<W>> {
+    pub fn new(
+        settings: WorkerSettings,
+        workload: W,
+        shared: Arc<SharedRunState>,
+    ) -> io::Result<Worker<W>> {
         let poll = Poll::new()?;
         let timer = Timer::new(poll.registry(), TIMER)?;
         let open_loop = settings.schedule.is_some();
-        let ((part, parts), schedule) = (settings.part, settings.schedule.clone().filter(|_| !W::HAS_OWN_SCHEDULE));
+        let ((part, parts), schedule) = (
+            settings.part,
+            settings.schedule.clone().filter(|_| !W::HAS_OWN_SCHEDULE),
+        );
         Ok(Worker {
             workload,
-            meter: Meter::new(settings.servers.len(), open_loop, settings.ops_max, shared.clone()),
+            meter: Meter::new(
+                settings.servers.len(),
+                open_loop,
+                settings.ops_max,
+                shared.clone(),
+            ),
             shared,
             poll,
             timer,
@@ -136,7 +151,8 @@ impl<W: Workload> Worker<W> {
             finished: false,
             drain_deadline_ns: u64::MAX,
             next_herd_ns: u64::MAX,
-            pace: schedule.map(|schedule| ArrivalGenerator::new(schedule, part, parts, settings.seed)),
+            pace: schedule
+                .map(|schedule| ArrivalGenerator::new(schedule, part, parts, settings.seed)),
             own_due_ns: None,
             backlog: VecDeque::new(),
             next_link: 0,
@@ -147,7 +163,8 @@ impl<W: Workload> Worker<W> {
         })
     }
 
-    /// Runs until the drain completes. Each event other than [`WorkerEvent::SecondHistogram`] is passed to `tell` at most once.
+    /// Runs until the drain completes. Each event other than [`WorkerEvent::SecondHistogram`] is
+    /// passed to `tell` at most once.
     pub fn run(mut self, mut notify: impl FnMut(WorkerEvent)) -> WorkerOutcome {
         let result = self.event_loop(&mut notify);
         if let Some(violation) = self.workload.unfinished().filter(|_| result.is_ok()) {
@@ -155,11 +172,17 @@ impl<W: Workload> Worker<W> {
         }
         let tally = self.meter.tally;
         match result {
-            Ok(()) => WorkerOutcome { tally, ledger: self.workload.ledger() },
+            Ok(()) => WorkerOutcome {
+                tally,
+                ledger: self.workload.ledger(),
+            },
             Err(error) => {
                 notify(WorkerEvent::Failed(error));
                 // After a failure, the server's expected state is unknown.
-                WorkerOutcome { tally, ledger: Ledger::default() }
+                WorkerOutcome {
+                    tally,
+                    ledger: Ledger::default(),
+                }
             }
         }
     }
@@ -177,7 +200,11 @@ impl<W: Workload> Worker<W> {
                 return Err(error.into());
             }
             for event in events.iter().filter(|event| event.token() != TIMER) {
-                self.on_ready(event.token().0, event.is_readable() || event.is_read_closed(), event.is_read_closed())?;
+                self.on_ready(
+                    event.token().0,
+                    event.is_readable() || event.is_read_closed(),
+                    event.is_read_closed(),
+                )?;
             }
             let now_ns = now_ns();
             self.follow_phase(now_ns)?;
@@ -196,12 +223,20 @@ impl<W: Workload> Worker<W> {
                 next_tick_ns = now_ns + TICK_NS;
             }
             self.meter.refresh(now_ns);
-            self.meter.passed_seconds().for_each(|second| notify(WorkerEvent::Second(second)));
-            if !reported_opened && self.open == self.settings.connections && self.workload.is_ready() {
+            self.meter
+                .passed_seconds()
+                .for_each(|second| notify(WorkerEvent::Second(second)));
+            if !reported_opened
+                && self.open == self.settings.connections
+                && self.workload.is_ready()
+            {
                 reported_opened = true;
                 notify(WorkerEvent::Opened);
             }
-            if self.finished && self.links.iter().all(|link| link.running == 0) && !std::mem::replace(&mut reported_finished, true) {
+            if self.finished
+                && self.links.iter().all(|link| link.running == 0)
+                && !std::mem::replace(&mut reported_finished, true)
+            {
                 notify(WorkerEvent::Finished);
             }
         }
@@ -210,8 +245,14 @@ impl<W: Workload> Worker<W> {
 
     /// Returns the poll timeout, and arms the timer if an operation is due sooner.
     fn time_to_sleep(&mut self) -> Result<Duration, WorkerError> {
-        let due_ns = self.pace.as_ref().map(ArrivalGenerator::next_ns).or(self.own_due_ns);
-        let Some(due_ns) = due_ns else { return Ok(Duration::from_nanos(POLL_TIMEOUT_NS)) };
+        let due_ns = self
+            .pace
+            .as_ref()
+            .map(ArrivalGenerator::next_ns)
+            .or(self.own_due_ns);
+        let Some(due_ns) = due_ns else {
+            return Ok(Duration::from_nanos(POLL_TIMEOUT_NS));
+        };
         let wait_ns = due_ns.saturating_sub(now_ns());
         if wait_ns == 0 || (self.settings.spin && wait_ns < SPIN_NS) {
             return Ok(Duration::ZERO);
@@ -233,7 +274,11 @@ impl<W: Workload> Worker<W> {
 
     fn error(&self, index: usize, cause: impl Into<DisconnectCause>) -> WorkerError {
         let open = self.links.get(index).is_some_and(|link| link.was_open);
-        WorkerError::Connection { number: self.number(index), open, cause: cause.into() }
+        WorkerError::Connection {
+            number: self.number(index),
+            open,
+            cause: cause.into(),
+        }
     }
 
     /// Applies a phase change made by the coordinator.
@@ -254,14 +299,20 @@ impl<W: Workload> Worker<W> {
                     self.drain_deadline_ns = now_ns + self.settings.reply_timeout_ms * MS;
                 }
                 let op = self.workload.default_op();
-                self.backlog.drain(..).for_each(|due_ns| self.meter.unsent(op, due_ns, now_ns));
+                self.backlog
+                    .drain(..)
+                    .for_each(|due_ns| self.meter.unsent(op, due_ns, now_ns));
             }
             _ => {}
         }
         match run_phase {
             RunPhase::Measure => {
                 self.thread_before = thread_run_wait_ns().map(|time| (time, now_ns));
-                self.next_herd_ns = if self.settings.herd_ns > 0 { now_ns + self.settings.herd_ns } else { u64::MAX };
+                self.next_herd_ns = if self.settings.herd_ns > 0 {
+                    now_ns + self.settings.herd_ns
+                } else {
+                    u64::MAX
+                };
             }
             RunPhase::Drain => {
                 self.meter.tally.thread = self.thread_time(now_ns);
@@ -284,7 +335,11 @@ impl<W: Workload> Worker<W> {
     fn thread_time(&self, now_ns: u64) -> ThreadTime {
         match (self.thread_before, thread_run_wait_ns()) {
             (Some(((running, waiting), since_ns)), Some((running_now, waiting_now))) => {
-                ThreadTime { running: running_now - running, waiting: waiting_now - waiting, elapsed: now_ns - since_ns }
+                ThreadTime {
+                    running: running_now - running,
+                    waiting: waiting_now - waiting,
+                    elapsed: now_ns - since_ns,
+                }
             }
             _ => ThreadTime::default(),
         }
@@ -293,7 +348,9 @@ impl<W: Workload> Worker<W> {
     fn tick(&mut self, now_ns: u64) -> Result<(), WorkerError> {
         for index in 0..self.links.len() {
             if self.links[index].is_up()
-                && let Err(broken) = self.links[index].session.tick(now_ns, self.settings.reply_timeout_ms)
+                && let Err(broken) = self.links[index]
+                    .session
+                    .tick(now_ns, self.settings.reply_timeout_ms)
             {
                 self.on_disconnect(index, broken.into())?;
             }

@@ -1,6 +1,8 @@
 //! Methods under the names that they had in release 0.1.0.
 
-use crate::tls::{Certificate, PeerTlsConfig, PeerTlsSession, TlsAcceptor, TlsSession, TlsSessionError};
+use crate::tls::{
+    Certificate, PeerTlsConfig, PeerTlsSession, TlsAcceptor, TlsSession, TlsSessionError,
+};
 use std::io::{self, Read, Write};
 
 impl Certificate<'_> {

@@ -1,5 +1,6 @@
-//! Hash algorithms for the `digest` scheme, by their Java names. All servers of an ensemble, and the clients that write ACLs, must use the
-//! same one. Weak algorithms are included for compatibility.
+//! Hash algorithms for the `digest` scheme, by their Java names. All servers of an ensemble, and
+//! the clients that write ACLs, must use the same one. Weak algorithms are included for
+//! compatibility.
 
 use md5::Md5;
 use sha1::{Digest, Sha1};
@@ -19,28 +20,73 @@ fn hash<D: Digest>(bytes: &[u8]) -> Vec<u8> {
 }
 
 /// ZooKeeper's default.
-pub const DEFAULT: DigestAlgorithm = DigestAlgorithm { name: "SHA1", hash: hash::<Sha1> };
+pub const DEFAULT: DigestAlgorithm = DigestAlgorithm {
+    name: "SHA1",
+    hash: hash::<Sha1>,
+};
 
 static ALL: [DigestAlgorithm; 12] = [
     DEFAULT,
-    DigestAlgorithm { name: "SHA-224", hash: hash::<Sha224> },
-    DigestAlgorithm { name: "SHA-256", hash: hash::<Sha256> },
-    DigestAlgorithm { name: "SHA-384", hash: hash::<Sha384> },
-    DigestAlgorithm { name: "SHA-512", hash: hash::<Sha512> },
-    DigestAlgorithm { name: "SHA-512/224", hash: hash::<Sha512_224> },
-    DigestAlgorithm { name: "SHA-512/256", hash: hash::<Sha512_256> },
-    DigestAlgorithm { name: "SHA3-224", hash: hash::<Sha3_224> },
-    DigestAlgorithm { name: "SHA3-256", hash: hash::<Sha3_256> },
-    DigestAlgorithm { name: "SHA3-384", hash: hash::<Sha3_384> },
-    DigestAlgorithm { name: "SHA3-512", hash: hash::<Sha3_512> },
-    DigestAlgorithm { name: "MD5", hash: hash::<Md5> },
+    DigestAlgorithm {
+        name: "SHA-224",
+        hash: hash::<Sha224>,
+    },
+    DigestAlgorithm {
+        name: "SHA-256",
+        hash: hash::<Sha256>,
+    },
+    DigestAlgorithm {
+        name: "SHA-384",
+        hash: hash::<Sha384>,
+    },
+    DigestAlgorithm {
+        name: "SHA-512",
+        hash: hash::<Sha512>,
+    },
+    DigestAlgorithm {
+        name: "SHA-512/224",
+        hash: hash::<Sha512_224>,
+    },
+    DigestAlgorithm {
+        name: "SHA-512/256",
+        hash: hash::<Sha512_256>,
+    },
+    DigestAlgorithm {
+        name: "SHA3-224",
+        hash: hash::<Sha3_224>,
+    },
+    DigestAlgorithm {
+        name: "SHA3-256",
+        hash: hash::<Sha3_256>,
+    },
+    DigestAlgorithm {
+        name: "SHA3-384",
+        hash: hash::<Sha3_384>,
+    },
+    DigestAlgorithm {
+        name: "SHA3-512",
+        hash: hash::<Sha3_512>,
+    },
+    DigestAlgorithm {
+        name: "MD5",
+        hash: hash::<Md5>,
+    },
 ];
 
 impl DigestAlgorithm {
     /// Looks up an algorithm by any of its Java names, ignoring case.
     pub fn named(name: &str) -> Option<DigestAlgorithm> {
-        let name = if ["SHA", "SHA-1"].iter().any(|other| name.eq_ignore_ascii_case(other)) { DEFAULT.name } else { name };
-        ALL.iter().find(|known| name.eq_ignore_ascii_case(known.name)).copied()
+        let name = if ["SHA", "SHA-1"]
+            .iter()
+            .any(|other| name.eq_ignore_ascii_case(other))
+        {
+            DEFAULT.name
+        } else {
+            name
+        };
+        ALL.iter()
+            .find(|known| name.eq_ignore_ascii_case(known.name))
+            .copied()
     }
 
     pub fn of(self, bytes: &[u8]) -> Vec<u8> {
@@ -75,9 +121,16 @@ mod tests {
     fn java_names_select_their_algorithms() {
         let lengths = ALL.map(|algorithm| algorithm.of(b"").len());
         assert_eq!(lengths, [20, 28, 32, 48, 64, 28, 32, 28, 32, 48, 64, 16]);
-        assert!(ALL.iter().all(|known| DigestAlgorithm::named(&known.name.to_lowercase()) == Some(*known)));
+        assert!(
+            ALL.iter()
+                .all(|known| DigestAlgorithm::named(&known.name.to_lowercase()) == Some(*known))
+        );
         assert_eq!(
-            (DigestAlgorithm::named("sha-1"), DigestAlgorithm::named("SHA"), DigestAlgorithm::named("CRC32")),
+            (
+                DigestAlgorithm::named("sha-1"),
+                DigestAlgorithm::named("SHA"),
+                DigestAlgorithm::named("CRC32")
+            ),
             (Some(DEFAULT), Some(DEFAULT), None)
         );
     }

@@ -1,7 +1,8 @@
 //! Bindings to the system's GSSAPI library, for Kerberos authentication in the server and the CLI.
 //!
-//! The library is loaded at run time, so it is needed only if Kerberos is used. Any call may block on a file (the keytab, the replay cache)
-//! and must not be made from an event loop. Only the Kerberos mechanism is accepted; `pipeline::kerberos` drives the exchange.
+//! The library is loaded at run time, so it is needed only if Kerberos is used. Any call may block
+//! on a file (the keytab, the replay cache) and must not be made from an event loop. Only the
+//! Kerberos mechanism is accepted; `pipeline::kerberos` drives the exchange.
 
 use crate::kerberos::{GssMechanism, NO_PROTECTION};
 use libloading::{Library, Symbol};
@@ -65,18 +66,27 @@ struct GssCredentialStore {
 }
 
 impl GssBuffer {
-    const NONE: GssBuffer = GssBuffer { len: 0, bytes: null_mut() };
+    const NONE: GssBuffer = GssBuffer {
+        len: 0,
+        bytes: null_mut(),
+    };
 
     /// Wraps `bytes` for a call that only reads them.
     fn of(bytes: &[u8]) -> GssBuffer {
-        GssBuffer { len: bytes.len(), bytes: bytes.as_ptr().cast_mut().cast() }
+        GssBuffer {
+            len: bytes.len(),
+            bytes: bytes.as_ptr().cast_mut().cast(),
+        }
     }
 }
 
 impl GssOid {
     /// Wraps `bytes` for a call that only reads them.
     fn of(bytes: &'static [u8]) -> GssOid {
-        GssOid { len: bytes.len() as u32, bytes: bytes.as_ptr().cast() }
+        GssOid {
+            len: bytes.len() as u32,
+            bytes: bytes.as_ptr().cast(),
+        }
     }
 }
 
@@ -125,15 +135,44 @@ type InitContext = unsafe extern "C" fn(
 
 /// The library's functions. They stay valid because the library is never unloaded.
 struct GssFunctions {
-    import_name: unsafe extern "C" fn(GssMinorStatus, *const GssBuffer, *const GssOid, *mut GssHandle) -> u32,
-    canonicalize_name: unsafe extern "C" fn(GssMinorStatus, GssHandle, *const GssOid, *mut GssHandle) -> u32,
-    display_name: unsafe extern "C" fn(GssMinorStatus, GssHandle, *mut GssBuffer, *mut GssHandle) -> u32,
-    display_status: unsafe extern "C" fn(GssMinorStatus, u32, c_int, *const GssOid, *mut u32, *mut GssBuffer) -> u32,
+    import_name: unsafe extern "C" fn(
+        GssMinorStatus,
+        *const GssBuffer,
+        *const GssOid,
+        *mut GssHandle,
+    ) -> u32,
+    canonicalize_name:
+        unsafe extern "C" fn(GssMinorStatus, GssHandle, *const GssOid, *mut GssHandle) -> u32,
+    display_name:
+        unsafe extern "C" fn(GssMinorStatus, GssHandle, *mut GssBuffer, *mut GssHandle) -> u32,
+    display_status: unsafe extern "C" fn(
+        GssMinorStatus,
+        u32,
+        c_int,
+        *const GssOid,
+        *mut u32,
+        *mut GssBuffer,
+    ) -> u32,
     acquire_cred_from: AcquireFrom,
     accept_sec_context: AcceptContext,
     init_sec_context: InitContext,
-    wrap: unsafe extern "C" fn(GssMinorStatus, GssHandle, c_int, u32, *const GssBuffer, *mut c_int, *mut GssBuffer) -> u32,
-    unwrap: unsafe extern "C" fn(GssMinorStatus, GssHandle, *mut GssBuffer, *mut GssBuffer, *mut c_int, *mut u32) -> u32,
+    wrap: unsafe extern "C" fn(
+        GssMinorStatus,
+        GssHandle,
+        c_int,
+        u32,
+        *const GssBuffer,
+        *mut c_int,
+        *mut GssBuffer,
+    ) -> u32,
+    unwrap: unsafe extern "C" fn(
+        GssMinorStatus,
+        GssHandle,
+        *mut GssBuffer,
+        *mut GssBuffer,
+        *mut c_int,
+        *mut u32,
+    ) -> u32,
     release_buffer: unsafe extern "C" fn(GssMinorStatus, *mut GssBuffer) -> u32,
     release_name: GssReleaseFn,
     release_cred: GssReleaseFn,
@@ -142,7 +181,9 @@ struct GssFunctions {
 
 impl GssFunctions {
     fn load() -> Result<GssFunctions, String> {
-        let missing = |error: libloading::Error| format!("cannot load {LIBRARY} ({error}): install it (Debian package libgssapi-krb5-2)");
+        let missing = |error: libloading::Error| {
+            format!("cannot load {LIBRARY} ({error}): install it (Debian package libgssapi-krb5-2)")
+        };
         // SAFETY: this is the system's library, whose initialisers are safe to run.
         let library = Box::leak(Box::new(unsafe { Library::new(LIBRARY) }.map_err(missing)?));
         macro_rules! function {
@@ -180,7 +221,16 @@ impl GssFunctions {
             for _ in 0..MESSAGES_MAX {
                 let mut text = GssBuffer::NONE;
                 // SAFETY: every pointer refers to a live local value.
-                let shown = unsafe { (self.display_status)(&mut ignored, code, kind, &GssOid::of(KERBEROS), &raw mut more, &raw mut text) };
+                let shown = unsafe {
+                    (self.display_status)(
+                        &mut ignored,
+                        code,
+                        kind,
+                        &GssOid::of(KERBEROS),
+                        &raw mut more,
+                        &raw mut text,
+                    )
+                };
                 let message = String::from_utf8_lossy(&self.take(text)).into_owned();
                 if shown & FAILED == 0 && !message.is_empty() {
                     messages.push(message);
@@ -197,8 +247,11 @@ impl GssFunctions {
     fn take(&self, mut buffer: GssBuffer) -> Vec<u8> {
         let mut found = Vec::new();
         if !buffer.bytes.is_null() {
-            // SAFETY: the library wrote `len` bytes there, which stay valid until the buffer is released.
-            found.extend_from_slice(unsafe { std::slice::from_raw_parts(buffer.bytes.cast::<u8>(), buffer.len) });
+            // SAFETY: the library wrote `len` bytes there, which stay valid until the buffer is
+            // released.
+            found.extend_from_slice(unsafe {
+                std::slice::from_raw_parts(buffer.bytes.cast::<u8>(), buffer.len)
+            });
         }
         let mut minor = 0;
         // SAFETY: it was filled by the library, or is empty.
@@ -214,28 +267,53 @@ struct GssName<'a> {
 }
 
 impl GssName<'_> {
-    fn import<'a>(functions: &'a GssFunctions, text: &str, kind: &'static [u8]) -> Result<GssName<'a>, String> {
-        let mut name = GssName { functions, handle: null_mut() };
+    fn import<'a>(
+        functions: &'a GssFunctions,
+        text: &str,
+        kind: &'static [u8],
+    ) -> Result<GssName<'a>, String> {
+        let mut name = GssName {
+            functions,
+            handle: null_mut(),
+        };
         let mut minor = 0;
         // SAFETY: every pointer refers to a live local value.
-        let status =
-            unsafe { (functions.import_name)(&mut minor, &GssBuffer::of(text.as_bytes()), &GssOid::of(kind), &raw mut name.handle) };
+        let status = unsafe {
+            (functions.import_name)(
+                &mut minor,
+                &GssBuffer::of(text.as_bytes()),
+                &GssOid::of(kind),
+                &raw mut name.handle,
+            )
+        };
         functions.check(status, minor).map(|()| name)
     }
 
     /// Returns the canonical name, which includes the realm.
     fn canonical(&self) -> Result<GssName<'_>, String> {
-        let mut name = GssName { functions: self.functions, handle: null_mut() };
+        let mut name = GssName {
+            functions: self.functions,
+            handle: null_mut(),
+        };
         let mut minor = 0;
         // SAFETY: as above, and the handle comes from the library.
-        let status = unsafe { (self.functions.canonicalize_name)(&mut minor, self.handle, &GssOid::of(KERBEROS), &raw mut name.handle) };
+        let status = unsafe {
+            (self.functions.canonicalize_name)(
+                &mut minor,
+                self.handle,
+                &GssOid::of(KERBEROS),
+                &raw mut name.handle,
+            )
+        };
         self.functions.check(status, minor).map(|()| name)
     }
 
     fn text(&self) -> Result<String, String> {
         let (mut minor, mut text) = (0, GssBuffer::NONE);
         // SAFETY: as above.
-        let status = unsafe { (self.functions.display_name)(&mut minor, self.handle, &raw mut text, null_mut()) };
+        let status = unsafe {
+            (self.functions.display_name)(&mut minor, self.handle, &raw mut text, null_mut())
+        };
         let text = self.functions.take(text);
         self.functions.check(status, minor)?;
         String::from_utf8(text).map_err(|_| "the principal name is not valid UTF-8".into())
@@ -268,25 +346,57 @@ impl GssCredential {
     /// Acquires the credential of `principal` from the keytab, or of all its principals if `None`.
     pub fn open(keytab: &Path, principal: Option<&str>) -> Result<GssCredential, String> {
         let functions = Arc::new(GssFunctions::load()?);
-        let realm = GssName::import(&functions, "anybody", PRINCIPAL).and_then(|name| name.canonical()?.text());
+        let realm = GssName::import(&functions, "anybody", PRINCIPAL)
+            .and_then(|name| name.canonical()?.text());
         let realm =
             realm.map_err(|error| format!("Kerberos is not configured on this machine (KRB5_CONFIG, or /etc/krb5.conf): {error}"))?;
-        let default_realm = realm.split_once('@').map_or(String::new(), |(_, realm)| realm.into());
-        let name = principal.map(|principal| GssName::import(&functions, principal, PRINCIPAL)).transpose()?;
-        let file = CString::new(keytab.as_os_str().as_bytes()).map_err(|_| "the keytab path contains a NUL byte")?;
-        let place = GssKeyValue { key: c"keytab".as_ptr(), value: file.as_ptr() };
-        let (store, kerberos) = (GssCredentialStore { count: 1, elements: &raw const place }, GssOid::of(KERBEROS));
-        let mechanisms = GssOidSet { count: 1, elements: &raw const kerberos };
+        let default_realm = realm
+            .split_once('@')
+            .map_or(String::new(), |(_, realm)| realm.into());
+        let name = principal
+            .map(|principal| GssName::import(&functions, principal, PRINCIPAL))
+            .transpose()?;
+        let file = CString::new(keytab.as_os_str().as_bytes())
+            .map_err(|_| "the keytab path contains a NUL byte")?;
+        let place = GssKeyValue {
+            key: c"keytab".as_ptr(),
+            value: file.as_ptr(),
+        };
+        let (store, kerberos) = (
+            GssCredentialStore {
+                count: 1,
+                elements: &raw const place,
+            },
+            GssOid::of(KERBEROS),
+        );
+        let mechanisms = GssOidSet {
+            count: 1,
+            elements: &raw const kerberos,
+        };
         let (mut minor, mut credential) = (0, null_mut());
         let wanted = name.as_ref().map_or(null_mut(), |name| name.handle);
         // SAFETY: every pointer refers to a live value, or is null where the argument is optional.
         let status = unsafe {
             let (mechanisms, store) = (&raw const mechanisms, &raw const store);
-            (functions.acquire_cred_from)(&mut minor, wanted, 0, mechanisms, ACCEPT, store, &raw mut credential, null_mut(), null_mut())
+            (functions.acquire_cred_from)(
+                &mut minor,
+                wanted,
+                0,
+                mechanisms,
+                ACCEPT,
+                store,
+                &raw mut credential,
+                null_mut(),
+                null_mut(),
+            )
         };
         functions.check(status, minor)?;
         drop(name);
-        Ok(GssCredential { functions, credential, default_realm })
+        Ok(GssCredential {
+            functions,
+            credential,
+            default_realm,
+        })
     }
 }
 
@@ -303,19 +413,34 @@ struct GssContext {
     handle: GssHandle,
 }
 
-// SAFETY: the library may be called from any thread, provided that one thread at a time uses a context. Ownership ensures that.
+// SAFETY: the library may be called from any thread, provided that one thread at a time uses a
+// context. Ownership ensures that.
 unsafe impl Send for GssContext {}
 
 impl GssContext {
     fn new(functions: Arc<GssFunctions>) -> GssContext {
-        GssContext { functions, handle: null_mut() }
+        GssContext {
+            functions,
+            handle: null_mut(),
+        }
     }
 
     /// Signs a message. The context must be established.
     fn wrap(&mut self, text: &[u8]) -> Result<Vec<u8>, String> {
         let (mut minor, mut token) = (0, GssBuffer::NONE);
-        // SAFETY: every pointer refers to a live value; the library rejects a context that is not established.
-        let status = unsafe { (self.functions.wrap)(&mut minor, self.handle, 0, 0, &GssBuffer::of(text), null_mut(), &raw mut token) };
+        // SAFETY: every pointer refers to a live value; the library rejects a context that is not
+        // established.
+        let status = unsafe {
+            (self.functions.wrap)(
+                &mut minor,
+                self.handle,
+                0,
+                0,
+                &GssBuffer::of(text),
+                null_mut(),
+                &raw mut token,
+            )
+        };
         let token = self.functions.take(token);
         self.functions.check(status, minor).map(|()| token)
     }
@@ -324,9 +449,21 @@ impl GssContext {
         let (mut minor, mut text) = (0, GssBuffer::NONE);
         // MIT Kerberos rotates the token in place.
         let mut copy = token.to_vec();
-        let mut token = GssBuffer { len: copy.len(), bytes: copy.as_mut_ptr().cast() };
+        let mut token = GssBuffer {
+            len: copy.len(),
+            bytes: copy.as_mut_ptr().cast(),
+        };
         // SAFETY: as above, and the token may be written.
-        let status = unsafe { (self.functions.unwrap)(&mut minor, self.handle, &raw mut token, &raw mut text, null_mut(), null_mut()) };
+        let status = unsafe {
+            (self.functions.unwrap)(
+                &mut minor,
+                self.handle,
+                &raw mut token,
+                &raw mut text,
+                null_mut(),
+                null_mut(),
+            )
+        };
         let text = self.functions.take(text);
         self.functions.check(status, minor).map(|()| text)
     }
@@ -336,7 +473,9 @@ impl Drop for GssContext {
     fn drop(&mut self) {
         if !self.handle.is_null() {
             // SAFETY: the handle comes from the library and is not used again.
-            unsafe { (self.functions.delete_sec_context)(&mut 0, &raw mut self.handle, null_mut()) };
+            unsafe {
+                (self.functions.delete_sec_context)(&mut 0, &raw mut self.handle, null_mut())
+            };
         }
     }
 }
@@ -349,14 +488,20 @@ pub struct GssAcceptor {
 
 impl GssAcceptor {
     pub fn new(keys: Arc<GssCredential>) -> GssAcceptor {
-        GssAcceptor { context: GssContext::new(keys.functions.clone()), keys }
+        GssAcceptor {
+            context: GssContext::new(keys.functions.clone()),
+            keys,
+        }
     }
 }
 
 impl GssMechanism for GssAcceptor {
     fn accept(&mut self, token: &[u8]) -> Result<(Vec<u8>, Option<String>), String> {
         let functions = &self.keys.functions;
-        let mut client = GssName { functions, handle: null_mut() };
+        let mut client = GssName {
+            functions,
+            handle: null_mut(),
+        };
         let (mut minor, mut answer) = (0, GssBuffer::NONE);
         // SAFETY: every pointer refers to a live value, or is null where the argument is optional.
         let status = unsafe {
@@ -392,7 +537,8 @@ impl GssMechanism for GssAcceptor {
     }
 }
 
-/// The client's end of an exchange. It needs a ticket, for example from `kinit`, and requires mutual authentication.
+/// The client's end of an exchange. It needs a ticket, for example from `kinit`, and requires
+/// mutual authentication.
 pub struct GssInitiator {
     service: String,
     context: GssContext,
@@ -400,19 +546,27 @@ pub struct GssInitiator {
 
 impl GssInitiator {
     pub fn new(host: &str) -> Result<GssInitiator, String> {
-        Ok(GssInitiator { service: format!("zookeeper@{host}"), context: GssContext::new(Arc::new(GssFunctions::load()?)) })
+        Ok(GssInitiator {
+            service: format!("zookeeper@{host}"),
+            context: GssContext::new(Arc::new(GssFunctions::load()?)),
+        })
     }
 
-    /// Processes the server's last token, which is empty on the first call. Returns the token for the server, which may be empty, and
-    /// whether the context is established.
+    /// Processes the server's last token, which is empty on the first call. Returns the token for
+    /// the server, which may be empty, and whether the context is established.
     pub fn step(&mut self, token: &[u8]) -> Result<(Vec<u8>, bool), String> {
         let functions = self.context.functions.clone();
         let service = GssName::import(&functions, &self.service, SERVICE)?;
         let (mut minor, mut answer) = (0, GssBuffer::NONE);
-        // SAFETY: every pointer refers to a live value, or is null to select a default or omit an output.
+        // SAFETY: every pointer refers to a live value, or is null to select a default or omit an
+        // output.
         let status = unsafe {
-            let (context, kerberos, token, unwanted) =
-                (&raw mut self.context.handle, GssOid::of(KERBEROS), GssBuffer::of(token), null_mut());
+            let (context, kerberos, token, unwanted) = (
+                &raw mut self.context.handle,
+                GssOid::of(KERBEROS),
+                GssBuffer::of(token),
+                null_mut(),
+            );
             let init = functions.init_sec_context;
             let (flags, answer) = (MUTUAL, &raw mut answer);
             init(
@@ -436,11 +590,17 @@ impl GssInitiator {
         Ok((answer, status & CONTINUE_NEEDED == 0))
     }
 
-    /// Selects "no security layer" from the server's offer, and fails if that is not offered. Use TLS to protect messages.
+    /// Selects "no security layer" from the server's offer, and fails if that is not offered. Use
+    /// TLS to protect messages.
     pub fn choose(&mut self, offer: &[u8]) -> Result<Vec<u8>, String> {
         match self.context.unwrap(offer)?.first() {
-            Some(offered) if offered & NO_PROTECTION != 0 => self.context.wrap(&[NO_PROTECTION, 0, 0, 0]),
-            _ => Err("the server requires SASL message signing or encryption, which is not supported".into()),
+            Some(offered) if offered & NO_PROTECTION != 0 => {
+                self.context.wrap(&[NO_PROTECTION, 0, 0, 0])
+            }
+            _ => Err(
+                "the server requires SASL message signing or encryption, which is not supported"
+                    .into(),
+            ),
         }
     }
 }

@@ -1,6 +1,8 @@
-//! Authentication mechanisms, shared by the server and its clients: TLS and key stores, SASL, Kerberos and password digests.
+//! Authentication mechanisms, shared by the server and its clients: TLS and key stores, SASL,
+//! Kerberos and password digests.
 //!
-//! Only [`gssapi`] calls the operating system. The other modules transform bytes, and the caller does the I/O.
+//! Only [`gssapi`] calls the operating system. The other modules transform bytes, and the caller
+//! does the I/O.
 
 mod compat;
 pub mod digest;

@@ -1,4 +1,5 @@
-//! Maps Kerberos principals to ACL ids by the rules of `security.auth_to_local`, with ZooKeeper's grammar and semantics.
+//! Maps Kerberos principals to ACL ids by the rules of `security.auth_to_local`, with ZooKeeper's
+//! grammar and semantics.
 //!
 //! A principal that matches no rule is rejected, so that a client can never choose its own name.
 
@@ -20,7 +21,8 @@ struct Principal<'a> {
     realm: &'a str,
 }
 
-/// Returns whether `text` is a valid `sasl` ACL id: any text without `@`, or a well-formed principal.
+/// Returns whether `text` is a valid `sasl` ACL id: any text without `@`, or a well-formed
+/// principal.
 pub fn is_id(text: &str) -> bool {
     !text.contains('@') || Principal::parse(text).is_some()
 }
@@ -28,7 +30,9 @@ pub fn is_id(text: &str) -> bool {
 impl Principal<'_> {
     fn parse(text: &str) -> Option<Principal<'_>> {
         let (front, realm) = text.split_once('@')?;
-        let (name, host) = front.split_once('/').map_or((front, None), |(name, host)| (name, Some(host)));
+        let (name, host) = front
+            .split_once('/')
+            .map_or((front, None), |(name, host)| (name, Some(host)));
         let is_simple = !realm.contains(['/', '@']) && !host.is_some_and(|host| host.contains('/'));
         is_simple.then_some(Principal { name, host, realm })
     }
@@ -39,7 +43,12 @@ enum AuthToLocalRule {
     /// Maps a principal of the default realm to its name.
     Default,
     /// `RULE:[parts:format](matches)s/from/to/g`
-    Mapping { parts: usize, format: Vec<RuleFormatPart>, matches: Option<Regex>, change: Option<RuleSubstitution> },
+    Mapping {
+        parts: usize,
+        format: Vec<RuleFormatPart>,
+        matches: Option<Regex>,
+        change: Option<RuleSubstitution>,
+    },
 }
 
 #[derive(Clone, Debug)]
@@ -58,15 +67,17 @@ struct RuleSubstitution {
 }
 
 impl PrincipalMapper {
-    /// Parses rules, with or without whitespace between them. The caller prefixes an error with the source of the rules.
+    /// Parses rules, with or without whitespace between them. The caller prefixes an error with the
+    /// source of the rules.
     pub fn new(rules: &str) -> Result<PrincipalMapper, String> {
-        let grammar = r"^(?:(DEFAULT)|RULE:\[(\d+):([^\]]*)\](?:\(([^)]*)\))?(?:s/([^/]*)/([^/]*)/(g)?)?)";
+        let grammar =
+            r"^(?:(DEFAULT)|RULE:\[(\d+):([^\]]*)\](?:\(([^)]*)\))?(?:s/([^/]*)/([^/]*)/(g)?)?)";
         let grammar = Regex::new(grammar).expect("the grammar is a valid regex");
         let (mut found, mut rest) = (Vec::new(), rules.trim());
         while !rest.is_empty() {
-            let parts = grammar
-                .captures(rest)
-                .ok_or_else(|| format!("expected DEFAULT or RULE:[PARTS:FORMAT](REGEX)s/FROM/TO/g, found: {rest}"))?;
+            let parts = grammar.captures(rest).ok_or_else(|| {
+                format!("expected DEFAULT or RULE:[PARTS:FORMAT](REGEX)s/FROM/TO/g, found: {rest}")
+            })?;
             let text = |index: usize| parts.get(index).map(|part| part.as_str());
             found.push(match text(1) {
                 Some(_) => AuthToLocalRule::Default,
@@ -74,29 +85,53 @@ impl PrincipalMapper {
             });
             rest = rest[parts[0].len()..].trim_start();
         }
-        Ok(PrincipalMapper { rules: found, removes_host: false, removes_realm: false })
+        Ok(PrincipalMapper {
+            rules: found,
+            removes_host: false,
+            removes_realm: false,
+        })
     }
 
     /// Maps a principal in Kerberos notation to its ACL id, or returns why it has none.
     pub fn id(&self, principal: &str, default_realm: &str) -> Result<String, String> {
         // Kerberos escapes special characters within a component with a backslash.
-        let plain = Some(principal).filter(|text| !text.contains('\\')).and_then(Principal::parse);
-        let who = plain.ok_or_else(|| format!("principal {principal:?} is not of the form name@REALM or name/host@REALM"))?;
-        let short = self.rules.iter().find_map(|rule| rule.apply(&who, default_realm));
-        let mut id = short.ok_or_else(|| format!("no rule of security.auth_to_local applies to {principal:?}"))?;
+        let plain = Some(principal)
+            .filter(|text| !text.contains('\\'))
+            .and_then(Principal::parse);
+        let who = plain.ok_or_else(|| {
+            format!("principal {principal:?} is not of the form name@REALM or name/host@REALM")
+        })?;
+        let short = self
+            .rules
+            .iter()
+            .find_map(|rule| rule.apply(&who, default_realm));
+        let mut id = short
+            .ok_or_else(|| format!("no rule of security.auth_to_local applies to {principal:?}"))?;
         if id.contains(['/', '@']) {
-            return Err(format!("a rule of security.auth_to_local maps {principal:?} to {id:?}, which is not a simple name"));
+            return Err(format!(
+                "a rule of security.auth_to_local maps {principal:?} to {id:?}, which is not a simple name"
+            ));
         }
         if let Some(host) = who.host.filter(|_| !self.removes_host) {
             id = format!("{id}/{host}");
         }
-        Ok(if self.removes_realm { id } else { format!("{id}@{}", who.realm) })
+        Ok(if self.removes_realm {
+            id
+        } else {
+            format!("{id}@{}", who.realm)
+        })
     }
 }
 
 impl AuthToLocalRule {
     fn apply(&self, who: &Principal<'_>, default_realm: &str) -> Option<String> {
-        let AuthToLocalRule::Mapping { parts, format, matches, change } = self else {
+        let AuthToLocalRule::Mapping {
+            parts,
+            format,
+            matches,
+            change,
+        } = self
+        else {
             return (who.realm == default_realm).then(|| who.name.to_owned());
         };
         let values = [Some(who.realm), Some(who.name), who.host];
@@ -109,7 +144,11 @@ impl AuthToLocalRule {
         }
         Some(match change {
             None => base,
-            Some(RuleSubstitution { from, to, everywhere: true }) => from.replace_all(&base, to).into_owned(),
+            Some(RuleSubstitution {
+                from,
+                to,
+                everywhere: true,
+            }) => from.replace_all(&base, to).into_owned(),
             Some(RuleSubstitution { from, to, .. }) => from.replace(&base, to).into_owned(),
         })
     }
@@ -119,7 +158,9 @@ impl RuleFormatPart {
     fn of<'a>(&'a self, values: [Option<&'a str>; 3]) -> &'a str {
         match self {
             RuleFormatPart::Text(text) => text,
-            RuleFormatPart::Part(index) => values[*index].expect("a rule refers only to components that it requires"),
+            RuleFormatPart::Part(index) => {
+                values[*index].expect("a rule refers only to components that it requires")
+            }
         }
     }
 }
@@ -128,10 +169,18 @@ impl RuleFormatPart {
 fn mapping<'a>(text: impl Fn(usize) -> Option<&'a str>) -> Result<AuthToLocalRule, String> {
     let number = text(2).expect("the grammar requires this group");
     // A principal has a name and an optional host.
-    let parts = number.parse().ok().filter(|parts| (1..=2).contains(parts)).ok_or("PARTS must be 1 or 2")?;
-    let regex = |pattern: &str| Regex::new(pattern).map_err(|_| format!("invalid or unsupported regular expression {pattern:?}"));
+    let parts = number
+        .parse()
+        .ok()
+        .filter(|parts| (1..=2).contains(parts))
+        .ok_or("PARTS must be 1 or 2")?;
+    let regex = |pattern: &str| {
+        Regex::new(pattern)
+            .map_err(|_| format!("invalid or unsupported regular expression {pattern:?}"))
+    };
     let whole = |pattern: &str| {
-        // Validate it alone first, so that an unbalanced parenthesis cannot close the wrapping group.
+        // Validate it alone first, so that an unbalanced parenthesis cannot close the wrapping
+        // group.
         regex(pattern)?;
         regex(&format!(r"\A(?:{pattern})\z"))
     };
@@ -146,7 +195,8 @@ fn mapping<'a>(text: impl Fn(usize) -> Option<&'a str>) -> Result<AuthToLocalRul
     });
     Ok(AuthToLocalRule::Mapping {
         parts,
-        format: format(text(3).unwrap_or_default(), parts).ok_or("the format refers to a missing part")?,
+        format: format(text(3).unwrap_or_default(), parts)
+            .ok_or("the format refers to a missing part")?,
         matches: text(4).map(whole).transpose()?,
         change: change.transpose()?,
     })
@@ -155,24 +205,39 @@ fn mapping<'a>(text: impl Fn(usize) -> Option<&'a str>) -> Result<AuthToLocalRul
 /// Parses a format string with references `$0` to `$parts`.
 fn format(text: &str, parts: usize) -> Option<Vec<RuleFormatPart>> {
     let mut pieces = text.split('$');
-    let mut found = vec![RuleFormatPart::Text(pieces.next().unwrap_or_default().into())];
+    let mut found = vec![RuleFormatPart::Text(
+        pieces.next().unwrap_or_default().into(),
+    )];
     for piece in pieces {
-        let digits = piece.find(|c: char| !c.is_ascii_digit()).unwrap_or(piece.len());
-        found.push(RuleFormatPart::Part(piece[..digits].parse().ok().filter(|index| *index <= parts)?));
+        let digits = piece
+            .find(|c: char| !c.is_ascii_digit())
+            .unwrap_or(piece.len());
+        found.push(RuleFormatPart::Part(
+            piece[..digits]
+                .parse()
+                .ok()
+                .filter(|index| *index <= parts)?,
+        ));
         found.push(RuleFormatPart::Text(piece[digits..].into()));
     }
     Some(found)
 }
 
-/// Translates a Java replacement string. There, `$12` is group 12 if that exists and otherwise group 1 followed by `2`, and `\` escapes the
-/// next character.
+/// Translates a Java replacement string. There, `$12` is group 12 if that exists and otherwise
+/// group 1 followed by `2`, and `\` escapes the next character.
 fn replacement(text: &str, groups: usize) -> Option<String> {
     let (mut found, mut chars) = (String::new(), text.chars().peekable());
     while let Some(c) = chars.next() {
         match c {
             '$' => {
-                let mut group = chars.next()?.to_digit(10).filter(|group| *group as usize <= groups)?;
-                while let Some(longer) = chars.peek().and_then(|c| c.to_digit(10)).map(|digit| group * 10 + digit)
+                let mut group = chars
+                    .next()?
+                    .to_digit(10)
+                    .filter(|group| *group as usize <= groups)?;
+                while let Some(longer) = chars
+                    .peek()
+                    .and_then(|c| c.to_digit(10))
+                    .map(|digit| group * 10 + digit)
                     && longer as usize <= groups
                 {
                     (group, _) = (longer, chars.next());
@@ -194,14 +259,19 @@ mod tests {
     use super::*;
 
     fn id(rules: &str, principal: &str) -> Result<String, String> {
-        let naming = PrincipalMapper { removes_host: true, removes_realm: true, ..PrincipalMapper::new(rules).unwrap() };
+        let naming = PrincipalMapper {
+            removes_host: true,
+            removes_realm: true,
+            ..PrincipalMapper::new(rules).unwrap()
+        };
         naming.id(principal, "EXAMPLE.COM")
     }
 
     #[test]
     fn host_and_realm_stay_unless_they_are_removed() {
         let mut naming = PrincipalMapper::new("DEFAULT").unwrap();
-        let hbase = |naming: &PrincipalMapper| naming.id("hbase/h1@EXAMPLE.COM", "EXAMPLE.COM").unwrap();
+        let hbase =
+            |naming: &PrincipalMapper| naming.id("hbase/h1@EXAMPLE.COM", "EXAMPLE.COM").unwrap();
         assert_eq!(hbase(&naming), "hbase/h1@EXAMPLE.COM");
         naming.removes_host = true;
         assert_eq!(hbase(&naming), "hbase@EXAMPLE.COM");
@@ -261,9 +331,14 @@ mod tests {
 
     #[test]
     fn sasl_acl_ids_are_validated() {
-        for (text, is_one) in
-            [("alice", true), ("a/b/c", true), ("hbase/h1@R", true), ("a/b/c@R", false), ("a@b@c", false), ("a@b/c", false)]
-        {
+        for (text, is_one) in [
+            ("alice", true),
+            ("a/b/c", true),
+            ("hbase/h1@R", true),
+            ("a/b/c@R", false),
+            ("a@b@c", false),
+            ("a@b/c", false),
+        ] {
             assert_eq!(is_id(text), is_one, "{text}");
         }
     }

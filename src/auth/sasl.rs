@@ -1,5 +1,5 @@
-//! The SASL DIGEST-MD5 mechanism (RFC 2831) as ZooKeeper implements it: a challenge with a nonce, a response that proves the password, and
-//! a proof in return. Each nonce is used once.
+//! The SASL DIGEST-MD5 mechanism (RFC 2831) as ZooKeeper implements it: a challenge with a nonce, a
+//! response that proves the password, and a proof in return. Each nonce is used once.
 //!
 //! The mechanism is weak: an eavesdropper on a plaintext connection can guess passwords offline.
 
@@ -21,7 +21,9 @@ pub struct SaslUsers(pub Vec<(String, String)>);
 
 impl fmt::Debug for SaslUsers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.0.iter().map(|(name, _)| name)).finish()
+        f.debug_list()
+            .entries(self.0.iter().map(|(name, _)| name))
+            .finish()
     }
 }
 
@@ -34,16 +36,23 @@ pub struct DigestChallenge {
 impl DigestChallenge {
     /// `entropy` must be unpredictable and never reused.
     pub fn new(entropy: &[u8; NONCE_BYTES]) -> DigestChallenge {
-        DigestChallenge { nonce: STANDARD.encode(entropy) }
+        DigestChallenge {
+            nonce: STANDARD.encode(entropy),
+        }
     }
 
     /// Returns the token to send to the client.
     pub fn token(&self) -> Vec<u8> {
-        format!("realm=\"{REALM}\",nonce=\"{}\",charset=utf-8,algorithm=md5-sess", self.nonce).into_bytes()
+        format!(
+            "realm=\"{REALM}\",nonce=\"{}\",charset=utf-8,algorithm=md5-sess",
+            self.nonce
+        )
+        .into_bytes()
     }
 
-    /// Verifies the client's response. On success, returns the user name and the token that proves the server also knows the password. The
-    /// authorization id (authzid) is part of the proof and otherwise ignored.
+    /// Verifies the client's response. On success, returns the user name and the token that proves
+    /// the server also knows the password. The authorization id (authzid) is part of the proof and
+    /// otherwise ignored.
     pub fn check(self, users: &SaslUsers, response: &[u8]) -> Option<(String, Vec<u8>)> {
         let fields = DigestMd5Fields::read(response)?;
         let is_for_us = fields.get("nonce") == Some(self.nonce.as_bytes())
@@ -57,20 +66,32 @@ impl DigestChallenge {
         // Do the same work for an unknown user, so that timing does not reveal which names exist.
         let password = known.map_or("", |(_, password)| password);
         // The Java and Cyrus clients hash text as Latin-1 where possible; others use UTF-8.
-        let encodings =
-            [Some([user.as_bytes().to_vec(), password.as_bytes().to_vec()]), latin1(user).zip(latin1(password)).map(<[_; 2]>::from)];
-        let proof = encodings.into_iter().flatten().map(|[user, password]| fields.secret(&user, &password)).find(|secret| {
-            let expected = fields.proof(secret, b"AUTHENTICATE:");
-            same_secret(expected.as_bytes(), given)
-        })?;
+        let encodings = [
+            Some([user.as_bytes().to_vec(), password.as_bytes().to_vec()]),
+            latin1(user).zip(latin1(password)).map(<[_; 2]>::from),
+        ];
+        let proof = encodings
+            .into_iter()
+            .flatten()
+            .map(|[user, password]| fields.secret(&user, &password))
+            .find(|secret| {
+                let expected = fields.proof(secret, b"AUTHENTICATE:");
+                same_secret(expected.as_bytes(), given)
+            })?;
         let answer = format!("rspauth={}", fields.proof(&proof, b":"));
         (is_for_us && known.is_some()).then(|| (user.to_owned(), answer.into_bytes()))
     }
 }
 
-/// The client side: returns the response to a challenge, and the proof expected from the server. `cnonce` must be unpredictable. Returns
-/// `None` if the challenge is not from a ZooKeeper-compatible server.
-pub fn respond(challenge: &[u8], user: &str, password: &str, cnonce: &str) -> Option<(Vec<u8>, Vec<u8>)> {
+/// The client side: returns the response to a challenge, and the proof expected from the server.
+/// `cnonce` must be unpredictable. Returns `None` if the challenge is not from a
+/// ZooKeeper-compatible server.
+pub fn respond(
+    challenge: &[u8],
+    user: &str,
+    password: &str,
+    cnonce: &str,
+) -> Option<(Vec<u8>, Vec<u8>)> {
     let asked = DigestMd5Fields::read(challenge)?;
     let quoted = |text: &str| text.replace('\\', r"\\").replace('"', "\\\"");
     let nonce = quoted(std::str::from_utf8(asked.get("nonce")?).ok()?);
@@ -82,10 +103,15 @@ pub fn respond(challenge: &[u8], user: &str, password: &str, cnonce: &str) -> Op
     .into_bytes();
     let fields = DigestMd5Fields::read(&response)?;
     // The encoding that the Java server expects.
-    let text = latin1(user).zip(latin1(password)).unwrap_or_else(|| (user.into(), password.into()));
+    let text = latin1(user)
+        .zip(latin1(password))
+        .unwrap_or_else(|| (user.into(), password.into()));
     let secret = fields.secret(&text.0, &text.1);
     response.extend(format!(",response={}", fields.proof(&secret, b"AUTHENTICATE:")).into_bytes());
-    Some((response, format!("rspauth={}", fields.proof(&secret, b":")).into_bytes()))
+    Some((
+        response,
+        format!("rspauth={}", fields.proof(&secret, b":")).into_bytes(),
+    ))
 }
 
 /// Returns the user name claimed in a response.
@@ -94,11 +120,16 @@ pub fn user_of(response: &[u8]) -> Option<String> {
 }
 
 fn latin1(text: &str) -> Option<Vec<u8>> {
-    text.chars().map(|c| u8::try_from(u32::from(c)).ok()).collect()
+    text.chars()
+        .map(|c| u8::try_from(u32::from(c)).ok())
+        .collect()
 }
 
 fn hex(sum: impl AsRef<[u8]>) -> String {
-    sum.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    sum.as_ref()
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect()
 }
 
 /// The fields of a token: comma-separated `name=value` pairs with plain or quoted values.
@@ -112,7 +143,10 @@ impl DigestMd5Fields {
         let (mut fields, mut rest) = (Vec::new(), response);
         while !rest.is_empty() {
             let end = rest.iter().position(|&byte| byte == b'=')?;
-            let name = std::str::from_utf8(&rest[..end]).ok()?.trim().to_ascii_lowercase();
+            let name = std::str::from_utf8(&rest[..end])
+                .ok()?
+                .trim()
+                .to_ascii_lowercase();
             let (value, after) = value(&rest[end + 1..])?;
             // Reject duplicate fields, which two parsers could interpret differently.
             if fields.iter().any(|(known, _)| *known == name) {
@@ -125,15 +159,22 @@ impl DigestMd5Fields {
     }
 
     fn get(&self, name: &str) -> Option<&[u8]> {
-        self.0.iter().find(|(known, _)| known == name).map(|(_, value)| &**value)
+        self.0
+            .iter()
+            .find(|(known, _)| known == name)
+            .map(|(_, value)| &**value)
     }
 
     /// Returns the hash of the RFC's `A1`, which requires the password.
     fn secret(&self, user: &[u8], password: &[u8]) -> String {
         let first = Md5::digest([user, REALM.as_bytes(), password].join(&b':'));
         let of = |name| self.get(name).unwrap_or_default();
-        let mut sum =
-            Md5::new().chain_update(first).chain_update(b":").chain_update(of("nonce")).chain_update(b":").chain_update(of("cnonce"));
+        let mut sum = Md5::new()
+            .chain_update(first)
+            .chain_update(b":")
+            .chain_update(of("nonce"))
+            .chain_update(b":")
+            .chain_update(of("cnonce"));
         if let Some(authzid) = self.get("authzid") {
             sum = sum.chain_update(b":").chain_update(authzid);
         }
@@ -144,15 +185,31 @@ impl DigestMd5Fields {
     fn proof(&self, secret: &str, method: &[u8]) -> String {
         let second = hex(Md5::digest([method, DIGEST_URI].concat()));
         let of = |name| self.get(name).unwrap_or_default();
-        hex(Md5::digest([secret.as_bytes(), of("nonce"), of("nc"), of("cnonce"), b"auth", second.as_bytes()].join(&b':')))
+        hex(Md5::digest(
+            [
+                secret.as_bytes(),
+                of("nonce"),
+                of("nc"),
+                of("cnonce"),
+                b"auth",
+                second.as_bytes(),
+            ]
+            .join(&b':'),
+        ))
     }
 }
 
 /// Parses the value at the start of `text`. Returns it and the text after the following comma.
 fn value(text: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     let Some(quoted) = text.strip_prefix(b"\"") else {
-        let end = text.iter().position(|&byte| byte == b',').unwrap_or(text.len());
-        return Some((text[..end].trim_ascii().to_vec(), text.get(end + 1..).unwrap_or_default()));
+        let end = text
+            .iter()
+            .position(|&byte| byte == b',')
+            .unwrap_or(text.len());
+        return Some((
+            text[..end].trim_ascii().to_vec(),
+            text.get(end + 1..).unwrap_or_default(),
+        ));
     };
     let mut value = Vec::new();
     let mut bytes = quoted.iter().enumerate();
@@ -178,11 +235,16 @@ mod tests {
     use super::*;
 
     fn users() -> SaslUsers {
-        SaslUsers(vec![("bob".into(), "bobsecret".into()), ("zoë".into(), "geheimnüs".into())])
+        SaslUsers(vec![
+            ("bob".into(), "bobsecret".into()),
+            ("zoë".into(), "geheimnüs".into()),
+        ])
     }
 
     fn challenge(nonce: &str) -> DigestChallenge {
-        DigestChallenge { nonce: nonce.into() }
+        DigestChallenge {
+            nonce: nonce.into(),
+        }
     }
 
     /// Uses an exchange between the Java client and a ZooKeeper server.
@@ -193,10 +255,23 @@ mod tests {
             response=4587c523225c87818813b1ea7c0b58f6,qop=auth,authzid=\"bob\"";
         let sent = challenge("abGB6NMto90wBnUqd49eznqxWfc1mXJWKvOz/pXJ");
         let (user, answer) = sent.clone().check(&users(), response).unwrap();
-        assert_eq!((&*user, &*answer), ("bob", &b"rspauth=0362f937e17d9f6938da9137c76ea930"[..]));
+        assert_eq!(
+            (&*user, &*answer),
+            ("bob", &b"rspauth=0362f937e17d9f6938da9137c76ea930"[..])
+        );
         assert_eq!(challenge("another").check(&users(), response), None);
-        assert_eq!(sent.clone().check(&SaslUsers(vec![("bob".into(), "wrong".into())]), response), None);
-        assert_eq!(sent.check(&SaslUsers(vec![("eve".into(), "bobsecret".into())]), response), None);
+        assert_eq!(
+            sent.clone()
+                .check(&SaslUsers(vec![("bob".into(), "wrong".into())]), response),
+            None
+        );
+        assert_eq!(
+            sent.check(
+                &SaslUsers(vec![("eve".into(), "bobsecret".into())]),
+                response
+            ),
+            None
+        );
     }
 
     #[test]
@@ -206,17 +281,29 @@ mod tests {
             "username=\"bob\",realm=\"zk-sasl-md5\",nonce=\"{nonce}\",cnonce=\"5245485580508894\",nc=00000001,qop=auth,\
              digest-uri=\"zookeeper/zk-sasl-md5\",response=83147d4d162da727b5272f688891c970,charset=utf-8"
         );
-        let (_, answer) = challenge(nonce).check(&users(), response.as_bytes()).unwrap();
+        let (_, answer) = challenge(nonce)
+            .check(&users(), response.as_bytes())
+            .unwrap();
         assert_eq!(answer, b"rspauth=8b470bb14b1a19b87b8ffb93884a05ba");
-        for (from, to) in [("nc=00000001", "nc=00000002"), ("realm=\"zk", "realm=\"xk"), ("qop=auth", "qop=auth-int"), ("charset", "nc")] {
-            assert_eq!(challenge(nonce).check(&users(), response.replace(from, to).as_bytes()), None, "{to}");
+        for (from, to) in [
+            ("nc=00000001", "nc=00000002"),
+            ("realm=\"zk", "realm=\"xk"),
+            ("qop=auth", "qop=auth-int"),
+            ("charset", "nc"),
+        ] {
+            assert_eq!(
+                challenge(nonce).check(&users(), response.replace(from, to).as_bytes()),
+                None,
+                "{to}"
+            );
         }
     }
 
     /// Builds the response of a client that hashes the name and password as these bytes.
     fn response(nonce: &str, user: &[u8], password: &[u8]) -> Vec<u8> {
-        let text =
-            format!("username=\"zoë\",realm=\"{REALM}\",nonce=\"{nonce}\",cnonce=\"c\",nc=00000001,digest-uri=\"zookeeper/{REALM}\"");
+        let text = format!(
+            "username=\"zoë\",realm=\"{REALM}\",nonce=\"{nonce}\",cnonce=\"c\",nc=00000001,digest-uri=\"zookeeper/{REALM}\""
+        );
         let fields = DigestMd5Fields::read(text.as_bytes()).unwrap();
         let proof = fields.proof(&fields.secret(user, password), b"AUTHENTICATE:");
         format!("{text},response={proof}").into_bytes()
@@ -229,16 +316,26 @@ mod tests {
         assert_ne!(utf8, old);
         assert_eq!(challenge("n").check(&users(), &utf8).unwrap().0, "zoë");
         assert_eq!(challenge("n").check(&users(), &old).unwrap().0, "zoë");
-        assert_eq!(challenge("n").check(&users(), &response("n", b"zoe", b"x")), None);
+        assert_eq!(
+            challenge("n").check(&users(), &response("n", b"zoe", b"x")),
+            None
+        );
     }
 
     #[test]
     fn client_and_server_complete_the_exchange() {
-        for (user, password) in [("bob", "bobsecret"), ("zoë", "geheimnüs"), ("a\"b\\", "東京")] {
+        for (user, password) in [
+            ("bob", "bobsecret"),
+            ("zoë", "geheimnüs"),
+            ("a\"b\\", "東京"),
+        ] {
             let known = SaslUsers(vec![(user.into(), password.into())]);
             let sent = challenge("n");
             let (response, proof) = respond(&sent.token(), user, password, "c").unwrap();
-            assert_eq!(sent.clone().check(&known, &response), Some((user.into(), proof)));
+            assert_eq!(
+                sent.clone().check(&known, &response),
+                Some((user.into(), proof))
+            );
             let (guessed, _) = respond(&sent.token(), user, "guessed", "c").unwrap();
             assert_eq!(sent.check(&known, &guessed), None);
         }
@@ -248,7 +345,10 @@ mod tests {
     #[test]
     fn quoted_and_unquoted_fields_are_parsed() {
         let fields = DigestMd5Fields::read(b"a=\"x\\\"y,\" ,B = z ,c=").unwrap();
-        assert_eq!((fields.get("a"), fields.get("b"), fields.get("c")), (Some(&b"x\"y,"[..]), Some(&b"z"[..]), Some(&b""[..])));
+        assert_eq!(
+            (fields.get("a"), fields.get("b"), fields.get("c")),
+            (Some(&b"x\"y,"[..]), Some(&b"z"[..]), Some(&b""[..]))
+        );
         for bad in ["a", "a=\"x", "a=\"x\"y", "a=\"x\\", "a=1,a=2"] {
             assert!(DigestMd5Fields::read(bad.as_bytes()).is_none(), "{bad}");
         }

@@ -1,4 +1,5 @@
-//! Reads log batches from a byte stream: a backup's `.changes` file, a download or a subtree archive.
+//! Reads log batches from a byte stream: a backup's `.changes` file, a download or a subtree
+//! archive.
 
 use falconer_wire::batch::{Batch, BatchError, BatchHeader, HEADER_BYTES};
 use falconer_wire::raw_batch::RawBatch;
@@ -22,7 +23,10 @@ pub(crate) fn read_batch(source: &mut impl Read) -> Result<Option<Batch>, ReadBa
     source.read_exact(&mut header[1..])?;
     let bytes = BatchHeader::decode(&header)?.bytes as usize;
     let mut raw = RawBatch::with_room(bytes);
-    let (head, rest) = raw.bytes_mut().split_at_mut_checked(HEADER_BYTES).ok_or(BatchError::Shape)?;
+    let (head, rest) = raw
+        .bytes_mut()
+        .split_at_mut_checked(HEADER_BYTES)
+        .ok_or(BatchError::Shape)?;
     head.copy_from_slice(&header);
     source.read_exact(rest)?;
     Ok(Some(raw.check()?))

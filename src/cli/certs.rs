@@ -1,13 +1,14 @@
-//! `falconer certs`: creates a CA and certificates for tests and small installations. All files are in one directory, and each certificate
-//! shares a PEM file with its key. Overwrites a file only to renew it, and signs only with a CA that it created.
+//! `falconer certs`: creates a CA and certificates for tests and small installations. All files are
+//! in one directory, and each certificate shares a PEM file with its key. Overwrites a file only to
+//! renew it, and signs only with a CA that it created.
 
 use crate::Exit;
 use clap::{Args, Subcommand};
 use falconer_auth::tls::{CertificateSummary, read_store};
 use falconer_runtime::logging::stderr_line;
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
-    date_time_ymd,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
+    Issuer, KeyPair, KeyUsagePurpose, date_time_ymd,
 };
 use std::fs::{self, OpenOptions};
 use std::io::Write;
@@ -54,7 +55,8 @@ struct AddCertificate {
     /// Host names and IP addresses of the server.
     #[arg(long = "host", value_name = "HOST,...", value_delimiter = ',')]
     hosts: Vec<String>,
-    /// Replace the existing NAME.pem. Without --host, the new certificate has the hosts of the old one.
+    /// Replace the existing NAME.pem. Without --host, the new certificate has the hosts of the old
+    /// one.
     #[arg(long)]
     renew: bool,
     /// Validity period in days.
@@ -67,9 +69,15 @@ struct AddCertificate {
 /// Validates a common name, which is also used as a file name.
 fn name(text: &str) -> Result<String, String> {
     let is_plain = |c: char| c.is_alphanumeric() || "-_.@ ".contains(c);
-    match text.chars().all(is_plain) && !text.starts_with('.') && !text.trim().is_empty() && text != "ca" {
+    match text.chars().all(is_plain)
+        && !text.starts_with('.')
+        && !text.trim().is_empty()
+        && text != "ca"
+    {
         true => Ok(text.to_owned()),
-        false => Err("use letters, digits, spaces and -_.@ without a leading dot; \"ca\" is reserved".into()),
+        false => Err(
+            "use letters, digits, spaces and -_.@ without a leading dot; \"ca\" is reserved".into(),
+        ),
     }
 }
 
@@ -97,8 +105,13 @@ fn init(dir: &Path) -> Result<String, String> {
     let mut number = [0; 4];
     getrandom::fill(&mut number).map_err(|error| error.to_string())?;
     // A random suffix keeps different CAs from having the same name.
-    let params = authority(&format!("Falconer authority {:08x}", u32::from_le_bytes(number)));
-    let certificate = params.self_signed(&key).map_err(|error| error.to_string())?;
+    let params = authority(&format!(
+        "Falconer authority {:08x}",
+        u32::from_le_bytes(number)
+    ));
+    let certificate = params
+        .self_signed(&key)
+        .map_err(|error| error.to_string())?;
     write_new(&dir.join(AUTHORITY_KEY), &key.serialize_pem(), 0o600)?;
     write_new(&dir.join(AUTHORITY), &certificate.pem(), 0o644)?;
     let dir = dir.display();
@@ -116,7 +129,9 @@ fn authority(name: &str) -> CertificateParams {
 
 /// Returns certificate parameters that are valid from yesterday, to tolerate clock skew.
 fn params(name: &str, days: u32) -> CertificateParams {
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    let now = SystemTime::now()
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .unwrap_or_default();
     let mut params = CertificateParams::default();
     params.not_before = date_time_ymd(1970, 1, 1) + now - DAY;
     params.not_after = date_time_ymd(1970, 1, 1) + now + DAY * days;
@@ -133,29 +148,52 @@ impl AddCertificate {
         let mut params = params(&self.name, self.days);
         let file = self.location.dir.join(format!("{}.pem", self.name));
         let hosts = match (self.renew, file.exists()) {
-            (false, true) => return Err(format!("{} already exists; --renew replaces it", file.display())),
-            (true, false) => return Err(format!("cannot renew {}, which does not exist", file.display())),
+            (false, true) => {
+                return Err(format!(
+                    "{} already exists; --renew replaces it",
+                    file.display()
+                ));
+            }
+            (true, false) => {
+                return Err(format!(
+                    "cannot renew {}, which does not exist",
+                    file.display()
+                ));
+            }
             (true, true) if self.hosts.is_empty() => hosts_in(&file)?,
             _ => self.hosts.clone(),
         };
         let bad_host = |error| format!("--host {}: {error}", hosts.join(","));
-        params.subject_alt_names = CertificateParams::new(hosts.clone()).map_err(bad_host)?.subject_alt_names;
+        params.subject_alt_names = CertificateParams::new(hosts.clone())
+            .map_err(bad_host)?
+            .subject_alt_names;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         if !hosts.is_empty() {
             // Servers keep clientAuth as well, because they dial each other.
-            params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
+            params
+                .extended_key_usages
+                .push(ExtendedKeyUsagePurpose::ServerAuth);
         }
-        let certificate = params.signed_by(&key, &issuer).map_err(|error| error.to_string())?;
+        let certificate = params
+            .signed_by(&key, &issuer)
+            .map_err(|error| error.to_string())?;
         let text = key.serialize_pem() + &certificate.pem();
         match self.renew {
-            true => replace(&file, &text).map_err(|error| format!("cannot replace {}: {error}", file.display()))?,
+            true => replace(&file, &text)
+                .map_err(|error| format!("cannot replace {}: {error}", file.display()))?,
             false => write_new(&file, &text, 0o600)?,
         }
         let file = file.display();
         Ok(match hosts.is_empty() {
-            true => format!("Created client certificate {file}; its ACL identity is x509:CN={}\n", self.name),
-            false => format!("Created server certificate {file} for {}\n", hosts.join(", ")),
+            true => format!(
+                "Created client certificate {file}; its ACL identity is x509:CN={}\n",
+                self.name
+            ),
+            false => format!(
+                "Created server certificate {file} for {}\n",
+                hosts.join(", ")
+            ),
         })
     }
 }
@@ -164,29 +202,61 @@ impl AddCertificate {
 fn issuer(dir: &Path) -> Result<Issuer<'static, KeyPair>, String> {
     let read = |file: &str| {
         let path = dir.join(file);
-        fs::read_to_string(&path)
-            .map_err(|error| format!("cannot read {}: {error}; create a CA with `falconer certs init`", path.display()))
+        fs::read_to_string(&path).map_err(|error| {
+            format!(
+                "cannot read {}: {error}; create a CA with `falconer certs init`",
+                path.display()
+            )
+        })
     };
     let (certificate, key) = (read(AUTHORITY)?, read(AUTHORITY_KEY)?);
-    let foreign =
-        || format!("{} was not created by `falconer certs init`: request the certificate from that CA", dir.join(AUTHORITY).display());
+    let foreign = || {
+        format!(
+            "{} was not created by `falconer certs init`: request the certificate from that CA",
+            dir.join(AUTHORITY).display()
+        )
+    };
     let store = read_store(certificate.as_bytes(), "").map_err(|_| foreign())?;
-    let summary = store.certificates.first().and_then(CertificateSummary::of).ok_or_else(foreign)?;
-    let name = summary.subject.strip_prefix("CN=").filter(|name| name.starts_with("Falconer authority ")).ok_or_else(foreign)?;
-    let key = KeyPair::from_pem(&key).map_err(|error| format!("cannot parse {}: {error}", dir.join(AUTHORITY_KEY).display()))?;
+    let summary = store
+        .certificates
+        .first()
+        .and_then(CertificateSummary::of)
+        .ok_or_else(foreign)?;
+    let name = summary
+        .subject
+        .strip_prefix("CN=")
+        .filter(|name| name.starts_with("Falconer authority "))
+        .ok_or_else(foreign)?;
+    let key = KeyPair::from_pem(&key).map_err(|error| {
+        format!(
+            "cannot parse {}: {error}",
+            dir.join(AUTHORITY_KEY).display()
+        )
+    })?;
     Ok(Issuer::new(authority(name), key))
 }
 
 fn hosts_in(file: &Path) -> Result<Vec<String>, String> {
-    let store = fs::read(file).ok().and_then(|bytes| read_store(&bytes, "").ok());
-    let summary = store.as_ref().and_then(|store| store.certificates.first()).and_then(CertificateSummary::of);
-    summary.map(|summary| summary.names).ok_or_else(|| format!("cannot read the certificate in {}", file.display()))
+    let store = fs::read(file)
+        .ok()
+        .and_then(|bytes| read_store(&bytes, "").ok());
+    let summary = store
+        .as_ref()
+        .and_then(|store| store.certificates.first())
+        .and_then(CertificateSummary::of);
+    summary
+        .map(|summary| summary.names)
+        .ok_or_else(|| format!("cannot read the certificate in {}", file.display()))
 }
 
-/// Replaces the file atomically and keeps its owner and mode, because a running server may reload it.
+/// Replaces the file atomically and keeps its owner and mode, because a running server may reload
+/// it.
 fn replace(file: &Path, text: &str) -> std::io::Result<()> {
     let file = file.canonicalize()?;
-    let (old, mut new) = (file.metadata()?, tempfile::NamedTempFile::new_in(file.parent().expect("a file has a directory"))?);
+    let (old, mut new) = (
+        file.metadata()?,
+        tempfile::NamedTempFile::new_in(file.parent().expect("a file has a directory"))?,
+    );
     new.write_all(text.as_bytes())?;
     fchown(&new, Some(old.uid()), Some(old.gid()))?;
     new.as_file().set_permissions(old.permissions())?;
@@ -196,8 +266,14 @@ fn replace(file: &Path, text: &str) -> std::io::Result<()> {
 }
 
 fn write_new(file: &Path, text: &str, mode: u32) -> Result<(), String> {
-    let created = OpenOptions::new().write(true).create_new(true).mode(mode).open(file);
-    created.and_then(|mut created| created.write_all(text.as_bytes())).map_err(|error| format!("cannot write {}: {error}", file.display()))
+    let created = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(mode)
+        .open(file);
+    created
+        .and_then(|mut created| created.write_all(text.as_bytes()))
+        .map_err(|error| format!("cannot write {}: {error}", file.display()))
 }
 
 #[cfg(test)]
@@ -208,30 +284,77 @@ mod tests {
     #[test]
     fn created_certificates_work_for_servers_and_clients() {
         let dir = tempfile::tempdir().unwrap();
-        let location = || CertsDir { dir: dir.path().to_owned() };
+        let location = || CertsDir {
+            dir: dir.path().to_owned(),
+        };
         let add = |name: &str, hosts: &[&str]| {
             let hosts = hosts.iter().map(|host| (*host).to_owned()).collect();
-            AddCertificate { name: name.into(), hosts, renew: false, days: 10, location: location() }.run()
+            AddCertificate {
+                name: name.into(),
+                hosts,
+                renew: false,
+                days: 10,
+                location: location(),
+            }
+            .run()
         };
-        assert!(add("early", &[]).unwrap_err().contains("falconer certs init"));
+        assert!(
+            add("early", &[])
+                .unwrap_err()
+                .contains("falconer certs init")
+        );
         init(dir.path()).unwrap();
         assert!(add("alice", &[]).unwrap().contains("x509:CN=alice"));
         add("zk1", &["localhost", "10.0.0.1"]).unwrap();
-        assert!(add("alice", &[]).unwrap_err().contains("exists") && init(dir.path()).is_err(), "nothing is overwritten");
+        assert!(
+            add("alice", &[]).unwrap_err().contains("exists") && init(dir.path()).is_err(),
+            "nothing is overwritten"
+        );
         let store = |name: &str| read_store(&fs::read(dir.path().join(name)).unwrap(), "").unwrap();
-        let renew = |name: &str| AddCertificate { name: name.into(), hosts: Vec::new(), renew: true, days: 10, location: location() }.run();
+        let renew = |name: &str| {
+            AddCertificate {
+                name: name.into(),
+                hosts: Vec::new(),
+                renew: true,
+                days: 10,
+                location: location(),
+            }
+            .run()
+        };
         let first = store("zk1.pem");
         assert!(renew("zk1").unwrap().contains("for localhost, 10.0.0.1") && renew("bob").is_err());
         let (authority, server) = (store("ca.pem"), store("zk1.pem"));
         assert_ne!(first.certificates, server.certificates);
-        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs();
+        let now = SystemTime::now()
+            .duration_since(SystemTime::UNIX_EPOCH)
+            .unwrap()
+            .as_secs();
         let link = PeerTlsConfig::new(&server, Some(&authority), true).unwrap();
-        assert_eq!((link.check_own("10.0.0.1", now), link.check_own("localhost", now)), (Ok(()), Ok(())));
-        assert!(link.check_own("localhost", now + 11 * DAY.as_secs()).is_err());
-        assert!(is_for(&server.certificates[0], "localhost") && !is_for(&server.certificates[0], "elsewhere"));
-        assert_eq!(falconer_auth::tls::check_chain(&server.certificates, &authority, now), Ok(()));
+        assert_eq!(
+            (
+                link.check_own("10.0.0.1", now),
+                link.check_own("localhost", now)
+            ),
+            (Ok(()), Ok(()))
+        );
+        assert!(
+            link.check_own("localhost", now + 11 * DAY.as_secs())
+                .is_err()
+        );
+        assert!(
+            is_for(&server.certificates[0], "localhost")
+                && !is_for(&server.certificates[0], "elsewhere")
+        );
+        assert_eq!(
+            falconer_auth::tls::check_chain(&server.certificates, &authority, now),
+            Ok(())
+        );
         client_config(&authority, Some(&store("alice.pem"))).unwrap();
-        let policy = TlsPolicy { clients: ClientAuth::Need, versions: Vec::new(), ciphers: Vec::new() };
+        let policy = TlsPolicy {
+            clients: ClientAuth::Need,
+            versions: Vec::new(),
+            ciphers: Vec::new(),
+        };
         falconer_auth::tls::TlsAcceptor::new(&policy, &server, &authority).unwrap();
     }
 }

@@ -1,4 +1,5 @@
-//! Combines a client command with the options that all client commands share: the server and the output format.
+//! Combines a client command with the options that all client commands share: the server and the
+//! output format.
 
 use crate::commands::{ClientCommand, RunCommand};
 use crate::connection::{ClientConnection, ConnectOptions};
@@ -45,11 +46,20 @@ impl Client {
 }
 
 /// Reports a missing node as a missing chroot if the chroot itself does not exist.
-pub(crate) fn explain(done: Result<(), CliError>, to: &mut ClientConnection) -> Result<(), CliError> {
+pub(crate) fn explain(
+    done: Result<(), CliError>,
+    to: &mut ClientConnection,
+) -> Result<(), CliError> {
     let root = to.chroot().to_owned();
     match done {
         Err(error) if error.is(Code::NO_NODE) && !root.is_empty() => {
-            match to.call(&Request::Exists { path: root.as_str().into(), watch: false }, &root) {
+            match to.call(
+                &Request::Exists {
+                    path: root.as_str().into(),
+                    watch: false,
+                },
+                &root,
+            ) {
                 Err(missing) if missing.is(Code::NO_NODE) => Err(CliError::NoChroot(root)),
                 _ => Err(error),
             }
@@ -62,7 +72,10 @@ impl<O: Args> FromArgMatches for CommandWithOptions<O> {
     fn from_arg_matches(matches: &ArgMatches) -> Result<CommandWithOptions<O>, Error> {
         let command = ClientCommand::from_arg_matches(matches)?;
         let (_, options) = matches.subcommand().expect("a subcommand was parsed");
-        Ok(CommandWithOptions { command, options: O::from_arg_matches(options)? })
+        Ok(CommandWithOptions {
+            command,
+            options: O::from_arg_matches(options)?,
+        })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), Error> {
@@ -74,11 +87,13 @@ impl<O: Args> FromArgMatches for CommandWithOptions<O> {
 impl<O: Args> Subcommand for CommandWithOptions<O> {
     fn augment_subcommands(program: Command) -> Command {
         let commands = ClientCommand::augment_subcommands(Command::new("client"));
-        commands.get_subcommands().fold(program, |program, command| {
-            // `augment_args` would replace the command's description with that of the options.
-            let about = command.get_about().cloned().unwrap_or_default();
-            program.subcommand(O::augment_args(command.clone()).about(about))
-        })
+        commands
+            .get_subcommands()
+            .fold(program, |program, command| {
+                // `augment_args` would replace the command's description with that of the options.
+                let about = command.get_about().cloned().unwrap_or_default();
+                program.subcommand(O::augment_args(command.clone()).about(about))
+            })
     }
 
     fn augment_subcommands_for_update(program: Command) -> Command {

@@ -1,6 +1,7 @@
 //! `falconer digest`: prints the configuration line that defines the super user.
 //!
-//! The password is never an argument, because arguments are visible in the process list and the shell history.
+//! The password is never an argument, because arguments are visible in the process list and the
+//! shell history.
 
 use crate::error::CliError;
 use crate::{Exit, print};
@@ -17,8 +18,9 @@ const PASSWORD_BYTES_MAX: usize = 4096;
 
 /// Print the configuration line for the super user.
 ///
-/// Prompts for the password, or reads it from standard input if that is not a terminal. Add the line to the configuration of every
-/// server and restart them. Clients then authenticate with `--auth digest:USER:PASSWORD`.
+/// Prompts for the password, or reads it from standard input if that is not a terminal. Add the
+/// line to the configuration of every server and restart them. Clients then authenticate with
+/// `--auth digest:USER:PASSWORD`.
 #[derive(Args, Debug)]
 pub struct Digest {
     /// Name of the super user.
@@ -35,7 +37,8 @@ pub struct Digest {
 }
 
 fn algorithm(name: &str) -> Result<DigestAlgorithm, &'static str> {
-    DigestAlgorithm::named(name).ok_or("expected SHA1, MD5, or a SHA-2 or SHA-3 algorithm such as SHA-256 or SHA3-256")
+    DigestAlgorithm::named(name)
+        .ok_or("expected SHA1, MD5, or a SHA-2 or SHA-3 algorithm such as SHA-256 or SHA3-256")
 }
 
 /// Runs `falconer digest`.
@@ -52,12 +55,22 @@ pub fn run(arguments: &Digest) -> Exit {
 impl Digest {
     fn line(&self) -> Result<String, CliError> {
         // The message omits the name, which may be USER:PASSWORD.
-        if self.user.is_empty() || self.user.contains(|c: char| c == ':' || c == '\\' || c.is_whitespace() || c.is_control()) {
+        if self.user.is_empty()
+            || self
+                .user
+                .contains(|c: char| c == ':' || c == '\\' || c.is_whitespace() || c.is_control())
+        {
             let why = "USER must be a name without colons, backslashes or spaces; the password is read from a prompt or standard input";
             return Err(CliError::Usage(why.into()));
         }
-        let (algorithm, is_toml) = self.algorithm_and_format().map_err(|error| CliError::Usage(error.to_string()))?;
-        let password = if io::stdin().is_terminal() { prompt_password()? } else { read_password()? };
+        let (algorithm, is_toml) = self
+            .algorithm_and_format()
+            .map_err(|error| CliError::Usage(error.to_string()))?;
+        let password = if io::stdin().is_terminal() {
+            prompt_password()?
+        } else {
+            read_password()?
+        };
         if password.is_empty() {
             return Err(CliError::Usage("the password is empty".into()));
         }
@@ -70,14 +83,25 @@ impl Digest {
 
     /// Returns the digest algorithm, and whether the output is TOML.
     fn algorithm_and_format(&self) -> Result<(DigestAlgorithm, bool), ConfigError> {
-        let Some(file) = &self.config else { return Ok((self.algorithm.unwrap_or(digest::DEFAULT), self.toml)) };
-        let loaded = config::load(&ConfigSources { file: Some(file.clone()), ..ConfigSources::default() })?;
-        Ok((loaded.config.digest_auth.algorithm, config::is_toml(file, &config::read(file)?)))
+        let Some(file) = &self.config else {
+            return Ok((self.algorithm.unwrap_or(digest::DEFAULT), self.toml));
+        };
+        let loaded = config::load(&ConfigSources {
+            file: Some(file.clone()),
+            ..ConfigSources::default()
+        })?;
+        Ok((
+            loaded.config.digest_auth.algorithm,
+            config::is_toml(file, &config::read(file)?),
+        ))
     }
 }
 
 fn prompt_password() -> Result<Vec<u8>, CliError> {
-    let prompt = |text| rpassword::prompt_password(text).map_err(|error| CliError::Failed(format!("cannot read the password: {error}")));
+    let prompt = |text| {
+        rpassword::prompt_password(text)
+            .map_err(|error| CliError::Failed(format!("cannot read the password: {error}")))
+    };
     let password = prompt("Password: ")?;
     if prompt("Repeat password: ")? != password {
         return Err(CliError::Usage("the passwords do not match".into()));
@@ -88,8 +112,14 @@ fn prompt_password() -> Result<Vec<u8>, CliError> {
 /// Reads one line from standard input. The line ending is optional and not part of the password.
 fn read_password() -> Result<Vec<u8>, CliError> {
     let mut input = Vec::new();
-    io::stdin().lock().take(PASSWORD_BYTES_MAX as u64 + 1).read_to_end(&mut input)?;
-    let password = input.strip_suffix(b"\r\n").or_else(|| input.strip_suffix(b"\n")).unwrap_or(&input);
+    io::stdin()
+        .lock()
+        .take(PASSWORD_BYTES_MAX as u64 + 1)
+        .read_to_end(&mut input)?;
+    let password = input
+        .strip_suffix(b"\r\n")
+        .or_else(|| input.strip_suffix(b"\n"))
+        .unwrap_or(&input);
     if input.len() > PASSWORD_BYTES_MAX || password.contains(&b'\n') {
         return Err(CliError::Usage(format!(
             "standard input must contain only the password: one line of at most {PASSWORD_BYTES_MAX} bytes"

@@ -1,5 +1,6 @@
-//! `falconer doctor`: checks whether a machine is suitable for a server. Inspects the kernel, resource limits, clock source, CPU, memory
-//! settings and data disk, and measures the latency of durable writes. Each finding is one line, with a remedy if needed.
+//! `falconer doctor`: checks whether a machine is suitable for a server. Inspects the kernel,
+//! resource limits, clock source, CPU, memory settings and data disk, and measures the latency of
+//! durable writes. Each finding is one line, with a remedy if needed.
 //!
 //! Changes no system setting. The only file it writes is a temporary one, which it removes.
 
@@ -56,21 +57,36 @@ struct DoctorFinding {
 }
 
 fn good(text: impl Into<String>) -> DoctorFinding {
-    DoctorFinding { verdict: DoctorVerdict::Good, text: text.into() }
+    DoctorFinding {
+        verdict: DoctorVerdict::Good,
+        text: text.into(),
+    }
 }
 
 fn advice(text: impl Into<String>) -> DoctorFinding {
-    DoctorFinding { verdict: DoctorVerdict::Advice, text: text.into() }
+    DoctorFinding {
+        verdict: DoctorVerdict::Advice,
+        text: text.into(),
+    }
 }
 
 fn bad(text: impl Into<String>) -> DoctorFinding {
-    DoctorFinding { verdict: DoctorVerdict::Bad, text: text.into() }
+    DoctorFinding {
+        verdict: DoctorVerdict::Bad,
+        text: text.into(),
+    }
 }
 
 /// Prints the findings to standard output. Exits with 1 if any finding is bad, otherwise with 0.
 pub fn run(doctor: &Doctor) -> Exit {
     let mut worst = DoctorVerdict::Good;
-    for finding in check_machine(&doctor.data_dir).into_iter().chain(check_disk(&doctor.data_dir, Duration::from_secs(doctor.seconds))) {
+    for finding in check_machine(&doctor.data_dir)
+        .into_iter()
+        .chain(check_disk(
+            &doctor.data_dir,
+            Duration::from_secs(doctor.seconds),
+        ))
+    {
         let DoctorFinding { verdict, text } = finding;
         let (mark, name) = match verdict {
             DoctorVerdict::Good => ("ok     ", "ok"),
@@ -79,9 +95,20 @@ pub fn run(doctor: &Doctor) -> Exit {
         };
         worst = worst.max(verdict);
         let json = || serde_json::json!({ "verdict": name, "text": text }).to_string();
-        print(if doctor.json { json() + "\n" } else { format!("{mark}{text}\n") }, Exit::Clean);
+        print(
+            if doctor.json {
+                json() + "\n"
+            } else {
+                format!("{mark}{text}\n")
+            },
+            Exit::Clean,
+        );
     }
-    if worst == DoctorVerdict::Bad { Exit::Failed } else { Exit::Clean }
+    if worst == DoctorVerdict::Bad {
+        Exit::Failed
+    } else {
+        Exit::Clean
+    }
 }
 
 /// Returns the trimmed contents of a `/proc` or `/sys` file, or `None` if it cannot be read.
@@ -96,12 +123,29 @@ fn check_machine(data_dir: &Path) -> Vec<DoctorFinding> {
     let cores = placements.cores().len();
     let release = kernel_file("/proc/sys/kernel/osrelease").unwrap_or_default();
     let mut found = vec![match probe(cores) {
-        Ok(()) => good(format!("Linux {release}: io_uring supports everything the server needs on {cores} cores")),
-        Err(error) => advice(format!("the server will run on epoll, which {EPOLL_COST}: {error}")),
+        Ok(()) => good(format!(
+            "Linux {release}: io_uring supports everything the server needs on {cores} cores"
+        )),
+        Err(error) => advice(format!(
+            "the server will run on epoll, which {EPOLL_COST}: {error}"
+        )),
     }];
-    found.extend([good(format!("processors: {machine}")), good(format!("threads by default: {placements}"))]);
-    found.extend(aligned(&placements.table(&machine)).into_iter().map(|row| good(format!("  {row}"))));
-    found.extend(placements.check(false).unwrap_or_else(|error| vec![error]).into_iter().map(advice));
+    found.extend([
+        good(format!("processors: {machine}")),
+        good(format!("threads by default: {placements}")),
+    ]);
+    found.extend(
+        aligned(&placements.table(&machine))
+            .into_iter()
+            .map(|row| good(format!("  {row}"))),
+    );
+    found.extend(
+        placements
+            .check(false)
+            .unwrap_or_else(|error| vec![error])
+            .into_iter()
+            .map(advice),
+    );
     found.push(match locked_memory().soft {
         u64::MAX => good("locked memory: no limit"),
         soft => good(format!("locked memory: {} MiB", soft >> 20)),
@@ -109,7 +153,10 @@ fn check_machine(data_dir: &Path) -> Vec<DoctorFinding> {
     let system = SystemLimits::read(&defaults);
     found.push(check_open_files(system.descriptors));
     found.extend(
-        ResourcePlan::new(system, &defaults, &placements).map_or_else(|error| vec![bad(error.to_string())], |plan| check_plan(&plan)),
+        ResourcePlan::new(system, &defaults, &placements).map_or_else(
+            |error| vec![bad(error.to_string())],
+            |plan| check_plan(&plan),
+        ),
     );
     let clock = kernel_file("/sys/devices/system/clocksource/clocksource0/current_clocksource");
     found.extend(clock.map(|clock| check_clock(&clock)));
@@ -127,9 +174,17 @@ fn check_machine(data_dir: &Path) -> Vec<DoctorFinding> {
 
 /// Describes how a server with the default settings divides its resources.
 fn check_plan(plan: &ResourcePlan) -> Vec<DoctorFinding> {
-    let ResourcePlan { system, connections, sessions, own_descriptors, .. } = plan;
+    let ResourcePlan {
+        system,
+        connections,
+        sessions,
+        own_descriptors,
+        ..
+    } = plan;
     let mut found = vec![match plan.is_overcommitted() {
-        true => advice(format!("memory: {plan}: this exceeds the available memory; add memory, or lower threads.shards")),
+        true => advice(format!(
+            "memory: {plan}: this exceeds the available memory; add memory, or lower threads.shards"
+        )),
         false => good(format!("memory: {plan}")),
     }];
     if plan.memory_bytes < system.memory_bytes {
@@ -152,44 +207,59 @@ fn check_open_files(hard: u64) -> DoctorFinding {
     match hard {
         u64::MAX => good("open files: no limit"),
         hard if hard >= OPEN_FILES_WANTED => good(format!("open files: {hard}")),
-        hard => advice(format!("open files: {hard}; each client needs one: raise `ulimit -Hn`, or LimitNOFILE= in the systemd unit")),
+        hard => advice(format!(
+            "open files: {hard}; each client needs one: raise `ulimit -Hn`, or LimitNOFILE= in the systemd unit"
+        )),
     }
 }
 
 fn check_clock(clock: &str) -> DoctorFinding {
     match clock {
-        "tsc" | "kvm-clock" | "hyperv_clocksource_tsc_page" | "arch_sys_counter" => good(format!("clock source: {clock}")),
-        slow => {
-            advice(format!("clock source: {slow} needs a system call for each clock read: boot with clocksource=tsc if the TSC is stable"))
+        "tsc" | "kvm-clock" | "hyperv_clocksource_tsc_page" | "arch_sys_counter" => {
+            good(format!("clock source: {clock}"))
         }
+        slow => advice(format!(
+            "clock source: {slow} needs a system call for each clock read: boot with clocksource=tsc if the TSC is stable"
+        )),
     }
 }
 
 fn check_governor(governor: &str) -> DoctorFinding {
     match governor {
         "performance" => good("processor governor: performance"),
-        other => advice(format!("processor governor: {other} adds latency at low load: run `cpupower frequency-set -g performance`")),
+        other => advice(format!(
+            "processor governor: {other} adds latency at low load: run `cpupower frequency-set -g performance`"
+        )),
     }
 }
 
-/// The server disables huge pages for itself except while it loads a large snapshot, so `always` cannot stall it.
+/// The server disables huge pages for itself except while it loads a large snapshot, so `always`
+/// cannot stall it.
 fn check_huge_pages(text: &str) -> DoctorFinding {
     match text.split(['[', ']']).nth(1).unwrap_or(text) {
-        "never" => good("huge pages: never; with `madvise`, a snapshot of 256 MiB or more loads faster"),
-        mode => good(format!("huge pages: {mode}; the server uses them only to load a large snapshot")),
+        "never" => {
+            good("huge pages: never; with `madvise`, a snapshot of 256 MiB or more loads faster")
+        }
+        mode => good(format!(
+            "huge pages: {mode}; the server uses them only to load a large snapshot"
+        )),
     }
 }
 
 fn check_backlog(somaxconn: u64) -> DoctorFinding {
     match somaxconn {
-        small if small < 1024 => advice(format!("accept queue: net.core.somaxconn = {small} caps client.backlog: raise it to 4096")),
+        small if small < 1024 => advice(format!(
+            "accept queue: net.core.somaxconn = {small} caps client.backlog: raise it to 4096"
+        )),
         enough => good(format!("accept queue: net.core.somaxconn = {enough}")),
     }
 }
 
 fn check_swap(swappiness: u64) -> DoctorFinding {
     match swappiness {
-        high if high > 10 => advice(format!("swap is on and vm.swappiness = {high}: reads of swapped-out nodes are slow: set it to 1")),
+        high if high > 10 => advice(format!(
+            "swap is on and vm.swappiness = {high}: reads of swapped-out nodes are slow: set it to 1"
+        )),
         low => good(format!("swap is on, vm.swappiness = {low}")),
     }
 }
@@ -203,7 +273,11 @@ fn check_disk(dir: &Path, length: Duration) -> Vec<DoctorFinding> {
     };
     let mut found = Vec::new();
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
-    if let Some((kind, options)) = dir.canonicalize().ok().and_then(|dir| mount_of(&mounts, &dir)) {
+    if let Some((kind, options)) = dir
+        .canonicalize()
+        .ok()
+        .and_then(|dir| mount_of(&mounts, &dir))
+    {
         found.push(check_file_system(&kind, &options));
     }
     found.extend(write_cache(metadata.dev()));
@@ -218,31 +292,45 @@ fn check_disk(dir: &Path, length: Duration) -> Vec<DoctorFinding> {
             });
             found.push(check_write_latency(&latencies));
         }
-        Err(error) => found.push(bad(format!("{}: cannot write a test file: {error}", dir.display()))),
+        Err(error) => found.push(bad(format!(
+            "{}: cannot write a test file: {error}",
+            dir.display()
+        ))),
     }
     found
 }
 
 /// Returns the file system type and options of the mount that contains `path`.
 fn mount_of(mounts: &str, path: &Path) -> Option<(String, String)> {
-    let fields = mounts.lines().map(|line| line.split(' ').collect::<Vec<_>>()).filter(|fields| fields.len() >= 4);
+    let fields = mounts
+        .lines()
+        .map(|line| line.split(' ').collect::<Vec<_>>())
+        .filter(|fields| fields.len() >= 4);
     // A later mount hides an earlier one at the same mount point.
-    let best = fields.filter(|fields| path.starts_with(fields[1])).max_by_key(|fields| fields[1].len())?;
+    let best = fields
+        .filter(|fields| path.starts_with(fields[1]))
+        .max_by_key(|fields| fields[1].len())?;
     Some((best[2].to_string(), best[3].to_string()))
 }
 
 fn check_file_system(kind: &str, options: &str) -> DoctorFinding {
-    let unsafe_option = options.split(',').find(|option| matches!(*option, "nobarrier" | "barrier=0"));
+    let unsafe_option = options
+        .split(',')
+        .find(|option| matches!(*option, "nobarrier" | "barrier=0"));
     match (kind, unsafe_option) {
-        (_, Some(option)) => {
-            bad(format!("file system: {kind} mounted with {option}: a power failure can lose acknowledged writes; remove the option"))
-        }
-        ("tmpfs" | "ramfs", _) => advice(format!("file system: {kind} is in memory: all data is lost on reboot")),
-        ("nfs" | "nfs4" | "cifs" | "fuse" | "9p", _) => {
-            advice(format!("file system: {kind} may not guarantee locking and durability: use a local disk"))
-        }
+        (_, Some(option)) => bad(format!(
+            "file system: {kind} mounted with {option}: a power failure can lose acknowledged writes; remove the option"
+        )),
+        ("tmpfs" | "ramfs", _) => advice(format!(
+            "file system: {kind} is in memory: all data is lost on reboot"
+        )),
+        ("nfs" | "nfs4" | "cifs" | "fuse" | "9p", _) => advice(format!(
+            "file system: {kind} may not guarantee locking and durability: use a local disk"
+        )),
         ("ext4" | "xfs", _) => good(format!("file system: {kind}")),
-        (other, _) => good(format!("file system: {other} (ext4 and xfs are the best tested)")),
+        (other, _) => good(format!(
+            "file system: {other} (ext4 and xfs are the best tested)"
+        )),
     }
 }
 
@@ -251,22 +339,30 @@ fn write_cache(device: u64) -> Option<DoctorFinding> {
     let (major, minor) = (libc::major(device), libc::minor(device));
     let base = format!("/sys/dev/block/{major}:{minor}");
     // For a partition, the queue settings belong to the parent disk.
-    let text = kernel_file(&format!("{base}/queue/write_cache")).or_else(|| kernel_file(&format!("{base}/../queue/write_cache")))?;
+    let text = kernel_file(&format!("{base}/queue/write_cache"))
+        .or_else(|| kernel_file(&format!("{base}/../queue/write_cache")))?;
     Some(match text.as_str() {
         "write through" => good("write cache: write through: completed writes are durable"),
-        other => good(format!("write cache: {other}: every durable write flushes it")),
+        other => good(format!(
+            "write cache: {other}: every durable write flushes it"
+        )),
     })
 }
 
 fn check_write_latency(latencies: &Histogram<u64>) -> DoctorFinding {
     let at = |quantile| Duration::from_nanos(latencies.value_at_quantile(quantile));
     let (p50, p99, max) = (at(0.5), at(0.99), Duration::from_nanos(latencies.max()));
-    let text = format!("durable 4 KiB writes, one at a time: {} writes, p50 {p50:.1?}, p99 {p99:.1?}, max {max:.1?}", latencies.len());
+    let text = format!(
+        "durable 4 KiB writes, one at a time: {} writes, p50 {p50:.1?}, p99 {p99:.1?}, max {max:.1?}",
+        latencies.len()
+    );
     match p99 {
-        p99 if p99 > VERY_SLOW => bad(format!("{text}: clients will lose their sessions; use a faster disk, or check for other writers")),
-        p99 if p99 > SLOW => {
-            advice(format!("{text}: each client write waits this long; a disk with power-loss protection takes about 50 us"))
-        }
+        p99 if p99 > VERY_SLOW => bad(format!(
+            "{text}: clients will lose their sessions; use a faster disk, or check for other writers"
+        )),
+        p99 if p99 > SLOW => advice(format!(
+            "{text}: each client write waits this long; a disk with power-loss protection takes about 50 us"
+        )),
         _ => good(text),
     }
 }
@@ -279,23 +375,52 @@ mod tests {
     fn harmful_settings_are_reported_with_a_remedy() {
         assert_eq!(check_open_files(1024).verdict, DoctorVerdict::Advice);
         assert_eq!(check_open_files(u64::MAX).verdict, DoctorVerdict::Good);
-        assert_eq!((check_clock("tsc").verdict, check_clock("hpet").verdict), (DoctorVerdict::Good, DoctorVerdict::Advice));
         assert_eq!(
-            (check_governor("performance").verdict, check_governor("powersave").verdict),
+            (check_clock("tsc").verdict, check_clock("hpet").verdict),
             (DoctorVerdict::Good, DoctorVerdict::Advice)
         );
-        assert_eq!(check_huge_pages("[always] madvise never").verdict, DoctorVerdict::Good);
-        assert_eq!((check_backlog(128).verdict, check_backlog(4096).verdict), (DoctorVerdict::Advice, DoctorVerdict::Good));
-        assert_eq!((check_swap(60).verdict, check_swap(1).verdict), (DoctorVerdict::Advice, DoctorVerdict::Good));
-        assert_eq!(check_file_system("ext4", "rw,nobarrier").verdict, DoctorVerdict::Bad);
-        assert_eq!(check_file_system("tmpfs", "rw").verdict, DoctorVerdict::Advice);
+        assert_eq!(
+            (
+                check_governor("performance").verdict,
+                check_governor("powersave").verdict
+            ),
+            (DoctorVerdict::Good, DoctorVerdict::Advice)
+        );
+        assert_eq!(
+            check_huge_pages("[always] madvise never").verdict,
+            DoctorVerdict::Good
+        );
+        assert_eq!(
+            (check_backlog(128).verdict, check_backlog(4096).verdict),
+            (DoctorVerdict::Advice, DoctorVerdict::Good)
+        );
+        assert_eq!(
+            (check_swap(60).verdict, check_swap(1).verdict),
+            (DoctorVerdict::Advice, DoctorVerdict::Good)
+        );
+        assert_eq!(
+            check_file_system("ext4", "rw,nobarrier").verdict,
+            DoctorVerdict::Bad
+        );
+        assert_eq!(
+            check_file_system("tmpfs", "rw").verdict,
+            DoctorVerdict::Advice
+        );
     }
 
     #[test]
     fn the_longest_matching_mount_point_is_used() {
-        let mounts = "/dev/a / ext4 rw 0 0\ntmpfs /var tmpfs rw 0 0\n/dev/b /var/lib xfs rw,noatime 0 0\n";
+        let mounts =
+            "/dev/a / ext4 rw 0 0\ntmpfs /var tmpfs rw 0 0\n/dev/b /var/lib xfs rw,noatime 0 0\n";
         let kind = |path: &str| mount_of(mounts, Path::new(path)).unwrap().0;
-        assert_eq!([kind("/var/lib/falconer"), kind("/var/library"), kind("/home")], ["xfs", "tmpfs", "ext4"]);
+        assert_eq!(
+            [
+                kind("/var/lib/falconer"),
+                kind("/var/library"),
+                kind("/home")
+            ],
+            ["xfs", "tmpfs", "ext4"]
+        );
     }
 
     #[test]
@@ -305,15 +430,30 @@ mod tests {
             latencies.record_n(ms * 1_000_000, 100).unwrap();
             check_write_latency(&latencies).verdict
         };
-        assert_eq!([all(1), all(10), all(100)], [DoctorVerdict::Good, DoctorVerdict::Advice, DoctorVerdict::Bad]);
+        assert_eq!(
+            [all(1), all(10), all(100)],
+            [
+                DoctorVerdict::Good,
+                DoctorVerdict::Advice,
+                DoctorVerdict::Bad
+            ]
+        );
     }
 
     #[test]
     fn the_disk_check_cleans_up_and_fails_for_a_missing_directory() {
         let dir = tempfile::tempdir().unwrap();
         let found = check_disk(dir.path(), Duration::from_millis(20));
-        assert!(found.iter().any(|finding| finding.text.contains("durable 4 KiB writes")), "{found:?}");
+        assert!(
+            found
+                .iter()
+                .any(|finding| finding.text.contains("durable 4 KiB writes")),
+            "{found:?}"
+        );
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
-        assert_eq!(check_disk(&dir.path().join("missing"), Duration::ZERO)[0].verdict, DoctorVerdict::Bad);
+        assert_eq!(
+            check_disk(&dir.path().join("missing"), Duration::ZERO)[0].verdict,
+            DoctorVerdict::Bad
+        );
     }
 }

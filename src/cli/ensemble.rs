@@ -1,5 +1,6 @@
-//! `falconer ensemble`: runs a local ensemble for development and testing. Each server is a child process with its own directory and
-//! configuration. Its log lines are forwarded, prefixed with its id.
+//! `falconer ensemble`: runs a local ensemble for development and testing. Each server is a child
+//! process with its own directory and configuration. Its log lines are forwarded, prefixed with its
+//! id.
 //!
 //! A server that exits is reported but not restarted.
 
@@ -34,10 +35,12 @@ pub struct Ensemble {
     /// Directory for all data and configuration. An existing ensemble in it is restarted.
     #[arg(long, value_name = "DIR")]
     pub data_dir: PathBuf,
-    /// Client port of the first server. The other servers use the following ports; peer ports start 100 higher.
+    /// Client port of the first server. The other servers use the following ports; peer ports start
+    /// 100 higher.
     #[arg(long, value_name = "P", default_value_t = 2181, value_parser = clap::value_parser!(u16).range(1..=65_400))]
     pub base_port: u16,
-    /// Enable TLS on all ports, using server.pem and ca.pem from this directory (see `falconer certs`).
+    /// Enable TLS on all ports, using server.pem and ca.pem from this directory (see
+    /// `falconer certs`).
     #[arg(long, value_name = "DIR")]
     pub certs: Option<PathBuf>,
     /// Number of client-serving threads per server.
@@ -47,8 +50,20 @@ pub struct Ensemble {
 
 /// Runs the ensemble until it is stopped or the last server exits.
 pub fn run(arguments: &Ensemble) -> Exit {
-    let Ensemble { servers, observers, base_port, shards, .. } = *arguments;
-    let plan = LocalEnsemblePlan::new(servers, observers, base_port, shards, arguments.certs.as_deref());
+    let Ensemble {
+        servers,
+        observers,
+        base_port,
+        shards,
+        ..
+    } = *arguments;
+    let plan = LocalEnsemblePlan::new(
+        servers,
+        observers,
+        base_port,
+        shards,
+        arguments.certs.as_deref(),
+    );
     let members = match plan.and_then(|plan| plan.write(&arguments.data_dir)) {
         Ok(members) => members,
         Err(what) => {
@@ -56,9 +71,20 @@ pub fn run(arguments: &Ensemble) -> Exit {
             return Exit::Usage;
         }
     };
-    for LocalServer { id, client_port, peer_port, directory, observer, .. } in &members {
+    for LocalServer {
+        id,
+        client_port,
+        peer_port,
+        directory,
+        observer,
+        ..
+    } in &members
+    {
         let role = if *observer { " (an observer)" } else { "" };
-        stderr_line!("server {id}{role}: clients on 127.0.0.1:{client_port}, peers on 127.0.0.1:{peer_port}, in {}", directory.display());
+        stderr_line!(
+            "server {id}{role}: clients on 127.0.0.1:{client_port}, peers on 127.0.0.1:{peer_port}, in {}",
+            directory.display()
+        );
     }
     match LocalEnsemble::start(members) {
         Ok(running) => running.wait_for_all(),
@@ -94,12 +120,14 @@ impl LocalEnsemble {
         let (sender, events) = mpsc::channel();
         let mut signals = Signals::new([SIGTERM, SIGINT, SIGHUP])?;
         let on_signal = sender.clone();
-        std::thread::Builder::new().name("signals".into()).spawn(move || {
-            for _ in signals.forever() {
-                // The receiver lives until the process exits.
-                let _ = on_signal.send(LocalEnsembleEvent::Stop);
-            }
-        })?;
+        std::thread::Builder::new()
+            .name("signals".into())
+            .spawn(move || {
+                for _ in signals.forever() {
+                    // The receiver lives until the process exits.
+                    let _ = on_signal.send(LocalEnsembleEvent::Stop);
+                }
+            })?;
         let count = members.len();
         let mut running = LocalEnsemble {
             members,
@@ -115,7 +143,11 @@ impl LocalEnsemble {
                 Ok(child) => running.children.push(Some(child)),
                 Err(error) => {
                     running.stop();
-                    running.children.iter_mut().flatten().for_each(|child| drop(child.wait()));
+                    running
+                        .children
+                        .iter_mut()
+                        .flatten()
+                        .for_each(|child| drop(child.wait()));
                     return Err(error);
                 }
             }
@@ -125,13 +157,17 @@ impl LocalEnsemble {
 
     fn wait_for_all(mut self) -> Exit {
         while self.children.iter().any(Option::is_some) {
-            let wait = self.stopping.map_or(Duration::MAX, |since| STOP_WAIT.saturating_sub(since.elapsed()));
+            let wait = self.stopping.map_or(Duration::MAX, |since| {
+                STOP_WAIT.saturating_sub(since.elapsed())
+            });
             match self.events.recv_timeout(wait) {
                 Ok(LocalEnsembleEvent::Serves(index)) => self.on_serving(index),
                 Ok(LocalEnsembleEvent::Ended(index)) => self.on_exit(index),
                 Ok(LocalEnsembleEvent::Stop) => self.stop(),
                 Err(RecvTimeoutError::Timeout) => self.kill(),
-                Err(RecvTimeoutError::Disconnected) => unreachable!("the signal thread holds a sender"),
+                Err(RecvTimeoutError::Disconnected) => {
+                    unreachable!("the signal thread holds a sender")
+                }
             }
         }
         if self.died { Exit::Failed } else { Exit::Clean }
@@ -139,16 +175,26 @@ impl LocalEnsemble {
 
     fn on_serving(&mut self, index: usize) {
         self.serving[index] = true;
-        let all = self.children.iter().zip(&self.serving).all(|(child, serves)| child.is_none() || *serves);
+        let all = self
+            .children
+            .iter()
+            .zip(&self.serving)
+            .all(|(child, serves)| child.is_none() || *serves);
         if all && !self.announced && self.stopping.is_none() {
             self.announced = true;
-            let addresses: Vec<String> = self.members.iter().map(|member| format!("127.0.0.1:{}", member.client_port)).collect();
+            let addresses: Vec<String> = self
+                .members
+                .iter()
+                .map(|member| format!("127.0.0.1:{}", member.client_port))
+                .collect();
             stderr_line!("serving clients on {}", addresses.join(","));
         }
     }
 
     fn on_exit(&mut self, index: usize) {
-        let Some(mut child) = self.children[index].take() else { return };
+        let Some(mut child) = self.children[index].take() else {
+            return;
+        };
         let member = &self.members[index];
         let how = match child.wait() {
             Ok(status) if status.success() && self.stopping.is_some() => return,
@@ -162,7 +208,11 @@ impl LocalEnsemble {
             (1, false) => "; 1 server is still running. ".into(),
             (_, false) => format!("; {left} servers are still running. "),
         };
-        let again = if rest.is_empty() { String::new() } else { format!("To restart it: {}", member.command_line()) };
+        let again = if rest.is_empty() {
+            String::new()
+        } else {
+            format!("To restart it: {}", member.command_line())
+        };
         stderr_line!("server {} exited ({how}){rest}{again}", member.id);
     }
 
@@ -195,22 +245,34 @@ fn describe(status: ExitStatus) -> String {
     }
 }
 
-/// Starts a server in its own process group, so that terminal signals reach only this process, which forwards them.
-fn spawn(member: &LocalServer, index: usize, events: Sender<LocalEnsembleEvent>) -> io::Result<Child> {
+/// Starts a server in its own process group, so that terminal signals reach only this process,
+/// which forwards them.
+fn spawn(
+    member: &LocalServer,
+    index: usize,
+    events: Sender<LocalEnsembleEvent>,
+) -> io::Result<Child> {
     let mut command = Command::new(std::env::current_exe()?);
-    command.args(member.arguments()).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).process_group(0);
+    command
+        .args(member.arguments())
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .process_group(0);
     die_with_parent(&mut command);
     let mut child = command.spawn()?;
     let stderr = child.stderr.take().expect("stderr is piped");
     let id = member.id;
-    std::thread::Builder::new().name(format!("log of {id}")).spawn(move || {
-        forward_lines(stderr, id, |line| {
-            if String::from_utf8_lossy(line).contains(READY_MARKER) {
-                let _ = events.send(LocalEnsembleEvent::Serves(index));
-            }
-        });
-        let _ = events.send(LocalEnsembleEvent::Ended(index));
-    })?;
+    std::thread::Builder::new()
+        .name(format!("log of {id}"))
+        .spawn(move || {
+            forward_lines(stderr, id, |line| {
+                if String::from_utf8_lossy(line).contains(READY_MARKER) {
+                    let _ = events.send(LocalEnsembleEvent::Serves(index));
+                }
+            });
+            let _ = events.send(LocalEnsembleEvent::Ended(index));
+        })?;
     Ok(child)
 }
 
@@ -218,7 +280,10 @@ fn spawn(member: &LocalServer, index: usize, events: Sender<LocalEnsembleEvent>)
 fn forward_lines(from: impl Read, id: u16, mut seen: impl FnMut(&[u8])) {
     let mut from = BufReader::new(from);
     let mut line = Vec::new();
-    while from.read_until(b'\n', &mut line).is_ok_and(|bytes| bytes > 0) {
+    while from
+        .read_until(b'\n', &mut line)
+        .is_ok_and(|bytes| bytes > 0)
+    {
         seen(&line);
         let mut marked = format!("[{id}] ").into_bytes();
         marked.append(&mut line);

@@ -1,6 +1,8 @@
-//! Directory layout of a local ensemble: one subdirectory per server id, containing `falconer.toml` and `data`.
+//! Directory layout of a local ensemble: one subdirectory per server id, containing `falconer.toml`
+//! and `data`.
 //!
-//! Configuration files are written once and never overwritten. Existing files must match the requested numbers of servers and observers.
+//! Configuration files are written once and never overwritten. Existing files must match the
+//! requested numbers of servers and observers.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -28,12 +30,21 @@ pub(crate) struct LocalServer {
 impl LocalServer {
     /// Returns the arguments that start this server.
     pub(crate) fn arguments(&self) -> Vec<PathBuf> {
-        vec!["serve".into(), self.file(), "--data-dir".into(), self.directory.join("data")]
+        vec![
+            "serve".into(),
+            self.file(),
+            "--data-dir".into(),
+            self.directory.join("data"),
+        ]
     }
 
     /// Returns the command that starts this server, for display.
     pub(crate) fn command_line(&self) -> String {
-        let words: Vec<String> = self.arguments().iter().map(|word| word.display().to_string()).collect();
+        let words: Vec<String> = self
+            .arguments()
+            .iter()
+            .map(|word| word.display().to_string())
+            .collect();
         format!("falconer {}", words.join(" "))
     }
 
@@ -61,21 +72,44 @@ impl LocalEnsemblePlan {
         shards: u16,
         certs: Option<&Path>,
     ) -> Result<LocalEnsemblePlan, String> {
-        let certs = certs.map(|dir| dir.canonicalize().map_err(|error| format!("--certs {}: {error}", dir.display())));
-        if servers + observers >= PEER_PORTS || base_port.checked_add(ADMIN_PORTS + servers + observers).is_none() {
-            return Err(format!("--base-port {base_port} is too high for {} servers", servers + observers));
+        let certs = certs.map(|dir| {
+            dir.canonicalize()
+                .map_err(|error| format!("--certs {}: {error}", dir.display()))
+        });
+        if servers + observers >= PEER_PORTS
+            || base_port
+                .checked_add(ADMIN_PORTS + servers + observers)
+                .is_none()
+        {
+            return Err(format!(
+                "--base-port {base_port} is too high for {} servers",
+                servers + observers
+            ));
         }
-        Ok(LocalEnsemblePlan { servers, observers, base_port, shards, certs: certs.transpose()? })
+        Ok(LocalEnsemblePlan {
+            servers,
+            observers,
+            base_port,
+            shards,
+            certs: certs.transpose()?,
+        })
     }
 
     /// Returns the servers under `root`, writing their files first if they do not exist.
     pub(crate) fn write(&self, root: &Path) -> Result<Vec<LocalServer>, String> {
-        fs::create_dir_all(root).map_err(|error| format!("--data-dir {}: {error}", root.display()))?;
-        let root = root.canonicalize().map_err(|error| format!("--data-dir {}: {error}", root.display()))?;
+        fs::create_dir_all(root)
+            .map_err(|error| format!("--data-dir {}: {error}", root.display()))?;
+        let root = root
+            .canonicalize()
+            .map_err(|error| format!("--data-dir {}: {error}", root.display()))?;
         // Server 1's file is written last, so its presence means that all files exist.
         if !root.join("1").join("falconer.toml").exists() {
             let members = self.members(&root);
-            let secret = if members.len() > 1 { Some(write_secret(&root)?) } else { None };
+            let secret = if members.len() > 1 {
+                Some(write_secret(&root)?)
+            } else {
+                None
+            };
             for member in members.iter().rev() {
                 let text = self.config(member, &members, secret.as_deref());
                 let file = member.file();
@@ -94,10 +128,22 @@ impl LocalEnsemblePlan {
         let count = self.servers + self.observers;
         let mut members = Vec::new();
         for (id, mut member) in (1..).zip(self.members(root)) {
-            let sources = ConfigSources { file: Some(member.file()), ..ConfigSources::default() };
-            let config = config::load(&sources).map_err(|error| error.to_string())?.config;
+            let sources = ConfigSources {
+                file: Some(member.file()),
+                ..ConfigSources::default()
+            };
+            let config = config::load(&sources)
+                .map_err(|error| error.to_string())?
+                .config;
             let (listed, observers) = match &config.ensemble {
-                Some(ensemble) => (ensemble.servers.len(), ensemble.servers.iter().filter(|server| server.observer).count()),
+                Some(ensemble) => (
+                    ensemble.servers.len(),
+                    ensemble
+                        .servers
+                        .iter()
+                        .filter(|server| server.observer)
+                        .count(),
+                ),
                 None => (1, 0),
             };
             if (listed, observers) != (usize::from(count), usize::from(self.observers)) {
@@ -110,11 +156,16 @@ impl LocalEnsemblePlan {
                 ));
             }
             if config.server.id != id {
-                return Err(format!("{}: expected server id {id}, found {}", member.file().display(), config.server.id));
+                return Err(format!(
+                    "{}: expected server id {id}, found {}",
+                    member.file().display(),
+                    config.server.id
+                ));
             }
             member.client_port = config.client.port;
             if let Some(ensemble) = &config.ensemble {
-                (member.peer_port, member.observer) = (ensemble.own().peer_port, ensemble.own().observer);
+                (member.peer_port, member.observer) =
+                    (ensemble.own().peer_port, ensemble.own().observer);
             }
             members.push(member);
         }
@@ -147,13 +198,30 @@ impl LocalEnsemblePlan {
         }
         if let Some(dir) = &self.certs {
             let file = |name: &str| toml::Value::from(dir.join(name).display().to_string());
-            let files = format!("certificate = {}\ntrust = {}\n", file("server.pem"), file("ca.pem"));
-            text = text.replacen("\n[client]\n", "\n[client]\nplaintext = false\ntls_on_port = true\n", 1);
+            let files = format!(
+                "certificate = {}\ntrust = {}\n",
+                file("server.pem"),
+                file("ca.pem")
+            );
+            text = text.replacen(
+                "\n[client]\n",
+                "\n[client]\nplaintext = false\ntls_on_port = true\n",
+                1,
+            );
             text = text.replacen("\n[admin]\n", "\n[admin]\nhttps_only = true\n", 1);
             text += &format!("\n[tls]\n{files}\n[links]\n{files}");
         }
-        for LocalServer { id, observer, client_port, peer_port, .. } in all {
-            text += &format!("\n[[ensemble.servers]]\nid = {id}\nhost = \"127.0.0.1\"\npeer_port = {peer_port}\nobserver = {observer}\n");
+        for LocalServer {
+            id,
+            observer,
+            client_port,
+            peer_port,
+            ..
+        } in all
+        {
+            text += &format!(
+                "\n[[ensemble.servers]]\nid = {id}\nhost = \"127.0.0.1\"\npeer_port = {peer_port}\nobserver = {observer}\n"
+            );
             if *id != own.id {
                 text += &format!("client_address = \"127.0.0.1\"\nclient_port = {client_port}\n");
             }
@@ -162,7 +230,8 @@ impl LocalEnsemblePlan {
     }
 }
 
-/// Generates the peer secret and returns its path. Without a secret, any local user could join the ensemble as a server.
+/// Generates the peer secret and returns its path. Without a secret, any local user could join the
+/// ensemble as a server.
 fn write_secret(root: &Path) -> Result<PathBuf, String> {
     let file = root.join("peer.secret");
     let failed = |error: io::Error| format!("{}: {error}", file.display());
@@ -173,7 +242,12 @@ fn write_secret(root: &Path) -> Result<PathBuf, String> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
         _ => {}
     }
-    let mut created = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&file).map_err(failed)?;
+    let mut created = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(&file)
+        .map_err(failed)?;
     writeln!(created, "{}", STANDARD.encode(bytes)).map_err(failed)?;
     Ok(file)
 }
@@ -184,29 +258,72 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     fn plan(servers: u16, observers: u16, base_port: u16) -> LocalEnsemblePlan {
-        LocalEnsemblePlan { servers, observers, base_port, shards: 1, certs: None }
+        LocalEnsemblePlan {
+            servers,
+            observers,
+            base_port,
+            shards: 1,
+            certs: None,
+        }
     }
 
     #[test]
     fn an_ensemble_is_written_once_and_then_read() {
         let dir = tempfile::tempdir().unwrap();
         let members = plan(2, 1, 3000).write(dir.path()).unwrap();
-        let ports: Vec<_> = members.iter().map(|m| (m.id, m.client_port, m.peer_port, m.observer)).collect();
-        assert_eq!(ports, [(1, 3000, 3100, false), (2, 3001, 3101, false), (3, 3002, 3102, true)]);
-        assert_eq!(plan(2, 1, 4000).write(dir.path()).unwrap(), members, "the original ports are kept");
-        let config =
-            |id: &str| config::load(&ConfigSources { file: Some(dir.path().join(id).join("falconer.toml")), ..ConfigSources::default() });
-        let secret = |id| config(id).unwrap().config.replication.peer_secret_file.unwrap();
-        assert_eq!((secret("1"), fs::metadata(secret("3")).unwrap().permissions().mode() & 0o777), (secret("2"), 0o600));
+        let ports: Vec<_> = members
+            .iter()
+            .map(|m| (m.id, m.client_port, m.peer_port, m.observer))
+            .collect();
+        assert_eq!(
+            ports,
+            [
+                (1, 3000, 3100, false),
+                (2, 3001, 3101, false),
+                (3, 3002, 3102, true)
+            ]
+        );
+        assert_eq!(
+            plan(2, 1, 4000).write(dir.path()).unwrap(),
+            members,
+            "the original ports are kept"
+        );
+        let config = |id: &str| {
+            config::load(&ConfigSources {
+                file: Some(dir.path().join(id).join("falconer.toml")),
+                ..ConfigSources::default()
+            })
+        };
+        let secret = |id| {
+            config(id)
+                .unwrap()
+                .config
+                .replication
+                .peer_secret_file
+                .unwrap()
+        };
+        assert_eq!(
+            (
+                secret("1"),
+                fs::metadata(secret("3")).unwrap().permissions().mode() & 0o777
+            ),
+            (secret("2"), 0o600)
+        );
         let text = plan(3, 0, 3000).write(dir.path()).unwrap_err();
         assert!(
             text.contains("lists 3 servers (1 observers), but 3 (0 observers) were requested: pass --servers 2 --observers 1"),
             "{text}"
         );
         let file = dir.path().join("2").join("falconer.toml");
-        let changed = fs::read_to_string(&file).unwrap().replace("port = 3001\n", "port = 3009\n");
+        let changed = fs::read_to_string(&file)
+            .unwrap()
+            .replace("port = 3001\n", "port = 3009\n");
         fs::write(&file, changed).unwrap();
-        assert_eq!(plan(2, 1, 3000).write(dir.path()).unwrap()[1].client_port, 3009, "the user's edit is kept");
+        assert_eq!(
+            plan(2, 1, 3000).write(dir.path()).unwrap()[1].client_port,
+            3009,
+            "the user's edit is kept"
+        );
     }
 
     #[test]

@@ -1,6 +1,8 @@
-//! `falconer export`: writes the data of stopped servers as a ZooKeeper snapshot, for migrating back to ZooKeeper.
+//! `falconer export`: writes the data of stopped servers as a ZooKeeper snapshot, for migrating
+//! back to ZooKeeper.
 //!
-//! The target must not contain ZooKeeper data: ZooKeeper would fall back to it if the new snapshot failed to load.
+//! The target must not contain ZooKeeper data: ZooKeeper would fall back to it if the new snapshot
+//! failed to load.
 
 use crate::import::contents_lines;
 use crate::output::print;
@@ -36,8 +38,8 @@ pub struct Export {
     /// Data directories (dataDir) of the ZooKeeper servers to write the snapshot to.
     #[arg(long, value_name = "DATADIR", num_args = 1.., required = true)]
     pub to: Vec<PathBuf>,
-    /// Data directories of all Falconer servers. Append a comma and the log directory if it is separate. Default: the directories in
-    /// CONFIG.
+    /// Data directories of all Falconer servers. Append a comma and the log directory if it is
+    /// separate. Default: the directories in CONFIG.
     #[arg(long, value_name = "DIR[,LOGDIR]", num_args = 1..)]
     pub from: Vec<String>,
 }
@@ -61,10 +63,12 @@ struct ExportSource {
 }
 
 impl ExportSource {
-    /// Opens the directory and finds the end of its log. Locks it so that no server can start on it.
+    /// Opens the directory and finds the end of its log. Locks it so that no server can start on
+    /// it.
     fn open(name: &str) -> Result<ExportSource, String> {
         let (data, log) = name.split_once(',').unwrap_or((name, name));
-        let disk = FileDisk::open_existing(Path::new(data), Path::new(log)).map_err(|error| error.to_string())?;
+        let disk = FileDisk::open_existing(Path::new(data), Path::new(log))
+            .map_err(|error| error.to_string())?;
         let found = recovery::inspect(&disk).map_err(|error| match error {
             RecoveryError::Corrupt(_) if disk.list().is_ok_and(|names| names.iter().all(|name| segment::slot_of(name).is_none())) => {
                 format!("{log} contains no transaction log. If the server has a dataLogDir (data.log_dir), pass --from {data},LOGDIR")
@@ -77,22 +81,49 @@ impl ExportSource {
                 found.tail.zxid
             ));
         }
-        Ok(ExportSource { name: name.to_string(), disk, found })
+        Ok(ExportSource {
+            name: name.to_string(),
+            disk,
+            found,
+        })
     }
 }
 
 impl Export {
     fn run(&self) -> Result<String, String> {
-        let names = if self.from.is_empty() { vec![self.configured()?] } else { self.from.clone() };
-        let sources = names.iter().map(|name| ExportSource::open(name)).collect::<Result<Vec<_>, _>>()?;
-        if let Some(other) = sources.iter().find(|source| source.found.superblock.cluster != sources[0].found.superblock.cluster) {
-            return Err(format!("{} and {} belong to different ensembles", sources[0].name, other.name));
+        let names = if self.from.is_empty() {
+            vec![self.configured()?]
+        } else {
+            self.from.clone()
+        };
+        let sources = names
+            .iter()
+            .map(|name| ExportSource::open(name))
+            .collect::<Result<Vec<_>, _>>()?;
+        if let Some(other) = sources
+            .iter()
+            .find(|source| source.found.superblock.cluster != sources[0].found.superblock.cluster)
+        {
+            return Err(format!(
+                "{} and {} belong to different ensembles",
+                sources[0].name, other.name
+            ));
         }
         // The most recent log among a majority contains every acknowledged write.
-        let best = sources.iter().max_by_key(|source| source.found.tail.zxid).expect("there is at least one source");
+        let best = sources
+            .iter()
+            .max_by_key(|source| source.found.tail.zxid)
+            .expect("there is at least one source");
         self.to.iter().try_for_each(|dir| ensure_no_data(dir))?;
         ensure_distinct(&self.to)?;
-        let state = load_state(&best.disk, &best.found, best.found.tail.zxid, hash_seed(), |_| ()).map_err(|error| error.to_string())?;
+        let state = load_state(
+            &best.disk,
+            &best.found,
+            best.found.tail.zxid,
+            hash_seed(),
+            |_| (),
+        )
+        .map_err(|error| error.to_string())?;
         warn_about_minority(&sources, &state);
         let (mut contents, mut staged) = (TreeSummary::default(), Vec::new());
         let in_dir = |dir: &Path, error: io::Error| format!("{}: {error}", dir.display());
@@ -104,7 +135,9 @@ impl Export {
         }
         for (dir, unfinished) in staged {
             let renamed = unfinished.finish(|path| fs::rename(path, dir.join(VERSION_DIR)));
-            renamed.and_then(|()| File::open(dir)?.sync_all()).map_err(|error| in_dir(dir, error))?;
+            renamed
+                .and_then(|()| File::open(dir)?.sync_all())
+                .map_err(|error| in_dir(dir, error))?;
         }
         let mut text = summary(&best.name, &self.to, state.applied(), &contents);
         if sources.len() > 1 && contents.sessions > 0 {
@@ -113,10 +146,16 @@ impl Export {
         Ok(text)
     }
 
-    /// Returns the configured directories. Fails if there are several voters, since one server may lack acknowledged writes.
+    /// Returns the configured directories. Fails if there are several voters, since one server may
+    /// lack acknowledged writes.
     fn configured(&self) -> Result<String, String> {
-        let serve = Serve { config: self.config.clone(), ..Serve::default() };
-        let Config { data, ensemble, .. } = config::load(&serve.sources()).map_err(|error| error.to_string())?.config;
+        let serve = Serve {
+            config: self.config.clone(),
+            ..Serve::default()
+        };
+        let Config { data, ensemble, .. } = config::load(&serve.sources())
+            .map_err(|error| error.to_string())?
+            .config;
         match ensemble {
             Some(ensemble) if ensemble.servers.iter().filter(|server| !server.observer).count() > 1 => {
                 Err("this server is part of an ensemble: pass the data directories of all servers, or of a majority, with --from"
@@ -129,20 +168,44 @@ impl Export {
 
 /// Warns if the voters that were not read could have acknowledged writes by themselves.
 fn warn_about_minority(sources: &[ExportSource], state: &TreeView) {
-    let Some(members) = state.members().and_then(|text| Members::parse(text).ok()) else { return };
-    let is_read = |server: u16| sources.iter().any(|source| source.found.superblock.server == u64::from(server));
+    let Some(members) = state.members().and_then(|text| Members::parse(text).ok()) else {
+        return;
+    };
+    let is_read = |server: u16| {
+        sources
+            .iter()
+            .any(|source| source.found.superblock.server == u64::from(server))
+    };
     let ensemble = Ensemble::from(&members);
-    let unread: Vec<u16> = ensemble.voters().filter(|server| !is_read(*server)).collect();
-    // A server that began standalone without an id has id 0 in its superblock, and is one of those that seem unread.
-    if ensemble.is_quorum(|server| unread.iter().skip(usize::from(is_read(0))).any(|unread| *unread == server)) {
-        let unread = unread.iter().map(u16::to_string).collect::<Vec<_>>().join(", ");
-        stderr_line!("warning: acknowledged writes may be missing, because the data of these voters was not read: {unread}");
+    let unread: Vec<u16> = ensemble
+        .voters()
+        .filter(|server| !is_read(*server))
+        .collect();
+    // A server that began standalone without an id has id 0 in its superblock, and is one of those
+    // that seem unread.
+    if ensemble.is_quorum(|server| {
+        unread
+            .iter()
+            .skip(usize::from(is_read(0)))
+            .any(|unread| *unread == server)
+    }) {
+        let unread = unread
+            .iter()
+            .map(u16::to_string)
+            .collect::<Vec<_>>()
+            .join(", ");
+        stderr_line!(
+            "warning: acknowledged writes may be missing, because the data of these voters was not read: {unread}"
+        );
     }
 }
 
 fn ensure_distinct(dirs: &[PathBuf]) -> Result<(), String> {
     let mut seen = BTreeSet::new();
-    match dirs.iter().find(|dir| fs::canonicalize(dir).is_ok_and(|dir| !seen.insert(dir))) {
+    match dirs
+        .iter()
+        .find(|dir| fs::canonicalize(dir).is_ok_and(|dir| !seen.insert(dir)))
+    {
         Some(dir) => Err(format!("--to names the directory {} twice", dir.display())),
         None => Ok(()),
     }
@@ -152,7 +215,9 @@ fn ensure_no_data(dir: &Path) -> Result<(), String> {
     let inner = dir.join(VERSION_DIR);
     if fs::read_dir(&inner).is_ok_and(|mut entries| entries.next().is_some()) {
         let inner = inner.display();
-        return Err(format!("{inner} contains older ZooKeeper data; move it away first: mv {inner} {inner}.old"));
+        return Err(format!(
+            "{inner} contains older ZooKeeper data; move it away first: mv {inner} {inner}.old"
+        ));
     }
     Ok(())
 }
@@ -163,8 +228,11 @@ fn stage(dir: &Path, state: &TreeView) -> io::Result<(Unfinished, TreeSummary)> 
     if staging.exists() {
         fs::remove_dir_all(&staging)?;
     }
-    let (unfinished, ()) = Unfinished::create(staging, |path| private_files::directory().create(path))?;
-    let file = private_files::options().create_new(true).open(unfinished.path().join(snapshot_name(state.applied())))?;
+    let (unfinished, ()) =
+        Unfinished::create(staging, |path| private_files::directory().create(path))?;
+    let file = private_files::options()
+        .create_new(true)
+        .open(unfinished.path().join(snapshot_name(state.applied())))?;
     let contents = write_snapshot(state, &file)?;
     for created in [file, File::open(unfinished.path())?] {
         if created.metadata()?.uid() != owner.uid() {
@@ -176,9 +244,15 @@ fn stage(dir: &Path, state: &TreeView) -> io::Result<(Unfinished, TreeSummary)> 
 }
 
 fn summary(from: &str, to: &[PathBuf], zxid: Zxid, contents: &TreeSummary) -> String {
-    let mut text = format!("read      {from}, up to zxid {zxid}\n{}", contents_lines(contents));
+    let mut text = format!(
+        "read      {from}, up to zxid {zxid}\n{}",
+        contents_lines(contents)
+    );
     for dir in to {
-        text += &format!("written   {}\n", dir.join(VERSION_DIR).join(snapshot_name(zxid)).display());
+        text += &format!(
+            "written   {}\n",
+            dir.join(VERSION_DIR).join(snapshot_name(zxid)).display()
+        );
     }
     if contents.ttls > 0 {
         text += "note      start ZooKeeper with extendedTypesEnabled=true, or it will delete the TTL nodes\n";

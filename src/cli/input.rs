@@ -31,9 +31,14 @@ impl DataInput {
         };
         match given {
             Some(text) if self.base64 => {
-                let text: Vec<u8> = text.into_iter().filter(|byte| !byte.is_ascii_whitespace()).collect();
+                let text: Vec<u8> = text
+                    .into_iter()
+                    .filter(|byte| !byte.is_ascii_whitespace())
+                    .collect();
                 let decoded = base64::engine::general_purpose::STANDARD.decode(text);
-                decoded.map(Some).map_err(|error| CliError::Usage(format!("the data is not valid base64: {error}")))
+                decoded.map(Some).map_err(|error| {
+                    CliError::Usage(format!("the data is not valid base64: {error}"))
+                })
             }
             given => Ok(given),
         }

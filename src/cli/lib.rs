@@ -1,6 +1,7 @@
-//! The command line: argument definitions and dispatch. `main` runs `serve` itself. The client commands work with any server that
-//! speaks the ZooKeeper protocol, so no other client needs to be installed. Results go to standard output and diagnostics to standard
-//! error. Session logic that library users need belongs in `client`, not here.
+//! The command line: argument definitions and dispatch. `main` runs `serve` itself. The client
+//! commands work with any server that speaks the ZooKeeper protocol, so no other client needs to be
+//! installed. Results go to standard output and diagnostics to standard error. Session logic that
+//! library users need belongs in `client`, not here.
 
 // Output goes through `CommandOutput` and `stderr_line!`, which escape control characters.
 #![warn(clippy::print_stdout, clippy::print_stderr)]
@@ -71,7 +72,10 @@ pub use tls_options::TlsOptions;
 pub use top::{TopArguments, run as top};
 
 #[doc(hidden)]
-pub use {duration::parse_duration, falconer_host::table::markdown_table, falconer_host::version::set_commit, login::start_sasl};
+pub use {
+    duration::parse_duration, falconer_host::table::markdown_table,
+    falconer_host::version::set_commit, login::start_sasl,
+};
 
 use clap::error::{ContextKind, ContextValue};
 use clap::{FromArgMatches, Parser, Subcommand};
@@ -94,36 +98,60 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    /// Parses the command line. Exits the process on a usage error or after printing help. Does not return in the supervisor process
-    /// that `lock` and similar commands start.
+    /// Parses the command line. Exits the process on a usage error or after printing help. Does not
+    /// return in the supervisor process that `lock` and similar commands start.
     pub fn read() -> Arguments {
         recipes::supervise_if_requested();
         let words: Vec<_> = with_two_dashes(std::env::args_os()).collect();
-        let matches = definition().try_get_matches_from(&words).unwrap_or_else(|error| {
-            // Parse again without environment variables, so that the error mentions only what the user typed.
-            let plain = error.use_stderr().then(|| without_environment(definition()).try_get_matches_from(&words).err()).flatten();
-            without_secrets(plain.unwrap_or(error)).exit()
-        });
+        let matches = definition()
+            .try_get_matches_from(&words)
+            .unwrap_or_else(|error| {
+                // Parse again without environment variables, so that the error mentions only what
+                // the user typed.
+                let plain = error
+                    .use_stderr()
+                    .then(|| {
+                        without_environment(definition())
+                            .try_get_matches_from(&words)
+                            .err()
+                    })
+                    .flatten();
+                without_secrets(plain.unwrap_or(error)).exit()
+            });
         Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
     }
 
     /// Returns the command to run. The default is `serve`.
     pub fn into_command(self) -> Command {
-        self.command.unwrap_or(Command::Serve(Serve { config: None, settings: self.settings }))
+        self.command.unwrap_or(Command::Serve(Serve {
+            config: None,
+            settings: self.settings,
+        }))
     }
 }
 
 /// Hides a rejected value of an option that takes a password.
 fn without_secrets(mut error: clap::Error) -> clap::Error {
-    let option = error.get(ContextKind::InvalidArg).map(ToString::to_string).unwrap_or_default();
-    if ["PASSWORD", "CREDENTIALS"].iter().any(|value_name| option.contains(value_name)) {
-        error.insert(ContextKind::InvalidValue, ContextValue::String("***".into()));
+    let option = error
+        .get(ContextKind::InvalidArg)
+        .map(ToString::to_string)
+        .unwrap_or_default();
+    if ["PASSWORD", "CREDENTIALS"]
+        .iter()
+        .any(|value_name| option.contains(value_name))
+    {
+        error.insert(
+            ContextKind::InvalidValue,
+            ContextValue::String("***".into()),
+        );
     }
     error
 }
 
 fn without_environment(program: clap::Command) -> clap::Command {
-    program.mut_args(|argument| argument.env(None::<&'static str>)).mut_subcommands(without_environment)
+    program
+        .mut_args(|argument| argument.env(None::<&'static str>))
+        .mut_subcommands(without_environment)
 }
 
 /// The subcommands.
@@ -185,12 +213,17 @@ mod tests {
 
     #[test]
     fn the_default_command_is_serve() {
-        for (alone, spelled_out) in
-            [("falconer", "falconer serve"), ("falconer --client-port 7 --check", "falconer serve --client-port 7 --check")]
-        {
-            let (Command::Serve(one), Command::Serve(other)) =
-                (parse(alone).unwrap().into_command(), parse(spelled_out).unwrap().into_command())
-            else {
+        for (alone, spelled_out) in [
+            ("falconer", "falconer serve"),
+            (
+                "falconer --client-port 7 --check",
+                "falconer serve --client-port 7 --check",
+            ),
+        ] {
+            let (Command::Serve(one), Command::Serve(other)) = (
+                parse(alone).unwrap().into_command(),
+                parse(spelled_out).unwrap().into_command(),
+            ) else {
                 panic!("both command lines must parse as serve")
             };
             assert_eq!(one, other);
@@ -237,7 +270,11 @@ mod tests {
             "falconer serve --client-port 70000",
             "falconer ls / --timeout 0",
         ] {
-            assert_eq!(parse(bad).unwrap_err().exit_code(), Exit::Usage as i32, "{bad}");
+            assert_eq!(
+                parse(bad).unwrap_err().exit_code(),
+                Exit::Usage as i32,
+                "{bad}"
+            );
         }
     }
 }

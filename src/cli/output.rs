@@ -1,7 +1,8 @@
 //! Command output, as text or as one JSON object per line.
 //!
-//! All of a command's standard output passes through this module, which escapes control characters. Only node data and archives are
-//! written unchanged, and only to a pipe or a file. Times are always in UTC.
+//! All of a command's standard output passes through this module, which escapes control characters.
+//! Only node data and archives are written unchanged, and only to a pipe or a file. Times are
+//! always in UTC.
 
 use crate::Exit;
 use crate::error::CliError;
@@ -19,7 +20,8 @@ use std::io::{self, BufRead, BufWriter, IsTerminal, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Prints `text` and returns `exit`, or a failure if the write fails. A closed pipe, as with `head`, is not a failure.
+/// Prints `text` and returns `exit`, or a failure if the write fails. A closed pipe, as with
+/// `head`, is not a failure.
 pub fn print(text: impl AsRef<[u8]>, exit: Exit) -> Exit {
     let mut out = CommandOutput::new(false, false);
     match out.write_all(text.as_ref()).and_then(|()| out.flush()) {
@@ -31,8 +33,11 @@ pub fn print(text: impl AsRef<[u8]>, exit: Exit) -> Exit {
     }
 }
 
-/// The escape sequences that commands use for emphasis and colour: reset, bold, faint, red, green and yellow.
-const STYLES: [&str; 6] = ["\x1b[0m", "\x1b[1m", "\x1b[2m", "\x1b[31m", "\x1b[32m", "\x1b[33m"];
+/// The escape sequences that commands use for emphasis and colour: reset, bold, faint, red, green
+/// and yellow.
+const STYLES: [&str; 6] = [
+    "\x1b[0m", "\x1b[1m", "\x1b[2m", "\x1b[31m", "\x1b[32m", "\x1b[33m",
+];
 
 /// Escapes preformatted output for a terminal, keeping its newlines and [`STYLES`].
 fn escape_page(bytes: &[u8]) -> String {
@@ -40,7 +45,10 @@ fn escape_page(bytes: &[u8]) -> String {
     let (mut page, mut rest) = (String::new(), &*text);
     while let Some(at) = rest.find(['\n', '\x1b']) {
         let (plain, control) = rest.split_at(at);
-        let kept = STYLES.iter().chain(&["\n"]).find(|kept| control.starts_with(**kept));
+        let kept = STYLES
+            .iter()
+            .chain(&["\n"])
+            .find(|kept| control.starts_with(**kept));
         page += &Escaped(plain).to_string();
         page += &kept.map_or_else(|| Escaped(&control[..1]).to_string(), ToString::to_string);
         rest = &control[kept.map_or(1, |kept| kept.len())..];
@@ -58,8 +66,9 @@ pub(crate) struct OutputFormat {
 
 /// Buffered standard output and its format.
 ///
-/// Each `writeln!` produces exactly one line: newlines and other control characters in it are escaped. `write_all` is for binary data and
-/// for preformatted text, in which the caller must wrap every foreign string in [`Escaped`].
+/// Each `writeln!` produces exactly one line: newlines and other control characters in it are
+/// escaped. `write_all` is for binary data and for preformatted text, in which the caller must wrap
+/// every foreign string in [`Escaped`].
 pub(crate) struct CommandOutput {
     out: BufWriter<io::Stdout>,
     /// Print JSON instead of text.
@@ -76,13 +85,19 @@ pub(crate) struct CommandOutput {
 
 impl Write for CommandOutput {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let safe = if self.terminal { Cow::Owned(escape_page(bytes).into_bytes()) } else { Cow::Borrowed(bytes) };
+        let safe = if self.terminal {
+            Cow::Owned(escape_page(bytes).into_bytes())
+        } else {
+            Cow::Borrowed(bytes)
+        };
         self.write_unescaped(&safe).map(|()| bytes.len())
     }
 
     fn write_fmt(&mut self, text: fmt::Arguments<'_>) -> io::Result<()> {
         let text = text.to_string();
-        let (line, end) = text.strip_suffix('\n').map_or((&*text, ""), |line| (line, "\n"));
+        let (line, end) = text
+            .strip_suffix('\n')
+            .map_or((&*text, ""), |line| (line, "\n"));
         self.write_unescaped(format!("{}{end}", Escaped(line)).as_bytes())
     }
 
@@ -95,7 +110,14 @@ impl CommandOutput {
     pub(crate) fn new(json: bool, shell: bool) -> CommandOutput {
         let stdout = io::stdout();
         let terminal = stdout.is_terminal();
-        CommandOutput { out: BufWriter::with_capacity(64 << 10, stdout), json, terminal, shell, zkcli: false, stop: Arc::default() }
+        CommandOutput {
+            out: BufWriter::with_capacity(64 << 10, stdout),
+            json,
+            terminal,
+            shell,
+            zkcli: false,
+            stop: Arc::default(),
+        }
     }
 
     fn write_unescaped(&mut self, bytes: &[u8]) -> io::Result<()> {
@@ -107,7 +129,10 @@ impl CommandOutput {
 
     /// Writes text that consists of several lines.
     pub(crate) fn lines(&mut self, text: impl Display) -> Result<(), CliError> {
-        Ok(text.to_string().lines().try_for_each(|line| writeln!(self, "{line}"))?)
+        Ok(text
+            .to_string()
+            .lines()
+            .try_for_each(|line| writeln!(self, "{line}"))?)
     }
 
     /// Writes one line of JSON.
@@ -117,7 +142,11 @@ impl CommandOutput {
     }
 
     /// Writes `record` in JSON mode, otherwise `line`, and flushes.
-    pub(crate) fn result(&mut self, record: &impl Serialize, line: impl Display) -> Result<(), CliError> {
+    pub(crate) fn result(
+        &mut self,
+        record: &impl Serialize,
+        line: impl Display,
+    ) -> Result<(), CliError> {
         match self.json {
             true => self.record(record)?,
             false => writeln!(self, "{line}")?,
@@ -128,7 +157,10 @@ impl CommandOutput {
     /// Writes a path on its own line.
     pub(crate) fn path(&mut self, path: &str) -> Result<(), CliError> {
         if self.json {
-            return self.record(&NodeJson { path, ..NodeJson::default() });
+            return self.record(&NodeJson {
+                path,
+                ..NodeJson::default()
+            });
         }
         Ok(writeln!(self, "{path}")?)
     }
@@ -136,19 +168,31 @@ impl CommandOutput {
     /// Writes a `Stat` in zkCli's eleven-line format, or as JSON.
     pub(crate) fn stat(&mut self, path: &str, stat: &Stat) -> Result<(), CliError> {
         if self.json {
-            return self.record(&NodeJson { path, stat: Some(stat.into()), ..NodeJson::default() });
+            return self.record(&NodeJson {
+                path,
+                stat: Some(stat.into()),
+                ..NodeJson::default()
+            });
         }
         self.lines(stat_lines(stat))
     }
 
-    /// Writes node data unchanged. On a terminal, ends text with a newline and shows data with control characters in hex.
+    /// Writes node data unchanged. On a terminal, ends text with a newline and shows data with
+    /// control characters in hex.
     pub(crate) fn data(&mut self, data: &[u8]) -> Result<(), CliError> {
         if !self.terminal {
             return Ok(self.write_all(data)?);
         }
         match std::str::from_utf8(data) {
             Ok("") => Ok(writeln!(self)?),
-            Ok(text) if text.lines().flat_map(str::chars).all(|c| !c.is_control() || c == '\t') => self.lines(text),
+            Ok(text)
+                if text
+                    .lines()
+                    .flat_map(str::chars)
+                    .all(|c| !c.is_control() || c == '\t') =>
+            {
+                self.lines(text)
+            }
             _ => self.lines(hex_lines(data)),
         }
     }
@@ -162,13 +206,16 @@ impl CommandOutput {
         Ok(())
     }
 
-    /// Asks the user to confirm an irreversible operation. Without a terminal, fails with a hint to pass `--yes`.
+    /// Asks the user to confirm an irreversible operation. Without a terminal, fails with a hint to
+    /// pass `--yes`.
     pub(crate) fn confirm(&mut self, what: &str) -> Result<(), CliError> {
         if self.zkcli {
             return Ok(());
         }
         if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
-            return Err(CliError::Usage(format!("{what}: use --yes to confirm, or --dry-run to preview")));
+            return Err(CliError::Usage(format!(
+                "{what}: use --yes to confirm, or --dry-run to preview"
+            )));
         }
         self.flush()?;
         write!(io::stderr(), "{}. Continue? [y/N] ", escape_message(what))?;
@@ -210,7 +257,8 @@ impl<'a> NodeDataJson<'a> {
     }
 }
 
-/// JSON form of a `Stat`, with ZooKeeper's field names. Zxids and session ids are hex strings, as in the text output.
+/// JSON form of a `Stat`, with ZooKeeper's field names. Zxids and session ids are hex strings, as
+/// in the text output.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct StatRecord {
@@ -268,7 +316,16 @@ pub(crate) fn hex_lines(data: &[u8]) -> String {
     let mut lines = String::new();
     for (number, bytes) in data.chunks(16).enumerate() {
         let hex: Vec<String> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-        let text: String = bytes.iter().map(|&byte| if (b' '..=b'~').contains(&byte) { byte as char } else { '.' }).collect();
+        let text: String = bytes
+            .iter()
+            .map(|&byte| {
+                if (b' '..=b'~').contains(&byte) {
+                    byte as char
+                } else {
+                    '.'
+                }
+            })
+            .collect();
         lines += &format!("{:08x}  {:<47}  {text}\n", number * 16, hex.join(" "));
     }
     lines
@@ -294,21 +351,47 @@ mod tests {
 
     #[test]
     fn stats_as_text_and_as_json() {
-        let stat = Stat { czxid: 0x1f, ephemeral_owner: -1, num_children: 2, ..Stat::default() };
+        let stat = Stat {
+            czxid: 0x1f,
+            ephemeral_owner: -1,
+            num_children: 2,
+            ..Stat::default()
+        };
         let text = stat_lines(&stat);
-        assert!(text.starts_with("cZxid = 0x1f\nctime = Thu Jan 01 00:00:00 UTC 1970\nmZxid = 0x0\n"), "{text}");
-        assert!(text.ends_with("ephemeralOwner = 0xffffffffffffffff\ndataLength = 0\nnumChildren = 2\n"), "{text}");
-        let names: Vec<&str> = text.lines().filter_map(|line| line.split(" = ").next()).collect();
+        assert!(
+            text.starts_with("cZxid = 0x1f\nctime = Thu Jan 01 00:00:00 UTC 1970\nmZxid = 0x0\n"),
+            "{text}"
+        );
+        assert!(
+            text.ends_with(
+                "ephemeralOwner = 0xffffffffffffffff\ndataLength = 0\nnumChildren = 2\n"
+            ),
+            "{text}"
+        );
+        let names: Vec<&str> = text
+            .lines()
+            .filter_map(|line| line.split(" = ").next())
+            .collect();
         let json = serde_json::to_value(StatRecord::from(&stat)).unwrap();
         assert!(names.iter().all(|name| json.get(name).is_some()), "{json}");
     }
 
     #[test]
     fn data_is_text_or_base64() {
-        let line = |data| serde_json::to_string(&NodeJson { path: "/a", data: Some(NodeDataJson::of(data)), stat: None }).unwrap();
+        let line = |data| {
+            serde_json::to_string(&NodeJson {
+                path: "/a",
+                data: Some(NodeDataJson::of(data)),
+                stat: None,
+            })
+            .unwrap()
+        };
         assert_eq!(line(None), r#"{"path":"/a","data":null}"#);
         assert_eq!(line(Some(b"x\n")), r#"{"path":"/a","data":"x\n"}"#);
-        assert_eq!(line(Some(&[0xff, 0])), r#"{"path":"/a","data_base64":"/wA="}"#);
+        assert_eq!(
+            line(Some(&[0xff, 0])),
+            r#"{"path":"/a","data_base64":"/wA="}"#
+        );
     }
 
     #[test]
@@ -319,7 +402,10 @@ mod tests {
 
     #[test]
     fn hex_has_a_column_for_every_byte() {
-        assert_eq!(hex_lines(b"ab\0"), format!("00000000  {:<47}  ab.\n", "61 62 00"));
+        assert_eq!(
+            hex_lines(b"ab\0"),
+            format!("00000000  {:<47}  ab.\n", "61 62 00")
+        );
         assert_eq!(hex_lines(&[0; 17]).lines().count(), 2);
     }
 }

@@ -8,17 +8,42 @@ const GROUPS: [(&str, &[&str]); 6] = [
     (
         "Servers",
         &[
-            "serve", "ensemble", "status", "members", "top", "sessions", "doctor", "recover", "import", "export", "takeover", "mirror",
-            "certs", "tls",
+            "serve", "ensemble", "status", "members", "top", "sessions", "doctor", "recover",
+            "import", "export", "takeover", "mirror", "certs", "tls",
         ],
     ),
-    ("Backups and history", &["backup", "verify", "restore", "history", "diff", "inspect"]),
-    ("Reading nodes", &["ls", "tree", "find", "grep", "du", "count", "get", "stat", "watch"]),
-    ("Changing nodes", &["create", "set", "delete", "cp", "dump", "load"]),
-    ("Locks, elections and queues", &["lock", "elect", "member", "queue"]),
+    (
+        "Backups and history",
+        &["backup", "verify", "restore", "history", "diff", "inspect"],
+    ),
+    (
+        "Reading nodes",
+        &[
+            "ls", "tree", "find", "grep", "du", "count", "get", "stat", "watch",
+        ],
+    ),
+    (
+        "Changing nodes",
+        &["create", "set", "delete", "cp", "dump", "load"],
+    ),
+    (
+        "Locks, elections and queues",
+        &["lock", "elect", "member", "queue"],
+    ),
     (
         "ACLs, quotas and sessions",
-        &["getacl", "setacl", "digest", "setquota", "listquota", "delquota", "whoami", "sync", "ephemerals", "shell"],
+        &[
+            "getacl",
+            "setacl",
+            "digest",
+            "setquota",
+            "listquota",
+            "delquota",
+            "whoami",
+            "sync",
+            "ephemerals",
+            "shell",
+        ],
     ),
 ];
 
@@ -26,27 +51,44 @@ const GROUPS: [(&str, &[&str]); 6] = [
 pub(crate) fn definition() -> Command {
     let program = Arguments::command();
     let header = *program.get_styles().get_header();
-    let others = visible(&program).filter(|command| !GROUPS.iter().any(|(_, names)| names.contains(&command.get_name())));
+    let others = visible(&program).filter(|command| {
+        !GROUPS
+            .iter()
+            .any(|(_, names)| names.contains(&command.get_name()))
+    });
     let mut groups: Vec<(&str, Vec<&Command>)> = Vec::new();
     for (title, names) in GROUPS {
-        groups.push((title, names.iter().filter_map(|name| program.find_subcommand(name)).collect()));
+        groups.push((
+            title,
+            names
+                .iter()
+                .filter_map(|name| program.find_subcommand(name))
+                .collect(),
+        ));
     }
     groups.push(("More", others.collect()));
     let mut text = String::new();
     for (title, commands) in groups {
         text += &format!("{header}{title}:{header:#}\n");
         for command in commands {
-            let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+            let about = command
+                .get_about()
+                .map(ToString::to_string)
+                .unwrap_or_default();
             text += &format!("  {:<12}{about}\n", command.get_name());
         }
         text += "\n";
     }
     let usage = "{about-with-newline}\n{usage-heading} {usage}\n\nWithout a command: serve.\n\n";
-    program.help_template(format!("{usage}{text}{header}Options, most of them for serve:{header:#}\n{{options}}"))
+    program.help_template(format!(
+        "{usage}{text}{header}Options, most of them for serve:{header:#}\n{{options}}"
+    ))
 }
 
 fn visible(program: &Command) -> impl Iterator<Item = &Command> {
-    program.get_subcommands().filter(|command| !command.is_hide_set())
+    program
+        .get_subcommands()
+        .filter(|command| !command.is_hide_set())
 }
 
 #[cfg(test)]
@@ -57,9 +99,21 @@ mod tests {
     fn every_command_is_shown_and_fits_the_line() {
         definition().debug_assert();
         let program = Arguments::command();
-        assert!(GROUPS.iter().flat_map(|(_, names)| *names).all(|name| program.find_subcommand(name).is_some()));
+        assert!(
+            GROUPS
+                .iter()
+                .flat_map(|(_, names)| *names)
+                .all(|name| program.find_subcommand(name).is_some())
+        );
         let text = definition().term_width(80).render_help().to_string();
-        assert!(visible(&program).all(|command| text.contains(&format!("\n  {:<12}", command.get_name()))), "{text}");
-        assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
+        assert!(
+            visible(&program)
+                .all(|command| text.contains(&format!("\n  {:<12}", command.get_name()))),
+            "{text}"
+        );
+        assert!(
+            text.lines().all(|line| line.chars().count() <= 80),
+            "{text}"
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Files that hold user data: only their owner can read them, and an interrupted command does not leave them behind.
+//! Files that hold user data: only their owner can read them, and an interrupted command does not
+//! leave them behind.
 
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -15,9 +16,13 @@ use std::time::Duration;
 /// How long a service may take to stop by itself after a signal.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
-static REGISTRY: Mutex<Registry> = Mutex::new(Registry { unfinished: Vec::new(), handles_signals: false });
+static REGISTRY: Mutex<Registry> = Mutex::new(Registry {
+    unfinished: Vec::new(),
+    handles_signals: false,
+});
 
-/// The paths to remove when a signal ends the process. The signal thread holds the lock until the process has ended.
+/// The paths to remove when a signal ends the process. The signal thread holds the lock until the
+/// process has ended.
 struct Registry {
     unfinished: Vec<PathBuf>,
     handles_signals: bool,
@@ -41,24 +46,36 @@ pub(crate) fn directory() -> DirBuilder {
     builder
 }
 
-/// Creates a temporary file without a name, which disappears even if the process is killed. The path is valid while the file is open.
+/// Creates a temporary file without a name, which disappears even if the process is killed. The
+/// path is valid while the file is open.
 pub(crate) fn anonymous() -> io::Result<(File, PathBuf)> {
     let file = tempfile::tempfile()?;
     let path = format!("/proc/self/fd/{}", file.as_raw_fd()).into();
     Ok((file, path))
 }
 
-/// A file or directory that is removed when this value is dropped, and when SIGINT, SIGTERM or SIGHUP arrives.
+/// A file or directory that is removed when this value is dropped, and when SIGINT, SIGTERM or
+/// SIGHUP arrives.
 ///
-/// From the first use on, these signals end the process. A command that must outlive them calls [`stop_flag`] first.
+/// From the first use on, these signals end the process. A command that must outlive them calls
+/// [`stop_flag`] first.
 pub(crate) struct Unfinished(PathBuf);
 
 impl Unfinished {
     /// Calls `create`, which must create `path` or fail.
-    pub(crate) fn create<T>(path: PathBuf, create: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<(Unfinished, T)> {
+    pub(crate) fn create<T>(
+        path: PathBuf,
+        create: impl FnOnce(&Path) -> io::Result<T>,
+    ) -> io::Result<(Unfinished, T)> {
         let mut registry = registry();
         if !registry.handles_signals {
-            registry.on_signal(&[SIGHUP, SIGINT, SIGTERM].into_iter().filter(|signal| !is_ignored(*signal)).collect::<Vec<_>>(), None)?;
+            registry.on_signal(
+                &[SIGHUP, SIGINT, SIGTERM]
+                    .into_iter()
+                    .filter(|signal| !is_ignored(*signal))
+                    .collect::<Vec<_>>(),
+                None,
+            )?;
         }
         let created = create(&path)?;
         registry.unfinished.push(path.clone());
@@ -87,33 +104,43 @@ impl Drop for Unfinished {
     }
 }
 
-/// For a service: returns a flag that SIGINT and SIGTERM set. If the process is still running after [`STOP_TIMEOUT`], its unfinished
-/// files are removed and it exits with code 0.
+/// For a service: returns a flag that SIGINT and SIGTERM set. If the process is still running after
+/// [`STOP_TIMEOUT`], its unfinished files are removed and it exits with code 0.
 pub(crate) fn stop_flag() -> io::Result<Arc<AtomicBool>> {
     let stop = Arc::new(AtomicBool::new(false));
     let hangup = (!is_ignored(SIGHUP)).then_some(SIGHUP);
-    registry().on_signal(&[SIGINT, SIGTERM].into_iter().chain(hangup).collect::<Vec<_>>(), Some(stop.clone()))?;
+    registry().on_signal(
+        &[SIGINT, SIGTERM]
+            .into_iter()
+            .chain(hangup)
+            .collect::<Vec<_>>(),
+        Some(stop.clone()),
+    )?;
     Ok(stop)
 }
 
 impl Registry {
     fn on_signal(&mut self, signals: &[i32], stop: Option<Arc<AtomicBool>>) -> io::Result<()> {
         let mut signals = Signals::new(signals)?;
-        std::thread::Builder::new().name("cleanup".into()).spawn(move || {
-            let Some(signal) = signals.forever().next() else { return };
-            let stop = stop.filter(|_| signal != SIGHUP);
-            if let Some(stop) = &stop {
-                stop.store(true, Ordering::Relaxed);
-                std::thread::sleep(STOP_TIMEOUT);
-            }
-            let registry = registry();
-            registry.unfinished.iter().for_each(|path| remove(path));
-            if stop.is_none() {
-                // Returns only for a signal that it does not know.
-                let _ = emulate_default_handler(signal);
-            }
-            std::process::exit(0);
-        })?;
+        std::thread::Builder::new()
+            .name("cleanup".into())
+            .spawn(move || {
+                let Some(signal) = signals.forever().next() else {
+                    return;
+                };
+                let stop = stop.filter(|_| signal != SIGHUP);
+                if let Some(stop) = &stop {
+                    stop.store(true, Ordering::Relaxed);
+                    std::thread::sleep(STOP_TIMEOUT);
+                }
+                let registry = registry();
+                registry.unfinished.iter().for_each(|path| remove(path));
+                if stop.is_none() {
+                    // Returns only for a signal that it does not know.
+                    let _ = emulate_default_handler(signal);
+                }
+                std::process::exit(0);
+            })?;
         self.handles_signals = true;
         Ok(())
     }
@@ -127,6 +154,8 @@ fn remove(path: &Path) {
 /// Returns true if the process was started with `signal` ignored, as under `nohup`.
 fn is_ignored(signal: i32) -> bool {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    let mask = status
+        .lines()
+        .find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
     mask.is_some_and(|mask| mask >> (signal - 1) & 1 == 1)
 }

@@ -1,4 +1,5 @@
-//! Progress reporting and Ctrl-C handling for long operations. Progress goes to standard error if that is a terminal.
+//! Progress reporting and Ctrl-C handling for long operations. Progress goes to standard error if
+//! that is a terminal.
 
 use crate::error::CliError;
 use signal_hook::consts::SIGINT;
@@ -30,7 +31,16 @@ impl NodeProgress {
         // If registration fails, Ctrl-C just ends the process immediately.
         let signal = flag::register(SIGINT, stop.clone()).ok();
         let terminal = std::io::stderr().is_terminal();
-        NodeProgress { done_what, done: 0, total, terminal, shown: None, started: Instant::now(), stop, signal }
+        NodeProgress {
+            done_what,
+            done: 0,
+            total,
+            terminal,
+            shown: None,
+            started: Instant::now(),
+            stop,
+            signal,
+        }
     }
 
     /// Adds to the count of processed nodes. Fails if the user has pressed Ctrl-C.
@@ -42,9 +52,18 @@ impl NodeProgress {
         let since = self.shown.unwrap_or(self.started);
         if self.terminal && since.elapsed() >= SHOW_EVERY {
             self.shown = Some(Instant::now());
-            let of = if self.total > 0 { format!(" of {}", self.total) } else { String::new() };
+            let of = if self.total > 0 {
+                format!(" of {}", self.total)
+            } else {
+                String::new()
+            };
             // Progress output is best effort.
-            let _ = write!(std::io::stderr(), "\r{}{of} nodes {} ", self.done, self.done_what);
+            let _ = write!(
+                std::io::stderr(),
+                "\r{}{of} nodes {} ",
+                self.done,
+                self.done_what
+            );
         }
         Ok(())
     }
@@ -57,7 +76,11 @@ impl NodeProgress {
     pub(crate) fn stopped(&self, why: CliError) -> CliError {
         match self.done {
             0 => why,
-            nodes => CliError::Partly { why: Box::new(why), nodes, done: self.done_what },
+            nodes => CliError::Partly {
+                why: Box::new(why),
+                nodes,
+                done: self.done_what,
+            },
         }
     }
 }
@@ -86,7 +109,13 @@ impl ByteProgress {
     /// Progress is displayed only if `show` is true and standard error is a terminal.
     pub(crate) fn new(done_what: &'static str, show: bool) -> ByteProgress {
         let terminal = show && std::io::stderr().is_terminal();
-        ByteProgress { done_what, done: 0, terminal, shown: Instant::now(), has_shown: false }
+        ByteProgress {
+            done_what,
+            done: 0,
+            terminal,
+            shown: Instant::now(),
+            has_shown: false,
+        }
     }
 
     pub(crate) fn add(&mut self, bytes: u64) {
@@ -94,7 +123,12 @@ impl ByteProgress {
         if self.terminal && self.shown.elapsed() >= SHOW_EVERY {
             (self.shown, self.has_shown) = (Instant::now(), true);
             // Progress output is best effort.
-            let _ = write!(std::io::stderr(), "\r{} MiB {} ", self.done >> 20, self.done_what);
+            let _ = write!(
+                std::io::stderr(),
+                "\r{} MiB {} ",
+                self.done >> 20,
+                self.done_what
+            );
         }
     }
 }
@@ -117,6 +151,9 @@ mod tests {
         progress.add(256).unwrap();
         signal_hook::low_level::raise(SIGINT).unwrap();
         let why = progress.add(44).unwrap_err();
-        assert_eq!(progress.stopped(why).to_string(), "stopped by signal 2; 300 nodes were changed");
+        assert_eq!(
+            progress.stopped(why).to_string(),
+            "stopped by signal 2; 300 nodes were changed"
+        );
     }
 }

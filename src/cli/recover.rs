@@ -1,5 +1,6 @@
-//! `falconer recover`: inspects the data directory of a server that fails to start, and reports what corruption would lose. Can also create
-//! a new data directory from it (see `survivor`). Never modifies the directory.
+//! `falconer recover`: inspects the data directory of a server that fails to start, and reports
+//! what corruption would lose. Can also create a new data directory from it (see `survivor`). Never
+//! modifies the directory.
 
 use crate::output::print;
 use crate::{Exit, survivor};
@@ -23,14 +24,15 @@ pub struct Recover {
     /// Show what the directory contains and what would be lost.
     #[arg(long, required_unless_present = "from_this_server")]
     pub show: bool,
-    /// Create the data of a new ensemble in NEW_DIR from this server's data, and print the next steps. Use it only if a majority of the
-    /// servers is permanently lost. Acknowledged writes that this server does not have are lost.
+    /// Create the data of a new ensemble in NEW_DIR from this server's data, and print the next
+    /// steps. Use it only if a majority of the servers is permanently lost. Acknowledged writes
+    /// that this server does not have are lost.
     #[arg(long, value_name = "NEW_DIR", conflicts_with = "show")]
     pub from_this_server: Option<PathBuf>,
 }
 
-/// Prints to standard output. Exits with 0 if the directory is intact (or, with `--show`, empty) and with 3 if it is corrupt or
-/// incomplete.
+/// Prints to standard output. Exits with 0 if the directory is intact (or, with `--show`, empty)
+/// and with 3 if it is corrupt or incomplete.
 pub fn run(recover: &Recover) -> Exit {
     let log_dir = recover.log_dir.as_ref().unwrap_or(&recover.data_dir);
     let disk = match FileDisk::open_existing(&recover.data_dir, log_dir) {
@@ -45,14 +47,20 @@ pub fn run(recover: &Recover) -> Exit {
     if let Ok(Err(loss)) = &inspected
         && let Some(found) = loss.damage.inspect_as_old_copy(&disk)
     {
-        absent = Some(format!("the log lacks its files from {} on, as an old copy does", loss.damage.path));
+        absent = Some(format!(
+            "the log lacks its files from {} on, as an old copy does",
+            loss.damage.path
+        ));
         inspected = Ok(Ok(Box::new(found)));
     }
     let (mut text, exit) = match (inspected, &recover.from_this_server) {
         (Ok(Ok(found)), Some(new)) => match survivor::rebuild(&disk, &found, new) {
-            Ok(text) => {
-                (absent.map_or(String::new(), |absent| format!("Warning: {absent}. Any writes in them are lost.\n")) + &text, Exit::Clean)
-            }
+            Ok(text) => (
+                absent.map_or(String::new(), |absent| {
+                    format!("Warning: {absent}. Any writes in them are lost.\n")
+                }) + &text,
+                Exit::Clean,
+            ),
             Err(error) => {
                 stderr_line!("{error}");
                 return Exit::Failed;
@@ -61,19 +69,39 @@ pub fn run(recover: &Recover) -> Exit {
         (Ok(Ok(found)), None) => match (absent, found.lost_writes(&disk)) {
             (Some(absent), _) => {
                 let last = found.tail.zxid;
-                (format!("incomplete: {absent}. --from-this-server keeps the transactions up to zxid {last}"), Exit::Corrupt)
+                (
+                    format!(
+                        "incomplete: {absent}. --from-this-server keeps the transactions up to zxid {last}"
+                    ),
+                    Exit::Corrupt,
+                )
             }
             (None, Some(zxid)) => {
                 let last = found.tail.zxid;
-                (format!("incomplete: the log ends at zxid {last}, but this server has acknowledged writes up to {zxid}"), Exit::Corrupt)
+                (
+                    format!(
+                        "incomplete: the log ends at zxid {last}, but this server has acknowledged writes up to {zxid}"
+                    ),
+                    Exit::Corrupt,
+                )
             }
             (None, None) => (describe(&found), Exit::Clean),
         },
         (Ok(Err(loss)), _) => (loss.to_string(), Exit::Corrupt),
-        (Err(empty @ RecoveryError::Unformatted { .. }), _) => (empty.to_string(), if recover.show { Exit::Clean } else { Exit::Failed }),
+        (Err(empty @ RecoveryError::Unformatted { .. }), _) => (
+            empty.to_string(),
+            if recover.show {
+                Exit::Clean
+            } else {
+                Exit::Failed
+            },
+        ),
         (Err(error), _) => (error.to_string(), Exit::Corrupt),
     };
-    if exit == Exit::Corrupt && recover.log_dir.is_none() && !log_dir.join(segment::file_name(0)).exists() {
+    if exit == Exit::Corrupt
+        && recover.log_dir.is_none()
+        && !log_dir.join(segment::file_name(0)).exists()
+    {
         text += "\nIf the log is in a separate directory (dataLogDir), add --log-dir";
     }
     print(text + "\n", exit)
@@ -81,16 +109,25 @@ pub fn run(recover: &Recover) -> Exit {
 
 fn describe(found: &RecoveredLog) -> String {
     let snapshot = match &found.snapshot {
-        Some(pointer) => format!("the snapshot at zxid {} ({} bytes)", pointer.position.zxid, pointer.bytes),
+        Some(pointer) => format!(
+            "the snapshot at zxid {} ({} bytes)",
+            pointer.position.zxid, pointer.bytes
+        ),
         None => "no snapshot".to_string(),
     };
     let torn = match &found.cut {
         Some((file, offset)) => {
-            format!("\n{file}: torn write at byte {offset}; it was never acknowledged and will be truncated at the next start")
+            format!(
+                "\n{file}: torn write at byte {offset}; it was never acknowledged and will be truncated at the next start"
+            )
         }
         None => String::new(),
     };
     let missing =
         found.missing().map(|zxid| format!("\nother servers acknowledged transactions up to zxid {zxid}, which this server does not have"));
-    format!("intact: {snapshot} and the log up to zxid {}{torn}{}", found.tail.zxid, missing.unwrap_or_default())
+    format!(
+        "intact: {snapshot} and the log up to zxid {}{torn}{}",
+        found.tail.zxid,
+        missing.unwrap_or_default()
+    )
 }

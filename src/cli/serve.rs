@@ -4,14 +4,18 @@ use crate::table::aligned;
 use clap::Args;
 use falconer_core::log::superblock::{self, Superblock};
 use falconer_runtime::ThreadPlacement;
-use falconer_runtime::config::{self, Config, ConfigError, ConfigSources, FullConfig, LoadOptions, LoadedConfig, Password, SettingFlag};
+use falconer_runtime::config::{
+    self, Config, ConfigError, ConfigSources, FullConfig, LoadOptions, LoadedConfig, Password,
+    SettingFlag,
+};
 use falconer_runtime::os::files::ReadOnlyDisk;
 use std::path::{Path, PathBuf};
 
 /// Arguments of `falconer serve`.
 #[derive(Args, Debug, Default, PartialEq, Eq)]
 pub struct Serve {
-    /// Configuration file: TOML, a zoo.cfg, or ClickHouse Keeper's XML or YAML. Default: a standalone server on 127.0.0.1:2181 with data in ./falconer-data.
+    /// Configuration file: TOML, a zoo.cfg, or ClickHouse Keeper's XML or YAML. Default: a
+    /// standalone server on 127.0.0.1:2181 with data in ./falconer-data.
     pub config: Option<PathBuf>,
     #[command(flatten)]
     pub settings: ServeFlags,
@@ -38,23 +42,27 @@ pub struct ServeFlags {
     /// ID of this server, 0 to 65534.
     #[arg(long, value_name = "N")]
     pub id: Option<u16>,
-    /// Java system property or zoo.cfg key, such as -Dzookeeper.snapCount=50000. Also read from JVMFLAGS, SERVER_JVMFLAGS, KAFKA_OPTS and java.env.
+    /// Java system property or zoo.cfg key, such as -Dzookeeper.snapCount=50000. Also read from
+    /// JVMFLAGS, SERVER_JVMFLAGS, KAFKA_OPTS and java.env.
     #[arg(short = 'D', value_name = "KEY=VALUE")]
     pub properties: Vec<Password>,
-    /// Bootstrap a new ensemble once a majority is up. Use it only on the first start, with an empty data directory.
+    /// Bootstrap a new ensemble once a majority is up. Use it only on the first start, with an
+    /// empty data directory.
     #[arg(long)]
     pub new: bool,
-    /// Validate the configuration, print the effective settings and the placement of the threads, and exit.
+    /// Validate the configuration, print the effective settings and the placement of the threads,
+    /// and exit.
     #[arg(long)]
     pub check: bool,
-    /// Reject unknown keys and invalid values in a zoo.cfg, even where ZooKeeper tolerates them, and thread settings that cannot be honoured.
+    /// Reject unknown keys and invalid values in a zoo.cfg, even where ZooKeeper tolerates them,
+    /// and thread settings that cannot be honoured.
     #[arg(long)]
     pub strict: bool,
 }
 
 impl Serve {
-    /// Loads and validates the configuration that the server starts with. A server whose list has been shortened to itself, or omits it,
-    /// starts as a member while its data still names peers.
+    /// Loads and validates the configuration that the server starts with. A server whose list has
+    /// been shortened to itself, or omits it, starts as a member while its data still names peers.
     pub fn load(&self) -> Result<LoadedConfig, ConfigError> {
         self.load_full().map(LoadedConfig::from)
     }
@@ -62,55 +70,119 @@ impl Serve {
     /// Like [`Serve::load`], with all settings.
     #[doc(hidden)]
     pub fn load_full(&self) -> Result<FullConfig, ConfigError> {
-        let options = LoadOptions { properties: self.settings.properties.clone(), strict: self.settings.strict, has_peers: false };
-        let as_member = || config::load_full(&self.sources(), &LoadOptions { has_peers: true, ..options.clone() });
+        let options = LoadOptions {
+            properties: self.settings.properties.clone(),
+            strict: self.settings.strict,
+            has_peers: false,
+        };
+        let as_member = || {
+            config::load_full(
+                &self.sources(),
+                &LoadOptions {
+                    has_peers: true,
+                    ..options.clone()
+                },
+            )
+        };
         let mut loaded = match config::load_full(&self.sources(), &options) {
-            Ok(loaded) if loaded.config.ensemble.is_none() && has_seen_peers(&loaded.config.data.dir) => as_member()?,
+            Ok(loaded)
+                if loaded.config.ensemble.is_none() && has_seen_peers(&loaded.config.data.dir) =>
+            {
+                as_member()?
+            }
             Ok(loaded) => loaded,
-            Err(error) => as_member().ok().filter(|full| full.config.ensemble.is_some() && is_data_of_member(&full.config)).ok_or(error)?,
+            Err(error) => as_member()
+                .ok()
+                .filter(|full| full.config.ensemble.is_some() && is_data_of_member(&full.config))
+                .ok_or(error)?,
         };
         check_for_keeper_data(&loaded.config)?;
         let placement = ThreadPlacement::plan(&loaded.extra.machine(), &loaded.config);
-        loaded.warnings.extend(placement.check(self.settings.strict).map_err(ConfigError::Relation)?);
+        loaded.warnings.extend(
+            placement
+                .check(self.settings.strict)
+                .map_err(ConfigError::Relation)?,
+        );
         Ok(loaded)
     }
 
-    /// Returns the output of `--check`: the settings as TOML, then the placement of the threads on this machine as comments.
+    /// Returns the output of `--check`: the settings as TOML, then the placement of the threads on
+    /// this machine as comments.
     #[doc(hidden)]
     pub fn describe(FullConfig { config, extra, .. }: &FullConfig) -> String {
         let machine = extra.machine();
         let placement = ThreadPlacement::plan(&machine, config);
-        let lines =
-            [format!("This machine: {machine}"), format!("Threads: {placement}")].into_iter().chain(aligned(&placement.table(&machine)));
-        lines.fold(config.to_toml_with(Some(extra)) + "\n", |text, line| text + "# " + &line + "\n")
+        let lines = [
+            format!("This machine: {machine}"),
+            format!("Threads: {placement}"),
+        ]
+        .into_iter()
+        .chain(aligned(&placement.table(&machine)));
+        lines.fold(config.to_toml_with(Some(extra)) + "\n", |text, line| {
+            text + "# " + &line + "\n"
+        })
     }
 
     /// Returns the configuration sources: profile, file and flags.
     pub fn sources(&self) -> ConfigSources {
         let flags = [
-            ("--client-port", "client.port", self.settings.client_port.map(|n| n.to_string())),
+            (
+                "--client-port",
+                "client.port",
+                self.settings.client_port.map(|n| n.to_string()),
+            ),
             ("--data-dir", "data.dir", self.settings.data_dir.clone()),
-            ("--shards", "threads.shards", self.settings.shards.map(|n| n.to_string())),
-            ("--runtime", "threads.runtime", self.settings.runtime.clone()),
+            (
+                "--shards",
+                "threads.shards",
+                self.settings.shards.map(|n| n.to_string()),
+            ),
+            (
+                "--runtime",
+                "threads.runtime",
+                self.settings.runtime.clone(),
+            ),
             ("--id", "server.id", self.settings.id.map(|n| n.to_string())),
         ];
-        let flags = flags.into_iter().filter_map(|(name, key, value)| Some(SettingFlag { name, key, value: value? })).collect();
-        ConfigSources { profile: self.settings.profile.clone(), file: self.config.clone(), flags }
+        let flags = flags
+            .into_iter()
+            .filter_map(|(name, key, value)| {
+                Some(SettingFlag {
+                    name,
+                    key,
+                    value: value?,
+                })
+            })
+            .collect();
+        ConfigSources {
+            profile: self.settings.profile.clone(),
+            file: self.config.clone(),
+            flags,
+        }
     }
 
-    /// Returns the `import` command to suggest when the data directory holds ZooKeeper data. With several voters it asks for all their
-    /// directories, since one server may lack acknowledged writes.
+    /// Returns the `import` command to suggest when the data directory holds ZooKeeper data. With
+    /// several voters it asks for all their directories, since one server may lack acknowledged
+    /// writes.
     pub fn import_command(&self, config: &Config) -> String {
         let mut command = "falconer import".to_string();
         let words = [
-            ("", self.config.as_ref().map(|file| file.display().to_string())),
+            (
+                "",
+                self.config.as_ref().map(|file| file.display().to_string()),
+            ),
             ("--data-dir ", self.settings.data_dir.clone()),
             ("--id ", self.settings.id.map(|id| id.to_string())),
         ];
         for (flag, value) in words {
             command += &value.map_or(String::new(), |value| format!(" {flag}{value}"));
         }
-        let voters = config.ensemble.iter().flat_map(|ensemble| &ensemble.servers).filter(|server| !server.observer).count();
+        let voters = config
+            .ensemble
+            .iter()
+            .flat_map(|ensemble| &ensemble.servers)
+            .filter(|server| !server.observer)
+            .count();
         if voters > 1 {
             command += " --from DIR1 DIR2 DIR3, with copies of the data directories of all servers";
         }
@@ -118,12 +190,21 @@ impl Serve {
     }
 }
 
-/// Fails if the server would start empty beside Keeper's files. ClickHouse would take that for the loss of all its metadata.
+/// Fails if the server would start empty beside Keeper's files. ClickHouse would take that for the
+/// loss of all its metadata.
 fn check_for_keeper_data(Config { data, .. }: &Config) -> Result<(), ConfigError> {
     let is_new = || !data.dir.join(superblock::FILE_NAME).exists();
     // In Keeper's layout, the logs are beside the snapshots under one of several names.
-    let storage = data.dir.parent().filter(|_| data.dir.ends_with("snapshots"));
-    match [&*data.dir, &data.log_dir].into_iter().chain(storage).find_map(config::find_keeper_data).filter(|_| is_new()) {
+    let storage = data
+        .dir
+        .parent()
+        .filter(|_| data.dir.ends_with("snapshots"));
+    match [&*data.dir, &data.log_dir]
+        .into_iter()
+        .chain(storage)
+        .find_map(config::find_keeper_data)
+        .filter(|_| is_new())
+    {
         Some(file) => Err(ConfigError::Relation(format!(
             "{} is ClickHouse Keeper's data, which Falconer cannot read. Nothing was changed. Start Keeper again, give Falconer \
              other directories, and copy the tree with `falconer mirror --to-backup` and `falconer restore`",
@@ -135,7 +216,9 @@ fn check_for_keeper_data(Config { data, .. }: &Config) -> Result<(), ConfigError
 
 /// Whether the data directory belongs to this server id, and names peers.
 fn is_data_of_member(Config { data, server, .. }: &Config) -> bool {
-    let is_own = |superblock: &Superblock| superblock.has_seen_peers() && superblock.bound_id() == Some(server.id.into());
+    let is_own = |superblock: &Superblock| {
+        superblock.has_seen_peers() && superblock.bound_id() == Some(server.id.into())
+    };
     matches!(Superblock::read(&ReadOnlyDisk::new(&data.dir, &data.dir)), Ok(Some((superblock, _))) if is_own(&superblock))
 }
 
@@ -161,8 +244,15 @@ mod tests {
         let serve = Line::try_parse_from(line.split(' ')).unwrap().serve;
         assert!(serve.settings.check);
         let sources = serve.sources();
-        assert_eq!((sources.file, sources.profile), (Some("zoo.cfg".into()), Some("small".into())));
-        let flags: Vec<_> = sources.flags.iter().map(|f| (f.name, f.key, f.value.as_str())).collect();
+        assert_eq!(
+            (sources.file, sources.profile),
+            (Some("zoo.cfg".into()), Some("small".into()))
+        );
+        let flags: Vec<_> = sources
+            .flags
+            .iter()
+            .map(|f| (f.name, f.key, f.value.as_str()))
+            .collect();
         let want = [
             ("--client-port", "client.port", "2182"),
             ("--data-dir", "data.dir", "/d"),
@@ -178,11 +268,24 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("zoo.cfg");
         let command = |servers: &str| {
-            std::fs::write(&file, format!("dataDir={}\n{servers}", dir.path().display())).unwrap();
-            let serve = Serve { config: Some(file.clone()), settings: ServeFlags { id: Some(1), ..ServeFlags::default() } };
+            std::fs::write(
+                &file,
+                format!("dataDir={}\n{servers}", dir.path().display()),
+            )
+            .unwrap();
+            let serve = Serve {
+                config: Some(file.clone()),
+                settings: ServeFlags {
+                    id: Some(1),
+                    ..ServeFlags::default()
+                },
+            };
             serve.import_command(&serve.load().unwrap().config)
         };
         assert!(command("").ends_with("zoo.cfg --id 1"));
-        assert!(command("server.1=127.0.0.1:1:2\nserver.2=127.0.0.1:3:4\n").contains("--id 1 --from DIR1 DIR2 DIR3"));
+        assert!(
+            command("server.1=127.0.0.1:1:2\nserver.2=127.0.0.1:3:4\n")
+                .contains("--id 1 --from DIR1 DIR2 DIR3")
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! `falconer status`: prints a table of all servers of an ensemble, followed by the problems that `admin::findings` detects.
+//! `falconer status`: prints a table of all servers of an ensemble, followed by the problems that
+//! `admin::findings` detects.
 
 use crate::Exit;
 use crate::backup::startup_progress;
@@ -25,17 +26,24 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(3600);
 
 /// Show the status of all servers of an ensemble, and any problems.
 ///
-/// REQUESTS and LOG P99, the p99 latency of log writes, cover the last minute. The exit code is 1 if there is any problem other than
-/// mixed versions. With --json, the field `state` is "healthy", "warning" or "outage".
+/// REQUESTS and LOG P99, the p99 latency of log writes, cover the last minute. The exit code is 1
+/// if there is any problem other than mixed versions. With --json, the field `state` is "healthy",
+/// "warning" or "outage".
 #[derive(Args, Debug)]
 pub struct StatusCommand {
     /// One server is enough; the other members are discovered. Default: 127.0.0.1:2181.
-    #[arg(long, value_name = "HOST:PORT,...", env = "FALCONER_SERVER", hide_env_values = true)]
+    #[arg(
+        long,
+        value_name = "HOST:PORT,...",
+        env = "FALCONER_SERVER",
+        hide_env_values = true
+    )]
     server: Option<String>,
     /// Print the full status as JSON.
     #[arg(long)]
     json: bool,
-    /// Only check whether a server can be stopped now without losing the quorum, and exit with 1 if not. Default: the one in --server.
+    /// Only check whether a server can be stopped now without losing the quorum, and exit with 1 if
+    /// not. Default: the one in --server.
     #[arg(long, value_name = "ID", num_args = 0..=1, conflicts_with = "json")]
     can_stop: Option<Option<u16>>,
     /// Only check whether the servers in --server are ready, and exit with 1 if not.
@@ -48,7 +56,8 @@ pub struct StatusCommand {
     tls: TlsOptions,
 }
 
-/// Exits with 0 if there are no findings other than those of a rolling upgrade, and with 1 otherwise.
+/// Exits with 0 if there are no findings other than those of a rolling upgrade, and with 1
+/// otherwise.
 pub fn run(arguments: &StatusCommand) -> Exit {
     let (addresses, tls) = match arguments.tls.servers(arguments.server.as_deref()) {
         Ok(servers) => servers,
@@ -57,7 +66,10 @@ pub fn run(arguments: &StatusCommand) -> Exit {
             return error.exit();
         }
     };
-    let options = SurveyOptions { patience: arguments.timeout.unwrap_or(STATUS_TIMEOUT).min(TIMEOUT_MAX), tls };
+    let options = SurveyOptions {
+        patience: arguments.timeout.unwrap_or(STATUS_TIMEOUT).min(TIMEOUT_MAX),
+        tls,
+    };
     if let Some(id) = arguments.can_stop {
         return can_stop(id, &addresses, &options);
     }
@@ -66,18 +78,37 @@ pub fn run(arguments: &StatusCommand) -> Exit {
     }
     let mut found = survey::report(&addresses, &options);
     std::thread::scope(|scope| {
-        for seen in found.servers.iter_mut().filter(|seen| seen.status.is_none()) {
-            scope.spawn(|| seen.error = startup_progress(&seen.address, options.tls.as_ref(), options.patience).or(seen.error.take()));
+        for seen in found
+            .servers
+            .iter_mut()
+            .filter(|seen| seen.status.is_none())
+        {
+            scope.spawn(|| {
+                seen.error = startup_progress(&seen.address, options.tls.as_ref(), options.patience)
+                    .or(seen.error.take())
+            });
         }
     });
     let wrong = found.findings();
     let text = if arguments.json {
         let (state, verdict) = (state(&wrong).0, verdict(&found.servers, &wrong));
-        format!("{}\n", Escaped(json!({ "state": state, "verdict": verdict, "findings": wrong, "servers": found.servers_json() })))
+        format!(
+            "{}\n",
+            Escaped(
+                json!({ "state": state, "verdict": verdict, "findings": wrong, "servers": found.servers_json() })
+            )
+        )
     } else {
         page(&found, &wrong, std::io::stdout().is_terminal())
     };
-    print(text, if wrong.iter().all(Finding::is_part_of_upgrade) { Exit::Clean } else { Exit::Failed })
+    print(
+        text,
+        if wrong.iter().all(Finding::is_part_of_upgrade) {
+            Exit::Clean
+        } else {
+            Exit::Failed
+        },
+    )
 }
 
 fn can_stop(id: Option<u16>, addresses: &[String], options: &SurveyOptions) -> Exit {
@@ -85,9 +116,16 @@ fn can_stop(id: Option<u16>, addresses: &[String], options: &SurveyOptions) -> E
         (Some(id), _) => Ok(id),
         (None, [address]) => survey::status(address, options)
             .map(|status| status.id)
-            .map_err(|error| format!("{address} is not responding: {}.", survey::describe_error(&error))),
+            .map_err(|error| {
+                format!(
+                    "{address} is not responding: {}.",
+                    survey::describe_error(&error)
+                )
+            }),
         (None, _) => {
-            let error = CliError::Usage("--can-stop needs a server id if --server names several servers".into());
+            let error = CliError::Usage(
+                "--can-stop needs a server id if --server names several servers".into(),
+            );
             stderr_line!("{error}");
             return error.exit();
         }
@@ -109,10 +147,22 @@ fn ready(addresses: &[String], options: &SurveyOptions) -> Exit {
             Ok(status) if status.serving && status.mode != "read-only" => None,
             Ok(status) if status.obstacle.is_empty() => Some("not ready".into()),
             Ok(status) => Some(format!("not ready: {}", status.obstacle)),
-            Err(error) => Some(format!("not responding: {}", survey::describe_error(&error))),
+            Err(error) => Some(format!(
+                "not responding: {}",
+                survey::describe_error(&error)
+            )),
         };
-        exit = if problem.is_some() { Exit::Failed } else { exit };
-        writeln!(text, "{address} is {}.", Escaped(problem.as_deref().unwrap_or("ready"))).expect("a string");
+        exit = if problem.is_some() {
+            Exit::Failed
+        } else {
+            exit
+        };
+        writeln!(
+            text,
+            "{address} is {}.",
+            Escaped(problem.as_deref().unwrap_or("ready"))
+        )
+        .expect("a string");
     }
     print(text, exit)
 }
@@ -134,20 +184,53 @@ fn state(findings: &[Finding]) -> (&'static str, &'static str) {
 
 fn page(report: &EnsembleReport, wrong: &[Finding], colours: bool) -> String {
     let servers = &report.servers;
-    let paint = |style: &str, text: &str| if colours { format!("{style}{}{PLAIN}", Escaped(text)) } else { Escaped(text).to_string() };
-    let mut out = format!("{}\n", paint(&format!("{BOLD}{}", state(wrong).1), &verdict(servers, wrong)));
-    let leader = servers.iter().filter_map(|seen| seen.status.as_ref()).find(|status| status.leads() && status.leads_for_ms > 0);
+    let paint = |style: &str, text: &str| {
+        if colours {
+            format!("{style}{}{PLAIN}", Escaped(text))
+        } else {
+            Escaped(text).to_string()
+        }
+    };
+    let mut out = format!(
+        "{}\n",
+        paint(
+            &format!("{BOLD}{}", state(wrong).1),
+            &verdict(servers, wrong)
+        )
+    );
+    let leader = servers
+        .iter()
+        .filter_map(|seen| seen.status.as_ref())
+        .find(|status| status.leads() && status.leads_for_ms > 0);
     if let Some(leader) = leader {
-        let preferred = report.preferred_leader().map_or(String::new(), |note| format!("; {}", Escaped(note)));
-        writeln!(out, "Server {} has been the leader for {}, epoch {}{preferred}.", leader.id, span(leader.leads_for_ms), leader.epoch)
-            .expect("a string");
+        let preferred = report
+            .preferred_leader()
+            .map_or(String::new(), |note| format!("; {}", Escaped(note)));
+        writeln!(
+            out,
+            "Server {} has been the leader for {}, epoch {}{preferred}.",
+            leader.id,
+            span(leader.leads_for_ms),
+            leader.epoch
+        )
+        .expect("a string");
     }
     if let Some(status) = leader.or_else(|| servers.iter().find_map(|seen| seen.status.as_ref())) {
-        let ServerStatus { nodes, data_bytes, sessions, zxid, version, .. } = status;
+        let ServerStatus {
+            nodes,
+            data_bytes,
+            sessions,
+            zxid,
+            version,
+            ..
+        } = status;
         let (nodes, sessions) = (counted(*nodes, "node"), counted(*sessions, "session"));
         let sums = match is_from_srvr(status) {
             true => format!("{nodes}, zxid {zxid:#x}, version {version}"),
-            false => format!("{nodes} with {}, {sessions}, zxid {zxid:#x}, version {version}", bytes(*data_bytes)),
+            false => format!(
+                "{nodes} with {}, {sessions}, zxid {zxid:#x}, version {version}",
+                bytes(*data_bytes)
+            ),
         };
         writeln!(out, "{}", paint(FAINT, &sums)).expect("a string");
     }
@@ -166,23 +249,62 @@ fn page(report: &EnsembleReport, wrong: &[Finding], colours: bool) -> String {
         "CERTIFICATE",
         "UP FOR",
     ];
-    let lists_server_0 = servers.iter().filter_map(|seen| seen.status.as_ref()).any(|status| status.membership.starts_with("server.0="));
-    let rows = std::iter::once(head.map(str::to_owned))
-        .chain(servers.iter().map(|seen| row(seen, leader, report.priority(seen.id), lists_server_0)));
-    let has_certificate = servers.iter().filter_map(|seen| seen.status.as_ref()).any(|status| status.certificate.is_some());
+    let lists_server_0 = servers
+        .iter()
+        .filter_map(|seen| seen.status.as_ref())
+        .any(|status| status.membership.starts_with("server.0="));
+    let rows = std::iter::once(head.map(str::to_owned)).chain(
+        servers
+            .iter()
+            .map(|seen| row(seen, leader, report.priority(seen.id), lists_server_0)),
+    );
+    let has_certificate = servers
+        .iter()
+        .filter_map(|seen| seen.status.as_ref())
+        .any(|status| status.certificate.is_some());
     let is_shown = |column: usize| match head[column] {
         "CERTIFICATE" => has_certificate,
         "PRIORITY" => report.has_priorities(),
         _ => true,
     };
-    let shown = |row: [String; 12]| row.into_iter().enumerate().filter_map(|(column, cell)| is_shown(column).then_some(cell)).collect();
+    let shown = |row: [String; 12]| {
+        row.into_iter()
+            .enumerate()
+            .filter_map(|(column, cell)| is_shown(column).then_some(cell))
+            .collect()
+    };
     let rows: Vec<Vec<String>> = rows.map(shown).collect();
     for (number, line) in aligned(&rows).into_iter().enumerate() {
-        writeln!(out, "{}", if number == 0 { paint(FAINT, &line) } else { line }).expect("a string");
+        writeln!(
+            out,
+            "{}",
+            if number == 0 {
+                paint(FAINT, &line)
+            } else {
+                line
+            }
+        )
+        .expect("a string");
     }
-    for Finding { severity, what, advice } in wrong {
-        let colour = if *severity == Severity::Broken { RED } else { YELLOW };
-        write!(out, "\n{} {}\n  {}\n", paint(colour, "!"), Escaped(what), paint(FAINT, advice)).expect("a string");
+    for Finding {
+        severity,
+        what,
+        advice,
+    } in wrong
+    {
+        let colour = if *severity == Severity::Broken {
+            RED
+        } else {
+            YELLOW
+        };
+        write!(
+            out,
+            "\n{} {}\n  {}\n",
+            paint(colour, "!"),
+            Escaped(what),
+            paint(FAINT, advice)
+        )
+        .expect("a string");
     }
     out
 }
@@ -192,12 +314,30 @@ fn is_from_srvr(status: &ServerStatus) -> bool {
     status.id == 0 && status.now_ms == 0
 }
 
-fn row(seen: &SurveyedServer, leader: Option<&ServerStatus>, priority: Option<u32>, lists_server_0: bool) -> [String; 12] {
-    let id = if seen.id == 0 && !lists_server_0 { "-".into() } else { seen.id.to_string() };
+fn row(
+    seen: &SurveyedServer,
+    leader: Option<&ServerStatus>,
+    priority: Option<u32>,
+    lists_server_0: bool,
+) -> [String; 12] {
+    let id = if seen.id == 0 && !lists_server_0 {
+        "-".into()
+    } else {
+        seen.id.to_string()
+    };
     let none = || "-".to_owned();
     let Some(status) = &seen.status else {
         let mut row = [(); 12].map(|()| none());
-        (row[0], row[1], row[2]) = (id, seen.address.clone(), if seen.is_unknown() { "unknown" } else { "no answer" }.into());
+        (row[0], row[1], row[2]) = (
+            id,
+            seen.address.clone(),
+            if seen.is_unknown() {
+                "unknown"
+            } else {
+                "no answer"
+            }
+            .into(),
+        );
         return row;
     };
     let learner = leader.and_then(|leader| leader.learner(seen.id));
@@ -206,23 +346,53 @@ fn row(seen: &SurveyedServer, leader: Option<&ServerStatus>, priority: Option<u3
     [
         id,
         seen.address.clone(),
-        if status.serving { status.mode.clone() } else { "not serving".into() },
+        if status.serving {
+            status.mode.clone()
+        } else {
+            "not serving".into()
+        },
         priority.map_or_else(none, |priority| priority.to_string()),
         learner.map_or_else(none, behind),
         status.connections.to_string(),
-        if is_from_srvr(status) { none() } else { format!("{per_second:.0}/s") },
-        if recent.sync_p99_us > 0 { format!("{:.1} ms", recent.sync_p99_us as f64 / 1000.0) } else { none() },
+        if is_from_srvr(status) {
+            none()
+        } else {
+            format!("{per_second:.0}/s")
+        },
+        if recent.sync_p99_us > 0 {
+            format!("{:.1} ms", recent.sync_p99_us as f64 / 1000.0)
+        } else {
+            none()
+        },
         status.fullest_disk().map_or_else(none, free),
-        if status.memory.used_bytes > 0 { bytes(status.memory.used_bytes) } else { none() },
-        status.certificate.map_or_else(none, |certificate| counted(certificate.days_left, "day")),
-        if status.uptime_ms > 0 { span(status.uptime_ms) } else { none() },
+        if status.memory.used_bytes > 0 {
+            bytes(status.memory.used_bytes)
+        } else {
+            none()
+        },
+        status
+            .certificate
+            .map_or_else(none, |certificate| counted(certificate.days_left, "day")),
+        if status.uptime_ms > 0 {
+            span(status.uptime_ms)
+        } else {
+            none()
+        },
     ]
 }
 
 /// Formats the replication lag of a server.
 pub(crate) fn behind(learner: &LearnerStatus) -> String {
-    let lag = if learner.behind_txns > 0 { counted(learner.behind_txns, "txn") } else { "in sync".into() };
-    if let Some(relay) = decode_optional_id(learner.fed_by) { format!("{lag}, by {relay}") } else { lag }
+    let lag = if learner.behind_txns > 0 {
+        counted(learner.behind_txns, "txn")
+    } else {
+        "in sync".into()
+    };
+    if let Some(relay) = decode_optional_id(learner.fed_by) {
+        format!("{lag}, by {relay}")
+    } else {
+        lag
+    }
 }
 
 /// Formats the free space of a disk.
@@ -263,18 +433,45 @@ mod tests {
             sessions: 1,
             ..ServerStatus::default()
         };
-        let gone = SurveyedServer { id: 2, address: "zk2.example.com:2181".into(), status: None, error: Some("connection refused".into()) };
-        let servers = [SurveyedServer { id: 1, address: "zk1:2181".into(), status: Some(status), error: None }, gone];
-        let report = EnsembleReport { servers: servers.into(), ..EnsembleReport::default() };
+        let gone = SurveyedServer {
+            id: 2,
+            address: "zk2.example.com:2181".into(),
+            status: None,
+            error: Some("connection refused".into()),
+        };
+        let servers = [
+            SurveyedServer {
+                id: 1,
+                address: "zk1:2181".into(),
+                status: Some(status),
+                error: None,
+            },
+            gone,
+        ];
+        let report = EnsembleReport {
+            servers: servers.into(),
+            ..EnsembleReport::default()
+        };
         let text = page(&report, &report.findings(), false);
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines[1], "Server 1 has been the leader for 1 min, epoch 4.");
-        assert!(lines[2].starts_with("0 nodes with 0 KiB, 1 session, zxid 0x0"), "{text}");
+        assert!(
+            lines[2].starts_with("0 nodes with 0 KiB, 1 session, zxid 0x0"),
+            "{text}"
+        );
         let column = lines[4].find("ROLE").unwrap();
         assert_eq!(
             (&lines[5][column..column + 6], &lines[6][column..]),
-            ("leader", "no answer  -       -        -         -        -          -       -")
+            (
+                "leader",
+                "no answer  -       -        -         -        -          -       -"
+            )
         );
-        assert!(text.contains("! Server 2 (zk2.example.com:2181) is not responding: connection refused."), "{text}");
+        assert!(
+            text.contains(
+                "! Server 2 (zk2.example.com:2181) is not responding: connection refused."
+            ),
+            "{text}"
+        );
     }
 }

@@ -1,8 +1,9 @@
-//! Binary archive of a subtree. It uses the batch format of the log and of a backup's `.changes` files; each transaction creates one node
-//! and holds its data verbatim. Its field `parent_creates` holds the node's own sequence counter plus one, or 0 if that is unknown.
+//! Binary archive of a subtree. It uses the batch format of the log and of a backup's `.changes`
+//! files; each transaction creates one node and holds its data verbatim. Its field `parent_creates`
+//! holds the node's own sequence counter plus one, or 0 if that is unknown.
 //!
-//! Each batch is checksummed and includes the previous batch's checksum. Only the last batch is marked committed, so truncation is
-//! detected.
+//! Each batch is checksummed and includes the previous batch's checksum. Only the last batch is
+//! marked committed, so truncation is detected.
 
 use crate::batch_reader::read_batch;
 use crate::error::CliError;
@@ -30,24 +31,46 @@ pub(crate) struct ArchiveWriter {
 
 impl ArchiveWriter {
     pub(crate) fn new() -> ArchiveWriter {
-        let time_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64;
-        ArchiveWriter { builder: BatchBuilder::default(), chain: 0, zxid: Zxid::ZERO, time_ms }
+        let time_ms = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default()
+            .as_millis() as i64;
+        ArchiveWriter {
+            builder: BatchBuilder::default(),
+            chain: 0,
+            zxid: Zxid::ZERO,
+            time_ms,
+        }
     }
 
-    pub(crate) fn add(&mut self, entry: &SubtreeEntry, out: &mut impl Write) -> Result<(), CliError> {
+    pub(crate) fn add(
+        &mut self,
+        entry: &SubtreeEntry,
+        out: &mut impl Write,
+    ) -> Result<(), CliError> {
         let change = Change::Create {
             path: &entry.path,
             path_hash: hash(&entry.path),
             data: entry.data.as_deref(),
             acl: entry.acl.as_ref().map(|acl| acl.list().iter().collect()),
             owner: entry.owner.raw(),
-            parent_creates: entry.next_sequence.map_or(0, |counter| counter.saturating_add(1)),
+            parent_creates: entry
+                .next_sequence
+                .map_or(0, |counter| counter.saturating_add(1)),
             with_stat: false,
         };
-        let txn = Txn { zxid: self.zxid.next(), time_ms: self.time_ms, session: 0, origin: Origin::default(), op: Op::Change(change) };
+        let txn = Txn {
+            zxid: self.zxid.next(),
+            time_ms: self.time_ms,
+            session: 0,
+            origin: Origin::default(),
+            op: Op::Change(change),
+        };
         if self.builder.push(&txn).is_err() {
             self.close(Zxid::ZERO, out)?;
-            self.builder.push(&txn).map_err(|_| CliError::Failed(format!("{} is too large for an archive", entry.path)))?;
+            self.builder.push(&txn).map_err(|_| {
+                CliError::Failed(format!("{} is too large for an archive", entry.path))
+            })?;
         }
         self.zxid = txn.zxid;
         Ok(())
@@ -62,38 +85,76 @@ impl ArchiveWriter {
         if self.builder.is_empty() {
             return Ok(());
         }
-        let batch = self.builder.close(0, committed, self.chain, AlignedBuf::with_capacity(BATCH_BYTES_POOLED));
+        let batch = self.builder.close(
+            0,
+            committed,
+            self.chain,
+            AlignedBuf::with_capacity(BATCH_BYTES_POOLED),
+        );
         self.chain = batch.position().chain;
         Ok(out.write_all(batch.bytes())?)
     }
 }
 
-/// Calls `take` for each entry. Each batch is verified before its entries are passed on, but truncation is detected only at the end.
-pub(crate) fn read_archive(source: &mut impl Read, mut take: impl FnMut(SubtreeEntry)) -> Result<(), CliError> {
-    let damaged = |what: &dyn std::fmt::Display| CliError::Damaged(format!("the archive is corrupt: {what}"));
+/// Calls `take` for each entry. Each batch is verified before its entries are passed on, but
+/// truncation is detected only at the end.
+pub(crate) fn read_archive(
+    source: &mut impl Read,
+    mut take: impl FnMut(SubtreeEntry),
+) -> Result<(), CliError> {
+    let damaged =
+        |what: &dyn std::fmt::Display| CliError::Damaged(format!("the archive is corrupt: {what}"));
     let (mut at, mut is_whole) = (LogPosition::default(), false);
     while let Some(batch) = read_batch(source).map_err(|bad| damaged(&bad))? {
         if batch.header().prev_chain != at.chain {
             return Err(damaged(&"a batch is missing"));
         }
         for txn in batch.txns() {
-            take(entry(txn).ok_or_else(|| CliError::Failed("the archive was not written by `falconer dump`".into()))?);
+            take(entry(txn).ok_or_else(|| {
+                CliError::Failed("the archive was not written by `falconer dump`".into())
+            })?);
         }
         at = batch.position();
         is_whole = batch.header().committed == at.zxid;
     }
-    if is_whole { Ok(()) } else { Err(damaged(&"it is truncated")) }
+    if is_whole {
+        Ok(())
+    } else {
+        Err(damaged(&"it is truncated"))
+    }
 }
 
 fn entry(txn: &ArchivedTxn<'_>) -> Option<SubtreeEntry> {
-    let ArchivedOp::Change(ArchivedChange::Create { path, data, acl, owner, parent_creates, .. }) = &txn.op else { return None };
+    let ArchivedOp::Change(ArchivedChange::Create {
+        path,
+        data,
+        acl,
+        owner,
+        parent_creates,
+        ..
+    }) = &txn.op
+    else {
+        return None;
+    };
     let acl = acl.as_ref().map(|list| {
-        let entries: Vec<_> = list.iter().map(|entry| (entry.perms.to_native(), &*entry.scheme, &*entry.id)).collect();
+        let entries: Vec<_> = list
+            .iter()
+            .map(|entry| (entry.perms.to_native(), &*entry.scheme, &*entry.id))
+            .collect();
         EncodedAcl::write(&entries)
     });
     let data = data.as_ref().map(|data| data.to_vec());
-    let (owner, next_sequence) = (NodeOwner::of(owner.to_native()), parent_creates.to_native().checked_sub(1));
-    Some(SubtreeEntry { data, acl, owner, next_sequence, ..SubtreeEntry::at(path.to_string()) })
+    let (owner, next_sequence) = (
+        NodeOwner::of(owner.to_native()),
+        parent_creates.to_native().checked_sub(1),
+    );
+    Some(SubtreeEntry {
+        data,
+        acl,
+        owner,
+        next_sequence,
+        ..SubtreeEntry::at(path.to_string())
+    })
 }
 
 #[cfg(test)]
@@ -112,11 +173,16 @@ mod tests {
     fn archive(large: usize) -> Vec<u8> {
         let (mut writer, mut bytes) = (ArchiveWriter::new(), Vec::new());
         for line in LINES {
-            writer.add(&dump::parse(line.as_bytes()).unwrap()[0], &mut bytes).unwrap();
+            writer
+                .add(&dump::parse(line.as_bytes()).unwrap()[0], &mut bytes)
+                .unwrap();
         }
         for number in 0..large {
             let data = Some(vec![number as u8; BATCH_BYTES_POOLED]);
-            let entry = SubtreeEntry { data, ..SubtreeEntry::at(format!("/b/{number}")) };
+            let entry = SubtreeEntry {
+                data,
+                ..SubtreeEntry::at(format!("/b/{number}"))
+            };
             writer.add(&entry, &mut bytes).unwrap();
         }
         writer.finish(&mut bytes).unwrap();
@@ -145,8 +211,22 @@ mod tests {
             assert!(read(&whole[..at]).is_err(), "length {at}");
         }
         let parts = archive(3);
-        let first = read_batch(&mut parts.as_slice()).unwrap().unwrap().bytes().len();
-        assert!(read(&parts[..first]).unwrap_err().to_string().contains("it is truncated"));
-        assert!(read(&parts[first..]).unwrap_err().to_string().contains("a batch is missing"));
+        let first = read_batch(&mut parts.as_slice())
+            .unwrap()
+            .unwrap()
+            .bytes()
+            .len();
+        assert!(
+            read(&parts[..first])
+                .unwrap_err()
+                .to_string()
+                .contains("it is truncated")
+        );
+        assert!(
+            read(&parts[first..])
+                .unwrap_err()
+                .to_string()
+                .contains("a batch is missing")
+        );
     }
 }

@@ -1,10 +1,13 @@
-//! `falconer tls check`: diagnoses a TLS connection step by step and suggests remedies. It continues after a failed check, so that one
-//! run reports every problem that a client can observe.
+//! `falconer tls check`: diagnoses a TLS connection step by step and suggests remedies. It
+//! continues after a failed check, so that one run reports every problem that a client can observe.
 
 use crate::tls_options::{TlsOptions, host};
 use crate::{CliError, Exit};
 use clap::{Args, Subcommand};
-use falconer_auth::tls::{BadCertificate, CertificateSummary, HandshakeProbe, KeyStore, check_chain, is_ca, is_for, meaning};
+use falconer_auth::tls::{
+    BadCertificate, CertificateSummary, HandshakeProbe, KeyStore, check_chain, is_ca, is_for,
+    meaning,
+};
 use falconer_runtime::admin::date::date;
 use falconer_runtime::logging::stderr_line;
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -75,13 +78,32 @@ impl CheckReport<'_> {
         writeln!(self.out, "     {what}")
     }
 
-    /// Reports a certificate's validity period. `label` names the certificate, and `remedy` applies if it has expired.
-    fn record_validity(&mut self, summary: &CertificateSummary, now: i64, label: &str, remedy: &str) -> io::Result<()> {
+    /// Reports a certificate's validity period. `label` names the certificate, and `remedy` applies
+    /// if it has expired.
+    fn record_validity(
+        &mut self,
+        summary: &CertificateSummary,
+        now: i64,
+        label: &str,
+        remedy: &str,
+    ) -> io::Result<()> {
         let (first, last) = summary.valid_unix_s;
         match (last - now) / DAY_S {
-            _ if now < first => self.record(false, &format!("{label} is not valid before {}: check the clocks", date(first * 1000))),
-            _ if now > last => self.record(false, &format!("{label} was valid until {}: {remedy}", date(last * 1000))),
-            days if days < SOON_DAYS => self.record(true, &format!("{label} is valid, but only for {days} more days")),
+            _ if now < first => self.record(
+                false,
+                &format!(
+                    "{label} is not valid before {}: check the clocks",
+                    date(first * 1000)
+                ),
+            ),
+            _ if now > last => self.record(
+                false,
+                &format!("{label} was valid until {}: {remedy}", date(last * 1000)),
+            ),
+            days if days < SOON_DAYS => self.record(
+                true,
+                &format!("{label} is valid, but only for {days} more days"),
+            ),
             days => self.record(true, &format!("{label} is valid for {days} more days")),
         }
     }
@@ -100,7 +122,14 @@ impl TlsCheck {
         let (own, trusted) = self.tls.access()?.stores()?;
         let mut report = CheckReport { out, good: true };
         if let Err(error) = self.connect() {
-            report.record(false, &format!("cannot connect to {}: {}", self.server, self.explain_unreachable(&error)))?;
+            report.record(
+                false,
+                &format!(
+                    "cannot connect to {}: {}",
+                    self.server,
+                    self.explain_unreachable(&error)
+                ),
+            )?;
             return Ok(false);
         }
         report.record(true, &format!("connected to {}", self.server))?;
@@ -108,37 +137,74 @@ impl TlsCheck {
         for version in ["TLSv1.3", "TLSv1.2"] {
             attempts.push(self.attempt(version, own.as_ref())?);
         }
-        let versions: Vec<&str> =
-            attempts.iter().filter(|attempt| !attempt.seen.shown().is_empty()).map(|attempt| attempt.version).collect();
-        let best = attempts.iter().position(|attempt| !attempt.seen.shown().is_empty()).unwrap_or(0);
+        let versions: Vec<&str> = attempts
+            .iter()
+            .filter(|attempt| !attempt.seen.shown().is_empty())
+            .map(|attempt| attempt.version)
+            .collect();
+        let best = attempts
+            .iter()
+            .position(|attempt| !attempt.seen.shown().is_empty())
+            .unwrap_or(0);
         let HandshakeAttempt { seen, outcome, .. } = attempts.swap_remove(best);
         if versions.is_empty() {
-            let error = outcome.err().unwrap_or_else(|| ErrorKind::InvalidData.into());
+            let error = outcome
+                .err()
+                .unwrap_or_else(|| ErrorKind::InvalidData.into());
             report.record(false, &format!("no TLS: {}", self.explain_no_tls(&error)))?;
             return Ok(false);
         }
-        report.record(true, &format!("the server supports {}", versions.join(" and ")))?;
-        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs() as i64);
+        report.record(
+            true,
+            &format!("the server supports {}", versions.join(" and ")),
+        )?;
+        let now = SystemTime::now()
+            .duration_since(SystemTime::UNIX_EPOCH)
+            .map_or(0, |since| since.as_secs() as i64);
         self.check_certificate(seen.shown(), trusted.as_ref(), now, &mut report)?;
-        if let Some(summary) = seen.own().filter(|_| seen.was_asked()).and_then(CertificateSummary::of) {
-            report.note(&format!("client certificate: {}, issued by {}", summary.subject, summary.issuer))?;
+        if let Some(summary) = seen
+            .own()
+            .filter(|_| seen.was_asked())
+            .and_then(CertificateSummary::of)
+        {
+            report.note(&format!(
+                "client certificate: {}, issued by {}",
+                summary.subject, summary.issuer
+            ))?;
             report.record_validity(&summary, now, "your certificate", "get a new one")?;
         }
-        let refusal = outcome.and_then(|mut stream| check_session_survives(&mut stream)).err();
+        let refusal = outcome
+            .and_then(|mut stream| check_session_survives(&mut stream))
+            .err();
         // If the server requested no certificate, a plain disconnect is not a TLS failure.
-        let refusal = refusal.filter(|error| seen.was_asked() || error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>()));
+        let refusal = refusal.filter(|error| {
+            seen.was_asked()
+                || error
+                    .get_ref()
+                    .is_some_and(|inner| inner.is::<rustls::Error>())
+        });
         match (refusal, seen.was_asked(), seen.own().is_some()) {
-            (Some(_), true, false) => report.record(false, "the server requires a client certificate: pass --tls-cert")?,
+            (Some(_), true, false) => report.record(
+                false,
+                "the server requires a client certificate: pass --tls-cert",
+            )?,
             (Some(error), ..) => report.record(false, &describe_error(&error))?,
             (None, true, true) => report.record(true, "the server accepts your certificate")?,
-            (None, true, false) => report.record(true, "the server requests a client certificate but does not require one")?,
+            (None, true, false) => report.record(
+                true,
+                "the server requests a client certificate but does not require one",
+            )?,
             (None, false, _) => report.record(true, "the server requests no client certificate")?,
         }
         Ok(report.good)
     }
 
     fn connect(&self) -> io::Result<TcpStream> {
-        let address = self.server.to_socket_addrs()?.next().ok_or(ErrorKind::NotFound)?;
+        let address = self
+            .server
+            .to_socket_addrs()?
+            .next()
+            .ok_or(ErrorKind::NotFound)?;
         let stream = TcpStream::connect_timeout(&address, TIMEOUT)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
         stream.set_write_timeout(Some(TIMEOUT))?;
@@ -158,18 +224,31 @@ impl TlsCheck {
         }
     }
 
-    fn attempt(&self, version: &'static str, own: Option<&KeyStore>) -> Result<HandshakeAttempt, CliError> {
-        let (seen, config) = HandshakeProbe::new(version, own).map_err(|error| CliError::Usage(format!("--tls-cert {error}")))?;
+    fn attempt(
+        &self,
+        version: &'static str,
+        own: Option<&KeyStore>,
+    ) -> Result<HandshakeAttempt, CliError> {
+        let (seen, config) = HandshakeProbe::new(version, own)
+            .map_err(|error| CliError::Usage(format!("--tls-cert {error}")))?;
         let handshake = || {
-            let name = ServerName::try_from(host(&self.server).to_owned()).map_err(io::Error::other)?;
-            let mut stream = StreamOwned::new(ClientConnection::new(config, name).map_err(io::Error::other)?, self.connect()?);
+            let name =
+                ServerName::try_from(host(&self.server).to_owned()).map_err(io::Error::other)?;
+            let mut stream = StreamOwned::new(
+                ClientConnection::new(config, name).map_err(io::Error::other)?,
+                self.connect()?,
+            );
             while stream.conn.is_handshaking() {
                 stream.conn.complete_io(&mut stream.sock)?;
             }
             Ok(stream)
         };
         let outcome = handshake();
-        Ok(HandshakeAttempt { version, seen, outcome })
+        Ok(HandshakeAttempt {
+            version,
+            seen,
+            outcome,
+        })
     }
 
     /// Runs the checks that a client applies to the server's certificate.
@@ -180,23 +259,45 @@ impl TlsCheck {
         now: i64,
         report: &mut CheckReport<'_>,
     ) -> io::Result<()> {
-        let Some((own, summary)) = chain.first().and_then(|own| Some((own, CertificateSummary::of(own)?))) else {
+        let Some((own, summary)) = chain
+            .first()
+            .and_then(|own| Some((own, CertificateSummary::of(own)?)))
+        else {
             return report.record(false, "cannot parse the server's certificate: replace it");
         };
-        report.note(&format!("server certificate: {}, issued by {}", summary.subject, summary.issuer))?;
+        report.note(&format!(
+            "server certificate: {}, issued by {}",
+            summary.subject, summary.issuer
+        ))?;
         let host = host(&self.server);
         match (is_for(own, host), &summary.names[..]) {
-            (true, []) => report.record(true, &format!("the common name matches {host}; some clients also need a subjectAltName"))?,
+            (true, []) => report.record(
+                true,
+                &format!("the common name matches {host}; some clients also need a subjectAltName"),
+            )?,
             (true, _) => report.record(true, &format!("the certificate matches {host}"))?,
-            (false, []) => report.record(false, "the certificate has no subjectAltName: issue one with the server's host name")?,
+            (false, []) => report.record(
+                false,
+                "the certificate has no subjectAltName: issue one with the server's host name",
+            )?,
             (false, names) => {
                 let names = names.join(", ");
                 report.record(false, &format!("the certificate is for {names}, not {host}: use one of those, or add {host}"))?;
             }
         }
-        report.record_validity(&summary, now, "the certificate", "the server needs a new one")?;
+        report.record_validity(
+            &summary,
+            now,
+            "the certificate",
+            "the server needs a new one",
+        )?;
         let (first, last) = summary.valid_unix_s;
-        match trusted.map(|trusted| (check_chain(chain, trusted, now.clamp(first, last) as u64), trusted)) {
+        match trusted.map(|trusted| {
+            (
+                check_chain(chain, trusted, now.clamp(first, last) as u64),
+                trusted,
+            )
+        }) {
             None => report.note("the issuer was not verified: pass --tls-ca"),
             Some((Ok(()), _)) => report.record(true, "the certificate is trusted by --tls-ca"),
             Some((Err(bad), trusted)) => report.record(false, &explain_untrusted(bad, trusted)),
@@ -205,7 +306,9 @@ impl TlsCheck {
 
     /// Explains why the server sent no certificate, probing in plain text to identify the service.
     fn explain_no_tls(&self, error: &io::Error) -> String {
-        let refusal = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
+        let refusal = error
+            .get_ref()
+            .and_then(|inner| inner.downcast_ref::<rustls::Error>());
         if let Some(refusal @ rustls::Error::AlertReceived(_)) = refusal {
             return meaning(refusal);
         }
@@ -231,11 +334,15 @@ impl TlsCheck {
         let mut response = [0; 200];
         let count = stream.read(&mut response)?;
         let text = String::from_utf8_lossy(&response[..count]);
-        text.lines().next().map(|line| line.trim_end().to_owned()).ok_or_else(|| ErrorKind::UnexpectedEof.into())
+        text.lines()
+            .next()
+            .map(|line| line.trim_end().to_owned())
+            .ok_or_else(|| ErrorKind::UnexpectedEof.into())
     }
 }
 
-/// Checks that the session survives the handshake. In TLS 1.3, a client learns only afterwards that its certificate was rejected.
+/// Checks that the session survives the handshake. In TLS 1.3, a client learns only afterwards that
+/// its certificate was rejected.
 fn check_session_survives(stream: &mut StreamOwned<ClientConnection, TcpStream>) -> io::Result<()> {
     stream.write_all(b"ruok")?;
     stream.flush()?;
@@ -250,15 +357,29 @@ fn check_session_survives(stream: &mut StreamOwned<ClientConnection, TcpStream>)
 fn explain_untrusted(bad: BadCertificate, trusted: &KeyStore) -> String {
     match bad {
         BadCertificate::Foreign => {
-            let describe =
-                |der| Some(CertificateSummary::of(der)?.subject + if is_ca(der) { "" } else { " (not a CA: valid only for itself)" });
+            let describe = |der| {
+                Some(
+                    CertificateSummary::of(der)?.subject
+                        + if is_ca(der) {
+                            ""
+                        } else {
+                            " (not a CA: valid only for itself)"
+                        },
+                )
+            };
             let names: Vec<String> = trusted.trusted.iter().filter_map(describe).collect();
-            format!("the certificate was not issued by a CA in --tls-ca, which contains {}", names.join("; "))
+            format!(
+                "the certificate was not issued by a CA in --tls-ca, which contains {}",
+                names.join("; ")
+            )
         }
-        BadCertificate::Purpose => "the certificate's extendedKeyUsage lacks serverAuth: issue a server certificate".into(),
+        BadCertificate::Purpose => {
+            "the certificate's extendedKeyUsage lacks serverAuth: issue a server certificate".into()
+        }
         BadCertificate::Revoked => "the certificate was revoked: the server needs a new one".into(),
         BadCertificate::Expired => "an issuer's certificate has expired".into(),
-        _ => "the certificate is corrupt, or has an obsolete signature algorithm: issue it again".into(),
+        _ => "the certificate is corrupt, or has an obsolete signature algorithm: issue it again"
+            .into(),
     }
 }
 
@@ -269,7 +390,9 @@ fn describe_error(error: &io::Error) -> String {
             ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => {
                 "the server closed the connection: see its log".into()
             }
-            ErrorKind::WouldBlock => "the server did not respond; check that this is a TLS port".into(),
+            ErrorKind::WouldBlock => {
+                "the server did not respond; check that this is a TLS port".into()
+            }
             _ => error.to_string(),
         },
     }

@@ -1,6 +1,7 @@
 //! `falconer top`: a live view of the busiest clients of an ensemble.
 //!
-//! Falconer servers report samples of the last minute. For Apache ZooKeeper, rates are the differences between two `cons` responses.
+//! Falconer servers report samples of the last minute. For Apache ZooKeeper, rates are the
+//! differences between two `cons` responses.
 
 use crate::Exit;
 use crate::access::ClientSettings;
@@ -36,9 +37,15 @@ const KEY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Show the busiest clients, slowest requests and thread load, live.
 #[derive(Args, Debug)]
 pub struct TopArguments {
-    /// One server is enough; the other members are discovered. Uses the four-letter command `wtop` (Apache ZooKeeper: `cons`), or the
-    /// admin port if that command is not allowed. Default: 127.0.0.1:2181.
-    #[arg(long, value_name = "HOST:PORT,...", env = "FALCONER_SERVER", hide_env_values = true)]
+    /// One server is enough; the other members are discovered. Uses the four-letter command `wtop`
+    /// (Apache ZooKeeper: `cons`), or the admin port if that command is not allowed. Default:
+    /// 127.0.0.1:2181.
+    #[arg(
+        long,
+        value_name = "HOST:PORT,...",
+        env = "FALCONER_SERVER",
+        hide_env_values = true
+    )]
     server: Option<String>,
     /// Print one report as JSON and exit.
     #[arg(long)]
@@ -66,18 +73,33 @@ struct AdminTop {
 }
 
 pub fn run(arguments: &TopArguments) -> Exit {
-    let ((addresses, tls), access) =
-        match arguments.tls.servers(arguments.server.as_deref()).and_then(|servers| Ok((servers, arguments.tls.access()?))) {
-            Ok(servers) => servers,
-            Err(error) => {
-                stderr_line!("{error}");
-                return error.exit();
-            }
-        };
-    let mut poller = TopPoller::new(SurveyOptions { patience: STATUS_TIMEOUT, tls }, access);
+    let ((addresses, tls), access) = match arguments
+        .tls
+        .servers(arguments.server.as_deref())
+        .and_then(|servers| Ok((servers, arguments.tls.access()?)))
+    {
+        Ok(servers) => servers,
+        Err(error) => {
+            stderr_line!("{error}");
+            return error.exit();
+        }
+    };
+    let mut poller = TopPoller::new(
+        SurveyOptions {
+            patience: STATUS_TIMEOUT,
+            tls,
+        },
+        access,
+    );
     if arguments.json {
         let report = poller.poll_once(&addresses);
-        let exit = print(format!("{}\n", Escaped(serde_json::to_string(&report.load).expect("plain values"))), Exit::Clean);
+        let exit = print(
+            format!(
+                "{}\n",
+                Escaped(serde_json::to_string(&report.load).expect("plain values"))
+            ),
+            Exit::Clean,
+        );
         return report.warning.map_or(exit, |warning| fail(&warning));
     }
     if !std::io::stdout().is_terminal() {
@@ -115,7 +137,8 @@ fn fail(why: &str) -> Exit {
     Exit::Failed
 }
 
-/// Polls the servers. Keeps the per-connection request counts of Apache ZooKeeper from the previous poll.
+/// Polls the servers. Keeps the per-connection request counts of Apache ZooKeeper from the previous
+/// poll.
 struct TopPoller {
     options: SurveyOptions,
     /// For the admin port.
@@ -126,7 +149,12 @@ struct TopPoller {
 
 impl TopPoller {
     fn new(options: SurveyOptions, access: ClientSettings) -> TopPoller {
-        TopPoller { options, access, before: HashMap::new(), at: None }
+        TopPoller {
+            options,
+            access,
+            before: HashMap::new(),
+            at: None,
+        }
     }
 
     /// Polls for a single report. Apache ZooKeeper reports only totals, so it is polled twice.
@@ -144,15 +172,29 @@ impl TopPoller {
         let (mut all, mut warning, mut counted) = (LoadReport::default(), None, HashMap::new());
         let mut not_whitelisted = None;
         for seen in &servers {
-            let query = |word: [u8; 4]| four_letters(&seen.address, &word, Instant::now() + STATUS_TIMEOUT, &self.options);
+            let query = |word: [u8; 4]| {
+                four_letters(
+                    &seen.address,
+                    &word,
+                    Instant::now() + STATUS_TIMEOUT,
+                    &self.options,
+                )
+            };
             match (&seen.error, query(fourletter::TOP)) {
                 (Some(error), _) => warning = Some(format!("{}: {error}", seen.address)),
                 (None, Err(error)) => warning = Some(format!("{}: {error}", seen.address)),
                 (None, Ok(response)) => match serde_json::from_str::<LoadReport>(&response) {
                     Ok(load) => all.merge(load),
                     Err(_) if response.is_empty() => match query(*b"cons") {
-                        Ok(response) if response.contains("recved=") => counted.extend(connections(&response)),
-                        _ => warning = Some(format!("{}: allow `cons` in 4lw.commands.whitelist", seen.address)),
+                        Ok(response) if response.contains("recved=") => {
+                            counted.extend(connections(&response))
+                        }
+                        _ => {
+                            warning = Some(format!(
+                                "{}: allow `cons` in 4lw.commands.whitelist",
+                                seen.address
+                            ))
+                        }
                     },
                     Err(_) => not_whitelisted = Some(&seen.address),
                 },
@@ -162,35 +204,69 @@ impl TopPoller {
             match self.query_admin_port(addresses) {
                 Ok(AdminTop { load, silent }) => {
                     all = load;
-                    warning = silent.first().map(|member| format!("no response from a member: {member}")).or(warning);
+                    warning = silent
+                        .first()
+                        .map(|member| format!("no response from a member: {member}"))
+                        .or(warning);
                 }
-                Err(error) => warning = Some(format!("{address}: allow `wtop` in 4lw.commands.whitelist, or use the admin port: {error}")),
+                Err(error) => {
+                    warning = Some(format!(
+                        "{address}: allow `wtop` in 4lw.commands.whitelist, or use the admin port: {error}"
+                    ))
+                }
             }
         }
         all.top.merge(self.rates(counted));
         let responding = servers.iter().filter(|seen| seen.status.is_some()).count();
         let names: Vec<&str> = servers.iter().map(|seen| seen.address.as_str()).collect();
-        let when = if self.before.is_empty() { "over the last minute" } else { "now" };
-        TopReport { load: all, about: format!("{when}, {responding} of {} servers: {}", servers.len(), names.join(", ")), warning }
+        let when = if self.before.is_empty() {
+            "over the last minute"
+        } else {
+            "now"
+        };
+        TopReport {
+            load: all,
+            about: format!(
+                "{when}, {responding} of {} servers: {}",
+                servers.len(),
+                names.join(", ")
+            ),
+            warning,
+        }
     }
 
     fn query_admin_port(&self, addresses: &[String]) -> Result<AdminTop, CliError> {
-        AdminPort::default().open(Some(&addresses.join(",")), &self.access, ADMIN_TIMEOUT)?.get_json("/api/top")
+        AdminPort::default()
+            .open(Some(&addresses.join(",")), &self.access, ADMIN_TIMEOUT)?
+            .get_json("/api/top")
     }
 
     /// Computes request rates by address from the current and the previous counts.
     fn rates(&mut self, counted: HashMap<String, u64>) -> Top {
-        let since = self.at.replace(Instant::now()).map_or(0.0, |at| at.elapsed().as_secs_f64());
+        let since = self
+            .at
+            .replace(Instant::now())
+            .map_or(0.0, |at| at.elapsed().as_secs_f64());
         let mut addresses: HashMap<String, f64> = HashMap::new();
         for (connection, requests) in &counted {
             if let Some(before) = self.before.get(connection).filter(|_| since > 0.0) {
-                let address = connection.rsplit_once(':').map_or(connection.as_str(), |(address, _)| address);
-                *addresses.entry(address.to_owned()).or_default() += requests.saturating_sub(*before) as f64 / since;
+                let address = connection
+                    .rsplit_once(':')
+                    .map_or(connection.as_str(), |(address, _)| address);
+                *addresses.entry(address.to_owned()).or_default() +=
+                    requests.saturating_sub(*before) as f64 / since;
             }
         }
         self.before = counted;
-        let share = |(name, requests_per_s)| TopEntry { name, requests_per_s, ..TopEntry::default() };
-        Top { addresses: addresses.into_iter().map(share).collect(), ..Top::default() }
+        let share = |(name, requests_per_s)| TopEntry {
+            name,
+            requests_per_s,
+            ..TopEntry::default()
+        };
+        Top {
+            addresses: addresses.into_iter().map(share).collect(),
+            ..Top::default()
+        }
     }
 }
 
@@ -198,13 +274,27 @@ impl TopPoller {
 fn connections(response: &str) -> HashMap<String, u64> {
     let one = |line: &str| {
         let (address, rest) = line.trim().strip_prefix('/')?.split_once('[')?;
-        let requests = rest.split_once("recved=")?.1.split(',').next()?.parse().ok()?;
+        let requests = rest
+            .split_once("recved=")?
+            .1
+            .split(',')
+            .next()?
+            .parse()
+            .ok()?;
         Some((address.to_owned(), requests))
     };
     response.lines().filter_map(one).collect()
 }
 
-const GROUPS: [&str; 7] = ["Addresses", "Identities", "Paths", "Operations", "Sessions", "Slow", "Threads"];
+const GROUPS: [&str; 7] = [
+    "Addresses",
+    "Identities",
+    "Paths",
+    "Operations",
+    "Sessions",
+    "Slow",
+    "Threads",
+];
 
 /// Column headings for [`TopEntry::MEASURES`].
 const COLUMNS: [&str; TopEntry::MEASURES.len()] = ["requests/s", "KiB/s", "CPU %", "watches"];
@@ -223,7 +313,9 @@ impl TopScreen {
             KeyCode::Char('c') if key.modifiers.contains(KeyModifiers::CONTROL) => return false,
             KeyCode::Char('s') => self.measure = (self.measure + 1) % COLUMNS.len(),
             KeyCode::Tab | KeyCode::Right => self.group = (self.group + 1) % GROUPS.len(),
-            KeyCode::BackTab | KeyCode::Left => self.group = (self.group + GROUPS.len() - 1) % GROUPS.len(),
+            KeyCode::BackTab | KeyCode::Left => {
+                self.group = (self.group + GROUPS.len() - 1) % GROUPS.len()
+            }
             KeyCode::Char(digit @ '1'..='7') => self.group = digit as usize - '1' as usize,
             _ => {}
         }
@@ -240,15 +332,33 @@ impl TopScreen {
         ])
         .areas(frame.area());
         // `sum` would give -0 for an empty list.
-        let per_second = report.load.top.addresses.iter().fold(0.0, |sum, share| sum + share.requests_per_s);
-        let title =
-            vec![Span::from("falconer top  ").bold(), Span::from(format!("{per_second:.0} requests/s {}", Escaped(&report.about))).dim()];
+        let per_second = report
+            .load
+            .top
+            .addresses
+            .iter()
+            .fold(0.0, |sum, share| sum + share.requests_per_s);
+        let title = vec![
+            Span::from("falconer top  ").bold(),
+            Span::from(format!(
+                "{per_second:.0} requests/s {}",
+                Escaped(&report.about)
+            ))
+            .dim(),
+        ];
         frame.render_widget(Line::from(title), head);
         let tab = |(number, name): (usize, &&str)| {
-            let style = if number == self.group { Style::new().fg(Color::Yellow).add_modifier(Modifier::BOLD) } else { Style::new().dim() };
+            let style = if number == self.group {
+                Style::new().fg(Color::Yellow).add_modifier(Modifier::BOLD)
+            } else {
+                Style::new().dim()
+            };
             Span::styled(format!("{} {name}  ", number + 1), style)
         };
-        frame.render_widget(Line::from(GROUPS.iter().enumerate().map(tab).collect::<Vec<_>>()), tabs);
+        frame.render_widget(
+            Line::from(GROUPS.iter().enumerate().map(tab).collect::<Vec<_>>()),
+            tabs,
+        );
         let top = &report.load.top;
         match self.group {
             0 => frame.render_widget(self.shares(&top.addresses), body),
@@ -273,22 +383,43 @@ impl TopScreen {
         sorted.sort_by(|a, b| value(b).total_cmp(&value(a)));
         let total: f64 = shares.iter().map(value).sum();
         let row = |share: &'a TopEntry| {
-            let part = if total > 0.0 { value(share) / total } else { 0.0 };
-            let TopEntry { requests_per_s, bytes_per_s, cpu_percent, watches, .. } = share;
+            let part = if total > 0.0 {
+                value(share) / total
+            } else {
+                0.0
+            };
+            let TopEntry {
+                requests_per_s,
+                bytes_per_s,
+                cpu_percent,
+                watches,
+                ..
+            } = share;
             let cells = [
                 format!("{requests_per_s:>11.1}"),
                 format!("{:>11.1}", bytes_per_s / 1024.0),
                 format!("{cpu_percent:>11.2}"),
                 format!("{watches:>11}"),
             ];
-            Row::new(cells.into_iter().chain(["█".repeat((part * 20.0).round() as usize), Escaped(&share.name).to_string()]))
+            Row::new(cells.into_iter().chain([
+                "█".repeat((part * 20.0).round() as usize),
+                Escaped(&share.name).to_string(),
+            ]))
         };
         let heading = |(number, name): (usize, &&str)| {
             let mark = if number == self.measure { "▼" } else { "" };
             format!("{:>11}", format!("{mark}{name}"))
         };
-        let head = COLUMNS.iter().enumerate().map(heading).chain(["share".into(), "name".into()]);
-        let widths = [[Constraint::Length(11); COLUMNS.len()].as_slice(), &[Constraint::Length(20), Constraint::Min(20)]].concat();
+        let head = COLUMNS
+            .iter()
+            .enumerate()
+            .map(heading)
+            .chain(["share".into(), "name".into()]);
+        let widths = [
+            [Constraint::Length(11); COLUMNS.len()].as_slice(),
+            &[Constraint::Length(20), Constraint::Min(20)],
+        ]
+        .concat();
         Table::new(sorted.into_iter().map(row), widths).header(Row::new(head).dim())
     }
 }
@@ -298,23 +429,65 @@ fn threads(threads: &[ThreadStats]) -> Table<'_> {
     let mut sorted: Vec<&ThreadStats> = threads.iter().collect();
     sorted.sort_by(|a, b| b.percent().total_cmp(&a.percent()));
     let row = |thread: &ThreadStats| {
-        let ThreadStats { server, name, busy_percent, waiting_percent, .. } = thread;
+        let ThreadStats {
+            server,
+            name,
+            busy_percent,
+            waiting_percent,
+            ..
+        } = thread;
         let bar = "█".repeat((thread.percent() / 5.0).round() as usize);
-        Row::new([format!("{busy_percent:>8.1}"), format!("{waiting_percent:>10.1}"), bar, server.to_string(), Escaped(name).to_string()])
+        Row::new([
+            format!("{busy_percent:>8.1}"),
+            format!("{waiting_percent:>10.1}"),
+            bar,
+            server.to_string(),
+            Escaped(name).to_string(),
+        ])
     };
     let head = ["  busy %", "CPU wait %", "utilization", "server", "thread"];
-    Table::new(sorted.into_iter().map(row), [8, 10, 20, 6, 16].map(Constraint::Length)).header(Row::new(head).dim())
+    Table::new(
+        sorted.into_iter().map(row),
+        [8, 10, 20, 6, 16].map(Constraint::Length),
+    )
+    .header(Row::new(head).dim())
 }
 
 fn slowest(requests: &[Slow]) -> Table<'_> {
     let ms = |us: u64| format!("{:>8.1}", us as f64 / 1000.0);
     let row = |slow: &Slow| {
         let stages = slow.stages.unwrap_or_default();
-        let cells = [slow.us, stages.queue, stages.log, stages.quorum, stages.apply + stages.send].map(ms);
-        Row::new(cells.into_iter().chain([&slow.operation, &slow.address, &slow.path].map(|text| Escaped(text).to_string())))
+        let cells = [
+            slow.us,
+            stages.queue,
+            stages.log,
+            stages.quorum,
+            stages.apply + stages.send,
+        ]
+        .map(ms);
+        Row::new(cells.into_iter().chain(
+            [&slow.operation, &slow.address, &slow.path].map(|text| Escaped(text).to_string()),
+        ))
     };
-    let widths = [[Constraint::Length(8); 5].as_slice(), &[Constraint::Length(14), Constraint::Length(16), Constraint::Min(10)]].concat();
-    let head = [" took ms", "   queue", "     log", "  quorum", "response", "operation", "client", "path"];
+    let widths = [
+        [Constraint::Length(8); 5].as_slice(),
+        &[
+            Constraint::Length(14),
+            Constraint::Length(16),
+            Constraint::Min(10),
+        ],
+    ]
+    .concat();
+    let head = [
+        " took ms",
+        "   queue",
+        "     log",
+        "  quorum",
+        "response",
+        "operation",
+        "client",
+        "path",
+    ];
     Table::new(requests.iter().map(row), widths).header(Row::new(head).dim())
 }
 
@@ -333,11 +506,21 @@ mod tests {
                 " /10.0.0.7:4711[1](queued=0,recved={requests},sent=9,sid=0x1)\n /10.0.0.8:1[0](queued=0,recved=1,sent=0)\n\n"
             ))
         };
-        let mut poller = TopPoller::new(SurveyOptions { patience: STATUS_TIMEOUT, tls: None }, ClientSettings::default());
+        let mut poller = TopPoller::new(
+            SurveyOptions {
+                patience: STATUS_TIMEOUT,
+                tls: None,
+            },
+            ClientSettings::default(),
+        );
         assert_eq!(poller.rates(cons(5)).addresses.len(), 0);
         thread::sleep(Duration::from_millis(20));
         let top = poller.rates(cons(5000));
-        let busy = top.addresses.iter().find(|share| share.name == "10.0.0.7").unwrap();
+        let busy = top
+            .addresses
+            .iter()
+            .find(|share| share.name == "10.0.0.7")
+            .unwrap();
         assert!(busy.requests_per_s > 0.0 && top.addresses.len() == 2);
     }
 
@@ -353,7 +536,9 @@ mod tests {
                 requests += if word == *b"cons" { 100 } else { 0 };
                 let response = match &word {
                     b"srvr" => "Zookeeper version: 3.9.3\nMode: standalone\n".into(),
-                    b"cons" => format!(" /10.0.0.7:4711[1](queued=0,recved={requests},sent=9,sid=0x1)\n\n"),
+                    b"cons" => {
+                        format!(" /10.0.0.7:4711[1](queued=0,recved={requests},sent=9,sid=0x1)\n\n")
+                    }
                     _ => String::new(),
                 };
                 stream.write_all(response.as_bytes()).unwrap();
@@ -364,9 +549,21 @@ mod tests {
 
     #[test]
     fn a_single_report_polls_zookeeper_twice() {
-        let mut poller = TopPoller::new(SurveyOptions { patience: Duration::from_secs(5), tls: None }, ClientSettings::default());
+        let mut poller = TopPoller::new(
+            SurveyOptions {
+                patience: Duration::from_secs(5),
+                tls: None,
+            },
+            ClientSettings::default(),
+        );
         let report = poller.poll_once(&[zookeeper()]);
-        let busy: Vec<_> = report.load.top.addresses.iter().map(|share| (share.name.as_str(), share.requests_per_s > 10.0)).collect();
+        let busy: Vec<_> = report
+            .load
+            .top
+            .addresses
+            .iter()
+            .map(|share| (share.name.as_str(), share.requests_per_s > 10.0))
+            .collect();
         assert_eq!((busy, report.warning), (vec![("10.0.0.7", true)], None));
     }
 
@@ -374,7 +571,13 @@ mod tests {
     fn screen(view: &TopScreen, report: &TopReport) -> Vec<String> {
         let mut screen = Terminal::new(TestBackend::new(80, 10)).unwrap();
         screen.draw(|frame| view.draw(frame, report)).unwrap();
-        (0..10).map(|y| (0..80).map(|x| screen.backend().buffer()[(x, y)].symbol()).collect()).collect()
+        (0..10)
+            .map(|y| {
+                (0..80)
+                    .map(|x| screen.backend().buffer()[(x, y)].symbol())
+                    .collect()
+            })
+            .collect()
     }
 
     #[test]
@@ -386,14 +589,35 @@ mod tests {
             cpu_percent: requests_per_s,
             watches,
         };
-        let mut top = Top { addresses: vec![share("10.0.0.1", 1.0, 8)], ..Top::default() };
-        top.merge(Top { addresses: vec![share("10.0.0.2", 5.0, 9), share("10.0.0.1", 1.0, 8)], ..Top::default() });
-        let report = TopReport { load: LoadReport { top, threads: Vec::new() }, ..TopReport::default() };
+        let mut top = Top {
+            addresses: vec![share("10.0.0.1", 1.0, 8)],
+            ..Top::default()
+        };
+        top.merge(Top {
+            addresses: vec![share("10.0.0.2", 5.0, 9), share("10.0.0.1", 1.0, 8)],
+            ..Top::default()
+        });
+        let report = TopReport {
+            load: LoadReport {
+                top,
+                threads: Vec::new(),
+            },
+            ..TopReport::default()
+        };
         let mut view = TopScreen::default();
-        for (column, first) in [("▼requests/s", "10.0.0.2"), ("▼KiB/s", "10.0.0.1"), ("▼CPU %", "10.0.0.2"), ("▼watches", "10.0.0.1")]
-        {
+        for (column, first) in [
+            ("▼requests/s", "10.0.0.2"),
+            ("▼KiB/s", "10.0.0.1"),
+            ("▼CPU %", "10.0.0.2"),
+            ("▼watches", "10.0.0.1"),
+        ] {
             let rows = screen(&view, &report);
-            assert!(rows[3].contains(column) && rows[3].matches('▼').count() == 1 && rows[4].contains(first), "{rows:?}");
+            assert!(
+                rows[3].contains(column)
+                    && rows[3].matches('▼').count() == 1
+                    && rows[4].contains(first),
+                "{rows:?}"
+            );
             assert!(view.press(KeyCode::Char('s').into()));
         }
         assert!(!view.press(KeyCode::Char('q').into()));
@@ -401,12 +625,22 @@ mod tests {
 
     #[test]
     fn the_busiest_thread_comes_first() {
-        let json =
-            r#"{"threads": [{"server": 1, "name": "pipeline", "busy_percent": 5}, {"server": 2, "name": "shard-3", "busy_percent": 99}]}"#;
-        let (report, mut view) = (TopReport { load: serde_json::from_str(json).unwrap(), ..TopReport::default() }, TopScreen::default());
+        let json = r#"{"threads": [{"server": 1, "name": "pipeline", "busy_percent": 5}, {"server": 2, "name": "shard-3", "busy_percent": 99}]}"#;
+        let (report, mut view) = (
+            TopReport {
+                load: serde_json::from_str(json).unwrap(),
+                ..TopReport::default()
+            },
+            TopScreen::default(),
+        );
         view.press(KeyCode::Char('7').into());
         let rows = screen(&view, &report);
-        assert!(rows[1].contains("7 Threads") && rows[4].contains("99.0") && rows[4].contains("2      shard-3"), "{rows:?}");
+        assert!(
+            rows[1].contains("7 Threads")
+                && rows[4].contains("99.0")
+                && rows[4].contains("2      shard-3"),
+            "{rows:?}"
+        );
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! Depth-first traversal of a subtree, parents first and siblings sorted by name. Listings are prefetched, so that hundreds of nodes cost
-//! one round trip.
+//! Depth-first traversal of a subtree, parents first and siblings sorted by name. Listings are
+//! prefetched, so that hundreds of nodes cost one round trip.
 //!
 //! The walk does not read node data; use [`data_of`] to fetch it in batches.
 
@@ -65,8 +65,19 @@ pub(crate) struct SubtreeWalk {
 
 impl SubtreeWalk {
     pub(crate) fn from(root: &str) -> SubtreeWalk {
-        let first = QueuedNode { path: root.into(), depth: 0, last: true, listing: None };
-        SubtreeWalk { pending: vec![WalkTask::Enter(first)], depth_max: usize::MAX, without: Vec::new(), unreadable: 0, with_types: false }
+        let first = QueuedNode {
+            path: root.into(),
+            depth: 0,
+            last: true,
+            listing: None,
+        };
+        SubtreeWalk {
+            pending: vec![WalkTask::Enter(first)],
+            depth_max: usize::MAX,
+            without: Vec::new(),
+            unreadable: 0,
+            with_types: false,
+        }
     }
 
     /// Skips the `/zookeeper` subtree.
@@ -80,7 +91,8 @@ impl SubtreeWalk {
         self
     }
 
-    /// If `enabled`, each `Stat` identifies containers and TTL nodes. The server must support [`typed_stat`].
+    /// If `enabled`, each `Stat` identifies containers and TTL nodes. The server must support
+    /// [`typed_stat`].
     pub(crate) fn with_types(mut self, enabled: bool) -> SubtreeWalk {
         self.with_types = enabled;
         self
@@ -92,8 +104,9 @@ impl SubtreeWalk {
         self
     }
 
-    /// Returns the next step, or `None` at the end. Nodes deleted during the walk are skipped, except for the root. Unreadable nodes are
-    /// reported on standard error, and the walk then ends with an error.
+    /// Returns the next step, or `None` at the end. Nodes deleted during the walk are skipped,
+    /// except for the root. Unreadable nodes are reported on standard error, and the walk then ends
+    /// with an error.
     pub(crate) fn next(&mut self, to: &mut ClientConnection) -> Result<Option<WalkStep>, CliError> {
         loop {
             match self.pending.last() {
@@ -104,12 +117,22 @@ impl SubtreeWalk {
             }
             match self.pending.pop().expect("the stack is not empty") {
                 WalkTask::Leave(path) => return Ok(Some(WalkStep::Left(path))),
-                WalkTask::Enter(QueuedNode { path, depth, last, listing: Some(WalkListing::Here(names, stat)) }) => {
+                WalkTask::Enter(QueuedNode {
+                    path,
+                    depth,
+                    last,
+                    listing: Some(WalkListing::Here(names, stat)),
+                }) => {
                     self.pending.push(WalkTask::Leave(path.clone()));
                     if depth < self.depth_max {
                         self.push_children(to, &path, depth + 1, names);
                     }
-                    return Ok(Some(WalkStep::Node(WalkedNode { path, depth, last, stat })));
+                    return Ok(Some(WalkStep::Node(WalkedNode {
+                        path,
+                        depth,
+                        last,
+                        stat,
+                    })));
                 }
                 WalkTask::Enter(_) => {}
             }
@@ -117,7 +140,11 @@ impl SubtreeWalk {
     }
 
     /// Returns up to `count` nodes, or an empty vector at the end.
-    pub(crate) fn next_nodes(&mut self, to: &mut ClientConnection, count: usize) -> Result<Vec<WalkedNode>, CliError> {
+    pub(crate) fn next_nodes(
+        &mut self,
+        to: &mut ClientConnection,
+        count: usize,
+    ) -> Result<Vec<WalkedNode>, CliError> {
         let mut nodes = Vec::new();
         while nodes.len() < count {
             match self.next(to) {
@@ -133,7 +160,11 @@ impl SubtreeWalk {
     }
 
     /// Prints the remaining paths, one per line.
-    pub(crate) fn print(mut self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
+    pub(crate) fn print(
+        mut self,
+        to: &mut ClientConnection,
+        out: &mut CommandOutput,
+    ) -> Result<(), CliError> {
         while let Some(step) = self.next(to)? {
             if let WalkStep::Node(node) = step {
                 out.path(&node.path)?;
@@ -142,12 +173,23 @@ impl SubtreeWalk {
         Ok(())
     }
 
-    fn push_children(&mut self, to: &ClientConnection, parent: &str, depth: usize, names: Vec<String>) {
+    fn push_children(
+        &mut self,
+        to: &ClientConnection,
+        parent: &str,
+        depth: usize,
+        names: Vec<String>,
+    ) {
         let mut last = true;
         for name in names.into_iter().rev() {
             let path = path::child(parent, &name);
             if !self.without.contains(&to.full_path(&path)) {
-                self.pending.push(WalkTask::Enter(QueuedNode { path, depth, last, listing: None }));
+                self.pending.push(WalkTask::Enter(QueuedNode {
+                    path,
+                    depth,
+                    last,
+                    listing: None,
+                }));
                 last = false;
             }
         }
@@ -155,20 +197,46 @@ impl SubtreeWalk {
 
     /// Prefetches the listings of the next [`WINDOW`] nodes that have none yet.
     fn prefetch(&mut self, to: &mut ClientConnection) -> Result<(), CliError> {
-        let next = self.pending.iter_mut().rev().filter_map(|pending| match pending {
-            WalkTask::Enter(ahead) if ahead.listing.is_none() => Some(ahead),
-            _ => None,
-        });
+        let next = self
+            .pending
+            .iter_mut()
+            .rev()
+            .filter_map(|pending| match pending {
+                WalkTask::Enter(ahead) if ahead.listing.is_none() => Some(ahead),
+                _ => None,
+            });
         let mut next: Vec<&mut QueuedNode> = next.take(WINDOW).collect();
-        let requests: Vec<Request<'_>> =
-            next.iter().map(|ahead| Request::GetChildren2 { path: to.full_path(&ahead.path).into(), watch: false }).collect();
+        let requests: Vec<Request<'_>> = next
+            .iter()
+            .map(|ahead| Request::GetChildren2 {
+                path: to.full_path(&ahead.path).into(),
+                watch: false,
+            })
+            .collect();
         let listings = to.call_all(&requests)?;
-        let typed: Vec<_> = next.iter().filter(|_| self.with_types).map(|ahead| typed_stat(to.full_path(&ahead.path))).collect();
-        let mut typed = if typed.is_empty() { Vec::new() } else { to.call_all(&typed)? }.into_iter();
+        let typed: Vec<_> = next
+            .iter()
+            .filter(|_| self.with_types)
+            .map(|ahead| typed_stat(to.full_path(&ahead.path)))
+            .collect();
+        let mut typed = if typed.is_empty() {
+            Vec::new()
+        } else {
+            to.call_all(&typed)?
+        }
+        .into_iter();
         for (ahead, answer) in next.iter_mut().zip(listings) {
-            let typed = typed.next().map(|typed| typed.checked(&ahead.path)).transpose();
-            let (answer, typed) = match answer.checked(&ahead.path).and_then(|answer| Ok((answer, typed?))) {
-                Err(error) if ahead.depth > 0 && (error.is(Code::NO_NODE) || error.is(Code::NO_AUTH)) => {
+            let typed = typed
+                .next()
+                .map(|typed| typed.checked(&ahead.path))
+                .transpose();
+            let (answer, typed) = match answer
+                .checked(&ahead.path)
+                .and_then(|answer| Ok((answer, typed?)))
+            {
+                Err(error)
+                    if ahead.depth > 0 && (error.is(Code::NO_NODE) || error.is(Code::NO_AUTH)) =>
+                {
                     if error.is(Code::NO_AUTH) {
                         stderr_line!("{error}");
                         self.unreadable += 1;
@@ -179,7 +247,9 @@ impl SubtreeWalk {
                 answer => answer?,
             };
             let (names, mut stat) = answer.reply().children_and_stat()?;
-            if let Some(Response::Stat(typed)) = typed.as_ref().map(OwnedReply::response).transpose()? {
+            if let Some(Response::Stat(typed)) =
+                typed.as_ref().map(OwnedReply::response).transpose()?
+            {
                 stat.ephemeral_owner = typed.ephemeral_owner;
             }
             let mut names: Vec<String> = names.into_iter().map(Into::into).collect();
@@ -192,7 +262,9 @@ impl SubtreeWalk {
 
 /// Builds the request for a `Stat` that identifies containers and TTL nodes.
 pub(crate) fn typed_stat(full_path: String) -> Request<'static> {
-    Request::Extension(ExtensionRequest::TypedStat { path: full_path.into() })
+    Request::Extension(ExtensionRequest::TypedStat {
+        path: full_path.into(),
+    })
 }
 
 /// Counts `root` and its descendants, excluding the `/zookeeper` subtree.
@@ -200,21 +272,33 @@ pub(crate) fn count(to: &mut ClientConnection, root: &str) -> Result<u64, CliErr
     let full = to.full_path(root);
     let mut nodes = |full: &str| {
         let answer = to.call(&Request::GetAllChildrenNumber { path: full.into() }, root)?;
-        let Response::Number(below) = answer.response()? else { unreachable!("the reply to getAllChildrenNumber") };
+        let Response::Number(below) = answer.response()? else {
+            unreachable!("the reply to getAllChildrenNumber")
+        };
         Ok::<u64, CliError>(below as u64 + 1)
     };
-    Ok(nodes(&full)? - if full == path::ROOT { nodes(SYSTEM)? } else { 0 })
+    Ok(nodes(&full)?
+        - if full == path::ROOT {
+            nodes(SYSTEM)?
+        } else {
+            0
+        })
 }
 
-/// Calls `each` with every node and its getData reply. Skips nodes that have been deleted. An unreadable node is an error, which is
-/// returned after the other nodes have been processed.
+/// Calls `each` with every node and its getData reply. Skips nodes that have been deleted. An
+/// unreadable node is an error, which is returned after the other nodes have been processed.
 pub(crate) fn data_of(
     to: &mut ClientConnection,
     nodes: &[WalkedNode],
     mut each: impl FnMut(&WalkedNode, ClientReply<'_>) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
-    let requests: Vec<Request<'_>> =
-        nodes.iter().map(|node| Request::GetData { path: to.full_path(&node.path).into(), watch: false }).collect();
+    let requests: Vec<Request<'_>> = nodes
+        .iter()
+        .map(|node| Request::GetData {
+            path: to.full_path(&node.path).into(),
+            watch: false,
+        })
+        .collect();
     let mut unreadable = 0;
     for (node, answer) in nodes.iter().zip(to.call_all(&requests)?) {
         match answer.checked(&node.path) {
@@ -226,5 +310,9 @@ pub(crate) fn data_of(
             answer => each(node, answer?.reply())?,
         }
     }
-    if unreadable > 0 { Err(CliError::Unreadable(unreadable)) } else { Ok(()) }
+    if unreadable > 0 {
+        Err(CliError::Unreadable(unreadable))
+    } else {
+        Ok(())
+    }
 }

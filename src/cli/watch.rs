@@ -25,7 +25,11 @@ struct WatchEventJson<'a> {
 }
 
 /// Prints one event on one line.
-pub(crate) fn print(event: &'static str, path: &str, out: &mut CommandOutput) -> Result<(), CliError> {
+pub(crate) fn print(
+    event: &'static str,
+    path: &str,
+    out: &mut CommandOutput,
+) -> Result<(), CliError> {
     match out.json {
         true => out.record(&WatchEventJson { event, path })?,
         false => writeln!(out, "{event} {path}")?,
@@ -34,7 +38,8 @@ pub(crate) fn print(event: &'static str, path: &str, out: &mut CommandOutput) ->
     Ok(out.flush()?)
 }
 
-/// Waits for a one-shot watch to fire and prints the event. Returns immediately in the shell, which prints events asynchronously.
+/// Waits for a one-shot watch to fire and prints the event. Returns immediately in the shell, which
+/// prints events asynchronously.
 pub(crate) fn wait(to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
     if out.shell {
         return Ok(());

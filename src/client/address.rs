@@ -2,7 +2,10 @@
 
 /// Returns the host of `HOST:PORT`.
 pub fn host(server: &str) -> &str {
-    let host = server.rsplit_once(':').filter(|(host, _)| !host.contains(':') || host.ends_with(']')).map_or(server, |(host, _)| host);
+    let host = server
+        .rsplit_once(':')
+        .filter(|(host, _)| !host.contains(':') || host.ends_with(']'))
+        .map_or(server, |(host, _)| host);
     host.trim_start_matches('[').trim_end_matches(']')
 }
 

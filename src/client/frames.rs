@@ -1,9 +1,10 @@
-//! Splits a byte stream into frames with four-byte length prefixes. Complete frames are borrowed from the caller's buffer; only a frame
-//! that spans reads is copied.
+//! Splits a byte stream into frames with four-byte length prefixes. Complete frames are borrowed
+//! from the caller's buffer; only a frame that spans reads is copied.
 
 use crate::error::ProtocolError;
 
-/// Maximum reply size. A larger length prefix means that the server speaks another protocol. Large enough to list ten million children.
+/// Maximum reply size. A larger length prefix means that the server speaks another protocol. Large
+/// enough to list ten million children.
 pub const REPLY_BYTES_MAX: usize = 512 << 20;
 
 /// Buffers the partial frame of one connection.
@@ -34,7 +35,9 @@ impl FrameSplitter {
             bytes = later;
         }
         while let Some(len) = frame_len(bytes)? {
-            let Some(frame) = bytes.get(4..4 + len) else { break };
+            let Some(frame) = bytes.get(4..4 + len) else {
+                break;
+            };
             on_frame(frame)?;
             bytes = &bytes[4 + len..];
         }
@@ -53,9 +56,15 @@ impl FrameSplitter {
 
 /// Returns the length in the prefix, or `None` if the prefix is incomplete.
 pub(crate) fn frame_len(bytes: &[u8]) -> Result<Option<usize>, ProtocolError> {
-    let Some(head) = bytes.first_chunk::<4>() else { return Ok(None) };
+    let Some(head) = bytes.first_chunk::<4>() else {
+        return Ok(None);
+    };
     let len = i32::from_be_bytes(*head);
-    if len < 0 || len as usize > REPLY_BYTES_MAX { Err(ProtocolError::Length(len)) } else { Ok(Some(len as usize)) }
+    if len < 0 || len as usize > REPLY_BYTES_MAX {
+        Err(ProtocolError::Length(len))
+    } else {
+        Ok(Some(len as usize))
+    }
 }
 
 #[cfg(test)]
@@ -79,14 +88,22 @@ mod tests {
                     };
                     frames.feed(part, on_frame).unwrap();
                 }
-                assert_eq!(seen, [&b"first"[..], b"", b"the third one", b"x"], "cut at {first} and {second}");
+                assert_eq!(
+                    seen,
+                    [&b"first"[..], b"", b"the third one", b"x"],
+                    "cut at {first} and {second}"
+                );
             }
         }
     }
 
     #[test]
     fn invalid_lengths_are_rejected() {
-        let result = FrameSplitter::default().feed::<ProtocolError>(&[0xff, 0, 0, 0, 1], |_| Ok(()));
-        assert_eq!(result, Err(ProtocolError::Length(i32::from_be_bytes([0xff, 0, 0, 0]))));
+        let result =
+            FrameSplitter::default().feed::<ProtocolError>(&[0xff, 0, 0, 0, 1], |_| Ok(()));
+        assert_eq!(
+            result,
+            Err(ProtocolError::Length(i32::from_be_bytes([0xff, 0, 0, 0])))
+        );
     }
 }

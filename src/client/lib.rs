@@ -1,9 +1,12 @@
 //! Clients of the ZooKeeper protocol. This crate contains no part of the server.
 //!
-//! * [`FeedOptions`] opens a [`FeedConsumer`], a blocking consumer of the change feed that reconnects by itself.
-//! * [`ClientSession`] is a session without I/O. The caller owns the socket and the clock, polls for events and sends the pings.
+//! * [`FeedOptions`] opens a [`FeedConsumer`], a blocking consumer of the change feed that
+//!   reconnects by itself.
+//! * [`ClientSession`] is a session without I/O. The caller owns the socket and the clock, polls
+//!   for events and sends the pings.
 //!
-//! Both are built on `SessionMachine`, the protocol's state machine. Only the modules `blocking` and `config` do I/O.
+//! Both are built on `SessionMachine`, the protocol's state machine. Only the modules `blocking`
+//! and `config` do I/O.
 
 #[doc(hidden)]
 pub mod address;
@@ -28,7 +31,9 @@ pub use config::jaas::SaslLogin;
 pub use config::password::Password;
 pub use config::tls::{TlsError, TlsSettings};
 pub use error::ProtocolError;
-pub use falconer_wire::feed::{FeedChangeKind, FeedError, FeedPosition, FeedStart, ParsePositionError};
+pub use falconer_wire::feed::{
+    FeedChangeKind, FeedError, FeedPosition, FeedStart, ParsePositionError,
+};
 pub use feed::{FeedEvent, NodeUpdate, parse_feed_start};
 pub use frames::REPLY_BYTES_MAX;
 pub use reply::{ClientReply, PendingRequest};

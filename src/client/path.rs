@@ -1,4 +1,5 @@
-//! Parsing and manipulation of node paths. Trailing slashes are ignored; otherwise invalid paths are rejected before connecting.
+//! Parsing and manipulation of node paths. Trailing slashes are ignored; otherwise invalid paths
+//! are rejected before connecting.
 
 pub use falconer_wire::path::ROOT;
 
@@ -15,16 +16,25 @@ pub fn node(text: &str) -> Result<String, String> {
     }
     Err(match path.strip_prefix('/') {
         None => "the path must start with /".into(),
-        Some(rest) if rest.split('/').any(str::is_empty) => "the path contains an empty component".into(),
-        Some(rest) if rest.split('/').any(|name| matches!(name, "." | "..")) => "the path must be absolute, without . or ..".into(),
+        Some(rest) if rest.split('/').any(str::is_empty) => {
+            "the path contains an empty component".into()
+        }
+        Some(rest) if rest.split('/').any(|name| matches!(name, "." | "..")) => {
+            "the path must be absolute, without . or ..".into()
+        }
         Some(_) => "the path contains a character that ZooKeeper does not allow".into(),
     })
 }
 
-/// Parses the path of a node to create. Keeps a trailing slash, because a sequential node's name may be just its number.
+/// Parses the path of a node to create. Keeps a trailing slash, because a sequential node's name
+/// may be just its number.
 pub fn new_node(text: &str) -> Result<String, String> {
     let path = node(text)?;
-    Ok(if text.ends_with('/') && path != ROOT { path + "/" } else { path })
+    Ok(if text.ends_with('/') && path != ROOT {
+        path + "/"
+    } else {
+        path
+    })
 }
 
 /// Returns the path of the child `name` of `parent`.
@@ -32,7 +42,8 @@ pub fn child(parent: &str, name: &str) -> String {
     format!("{}/{name}", parent.trim_end_matches('/'))
 }
 
-/// Returns `path` relative to `top`, where `top` itself is `/`. Returns `None` if `path` is outside that subtree.
+/// Returns `path` relative to `top`, where `top` itself is `/`. Returns `None` if `path` is outside
+/// that subtree.
 pub fn below<'p>(top: &str, path: &'p str) -> Option<&'p str> {
     match path.strip_prefix(top.trim_end_matches('/'))? {
         "" => Some(ROOT),
@@ -59,7 +70,10 @@ pub struct ServerPath {
 pub fn place(text: &str) -> Result<ServerPath, String> {
     let at = text.find('/').ok_or("the path must start with /")?;
     let server = (at > 0).then(|| text[..at].to_owned());
-    Ok(ServerPath { server, path: node(&text[at..])? })
+    Ok(ServerPath {
+        server,
+        path: node(&text[at..])?,
+    })
 }
 
 /// Returns the last component of a path; empty for the root.
@@ -76,17 +90,41 @@ mod tests {
         for (typed, meant) in [("/", "/"), ("//", "/"), ("/a/", "/a"), ("/a/b//", "/a/b")] {
             assert_eq!(node(typed).unwrap(), meant);
         }
-        for (typed, word) in [("", "start"), ("a", "start"), ("/a//b", "empty"), ("/a/../b", "absolute"), ("/a\u{1}", "character")] {
+        for (typed, word) in [
+            ("", "start"),
+            ("a", "start"),
+            ("/a//b", "empty"),
+            ("/a/../b", "absolute"),
+            ("/a\u{1}", "character"),
+        ] {
             assert!(node(typed).unwrap_err().contains(word), "{typed:?}");
         }
-        assert_eq!((new_node("/a/").unwrap(), new_node("/a").unwrap(), new_node("/").unwrap()), ("/a/".into(), "/a".into(), "/".into()));
-        assert_eq!((child("/", "a"), child("/a", "b"), name("/a/b")), ("/a".into(), "/a/b".into(), "b"));
+        assert_eq!(
+            (
+                new_node("/a/").unwrap(),
+                new_node("/a").unwrap(),
+                new_node("/").unwrap()
+            ),
+            ("/a/".into(), "/a".into(), "/".into())
+        );
+        assert_eq!(
+            (child("/", "a"), child("/a", "b"), name("/a/b")),
+            ("/a".into(), "/a/b".into(), "b")
+        );
     }
 
     #[test]
     fn relative_paths_round_trip() {
-        for (top, path, short) in [("/", "/", "/"), ("/", "/a/b", "/a/b"), ("/a", "/a", "/"), ("/a", "/a/b/c", "/b/c")] {
-            assert_eq!((below(top, path), join(top, short)), (Some(short), path.into()));
+        for (top, path, short) in [
+            ("/", "/", "/"),
+            ("/", "/a/b", "/a/b"),
+            ("/a", "/a", "/"),
+            ("/a", "/a/b/c", "/b/c"),
+        ] {
+            assert_eq!(
+                (below(top, path), join(top, short)),
+                (Some(short), path.into())
+            );
         }
         assert_eq!((below("/a", "/ab"), below("/a", "/")), (None, None));
     }

@@ -60,7 +60,11 @@ impl<'a> ClientReply<'a> {
     /// Decodes a page of children: the sorted names, whether more follow, and the parent's `Stat`.
     pub fn children_page(&self) -> Result<(Vec<Cow<'a, str>>, bool, Stat), Malformed> {
         let mut reader = JuteReader::new(self.body);
-        Ok((names(&mut reader)?, reader.bool()?, Stat::decode(&mut reader)?))
+        Ok((
+            names(&mut reader)?,
+            reader.bool()?,
+            Stat::decode(&mut reader)?,
+        ))
     }
 
     /// Whether the request succeeded.

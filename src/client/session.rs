@@ -1,7 +1,8 @@
-//! The state machine of a client session: handshake, SASL, credentials, xids, pings, close and resumption. The caller supplies bytes and
-//! time, in nanoseconds since any fixed instant.
+//! The state machine of a client session: handshake, SASL, credentials, xids, pings, close and
+//! resumption. The caller supplies bytes and time, in nanoseconds since any fixed instant.
 //!
-//! A request is never sent twice. When a connection is lost, the caller takes the unanswered requests and continues with the successor.
+//! A request is never sent twice. When a connection is lost, the caller takes the unanswered
+//! requests and continues with the successor.
 
 use crate::error::{ProtocolError, SessionError};
 use crate::frames::FrameSplitter;
@@ -17,7 +18,8 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Mutex;
 
-/// Unanswered pings after which the server is considered unresponsive. Pings are a third of the session timeout apart.
+/// Unanswered pings after which the server is considered unresponsive. Pings are a third of the
+/// session timeout apart.
 const PINGS_MAX: usize = 3;
 const MS: u64 = 1_000_000;
 
@@ -34,7 +36,10 @@ pub struct SessionTicket {
 impl fmt::Debug for SessionTicket {
     /// Omits the password.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SessionTicket").field("session", &self.session).field("last_zxid", &self.last_zxid).finish_non_exhaustive()
+        f.debug_struct("SessionTicket")
+            .field("session", &self.session)
+            .field("last_zxid", &self.last_zxid)
+            .finish_non_exhaustive()
     }
 }
 
@@ -93,7 +98,8 @@ pub struct SessionMachine<T> {
     /// Send times of the unanswered pings, whose replies may overtake others.
     pings: VecDeque<u64>,
     last_sent_ns: u64,
-    /// Send time of the latest request that got a reply. The server's session timer started no earlier than this.
+    /// Send time of the latest request that got a reply. The server's session timer started no
+    /// earlier than this.
     confirmed_ns: u64,
 }
 
@@ -103,12 +109,27 @@ impl<T> SessionMachine<T> {
         SessionMachine::resume(SessionTicket::default(), timeout_ms, now_ns)
     }
 
-    pub(crate) fn resume(ticket: SessionTicket, requested_timeout_ms: u32, now_ns: u64) -> SessionMachine<T> {
+    pub(crate) fn resume(
+        ticket: SessionTicket,
+        requested_timeout_ms: u32,
+        now_ns: u64,
+    ) -> SessionMachine<T> {
         let mut output = Vec::new();
         let timeout_ms = i32::try_from(requested_timeout_ms).unwrap_or(i32::MAX);
-        let SessionTicket { session, password, last_zxid } = ticket;
-        ConnectRequest { protocol_version: 0, last_zxid_seen: last_zxid, timeout_ms, session, password: &password, read_only: Some(false) }
-            .encode(&mut output);
+        let SessionTicket {
+            session,
+            password,
+            last_zxid,
+        } = ticket;
+        ConnectRequest {
+            protocol_version: 0,
+            last_zxid_seen: last_zxid,
+            timeout_ms,
+            session,
+            password: &password,
+            read_only: Some(false),
+        }
+        .encode(&mut output);
         SessionMachine {
             phase: SessionPhase::Handshake,
             ticket,
@@ -128,10 +149,15 @@ impl<T> SessionMachine<T> {
         }
     }
 
-    /// Returns the machine that continues this session on a new connection, with the same credentials. SASL must be started again.
+    /// Returns the machine that continues this session on a new connection, with the same
+    /// credentials. SASL must be started again.
     pub fn successor(&self, now_ns: u64) -> SessionMachine<T> {
         let next = SessionMachine::resume(self.ticket, self.requested_timeout_ms, now_ns);
-        SessionMachine { credentials: self.credentials.clone(), verifies_zxids: self.verifies_zxids, ..next }
+        SessionMachine {
+            credentials: self.credentials.clone(),
+            verifies_zxids: self.verifies_zxids,
+            ..next
+        }
     }
 
     /// Runs `exchange` after the handshake. The session opens once that succeeds.
@@ -144,7 +170,8 @@ impl<T> SessionMachine<T> {
         self.credentials.push((scheme.into(), credentials.into()));
     }
 
-    /// Makes it an error if a reply has a lower zxid than the one before. Watch events then do not count for the ticket's zxid.
+    /// Makes it an error if a reply has a lower zxid than the one before. Watch events then do not
+    /// count for the ticket's zxid.
     pub fn verify_zxids(&mut self) {
         self.verifies_zxids = true;
     }
@@ -183,7 +210,9 @@ impl<T> SessionMachine<T> {
 
     /// Removes and returns the contexts of the unanswered requests, oldest first.
     pub fn take_unanswered(&mut self) -> impl Iterator<Item = T> {
-        self.in_flight.drain(..).filter_map(|request| request.context)
+        self.in_flight
+            .drain(..)
+            .filter_map(|request| request.context)
     }
 
     /// Returns the outgoing bytes. The caller removes them as it writes them to the socket.
@@ -196,19 +225,39 @@ impl<T> SessionMachine<T> {
         self.queue(request, Some(context), now_ns)
     }
 
-    /// Queues a request that controls the change feed. Without a context, its reply is not passed to the caller.
+    /// Queues a request that controls the change feed. Without a context, its reply is not passed
+    /// to the caller.
     pub fn send_feed(&mut self, request: &FeedRequest<'_>, context: Option<T>, now_ns: u64) {
         let xid = self.take_xid();
         request.encode_frame(xid, &mut self.output);
-        self.on_queued(PendingRequest { xid, opcode: request.opcode() }, context, now_ns);
+        self.on_queued(
+            PendingRequest {
+                xid,
+                opcode: request.opcode(),
+            },
+            context,
+            now_ns,
+        );
     }
 
     /// Like [`SessionMachine::send_feed`], for a start with several paths or a filter.
     #[doc(hidden)]
-    pub fn send_feed_selection(&mut self, selection: &falconer_wire::feed::FeedSelection<'_>, context: Option<T>, now_ns: u64) {
+    pub fn send_feed_selection(
+        &mut self,
+        selection: &falconer_wire::feed::FeedSelection<'_>,
+        context: Option<T>,
+        now_ns: u64,
+    ) {
         let xid = self.take_xid();
         selection.encode_frame(xid, &mut self.output);
-        self.on_queued(PendingRequest { xid, opcode: falconer_wire::feed::opcode::FEED_SELECT }, context, now_ns);
+        self.on_queued(
+            PendingRequest {
+                xid,
+                opcode: falconer_wire::feed::opcode::FEED_SELECT,
+            },
+            context,
+            now_ns,
+        );
     }
 
     /// Queues a request to close the session.
@@ -225,7 +274,14 @@ impl<T> SessionMachine<T> {
             _ => self.take_xid(),
         };
         request.encode_frame(xid, &mut self.output);
-        self.on_queued(PendingRequest { xid, opcode: request.opcode() }, context, now_ns);
+        self.on_queued(
+            PendingRequest {
+                xid,
+                opcode: request.opcode(),
+            },
+            context,
+            now_ns,
+        );
         xid
     }
 
@@ -236,19 +292,38 @@ impl<T> SessionMachine<T> {
     }
 
     fn on_queued(&mut self, request: PendingRequest, context: Option<T>, now_ns: u64) {
-        assert!(self.sasl.is_none(), "a request would be taken for a part of the SASL exchange");
-        self.in_flight.push_back(InFlight { request, sent_ns: now_ns, context });
+        assert!(
+            self.sasl.is_none(),
+            "a request would be taken for a part of the SASL exchange"
+        );
+        self.in_flight.push_back(InFlight {
+            request,
+            sent_ns: now_ns,
+            context,
+        });
         self.last_sent_ns = now_ns;
     }
 
-    /// Queues a ping if one is due, and detects timeouts. Call it several times per third of the session timeout.
+    /// Queues a ping if one is due, and detects timeouts. Call it several times per third of the
+    /// session timeout.
     pub fn tick(&mut self, now_ns: u64, reply_timeout_ms: u64) -> Result<(), SessionError> {
         let since_ms = |time_ns: u64| now_ns.saturating_sub(time_ns) / MS;
-        if let Some(first) = self.in_flight.front().filter(|first| since_ms(first.sent_ns) > reply_timeout_ms) {
-            return Err(SessionError::LostReply { xid: first.request.xid, waited_ms: since_ms(first.sent_ns) });
+        if let Some(first) = self
+            .in_flight
+            .front()
+            .filter(|first| since_ms(first.sent_ns) > reply_timeout_ms)
+        {
+            return Err(SessionError::LostReply {
+                xid: first.request.xid,
+                waited_ms: since_ms(first.sent_ns),
+            });
         }
         let idle_ms = since_ms(self.last_sent_ns);
-        if matches!(self.phase, SessionPhase::Handshake | SessionPhase::Sasl { .. }) && idle_ms > reply_timeout_ms {
+        if matches!(
+            self.phase,
+            SessionPhase::Handshake | SessionPhase::Sasl { .. }
+        ) && idle_ms > reply_timeout_ms
+        {
             return Err(SessionError::NoHandshake { waited_ms: idle_ms });
         }
         if self.is_open() && idle_ms > u64::from(self.timeout_ms.unwrap_or(0)) / 3 {
@@ -262,8 +337,13 @@ impl<T> SessionMachine<T> {
         Ok(())
     }
 
-    /// Consumes `bytes` and passes each message to `on_message`, in order, without copying it. The callback may queue requests.
-    pub fn receive(&mut self, bytes: &[u8], mut on_message: impl FnMut(&mut Self, Incoming<'_, T>)) -> Result<(), SessionError> {
+    /// Consumes `bytes` and passes each message to `on_message`, in order, without copying it. The
+    /// callback may queue requests.
+    pub fn receive(
+        &mut self,
+        bytes: &[u8],
+        mut on_message: impl FnMut(&mut Self, Incoming<'_, T>),
+    ) -> Result<(), SessionError> {
         let mut frames = std::mem::take(&mut self.frames);
         let result = frames.feed(bytes, |frame| {
             if let Some(message) = self.on_frame(frame)? {
@@ -282,12 +362,17 @@ impl<T> SessionMachine<T> {
             SessionPhase::Handshake => Err(SessionError::Refused),
             // That is how ZooKeeper rejects a login.
             SessionPhase::Sasl { .. } => Err(SessionError::SaslClosed),
-            SessionPhase::Open | SessionPhase::Closing => Err(SessionError::ClosedByServer { unanswered: self.in_flight.len() }),
+            SessionPhase::Open | SessionPhase::Closing => Err(SessionError::ClosedByServer {
+                unanswered: self.in_flight.len(),
+            }),
         }
     }
 
     /// Processes a frame without its length prefix.
-    pub(crate) fn on_frame<'a>(&mut self, frame: &'a [u8]) -> Result<Option<Incoming<'a, T>>, SessionError> {
+    pub(crate) fn on_frame<'a>(
+        &mut self,
+        frame: &'a [u8],
+    ) -> Result<Option<Incoming<'a, T>>, SessionError> {
         let read_only = match self.phase {
             SessionPhase::Handshake => self.on_connect_response(frame)?,
             SessionPhase::Sasl { read_only } => read_only,
@@ -303,16 +388,30 @@ impl<T> SessionMachine<T> {
         }
         (self.phase, self.sasl) = (SessionPhase::Open, None);
         for (scheme, credentials) in self.credentials.clone() {
-            self.queue(&Request::Auth { scheme: scheme.into(), credentials: Some(credentials.as_bytes()) }, None, self.last_sent_ns);
+            self.queue(
+                &Request::Auth {
+                    scheme: scheme.into(),
+                    credentials: Some(credentials.as_bytes()),
+                },
+                None,
+                self.last_sent_ns,
+            );
         }
-        Ok(Some(Incoming::Opened { timeout_ms: self.timeout_ms.unwrap_or(0), read_only }))
+        Ok(Some(Incoming::Opened {
+            timeout_ms: self.timeout_ms.unwrap_or(0),
+            read_only,
+        }))
     }
 
     /// Returns true if the session is read-only.
     fn on_connect_response(&mut self, frame: &[u8]) -> Result<bool, SessionError> {
         let response = ConnectResponse::decode(frame)?;
         if response.session == 0 || response.timeout_ms <= 0 {
-            return Err(if self.is_resumed { SessionError::Expired } else { SessionError::Refused });
+            return Err(if self.is_resumed {
+                SessionError::Expired
+            } else {
+                SessionError::Refused
+            });
         }
         self.ticket.session = response.session;
         self.ticket.password = response.password.try_into().map_err(|_| Malformed)?;
@@ -324,7 +423,10 @@ impl<T> SessionMachine<T> {
         let mut reader = JuteReader::new(frame);
         let ReplyHeader { xid, zxid, err } = ReplyHeader::decode(&mut reader)?;
         if xid == feed::XID {
-            return Ok(Some(Incoming::Feed { message: FeedMessage::decode(&mut reader)?, bytes: frame.len() }));
+            return Ok(Some(Incoming::Feed {
+                message: FeedMessage::decode(&mut reader)?,
+                bytes: frame.len(),
+            }));
         }
         let before = self.ticket.last_zxid;
         let is_ordered = !matches!(xid, xid::NOTIFICATION | xid::PING | xid::AUTH);
@@ -332,35 +434,65 @@ impl<T> SessionMachine<T> {
             self.ticket.last_zxid = before.max(zxid);
         }
         if xid == xid::NOTIFICATION {
-            return Ok(Some(Incoming::Watch { event: WatchEvent::decode(&mut reader)?, zxid }));
+            return Ok(Some(Incoming::Watch {
+                event: WatchEvent::decode(&mut reader)?,
+                zxid,
+            }));
         }
         if let Some(sent_ns) = self.pings.pop_front_if(|_| xid == xid::PING) {
             self.confirmed_ns = self.confirmed_ns.max(sent_ns);
             return Ok(None);
         }
-        let InFlight { request, sent_ns, context } = self.take_request(xid)?;
+        let InFlight {
+            request,
+            sent_ns,
+            context,
+        } = self.take_request(xid)?;
         if self.verifies_zxids && is_ordered && zxid < before {
-            return Err(SessionError::ZxidDecreased { before, after: zxid });
+            return Err(SessionError::ZxidDecreased {
+                before,
+                after: zxid,
+            });
         }
         self.confirmed_ns = self.confirmed_ns.max(sent_ns);
         if self.phase == SessionPhase::Closing && self.in_flight.is_empty() {
             self.phase = SessionPhase::Closed;
         }
         match context {
-            Some(context) => Ok(Some(Incoming::Reply(ClientReply { to: request, zxid, err, body: reader.rest() }, context))),
+            Some(context) => Ok(Some(Incoming::Reply(
+                ClientReply {
+                    to: request,
+                    zxid,
+                    err,
+                    body: reader.rest(),
+                },
+                context,
+            ))),
             None if xid == xid::AUTH && err != Code::OK => Err(SessionError::AuthRefused(err)),
             None => Ok(None),
         }
     }
 
-    /// Removes and returns the request that a reply belongs to. Replies to auth requests are ordered only among themselves.
+    /// Removes and returns the request that a reply belongs to. Replies to auth requests are
+    /// ordered only among themselves.
     fn take_request(&mut self, got: i32) -> Result<InFlight<T>, ProtocolError> {
-        if let Some(first) = self.in_flight.pop_front_if(|first| first.request.xid == got) {
+        if let Some(first) = self
+            .in_flight
+            .pop_front_if(|first| first.request.xid == got)
+        {
             return Ok(first);
         }
-        let next = self.in_flight.iter().position(|sent| (sent.request.xid == xid::AUTH) == (got == xid::AUTH));
-        let request = next.filter(|at| self.in_flight[*at].request.xid == got).and_then(|at| self.in_flight.remove(at));
-        request.ok_or_else(|| ProtocolError::Order { got, wanted: self.in_flight.front().map(|first| first.request.xid) })
+        let next = self
+            .in_flight
+            .iter()
+            .position(|sent| (sent.request.xid == xid::AUTH) == (got == xid::AUTH));
+        let request = next
+            .filter(|at| self.in_flight[*at].request.xid == got)
+            .and_then(|at| self.in_flight.remove(at));
+        request.ok_or_else(|| ProtocolError::Order {
+            got,
+            wanted: self.in_flight.front().map(|first| first.request.xid),
+        })
     }
 }
 
@@ -372,13 +504,24 @@ mod tests {
     use falconer_wire::response;
     use falconer_wire::zxid::Zxid;
 
-    const GET: Request<'static> = Request::GetData { path: std::borrow::Cow::Borrowed("/a"), watch: false };
+    const GET: Request<'static> = Request::GetData {
+        path: std::borrow::Cow::Borrowed("/a"),
+        watch: false,
+    };
 
     fn handshake(session: &mut SessionMachine<u32>, id: i64) -> Result<(), SessionError> {
         session.output.clear();
         let mut bytes = Vec::new();
         response::connect(&mut bytes, 6000, id, &[1; 16], Some(false));
-        session.receive(&bytes, |_, incoming| assert!(matches!(incoming, Incoming::Opened { timeout_ms: 6000, .. })))
+        session.receive(&bytes, |_, incoming| {
+            assert!(matches!(
+                incoming,
+                Incoming::Opened {
+                    timeout_ms: 6000,
+                    ..
+                }
+            ))
+        })
     }
 
     /// Returns an open session with `requests` in flight, whose contexts count from 10.
@@ -392,11 +535,18 @@ mod tests {
     }
 
     /// Delivers replies with these xids and zxids, and returns the contexts that reach the caller.
-    fn reply(session: &mut SessionMachine<u32>, replies: &[(i32, u64)]) -> Result<Vec<u32>, SessionError> {
+    fn reply(
+        session: &mut SessionMachine<u32>,
+        replies: &[(i32, u64)],
+    ) -> Result<Vec<u32>, SessionError> {
         let (mut bytes, mut seen) = (Vec::new(), Vec::new());
-        replies.iter().for_each(|&(xid, zxid)| response::reply(&mut bytes, xid, Zxid(zxid), Code::OK));
+        replies
+            .iter()
+            .for_each(|&(xid, zxid)| response::reply(&mut bytes, xid, Zxid(zxid), Code::OK));
         session.receive(&bytes, |_, incoming| {
-            let Incoming::Reply(_, context) = incoming else { panic!("only replies were sent") };
+            let Incoming::Reply(_, context) = incoming else {
+                panic!("only replies were sent")
+            };
             seen.push(context);
         })?;
         Ok(seen)
@@ -407,17 +557,50 @@ mod tests {
         let mut session = open(3);
         session.tick(2007 * MS, 5000).unwrap();
         assert_eq!(session.alive_until_ns(), 6000 * MS);
-        assert_eq!(reply(&mut session, &[(1, 3), (xid::PING, 3), (2, 3), (3, 9)]), Ok(vec![10, 11, 12]));
-        assert_eq!((session.outstanding(), session.alive_until_ns()), (0, 8007 * MS));
+        assert_eq!(
+            reply(&mut session, &[(1, 3), (xid::PING, 3), (2, 3), (3, 9)]),
+            Ok(vec![10, 11, 12])
+        );
+        assert_eq!(
+            (session.outstanding(), session.alive_until_ns()),
+            (0, 8007 * MS)
+        );
     }
 
     #[test]
     fn a_lost_or_repeated_reply_is_an_error() {
-        assert_eq!(reply(&mut open(3), &[(1, 3), (3, 3)]), Err(ProtocolError::Order { got: 3, wanted: Some(2) }.into()));
-        assert_eq!(reply(&mut open(1), &[(1, 3), (1, 3)]), Err(ProtocolError::Order { got: 1, wanted: None }.into()));
-        assert_eq!(reply(&mut open(0), &[(xid::PING, 3)]), Err(ProtocolError::Order { got: xid::PING, wanted: None }.into()));
+        assert_eq!(
+            reply(&mut open(3), &[(1, 3), (3, 3)]),
+            Err(ProtocolError::Order {
+                got: 3,
+                wanted: Some(2)
+            }
+            .into())
+        );
+        assert_eq!(
+            reply(&mut open(1), &[(1, 3), (1, 3)]),
+            Err(ProtocolError::Order {
+                got: 1,
+                wanted: None
+            }
+            .into())
+        );
+        assert_eq!(
+            reply(&mut open(0), &[(xid::PING, 3)]),
+            Err(ProtocolError::Order {
+                got: xid::PING,
+                wanted: None
+            }
+            .into())
+        );
         assert_eq!(open(1).tick(1005 * MS, 1000), Ok(()));
-        assert_eq!(open(1).tick(1006 * MS, 1000), Err(SessionError::LostReply { xid: 1, waited_ms: 1001 }));
+        assert_eq!(
+            open(1).tick(1006 * MS, 1000),
+            Err(SessionError::LostReply {
+                xid: 1,
+                waited_ms: 1001
+            })
+        );
     }
 
     #[test]
@@ -425,7 +608,13 @@ mod tests {
         let mut session = open(3);
         reply(&mut session, &[(1, 8), (2, 7)]).unwrap();
         session.verify_zxids();
-        assert_eq!(reply(&mut session, &[(3, 7)]), Err(SessionError::ZxidDecreased { before: 8, after: 7 }));
+        assert_eq!(
+            reply(&mut session, &[(3, 7)]),
+            Err(SessionError::ZxidDecreased {
+                before: 8,
+                after: 7
+            })
+        );
     }
 
     #[test]
@@ -434,7 +623,10 @@ mod tests {
         session.tick(1999 * MS, 1000).unwrap();
         assert!(session.output.is_empty());
         session.tick(2001 * MS, 1000).unwrap();
-        assert_eq!(session.output, [0, 0, 0, 8, 0xff, 0xff, 0xff, 0xfe, 0, 0, 0, 11]);
+        assert_eq!(
+            session.output,
+            [0, 0, 0, 8, 0xff, 0xff, 0xff, 0xfe, 0, 0, 0, 11]
+        );
         session.tick(4003 * MS, 1000).unwrap();
         session.tick(6005 * MS, 1000).unwrap();
         assert_eq!(session.tick(8007 * MS, 1000), Err(SessionError::Silent(3)));
@@ -442,9 +634,18 @@ mod tests {
 
     #[test]
     fn a_refused_session_and_a_lost_connection_are_errors() {
-        assert_eq!(handshake(&mut SessionMachine::new(9000, 0), 0), Err(SessionError::Refused));
-        assert_eq!(handshake(&mut open(0).successor(6), 0), Err(SessionError::Expired));
-        assert_eq!(open(1).on_end_of_input(), Err(SessionError::ClosedByServer { unanswered: 1 }));
+        assert_eq!(
+            handshake(&mut SessionMachine::new(9000, 0), 0),
+            Err(SessionError::Refused)
+        );
+        assert_eq!(
+            handshake(&mut open(0).successor(6), 0),
+            Err(SessionError::Expired)
+        );
+        assert_eq!(
+            open(1).on_end_of_input(),
+            Err(SessionError::ClosedByServer { unanswered: 1 })
+        );
     }
 
     #[test]
@@ -456,14 +657,28 @@ mod tests {
         assert_eq!(session.take_unanswered().collect::<Vec<_>>(), [11]);
         let mut next = session.successor(6);
         let request = ConnectRequest::decode(&next.output[4..]).unwrap();
-        assert_eq!((request.session, request.last_zxid_seen, request.password, request.timeout_ms), (77, 9, &[1; 16][..], 9000));
+        assert_eq!(
+            (
+                request.session,
+                request.last_zxid_seen,
+                request.password,
+                request.timeout_ms
+            ),
+            (77, 9, &[1; 16][..], 9000)
+        );
         handshake(&mut next, 77).unwrap();
         assert!(next.is_resumed() && next.output.ends_with(b"me:secret"));
-        assert_eq!((reply(&mut next, &[(xid::AUTH, 0)]), next.outstanding()), (Ok(vec![]), 0));
+        assert_eq!(
+            (reply(&mut next, &[(xid::AUTH, 0)]), next.outstanding()),
+            (Ok(vec![]), 0)
+        );
         let (mut next, mut bytes) = (next.successor(7), Vec::new());
         handshake(&mut next, 77).unwrap();
         response::reply(&mut bytes, xid::AUTH, Zxid::ZERO, Code::AUTH_FAILED);
-        assert_eq!(next.receive(&bytes, |_, _| {}), Err(SessionError::AuthRefused(Code::AUTH_FAILED)));
+        assert_eq!(
+            next.receive(&bytes, |_, _| {}),
+            Err(SessionError::AuthRefused(Code::AUTH_FAILED))
+        );
     }
 
     #[test]
@@ -480,9 +695,19 @@ mod tests {
             assert_eq!(session.on_end_of_input(), Err(SessionError::SaslClosed));
             let challenge = DigestChallenge::new(&std::array::from_fn(|at| at as u8));
             session.output.clear();
-            assert!(matches!(session.on_frame(&token_reply(&challenge.token())), Ok(None)));
-            let (_, proof) = challenge.check(&SaslUsers(vec![("bob".into(), "secret".into())]), &session.output[16..]).unwrap();
-            let accepted = session.on_frame(&token_reply(if is_honest { &proof } else { b"rspauth=0" })).is_ok();
+            assert!(matches!(
+                session.on_frame(&token_reply(&challenge.token())),
+                Ok(None)
+            ));
+            let (_, proof) = challenge
+                .check(
+                    &SaslUsers(vec![("bob".into(), "secret".into())]),
+                    &session.output[16..],
+                )
+                .unwrap();
+            let accepted = session
+                .on_frame(&token_reply(if is_honest { &proof } else { b"rspauth=0" }))
+                .is_ok();
             assert_eq!((accepted, session.is_open()), (is_honest, is_honest));
         }
     }
@@ -494,6 +719,9 @@ mod tests {
         reply(&mut session, &[(1, 3)]).unwrap();
         assert!(!session.is_closed());
         assert_eq!(reply(&mut session, &[(2, 4)]), Ok(vec![]));
-        assert_eq!((session.is_closed(), session.on_end_of_input()), (true, Ok(())));
+        assert_eq!(
+            (session.is_closed(), session.on_end_of_input()),
+            (true, Ok(()))
+        );
     }
 }

@@ -33,7 +33,8 @@ pub(crate) struct ConfigBuilder {
     /// Whether `peerType` declares an observer, and its location.
     pub(crate) role: Option<(bool, ConfigLocation)>,
     pub(crate) membership_path: Option<MembershipPath>,
-    /// Protections that ZooKeeper keys without a setting request, each with the first such key and its location.
+    /// Protections that ZooKeeper keys without a setting request, each with the first such key and
+    /// its location.
     requests: BTreeMap<Protection, String>,
     /// See [`LoadOptions::strict`](super::LoadOptions::strict).
     pub(crate) strict: bool,
@@ -59,7 +60,8 @@ impl ConfigBuilder {
         }
     }
 
-    /// Stores one value. `key` and `shown` are the key and value as the user wrote them, for error messages.
+    /// Stores one value. `key` and `shown` are the key and value as the user wrote them, for error
+    /// messages.
     pub(crate) fn set(
         &mut self,
         setting: &'static Setting,
@@ -70,13 +72,26 @@ impl ConfigBuilder {
     ) -> Result<(), ConfigError> {
         let before = setting.to_toml_value(&self.config, &self.extra);
         if !setting.set(&mut self.config, &mut self.extra, given) {
-            let value = if setting.is_secret() { "(not shown)" } else { shown };
-            return Err(ConfigError::BadValue { place, key: key.into(), value: value.into(), allowed: setting.allowed() });
+            let value = if setting.is_secret() {
+                "(not shown)"
+            } else {
+                shown
+            };
+            return Err(ConfigError::BadValue {
+                place,
+                key: key.into(),
+                value: value.into(),
+                allowed: setting.allowed(),
+            });
         }
-        if let (Some(ConfigLocation::Flag(variable)), ConfigLocation::Line { .. }) = (self.set_at.get(setting.key), &place)
+        if let (Some(ConfigLocation::Flag(variable)), ConfigLocation::Line { .. }) =
+            (self.set_at.get(setting.key), &place)
             && before != setting.to_toml_value(&self.config, &self.extra)
         {
-            self.warn(format!("{variable}: {}: no effect, overridden by {place}", setting.key));
+            self.warn(format!(
+                "{variable}: {}: no effect, overridden by {place}",
+                setting.key
+            ));
         }
         self.set_at.insert(setting.key, place);
         self.explicit_keys.insert(setting.key);
@@ -84,9 +99,24 @@ impl ConfigBuilder {
     }
 
     /// Stores a value for the TOML key `key`, which the user wrote as `written`.
-    pub(crate) fn set_key(&mut self, key: &str, value: &str, written: &str, place: ConfigLocation) -> Result<(), ConfigError> {
-        let setting = SETTINGS.iter().find(|setting| setting.key == key).expect("a key of the table");
-        self.set(setting, &RawSettingValue::Plain(value), written, value, place)
+    pub(crate) fn set_key(
+        &mut self,
+        key: &str,
+        value: &str,
+        written: &str,
+        place: ConfigLocation,
+    ) -> Result<(), ConfigError> {
+        let setting = SETTINGS
+            .iter()
+            .find(|setting| setting.key == key)
+            .expect("a key of the table");
+        self.set(
+            setting,
+            &RawSettingValue::Plain(value),
+            written,
+            value,
+            place,
+        )
     }
 
     /// Whether the file or a flag sets `key`.
@@ -103,8 +133,13 @@ impl ConfigBuilder {
         self.warnings.push(text);
     }
 
-    /// Reports a mistake that ZooKeeper tolerates: as a warning that ends with `consequence`, or in strict mode as an error.
-    pub(crate) fn tolerate(&mut self, error: ConfigError, consequence: &str) -> Result<(), ConfigError> {
+    /// Reports a mistake that ZooKeeper tolerates: as a warning that ends with `consequence`, or in
+    /// strict mode as an error.
+    pub(crate) fn tolerate(
+        &mut self,
+        error: ConfigError,
+        consequence: &str,
+    ) -> Result<(), ConfigError> {
         if self.strict {
             return Err(error);
         }
@@ -118,7 +153,9 @@ impl ConfigBuilder {
     }
 
     pub(crate) fn requests(&self) -> impl Iterator<Item = (Protection, String)> {
-        self.requests.iter().map(|(protection, key)| (*protection, key.clone()))
+        self.requests
+            .iter()
+            .map(|(protection, key)| (*protection, key.clone()))
     }
 
     /// Sets the servers listed in the file.
@@ -128,7 +165,9 @@ impl ConfigBuilder {
 
     /// Whether any listed server has a client port.
     pub(crate) fn lists_client_port(&self) -> bool {
-        self.listed.iter().any(|member| member.server.client_port.is_some())
+        self.listed
+            .iter()
+            .any(|member| member.server.client_port.is_some())
     }
 
     /// Returns the configuration as loaded so far.

@@ -10,12 +10,17 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
 impl Config {
-    /// Returns the defaults. Until [`load`](super::load()) finishes, a `session.timeout_ms_*` of 0 and an empty `data.log_dir` mean that the value
-    /// is derived from other settings.
+    /// Returns the defaults. Until [`load`](super::load()) finishes, a `session.timeout_ms_*` of 0
+    /// and an empty `data.log_dir` mean that the value is derived from other settings.
     pub(crate) fn falconer() -> Config {
         Config {
             server: ServerIdConfig { id: 0 },
-            threads: ThreadsConfig { shards: None, pinning: Pinning::Auto, pipeline: PipelinePlacement::Auto, runtime: IoRuntime::Auto },
+            threads: ThreadsConfig {
+                shards: None,
+                pinning: Pinning::Auto,
+                pipeline: PipelinePlacement::Auto,
+                runtime: IoRuntime::Auto,
+            },
             tuning: TuningConfig {
                 apply: PipelinePlacement::Auto,
                 poll_us: 0,
@@ -38,7 +43,12 @@ impl Config {
                 tls_address: None,
             },
             tls: TlsSettings::default(),
-            session: SessionTimingConfig { tick_time_ms: 2000, timeout_ms_min: 0, timeout_ms_max: 0, zookeeper_passwords: false },
+            session: SessionTimingConfig {
+                tick_time_ms: 2000,
+                timeout_ms_min: 0,
+                timeout_ms_max: 0,
+                zookeeper_passwords: false,
+            },
             limits: LimitsConfig::default(),
             data: DataDirConfig {
                 dir: PathBuf::from("./falconer-data"),
@@ -64,18 +74,40 @@ impl Config {
                 feed_observers: false,
                 rollback_protection: false,
             },
-            links: LinkSettings { tls: TlsSettings::default(), check_names: true, accept_uncertified: false },
+            links: LinkSettings {
+                tls: TlsSettings::default(),
+                check_names: true,
+                accept_uncertified: false,
+            },
             learners: LearnerPortsConfig {
                 address: IpAddr::V4(Ipv4Addr::LOCALHOST),
                 quorum_port: 0,
                 election_port: 0,
                 allowed: Vec::new(),
             },
-            features: FeaturesConfig { extended_types: true, enforce_quota: false, skip_acl: false, reconfig: false, standalone: true },
-            container: ContainerConfig { check_interval_ms: 60_000, deletions_per_minute_max: 10_000, never_used_ms: 300_000 },
+            features: FeaturesConfig {
+                extended_types: true,
+                enforce_quota: false,
+                skip_acl: false,
+                reconfig: false,
+                standalone: true,
+            },
+            container: ContainerConfig {
+                check_interval_ms: 60_000,
+                deletions_per_minute_max: 10_000,
+                never_used_ms: 300_000,
+            },
             auth: ClientAuthConfig::default(),
-            sasl: SaslConfig { jaas_section: "Server".into(), principal_rules: "DEFAULT".into(), ..SaslConfig::default() },
-            digest_auth: DigestAuth { enabled: true, algorithm: digest::DEFAULT, super_digest: None },
+            sasl: SaslConfig {
+                jaas_section: "Server".into(),
+                principal_rules: "DEFAULT".into(),
+                ..SaslConfig::default()
+            },
+            digest_auth: DigestAuth {
+                enabled: true,
+                algorithm: digest::DEFAULT,
+                super_digest: None,
+            },
             admin: AdminConfig {
                 four_letter_words: Whitelist::default(),
                 enabled: true,
@@ -90,15 +122,30 @@ impl Config {
                 restore_enabled: true,
             },
             watch: WatchSettings { replay: false },
-            feed: FeedSettings { buffer_mb: 16, always_buffer: false, retention_s: 0, retention_mb: 1024 },
-            metrics: MetricsConfig { address: IpAddr::V4(Ipv4Addr::LOCALHOST), port: 0 },
-            log: LoggingConfig { level: "info".into(), format: LogFormat::Text },
-            audit: AuditLogConfig { enabled: false, file: None },
+            feed: FeedSettings {
+                buffer_mb: 16,
+                always_buffer: false,
+                retention_s: 0,
+                retention_mb: 1024,
+            },
+            metrics: MetricsConfig {
+                address: IpAddr::V4(Ipv4Addr::LOCALHOST),
+                port: 0,
+            },
+            log: LoggingConfig {
+                level: "info".into(),
+                format: LogFormat::Text,
+            },
+            audit: AuditLogConfig {
+                enabled: false,
+                file: None,
+            },
             ensemble: None,
         }
     }
 
-    /// Returns the defaults for a zoo.cfg. They are ZooKeeper's, except that the admin server listens only on loopback.
+    /// Returns the defaults for a zoo.cfg. They are ZooKeeper's, except that the admin server
+    /// listens only on loopback.
     pub(crate) fn zookeeper() -> Config {
         let mut config = Config::falconer();
         config.client.address = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
@@ -112,7 +159,8 @@ impl Config {
         config
     }
 
-    /// Returns the defaults for a configuration of ClickHouse Keeper, which limits neither requests nor connections per address.
+    /// Returns the defaults for a configuration of ClickHouse Keeper, which limits neither requests
+    /// nor connections per address.
     pub(crate) fn keeper() -> Config {
         let mut config = Config::falconer();
         config.client.frame_bytes_max = limits::FRAME_BYTES_CEILING;
@@ -127,6 +175,9 @@ impl Config {
 impl Default for Config {
     /// Returns the settings of `falconer serve` without a configuration file or `myid`.
     fn default() -> Config {
-        ConfigBuilder::new(Config::falconer()).derive().expect("the defaults are valid").config
+        ConfigBuilder::new(Config::falconer())
+            .derive()
+            .expect("the defaults are valid")
+            .config
     }
 }

@@ -1,4 +1,5 @@
-//! The settings that [`Config`] has no field for. Programs construct that type, so it cannot grow, and newer settings go here.
+//! The settings that [`Config`] has no field for. Programs construct that type, so it cannot grow,
+//! and newer settings go here.
 
 use crate::Config;
 use crate::keeper::KeeperFiles;
@@ -63,7 +64,14 @@ impl Default for ExtraConfig {
             priorities: BTreeMap::new(),
             files: None,
         };
-        ExtraConfig { apply_threads: 1, has_log_limit: false, is_feed_enabled: true, cpus: 0, leader_priority: DEFAULT_PRIORITY, keeper }
+        ExtraConfig {
+            apply_threads: 1,
+            has_log_limit: false,
+            is_feed_enabled: true,
+            cpus: 0,
+            leader_priority: DEFAULT_PRIORITY,
+            keeper,
+        }
     }
 }
 
@@ -77,13 +85,22 @@ impl ExtraConfig {
 impl KeeperConfig {
     pub fn profile(&self, config: &Config) -> KeeperProfile {
         KeeperProfile {
-            rules: if self.enabled { WriteRules::keeper(config.client.frame_bytes_max) } else { WriteRules::default() },
+            rules: if self.enabled {
+                WriteRules::keeper(config.client.frame_bytes_max)
+            } else {
+                WriteRules::default()
+            },
             has_ttl_nodes: config.features.extended_types,
             availability_zone: self.availability_zone.clone(),
             priorities: self.priorities.clone(),
-            servers: self
-                .enabled
-                .then(|| config.ensemble.as_ref().map_or(self.servers.clone(), |listed| listed.members().servers().into())),
+            servers: self.enabled.then(|| {
+                config
+                    .ensemble
+                    .as_ref()
+                    .map_or(self.servers.clone(), |listed| {
+                        listed.members().servers().into()
+                    })
+            }),
         }
     }
 }

@@ -3,8 +3,8 @@
 use crate::rights::Right;
 use std::fmt;
 
-/// Every command with the right that it needs. The position is the command's bit in a [`Whitelist`]; the status commands have
-/// none and come last.
+/// Every command with the right that it needs. The position is the command's bit in a
+/// [`Whitelist`]; the status commands have none and come last.
 pub const COMMANDS: [(&[u8; 4], Right); 29] = [
     (b"conf", Right::Status),
     (b"cons", Right::Status),
@@ -40,7 +40,8 @@ pub const COMMANDS: [(&[u8; 4], Right); 29] = [
 /// Returns the server's status as JSON, for `falconer status`. Always allowed.
 pub const STATUS: [u8; 4] = *b"stts";
 
-/// Returns the status of each connected peer as JSON, collected over the peer links. Always allowed.
+/// Returns the status of each connected peer as JSON, collected over the peer links. Always
+/// allowed.
 pub const PEER_STATUS: [u8; 4] = *b"stps";
 
 /// Commands allowed regardless of the whitelist. ZooKeeper's own scripts depend on `srvr`.
@@ -55,7 +56,8 @@ fn text(word: &[u8; 4]) -> &str {
 pub enum Whitelist {
     /// All commands.
     All,
-    /// Bit n enables the n-th command in alphabetical order, with Keeper's commands after the others.
+    /// Bit n enables the n-th command in alphabetical order, with Keeper's commands after the
+    /// others.
     Some(u32),
 }
 
@@ -69,27 +71,48 @@ impl Whitelist {
     /// Parses `*` or a comma-separated list of commands. Returns `None` if a command is unknown.
     pub fn parse(list: &str) -> Option<Whitelist> {
         let mut bits = 0;
-        for word in list.split(',').map(str::trim).filter(|word| !word.is_empty()) {
+        for word in list
+            .split(',')
+            .map(str::trim)
+            .filter(|word| !word.is_empty())
+        {
             if word == "*" {
                 return Some(Whitelist::All);
             }
-            bits |= 1 << Whitelist::All.words().position(|known| text(known) == word)?;
+            bits |= 1
+                << Whitelist::All
+                    .words()
+                    .position(|known| text(known) == word)?;
         }
         Some(Whitelist::Some(bits))
     }
 
     /// Returns this whitelist with `word` added.
     pub fn with(self, word: [u8; 4]) -> Whitelist {
-        let bit = COMMANDS.iter().position(|(known, _)| **known == word).expect("known command");
-        if let Whitelist::Some(bits) = self { Whitelist::Some(bits | 1 << bit) } else { Whitelist::All }
+        let bit = COMMANDS
+            .iter()
+            .position(|(known, _)| **known == word)
+            .expect("known command");
+        if let Whitelist::Some(bits) = self {
+            Whitelist::Some(bits | 1 << bit)
+        } else {
+            Whitelist::All
+        }
     }
 
-    /// Returns the whitelist that applies while clients must authenticate: `*` does not include the commands that print paths
-    /// or move the leadership.
+    /// Returns the whitelist that applies while clients must authenticate: `*` does not include the
+    /// commands that print paths or move the leadership.
     #[doc(hidden)]
     pub fn with_enforced_authentication(self) -> Whitelist {
-        let harmless = COMMANDS.iter().enumerate().filter(|(_, (_, right))| !matches!(right, Right::Paths | Right::Operator));
-        if self == Whitelist::All { Whitelist::Some(harmless.map(|(n, _)| 1 << n).sum()) } else { self }
+        let harmless = COMMANDS
+            .iter()
+            .enumerate()
+            .filter(|(_, (_, right))| !matches!(right, Right::Paths | Right::Operator));
+        if self == Whitelist::All {
+            Whitelist::Some(harmless.map(|(n, _)| 1 << n).sum())
+        } else {
+            self
+        }
     }
 
     /// Returns true if the command is enabled.
@@ -105,7 +128,9 @@ impl Whitelist {
         COMMANDS
             .iter()
             .enumerate()
-            .filter(move |(n, (word, _))| bits >> n & 1 == 1 && ![STATUS, PEER_STATUS].contains(*word))
+            .filter(move |(n, (word, _))| {
+                bits >> n & 1 == 1 && ![STATUS, PEER_STATUS].contains(*word)
+            })
             .map(|(_, (word, _))| *word)
     }
 }
@@ -114,7 +139,9 @@ impl fmt::Display for Whitelist {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Whitelist::All => f.write_str("*"),
-            Whitelist::Some(_) => f.write_str(&self.words().map(text).collect::<Vec<_>>().join(", ")),
+            Whitelist::Some(_) => {
+                f.write_str(&self.words().map(text).collect::<Vec<_>>().join(", "))
+            }
         }
     }
 }

@@ -1,5 +1,6 @@
-//! Facts about ZooKeeper's keys beyond the settings table: where ZooKeeper reads them, which request a protection, and which set nothing
-//! here. Keys are given without the prefix `zookeeper.`.
+//! Facts about ZooKeeper's keys beyond the settings table: where ZooKeeper reads them, which
+//! request a protection, and which set nothing here. Keys are given without the prefix
+//! `zookeeper.`.
 
 use crate::builder::Protection;
 use crate::settings::SETTINGS;
@@ -50,9 +51,15 @@ static KNOWN: &[(&str, &str)] = &[
     ("multiAddress.enabled", ADDRESS),
     ("multiAddress.reachabilityCheckEnabled", ADDRESS),
     ("multiAddress.reachabilityCheckTimeoutMs", ADDRESS),
-    ("quorum.auth.*", "peers authenticate with peerSecretFile or certificates"),
+    (
+        "quorum.auth.*",
+        "peers authenticate with peerSecretFile or certificates",
+    ),
     ("quorum.cnxn.threads.size", RUNTIME),
-    ("forward_learner_requests_to_commit_processor_disabled", RUNTIME),
+    (
+        "forward_learner_requests_to_commit_processor_disabled",
+        RUNTIME,
+    ),
     ("client.certReload", NO_WARNING),
     ("ssl.keyStore.type", NO_WARNING),
     ("ssl.trustStore.type", NO_WARNING),
@@ -75,15 +82,27 @@ static KNOWN: &[(&str, &str)] = &[
     ("ssl.quorum.*", PEER_TLS),
     ("sslQuorum", NO_WARNING),
     ("sslQuorumReloadCertFiles", NO_WARNING),
-    ("authProvider.*", "Java classes cannot be loaded, so ACL entries with this provider's scheme match no client"),
-    ("requireClientAuthScheme", "ZooKeeper ignores it too; use enforce.auth.enabled and enforce.auth.schemes"),
+    (
+        "authProvider.*",
+        "Java classes cannot be loaded, so ACL entries with this provider's scheme match no client",
+    ),
+    (
+        "requireClientAuthScheme",
+        "ZooKeeper ignores it too; use enforce.auth.enabled and enforce.auth.schemes",
+    ),
     ("jaasLoginRenew", NO_WARNING),
     ("kerberos.canonicalizeHostNames", CLIENT),
     ("kerberos.minReLoginTimeMs", NO_WARNING),
     ("kinit", NO_WARNING),
     ("requireKerberosConfig", NO_WARNING),
-    ("java.security.krb5.conf", "set the environment variable KRB5_CONFIG"),
-    ("java.net.preferIPv4Stack", "a wildcard address accepts both IPv4 and IPv6"),
+    (
+        "java.security.krb5.conf",
+        "set the environment variable KRB5_CONFIG",
+    ),
+    (
+        "java.net.preferIPv4Stack",
+        "a wildcard address accepts both IPv4 and IPv6",
+    ),
     ("client.secure", CLIENT),
     ("clientCnxnSocket", CLIENT),
     ("disableAutoWatchReset", CLIENT),
@@ -99,15 +118,27 @@ static KNOWN: &[(&str, &str)] = &[
     ("log.threshold", NO_WARNING),
     ("console.threshold", NO_WARNING),
     ("root.logger", NO_WARNING),
-    ("IPAuthenticationProvider.usexforwardedfor", "the source address of the connection is always used"),
+    (
+        "IPAuthenticationProvider.usexforwardedfor",
+        "the source address of the connection is always used",
+    ),
     ("admin.httpVersion", "the admin server always uses HTTP/1.1"),
     ("admin.rateLimiterIntervalInMS", COMMANDS),
     ("admin.snapshot.*", COMMANDS),
     ("admin.restore.*", COMMANDS),
-    ("metricsProvider.className", "/metrics and mntr are built in"),
+    (
+        "metricsProvider.className",
+        "/metrics and mntr are built in",
+    ),
     ("metricsProvider.exportJvmInfo", RUNTIME),
-    ("metricsProvider.*", "for metrics over HTTPS, use the admin port"),
-    ("audit.impl.class", "Java classes cannot be loaded; the audit log uses ZooKeeper's default format"),
+    (
+        "metricsProvider.*",
+        "for metrics over HTTPS, use the admin port",
+    ),
+    (
+        "audit.impl.class",
+        "Java classes cannot be loaded; the audit log uses ZooKeeper's default format",
+    ),
     ("connection_throttle_*", THROTTLE),
     ("connectionMaxTokens", THROTTLE),
     ("connectionTokenFillTime", THROTTLE),
@@ -127,10 +158,16 @@ static KNOWN: &[(&str, &str)] = &[
     ("throttled_op_wait_time", THROTTLE),
     ("largeRequestMaxBytes", THROTTLE),
     ("largeRequestThreshold", THROTTLE),
-    ("jute.maxbuffer.extrasize", "transactions have a fixed size limit"),
+    (
+        "jute.maxbuffer.extrasize",
+        "transactions have a fixed size limit",
+    ),
     ("preAllocSize", SEGMENTS),
     ("txnLogSizeLimitInKb", SEGMENTS),
-    ("autopurge.purgeInterval", "old snapshots and log segments are purged after every snapshot"),
+    (
+        "autopurge.purgeInterval",
+        "old snapshots and log segments are purged after every snapshot",
+    ),
     ("forceSync", DURABLE),
     ("fsync.warningthresholdms", UNSUPPORTED),
     ("flushDelay", BATCHED),
@@ -205,7 +242,8 @@ const FILE_ONLY: &[&str] = &[
     "tickTime",
 ];
 
-/// Keys with an effect that are not in the settings table, besides the membership and the requests for a protection.
+/// Keys with an effect that are not in the settings table, besides the membership and the requests
+/// for a protection.
 const INDIRECT: &[&str] = &[
     "authProvider.*",
     "dynamicConfigFile",
@@ -218,14 +256,27 @@ const INDIRECT: &[&str] = &[
     "superUser.*",
 ];
 
-/// Protections that Falconer cannot provide: the key, the value that does not request it, and the explanation.
+/// Protections that Falconer cannot provide: the key, the value that does not request it, and the
+/// explanation.
 const UNSUPPORTED_PROTECTIONS: &[(&str, &str, &str)] = &[
     ("ssl.authProvider", "x509", CLASS),
-    ("ssl.clientHostnameVerification", "false", "client certificates are not matched against client addresses"),
+    (
+        "ssl.clientHostnameVerification",
+        "false",
+        "client certificates are not matched against client addresses",
+    ),
     ("ssl.context.supplier.class", "", CLASS),
-    ("ssl.ocsp", "false", "OCSP is not supported; set ssl.crlFile to a file of revocation lists"),
+    (
+        "ssl.ocsp",
+        "false",
+        "OCSP is not supported; set ssl.crlFile to a file of revocation lists",
+    ),
     ("ssl.quorum.context.supplier.class", "", CLASS),
-    ("ssl.quorum.ocsp", "false", "OCSP is not supported; set ssl.quorum.crlFile to a file of revocation lists"),
+    (
+        "ssl.quorum.ocsp",
+        "false",
+        "OCSP is not supported; set ssl.quorum.crlFile to a file of revocation lists",
+    ),
 ];
 
 /// Whether `key` is `pattern`. A pattern that ends in `*` matches every key with that prefix.
@@ -246,7 +297,9 @@ pub(crate) fn is_file_only(key: &str) -> bool {
 
 /// Whether `key` (without the prefix `zookeeper.`) is a membership key.
 pub(crate) fn is_membership(key: &str) -> bool {
-    ["server.", "group.", "weight."].iter().any(|start| key.starts_with(start))
+    ["server.", "group.", "weight."]
+        .iter()
+        .any(|start| key.starts_with(start))
 }
 
 /// Whether the key can change what the server does.
@@ -255,15 +308,22 @@ pub(crate) fn has_effect(key: &str) -> bool {
         || INDIRECT.iter().any(|pattern| matches(pattern, key))
         || is_membership(key) && without_effect(key).is_none()
         || requested_protection(key).is_some()
-        || UNSUPPORTED_PROTECTIONS.iter().any(|(name, ..)| *name == key)
+        || UNSUPPORTED_PROTECTIONS
+            .iter()
+            .any(|(name, ..)| *name == key)
 }
 
-/// Returns the reason why a key has no effect, or `None` if it is not in the table. An empty reason needs no warning.
+/// Returns the reason why a key has no effect, or `None` if it is not in the table. An empty reason
+/// needs no warning.
 pub(crate) fn without_effect(key: &str) -> Option<&'static str> {
-    KNOWN.iter().find(|(pattern, _)| matches(pattern, key)).map(|&(_, why)| why)
+    KNOWN
+        .iter()
+        .find(|(pattern, _)| matches(pattern, key))
+        .map(|&(_, why)| why)
 }
 
-/// Explains why ZooKeeper ignores a system property that looks like a setting. Returns `None` for other JVM options.
+/// Explains why ZooKeeper ignores a system property that looks like a setting. Returns `None` for
+/// other JVM options.
 pub(crate) fn ignored_jvm_option(key: &str) -> Option<&'static str> {
     let why = match is_file_only(key) {
         true => "ZooKeeper reads this key only from the zoo.cfg",
@@ -278,18 +338,25 @@ pub(crate) fn requested_protection(key: &str) -> Option<Protection> {
         "ssl.crl" => Protection::ClientRevocation,
         "ssl.quorum.crl" => Protection::PeerRevocation,
         "sslQuorum" => Protection::PeerEncryption,
-        "quorum.auth.enableSasl" | "quorum.auth.learnerRequireSasl" | "quorum.auth.serverRequireSasl" => Protection::PeerAuthentication,
+        "quorum.auth.enableSasl"
+        | "quorum.auth.learnerRequireSasl"
+        | "quorum.auth.serverRequireSasl" => Protection::PeerAuthentication,
         _ => return None,
     })
 }
 
 /// Returns an explanation if the value requests a protection that Falconer cannot provide.
 pub(crate) fn unsupported_protection(key: &str, value: &str) -> Option<&'static str> {
-    let found = UNSUPPORTED_PROTECTIONS.iter().find(|(name, harmless, _)| *name == key && value != *harmless && !value.is_empty());
+    let found = UNSUPPORTED_PROTECTIONS
+        .iter()
+        .find(|(name, harmless, _)| *name == key && value != *harmless && !value.is_empty());
     found.map(|&(.., why)| why)
 }
 
 /// Returns the keys that are not in the settings table, for spelling suggestions.
 pub(crate) fn names() -> impl Iterator<Item = &'static str> {
-    KNOWN.iter().map(|&(name, _)| name).chain(INDIRECT.iter().copied())
+    KNOWN
+        .iter()
+        .map(|&(name, _)| name)
+        .chain(INDIRECT.iter().copied())
 }

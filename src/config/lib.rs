@@ -1,8 +1,11 @@
-//! Server configuration. Defaults, a profile, a configuration file, Java system properties and flags give one validated [`Config`].
+//! Server configuration. Defaults, a profile, a configuration file, Java system properties and
+//! flags give one validated [`Config`].
 //!
-//! The file is TOML, an unmodified ZooKeeper `zoo.cfg`, or ClickHouse Keeper's XML or YAML. All are read through the table in `settings`.
-//! An error is a single line that names the file, line, key and allowed values. TOML is strict. In the others, what their own servers
-//! tolerate is a warning, except where ignoring it would be unsafe: a member would start alone, or a requested protection would be missing.
+//! The file is TOML, an unmodified ZooKeeper `zoo.cfg`, or ClickHouse Keeper's XML or YAML. All are
+//! read through the table in `settings`. An error is a single line that names the file, line, key
+//! and allowed values. TOML is strict. In the others, what their own servers tolerate is a warning,
+//! except where ignoring it would be unsafe: a member would start alone, or a requested protection
+//! would be missing.
 
 mod accounts;
 mod builder;
@@ -59,7 +62,10 @@ pub use settings::{SETTINGS, settings_table};
 pub use text_file::{is_toml, mistake, read};
 pub use tls::{TlsError, TlsFiles, TlsSettings};
 #[doc(hidden)]
-pub use {ensemble::MembershipPath, extra::ExtraConfig, extra::FullConfig, keeper::find_keeper_data, load::load_full};
+pub use {
+    ensemble::MembershipPath, extra::ExtraConfig, extra::FullConfig, keeper::find_keeper_data,
+    load::load_full,
+};
 
 use falconer_auth::tls::{ClientAuth, TlsPolicy};
 use falconer_client::config::{error, properties, text_file, tls};
@@ -95,7 +101,8 @@ pub struct Config {
 }
 
 impl Config {
-    /// Returns the address of the client port. It is unused if clients can connect only to `tls_port`.
+    /// Returns the address of the client port. It is unused if clients can connect only to
+    /// `tls_port`.
     pub fn client_address(&self) -> SocketAddr {
         SocketAddr::new(self.client.address, self.client.port)
     }
@@ -103,29 +110,53 @@ impl Config {
     /// Returns the address of the TLS-only client port, if there is one.
     pub fn tls_address(&self) -> Option<SocketAddr> {
         let client = &self.client;
-        (client.tls_port > 0).then(|| SocketAddr::new(client.tls_address.unwrap_or(client.address), client.tls_port))
+        (client.tls_port > 0).then(|| {
+            SocketAddr::new(
+                client.tls_address.unwrap_or(client.address),
+                client.tls_port,
+            )
+        })
     }
 
     /// Whether every client must authenticate, with a required scheme or a TLS certificate.
     pub fn requires_authentication(&self) -> bool {
-        !self.auth.required.is_empty() || !self.client.plaintext && self.tls.policy.clients == ClientAuth::Need
+        !self.auth.required.is_empty()
+            || !self.client.plaintext && self.tls.policy.clients == ClientAuth::Need
     }
 
     /// Returns the TLS settings of the admin server, or `None` if it does not use HTTPS.
     pub fn https(&self) -> Option<TlsSettings> {
-        let AdminConfig { enabled, https, https_only, need_certificate, .. } = self.admin;
-        let clients = if need_certificate { ClientAuth::Need } else { ClientAuth::None };
-        let policy = TlsPolicy { clients, ..self.tls.policy.clone() };
-        (enabled && (https || https_only)).then(|| TlsSettings { policy, ..self.tls.clone() })
+        let AdminConfig {
+            enabled,
+            https,
+            https_only,
+            need_certificate,
+            ..
+        } = self.admin;
+        let clients = if need_certificate {
+            ClientAuth::Need
+        } else {
+            ClientAuth::None
+        };
+        let policy = TlsPolicy {
+            clients,
+            ..self.tls.policy.clone()
+        };
+        (enabled && (https || https_only)).then(|| TlsSettings {
+            policy,
+            ..self.tls.clone()
+        })
     }
 
-    /// Converts ticks to milliseconds. The result is at least the time needed to detect a failed leader and elect a new one.
+    /// Converts ticks to milliseconds. The result is at least the time needed to detect a failed
+    /// leader and elect a new one.
     pub fn ticks_ms(&self, ticks: u32) -> u64 {
-        (u64::from(ticks) * u64::from(self.session.tick_time_ms)).max(2 * self.replication.election_timeout_ms)
+        (u64::from(ticks) * u64::from(self.session.tick_time_ms))
+            .max(2 * self.replication.election_timeout_ms)
     }
 
-    /// Returns the settings as loadable TOML. Secrets are omitted, with a comment saying whether they are set, because this text ends up
-    /// in logs and bug reports.
+    /// Returns the settings as loadable TOML. Secrets are omitted, with a comment saying whether
+    /// they are set, because this text ends up in logs and bug reports.
     pub fn to_toml(&self) -> String {
         self.to_toml_with(None)
     }
@@ -135,15 +166,26 @@ impl Config {
     pub fn to_toml_with(&self, extra: Option<&ExtraConfig>) -> String {
         let mut text = String::new();
         let mut section = "";
-        for (setting, state) in SETTINGS.iter().filter_map(|setting| Some((setting, setting.state(self, extra)?))) {
-            let (of, key) = setting.key.split_once('.').expect("every key has a section");
+        for (setting, state) in SETTINGS
+            .iter()
+            .filter_map(|setting| Some((setting, setting.state(self, extra)?)))
+        {
+            let (of, key) = setting
+                .key
+                .split_once('.')
+                .expect("every key has a section");
             if of != section {
                 text += &format!("{}[{of}]\n", if section.is_empty() { "" } else { "\n" });
                 section = of;
             }
             match state.toml {
                 Some(value) => text += &format!("{key} = {value}\n"),
-                None => text += &format!("# {key} is {}\n", if state.is_set { "set" } else { "not set" }),
+                None => {
+                    text += &format!(
+                        "# {key} is {}\n",
+                        if state.is_set { "set" } else { "not set" }
+                    )
+                }
             }
         }
         for rate in &self.limits.rates {
@@ -155,7 +197,8 @@ impl Config {
         text
     }
 
-    /// Returns the keys of the settings that differ in `other`. A secret differs only if just one of the two has it.
+    /// Returns the keys of the settings that differ in `other`. A secret differs only if just one
+    /// of the two has it.
     pub fn changed_settings(&self, other: &Config) -> Vec<&'static str> {
         self.changed_settings_with(None, other, None)
     }

@@ -1,4 +1,5 @@
-//! Applies the configuration sources in order of precedence. Warnings are returned to the caller, not printed.
+//! Applies the configuration sources in order of precedence. Warnings are returned to the caller,
+//! not printed.
 
 use crate::builder::ConfigBuilder;
 use crate::ensemble::MembershipPath;
@@ -54,8 +55,8 @@ pub struct LoadOptions {
     pub properties: Vec<Password>,
     /// Whether unknown keys and invalid values are errors even where ZooKeeper tolerates them.
     pub strict: bool,
-    /// The server's data says that it has peers, so a list with only this server does not make it standalone, and a list without it is
-    /// valid.
+    /// The server's data says that it has peers, so a list with only this server does not make it
+    /// standalone, and a list without it is valid.
     pub has_peers: bool,
 }
 
@@ -65,27 +66,46 @@ pub fn load(sources: &ConfigSources) -> Result<LoadedConfig, ConfigError> {
 }
 
 /// Like [`load`], with `options`.
-pub fn load_with(sources: &ConfigSources, options: &LoadOptions) -> Result<LoadedConfig, ConfigError> {
+pub fn load_with(
+    sources: &ConfigSources,
+    options: &LoadOptions,
+) -> Result<LoadedConfig, ConfigError> {
     load_full(sources, options).map(LoadedConfig::from)
 }
 
 impl From<FullConfig> for LoadedConfig {
     /// Warns of each setting that is lost.
-    fn from(FullConfig { config, extra, mut warnings }: FullConfig) -> LoadedConfig {
-        let lost = config.changed_settings_with(Some(&extra), &config, Some(&ExtraConfig::default()));
-        warnings.extend(lost.into_iter().map(|key| format!("{key} takes effect only in a server that the falconer command runs")));
+    fn from(
+        FullConfig {
+            config,
+            extra,
+            mut warnings,
+        }: FullConfig,
+    ) -> LoadedConfig {
+        let lost =
+            config.changed_settings_with(Some(&extra), &config, Some(&ExtraConfig::default()));
+        warnings.extend(lost.into_iter().map(|key| {
+            format!("{key} takes effect only in a server that the falconer command runs")
+        }));
         LoadedConfig { config, warnings }
     }
 }
 
 /// Like [`load_with`], and also returns the settings that [`Config`] has no field for.
-pub fn load_full(sources: &ConfigSources, options: &LoadOptions) -> Result<FullConfig, ConfigError> {
+pub fn load_full(
+    sources: &ConfigSources,
+    options: &LoadOptions,
+) -> Result<FullConfig, ConfigError> {
     let file = match &sources.file {
         Some(path) => Some((path.as_path(), read(path)?)),
         None => None,
     };
-    let is_keeper = file.as_ref().is_some_and(|(path, text)| KeeperFiles::recognizes(path, text));
-    let zoo_cfg = file.as_ref().filter(|(path, text)| !is_keeper && !is_toml(path, text));
+    let is_keeper = file
+        .as_ref()
+        .is_some_and(|(path, text)| KeeperFiles::recognizes(path, text));
+    let zoo_cfg = file
+        .as_ref()
+        .filter(|(path, text)| !is_keeper && !is_toml(path, text));
     let mut builder = ConfigBuilder::new(match zoo_cfg {
         Some(_) => Config::zookeeper(),
         None if is_keeper => Config::keeper(),
@@ -97,15 +117,25 @@ pub fn load_full(sources: &ConfigSources, options: &LoadOptions) -> Result<FullC
         apply_profile(profile, &mut builder)?;
         builder.explicit_keys.clear();
     }
-    builder.membership_path = sources.file.as_ref().map(|file| MembershipPath::Sidecar(file.with_added_extension("members")));
-    let mut properties = system_properties::from_environment(zoo_cfg.and_then(|(path, _)| path.parent()), &mut builder)?;
+    builder.membership_path = sources
+        .file
+        .as_ref()
+        .map(|file| MembershipPath::Sidecar(file.with_added_extension("members")));
+    let mut properties = system_properties::from_environment(
+        zoo_cfg.and_then(|(path, _)| path.parent()),
+        &mut builder,
+    )?;
     let mut command_line = system_properties::from_command_line(&options.properties);
     if let Some((path, text)) = zoo_cfg {
         properties.append(&mut command_line);
         properties.extend(zoo::file_properties(text, path));
     }
     zoo::apply(&properties, &mut builder)?;
-    if zoo_cfg.is_some() || properties.iter().any(|property| property.key.contains("ssl.quorum.")) {
+    if zoo_cfg.is_some()
+        || properties
+            .iter()
+            .any(|property| property.key.contains("ssl.quorum."))
+    {
         zoo::resolve_quorum_certificates(&mut builder);
     }
     match &file {
@@ -117,15 +147,29 @@ pub fn load_full(sources: &ConfigSources, options: &LoadOptions) -> Result<FullC
     // Without a zoo.cfg, `-D` overrides the file like any other flag.
     zoo::apply(&command_line, &mut builder)?;
     for flag in &sources.flags {
-        builder.set_key(flag.key, &flag.value, flag.key, ConfigLocation::Flag(flag.name))?;
+        builder.set_key(
+            flag.key,
+            &flag.value,
+            flag.key,
+            ConfigLocation::Flag(flag.name),
+        )?;
     }
     if let Some((path, _)) = zoo_cfg.filter(|_| !builder.is_set("data.dir")) {
-        return Err(ConfigError::Relation(format!("{}: dataDir is missing", path.display())));
+        return Err(ConfigError::Relation(format!(
+            "{}: dataDir is missing",
+            path.display()
+        )));
     }
     if is_keeper {
         keeper::finish(&mut builder);
     }
-    builder.finish(&properties.iter().chain(&command_line).filter_map(Property::as_system_property).collect())
+    builder.finish(
+        &properties
+            .iter()
+            .chain(&command_line)
+            .filter_map(Property::as_system_property)
+            .collect(),
+    )
 }
 
 fn apply_profile(name: &str, builder: &mut ConfigBuilder) -> Result<(), ConfigError> {
@@ -135,7 +179,10 @@ fn apply_profile(name: &str, builder: &mut ConfigBuilder) -> Result<(), ConfigEr
     let path = Path::new(name);
     if !path.is_file() {
         let known = PROFILES.map(|(known, _)| known).join(", ");
-        return Err(ConfigError::NoProfile { name: name.into(), known });
+        return Err(ConfigError::NoProfile {
+            name: name.into(),
+            known,
+        });
     }
     toml_file::apply(&read(path)?, path, builder)
 }

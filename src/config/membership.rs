@@ -1,4 +1,5 @@
-//! Parses the membership lines of a zoo.cfg or its dynamic configuration file: `server.N`, `group.N` and `weight.N`.
+//! Parses the membership lines of a zoo.cfg or its dynamic configuration file: `server.N`,
+//! `group.N` and `weight.N`.
 
 use crate::ensemble::{ListedMember, ServerConfig};
 use crate::error::{ConfigError, ConfigLocation};
@@ -15,7 +16,12 @@ pub(crate) struct MembershipLines {
 
 impl MembershipLines {
     /// Records a property for which [`crate::known::is_membership`] is true.
-    pub(crate) fn take(&mut self, key: &str, property: &Property, place: &ConfigLocation) -> Result<(), ConfigError> {
+    pub(crate) fn take(
+        &mut self,
+        key: &str,
+        property: &Property,
+        place: &ConfigLocation,
+    ) -> Result<(), ConfigError> {
         let value = property.value.trim();
         let bad = |allowed: &str| ConfigError::BadValue {
             place: place.clone(),
@@ -29,7 +35,11 @@ impl MembershipLines {
                 let parsed = ServerConfig::parse(name, value);
                 let server =
                     parsed.ok_or_else(|| bad("server.ID = HOST:PORT:PORT[:participant|observer][;[ADDRESS:]CLIENTPORT], ID 0 to 65534"))?;
-                self.listed.push(ListedMember { place: place.clone(), server, group: None });
+                self.listed.push(ListedMember {
+                    place: place.clone(),
+                    server,
+                    group: None,
+                });
             }
             "group" => {
                 let allowed = "group.N = ID:ID:..., each server in one group";
@@ -38,13 +48,19 @@ impl MembershipLines {
                     let id = id.trim().parse().map_err(|_| bad(allowed))?;
                     if let Some((before, _)) = self.groups.insert(id, (place.clone(), group)) {
                         let what = format!("server {id} is already in a group, at {before}");
-                        return Err(ConfigError::Refused { place: place.clone(), what });
+                        return Err(ConfigError::Refused {
+                            place: place.clone(),
+                            what,
+                        });
                     }
                 }
             }
             _ => {
                 let allowed = "weight.ID = 0 to 4294967295";
-                let (id, weight) = (name.parse().map_err(|_| bad(allowed))?, value.parse::<u32>().map_err(|_| bad(allowed))?);
+                let (id, weight) = (
+                    name.parse().map_err(|_| bad(allowed))?,
+                    value.parse::<u32>().map_err(|_| bad(allowed))?,
+                );
                 self.weights.insert(id, (place.clone(), weight.into()));
             }
         }
@@ -55,13 +71,19 @@ impl MembershipLines {
     pub(crate) fn finish(mut self) -> Result<(Vec<ListedMember>, Vec<String>), ConfigError> {
         for l in &mut self.listed {
             l.group = self.groups.remove(&l.server.id).map(|(_, group)| group);
-            l.server.weight = self.weights.remove(&l.server.id).map_or(1, |(_, weight)| weight);
+            l.server.weight = self
+                .weights
+                .remove(&l.server.id)
+                .map_or(1, |(_, weight)| weight);
         }
         let mut said = Vec::new();
         // A standalone server does not vote, so stray group and weight lines are harmless.
         if self.listed.len() > 1 {
             if let Some((id, (place, _))) = self.groups.into_iter().chain(self.weights).next() {
-                return Err(ConfigError::Refused { place, what: format!("there is no server.{id}") });
+                return Err(ConfigError::Refused {
+                    place,
+                    what: format!("there is no server.{id}"),
+                });
             }
             let place = &self.listed[0].place;
             said.push(format!("{place}: election ports are not used: all peer traffic goes to the first port of each server"));

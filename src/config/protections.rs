@@ -1,5 +1,6 @@
-//! Checks the final configuration, whatever its sources: every open listener must provide every requested protection, or the server
-//! does not start. [`coverage`] decides each pair, and does not compile until a new listener or protection is decided too.
+//! Checks the final configuration, whatever its sources: every open listener must provide every
+//! requested protection, or the server does not start. [`coverage`] decides each pair, and does not
+//! compile until a new listener or protection is decided too.
 
 use crate::Config;
 use crate::builder::{ConfigBuilder, Protection};
@@ -23,7 +24,8 @@ enum Listener {
 enum Coverage {
     /// The listener provides the protection, or carries nothing that the protection concerns.
     Full,
-    /// The configuration itself makes an exception, or the gap is confined to this machine. The server starts with a warning.
+    /// The configuration itself makes an exception, or the gap is confined to this machine. The
+    /// server starts with a warning.
     Partial(&'static str),
     Missing(&'static str),
 }
@@ -39,32 +41,67 @@ impl Listener {
             (Listener::Peer, config.ensemble.is_some()),
             (Listener::Learner, config.learners.are_expected()),
         ];
-        all.into_iter().filter_map(|(listener, is_open)| is_open.then_some(listener))
+        all.into_iter()
+            .filter_map(|(listener, is_open)| is_open.then_some(listener))
     }
 }
 
 /// Returns the requested protections, each with the key that requests it.
 fn requested(builder: &ConfigBuilder) -> Vec<(Protection, String)> {
-    let Config { auth, client, tls, links, admin, audit, .. } = builder.config();
+    let Config {
+        auth,
+        client,
+        tls,
+        links,
+        admin,
+        audit,
+        ..
+    } = builder.config();
     let needs_certificates = tls.policy.clients == ClientAuth::Need;
-    // The output of `--check` lists every default. Such a file has `clients = "need"`, but also says that it means plain text.
-    let declines_tls =
-        !client.takes_tls() && ["client.plaintext", "client.tls_on_port", "client.tls_port"].iter().all(|k| builder.is_set(k));
+    // The output of `--check` lists every default. Such a file has `clients = "need"`, but also
+    // says that it means plain text.
+    let declines_tls = !client.takes_tls()
+        && ["client.plaintext", "client.tls_on_port", "client.tls_port"]
+            .iter()
+            .all(|k| builder.is_set(k));
     let by_setting = [
-        (Protection::ClientAuthentication, "auth.required", !auth.required.is_empty()),
+        (
+            Protection::ClientAuthentication,
+            "auth.required",
+            !auth.required.is_empty(),
+        ),
         (
             Protection::ClientCertificates,
             "tls.clients",
-            needs_certificates && (!client.plaintext || builder.has_source("tls.clients") && !declines_tls),
+            needs_certificates
+                && (!client.plaintext || builder.has_source("tls.clients") && !declines_tls),
         ),
-        (Protection::ClientEncryption, "client.plaintext", !client.plaintext),
-        (Protection::PeerEncryption, "links.certificate", links.tls.certificate.is_some() && !links.accept_uncertified),
-        (Protection::PeerRevocation, "links.revocations", links.tls.revocations.is_some()),
-        (Protection::AdminCertificates, "admin.need_certificate", admin.need_certificate),
+        (
+            Protection::ClientEncryption,
+            "client.plaintext",
+            !client.plaintext,
+        ),
+        (
+            Protection::PeerEncryption,
+            "links.certificate",
+            links.tls.certificate.is_some() && !links.accept_uncertified,
+        ),
+        (
+            Protection::PeerRevocation,
+            "links.revocations",
+            links.tls.revocations.is_some(),
+        ),
+        (
+            Protection::AdminCertificates,
+            "admin.need_certificate",
+            admin.need_certificate,
+        ),
         (Protection::Audit, "audit.enabled", audit.enabled),
     ];
-    let by_setting =
-        by_setting.into_iter().filter(|(.., is_on)| *is_on).map(|(protection, key, _)| (protection, builder.describe_key(key)));
+    let by_setting = by_setting
+        .into_iter()
+        .filter(|(.., is_on)| *is_on)
+        .map(|(protection, key, _)| (protection, builder.describe_key(key)));
     builder.requests().chain(by_setting).collect()
 }
 
@@ -80,25 +117,36 @@ fn coverage(listener: Listener, protection: Protection, builder: &ConfigBuilder)
     }
 }
 
-fn client_coverage(listener: Listener, protection: Protection, builder: &ConfigBuilder) -> Coverage {
+fn client_coverage(
+    listener: Listener,
+    protection: Protection,
+    builder: &ConfigBuilder,
+) -> Coverage {
     use Protection::*;
-    let Config { client, tls, auth, .. } = builder.config();
-    let admits_anyone = matches!(listener, Listener::Client) && client.plaintext && auth.required.is_empty();
-    let is_default_port = !builder.has_source("client.plaintext") && !builder.has_source("client.port") && !builder.lists_client_port();
+    let Config {
+        client, tls, auth, ..
+    } = builder.config();
+    let admits_anyone =
+        matches!(listener, Listener::Client) && client.plaintext && auth.required.is_empty();
+    let is_default_port = !builder.has_source("client.plaintext")
+        && !builder.has_source("client.port")
+        && !builder.lists_client_port();
     match protection {
-        ClientCertificates if !client.takes_tls() => {
-            Coverage::Missing("client certificates need a TLS port; set secureClientPort (client.tls_port)")
-        }
+        ClientCertificates if !client.takes_tls() => Coverage::Missing(
+            "client certificates need a TLS port; set secureClientPort (client.tls_port)",
+        ),
         ClientCertificates if admits_anyone && is_default_port => Coverage::Missing(
             "the default client port would admit clients without TLS; set client.plaintext to false, or to true to allow them",
         ),
-        ClientCertificates if admits_anyone => {
-            Coverage::Partial("clients without TLS need no certificate; to refuse them, remove clientPort or set client.plaintext to false")
+        ClientCertificates if admits_anyone => Coverage::Partial(
+            "clients without TLS need no certificate; to refuse them, remove clientPort or set client.plaintext to false",
+        ),
+        ClientRevocation if tls.revocations.is_none() => Coverage::Missing(
+            "revocation lists are not fetched during handshakes; set ssl.crlFile to a file that contains them",
+        ),
+        ClientAuthentication | ClientEncryption | ClientCertificates | ClientRevocation | Audit => {
+            Coverage::Full
         }
-        ClientRevocation if tls.revocations.is_none() => {
-            Coverage::Missing("revocation lists are not fetched during handshakes; set ssl.crlFile to a file that contains them")
-        }
-        ClientAuthentication | ClientEncryption | ClientCertificates | ClientRevocation | Audit => Coverage::Full,
         PeerEncryption | PeerAuthentication | PeerRevocation | AdminCertificates => Coverage::Full,
     }
 }
@@ -107,7 +155,9 @@ fn admin_coverage(protection: Protection, config: &Config) -> Coverage {
     use Protection::*;
     let admin = &config.admin;
     match protection {
-        AdminCertificates if !admin.https_only => Coverage::Missing("plain HTTP would bypass it; set admin.https_only (admin.forceHttps)"),
+        AdminCertificates if !admin.https_only => {
+            Coverage::Missing("plain HTTP would bypass it; set admin.https_only (admin.forceHttps)")
+        }
         // The route guard keeps nodes, paths and logins off plain HTTP from other hosts.
         ClientEncryption => Coverage::Full,
         // Where clients must authenticate, the admin server shows nodes only to operators.
@@ -130,19 +180,24 @@ fn peer_coverage(protection: Protection, config: &Config) -> Coverage {
         PeerAuthentication if !authenticates => Coverage::Missing(
             "peers do not use SASL; authenticate them with a shared secret (peerSecretFile) or with certificates (sslQuorum)",
         ),
-        PeerRevocation if has_certificate && links.tls.revocations.is_none() => {
-            Coverage::Missing("revocation lists are not fetched during handshakes; set ssl.quorum.crlFile to a file that contains them")
-        }
-        PeerRevocation if !has_certificate && links.tls.revocations.is_some() => {
-            Coverage::Missing("peers present no certificates; set links.certificate (ssl.quorum.keyStore.location)")
-        }
-        PeerRevocation if links.accept_uncertified => {
-            Coverage::Missing("a revoked peer could still connect; turn links.accept_uncertified (portUnification) off first")
-        }
-        ClientAuthentication | ClientCertificates if !authenticates && config.requires_authentication() => Coverage::Partial(
-            "any process on this machine can read the data through the peer port; set replication.peer_secret_file (peerSecretFile)",
+        PeerRevocation if has_certificate && links.tls.revocations.is_none() => Coverage::Missing(
+            "revocation lists are not fetched during handshakes; set ssl.quorum.crlFile to a file that contains them",
         ),
-        ClientAuthentication | ClientEncryption | ClientCertificates | ClientRevocation | AdminCertificates | Audit => Coverage::Full,
+        PeerRevocation if !has_certificate && links.tls.revocations.is_some() => Coverage::Missing(
+            "peers present no certificates; set links.certificate (ssl.quorum.keyStore.location)",
+        ),
+        PeerRevocation if links.accept_uncertified => Coverage::Missing(
+            "a revoked peer could still connect; turn links.accept_uncertified (portUnification) off first",
+        ),
+        ClientAuthentication | ClientCertificates
+            if !authenticates && config.requires_authentication() =>
+        {
+            Coverage::Partial(
+                "any process on this machine can read the data through the peer port; set replication.peer_secret_file (peerSecretFile)",
+            )
+        }
+        ClientAuthentication | ClientEncryption | ClientCertificates | ClientRevocation
+        | AdminCertificates | Audit => Coverage::Full,
         PeerEncryption | PeerAuthentication | PeerRevocation => Coverage::Full,
     }
 }
@@ -151,14 +206,23 @@ fn peer_coverage(protection: Protection, config: &Config) -> Coverage {
 fn learner_coverage(protection: Protection, config: &Config) -> Coverage {
     use Protection::*;
     match protection {
-        ClientAuthentication | ClientCertificates if config.requires_authentication() => Coverage::Missing(
-            "clients of ZooKeeper learners would not have to authenticate; remove learners.quorum_port (learnerQuorumPort)",
+        ClientAuthentication | ClientCertificates if config.requires_authentication() => {
+            Coverage::Missing(
+                "clients of ZooKeeper learners would not have to authenticate; remove learners.quorum_port (learnerQuorumPort)",
+            )
+        }
+        ClientEncryption | PeerEncryption | PeerAuthentication
+            if !config.learners.address.is_loopback() =>
+        {
+            Coverage::Missing(
+                "the learner port (learnerQuorumPort) has no encryption or authentication; set learnerAddress to loopback and use a tunnel",
+            )
+        }
+        Audit => Coverage::Partial(
+            "requests of the clients of ZooKeeper learners are not recorded; enable the learners' own audit logs",
         ),
-        ClientEncryption | PeerEncryption | PeerAuthentication if !config.learners.address.is_loopback() => Coverage::Missing(
-            "the learner port (learnerQuorumPort) has no encryption or authentication; set learnerAddress to loopback and use a tunnel",
-        ),
-        Audit => Coverage::Partial("requests of the clients of ZooKeeper learners are not recorded; enable the learners' own audit logs"),
-        ClientAuthentication | ClientEncryption | ClientCertificates | ClientRevocation | AdminCertificates => Coverage::Full,
+        ClientAuthentication | ClientEncryption | ClientCertificates | ClientRevocation
+        | AdminCertificates => Coverage::Full,
         PeerEncryption | PeerAuthentication | PeerRevocation => Coverage::Full,
     }
 }
@@ -171,7 +235,9 @@ pub(crate) fn check(builder: &mut ConfigBuilder) -> Result<(), ConfigError> {
             match coverage(listener, protection, builder) {
                 Coverage::Full => {}
                 Coverage::Partial(gap) => warnings.push(format!("{key}: {gap}")),
-                Coverage::Missing(gap) => return Err(ConfigError::Relation(format!("{key}: {gap}"))),
+                Coverage::Missing(gap) => {
+                    return Err(ConfigError::Relation(format!("{key}: {gap}")));
+                }
             }
         }
     }

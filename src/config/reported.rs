@@ -49,7 +49,10 @@ impl Config {
             session_timeout_ms_max: self.session.timeout_ms_max,
             backlog: self.client.backlog,
             server_id: self.server.id,
-            ensemble: self.ensemble.as_ref().map(|ensemble| self.ensemble_settings(ensemble)),
+            ensemble: self
+                .ensemble
+                .as_ref()
+                .map(|ensemble| self.ensemble_settings(ensemble)),
             text: self.to_toml(),
         }
     }
@@ -61,7 +64,11 @@ impl Config {
             sync_limit_ticks: self.replication.sync_limit_ticks,
             peer_port: own.peer_port,
             is_observer: own.observer,
-            voters: ensemble.servers.iter().filter(|server| !server.observer).count() as u64,
+            voters: ensemble
+                .servers
+                .iter()
+                .filter(|server| !server.observer)
+                .count() as u64,
             membership: ensemble.members().to_string(),
         }
     }

@@ -1,22 +1,27 @@
-//! The rights that HTTP routes, AdminServer commands and four-letter commands require. `docs/security.md` lists every route and command
-//! with its right, and a test compares that table with the code.
+//! The rights that HTTP routes, AdminServer commands and four-letter commands require.
+//! `docs/security.md` lists every route and command with its right, and a test compares that table
+//! with the code.
 
 /// What a caller needs in order to use a route or command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Right {
     /// Nothing. Over HTTP, probes have reserved capacity and accept any host name.
     Probe,
-    /// Nothing. While authentication is enforced, only operators see the names of top-level nodes in metrics.
+    /// Nothing. While authentication is enforced, only operators see the names of top-level nodes
+    /// in metrics.
     Metrics,
     /// Nothing. The response contains neither node data nor paths.
     Status,
     /// Nothing, but browsers cannot use it across origins. It changes only statistics.
     Reset,
-    /// The response contains paths. While authentication is enforced, it needs an operator or a whitelist that names the command.
+    /// The response contains paths. While authentication is enforced, it needs an operator or a
+    /// whitelist that names the command.
     Paths,
-    /// The node's ACL must allow everyone to read it, and authentication must not be enforced. Otherwise it needs an operator.
+    /// The node's ACL must allow everyone to read it, and authentication must not be enforced.
+    /// Otherwise it needs an operator.
     Read,
-    /// A caller on the server's host that is not a browser. While authentication is enforced, it must also be an operator.
+    /// A caller on the server's host that is not a browser. While authentication is enforced, it
+    /// must also be an operator.
     Local,
     /// An operator. For a four-letter command, a whitelist as for `Paths`.
     Operator,

@@ -1,7 +1,8 @@
-//! Secrets that do not print: [`Password`], and the shared secret that authenticates the servers of an ensemble. A short or
-//! world-readable peer secret is rejected.
+//! Secrets that do not print: [`Password`], and the shared secret that authenticates the servers of
+//! an ensemble. A short or world-readable peer secret is rejected.
 //!
-//! While a file with the same name plus `.old` exists, its secret is accepted from peers too. This allows a rolling rotation.
+//! While a file with the same name plus `.old` exists, its secret is accepted from peers too. This
+//! allows a rolling rotation.
 
 pub use falconer_client::Password;
 
@@ -35,24 +36,40 @@ impl PeerSecretConfig {
     }
 
     /// Reads `file`. `named_at` is the location of the setting, for error messages.
-    pub(crate) fn read(file: &Path, named_at: &ConfigLocation) -> Result<PeerSecretConfig, ConfigError> {
+    pub(crate) fn read(
+        file: &Path,
+        named_at: &ConfigLocation,
+    ) -> Result<PeerSecretConfig, ConfigError> {
         let mut old = file.as_os_str().to_owned();
         old.push(".old");
         let old = Some(PathBuf::from(old)).filter(|file| file.exists());
-        Ok(PeerSecretConfig { bytes: read(file, named_at)?, old: old.map(|file| read(&file, named_at)).transpose()? })
+        Ok(PeerSecretConfig {
+            bytes: read(file, named_at)?,
+            old: old.map(|file| read(&file, named_at)).transpose()?,
+        })
     }
 }
 
 fn read(file: &Path, named_at: &ConfigLocation) -> Result<Vec<u8>, ConfigError> {
-    let unreadable = |error| ConfigError::Unreadable { file: file.to_owned(), error };
-    let refuse =
-        |what: String| Err(ConfigError::Refused { place: named_at.clone(), what: format!("the peer secret {} {what}", file.display()) });
+    let unreadable = |error| ConfigError::Unreadable {
+        file: file.to_owned(),
+        error,
+    };
+    let refuse = |what: String| {
+        Err(ConfigError::Refused {
+            place: named_at.clone(),
+            what: format!("the peer secret {} {what}", file.display()),
+        })
+    };
     let about = std::fs::metadata(file).map_err(unreadable)?;
     if !about.is_file() {
         return refuse("is not a file".into());
     }
     if about.permissions().mode() & OTHERS != 0 {
-        return refuse(format!("is accessible to all users; run `chmod o= {}`", file.display()));
+        return refuse(format!(
+            "is accessible to all users; run `chmod o= {}`",
+            file.display()
+        ));
     }
     if about.len() > BYTES_MAX as u64 {
         return refuse(format!("is longer than {BYTES_MAX} bytes"));
@@ -62,8 +79,14 @@ fn read(file: &Path, named_at: &ConfigLocation) -> Result<Vec<u8>, ConfigError> 
         bytes.pop();
     }
     if bytes.len() < BYTES_MIN {
-        let remedy = format!("run `(umask 077; head -c 32 /dev/urandom | base64 > {})` and copy the file to every server", file.display());
-        return refuse(format!("has {} bytes but needs at least {BYTES_MIN}; {remedy}", bytes.len()));
+        let remedy = format!(
+            "run `(umask 077; head -c 32 /dev/urandom | base64 > {})` and copy the file to every server",
+            file.display()
+        );
+        return refuse(format!(
+            "has {} bytes but needs at least {BYTES_MIN}; {remedy}",
+            bytes.len()
+        ));
     }
     Ok(bytes)
 }

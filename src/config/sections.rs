@@ -1,4 +1,5 @@
-//! The sections of [`Config`](super::Config) that are plain data. Those that read files have their own modules.
+//! The sections of [`Config`](super::Config) that are plain data. Those that read files have their
+//! own modules.
 
 use crate::fourletter::Whitelist;
 use crate::secret::Password;
@@ -26,11 +27,14 @@ pub struct ThreadsConfig {
 }
 
 impl ThreadsConfig {
-    /// Whether the pipeline gets its own thread when `cpus` cores are available. With [`PipelinePlacement::Auto`] it does if a core remains
-    /// beside at least three shards, so that it takes at most a quarter of the cores.
+    /// Whether the pipeline gets its own thread when `cpus` cores are available. With
+    /// [`PipelinePlacement::Auto`] it does if a core remains beside at least three shards, so that
+    /// it takes at most a quarter of the cores.
     pub fn is_dedicated(&self, cpus: usize) -> bool {
         match self.pipeline {
-            PipelinePlacement::Auto => (3..cpus).contains(&self.shards.unwrap_or(cpus.saturating_sub(1))),
+            PipelinePlacement::Auto => {
+                (3..cpus).contains(&self.shards.unwrap_or(cpus.saturating_sub(1)))
+            }
             PipelinePlacement::Shared => false,
             PipelinePlacement::Dedicated => true,
         }
@@ -94,7 +98,8 @@ pub struct ClientListenerConfig {
     pub limit_loopback: bool,
     /// Maximum request size in bytes.
     pub frame_bytes_max: usize,
-    /// Number of requests in flight above which the server stops reading from connections that have any. 0: no limit.
+    /// Number of requests in flight above which the server stops reading from connections that have
+    /// any. 0: no limit.
     pub requests_outstanding_max: u32,
     /// Whether `port` accepts clients without TLS.
     pub plaintext: bool,
@@ -129,7 +134,8 @@ pub struct SessionTimingConfig {
     pub timeout_ms_max: u32,
 }
 
-/// Limits on the resources that clients can consume. Connection and request limits are in [`ClientListenerConfig`].
+/// Limits on the resources that clients can consume. Connection and request limits are in
+/// [`ClientListenerConfig`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LimitsConfig {
     /// 0: no limit.
@@ -198,9 +204,11 @@ pub struct DataDirConfig {
     pub snapshot_txns: u32,
     /// Amount of log, in KiB, that triggers the next snapshot. 0: no size trigger.
     pub snapshot_log_kb: u64,
-    /// Number of snapshots to keep, at least 3. Older snapshots and the log that only they need are deleted.
+    /// Number of snapshots to keep, at least 3. Older snapshots and the log that only they need are
+    /// deleted.
     pub snapshots_retained: u32,
-    /// Minimum pause between two scrubs of the tree. 0: no periodic scrubs and no digest comparisons.
+    /// Minimum pause between two scrubs of the tree. 0: no periodic scrubs and no digest
+    /// comparisons.
     pub scrub_interval_ms: u64,
 }
 
@@ -213,7 +221,8 @@ pub struct ReplicationConfig {
     pub heartbeat_ms: u64,
     /// How long a log write may take before the leader steps down.
     pub disk_stall_ms: u64,
-    /// How long a server without a leader keeps client connections open. At least twice `election_timeout_ms`.
+    /// How long a server without a leader keeps client connections open. At least twice
+    /// `election_timeout_ms`.
     pub leaderless_ms: u64,
     /// Ticks without progress after which a follower that is catching up starts over.
     pub init_limit_ticks: u32,
@@ -231,9 +240,11 @@ pub struct ReplicationConfig {
     pub local_sessions: bool,
     /// Whether creating an ephemeral node upgrades a local session to a global one.
     pub upgrade_local_sessions: bool,
-    /// Whether a follower replicates to observers, and an observer accepts such a source in place of the leader.
+    /// Whether a follower replicates to observers, and an observer accepts such a source in place
+    /// of the leader.
     pub feed_observers: bool,
-    /// Whether a restarted server withholds its vote until enough peers have responded to show that its disk is not an old copy.
+    /// Whether a restarted server withholds its vote until enough peers have responded to show that
+    /// its disk is not an old copy.
     pub rollback_protection: bool,
 }
 
@@ -265,7 +276,8 @@ pub struct FeaturesConfig {
     pub skip_acl: bool,
     /// Whether `reconfig` may change the membership.
     pub reconfig: bool,
-    /// Whether a server that is the only one listed runs standalone instead of as an ensemble of one.
+    /// Whether a server that is the only one listed runs standalone instead of as an ensemble of
+    /// one.
     pub standalone: bool,
 }
 

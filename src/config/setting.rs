@@ -1,4 +1,5 @@
-//! The definition of one setting: its names, and how its value is parsed, validated, stored and printed.
+//! The definition of one setting: its names, and how its value is parsed, validated, stored and
+//! printed.
 
 use crate::{Config, ExtraConfig};
 
@@ -6,7 +7,8 @@ use crate::{Config, ExtraConfig};
 pub struct Setting {
     /// `section.key` in TOML.
     pub key: &'static str,
-    /// The key in a zoo.cfg, where it may have the prefix `zookeeper.`. Empty if a zoo.cfg uses `key` instead.
+    /// The key in a zoo.cfg, where it may have the prefix `zookeeper.`. Empty if a zoo.cfg uses
+    /// `key` instead.
     pub zoo: &'static str,
     /// Description for the settings reference.
     pub about: &'static str,
@@ -66,13 +68,23 @@ pub(crate) enum RawSettingValue<'a> {
 }
 
 impl Setting {
-    /// Returns the key in a zoo.cfg. Falconer's own settings keep their TOML keys, which ZooKeeper ignores.
+    /// Returns the key in a zoo.cfg. Falconer's own settings keep their TOML keys, which ZooKeeper
+    /// ignores.
     pub(crate) fn zoo_key(&self) -> &'static str {
-        if self.zoo.is_empty() { self.key } else { self.zoo }
+        if self.zoo.is_empty() {
+            self.key
+        } else {
+            self.zoo
+        }
     }
 
     /// Stores the value if it is valid, and returns whether it is.
-    pub(crate) fn set(&self, config: &mut Config, extra: &mut ExtraConfig, given: &RawSettingValue<'_>) -> bool {
+    pub(crate) fn set(
+        &self,
+        config: &mut Config,
+        extra: &mut ExtraConfig,
+        given: &RawSettingValue<'_>,
+    ) -> bool {
         match &self.field {
             SettingField::Config(access) => access.set(config, given),
             SettingField::Extra(access) => access.set(extra, given),
@@ -89,11 +101,19 @@ impl Setting {
 
     /// Whether the value must be kept out of error messages.
     pub(crate) fn is_secret(&self) -> bool {
-        matches!(self.field, SettingField::Config(SettingAccessor::Secret { .. }) | SettingField::Extra(SettingAccessor::Secret { .. }))
+        matches!(
+            self.field,
+            SettingField::Config(SettingAccessor::Secret { .. })
+                | SettingField::Extra(SettingAccessor::Secret { .. })
+        )
     }
 
     /// Returns `None` if the setting is stored in `extra` and that is absent.
-    pub(crate) fn state(&self, config: &Config, extra: Option<&ExtraConfig>) -> Option<SettingState> {
+    pub(crate) fn state(
+        &self,
+        config: &Config,
+        extra: Option<&ExtraConfig>,
+    ) -> Option<SettingState> {
         match &self.field {
             SettingField::Config(access) => Some(access.state(config)),
             SettingField::Extra(access) => Some(access.state(extra?)),
@@ -109,7 +129,10 @@ impl Setting {
 impl<T> SettingAccessor<T> {
     fn set(&self, config: &mut T, given: &RawSettingValue<'_>) -> bool {
         match (self, given) {
-            (SettingAccessor::Number { min, max, set, .. }, RawSettingValue::Plain(text) | RawSettingValue::Integer(text)) => {
+            (
+                SettingAccessor::Number { min, max, set, .. },
+                RawSettingValue::Plain(text) | RawSettingValue::Integer(text),
+            ) => {
                 match number(text) {
                     // ZooKeeper uses -1 for the default. Accept it wherever 0 is valid.
                     Some(-1) if *min == 0 && matches!(given, RawSettingValue::Plain(_)) => {
@@ -127,10 +150,11 @@ impl<T> SettingAccessor<T> {
                 *slot(config) = *on;
                 true
             }
-            (SettingAccessor::Switch { slot, .. }, RawSettingValue::Plain(text)) => switch(text).is_some_and(|on| {
-                *slot(config) = on;
-                true
-            }),
+            (SettingAccessor::Switch { slot, .. }, RawSettingValue::Plain(text)) => switch(text)
+                .is_some_and(|on| {
+                    *slot(config) = on;
+                    true
+                }),
             (
                 SettingAccessor::Text { set, .. } | SettingAccessor::Secret { set, .. },
                 RawSettingValue::Plain(text) | RawSettingValue::String(text),
@@ -143,7 +167,9 @@ impl<T> SettingAccessor<T> {
         match *self {
             SettingAccessor::Number { min, max, .. } => format!("{min} to {max}"),
             SettingAccessor::Switch { .. } => "true or false".into(),
-            SettingAccessor::Text { allowed, .. } | SettingAccessor::Secret { allowed, .. } => allowed.into(),
+            SettingAccessor::Text { allowed, .. } | SettingAccessor::Secret { allowed, .. } => {
+                allowed.into()
+            }
         }
     }
 
@@ -151,17 +177,30 @@ impl<T> SettingAccessor<T> {
         let toml = match self {
             SettingAccessor::Number { get, .. } => Some(get(config).to_string()),
             SettingAccessor::Switch { get, .. } => Some(get(config).to_string()),
-            SettingAccessor::Text { get, .. } => get(config).map(|text| toml::Value::String(text).to_string()),
-            SettingAccessor::Secret { is_set, .. } => return SettingState { is_set: is_set(config), toml: None },
+            SettingAccessor::Text { get, .. } => {
+                get(config).map(|text| toml::Value::String(text).to_string())
+            }
+            SettingAccessor::Secret { is_set, .. } => {
+                return SettingState {
+                    is_set: is_set(config),
+                    toml: None,
+                };
+            }
         };
-        SettingState { is_set: toml.is_some(), toml }
+        SettingState {
+            is_set: toml.is_some(),
+            toml,
+        }
     }
 }
 
 /// Parses a decimal or `0x` hexadecimal number. `_` may group digits, as in TOML.
 pub(crate) fn number(text: &str) -> Option<i128> {
     let digits = text.replace('_', "");
-    match digits.strip_prefix("0x").or_else(|| digits.strip_prefix("0X")) {
+    match digits
+        .strip_prefix("0x")
+        .or_else(|| digits.strip_prefix("0X"))
+    {
         Some(hex) if !hex.starts_with(['+', '-']) => i128::from_str_radix(hex, 16).ok(),
         Some(_) => None,
         None => digits.parse().ok(),
@@ -184,7 +223,12 @@ pub(crate) const fn number_setting(
     set: fn(&mut Config, u64),
     get: fn(&Config) -> u64,
 ) -> Setting {
-    Setting { key, zoo, about, field: SettingField::Config(SettingAccessor::Number { min, max, set, get }) }
+    Setting {
+        key,
+        zoo,
+        about,
+        field: SettingField::Config(SettingAccessor::Number { min, max, set, get }),
+    }
 }
 
 pub(crate) const fn switch_setting(
@@ -194,11 +238,25 @@ pub(crate) const fn switch_setting(
     slot: fn(&mut Config) -> &mut bool,
     get: fn(&Config) -> bool,
 ) -> Setting {
-    Setting { key, zoo, about, field: SettingField::Config(SettingAccessor::Switch { slot, get }) }
+    Setting {
+        key,
+        zoo,
+        about,
+        field: SettingField::Config(SettingAccessor::Switch { slot, get }),
+    }
 }
 
-pub(crate) const fn extra_setting(key: &'static str, about: &'static str, access: SettingAccessor<ExtraConfig>) -> Setting {
-    Setting { key, zoo: "", about, field: SettingField::Extra(access) }
+pub(crate) const fn extra_setting(
+    key: &'static str,
+    about: &'static str,
+    access: SettingAccessor<ExtraConfig>,
+) -> Setting {
+    Setting {
+        key,
+        zoo: "",
+        about,
+        field: SettingField::Extra(access),
+    }
 }
 
 pub(crate) const fn text_setting(
@@ -209,5 +267,10 @@ pub(crate) const fn text_setting(
     set: fn(&mut Config, &str) -> bool,
     get: fn(&Config) -> Option<String>,
 ) -> Setting {
-    Setting { key, zoo, about, field: SettingField::Config(SettingAccessor::Text { allowed, set, get }) }
+    Setting {
+        key,
+        zoo,
+        about,
+        field: SettingField::Config(SettingAccessor::Text { allowed, set, get }),
+    }
 }

@@ -1,14 +1,23 @@
-//! The settings table: each setting's TOML key, zoo.cfg key, valid values and field in [`Config`]. All file formats, flags, `--check`
-//! and the table in docs/reference/settings.md use this one list. Constraints between settings are checked in `validate`.
+//! The settings table: each setting's TOML key, zoo.cfg key, valid values and field in [`Config`].
+//! All file formats, flags, `--check` and the table in docs/reference/settings.md use this one
+//! list. Constraints between settings are checked in `validate`.
 
 use crate::fourletter::Whitelist;
-use crate::setting::{Setting, SettingAccessor, SettingField, extra_setting, number_setting, switch_setting, text_setting};
-use crate::values::{parse_list, parse_path, parse_pinning, parse_placement, resolve, show_pinning, strip_file_scheme};
+use crate::setting::{
+    Setting, SettingAccessor, SettingField, extra_setting, number_setting, switch_setting,
+    text_setting,
+};
+use crate::values::{
+    parse_list, parse_path, parse_pinning, parse_placement, resolve, show_pinning,
+    strip_file_scheme,
+};
 use crate::{Config, ExtraConfig, IoRuntime, LogFormat, Password};
 use falconer_auth::digest::DigestAlgorithm;
 use falconer_auth::tls::ClientAuth;
 use falconer_auth::tls::name::is_name;
-use falconer_wire::limits::{ACL_BYTES_MAX, FRAME_BYTES_CEILING, IDENTITIES_BYTES_MAX, SET_WATCHES_BYTES_MAX, SHARDS_MAX};
+use falconer_wire::limits::{
+    ACL_BYTES_MAX, FRAME_BYTES_CEILING, IDENTITIES_BYTES_MAX, SET_WATCHES_BYTES_MAX, SHARDS_MAX,
+};
 
 /// Defines a setting of the `limits` section whose field is named like its key.
 macro_rules! limit {
@@ -81,7 +90,10 @@ macro_rules! keeper_path {
                 allowed: "a URL path of letters, digits and `/_.-`",
                 set: |c, text| {
                     c.keeper.$field = text.into();
-                    text.starts_with('/') && text.chars().all(|c| c.is_ascii_alphanumeric() || "/_.-".contains(c))
+                    text.starts_with('/')
+                        && text
+                            .chars()
+                            .all(|c| c.is_ascii_alphanumeric() || "/_.-".contains(c))
                 },
                 get: |c| Some(c.keeper.$field.clone()),
             },
@@ -97,8 +109,16 @@ const TIMEOUT_MS: (u64, u64) = (0, i32::MAX as u64);
 /// One year. A longer interval is assumed to be a mistake.
 const INTERVAL_MS_MAX: u64 = 366 * 24 * 3600 * 1000;
 
-const RUNTIMES: [(&str, IoRuntime); 3] = [("auto", IoRuntime::Auto), ("uring", IoRuntime::Uring), ("epoll", IoRuntime::Epoll)];
-const CLIENTS: [(&str, ClientAuth); 3] = [("need", ClientAuth::Need), ("want", ClientAuth::Want), ("none", ClientAuth::None)];
+const RUNTIMES: [(&str, IoRuntime); 3] = [
+    ("auto", IoRuntime::Auto),
+    ("uring", IoRuntime::Uring),
+    ("epoll", IoRuntime::Epoll),
+];
+const CLIENTS: [(&str, ClientAuth); 3] = [
+    ("need", ClientAuth::Need),
+    ("want", ClientAuth::Want),
+    ("none", ClientAuth::None),
+];
 
 /// All settings, by section.
 pub static SETTINGS: &[Setting] = &[
@@ -121,14 +141,23 @@ pub static SETTINGS: &[Setting] = &[
     extra_setting(
         "threads.cpus",
         "Number of CPUs for which the server plans its threads, as it does under a CPU quota. Use it where the server has a share of a larger machine but no quota. 0: all available CPUs.",
-        SettingAccessor::Number { min: 0, max: 65535, set: |c, n| c.cpus = n as usize, get: |c| c.cpus as _ },
+        SettingAccessor::Number {
+            min: 0,
+            max: 65535,
+            set: |c, n| c.cpus = n as usize,
+            get: |c| c.cpus as _,
+        },
     ),
     text_setting(
         "threads.pinning",
         "",
         "CPU affinity of the threads. `auto` pins them on a machine with at least eight cores or in a cpuset, `none` leaves scheduling to the kernel, and a list names the CPUs for the shards, the pipeline and the apply stage.",
         "\"auto\", \"none\", or cores like \"0,2,4-7\"",
-        |c, text| parse_pinning(text).map(|pinning| c.threads.pinning = pinning).is_some(),
+        |c, text| {
+            parse_pinning(text)
+                .map(|pinning| c.threads.pinning = pinning)
+                .is_some()
+        },
         |c| Some(show_pinning(&c.threads.pinning)),
     ),
     text_setting(
@@ -136,7 +165,11 @@ pub static SETTINGS: &[Setting] = &[
         "",
         "Thread that orders and logs writes. `shared` uses the first shard's thread, `dedicated` a separate thread. `auto` chooses `dedicated` if a core remains beside at least three shards, or if `client.frame_bytes_max` exceeds 16 MiB and a list in `threads.pinning` has a CPU for it.",
         "\"auto\", \"shared\" or \"dedicated\"",
-        |c, text| parse_placement(text).map(|placement| c.threads.pipeline = placement).is_some(),
+        |c, text| {
+            parse_placement(text)
+                .map(|placement| c.threads.pipeline = placement)
+                .is_some()
+        },
         |c| Some(format!("{:?}", c.threads.pipeline).to_lowercase()),
     ),
     text_setting(
@@ -146,22 +179,38 @@ pub static SETTINGS: &[Setting] = &[
         "\"auto\", \"uring\" or \"epoll\"",
         |c, text| {
             let known = RUNTIMES.iter().find(|(name, _)| *name == text);
-            known.map(|(_, runtime)| c.threads.runtime = *runtime).is_some()
+            known
+                .map(|(_, runtime)| c.threads.runtime = *runtime)
+                .is_some()
         },
-        |c| RUNTIMES.iter().find(|(_, runtime)| *runtime == c.threads.runtime).map(|(name, _)| (*name).into()),
+        |c| {
+            RUNTIMES
+                .iter()
+                .find(|(_, runtime)| *runtime == c.threads.runtime)
+                .map(|(name, _)| (*name).into())
+        },
     ),
     text_setting(
         "tuning.apply",
         "",
         "Thread that applies committed writes to the tree. `shared` uses the pipeline's thread. `dedicated` uses a separate thread under load, so that the pipeline orders the next writes meanwhile. `auto` chooses `dedicated` if a core remains beside the pipeline and at least six shards.",
         "\"auto\", \"shared\" or \"dedicated\"",
-        |c, text| parse_placement(text).map(|placement| c.tuning.apply = placement).is_some(),
+        |c, text| {
+            parse_placement(text)
+                .map(|placement| c.tuning.apply = placement)
+                .is_some()
+        },
         |c| Some(format!("{:?}", c.tuning.apply).to_lowercase()),
     ),
     extra_setting(
         "tuning.apply_threads",
         "Has no effect. One thread applies all writes.",
-        SettingAccessor::Number { min: 1, max: 8, set: |c, n| c.apply_threads = n as usize, get: |c| c.apply_threads as _ },
+        SettingAccessor::Number {
+            min: 1,
+            max: 8,
+            set: |c, n| c.apply_threads = n as usize,
+            get: |c| c.apply_threads as _,
+        },
     ),
     tuning_us!(poll_us "Time for which a thread polls for more work before it sleeps, in microseconds. Saves the wake-up time of the next request, and keeps a core busy while requests arrive. Use it only if each thread has its own core. 0: no polling."),
     tuning_us!(napi_busy_poll_us "Time for which the kernel polls the network card's receive queues before a thread sleeps, in microseconds. Starts only after `tuning.poll_us` has run out. Needs io_uring on Linux 6.9 or newer, and has no effect on loopback. 0: no polling."),
@@ -172,7 +221,11 @@ pub static SETTINGS: &[Setting] = &[
         "clientPortAddress",
         "Address on which the server listens for clients. `0.0.0.0` and `::` both mean all IPv4 and IPv6 addresses. A host name is resolved once, at startup.",
         "an IP address or a resolvable host name",
-        |c, text| resolve(text).map(|address| c.client.address = address).is_some(),
+        |c, text| {
+            resolve(text)
+                .map(|address| c.client.address = address)
+                .is_some()
+        },
         |c| Some(c.client.address.to_string()),
     ),
     number_setting(
@@ -257,7 +310,11 @@ pub static SETTINGS: &[Setting] = &[
         "secureClientPortAddress",
         "Listen address of `client.tls_port`. Defaults to `client.address`, and in a zoo.cfg to all addresses.",
         "an IP address or a resolvable host name",
-        |c, text| resolve(text).map(|address| c.client.tls_address = Some(address)).is_some(),
+        |c, text| {
+            resolve(text)
+                .map(|address| c.client.tls_address = Some(address))
+                .is_some()
+        },
         |c| c.client.tls_address.map(|address| address.to_string()),
     ),
     tls_file! { "tls" tls, certificate "ssl.keyStore.location" "Key store with the server's certificate chain and private key, in PEM, PKCS#12 or JKS format." },
@@ -274,10 +331,19 @@ pub static SETTINGS: &[Setting] = &[
         "Client certificate policy. `need` requires a certificate, `want` verifies one if the client presents it, and `none` does not request one.",
         "\"need\", \"want\" or \"none\"",
         |c, text| {
-            let known = CLIENTS.iter().find(|(name, _)| text.eq_ignore_ascii_case(name));
-            known.map(|(_, clients)| c.tls.policy.clients = *clients).is_some()
+            let known = CLIENTS
+                .iter()
+                .find(|(name, _)| text.eq_ignore_ascii_case(name));
+            known
+                .map(|(_, clients)| c.tls.policy.clients = *clients)
+                .is_some()
         },
-        |c| CLIENTS.iter().find(|(_, clients)| *clients == c.tls.policy.clients).map(|(name, _)| (*name).into()),
+        |c| {
+            CLIENTS
+                .iter()
+                .find(|(_, clients)| *clients == c.tls.policy.clients)
+                .map(|(name, _)| (*name).into())
+        },
     ),
     text_setting(
         "tls.versions",
@@ -452,8 +518,17 @@ pub static SETTINGS: &[Setting] = &[
         "peerSecretFile",
         "File with a secret of at least 32 bytes that all servers share to authenticate each other. Unless all servers are on loopback, this setting or `links.certificate` is required.",
         "a path",
-        |c, text| parse_path(text).map(|path| c.replication.peer_secret_file = Some(path)).is_some(),
-        |c| c.replication.peer_secret_file.as_ref().map(|path| path.display().to_string()),
+        |c, text| {
+            parse_path(text)
+                .map(|path| c.replication.peer_secret_file = Some(path))
+                .is_some()
+        },
+        |c| {
+            c.replication
+                .peer_secret_file
+                .as_ref()
+                .map(|path| path.display().to_string())
+        },
     ),
     switch_setting(
         "replication.linearizable_reads",
@@ -500,7 +575,12 @@ pub static SETTINGS: &[Setting] = &[
     extra_setting(
         "replication.leader_priority",
         "The leadership moves to the voter with the highest priority, once that voter has kept up for 10 s. 0: lead only until another voter can.",
-        SettingAccessor::Number { min: 0, max: i32::MAX as _, set: |c, n| c.leader_priority = n as u32, get: |c| c.leader_priority.into() },
+        SettingAccessor::Number {
+            min: 0,
+            max: i32::MAX as _,
+            set: |c, n| c.leader_priority = n as u32,
+            get: |c| c.leader_priority.into(),
+        },
     ),
     tls_file! { "links" links.tls, certificate "ssl.quorum.keyStore.location" "Key store with the certificate chain and private key that this server presents to its peers. A zoo.cfg also needs `sslQuorum=true` or `portUnification=true`." },
     tls_file! { "links" links.tls, key "" "File with the private key, if `links.certificate` does not contain it." },
@@ -545,7 +625,11 @@ pub static SETTINGS: &[Setting] = &[
         "learnerAddress",
         "Listen address of both learner ports. Their traffic is not encrypted.",
         "an IP address or a resolvable host name",
-        |c, text| resolve(text).map(|address| c.learners.address = address).is_some(),
+        |c, text| {
+            resolve(text)
+                .map(|address| c.learners.address = address)
+                .is_some()
+        },
         |c| Some(c.learners.address.to_string()),
     ),
     text_setting(
@@ -554,10 +638,24 @@ pub static SETTINGS: &[Setting] = &[
         "Other hosts that may connect to the learner ports. **These hosts have full access to the data**: the server trusts the client identities that they forward.",
         "comma-separated IP addresses",
         |c, text| {
-            let addresses = parse_list(text).iter().map(|address| address.parse()).collect::<Result<_, _>>();
-            addresses.map(|addresses| c.learners.allowed = addresses).is_ok()
+            let addresses = parse_list(text)
+                .iter()
+                .map(|address| address.parse())
+                .collect::<Result<_, _>>();
+            addresses
+                .map(|addresses| c.learners.allowed = addresses)
+                .is_ok()
         },
-        |c| Some(c.learners.allowed.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")),
+        |c| {
+            Some(
+                c.learners
+                    .allowed
+                    .iter()
+                    .map(ToString::to_string)
+                    .collect::<Vec<_>>()
+                    .join(","),
+            )
+        },
     ),
     switch_setting(
         "features.extended_types",
@@ -628,7 +726,10 @@ pub static SETTINGS: &[Setting] = &[
     extra_setting(
         "feed.enabled",
         "Serve the change feed. If off, its requests fail with Unimplemented and `/api/feed` with 404. Watch replay is not affected.",
-        SettingAccessor::Switch { slot: |c| &mut c.is_feed_enabled, get: |c| c.is_feed_enabled },
+        SettingAccessor::Switch {
+            slot: |c| &mut c.is_feed_enabled,
+            get: |c| c.is_feed_enabled,
+        },
     ),
     number_setting(
         "feed.buffer_mb",
@@ -667,7 +768,14 @@ pub static SETTINGS: &[Setting] = &[
         "Require clients to authenticate with one of these schemes. Other clients get an error and are disconnected. In a zoo.cfg, use `enforce.auth.*` or `sessionRequireClientSASLAuth`. Empty: authentication is optional.",
         "\"digest\", \"sasl\", \"x509\", or several, comma-separated",
         |c, text| {
-            (c.auth.required = parse_list(text), c.auth.required.iter().all(|scheme| ["digest", "sasl", "x509"].contains(&&**scheme))).1
+            (
+                c.auth.required = parse_list(text),
+                c.auth
+                    .required
+                    .iter()
+                    .all(|scheme| ["digest", "sasl", "x509"].contains(&&**scheme)),
+            )
+                .1
         },
         |c| Some(c.auth.required.join(",")),
     ),
@@ -676,7 +784,16 @@ pub static SETTINGS: &[Setting] = &[
         "",
         "Schemes to accept in ACLs even though this server is not configured to authenticate clients with them. In a zoo.cfg, use `authProvider.*`.",
         "\"sasl\", \"x509\", or both, comma-separated",
-        |c, text| (c.auth.schemes = parse_list(text), c.auth.schemes.iter().all(|scheme| ["sasl", "x509"].contains(&&**scheme))).1,
+        |c, text| {
+            (
+                c.auth.schemes = parse_list(text),
+                c.auth
+                    .schemes
+                    .iter()
+                    .all(|scheme| ["sasl", "x509"].contains(&&**scheme)),
+            )
+                .1
+        },
         |c| Some(c.auth.schemes.join(",")),
     ),
     text_setting(
@@ -684,7 +801,13 @@ pub static SETTINGS: &[Setting] = &[
         "X509AuthenticationProvider.superUser",
         "Subject of the client certificate that identifies a super user, written as in an `x509` ACL entry. A super user passes every ACL check.",
         "a name like CN=admin,O=Example",
-        |c, text| (c.auth.super_certificate = Some(text.to_owned()).filter(|name| !name.is_empty()), is_name(text)).1,
+        |c, text| {
+            (
+                c.auth.super_certificate = Some(text.to_owned()).filter(|name| !name.is_empty()),
+                is_name(text),
+            )
+                .1
+        },
         |c| c.auth.super_certificate.clone(),
     ),
     text_setting(
@@ -702,10 +825,16 @@ pub static SETTINGS: &[Setting] = &[
         "a path",
         |c, text| {
             // In Java, a leading `=` makes this the only JAAS file.
-            c.sasl.jaas_file = parse_path(strip_file_scheme(text.strip_prefix('=').unwrap_or(text)));
+            c.sasl.jaas_file =
+                parse_path(strip_file_scheme(text.strip_prefix('=').unwrap_or(text)));
             c.sasl.jaas_file.is_some() || text.is_empty()
         },
-        |c| c.sasl.jaas_file.as_ref().map(|path| path.display().to_string()),
+        |c| {
+            c.sasl
+                .jaas_file
+                .as_ref()
+                .map(|path| path.display().to_string())
+        },
     ),
     text_setting(
         "sasl.jaas_section",
@@ -724,14 +853,25 @@ pub static SETTINGS: &[Setting] = &[
             c.sasl.keytab = parse_path(text);
             c.sasl.keytab.is_some() || text.is_empty()
         },
-        |c| c.sasl.keytab.as_ref().map(|path| path.display().to_string()),
+        |c| {
+            c.sasl
+                .keytab
+                .as_ref()
+                .map(|path| path.display().to_string())
+        },
     ),
     text_setting(
         "sasl.principal",
         "",
         "Service principal to use from `sasl.keytab`. Clients request `zookeeper/HOST`. By default, any principal in the keytab is accepted.",
         "a name like zookeeper/zk1.example.com@EXAMPLE.COM",
-        |c, text| (c.sasl.principal = Some(text.to_owned()).filter(|name| !name.is_empty()), true).1,
+        |c, text| {
+            (
+                c.sasl.principal = Some(text.to_owned()).filter(|name| !name.is_empty()),
+                true,
+            )
+                .1
+        },
         |c| c.sasl.principal.clone(),
     ),
     text_setting(
@@ -739,7 +879,13 @@ pub static SETTINGS: &[Setting] = &[
         "security.auth_to_local",
         "Rules that map Kerberos principals to the names used in ACLs. The first matching rule applies.",
         "DEFAULT, or `RULE:[PARTS:FORMAT](REGEX)s/FROM/TO/g`, or several",
-        |c, text| (c.sasl.principal_rules = text.into(), !text.trim().is_empty()).1,
+        |c, text| {
+            (
+                c.sasl.principal_rules = text.into(),
+                !text.trim().is_empty(),
+            )
+                .1
+        },
         |c| Some(c.sasl.principal_rules.clone()),
     ),
     switch_setting(
@@ -770,7 +916,13 @@ pub static SETTINGS: &[Setting] = &[
         "letAnySaslUserDoX",
         "Name that matches every SASL user in a `sasl` ACL entry.",
         "a name",
-        |c, text| (c.sasl.every_user = Some(text.to_owned()).filter(|name| !name.is_empty()), true).1,
+        |c, text| {
+            (
+                c.sasl.every_user = Some(text.to_owned()).filter(|name| !name.is_empty()),
+                true,
+            )
+                .1
+        },
         |c| Some(c.sasl.every_user.clone().unwrap_or_default()),
     ),
     switch_setting(
@@ -792,7 +944,11 @@ pub static SETTINGS: &[Setting] = &[
         "DigestAuthenticationProvider.digestAlg",
         "Hash algorithm of `digest` identities. It must be the same on all servers and match the digests in existing ACLs.",
         "\"SHA1\", \"SHA-256\", \"SHA3-256\", another SHA-2 or SHA-3 algorithm, or \"MD5\"",
-        |c, text| DigestAlgorithm::named(text).map(|algorithm| c.digest_auth.algorithm = algorithm).is_some(),
+        |c, text| {
+            DigestAlgorithm::named(text)
+                .map(|algorithm| c.digest_auth.algorithm = algorithm)
+                .is_some()
+        },
         |c| Some(c.digest_auth.algorithm.name.into()),
     ),
     Setting {
@@ -802,7 +958,9 @@ pub static SETTINGS: &[Setting] = &[
         field: SettingField::Config(SettingAccessor::Secret {
             allowed: "user:base64(hash(user:password))",
             set: |c, text| match text.split_once(':') {
-                Some((user, digest)) if !user.is_empty() && !digest.is_empty() => (c.digest_auth.super_digest = Some(text.into()), true).1,
+                Some((user, digest)) if !user.is_empty() && !digest.is_empty() => {
+                    (c.digest_auth.super_digest = Some(text.into()), true).1
+                }
                 _ => false,
             },
             is_set: |c| c.digest_auth.super_digest.is_some(),
@@ -813,7 +971,11 @@ pub static SETTINGS: &[Setting] = &[
         "4lw.commands.whitelist",
         "Four-letter commands that the server accepts on the client port.",
         "\"*\", or comma-separated commands from apiv, conf, cons, crst, dirs, dump, envi, ftfl, gtmk, hash, isro, lgif, mntr, ruok, srst, srvr, stat, stmk, wchc, wchp, wchs, whis, wnod, wses, wtop",
-        |c, text| Whitelist::parse(text).map(|words| c.admin.four_letter_words = words).is_some(),
+        |c, text| {
+            Whitelist::parse(text)
+                .map(|words| c.admin.four_letter_words = words)
+                .is_some()
+        },
         |c| Some(c.admin.four_letter_words.to_string()),
     ),
     switch_setting(
@@ -828,7 +990,11 @@ pub static SETTINGS: &[Setting] = &[
         "admin.serverAddress",
         "Listen address of the admin server. Settings, sessions and paths are visible there without authentication.",
         "an IP address or a resolvable host name",
-        |c, text| resolve(text).map(|address| c.admin.address = address).is_some(),
+        |c, text| {
+            resolve(text)
+                .map(|address| c.admin.address = address)
+                .is_some()
+        },
         |c| Some(c.admin.address.to_string()),
     ),
     number_setting(
@@ -845,7 +1011,10 @@ pub static SETTINGS: &[Setting] = &[
         "URL path under which ZooKeeper's AdminServer commands are served.",
         "a URL path like /commands",
         |c, text| {
-            let is_valid = text.len() > 1 && text.starts_with('/') && !text.ends_with('/') && text.bytes().all(|b| b.is_ascii_graphic());
+            let is_valid = text.len() > 1
+                && text.starts_with('/')
+                && !text.ends_with('/')
+                && text.bytes().all(|b| b.is_ascii_graphic());
             is_valid && (c.admin.command_path = text.into(), true).1
         },
         |c| Some(c.admin.command_path.clone()),
@@ -898,7 +1067,11 @@ pub static SETTINGS: &[Setting] = &[
         "metricsProvider.httpHost",
         "Listen address of a separate HTTP server that serves only `/metrics`, `/ready`, `/readyz` and `/livez`.",
         "an IP address or a resolvable host name",
-        |c, text| resolve(text).map(|address| c.metrics.address = address).is_some(),
+        |c, text| {
+            resolve(text)
+                .map(|address| c.metrics.address = address)
+                .is_some()
+        },
         |c| Some(c.metrics.address.to_string()),
     ),
     number_setting(
@@ -912,14 +1085,24 @@ pub static SETTINGS: &[Setting] = &[
     extra_setting(
         "keeper.enabled",
         "Stand in for ClickHouse Keeper: allow its larger transactions and its node names, and use its forms of `mntr`, `dirs` and the metrics. On with a Keeper configuration. Set it on every server, once all run release 0.3.0 or later.",
-        SettingAccessor::Switch { slot: |c| &mut c.keeper.enabled, get: |c| c.keeper.enabled },
+        SettingAccessor::Switch {
+            slot: |c| &mut c.keeper.enabled,
+            get: |c| c.keeper.enabled,
+        },
     ),
     extra_setting(
         "keeper.availability_zone",
         "This server's zone, which ClickHouse reads from `/keeper/availability_zone` to prefer nearby servers.",
         SettingAccessor::Text {
             allowed: "a name",
-            set: |c, text| (c.keeper.availability_zone = Some(text.to_owned()).filter(|name| !name.is_empty()), true).1,
+            set: |c, text| {
+                (
+                    c.keeper.availability_zone =
+                        Some(text.to_owned()).filter(|name| !name.is_empty()),
+                    true,
+                )
+                    .1
+            },
             get: |c| c.keeper.availability_zone.clone(),
         },
     ),
@@ -941,7 +1124,9 @@ pub static SETTINGS: &[Setting] = &[
         "Minimum level of logged events. The environment variable `FALCONER_LOG` overrides this setting.",
         "off, error, warn, info, debug or trace",
         |c, text| match &*text.to_ascii_lowercase() {
-            level @ ("off" | "error" | "warn" | "info" | "debug" | "trace") => (c.log.level = level.into(), true).1,
+            level @ ("off" | "error" | "warn" | "info" | "debug" | "trace") => {
+                (c.log.level = level.into(), true).1
+            }
             _ => false,
         },
         |c| Some(c.log.level.clone()),
@@ -956,7 +1141,16 @@ pub static SETTINGS: &[Setting] = &[
             "json" => (c.log.format = LogFormat::Json, true).1,
             _ => false,
         },
-        |c| Some(if c.log.format == LogFormat::Text { "text" } else { "json" }.into()),
+        |c| {
+            Some(
+                if c.log.format == LogFormat::Text {
+                    "text"
+                } else {
+                    "json"
+                }
+                .into(),
+            )
+        },
     ),
     switch_setting(
         "audit.enabled",
@@ -982,14 +1176,31 @@ pub static SETTINGS: &[Setting] = &[
 pub fn settings_table() -> String {
     let (defaults, extra) = (Config::default(), ExtraConfig::default());
     let under_zoo = Config::zookeeper();
-    let mut text = String::from("| setting | in a zoo.cfg | default | allowed | meaning |\n|---|---|---|---|---|\n");
+    let mut text = String::from(
+        "| setting | in a zoo.cfg | default | allowed | meaning |\n|---|---|---|---|---|\n",
+    );
     for setting in SETTINGS {
         let ours = setting.to_toml_value(&defaults, &extra).unwrap_or_default();
-        let theirs = setting.to_toml_value(&under_zoo, &extra).unwrap_or_default();
+        let theirs = setting
+            .to_toml_value(&under_zoo, &extra)
+            .unwrap_or_default();
         // These differ only because `Config::zookeeper` has not derived them yet.
-        let derived = matches!(setting.key, "session.timeout_ms_min" | "session.timeout_ms_max" | "data.log_dir");
-        let default = if ours == theirs || derived || setting.zoo == "dataDir" { ours } else { format!("{ours}; {theirs} with a zoo.cfg") };
-        text += &format!("| {} | {} | {default} | {} | {} |\n", setting.key, setting.zoo, setting.allowed(), setting.about);
+        let derived = matches!(
+            setting.key,
+            "session.timeout_ms_min" | "session.timeout_ms_max" | "data.log_dir"
+        );
+        let default = if ours == theirs || derived || setting.zoo == "dataDir" {
+            ours
+        } else {
+            format!("{ours}; {theirs} with a zoo.cfg")
+        };
+        text += &format!(
+            "| {} | {} | {default} | {} | {} |\n",
+            setting.key,
+            setting.zoo,
+            setting.allowed(),
+            setting.about
+        );
     }
     text
 }

@@ -1,9 +1,11 @@
-//! Decides which commands of a shell script would run, as far as that is possible without running any.
+//! Decides which commands of a shell script would run, as far as that is possible without running
+//! any.
 
 use std::ops::Not;
 use std::path::Path;
 
-/// Stands for text that only running the script would reveal. No shell variable can contain this character.
+/// Stands for text that only running the script would reveal. No shell variable can contain this
+/// character.
 pub(crate) const UNKNOWN: char = '\0';
 
 /// Three-valued logic, in which `min` is "and" and `max` is "or".
@@ -24,7 +26,11 @@ impl Not for Truth {
     type Output = Truth;
 
     fn not(self) -> Truth {
-        if self == Truth::Maybe { self } else { (self == Truth::No).into() }
+        if self == Truth::Maybe {
+            self
+        } else {
+            (self == Truth::No).into()
+        }
     }
 }
 
@@ -59,7 +65,12 @@ pub(crate) struct ControlFlow {
 impl ControlFlow {
     /// `runs`: whether the script runs at all.
     pub(crate) fn new(runs: Truth) -> ControlFlow {
-        ControlFlow { blocks: Vec::new(), continues: runs, guard: Truth::Yes, status: Truth::Yes }
+        ControlFlow {
+            blocks: Vec::new(),
+            continues: runs,
+            guard: Truth::Yes,
+            status: Truth::Yes,
+        }
     }
 
     /// Applies the keywords at the start of a command, and returns the remaining words.
@@ -69,11 +80,18 @@ impl ControlFlow {
                 // A branch that the guard skips counts as matched, so that no later one runs.
                 ("if", _) => self.open(self.guard, !self.guard),
                 ("then", Some(block)) => {
-                    *block = Block { runs: block.runs.min(self.status), has_matched: block.has_matched.max(self.status) };
+                    *block = Block {
+                        runs: block.runs.min(self.status),
+                        has_matched: block.has_matched.max(self.status),
+                    };
                 }
                 ("elif" | "else", Some(block)) => block.runs = !block.has_matched,
-                ("case" | "for" | "while" | "until" | "{", _) => self.open(self.guard.min(Truth::Maybe), Truth::No),
-                ("function", _) if rest.last().is_some_and(|word| word == "{") => self.open(Truth::Maybe, Truth::No),
+                ("case" | "for" | "while" | "until" | "{", _) => {
+                    self.open(self.guard.min(Truth::Maybe), Truth::No)
+                }
+                ("function", _) if rest.last().is_some_and(|word| word == "{") => {
+                    self.open(Truth::Maybe, Truth::No)
+                }
                 ("fi" | "esac" | "done" | "}", _) => {
                     self.blocks.pop();
                     self.status = Truth::Maybe;
@@ -98,7 +116,10 @@ impl ControlFlow {
 
     /// Whether the current command runs.
     pub(crate) fn runs(&self) -> Truth {
-        self.blocks.iter().map(|block| block.runs).fold(self.continues.min(self.guard), Truth::min)
+        self.blocks
+            .iter()
+            .map(|block| block.runs)
+            .fold(self.continues.min(self.guard), Truth::min)
     }
 
     /// Moves past the current command, whose words [`ControlFlow::enter`] has returned.
@@ -124,8 +145,15 @@ impl ControlFlow {
 /// Whether a command exits with status 0.
 fn succeeds(words: &[String]) -> Truth {
     match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-        _ if words.iter().any(|word| word.contains([UNKNOWN, '*', '?', '~'])) => Truth::Maybe,
-        ["[", ref test @ .., "]"] | ["[[", ref test @ .., "]]"] | ["test", ref test @ ..] => holds(test),
+        _ if words
+            .iter()
+            .any(|word| word.contains([UNKNOWN, '*', '?', '~'])) =>
+        {
+            Truth::Maybe
+        }
+        ["[", ref test @ .., "]"] | ["[[", ref test @ .., "]]"] | ["test", ref test @ ..] => {
+            holds(test)
+        }
         _ => Truth::Maybe,
     }
 }

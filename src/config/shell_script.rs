@@ -1,7 +1,8 @@
 //! Works out the variables that a shell script such as `java.env` sets, without running it.
 //!
-//! Assignments, quoting, variable expansion, `eval`, sourced files and simple tests are evaluated. A value that depends on anything else,
-//! such as a command's output or exit status, contains [`UNKNOWN`] in each affected word.
+//! Assignments, quoting, variable expansion, `eval`, sourced files and simple tests are evaluated.
+//! A value that depends on anything else, such as a command's output or exit status, contains
+//! [`UNKNOWN`] in each affected word.
 
 use crate::error::{ConfigError, ConfigLocation};
 use crate::shell_flow::{ControlFlow, Separator, Truth, UNKNOWN};
@@ -29,7 +30,12 @@ pub(crate) struct ShellVariables {
 
 impl ShellVariables {
     pub(crate) fn new(values: BTreeMap<String, String>) -> ShellVariables {
-        ShellVariables { values, origins: BTreeMap::new(), skipped: Vec::new(), nested_scripts: 0 }
+        ShellVariables {
+            values,
+            origins: BTreeMap::new(),
+            skipped: Vec::new(),
+            nested_scripts: 0,
+        }
     }
 
     /// Returns the value of a variable, which is empty if the variable is not set.
@@ -42,25 +48,45 @@ impl ShellVariables {
         self.origins.get(word).cloned()
     }
 
-    /// Applies the assignments of a script. Returns the locations of other commands that may be meant to set JVM options.
-    pub(crate) fn evaluate(&mut self, text: &str, file: &Path) -> Result<Vec<ConfigLocation>, ConfigError> {
+    /// Applies the assignments of a script. Returns the locations of other commands that may be
+    /// meant to set JVM options.
+    pub(crate) fn evaluate(
+        &mut self,
+        text: &str,
+        file: &Path,
+    ) -> Result<Vec<ConfigLocation>, ConfigError> {
         self.run_script(text, file, 1, Truth::Yes)?;
         Ok(std::mem::take(&mut self.skipped))
     }
 
     /// Evaluates `text`, which starts at `line` of `file`. `runs`: whether the shell reaches it.
-    fn run_script(&mut self, text: &str, file: &Path, line: usize, runs: Truth) -> Result<(), ConfigError> {
+    fn run_script(
+        &mut self,
+        text: &str,
+        file: &Path,
+        line: usize,
+        runs: Truth,
+    ) -> Result<(), ConfigError> {
         let text = text.replace("\r\n", "\n");
-        let mut lexer = ShellLexer { chars: text.chars().peekable(), line, defaults: Vec::new() };
+        let mut lexer = ShellLexer {
+            chars: text.chars().peekable(),
+            line,
+            defaults: Vec::new(),
+        };
         let mut flow = ControlFlow::new(runs);
         while lexer.chars.peek().is_some() {
             let (line, place) = (lexer.line, ConfigLocation::line(file, lexer.line));
-            let unterminated = || ConfigError::Syntax { place: place.clone(), what: "unterminated quote or substitution".into() };
+            let unterminated = || ConfigError::Syntax {
+                place: place.clone(),
+                what: "unterminated quote or substitution".into(),
+            };
             let (words, separator) = lexer.command(self).ok_or_else(unterminated)?;
             let words = flow.enter(&words);
             let (runs, defaults) = (flow.runs(), std::mem::take(&mut lexer.defaults));
             if runs != Truth::No {
-                defaults.into_iter().for_each(|(name, value)| self.assign(&name, value, runs == Truth::Maybe, &place));
+                defaults.into_iter().for_each(|(name, value)| {
+                    self.assign(&name, value, runs == Truth::Maybe, &place)
+                });
                 self.run(words, runs, file, line);
             }
             flow.leave(words, separator);
@@ -70,7 +96,9 @@ impl ShellVariables {
 
     /// Applies one simple command.
     fn run(&mut self, words: &[String], runs: Truth, file: &Path, line: usize) {
-        let Some((command, arguments)) = words.split_first() else { return };
+        let Some((command, arguments)) = words.split_first() else {
+            return;
+        };
         let (place, is_conditional) = (ConfigLocation::line(file, line), runs == Truth::Maybe);
         let assignments = if DECLARATIONS.contains(&command.as_str()) {
             arguments
@@ -80,40 +108,70 @@ impl ShellVariables {
             &[]
         };
         for (name, value, appends) in assignments.iter().filter_map(|word| assignment(word)) {
-            let value = if appends { format!("{}{value}", self.get(name)) } else { value.to_owned() };
+            let value = if appends {
+                format!("{}{value}", self.get(name))
+            } else {
+                value.to_owned()
+            };
             self.assign(name, value, is_conditional, &place);
         }
         let nested = match (command.as_str(), arguments) {
-            ("unset", names) => return names.iter().for_each(|name| self.assign(name, String::new(), is_conditional, &place)),
+            ("unset", names) => {
+                return names
+                    .iter()
+                    .for_each(|name| self.assign(name, String::new(), is_conditional, &place));
+            }
             ("eval", _) => Some((arguments.join(" "), file, line)),
-            ("." | "source", [script, ..]) => read(Path::new(script)).ok().map(|text| (text, Path::new(script), 1)),
+            ("." | "source", [script, ..]) => read(Path::new(script))
+                .ok()
+                .map(|text| (text, Path::new(script), 1)),
             _ if command == ":" || !arguments.iter().any(|word| word.starts_with("-D")) => return,
             _ => None,
         };
         self.nested_scripts += 1;
         let nested = nested.filter(|_| self.nested_scripts <= NESTED_SCRIPTS_MAX);
-        // A system's scripts may use syntax that the lexer does not know, which must not stop the server.
-        if nested.is_none_or(|(text, file, line)| self.run_script(&text, file, line, runs).is_err()) {
+        // A system's scripts may use syntax that the lexer does not know, which must not stop the
+        // server.
+        if nested.is_none_or(|(text, file, line)| self.run_script(&text, file, line, runs).is_err())
+        {
             self.skipped.push(place);
         }
     }
 
-    fn assign(&mut self, name: &str, mut value: String, is_conditional: bool, place: &ConfigLocation) {
+    fn assign(
+        &mut self,
+        name: &str,
+        mut value: String,
+        is_conditional: bool,
+        place: &ConfigLocation,
+    ) {
         if is_conditional {
             value = either(self.get(name), &value);
         }
         for word in value.split_whitespace() {
-            self.origins.entry(word.into()).or_insert_with(|| place.clone());
+            self.origins
+                .entry(word.into())
+                .or_insert_with(|| place.clone());
         }
         self.values.insert(name.into(), value);
     }
 }
 
-/// Returns the words of a value that is either `old` or `new`. A word that only one of them has is unknown.
+/// Returns the words of a value that is either `old` or `new`. A word that only one of them has is
+/// unknown.
 fn either(old: &str, new: &str) -> String {
     let has = |value: &str, word: &str| value.split_whitespace().any(|other| other == word);
-    let words = old.split_whitespace().filter(|word| !has(new, word)).chain(new.split_whitespace());
-    let words = words.map(|word| if has(old, word) && has(new, word) { word.to_owned() } else { format!("{word}{UNKNOWN}") });
+    let words = old
+        .split_whitespace()
+        .filter(|word| !has(new, word))
+        .chain(new.split_whitespace());
+    let words = words.map(|word| {
+        if has(old, word) && has(new, word) {
+            word.to_owned()
+        } else {
+            format!("{word}{UNKNOWN}")
+        }
+    });
     words.collect::<Vec<_>>().join(" ")
 }
 
@@ -128,7 +186,8 @@ fn is_name_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || c == '_'
 }
 
-/// Splits a script into commands and words. Its methods return `None` if the text ends inside a quote or a substitution.
+/// Splits a script into commands and words. Its methods return `None` if the text ends inside a
+/// quote or a substitution.
 struct ShellLexer<'a> {
     chars: Peekable<Chars<'a>>,
     line: usize,
@@ -138,7 +197,9 @@ struct ShellLexer<'a> {
 
 impl ShellLexer<'_> {
     fn next(&mut self) -> Option<char> {
-        self.chars.next().inspect(|&c| self.line += usize::from(c == '\n'))
+        self.chars
+            .next()
+            .inspect(|&c| self.line += usize::from(c == '\n'))
     }
 
     /// Returns the expanded words of the next simple command, and the separator that ends it.
@@ -224,7 +285,11 @@ impl ShellLexer<'_> {
                 let name = self.name();
                 let value = variables.get(&name);
                 let operation = self.expand_until('}', variables)?;
-                match operation.strip_prefix(':').unwrap_or(&operation).split_at_checked(1) {
+                match operation
+                    .strip_prefix(':')
+                    .unwrap_or(&operation)
+                    .split_at_checked(1)
+                {
                     _ if operation.is_empty() => *out += value,
                     Some(("-", default)) if value.is_empty() => *out += default,
                     Some(("=", default)) if value.is_empty() => {
@@ -232,7 +297,9 @@ impl ShellLexer<'_> {
                         self.defaults.push((name, default.into()));
                     }
                     Some(("-" | "=" | "?", _)) => *out += value,
-                    Some(("+", alternative)) => *out += if value.is_empty() { "" } else { alternative },
+                    Some(("+", alternative)) => {
+                        *out += if value.is_empty() { "" } else { alternative }
+                    }
                     _ => *out += &format!("{}{UNKNOWN}", either("", value)),
                 }
             }

@@ -1,5 +1,5 @@
-//! Collects Java system properties (`-Dkey=value`) from the places where ZooKeeper's and Kafka's start scripts find them, and from
-//! the command line.
+//! Collects Java system properties (`-Dkey=value`) from the places where ZooKeeper's and Kafka's
+//! start scripts find them, and from the command line.
 
 use crate::builder::ConfigBuilder;
 use crate::error::{ConfigError, ConfigLocation};
@@ -30,18 +30,34 @@ const VARIABLES: [&str; 11] = [
 const SCRIPTS: [&str; 2] = ["zookeeper-env.sh", "java.env"];
 
 /// Returns the properties in the environment, after the scripts in `script_dir` have changed it.
-pub(crate) fn from_environment(script_dir: Option<&Path>, builder: &mut ConfigBuilder) -> Result<Vec<Property>, ConfigError> {
+pub(crate) fn from_environment(
+    script_dir: Option<&Path>,
+    builder: &mut ConfigBuilder,
+) -> Result<Vec<Property>, ConfigError> {
     let lossy = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
-    let mut values: BTreeMap<String, String> = std::env::vars_os().map(|(name, value)| (lossy(name), lossy(value))).collect();
+    let mut values: BTreeMap<String, String> = std::env::vars_os()
+        .map(|(name, value)| (lossy(name), lossy(value)))
+        .collect();
     if let Some(dir) = script_dir {
-        // zkEnv.sh defines these. The values are those of ZooKeeper's tarball, where `conf` is beside `bin`.
+        // zkEnv.sh defines these. The values are those of ZooKeeper's tarball, where `conf` is
+        // beside `bin`.
         let dir = Path::new(".").join(dir);
-        for (name, path) in [("ZOOBINDIR", dir.join("../bin")), ("ZOOKEEPER_PREFIX", dir.join("..")), ("ZOOCFGDIR", dir)] {
-            values.entry(name.into()).or_insert_with(|| path.display().to_string());
+        for (name, path) in [
+            ("ZOOBINDIR", dir.join("../bin")),
+            ("ZOOKEEPER_PREFIX", dir.join("..")),
+            ("ZOOCFGDIR", dir),
+        ] {
+            values
+                .entry(name.into())
+                .or_insert_with(|| path.display().to_string());
         }
     }
     let mut variables = ShellVariables::new(values);
-    for script in script_dir.iter().flat_map(|dir| SCRIPTS.map(|name| dir.join(name))).filter(|script| script.exists()) {
+    for script in script_dir
+        .iter()
+        .flat_map(|dir| SCRIPTS.map(|name| dir.join(name)))
+        .filter(|script| script.exists())
+    {
         for place in variables.evaluate(&read(&script)?, &script)? {
             builder.warn(format!("{place}: ignoring this command and any -D options that it sets: only assignments are read"));
         }
@@ -71,18 +87,36 @@ pub(crate) fn from_environment(script_dir: Option<&Path>, builder: &mut ConfigBu
 
 /// Returns the properties of `-D` flags, each given as `key=value`.
 pub(crate) fn from_command_line(definitions: &[Password]) -> Vec<Property> {
-    definitions.iter().map(|definition| property(&definition.0, ConfigLocation::Flag("-D"), PropertySource::CommandLine)).collect()
+    definitions
+        .iter()
+        .map(|definition| {
+            property(
+                &definition.0,
+                ConfigLocation::Flag("-D"),
+                PropertySource::CommandLine,
+            )
+        })
+        .collect()
 }
 
 fn property(definition: &str, place: ConfigLocation, source: PropertySource) -> Property {
     let (key, value) = definition.split_once('=').unwrap_or((definition, ""));
-    Property { place, source, key: key.into(), value: value.into() }
+    Property {
+        place,
+        source,
+        key: key.into(),
+        value: value.into(),
+    }
 }
 
 /// Removes enclosing quotes, which the environment files of container tools pass on literally.
 fn unquote(text: &str) -> &str {
     ['"', '\'']
         .into_iter()
-        .find_map(|quote| text.strip_prefix(quote)?.strip_suffix(quote).filter(|inner| !inner.contains(quote)))
+        .find_map(|quote| {
+            text.strip_prefix(quote)?
+                .strip_suffix(quote)
+                .filter(|inner| !inner.contains(quote))
+        })
         .unwrap_or(text)
 }

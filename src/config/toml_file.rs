@@ -1,4 +1,5 @@
-//! Reads Falconer's TOML format. Every key must be in the settings table, and every value must have its setting's type.
+//! Reads Falconer's TOML format. Every key must be in the settings table, and every value must have
+//! its setting's type.
 
 use crate::builder::ConfigBuilder;
 use crate::error::{ConfigError, ConfigLocation};
@@ -10,37 +11,69 @@ use crate::{toml_rates, toml_servers};
 use std::path::Path;
 use toml::de::{DeTable, DeValue};
 
-/// Applies every key to the builder. `file` names the source in errors; for a built-in profile it is a label, not a path.
-pub(crate) fn apply(text: &str, file: &Path, builder: &mut ConfigBuilder) -> Result<(), ConfigError> {
+/// Applies every key to the builder. `file` names the source in errors; for a built-in profile it
+/// is a label, not a path.
+pub(crate) fn apply(
+    text: &str,
+    file: &Path,
+    builder: &mut ConfigBuilder,
+) -> Result<(), ConfigError> {
     let root = DeTable::parse(text).map_err(|error| mistake(text, file, &error))?;
     for (section, content) in root.get_ref() {
         let place = ConfigLocation::line(file, line_of(text, section.span().start));
         if section.get_ref() == "ensemble" {
-            let listed = toml_servers::read(content.get_ref(), &|at| ConfigLocation::line(file, line_of(text, at)), place)?;
+            let listed = toml_servers::read(
+                content.get_ref(),
+                &|at| ConfigLocation::line(file, line_of(text, at)),
+                place,
+            )?;
             builder.set_servers(listed);
             continue;
         }
         let DeValue::Table(table) = content.get_ref() else {
             let sections = SETTINGS.iter().map(|s| s.key);
-            return Err(ConfigError::Unknown { place, key: section.get_ref().to_string(), nearest: nearest(section.get_ref(), sections) });
+            return Err(ConfigError::Unknown {
+                place,
+                key: section.get_ref().to_string(),
+                nearest: nearest(section.get_ref(), sections),
+            });
         };
         for (key, value) in table {
             let full = format!("{}.{}", section.get_ref(), key.get_ref());
             let place = ConfigLocation::line(file, line_of(text, key.span().start));
             if full == "limits.rates" {
-                builder.config_mut().limits.rates =
-                    toml_rates::read(value.get_ref(), &|at| ConfigLocation::line(file, line_of(text, at)), &place)?;
+                builder.config_mut().limits.rates = toml_rates::read(
+                    value.get_ref(),
+                    &|at| ConfigLocation::line(file, line_of(text, at)),
+                    &place,
+                )?;
                 continue;
             }
             let Some(setting) = SETTINGS.iter().find(|s| s.key == full) else {
                 let nearest = nearest(&full, SETTINGS.iter().map(|s| s.key));
-                return Err(ConfigError::Unknown { place, key: full, nearest });
+                return Err(ConfigError::Unknown {
+                    place,
+                    key: full,
+                    nearest,
+                });
             };
-            let shown = text.get(value.span()).unwrap_or_default().trim_matches('"').replace('\n', " ");
+            let shown = text
+                .get(value.span())
+                .unwrap_or_default()
+                .trim_matches('"')
+                .replace('\n', " ");
             builder.set(setting, &given(value.get_ref()), &full, &shown, place)?;
         }
-        if table.is_empty() && !SETTINGS.iter().any(|s| s.key.split('.').next() == Some(section.get_ref())) {
-            return Err(ConfigError::Unknown { place, key: section.get_ref().to_string(), nearest: None });
+        if table.is_empty()
+            && !SETTINGS
+                .iter()
+                .any(|s| s.key.split('.').next() == Some(section.get_ref()))
+        {
+            return Err(ConfigError::Unknown {
+                place,
+                key: section.get_ref().to_string(),
+                nearest: None,
+            });
         }
     }
     Ok(())
@@ -49,7 +82,9 @@ pub(crate) fn apply(text: &str, file: &Path, builder: &mut ConfigBuilder) -> Res
 fn given<'a>(value: &'a DeValue<'a>) -> RawSettingValue<'a> {
     match value {
         DeValue::String(text) => RawSettingValue::String(text),
-        DeValue::Integer(digits) if digits.radix() == 10 => RawSettingValue::Integer(digits.as_str()),
+        DeValue::Integer(digits) if digits.radix() == 10 => {
+            RawSettingValue::Integer(digits.as_str())
+        }
         DeValue::Boolean(on) => RawSettingValue::Boolean(*on),
         _ => RawSettingValue::Other,
     }

@@ -1,5 +1,5 @@
-//! Completes a configuration once all sources are applied: finds this server's ID and membership, derives unset values, and checks the
-//! constraints between settings.
+//! Completes a configuration once all sources are applied: finds this server's ID and membership,
+//! derives unset values, and checks the constraints between settings.
 
 use crate::builder::ConfigBuilder;
 use crate::ensemble::{self, ListedMember};
@@ -14,12 +14,18 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 
 impl ConfigBuilder {
-    /// Determines this server's ID and the membership, then validates all settings. The JAAS file can refer to `system_properties`.
-    pub(crate) fn finish(mut self, system_properties: &BTreeMap<String, String>) -> Result<FullConfig, ConfigError> {
+    /// Determines this server's ID and the membership, then validates all settings. The JAAS file
+    /// can refer to `system_properties`.
+    pub(crate) fn finish(
+        mut self,
+        system_properties: &BTreeMap<String, String>,
+    ) -> Result<FullConfig, ConfigError> {
         let id_source = self.find_id()?;
         match self.listed.len() {
             0 => {}
-            1 if self.config.features.standalone && !self.is_leaving_an_ensemble() => self.configure_standalone(id_source)?,
+            1 if self.config.features.standalone && !self.is_leaving_an_ensemble() => {
+                self.configure_standalone(id_source)?
+            }
             _ => self.configure_ensemble(id_source)?,
         }
         self.check_learners()?;
@@ -27,23 +33,40 @@ impl ConfigBuilder {
         self.check_tls()?;
         self.check_https()?;
         let mut warnings = Vec::new();
-        let ServerLogins { users, kerberos } = self.config.sasl.logins(system_properties, |key| self.describe_key(key), &mut warnings)?;
+        let ServerLogins { users, kerberos } = self.config.sasl.logins(
+            system_properties,
+            |key| self.describe_key(key),
+            &mut warnings,
+        )?;
         self.warnings.append(&mut warnings);
         (self.config.sasl.users, self.config.sasl.kerberos) = (users, kerberos);
-        self.config.sasl.naming().map_err(|why| ConfigError::Relation(format!("{}: {why}", self.describe_key("sasl.principal_rules"))))?;
+        self.config.sasl.naming().map_err(|why| {
+            ConfigError::Relation(format!(
+                "{}: {why}",
+                self.describe_key("sasl.principal_rules")
+            ))
+        })?;
         self.check_required()?;
         self.derive()
     }
 
     /// Checks that the settings that ZooKeeper learners depend on are in place.
     fn check_learners(&self) -> Result<(), ConfigError> {
-        let Config { learners, session, replication, .. } = &self.config;
+        let Config {
+            learners,
+            session,
+            replication,
+            ..
+        } = &self.config;
         if !learners.are_expected() {
             return Ok(());
         }
         let is_local = learners.address.is_loopback();
         let unmet = [
-            (learners.election_port == 0, "learners.election_port (learnerElectionPort): ZooKeeper servers discover the leader on it"),
+            (
+                learners.election_port == 0,
+                "learners.election_port (learnerElectionPort): ZooKeeper servers discover the leader on it",
+            ),
             (
                 !session.zookeeper_passwords,
                 "session.zookeeper_passwords (zookeeperPasswords=true): ZooKeeper rejects other session passwords",
@@ -58,7 +81,10 @@ impl ConfigBuilder {
             ),
         ];
         match unmet.into_iter().find(|(is_unmet, _)| *is_unmet) {
-            Some((_, what)) => Err(ConfigError::Relation(format!("{} needs {what}", self.describe_key("learners.quorum_port")))),
+            Some((_, what)) => Err(ConfigError::Relation(format!(
+                "{} needs {what}",
+                self.describe_key("learners.quorum_port")
+            ))),
             None => Ok(()),
         }
     }
@@ -76,9 +102,15 @@ impl ConfigBuilder {
             return self.check_certificates();
         }
         let what = if !client.plaintext {
-            format!("{}: no client could connect because no port has TLS; set client.tls_port", self.describe_key("client.plaintext"))
+            format!(
+                "{}: no client could connect because no port has TLS; set client.tls_port",
+                self.describe_key("client.plaintext")
+            )
         } else if client.tls_address.is_some() {
-            format!("{} needs client.tls_port", self.describe_key("client.tls_address"))
+            format!(
+                "{} needs client.tls_port",
+                self.describe_key("client.tls_address")
+            )
         } else {
             return Ok(());
         };
@@ -87,15 +119,32 @@ impl ConfigBuilder {
 
     /// Checks that the admin server has the certificates that HTTPS needs.
     fn check_https(&mut self) -> Result<(), ConfigError> {
-        let refuse = |key: &str, why: String| Err(ConfigError::Relation(format!("{}{why}", self.describe_key(key))));
+        let refuse = |key: &str, why: String| {
+            Err(ConfigError::Relation(format!(
+                "{}{why}",
+                self.describe_key(key)
+            )))
+        };
         let admin = &self.config.admin;
-        let Some(tls) = self.config.https() else { return Ok(()) };
-        let key = if admin.https_only { "admin.https_only" } else { "admin.https" };
+        let Some(tls) = self.config.https() else {
+            return Ok(());
+        };
+        let key = if admin.https_only {
+            "admin.https_only"
+        } else {
+            "admin.https"
+        };
         if tls.certificate.is_none() {
-            return refuse(key, " needs tls.certificate (ssl.keyStore.location): the server's certificate".into());
+            return refuse(
+                key,
+                " needs tls.certificate (ssl.keyStore.location): the server's certificate".into(),
+            );
         }
         if admin.need_certificate && tls.trust.is_none() {
-            return refuse("admin.need_certificate", " needs tls.trust (ssl.trustStore.location) to verify client certificates".into());
+            return refuse(
+                "admin.need_certificate",
+                " needs tls.trust (ssl.trustStore.location) to verify client certificates".into(),
+            );
         }
         match tls.read().and_then(|files| tls.acceptor(&files)) {
             Ok(_) => Ok(()),
@@ -103,15 +152,27 @@ impl ConfigBuilder {
         }
     }
 
-    /// Checks that clients can authenticate with every scheme in `auth.required`. As in ZooKeeper, a server can start before it has
-    /// SASL users.
+    /// Checks that clients can authenticate with every scheme in `auth.required`. As in ZooKeeper,
+    /// a server can start before it has SASL users.
     fn check_required(&mut self) -> Result<(), ConfigError> {
-        let Config { auth, client, tls, sasl, digest_auth, .. } = &self.config;
+        let Config {
+            auth,
+            client,
+            tls,
+            sasl,
+            digest_auth,
+            ..
+        } = &self.config;
         let key = self.describe_key("auth.required");
         for scheme in &auth.required {
-            let unusable = |remedy: &str| format!("{key}: no client can authenticate by {scheme}: {remedy}");
+            let unusable =
+                |remedy: &str| format!("{key}: no client can authenticate by {scheme}: {remedy}");
             match scheme.as_str() {
-                "digest" if !digest_auth.enabled => return Err(ConfigError::Relation(unusable("digest_auth.enabled is off"))),
+                "digest" if !digest_auth.enabled => {
+                    return Err(ConfigError::Relation(unusable(
+                        "digest_auth.enabled is off",
+                    )));
+                }
                 "x509" if !client.takes_tls() || tls.policy.clients == ClientAuth::None => {
                     let remedy = "client certificates are not requested; set client.tls_port, and tls.clients to need or want";
                     return Err(ConfigError::Relation(unusable(remedy)));
@@ -128,20 +189,35 @@ impl ConfigBuilder {
     /// Checks that the key store and trust store for clients can be loaded and used together.
     fn check_certificates(&mut self) -> Result<(), ConfigError> {
         let (client, tls) = (&self.config.client, &self.config.tls);
-        let port = self.describe_key(if client.tls_port > 0 { "client.tls_port" } else { "client.tls_on_port" });
+        let port = self.describe_key(if client.tls_port > 0 {
+            "client.tls_port"
+        } else {
+            "client.tls_on_port"
+        });
         let refuse = |why: String| Err(ConfigError::Relation(format!("{port}{why}")));
         if tls.certificate.is_none() {
-            return refuse(" needs tls.certificate (ssl.keyStore.location): the server's certificate".into());
+            return refuse(
+                " needs tls.certificate (ssl.keyStore.location): the server's certificate".into(),
+            );
         }
         if tls.policy.clients != ClientAuth::None && tls.trust.is_none() {
             return refuse(" needs tls.trust (ssl.trustStore.location) to verify client certificates, or tls.clients set to none".into());
         }
-        let files = match tls.read().and_then(|files| tls.acceptor(&files).map(|_| files)) {
+        let files = match tls
+            .read()
+            .and_then(|files| tls.acceptor(&files).map(|_| files))
+        {
             Ok(files) => files,
             Err(error) => return refuse(format!(": {error}")),
         };
-        let open = tls.world_readable_key(&files).map(|file| format!("{}: the private key is world-readable", file.display()));
-        let left_out = tls.policy.left_out().into_iter().map(|name| format!("ignoring unsupported TLS version or cipher suite {name}"));
+        let open = tls
+            .world_readable_key(&files)
+            .map(|file| format!("{}: the private key is world-readable", file.display()));
+        let left_out = tls
+            .policy
+            .left_out()
+            .into_iter()
+            .map(|name| format!("ignoring unsupported TLS version or cipher suite {name}"));
         let warnings: Vec<String> = left_out.chain(open).collect();
         warnings.into_iter().for_each(|text| self.warn(text));
         Ok(())
@@ -152,21 +228,35 @@ impl ConfigBuilder {
         self.derive_timeouts()?;
         self.check_replication()?;
         self.check_pinning()?;
-        if !self.has_source("limits.sessions_per_address_max") && self.config.limits.sessions_max > 0 {
+        if !self.has_source("limits.sessions_per_address_max")
+            && self.config.limits.sessions_max > 0
+        {
             // Each server counts only the sessions that were created through it.
-            let servers = self.config.ensemble.as_ref().map_or(1, |ensemble| ensemble.servers.len() as u64);
-            self.config.limits.sessions_per_address_max = (self.config.limits.sessions_max / 2 / servers).max(1);
+            let servers = self
+                .config
+                .ensemble
+                .as_ref()
+                .map_or(1, |ensemble| ensemble.servers.len() as u64);
+            self.config.limits.sessions_per_address_max =
+                (self.config.limits.sessions_max / 2 / servers).max(1);
         }
         if self.config.data.log_dir.as_os_str().is_empty() {
             self.config.data.log_dir = self.config.data.dir.clone();
         }
         if !self.config.digest_auth.enabled && self.config.digest_auth.super_digest.is_some() {
-            let what = format!("{} has no effect: digest_auth.enabled is off", self.describe_key("digest_auth.super_digest"));
+            let what = format!(
+                "{} has no effect: digest_auth.enabled is off",
+                self.describe_key("digest_auth.super_digest")
+            );
             self.warn(what);
         }
-        self.extra.has_log_limit = self.has_source("data.snapshot_log_kb") && self.config.data.snapshot_log_kb > 0;
+        self.extra.has_log_limit =
+            self.has_source("data.snapshot_log_kb") && self.config.data.snapshot_log_kb > 0;
         if self.extra.apply_threads > 1 {
-            self.warn(format!("{} has no effect: one thread applies all writes", self.describe_key("tuning.apply_threads")));
+            self.warn(format!(
+                "{} has no effect: one thread applies all writes",
+                self.describe_key("tuning.apply_threads")
+            ));
         }
         if self.config.features.skip_acl {
             self.warn(format!(
@@ -174,17 +264,24 @@ impl ConfigBuilder {
                 self.describe_key("features.skip_acl")
             ));
         }
-        Ok(FullConfig { config: self.config, extra: self.extra, warnings: self.warnings })
+        Ok(FullConfig {
+            config: self.config,
+            extra: self.extra,
+            warnings: self.warnings,
+        })
     }
 
-    /// Takes the server ID from the settings, or else from the file `myid`. Returns its source, or `None` if there is no ID.
+    /// Takes the server ID from the settings, or else from the file `myid`. Returns its source, or
+    /// `None` if there is no ID.
     fn find_id(&mut self) -> Result<Option<String>, ConfigError> {
         if self.is_set("server.id") {
             return Ok(Some(self.describe_key("server.id")));
         }
         let file = self.config.data.dir.join("myid");
         let text = match read(&file) {
-            Err(ConfigError::Unreadable { error, .. }) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+            Err(ConfigError::Unreadable { error, .. })
+                if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) =>
+            {
                 return Ok(None);
             }
             text => text?,
@@ -197,19 +294,28 @@ impl ConfigBuilder {
             value: id.into(),
             allowed: "0 to 65534".into(),
         };
-        self.config.server.id = id.parse().ok().filter(|id| IDS.contains(id)).ok_or_else(bad)?;
+        self.config.server.id = id
+            .parse()
+            .ok()
+            .filter(|id| IDS.contains(id))
+            .ok_or_else(bad)?;
         Ok(Some(file.display().to_string()))
     }
 
-    /// Whether the only listed server still has peers. It then stays a member until they have agreed to the shorter list.
+    /// Whether the only listed server still has peers. It then stays a member until they have
+    /// agreed to the shorter list.
     fn is_leaving_an_ensemble(&self) -> bool {
-        let Config { replication, links, .. } = &self.config;
-        let can_have_peers =
-            replication.peer_secret_file.is_some() || links.tls.certificate.is_some() || ensemble::is_on_loopback(&self.listed[0].server);
+        let Config {
+            replication, links, ..
+        } = &self.config;
+        let can_have_peers = replication.peer_secret_file.is_some()
+            || links.tls.certificate.is_some()
+            || ensemble::is_on_loopback(&self.listed[0].server);
         self.has_peers && can_have_peers
     }
 
-    /// Configures a standalone server that is listed as the only member. The entry supplies the ID unless a setting overrides it.
+    /// Configures a standalone server that is listed as the only member. The entry supplies the ID
+    /// unless a setting overrides it.
     fn configure_standalone(&mut self, id_source: Option<String>) -> Result<(), ConfigError> {
         let ListedMember { place, server, .. } = self.listed.remove(0);
         if server.observer {
@@ -218,13 +324,20 @@ impl ConfigBuilder {
         }
         match id_source {
             Some(file) if !self.is_set("server.id") && server.id != self.config.server.id => {
-                let what = format!("server.{} is the only server, but {file} says {}", server.id, self.config.server.id);
+                let what = format!(
+                    "server.{} is the only server, but {file} says {}",
+                    server.id, self.config.server.id
+                );
                 return Err(ConfigError::Refused { place, what });
             }
             Some(_) => {}
             None => self.config.server.id = server.id,
         }
-        self.apply_listed_client_address(&place, server.client_address.as_deref(), server.client_port)
+        self.apply_listed_client_address(
+            &place,
+            server.client_address.as_deref(),
+            server.client_port,
+        )
     }
 
     /// Configures this server as a member of an ensemble.
@@ -236,42 +349,81 @@ impl ConfigBuilder {
         }
         let Some(id_source) = id_source else {
             let myid = self.config.data.dir.join("myid");
-            let what =
-                format!("{} servers are listed, but this server has no ID; write it to {} or pass --id", listed.len(), myid.display());
-            return Err(ConfigError::Refused { place: listed[0].place.clone(), what });
+            let what = format!(
+                "{} servers are listed, but this server has no ID; write it to {} or pass --id",
+                listed.len(),
+                myid.display()
+            );
+            return Err(ConfigError::Refused {
+                place: listed[0].place.clone(),
+                what,
+            });
         };
         let id = self.config.server.id;
-        let is_unlisted = self.has_peers && !self.config.features.reconfig && listed.iter().all(|l| l.server.id != id);
+        let is_unlisted = self.has_peers
+            && !self.config.features.reconfig
+            && listed.iter().all(|l| l.server.id != id);
         if is_unlisted {
             self.warn(format!("{}: the server list omits this server, {id}, which therefore agrees to its removal", listed[0].place));
             listed.push(ensemble::unlisted_entry(&listed, id));
         }
         let own = ensemble::find_own(&listed, self.config.server.id, &id_source)?;
         let (place, server) = (listed[own].place.clone(), listed[own].server.clone());
-        self.apply_listed_client_address(&place, server.client_address.as_deref(), server.client_port)?;
-        let others_have_ports = listed.iter().all(|l| l.server.client_port.is_some() || l.server.id == server.id);
-        if server.client_port.is_none() && others_have_ports && self.config.client.uses_port() && self.config.client.port > 0 {
-            // Add the client port only if all other entries have one. Clients read the membership, and some would connect only to the
-            // servers whose entries have a port.
+        self.apply_listed_client_address(
+            &place,
+            server.client_address.as_deref(),
+            server.client_port,
+        )?;
+        let others_have_ports = listed
+            .iter()
+            .all(|l| l.server.client_port.is_some() || l.server.id == server.id);
+        if server.client_port.is_none()
+            && others_have_ports
+            && self.config.client.uses_port()
+            && self.config.client.port > 0
+        {
+            // Add the client port only if all other entries have one. Clients read the membership,
+            // and some would connect only to the servers whose entries have a port.
             let ClientListenerConfig { address, port, .. } = &self.config.client;
             let address = (!address.is_unspecified()).then(|| address.to_string());
-            (listed[own].server.client_address, listed[own].server.client_port) = (address, Some(*port));
+            (
+                listed[own].server.client_address,
+                listed[own].server.client_port,
+            ) = (address, Some(*port));
         }
         if let Some((observer, at)) = self.role.take()
             && observer != server.observer
         {
-            self.warn(format!("{at}: ignoring peerType: it contradicts the role of server {} at {place}", server.id));
+            self.warn(format!(
+                "{at}: ignoring peerType: it contradicts the role of server {} at {place}",
+                server.id
+            ));
         }
         let replication = &self.config.replication;
-        let secret = match (&replication.peer_secret_file, self.set_at.get("replication.peer_secret_file")) {
+        let secret = match (
+            &replication.peer_secret_file,
+            self.set_at.get("replication.peer_secret_file"),
+        ) {
             (Some(file), Some(place)) => Some(PeerSecretConfig::read(file, place)?),
             _ => None,
         };
-        let certified = self.config.links.tls.certificate.is_some() && !self.config.links.accept_uncertified;
-        let mut ensemble = ensemble::validate(listed, server.id, replication.listen_on_all_addresses, secret, certified)?;
+        let certified =
+            self.config.links.tls.certificate.is_some() && !self.config.links.accept_uncertified;
+        let mut ensemble = ensemble::validate(
+            listed,
+            server.id,
+            replication.listen_on_all_addresses,
+            secret,
+            certified,
+        )?;
         ensemble.is_unlisted = is_unlisted;
-        ensemble.membership_path = self.membership_path.take().filter(|_| self.config.features.reconfig);
-        ensemble::warnings(&ensemble).into_iter().for_each(|text| self.warn(text));
+        ensemble.membership_path = self
+            .membership_path
+            .take()
+            .filter(|_| self.config.features.reconfig);
+        ensemble::warnings(&ensemble)
+            .into_iter()
+            .for_each(|text| self.warn(text));
         self.config.ensemble = Some(ensemble);
         self.check_links(&server.host)
     }
@@ -280,33 +432,63 @@ impl ConfigBuilder {
     fn check_links(&mut self, host: &str) -> Result<(), ConfigError> {
         let (named, links) = (|key: &str| self.describe_key(key), &self.config.links);
         if links.tls.certificate.is_none() {
-            let alone = [("links.key", &links.tls.key), ("links.trust", &links.tls.trust)].into_iter().find(|(_, file)| file.is_some());
+            let alone = [
+                ("links.key", &links.tls.key),
+                ("links.trust", &links.tls.trust),
+            ]
+            .into_iter()
+            .find(|(_, file)| file.is_some());
             return match alone {
-                Some((key, _)) => {
-                    Err(ConfigError::Relation(format!("{} needs links.certificate (ssl.quorum.keyStore.location)", named(key))))
-                }
+                Some((key, _)) => Err(ConfigError::Relation(format!(
+                    "{} needs links.certificate (ssl.quorum.keyStore.location)",
+                    named(key)
+                ))),
                 None => Ok(()),
             };
         }
         if links.tls.trust.is_none() && !links.accept_uncertified {
-            let what = format!("{} needs links.trust (ssl.quorum.trustStore.location) to verify peers", named("links.certificate"));
+            let what = format!(
+                "{} needs links.trust (ssl.quorum.trustStore.location) to verify peers",
+                named("links.certificate")
+            );
             return Err(ConfigError::Relation(what));
         }
         let files = self.config.read_link_files()?;
-        self.config.link_tls(&files, host).map_err(|error| ConfigError::Relation(format!("{}: {error}", named("links.certificate"))))?;
+        self.config.link_tls(&files, host).map_err(|error| {
+            ConfigError::Relation(format!("{}: {error}", named("links.certificate")))
+        })?;
         Ok(())
     }
 
-    /// Applies the client address and port of this server's membership entry. A flag overrides the port; the file must agree with it.
-    fn apply_listed_client_address(&mut self, place: &ConfigLocation, address: Option<&str>, port: Option<u16>) -> Result<(), ConfigError> {
+    /// Applies the client address and port of this server's membership entry. A flag overrides the
+    /// port; the file must agree with it.
+    fn apply_listed_client_address(
+        &mut self,
+        place: &ConfigLocation,
+        address: Option<&str>,
+        port: Option<u16>,
+    ) -> Result<(), ConfigError> {
         let Some(port) = port else { return Ok(()) };
-        let from_flag = self.is_set("client.port") && matches!(self.set_at.get("client.port"), Some(ConfigLocation::Flag(_)));
+        let from_flag = self.is_set("client.port")
+            && matches!(
+                self.set_at.get("client.port"),
+                Some(ConfigLocation::Flag(_))
+            );
         if self.is_set("client.port") && !from_flag && self.config.client.port != port {
-            let what = format!("client port {port} contradicts clientPort {}", self.config.client.port);
-            return Err(ConfigError::Refused { place: place.clone(), what });
+            let what = format!(
+                "client port {port} contradicts clientPort {}",
+                self.config.client.port
+            );
+            return Err(ConfigError::Refused {
+                place: place.clone(),
+                what,
+            });
         }
         let port = (!from_flag).then(|| port.to_string());
-        for (key, value) in [("client.port", port.as_deref()), ("client.address", address)] {
+        for (key, value) in [
+            ("client.port", port.as_deref()),
+            ("client.address", address),
+        ] {
             let Some(value) = value else { continue };
             self.set_key(key, value, "server.N", place.clone())?;
         }
@@ -318,15 +500,24 @@ impl ConfigBuilder {
         let replication = &self.config.replication;
         let (beat, election) = (replication.heartbeat_ms, replication.election_timeout_ms);
         if beat * 3 > election {
-            let (short, long) = (self.describe_key("replication.heartbeat_ms"), self.describe_key("replication.election_timeout_ms"));
-            let what =
-                format!("{short} = {beat} must be at most a third of {long} = {election}, so that one late heartbeat causes no election");
+            let (short, long) = (
+                self.describe_key("replication.heartbeat_ms"),
+                self.describe_key("replication.election_timeout_ms"),
+            );
+            let what = format!(
+                "{short} = {beat} must be at most a third of {long} = {election}, so that one late heartbeat causes no election"
+            );
             return Err(ConfigError::Relation(what));
         }
         if replication.leaderless_ms < 2 * election {
-            let (short, long) = (self.describe_key("replication.leaderless_ms"), self.describe_key("replication.election_timeout_ms"));
-            let what =
-                format!("{short} = {} must be at least twice {long} = {election}, to allow for an election", replication.leaderless_ms);
+            let (short, long) = (
+                self.describe_key("replication.leaderless_ms"),
+                self.describe_key("replication.election_timeout_ms"),
+            );
+            let what = format!(
+                "{short} = {} must be at least twice {long} = {election}, to allow for an election",
+                replication.leaderless_ms
+            );
             return Err(ConfigError::Relation(what));
         }
         Ok(())
@@ -342,19 +533,32 @@ impl ConfigBuilder {
         }
         let (min, max) = (session.timeout_ms_min, session.timeout_ms_max);
         if min > max {
-            let (shortest, longest) = (self.describe_key("session.timeout_ms_min"), self.describe_key("session.timeout_ms_max"));
-            return Err(ConfigError::Relation(format!("{shortest} = {min} is above {longest} = {max}")));
+            let (shortest, longest) = (
+                self.describe_key("session.timeout_ms_min"),
+                self.describe_key("session.timeout_ms_max"),
+            );
+            return Err(ConfigError::Relation(format!(
+                "{shortest} = {min} is above {longest} = {max}"
+            )));
         }
         Ok(())
     }
 
-    /// Checks that a list of cores has one for every event loop. `placement` checks the list against the machine.
+    /// Checks that a list of cores has one for every event loop. `placement` checks the list
+    /// against the machine.
     fn check_pinning(&self) -> Result<(), ConfigError> {
-        let Pinning::Cpus(cpus) = &self.config.threads.pinning else { return Ok(()) };
+        let Pinning::Cpus(cpus) = &self.config.threads.pinning else {
+            return Ok(());
+        };
         let pipeline = usize::from(self.config.threads.is_dedicated(cpus.len()));
         let shards = self.config.threads.shards.unwrap_or(1);
         if shards + pipeline > cpus.len() {
-            let what = format!("{} lists {} cores for {} threads", self.describe_key("threads.pinning"), cpus.len(), shards + pipeline);
+            let what = format!(
+                "{} lists {} cores for {} threads",
+                self.describe_key("threads.pinning"),
+                cpus.len(),
+                shards + pipeline
+            );
             return Err(ConfigError::Relation(what));
         }
         Ok(())

@@ -1,4 +1,5 @@
-//! Parsers for paths, lists, addresses and CPU sets. They return `None` for invalid input; the settings table describes what is valid.
+//! Parsers for paths, lists, addresses and CPU sets. They return `None` for invalid input; the
+//! settings table describes what is valid.
 
 pub(crate) use super::jaas::strip_file_scheme;
 
@@ -13,11 +14,18 @@ pub(crate) fn parse_path(text: &str) -> Option<PathBuf> {
 
 /// Splits a comma-separated list, dropping empty items.
 pub(crate) fn parse_list(text: &str) -> Vec<String> {
-    text.split(',').map(str::trim).filter(|name| !name.is_empty()).map(str::to_owned).collect()
+    text.split(',')
+        .map(str::trim)
+        .filter(|name| !name.is_empty())
+        .map(str::to_owned)
+        .collect()
 }
 
 pub(crate) fn resolve(text: &str) -> Option<IpAddr> {
-    let bare = text.strip_prefix('[').and_then(|t| t.strip_suffix(']')).unwrap_or(text);
+    let bare = text
+        .strip_prefix('[')
+        .and_then(|t| t.strip_suffix(']'))
+        .unwrap_or(text);
     if let Ok(address) = bare.parse() {
         return Some(address);
     }
@@ -38,11 +46,17 @@ pub(crate) fn show_pinning(pinning: &Pinning) -> String {
     match pinning {
         Pinning::Auto => "auto".into(),
         Pinning::None => "none".into(),
-        Pinning::Cpus(cpus) => cpus.iter().map(usize::to_string).collect::<Vec<_>>().join(","),
+        Pinning::Cpus(cpus) => cpus
+            .iter()
+            .map(usize::to_string)
+            .collect::<Vec<_>>()
+            .join(","),
     }
 }
 
 pub(crate) fn parse_placement(text: &str) -> Option<super::PipelinePlacement> {
     use super::PipelinePlacement::{Auto, Dedicated, Shared};
-    [("auto", Auto), ("shared", Shared), ("dedicated", Dedicated)].into_iter().find_map(|(name, value)| (name == text).then_some(value))
+    [("auto", Auto), ("shared", Shared), ("dedicated", Dedicated)]
+        .into_iter()
+        .find_map(|(name, value)| (name == text).then_some(value))
 }

@@ -1,5 +1,5 @@
-//! Applies ZooKeeper's configuration keys: the lines of a zoo.cfg and of the dynamic configuration file that it may name, and Java
-//! system properties. Keys may have the prefix `zookeeper.`.
+//! Applies ZooKeeper's configuration keys: the lines of a zoo.cfg and of the dynamic configuration
+//! file that it may name, and Java system properties. Keys may have the prefix `zookeeper.`.
 
 use crate::accounts::ZooAuthKeys;
 use crate::builder::{ConfigBuilder, Protection};
@@ -29,9 +29,14 @@ pub(crate) fn file_properties(text: &str, file: &Path) -> Vec<Property> {
     properties::parse(text).into_iter().map(property).collect()
 }
 
-/// Returns the one property that counts for each key: the last of those with the highest precedence.
+/// Returns the one property that counts for each key: the last of those with the highest
+/// precedence.
 fn effective<'p>(properties: &'p [Property], builder: &mut ConfigBuilder) -> Vec<&'p Property> {
-    let ranked = || properties.iter().filter(|property| property.precedence().is_some());
+    let ranked = || {
+        properties
+            .iter()
+            .filter(|property| property.precedence().is_some())
+    };
     let mut winners: BTreeMap<&str, &Property> = BTreeMap::new();
     for property in ranked() {
         let winner = winners.entry(property.name()).or_insert(property);
@@ -40,10 +45,20 @@ fn effective<'p>(properties: &'p [Property], builder: &mut ConfigBuilder) -> Vec
         }
     }
     for property in properties {
-        let Property { place, key, value, .. } = property;
-        match winners.get(property.name()).filter(|_| property.precedence().is_some()) {
-            Some(winner) if winner.value.trim() != value.trim() && known::has_effect(property.name()) => {
-                builder.warn(format!("{place}: {key}: no effect, overridden by {}", winner.place));
+        let Property {
+            place, key, value, ..
+        } = property;
+        match winners
+            .get(property.name())
+            .filter(|_| property.precedence().is_some())
+        {
+            Some(winner)
+                if winner.value.trim() != value.trim() && known::has_effect(property.name()) =>
+            {
+                builder.warn(format!(
+                    "{place}: {key}: no effect, overridden by {}",
+                    winner.place
+                ));
             }
             Some(_) => {}
             None => {
@@ -53,7 +68,9 @@ fn effective<'p>(properties: &'p [Property], builder: &mut ConfigBuilder) -> Vec
             }
         }
     }
-    ranked().filter(|property| std::ptr::eq(winners[property.name()], *property)).collect()
+    ranked()
+        .filter(|property| std::ptr::eq(winners[property.name()], *property))
+        .collect()
 }
 
 /// Keys that can be interpreted only together with others.
@@ -68,7 +85,10 @@ struct DeferredKeys<'p> {
 }
 
 /// Applies `properties` to the configuration.
-pub(crate) fn apply(properties: &[Property], builder: &mut ConfigBuilder) -> Result<(), ConfigError> {
+pub(crate) fn apply(
+    properties: &[Property],
+    builder: &mut ConfigBuilder,
+) -> Result<(), ConfigError> {
     let properties = effective(properties, builder);
     let is_present = |name: &str| properties.iter().any(|property| property.name() == name);
     let mut deferred = DeferredKeys::default();
@@ -77,26 +97,53 @@ pub(crate) fn apply(properties: &[Property], builder: &mut ConfigBuilder) -> Res
         if property.source != PropertySource::Unevaluated {
             apply_one(property, &mut deferred, builder)?;
         } else if known::has_effect(property.name()) {
-            let what = format!("{} depends on a condition or a command, and the script is not run; set it in the zoo.cfg", property.key);
-            return Err(ConfigError::Refused { place: property.place.clone(), what });
+            let what = format!(
+                "{} depends on a condition or a command, and the script is not run; set it in the zoo.cfg",
+                property.key
+            );
+            return Err(ConfigError::Refused {
+                place: property.place.clone(),
+                what,
+            });
         }
     }
-    let DeferredKeys { mut members, first_member, auth, dynamic_file, protocol, prometheus } = deferred;
+    let DeferredKeys {
+        mut members,
+        first_member,
+        auth,
+        dynamic_file,
+        protocol,
+        prometheus,
+    } = deferred;
     if let Some(dynamic) = dynamic_file.filter(|path| !path.is_empty()) {
         if let Some(Property { place, key, .. }) = first_member {
             let what = format!("{key} must be in the dynamicConfigFile, {dynamic}");
-            return Err(ConfigError::Refused { place: place.clone(), what });
+            return Err(ConfigError::Refused {
+                place: place.clone(),
+                what,
+            });
         }
         read_dynamic(Path::new(dynamic), &mut members, builder)?;
         builder.membership_path = Some(MembershipPath::Dynamic(dynamic.into()));
     }
-    // `ssl.protocol` selects a single version, unless it is the family name or `ssl.enabledProtocols` is set.
-    if let Some(Property { place, key, value, .. }) = protocol.filter(|p| p.value.trim() != "TLS" && !is_present("ssl.enabledProtocols")) {
+    // `ssl.protocol` selects a single version, unless it is the family name or
+    // `ssl.enabledProtocols` is set.
+    if let Some(Property {
+        place, key, value, ..
+    }) = protocol.filter(|p| p.value.trim() != "TLS" && !is_present("ssl.enabledProtocols"))
+    {
         builder.set_key("tls.versions", value.trim(), key, place.clone())?;
     }
     // Keep existing Prometheus scrape targets working, unless the file names another port.
-    if let Some(provider) = prometheus.filter(|_| !builder.is_set("metrics.port") && !is_present("metricsProvider.httpsPort")) {
-        builder.set_key("metrics.port", PROMETHEUS_PORT, &provider.key, provider.place.clone())?;
+    if let Some(provider) = prometheus
+        .filter(|_| !builder.is_set("metrics.port") && !is_present("metricsProvider.httpsPort"))
+    {
+        builder.set_key(
+            "metrics.port",
+            PROMETHEUS_PORT,
+            &provider.key,
+            provider.place.clone(),
+        )?;
     }
     auth.finish(builder)?;
     let (listed, warnings) = members.finish()?;
@@ -107,16 +154,34 @@ pub(crate) fn apply(properties: &[Property], builder: &mut ConfigBuilder) -> Res
     Ok(())
 }
 
-fn apply_one<'p>(property: &'p Property, deferred: &mut DeferredKeys<'p>, builder: &mut ConfigBuilder) -> Result<(), ConfigError> {
+fn apply_one<'p>(
+    property: &'p Property,
+    deferred: &mut DeferredKeys<'p>,
+    builder: &mut ConfigBuilder,
+) -> Result<(), ConfigError> {
     let (key, place) = (property.name(), &property.place);
-    let Some(value) = zoo_values::normalize(key, property.value.trim(), &property.key, place, builder)? else { return Ok(()) };
-    if key == "skipACL" && value == "true" && property.precedence() == Some(Precedence::IgnoredLine) {
-        builder.warn(format!("{place}: {}: no effect, as in ZooKeeper; remove the prefix to turn ACLs off", property.key));
+    let Some(value) =
+        zoo_values::normalize(key, property.value.trim(), &property.key, place, builder)?
+    else {
+        return Ok(());
+    };
+    if key == "skipACL" && value == "true" && property.precedence() == Some(Precedence::IgnoredLine)
+    {
+        builder.warn(format!(
+            "{place}: {}: no effect, as in ZooKeeper; remove the prefix to turn ACLs off",
+            property.key
+        ));
         return Ok(());
     }
     if let Some(why) = known::unsupported_protection(key, &value) {
-        let what = format!("{} requests a protection that Falconer cannot provide: {why}", property.key);
-        return Err(ConfigError::Refused { place: place.clone(), what });
+        let what = format!(
+            "{} requests a protection that Falconer cannot provide: {why}",
+            property.key
+        );
+        return Err(ConfigError::Refused {
+            place: place.clone(),
+            what,
+        });
     }
     if let Some(protection) = known::requested_protection(key).filter(|_| value == "true") {
         builder.request(protection, format!("{place}: {}", property.key));
@@ -128,67 +193,115 @@ fn apply_one<'p>(property: &'p Property, deferred: &mut DeferredKeys<'p>, builde
         "dynamicConfigFile" => deferred.dynamic_file = Some(property.value.trim()),
         "peerType" => builder.expect_role(is_observer(property)?, place.clone()),
         "ssl.protocol" => deferred.protocol = Some(property),
-        "metricsProvider.className" if value.ends_with(PROMETHEUS) => deferred.prometheus = Some(property),
+        "metricsProvider.className" if value.ends_with(PROMETHEUS) => {
+            deferred.prometheus = Some(property)
+        }
         _ if known::is_membership(key) && known::without_effect(key).is_none() => {
             deferred.members.take(key, property, place)?;
             deferred.first_member.get_or_insert(property);
         }
-        _ => match (SETTINGS.iter().find(|setting| setting.zoo_key() == key), known::without_effect(key)) {
-            (Some(setting), _) => zoo_values::store(setting, &value, &property.key, place, builder)?,
+        _ => match (
+            SETTINGS.iter().find(|setting| setting.zoo_key() == key),
+            known::without_effect(key),
+        ) {
+            (Some(setting), _) => {
+                zoo_values::store(setting, &value, &property.key, place, builder)?
+            }
             (None, Some("")) => {}
-            (None, Some(why)) => builder.warn(format!("{place}: {}: no effect, {why}", property.key)),
+            (None, Some(why)) => {
+                builder.warn(format!("{place}: {}: no effect, {why}", property.key))
+            }
             (None, None) => report_unknown(property, builder)?,
         },
     }
     Ok(())
 }
 
-/// Reports an unknown key. A `-D` flag may also define a value for a JAAS file, so it is reported only if it resembles a known key.
+/// Reports an unknown key. A `-D` flag may also define a value for a JAAS file, so it is reported
+/// only if it resembles a known key.
 fn report_unknown(property: &Property, builder: &mut ConfigBuilder) -> Result<(), ConfigError> {
-    let names = || SETTINGS.iter().map(|setting| setting.zoo_key()).chain(known::names());
-    let renamed = SETTINGS.iter().find(|setting| setting.key == property.name()).map(|setting| setting.zoo_key());
-    let resembles_key = renamed.is_some() || names().any(|name| spelling::is_similar(property.name(), name));
+    let names = || {
+        SETTINGS
+            .iter()
+            .map(|setting| setting.zoo_key())
+            .chain(known::names())
+    };
+    let renamed = SETTINGS
+        .iter()
+        .find(|setting| setting.key == property.name())
+        .map(|setting| setting.zoo_key());
+    let resembles_key =
+        renamed.is_some() || names().any(|name| spelling::is_similar(property.name(), name));
     if property.precedence() == Some(Precedence::Flag) && !resembles_key {
         return Ok(());
     }
     let nearest = renamed.or_else(|| spelling::nearest(property.name(), names()));
-    builder.tolerate(ConfigError::Unknown { place: property.place.clone(), key: property.key.clone(), nearest }, "ignoring it")
+    builder.tolerate(
+        ConfigError::Unknown {
+            place: property.place.clone(),
+            key: property.key.clone(),
+            nearest,
+        },
+        "ignoring it",
+    )
 }
 
-/// Applies ZooKeeper's rules for the `ssl.quorum.*` certificates: they also serve HTTPS, and peers use them only with `sslQuorum` or
-/// `portUnification`.
+/// Applies ZooKeeper's rules for the `ssl.quorum.*` certificates: they also serve HTTPS, and peers
+/// use them only with `sslQuorum` or `portUnification`.
 pub(crate) fn resolve_quorum_certificates(builder: &mut ConfigBuilder) {
-    let encrypts_peers = builder.requests().any(|(protection, _)| protection == Protection::PeerEncryption);
+    let encrypts_peers = builder
+        .requests()
+        .any(|(protection, _)| protection == Protection::PeerEncryption);
     let config = builder.config_mut();
     if config.https().is_some() && config.tls.certificate.is_none() && !config.client.takes_tls() {
         let (own, quorum) = (config.tls.clone(), config.links.tls.clone());
-        config.tls = TlsSettings { policy: own.policy, revocations: quorum.revocations.or(own.revocations), ..quorum };
+        config.tls = TlsSettings {
+            policy: own.policy,
+            revocations: quorum.revocations.or(own.revocations),
+            ..quorum
+        };
     }
-    if config.links.tls != TlsSettings::default() && !config.links.accept_uncertified && !encrypts_peers {
+    if config.links.tls != TlsSettings::default()
+        && !config.links.accept_uncertified
+        && !encrypts_peers
+    {
         config.links.tls = TlsSettings::default();
         builder.warn("the ssl.quorum.* certificates have no effect without sslQuorum=true or portUnification=true".into());
     }
 }
 
-/// Applies ZooKeeper's defaults for `secureClientPort`: it listens on all addresses, and without a `clientPort` it is the only port.
+/// Applies ZooKeeper's defaults for `secureClientPort`: it listens on all addresses, and without a
+/// `clientPort` it is the only port.
 pub(crate) fn apply_tls_port_defaults(builder: &mut ConfigBuilder) {
     let has_port = builder.is_set("client.port") || builder.lists_client_port();
     let client = &mut builder.config_mut().client;
     if client.tls_port > 0 {
-        client.tls_address.get_or_insert(Ipv4Addr::UNSPECIFIED.into());
+        client
+            .tls_address
+            .get_or_insert(Ipv4Addr::UNSPECIFIED.into());
         client.plaintext &= has_port;
     }
 }
 
-/// Reads the membership from a dynamic configuration file, which ZooKeeper writes when `reconfig` is enabled.
-fn read_dynamic(file: &Path, members: &mut MembershipLines, builder: &mut ConfigBuilder) -> Result<(), ConfigError> {
+/// Reads the membership from a dynamic configuration file, which ZooKeeper writes when `reconfig`
+/// is enabled.
+fn read_dynamic(
+    file: &Path,
+    members: &mut MembershipLines,
+    builder: &mut ConfigBuilder,
+) -> Result<(), ConfigError> {
     for property in effective(&file_properties(&read(file)?, file), builder) {
         let (key, place) = (property.key.as_str(), &property.place);
         if known::is_membership(key) {
             members.take(key, property, place)?;
         } else if key != "version" {
-            let what = format!("{key:?} is not allowed in a dynamic configuration file: expected server.N, group.N or weight.N");
-            return Err(ConfigError::Refused { place: place.clone(), what });
+            let what = format!(
+                "{key:?} is not allowed in a dynamic configuration file: expected server.N, group.N or weight.N"
+            );
+            return Err(ConfigError::Refused {
+                place: place.clone(),
+                what,
+            });
         }
     }
     Ok(())
@@ -196,13 +309,20 @@ fn read_dynamic(file: &Path, members: &mut MembershipLines, builder: &mut Config
 
 /// Parses `peerType`.
 fn is_observer(property: &Property) -> Result<bool, ConfigError> {
-    let Property { place, key, value, .. } = property;
+    let Property {
+        place, key, value, ..
+    } = property;
     match value.trim().to_ascii_lowercase().as_str() {
         "observer" => Ok(true),
         "participant" => Ok(false),
         _ => {
             let allowed = "participant or observer".into();
-            Err(ConfigError::BadValue { place: place.clone(), key: key.clone(), value: value.trim().into(), allowed })
+            Err(ConfigError::BadValue {
+                place: place.clone(),
+                key: key.clone(),
+                value: value.trim().into(),
+                allowed,
+            })
         }
     }
 }

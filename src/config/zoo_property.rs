@@ -24,11 +24,13 @@ pub(crate) enum PropertySource {
     CommandLine,
 }
 
-/// Decides between several values of one key, in increasing order. The two middle ranks are ZooKeeper's.
+/// Decides between several values of one key, in increasing order. The two middle ranks are
+/// ZooKeeper's.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Precedence {
     Unevaluated,
-    /// A line that ZooKeeper ignores, because it has the prefix or its key is only a system property.
+    /// A line that ZooKeeper ignores, because it has the prefix or its key is only a system
+    /// property.
     IgnoredLine,
     SystemProperty,
     Line,
@@ -44,13 +46,16 @@ impl Property {
 
     /// Whether ZooKeeper would read a system property with this key.
     fn is_system_property(&self) -> bool {
-        known::is_unprefixed(self.name()) || self.key.starts_with(PREFIX) && !known::is_file_only(self.name())
+        known::is_unprefixed(self.name())
+            || self.key.starts_with(PREFIX) && !known::is_file_only(self.name())
     }
 
     /// Returns `None` for a JVM option that is no setting.
     pub(crate) fn precedence(&self) -> Option<Precedence> {
         Some(match self.source {
-            PropertySource::File if self.is_system_property() || self.key.starts_with(PREFIX) => Precedence::IgnoredLine,
+            PropertySource::File if self.is_system_property() || self.key.starts_with(PREFIX) => {
+                Precedence::IgnoredLine
+            }
             PropertySource::File => Precedence::Line,
             PropertySource::CommandLine if !self.is_system_property() => Precedence::Flag,
             _ if !self.is_system_property() => return None,
@@ -59,11 +64,16 @@ impl Property {
         })
     }
 
-    /// Returns the name and value of the system property that this would be in ZooKeeper's JVM, if they are known.
+    /// Returns the name and value of the system property that this would be in ZooKeeper's JVM, if
+    /// they are known.
     pub(crate) fn as_system_property(&self) -> Option<(String, String)> {
         match self.source {
-            PropertySource::File => Some((format!("{PREFIX}{}", self.name()), self.value.trim().into())),
-            PropertySource::Environment | PropertySource::CommandLine => Some((self.key.clone(), self.value.clone())),
+            PropertySource::File => {
+                Some((format!("{PREFIX}{}", self.name()), self.value.trim().into()))
+            }
+            PropertySource::Environment | PropertySource::CommandLine => {
+                Some((self.key.clone(), self.value.clone()))
+            }
             PropertySource::Unevaluated => None,
         }
     }

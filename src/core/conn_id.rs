@@ -1,7 +1,7 @@
 //! The identifier of a client connection.
 
-/// Identifies a connection within its shard: the slot in the low 32 bits and a generation above, which distinguishes successive users of a
-/// slot.
+/// Identifies a connection within its shard: the slot in the low 32 bits and a generation above,
+/// which distinguishes successive users of a slot.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub struct ConnId(pub u64);
 

@@ -1,15 +1,19 @@
-//! The cost model for client requests, and the admission rule for the shared budgets: shard time, pipeline time and response memory.
+//! The cost model for client requests, and the admission rule for the shared budgets: shard time,
+//! pipeline time and response memory.
 //!
-//! Work is measured in nanoseconds of one core and memory in bytes. Copying a byte takes about a nanosecond, so the two share one unit.
-//! Costs are rounded-up worst cases on an ordinary machine. They only decide which request waits and never affect results. No time is
-//! measured, so a request has the same cost on every machine.
+//! Work is measured in nanoseconds of one core and memory in bytes. Copying a byte takes about a
+//! nanosecond, so the two share one unit. Costs are rounded-up worst cases on an ordinary machine.
+//! They only decide which request waits and never affect results. No time is measured, so a request
+//! has the same cost on every machine.
 
 use crate::acl;
 use crate::tree::{NodeRef, TreeView, path};
 use falconer_wire::batch::Batch;
 use falconer_wire::extension::ExtensionRequest;
 use falconer_wire::jute::JuteReader;
-use falconer_wire::limits::{GATHERED_BYTES_MAX, MULTI_READ_BYTES_MAX, PAGE_BYTES_MAX, REMOVE_NODES_MAX, SMALL_SHARE};
+use falconer_wire::limits::{
+    GATHERED_BYTES_MAX, MULTI_READ_BYTES_MAX, PAGE_BYTES_MAX, REMOVE_NODES_MAX, SMALL_SHARE,
+};
 use falconer_wire::request::keeper::{LIST_RECURSIVE, ListRecursive, ReadOp};
 use falconer_wire::request::{Request, opcode};
 use falconer_wire::txn::{ArchivedChange, ArchivedOp, ArchivedTxn};
@@ -20,9 +24,11 @@ pub const REQUEST: u64 = 200;
 pub const WRITE: u64 = 2000;
 /// Each byte of a write: it is copied, checksummed, replicated and written to disk.
 pub const BYTE_WRITTEN: u64 = 6;
-/// Each byte of a write on its shard: a multi is decoded once for validation and again for its cost.
+/// Each byte of a write on its shard: a multi is decoded once for validation and again for its
+/// cost.
 pub const BYTE_DECODED: u64 = 2;
-/// Each level of a path, at worst: comparing the name, updating subtree counts, and looking up watches and quotas.
+/// Each level of a path, at worst: comparing the name, updating subtree counts, and looking up
+/// watches and quotas.
 pub const LEVEL: u64 = 250;
 /// Visiting one child of a node or one ephemeral node of a session, excluding its name.
 pub const CHILD: u64 = 300;
@@ -44,13 +50,15 @@ pub const IDENTITIES_BYTE: u64 = 8;
 /// Removing one node of a subtree or session, on the leader and on every other server.
 pub const NODE: u64 = 1000;
 
-/// Returns whether a connection that uses `own` of a shared budget may take `price` more. While the total `all` is below `most`, any
-/// request is admitted. Above it, each connection keeps a small budget so that small requests always make progress.
+/// Returns whether a connection that uses `own` of a shared budget may take `price` more. While the
+/// total `all` is below `most`, any request is admitted. Above it, each connection keeps a small
+/// budget so that small requests always make progress.
 pub fn may_take(all: u64, most: u64, own: u64, price: u64) -> bool {
     all < most || own + price <= SMALL_SHARE
 }
 
-/// Returns how much of a shared `budget` one connection may hold while the others hold `used_by_others`: three quarters of what they leave.
+/// Returns how much of a shared `budget` one connection may hold while the others hold
+/// `used_by_others`: three quarters of what they leave.
 pub(crate) fn share_of(budget: usize, used_by_others: usize) -> usize {
     budget.saturating_sub(used_by_others) / 4 * 3
 }
@@ -59,9 +67,16 @@ pub(crate) fn share_of(budget: usize, used_by_others: usize) -> usize {
 pub fn of_write(state: &TreeView, session: i64, request: &Request<'_>, bytes: usize) -> u64 {
     let steps = match request {
         Request::Multi(ops) => {
-            let (count, levels) = ops.node_writes().fold((0, 0), |(count, levels), op| (count + 1, levels + path::count_slashes(op.path)));
+            let (count, levels) = ops.node_writes().fold((0, 0), |(count, levels), op| {
+                (count + 1, levels + path::count_slashes(op.path))
+            });
             let of_others = || ops.iter().map(|op| change_cost(state, session, &op)).sum();
-            ops.count as u64 * WRITE + if count == ops.count { levels as u64 * LEVEL } else { of_others() }
+            ops.count as u64 * WRITE
+                + if count == ops.count {
+                    levels as u64 * LEVEL
+                } else {
+                    of_others()
+                }
         }
         other => change_cost(state, session, other),
     };
@@ -75,7 +90,10 @@ fn change_cost(state: &TreeView, session: i64, request: &Request<'_>) -> u64 {
         // Each node may have its own parent, which changes too.
         Request::CloseSession => 2 * weight_owned(state, session) * NODE,
         // The node is copied with its data.
-        Request::SetAcl { path, .. } => state.find(path).map_or(0, |node| node.data_bytes() as u64).max(ACL_SET_MIN),
+        Request::SetAcl { path, .. } => state
+            .find(path)
+            .map_or(0, |node| node.data_bytes() as u64)
+            .max(ACL_SET_MIN),
         other => weight_removed(state, other) * NODE,
     };
     levels * LEVEL + nodes
@@ -87,7 +105,11 @@ pub fn reply_bytes(state: &TreeView, session: i64, request: &Request<'_>) -> usi
     const SMALL: usize = 256;
     const NAME: usize = 40;
     const DATA: usize = 1024;
-    let children = |path: &str, each: usize| state.find(path).map_or(0, |node| node.num_children() as usize * each);
+    let children = |path: &str, each: usize| {
+        state
+            .find(path)
+            .map_or(0, |node| node.num_children() as usize * each)
+    };
     let record = match request {
         Request::GetData { path, .. } => state.find(path).map_or(0, |node| node.data_bytes()),
         Request::GetChildren { path, .. }
@@ -97,10 +119,18 @@ pub fn reply_bytes(state: &TreeView, session: i64, request: &Request<'_>) -> usi
             children(path, NAME + SMALL + if *data { DATA } else { 0 })
         }
         Request::Extension(ExtensionRequest::ChildrenPage(_)) => PAGE_BYTES_MAX,
-        Request::GetAcl { path } => state.find(path).map_or(0, |node| acl::acl_bytes(state.acl(node.acl_id()))),
-        Request::GetEphemerals { .. } => state.session(session).map_or(0, |s| s.ephemeral_count() * 2 * NAME),
+        Request::GetAcl { path } => state
+            .find(path)
+            .map_or(0, |node| acl::acl_bytes(state.acl(node.acl_id()))),
+        Request::GetEphemerals { .. } => state
+            .session(session)
+            .map_or(0, |s| s.ephemeral_count() * 2 * NAME),
         Request::SetWatches(set) | Request::SetWatches2(set) => set.len() * WATCH as usize,
-        Request::MultiRead(ops) => ops.iter().map(|op| reply_bytes(state, session, &op)).sum::<usize>().min(MULTI_READ_BYTES_MAX),
+        Request::MultiRead(ops) => ops
+            .iter()
+            .map(|op| reply_bytes(state, session, &op))
+            .sum::<usize>()
+            .min(MULTI_READ_BYTES_MAX),
         _ => 0,
     };
     SMALL + record.min(GATHERED_BYTES_MAX)
@@ -112,7 +142,10 @@ pub(crate) fn result_bytes(state: &TreeView, session: i64, op: &ReadOp<'_>) -> u
     match op {
         ReadOp::Request(request) => reply_bytes(state, session, request),
         ReadOp::ListRecursive(ListRecursive { path, paths_max }) => {
-            let paths = state.find(path).map_or(0, |node| node.descendants().min(*paths_max)) as usize;
+            let paths = state
+                .find(path)
+                .map_or(0, |node| node.descendants().min(*paths_max))
+                as usize;
             ((1 + paths) * (path.len() + NAMES)).min(GATHERED_BYTES_MAX)
         }
     }
@@ -132,27 +165,47 @@ pub(crate) fn of_long_read(state: &TreeView, session: i64, op: i32, body: &[u8])
     match op {
         opcode::MULTI_READ if body.len() as u64 > SMALL_SHARE => GATHERED_BYTES_MAX as u64,
         opcode::MULTI_READ => ReadOp::decode_all(body).flatten().map(of).sum(),
-        LIST_RECURSIVE => ListRecursive::decode(&mut JuteReader::new(body)).map(ReadOp::ListRecursive).map_or(0, of),
+        LIST_RECURSIVE => ListRecursive::decode(&mut JuteReader::new(body))
+            .map(ReadOp::ListRecursive)
+            .map_or(0, of),
         op => Request::decode(op, body).map(ReadOp::Request).map_or(0, of),
     }
 }
 
-/// Like [`reply_bytes`], for a frame queued behind writes of its own connection, which may enlarge the result. `written_bytes`: the size of
-/// the largest of those writes.
-pub fn held_reply_bytes(state: &TreeView, session: i64, frame: &[u8], written_bytes: usize) -> usize {
+/// Like [`reply_bytes`], for a frame queued behind writes of its own connection, which may enlarge
+/// the result. `written_bytes`: the size of the largest of those writes.
+pub fn held_reply_bytes(
+    state: &TreeView,
+    session: i64,
+    frame: &[u8],
+    written_bytes: usize,
+) -> usize {
     let of = |op: ReadOp<'_>| match op {
-        ReadOp::Request(Request::Ping | Request::Exists { .. }) => result_bytes(state, session, &op),
+        ReadOp::Request(Request::Ping | Request::Exists { .. }) => {
+            result_bytes(state, session, &op)
+        }
         _ => result_bytes(state, session, &op).max(written_bytes),
     };
-    let Some((op, body)) = frame.get(4..).and_then(|rest| rest.split_first_chunk::<4>()) else { return 0 };
+    let Some((op, body)) = frame
+        .get(4..)
+        .and_then(|rest| rest.split_first_chunk::<4>())
+    else {
+        return 0;
+    };
     match i32::from_be_bytes(*op) {
         // The estimate stops at a size that pauses the connection anyway.
         opcode::MULTI_READ => ReadOp::decode_all(body)
             .flatten()
-            .try_fold(0, |bytes, op| Some(bytes + of(op)).filter(|bytes| *bytes < MULTI_READ_BYTES_MAX))
+            .try_fold(0, |bytes, op| {
+                Some(bytes + of(op)).filter(|bytes| *bytes < MULTI_READ_BYTES_MAX)
+            })
             .map_or(MULTI_READ_BYTES_MAX, |bytes| bytes.max(REQUEST as usize)),
-        LIST_RECURSIVE => ListRecursive::decode(&mut JuteReader::new(body)).map(ReadOp::ListRecursive).map_or(REQUEST as usize, of),
-        op => Request::decode(op, body).map(ReadOp::Request).map_or(REQUEST as usize, of),
+        LIST_RECURSIVE => ListRecursive::decode(&mut JuteReader::new(body))
+            .map(ReadOp::ListRecursive)
+            .map_or(REQUEST as usize, of),
+        op => Request::decode(op, body)
+            .map(ReadOp::Request)
+            .map_or(REQUEST as usize, of),
     }
 }
 
@@ -160,23 +213,36 @@ pub fn held_reply_bytes(state: &TreeView, session: i64, frame: &[u8], written_by
 pub fn nodes_asked(state: &TreeView, session: i64, request: &Request<'_>) -> u64 {
     match request {
         Request::CloseSession => weight_owned(state, session),
-        Request::Multi(ops) if ops.removes_subtree => ops.iter().map(|op| weight_removed(state, &op).max(1)).sum(),
+        Request::Multi(ops) if ops.removes_subtree => {
+            ops.iter().map(|op| weight_removed(state, &op).max(1)).sum()
+        }
         Request::Multi(ops) => ops.count as u64,
         other => weight_removed(state, other),
     }
 }
 
 fn weight_removed(state: &TreeView, request: &Request<'_>) -> u64 {
-    let Request::Extension(ExtensionRequest::RemoveRecursive { path, nodes_max }) = request else { return 0 };
+    let Request::Extension(ExtensionRequest::RemoveRecursive { path, nodes_max }) = request else {
+        return 0;
+    };
     // A subtree that is too large now may shrink before the request is executed.
-    let weight = |node: NodeRef<'_>| if node.descendants() < *nodes_max { node.weight_below() } else { *nodes_max as usize };
+    let weight = |node: NodeRef<'_>| {
+        if node.descendants() < *nodes_max {
+            node.weight_below()
+        } else {
+            *nodes_max as usize
+        }
+    };
     state.find(path).map_or(0, weight).min(REMOVE_NODES_MAX) as u64
 }
 
-/// Estimates the nodes that a batch changes in multis or removes with subtrees and sessions: work that its transaction count does not show.
+/// Estimates the nodes that a batch changes in multis or removes with subtrees and sessions: work
+/// that its transaction count does not show.
 pub fn nodes_of_steps(state: &TreeView, batch: &Batch) -> u64 {
     let of_change = |change: &ArchivedChange<'_>| match change {
-        ArchivedChange::DeleteTree { path, .. } => state.find(path).map_or(0, |node| 1 + node.weight_below() as u64),
+        ArchivedChange::DeleteTree { path, .. } => state
+            .find(path)
+            .map_or(0, |node| 1 + node.weight_below() as u64),
         _ => 0,
     };
     let of_txn = |txn: &ArchivedTxn<'_>| match &txn.op {
@@ -191,7 +257,9 @@ pub fn nodes_of_steps(state: &TreeView, batch: &Batch) -> u64 {
 
 /// Returns the total [`path::weight`] of the session's ephemeral nodes.
 pub fn weight_owned(state: &TreeView, session: i64) -> u64 {
-    state.session(session).map_or(0, |session| session.ephemeral_weight() as u64)
+    state
+        .session(session)
+        .map_or(0, |session| session.ephemeral_weight() as u64)
 }
 
 #[cfg(test)]

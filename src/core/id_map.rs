@@ -1,5 +1,5 @@
-//! Hash maps keyed by session, connection and request ids. Every write does several lookups, so the hash is one multiplication. It is not
-//! collision-resistant; servers choose the ids, not clients.
+//! Hash maps keyed by session, connection and request ids. Every write does several lookups, so the
+//! hash is one multiplication. It is not collision-resistant; servers choose the ids, not clients.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
@@ -14,7 +14,9 @@ pub(crate) struct IdHasher(u64);
 
 impl Hasher for IdHasher {
     fn write(&mut self, bytes: &[u8]) {
-        bytes.iter().for_each(|byte| self.write_u64(u64::from(*byte)));
+        bytes
+            .iter()
+            .for_each(|byte| self.write_u64(u64::from(*byte)));
     }
 
     fn write_u16(&mut self, id: u16) {

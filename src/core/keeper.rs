@@ -1,10 +1,15 @@
-//! What a server offers to clients of ClickHouse Keeper: the virtual nodes that they read when they connect, and the rules for writes that
-//! differ from ZooKeeper's. `shard::keeper` has their framing and reads.
+//! What a server offers to clients of ClickHouse Keeper: the virtual nodes that they read when they
+//! connect, and the rules for writes that differ from ZooKeeper's. `shard::keeper` has their
+//! framing and reads.
 //!
-//! The virtual nodes appear in no child list, count, digest or snapshot, and a real node at the same path hides them.
+//! The virtual nodes appear in no child list, count, digest or snapshot, and a real node at the
+//! same path hides them.
 
 use crate::tree::{TreeView, path};
-use falconer_wire::limits::{BULK_NODES_MAX, EPHEMERALS_PER_SESSION_MAX, FRAME_BYTES_BASIC_MAX, MULTI_OPS_MAX, REMOVE_NODES_MAX};
+use falconer_wire::limits::{
+    BULK_NODES_MAX, EPHEMERALS_PER_SESSION_MAX, FRAME_BYTES_BASIC_MAX, MULTI_OPS_MAX,
+    REMOVE_NODES_MAX,
+};
 use falconer_wire::members::{Member, Members};
 use falconer_wire::record::Stat;
 use std::collections::BTreeMap;
@@ -16,7 +21,8 @@ pub const API_VERSION: &str = "3";
 #[derive(Clone, Copy, Debug)]
 pub struct WriteRules {
     pub(crate) multi_ops_max: usize,
-    /// A multi's transaction may be as large as that of a request of this size, even if its own request is smaller.
+    /// A multi's transaction may be as large as that of a request of this size, even if its own
+    /// request is smaller.
     pub(crate) multi_bytes: usize,
     pub(crate) removed_weight_max: usize,
     pub(crate) ephemeral_weight_max: usize,
@@ -53,11 +59,13 @@ impl WriteRules {
         }
     }
 
-    /// Whether a node may have this path. U+FFFD is never valid, because it stands for bytes that were not UTF-8.
+    /// Whether a node may have this path. U+FFFD is never valid, because it stands for bytes that
+    /// were not UTF-8.
     #[inline]
     pub(crate) fn is_valid_path(&self, path: &str) -> bool {
         let is_beyond_zookeeper = |c: char| c >= '\u{e000}' && c != char::REPLACEMENT_CHARACTER;
-        path::validate(path) || self.has_unicode_paths && path::validate(&path.replace(is_beyond_zookeeper, "_"))
+        path::validate(path)
+            || self.has_unicode_paths && path::validate(&path.replace(is_beyond_zookeeper, "_"))
     }
 }
 
@@ -96,27 +104,58 @@ impl KeeperProfile {
         ]
     }
 
-    /// Returns the data and Stat of the virtual node at `path`. The Stat is zero except for the data length.
-    pub(crate) fn read(&self, path: &str, frame_bytes_max: usize, tree: &TreeView) -> Option<(Vec<u8>, Stat)> {
+    /// Returns the data and Stat of the virtual node at `path`. The Stat is zero except for the
+    /// data length.
+    pub(crate) fn read(
+        &self,
+        path: &str,
+        frame_bytes_max: usize,
+        tree: &TreeView,
+    ) -> Option<(Vec<u8>, Stat)> {
         let data: Vec<u8> = match VirtualNode::at(path)? {
-            VirtualNode::FeatureFlags => self.features().iter().fold(0, |bits, (_, on)| bits << 1 | u16::from(*on)).to_be_bytes().into(),
+            VirtualNode::FeatureFlags => self
+                .features()
+                .iter()
+                .fold(0, |bits, (_, on)| bits << 1 | u16::from(*on))
+                .to_be_bytes()
+                .into(),
             VirtualNode::ApiVersion => API_VERSION.into(),
             VirtualNode::MaxRequestSize => frame_bytes_max.to_string().into(),
             VirtualNode::Config => {
-                let (configured, logged) = (self.servers.as_deref()?, tree.members().and_then(|text| Members::parse(text).ok()));
-                config_text(logged.as_ref().map_or(configured, Members::servers), &self.priorities).into()
+                let (configured, logged) = (
+                    self.servers.as_deref()?,
+                    tree.members().and_then(|text| Members::parse(text).ok()),
+                );
+                config_text(
+                    logged.as_ref().map_or(configured, Members::servers),
+                    &self.priorities,
+                )
+                .into()
             }
             VirtualNode::AvailabilityZone => self.availability_zone.clone()?.into(),
         };
-        let stat = Stat { data_length: data.len() as i32, ..Stat::default() };
+        let stat = Stat {
+            data_length: data.len() as i32,
+            ..Stat::default()
+        };
         Some((data, stat))
     }
 }
 
 /// Formats a membership as Keeper does. The last field is the priority.
 fn config_text(servers: &[Member], priorities: &BTreeMap<u16, u32>) -> String {
-    let line = |Member { id, host, peer_port, observer, .. }: &Member| {
-        format!("server.{id}={host}:{peer_port};{};{}", if *observer { "learner" } else { "participant" }, priorities.get(id).unwrap_or(&1))
+    let line = |Member {
+                    id,
+                    host,
+                    peer_port,
+                    observer,
+                    ..
+                }: &Member| {
+        format!(
+            "server.{id}={host}:{peer_port};{};{}",
+            if *observer { "learner" } else { "participant" },
+            priorities.get(id).unwrap_or(&1)
+        )
     };
     servers.iter().map(line).collect::<Vec<_>>().join("\n")
 }
@@ -145,7 +184,10 @@ impl VirtualNode {
     /// Whether a client that reads this path is taken for one of Keeper's.
     #[inline]
     pub(crate) fn identifies_client(path: &str) -> bool {
-        matches!(VirtualNode::at(path), Some(VirtualNode::FeatureFlags | VirtualNode::ApiVersion))
+        matches!(
+            VirtualNode::at(path),
+            Some(VirtualNode::FeatureFlags | VirtualNode::ApiVersion)
+        )
     }
 }
 

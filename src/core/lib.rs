@@ -1,5 +1,6 @@
-//! The deterministic state machines of a server. They use no clock, file, socket, thread or random source: time and random bytes
-//! are arguments, and effects are return values. The runtime and the simulator drive the same code.
+//! The deterministic state machines of a server. They use no clock, file, socket, thread or random
+//! source: time and random bytes are arguments, and effects are return values. The runtime and the
+//! simulator drive the same code.
 //!
 //! ```text
 //! client -> shard -- request --> sequencer: prepare -> batch -> zab -> log
@@ -7,8 +8,9 @@
 //!             +------ committed batch, applied to the tree <-- pipeline +
 //! ```
 //!
-//! To follow a write, read [`shard`], [`handoff`], [`sequencer`], [`prepare`], [`zab`], [`log`], [`pipeline`] and [`tree`].
-//! Modules do not import each other in cycles; `tests/tidy.rs` checks that.
+//! To follow a write, read [`shard`], [`handoff`], [`sequencer`], [`prepare`], [`zab`], [`log`],
+//! [`pipeline`] and [`tree`]. Modules do not import each other in cycles; `tests/tidy.rs` checks
+//! that.
 
 pub mod acl;
 mod compat;

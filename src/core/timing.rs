@@ -1,4 +1,5 @@
-//! Latency and size statistics: minimum, maximum and sum where ZooKeeper reports those, and latency histograms in microseconds.
+//! Latency and size statistics: minimum, maximum and sum where ZooKeeper reports those, and latency
+//! histograms in microseconds.
 //!
 //! Callers supply the measurements. This module reads no clock and stores no individual samples.
 
@@ -16,7 +17,11 @@ pub struct Latency {
 
 impl Latency {
     pub fn record(&mut self, ms: u64) {
-        self.min_ms = if self.count == 0 { ms } else { self.min_ms.min(ms) };
+        self.min_ms = if self.count == 0 {
+            ms
+        } else {
+            self.min_ms.min(ms)
+        };
         self.max_ms = self.max_ms.max(ms);
         self.sum_ms += ms;
         self.count += 1;
@@ -36,11 +41,16 @@ impl Latency {
 
     /// Returns the mean, or 0 if there are no samples.
     pub fn average_ms(&self) -> f64 {
-        if self.count == 0 { 0.0 } else { self.sum_ms as f64 / self.count as f64 }
+        if self.count == 0 {
+            0.0
+        } else {
+            self.sum_ms as f64 / self.count as f64
+        }
     }
 }
 
-/// Count and latency of responses. Responses faster than a millisecond, which include nearly all reads, are only counted.
+/// Count and latency of responses. Responses faster than a millisecond, which include nearly all
+/// reads, are only counted.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct ResponseStats {
     count: u64,
@@ -65,8 +75,16 @@ impl ResponseStats {
     }
 
     pub fn latency(&self) -> Latency {
-        let min_ms = if self.late.count < self.count { 0 } else { self.late.min_ms };
-        Latency { min_ms, count: self.count, ..self.late }
+        let min_ms = if self.late.count < self.count {
+            0
+        } else {
+            self.late.min_ms
+        };
+        Latency {
+            min_ms,
+            count: self.count,
+            ..self.late
+        }
     }
 }
 
@@ -81,14 +99,26 @@ pub struct SizeStats {
 impl SizeStats {
     /// Adds the samples of `other`.
     pub fn merge(&mut self, other: SizeStats) {
-        self.last = if other.last > 0 { other.last } else { self.last };
-        self.min = if self.min == 0 || other.min == 0 { self.min.max(other.min) } else { self.min.min(other.min) };
+        self.last = if other.last > 0 {
+            other.last
+        } else {
+            self.last
+        };
+        self.min = if self.min == 0 || other.min == 0 {
+            self.min.max(other.min)
+        } else {
+            self.min.min(other.min)
+        };
         self.max = self.max.max(other.max);
     }
 
     pub fn record(&mut self, bytes: u64) {
         self.last = bytes;
-        self.min = if self.min == 0 { bytes } else { self.min.min(bytes) };
+        self.min = if self.min == 0 {
+            bytes
+        } else {
+            self.min.min(bytes)
+        };
         self.max = self.max.max(bytes);
     }
 }
@@ -110,7 +140,13 @@ pub enum WriteStage {
 
 impl WriteStage {
     /// All stages in order, indexed by discriminant.
-    pub const ALL: [WriteStage; 5] = [WriteStage::Queue, WriteStage::Log, WriteStage::Quorum, WriteStage::Apply, WriteStage::Send];
+    pub const ALL: [WriteStage; 5] = [
+        WriteStage::Queue,
+        WriteStage::Log,
+        WriteStage::Quorum,
+        WriteStage::Apply,
+        WriteStage::Send,
+    ];
 
     pub fn name(self) -> &'static str {
         match self {
@@ -126,7 +162,8 @@ impl WriteStage {
 /// Longer durations are clamped to this value.
 const LONGEST_US: u64 = 60_000_000;
 
-/// A latency histogram. It is updated for every request, so it trades precision for size: quantiles are accurate to 6%.
+/// A latency histogram. It is updated for every request, so it trades precision for size: quantiles
+/// are accurate to 6%.
 #[derive(Clone, PartialEq, Debug)]
 pub struct LatencyHistogram {
     counts: Histogram<u64>,
@@ -174,7 +211,11 @@ impl LatencyHistogram {
 
     /// Returns the given quantile (0 to 1, where 1 is the maximum), or 0 if there are no samples.
     pub fn quantile_us(&self, quantile: f64) -> u64 {
-        if self.count() == 0 { 0 } else { self.counts.value_at_quantile(quantile) }
+        if self.count() == 0 {
+            0
+        } else {
+            self.counts.value_at_quantile(quantile)
+        }
     }
 
     /// Returns the number of samples at or below each of `bounds_us`, which must be ascending.
@@ -182,33 +223,55 @@ impl LatencyHistogram {
         let mut counts = [0; N];
         for step in self.counts.iter_recorded() {
             let first = bounds_us.partition_point(|bound| *bound < step.value_iterated_to());
-            counts[first..].iter_mut().for_each(|count| *count += step.count_at_value());
+            counts[first..]
+                .iter_mut()
+                .for_each(|count| *count += step.count_at_value());
         }
         counts
     }
 
     /// Returns a summary in whole milliseconds, rounded down.
     pub fn latency(&self) -> Latency {
-        let min_ms = if self.count() == 0 { 0 } else { self.shortest_us / 1000 };
-        Latency { min_ms, max_ms: self.longest_us / 1000, sum_ms: self.sum_us / 1000, count: self.count() }
+        let min_ms = if self.count() == 0 {
+            0
+        } else {
+            self.shortest_us / 1000
+        };
+        Latency {
+            min_ms,
+            max_ms: self.longest_us / 1000,
+            sum_ms: self.sum_us / 1000,
+            count: self.count(),
+        }
     }
 
     /// Adds the samples of `other`.
     pub fn merge(&mut self, other: &LatencyHistogram) {
-        self.counts.add(&other.counts).expect("both have the same bounds");
+        self.counts
+            .add(&other.counts)
+            .expect("both have the same bounds");
         self.sum_us += other.sum_us;
         self.shortest_us = self.shortest_us.min(other.shortest_us);
         self.longest_us = self.longest_us.max(other.longest_us);
     }
 
-    /// Returns the samples recorded since the copy `earlier` was taken, or all samples if the histogram was reset in between. The minimum
-    /// and maximum still cover all samples.
+    /// Returns the samples recorded since the copy `earlier` was taken, or all samples if the
+    /// histogram was reset in between. The minimum and maximum still cover all samples.
     pub fn since(&self, earlier: &LatencyHistogram) -> LatencyHistogram {
         let mut counts = self.counts.clone();
         match counts.subtract(&earlier.counts) {
             Ok(()) => {
-                let LatencyHistogram { shortest_us, longest_us, .. } = *self;
-                LatencyHistogram { counts, sum_us: self.sum_us - earlier.sum_us, shortest_us, longest_us }
+                let LatencyHistogram {
+                    shortest_us,
+                    longest_us,
+                    ..
+                } = *self;
+                LatencyHistogram {
+                    counts,
+                    sum_us: self.sum_us - earlier.sum_us,
+                    shortest_us,
+                    longest_us,
+                }
             }
             Err(_) => self.clone(),
         }
@@ -249,18 +312,52 @@ mod tests {
         let mut answers = ResponseStats::default();
         assert_eq!(answers.latency(), Latency::default());
         [5, 2, 9].into_iter().for_each(|ms| answers.late(ms));
-        assert_eq!(answers.latency(), Latency { min_ms: 2, max_ms: 9, sum_ms: 16, count: 3 });
+        assert_eq!(
+            answers.latency(),
+            Latency {
+                min_ms: 2,
+                max_ms: 9,
+                sum_ms: 16,
+                count: 3
+            }
+        );
         answers.prompt();
-        assert_eq!(answers.latency(), Latency { min_ms: 0, max_ms: 9, sum_ms: 16, count: 4 });
+        assert_eq!(
+            answers.latency(),
+            Latency {
+                min_ms: 0,
+                max_ms: 9,
+                sum_ms: 16,
+                count: 4
+            }
+        );
     }
 
     #[test]
     fn per_core_latencies_are_merged() {
         let mut all = Latency::default();
-        all.merge(Latency { min_ms: 2, max_ms: 4, sum_ms: 6, count: 2 });
+        all.merge(Latency {
+            min_ms: 2,
+            max_ms: 4,
+            sum_ms: 6,
+            count: 2,
+        });
         all.merge(Latency::default());
-        all.merge(Latency { min_ms: 1, max_ms: 1, sum_ms: 1, count: 1 });
-        assert_eq!(all, Latency { min_ms: 1, max_ms: 4, sum_ms: 7, count: 3 });
+        all.merge(Latency {
+            min_ms: 1,
+            max_ms: 1,
+            sum_ms: 1,
+            count: 1,
+        });
+        assert_eq!(
+            all,
+            Latency {
+                min_ms: 1,
+                max_ms: 4,
+                sum_ms: 7,
+                count: 3
+            }
+        );
     }
 
     #[test]
@@ -270,13 +367,21 @@ mod tests {
         (1..=1000).for_each(|us| times.record(us));
         let earlier = times.clone();
         for (quantile, us) in [(0.5, 500.0), (0.99, 990.0), (1.0, 1000.0)] {
-            assert!((times.quantile_us(quantile) as f64 / us - 1.0).abs() < 0.07, "{quantile}: {}", times.quantile_us(quantile));
+            assert!(
+                (times.quantile_us(quantile) as f64 / us - 1.0).abs() < 0.07,
+                "{quantile}: {}",
+                times.quantile_us(quantile)
+            );
         }
         times.record_n(5_000_000, 10);
         let window = times.since(&earlier);
         assert_eq!((window.count(), window.sum_us()), (10, 50_000_000));
         assert!(window.quantile_us(0.5) > 4_700_000);
-        assert_eq!(earlier.since(&times), earlier, "after a reset every sample is new");
+        assert_eq!(
+            earlier.since(&times),
+            earlier,
+            "after a reset every sample is new"
+        );
         assert_eq!(times.counts_up_to([100_000, 10_000_000]), [1000, 1010]);
         times.record(u64::MAX / 2);
         assert!(times.quantile_us(1.0) >= LONGEST_US);

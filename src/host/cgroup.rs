@@ -1,4 +1,5 @@
-//! Finds the memory limit and the cpuset of this process's control group, in version 1 or 2 of the hierarchy.
+//! Finds the memory limit and the cpuset of this process's control group, in version 1 or 2 of the
+//! hierarchy.
 
 use crate::cpu_list::parse_cpu_list;
 use std::fs;
@@ -19,7 +20,12 @@ pub fn cpuset() -> Option<Vec<usize>> {
 /// Returns the NUMA nodes on which this process's cgroup lets it allocate memory.
 pub(crate) fn memory_nodes() -> Option<Vec<usize>> {
     let read = |path| fs::read_to_string(path).unwrap_or_default();
-    read_values(&read("/proc/self/cgroup"), &read("/proc/self/mountinfo"), &MEMORY_NODES).find_map(|text| parse_cpu_list(&text))
+    read_values(
+        &read("/proc/self/cgroup"),
+        &read("/proc/self/mountinfo"),
+        &MEMORY_NODES,
+    )
+    .find_map(|text| parse_cpu_list(&text))
 }
 
 /// A controller's name, and its files in versions 1 and 2.
@@ -29,39 +35,69 @@ struct Controller {
 }
 
 // Above memory.high the kernel throttles the process so hard that it is as good as dead.
-const MEMORY: Controller = Controller { name: "memory", files: [&["memory.limit_in_bytes"], &["memory.max", "memory.high"]] };
-const CPUSET: Controller = Controller { name: "cpuset", files: [&["cpuset.effective_cpus"], &["cpuset.cpus.effective"]] };
-const MEMORY_NODES: Controller = Controller { name: "cpuset", files: [&["cpuset.effective_mems"], &["cpuset.mems.effective"]] };
+const MEMORY: Controller = Controller {
+    name: "memory",
+    files: [&["memory.limit_in_bytes"], &["memory.max", "memory.high"]],
+};
+const CPUSET: Controller = Controller {
+    name: "cpuset",
+    files: [&["cpuset.effective_cpus"], &["cpuset.cpus.effective"]],
+};
+const MEMORY_NODES: Controller = Controller {
+    name: "cpuset",
+    files: [&["cpuset.effective_mems"], &["cpuset.mems.effective"]],
+};
 
 fn lowest_limit(groups: &str, mounts: &str) -> Option<u64> {
     // Without a limit, version 2 reports "max" and version 1 a huge number.
-    read_values(groups, mounts, &MEMORY).filter_map(|text| text.trim().parse().ok()).min()
+    read_values(groups, mounts, &MEMORY)
+        .filter_map(|text| text.trim().parse().ok())
+        .min()
 }
 
 fn nearest_cpuset(groups: &str, mounts: &str) -> Option<Vec<usize>> {
     read_values(groups, mounts, &CPUSET).find_map(|text| parse_cpu_list(&text))
 }
 
-fn read_values(groups: &str, mounts: &str, controller: &Controller) -> impl Iterator<Item = String> {
-    let files = mounts.lines().filter_map(move |mount| controller_files(groups, mount, controller)).flatten();
+fn read_values(
+    groups: &str,
+    mounts: &str,
+    controller: &Controller,
+) -> impl Iterator<Item = String> {
+    let files = mounts
+        .lines()
+        .filter_map(move |mount| controller_files(groups, mount, controller))
+        .flatten();
     files.filter_map(|file| fs::read_to_string(file).ok())
 }
 
-/// Returns the controller's files below `mount`, which is a line of mountinfo, from this process's group upwards.
+/// Returns the controller's files below `mount`, which is a line of mountinfo, from this process's
+/// group upwards.
 fn controller_files(groups: &str, mount: &str, wanted: &Controller) -> Option<Vec<PathBuf>> {
     let (place, file_system) = mount.split_once(" - ")?;
-    let (place, file_system): (Vec<_>, Vec<_>) = (place.split(' ').collect(), file_system.split(' ').collect());
+    let (place, file_system): (Vec<_>, Vec<_>) =
+        (place.split(' ').collect(), file_system.split(' ').collect());
     let (controller, names) = match file_system[..] {
         ["cgroup2", ..] => ("", wanted.files[1]),
-        ["cgroup", _, options] if options.split(',').any(|option| option == wanted.name) => (wanted.name, wanted.files[0]),
+        ["cgroup", _, options] if options.split(',').any(|option| option == wanted.name) => {
+            (wanted.name, wanted.files[0])
+        }
         _ => return None,
     };
-    let mut groups = groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
-    let (_, group) = groups.find(|(controllers, _)| controllers.split(',').any(|name| name == controller))?;
+    let mut groups = groups
+        .lines()
+        .filter_map(|line| line.split_once(':')?.1.split_once(':'));
+    let (_, group) =
+        groups.find(|(controllers, _)| controllers.split(',').any(|name| name == controller))?;
     // A container may have only its own group mounted.
     let (root, point) = (place.get(3)?, Path::new(place.get(4)?));
     let dir = point.join(Path::new(group).strip_prefix(root).ok()?);
-    Some(dir.ancestors().take_while(|dir| dir.starts_with(point)).flat_map(|dir| names.iter().map(|name| dir.join(name))).collect())
+    Some(
+        dir.ancestors()
+            .take_while(|dir| dir.starts_with(point))
+            .flat_map(|dir| names.iter().map(|name| dir.join(name)))
+            .collect(),
+    )
 }
 
 #[cfg(test)]
@@ -74,7 +110,10 @@ mod tests {
         let files = [
             ("one/memory.limit_in_bytes", "900"),
             ("one/pod/memory.limit_in_bytes", "500"),
-            ("one/pod/server/memory.limit_in_bytes", "9223372036854771712"),
+            (
+                "one/pod/server/memory.limit_in_bytes",
+                "9223372036854771712",
+            ),
             ("two/cpuset.cpus.effective", "0-7"),
             ("two/pod/cpuset.cpus.effective", "2-3"),
             ("two/pod/memory.max", "700"),
@@ -87,10 +126,18 @@ mod tests {
             fs::write(path, format!("{limit}\n")).unwrap();
         }
         let at = dir.path().display();
-        let one = |root: &str| format!("30 25 0:26 {root} {at}/one rw shared:9 - cgroup cgroup rw,cpu,memory\n");
+        let one = |root: &str| {
+            format!("30 25 0:26 {root} {at}/one rw shared:9 - cgroup cgroup rw,cpu,memory\n")
+        };
         let two = format!("31 25 0:27 / {at}/two rw - cgroup2 cgroup2 rw\n");
-        assert_eq!(lowest_limit("4:cpu,memory:/pod/server\n0::/\n", &(one("/") + &two)), Some(500));
-        assert_eq!(lowest_limit("4:cpu,memory:/docker/1f\n", &one("/docker/1f")), Some(900));
+        assert_eq!(
+            lowest_limit("4:cpu,memory:/pod/server\n0::/\n", &(one("/") + &two)),
+            Some(500)
+        );
+        assert_eq!(
+            lowest_limit("4:cpu,memory:/docker/1f\n", &one("/docker/1f")),
+            Some(900)
+        );
         assert_eq!(lowest_limit("0::/pod/server\n", &two), Some(700));
         assert_eq!(lowest_limit("0::/pod/throttled\n", &two), Some(300));
         assert_eq!(lowest_limit("0::/\n", &two), None);

@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 /// Size of the test file. Like a log segment, it is filled first and then overwritten in place.
 const TEST_FILE_BYTES: u64 = 4 << 20;
 
-/// Times durable block writes to a temporary file in `dir` for the duration `length`. Returns whether `O_DIRECT` was used, and the
-/// latencies in nanoseconds.
+/// Times durable block writes to a temporary file in `dir` for the duration `length`. Returns
+/// whether `O_DIRECT` was used, and the latencies in nanoseconds.
 pub fn durable_writes(dir: &Path, length: Duration) -> io::Result<(bool, Histogram<u64>)> {
     // The process id keeps the name unique, so that removing the file is safe.
     let path = dir.join(format!("falconer-doctor-{}.tmp", std::process::id()));
@@ -24,14 +24,16 @@ pub fn durable_writes(dir: &Path, length: Duration) -> io::Result<(bool, Histogr
     }
 }
 
-/// Writes blocks to a new file one at a time with `O_DSYNC`. Returns whether `O_DIRECT` was used, and the latencies in nanoseconds.
+/// Writes blocks to a new file one at a time with `O_DSYNC`. Returns whether `O_DIRECT` was used,
+/// and the latencies in nanoseconds.
 fn time_writes(path: &Path, length: Duration) -> io::Result<(bool, Histogram<u64>)> {
     let (file, direct) = open_test_file(path)?;
     let block = AlignedBuf::with_capacity(BLOCK_BYTES);
     for offset in (0..TEST_FILE_BYTES).step_by(BLOCK_BYTES) {
         file.write_all_at(&block, offset)?;
     }
-    let mut latencies = Histogram::new_with_bounds(1000, 60_000_000_000, 3).expect("constant bounds");
+    let mut latencies =
+        Histogram::new_with_bounds(1000, 60_000_000_000, 3).expect("constant bounds");
     let (begin, mut offset) = (Instant::now(), 0);
     while begin.elapsed() < length {
         let start = Instant::now();
@@ -42,9 +44,17 @@ fn time_writes(path: &Path, length: Duration) -> io::Result<(bool, Histogram<u64
     Ok((direct, latencies))
 }
 
-/// Creates the test file with `O_DSYNC`, and with `O_DIRECT` if the file system supports it. Returns whether it does.
+/// Creates the test file with `O_DSYNC`, and with `O_DIRECT` if the file system supports it.
+/// Returns whether it does.
 fn open_test_file(path: &Path) -> io::Result<(File, bool)> {
-    let open = |flags| OpenOptions::new().write(true).create_new(true).mode(0o600).custom_flags(flags).open(path);
+    let open = |flags| {
+        OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .custom_flags(flags)
+            .open(path)
+    };
     match open(libc::O_DSYNC | libc::O_DIRECT) {
         Ok(file) => match file.write_all_at(&AlignedBuf::with_capacity(BLOCK_BYTES), 0) {
             Ok(()) => return Ok((file, true)),
@@ -71,6 +81,10 @@ mod tests {
         let (_, latencies) = time_writes(&dir.path().join("trial"), length).unwrap();
         let sum = latencies.mean() * latencies.len() as f64;
         // Apart from preparing the file, nearly all the time is spent in timed writes.
-        assert!(sum > 50e6 && sum < begin.elapsed().as_nanos() as f64 * 1.01, "{sum} ns in {:?}", begin.elapsed());
+        assert!(
+            sum > 50e6 && sum < begin.elapsed().as_nanos() as f64 * 1.01,
+            "{sum} ns in {:?}",
+            begin.elapsed()
+        );
     }
 }

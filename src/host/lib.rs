@@ -1,5 +1,5 @@
-//! What the server and the load generator both need of their host: its CPUs, control groups and disks, the limits, user and version of
-//! the process, and durations and tables on its terminal.
+//! What the server and the load generator both need of their host: its CPUs, control groups and
+//! disks, the limits, user and version of the process, and durations and tables on its terminal.
 
 pub mod cgroup;
 pub mod cpu_list;

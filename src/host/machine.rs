@@ -1,6 +1,8 @@
-//! Reads the machine's layout from sysfs: cores, L3 caches, NUMA nodes and sockets, and which CPUs this process may use.
+//! Reads the machine's layout from sysfs: cores, L3 caches, NUMA nodes and sockets, and which CPUs
+//! this process may use.
 //!
-//! Detection never fails. Without information from the kernel, each CPU counts as its own core, on one node in one socket.
+//! Detection never fails. Without information from the kernel, each CPU counts as its own core, on
+//! one node in one socket.
 
 use crate::cpu_list::{counted, cpu_list, parse_cpu_list};
 use crate::{cgroup, process};
@@ -8,7 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::{fmt, fs};
 
-/// A core below this share of the fastest core's speed is an efficiency core. Favoured cores of one kind differ by a few percent.
+/// A core below this share of the fastest core's speed is an efficiency core. Favoured cores of one
+/// kind differ by a few percent.
 const EFFICIENCY_PERCENT: u64 = 85;
 
 /// How far this process may use a CPU.
@@ -51,19 +54,32 @@ pub struct Machine {
 impl Machine {
     pub fn detect() -> Machine {
         let allowed = process::allowed_cpus();
-        let mut cpus = read_cpus(Path::new("/sys/devices"), &allowed, cgroup::cpuset(), cgroup::memory_nodes());
-        let interrupts = device_interrupts(&fs::read_to_string("/proc/interrupts").unwrap_or_default());
-        cpus.iter_mut().for_each(|cpu| cpu.interrupts = interrupts.get(&cpu.number).copied().unwrap_or(0));
+        let mut cpus = read_cpus(
+            Path::new("/sys/devices"),
+            &allowed,
+            cgroup::cpuset(),
+            cgroup::memory_nodes(),
+        );
+        let interrupts =
+            device_interrupts(&fs::read_to_string("/proc/interrupts").unwrap_or_default());
+        cpus.iter_mut()
+            .for_each(|cpu| cpu.interrupts = interrupts.get(&cpu.number).copied().unwrap_or(0));
         // The result is also limited by the affinity, which a running server has narrowed.
         let affinity = process::background_cpus().len();
-        let quota = std::thread::available_parallelism().ok().map(usize::from).filter(|quota| *quota < affinity);
+        let quota = std::thread::available_parallelism()
+            .ok()
+            .map(usize::from)
+            .filter(|quota| *quota < affinity);
         Machine { cpus, quota }
     }
 
     /// Limits the machine as a quota of `cpus` does. 0 is no limit.
     pub fn with_share(self, cpus: usize) -> Machine {
         let share = Some(cpus).filter(|cpus| (1..self.allowed().len()).contains(cpus));
-        Machine { quota: self.quota.into_iter().chain(share).min(), ..self }
+        Machine {
+            quota: self.quota.into_iter().chain(share).min(),
+            ..self
+        }
     }
 
     pub fn cpu(&self, number: usize) -> Option<&HardwareThread> {
@@ -72,7 +88,11 @@ impl Machine {
 
     /// Returns the numbers of the CPUs that satisfy `predicate`.
     pub fn numbers(&self, predicate: impl Fn(&HardwareThread) -> bool) -> Vec<usize> {
-        self.cpus.iter().filter(|cpu| predicate(cpu)).map(|cpu| cpu.number).collect()
+        self.cpus
+            .iter()
+            .filter(|cpu| predicate(cpu))
+            .map(|cpu| cpu.number)
+            .collect()
     }
 
     pub fn allowed(&self) -> Vec<usize> {
@@ -85,7 +105,11 @@ impl Machine {
     }
 
     pub fn interrupts(&self, predicate: impl Fn(&HardwareThread) -> bool) -> u64 {
-        self.cpus.iter().filter(|cpu| predicate(cpu)).map(|cpu| cpu.interrupts).sum()
+        self.cpus
+            .iter()
+            .filter(|cpu| predicate(cpu))
+            .map(|cpu| cpu.interrupts)
+            .sum()
     }
 
     /// Returns the CPUs whose core handles more than twice an even share of the interrupts.
@@ -97,9 +121,19 @@ impl Machine {
 
 impl fmt::Display for Machine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (cores, sockets) = (counted(self.count(|cpu| cpu.core), "physical core"), counted(self.count(|cpu| cpu.socket), "socket"));
-        let (nodes, caches) = (counted(self.count(|cpu| cpu.node), "NUMA node"), counted(self.count(|cpu| cpu.cache), "L3 cache"));
-        write!(f, "{} on {cores} in {sockets}, with {nodes} and {caches}", counted(self.cpus.len(), "CPU"))?;
+        let (cores, sockets) = (
+            counted(self.count(|cpu| cpu.core), "physical core"),
+            counted(self.count(|cpu| cpu.socket), "socket"),
+        );
+        let (nodes, caches) = (
+            counted(self.count(|cpu| cpu.node), "NUMA node"),
+            counted(self.count(|cpu| cpu.cache), "L3 cache"),
+        );
+        write!(
+            f,
+            "{} on {cores} in {sockets}, with {nodes} and {caches}",
+            counted(self.cpus.len(), "CPU")
+        )?;
         if let Some(quota) = self.quota {
             write!(f, ", with a CPU quota of {quota}")?;
         }
@@ -110,13 +144,18 @@ impl fmt::Display for Machine {
             ("without local memory", self.numbers(|cpu| !cpu.has_memory)),
             ("busy with interrupts", self.interrupted()),
         ];
-        let mut subsets = subsets.iter().filter(|(_, cpus)| (1..self.cpus.len()).contains(&cpus.len()));
+        let mut subsets = subsets
+            .iter()
+            .filter(|(_, cpus)| (1..self.cpus.len()).contains(&cpus.len()));
         subsets.try_for_each(|(name, cpus)| write!(f, "; {name}: {}", cpu_list(cpus)))
     }
 }
 
 fn read_list(path: &Path) -> Vec<usize> {
-    fs::read_to_string(path).ok().and_then(|text| parse_cpu_list(&text)).unwrap_or_default()
+    fs::read_to_string(path)
+        .ok()
+        .and_then(|text| parse_cpu_list(&text))
+        .unwrap_or_default()
 }
 
 fn read_number<T: std::str::FromStr>(path: &Path) -> Option<T> {
@@ -124,32 +163,72 @@ fn read_number<T: std::str::FromStr>(path: &Path) -> Option<T> {
 }
 
 /// Reads the online CPUs below `devices`, without their interrupts.
-fn read_cpus(devices: &Path, allowed: &[usize], cpuset: Option<Vec<usize>>, memory_nodes: Option<Vec<usize>>) -> Vec<HardwareThread> {
+fn read_cpus(
+    devices: &Path,
+    allowed: &[usize],
+    cpuset: Option<Vec<usize>>,
+    memory_nodes: Option<Vec<usize>>,
+) -> Vec<HardwareThread> {
     let (cpu_root, node_root) = (devices.join("system/cpu"), devices.join("system/node"));
-    let online: BTreeSet<usize> = read_list(&cpu_root.join("online")).into_iter().chain(allowed.iter().copied()).collect();
-    let (isolated, atoms) = (read_list(&cpu_root.join("isolated")), read_list(&devices.join("cpu_atom/cpus")));
-    let node_cpus = |node| (node, read_list(&node_root.join(format!("node{node}/cpulist"))));
-    let nodes: Vec<_> = read_list(&node_root.join("online")).into_iter().map(node_cpus).collect();
+    let online: BTreeSet<usize> = read_list(&cpu_root.join("online"))
+        .into_iter()
+        .chain(allowed.iter().copied())
+        .collect();
+    let (isolated, atoms) = (
+        read_list(&cpu_root.join("isolated")),
+        read_list(&devices.join("cpu_atom/cpus")),
+    );
+    let node_cpus = |node| {
+        (
+            node,
+            read_list(&node_root.join(format!("node{node}/cpulist"))),
+        )
+    };
+    let nodes: Vec<_> = read_list(&node_root.join("online"))
+        .into_iter()
+        .map(node_cpus)
+        .collect();
     // The kernel keeps the affinity within the cpuset, so any other list is that of another group.
     let cpuset = cpuset.filter(|cpuset| allowed.iter().all(|cpu| cpuset.contains(cpu)));
-    let (memory_nodes, with_memory) = (memory_nodes.filter(|_| cpuset.is_some()), read_list(&node_root.join("has_memory")));
-    let has_memory =
-        |node| (with_memory.is_empty() || with_memory.contains(node)) && memory_nodes.as_ref().is_none_or(|nodes| nodes.contains(node));
-    let speed = |number: usize, file| read_number::<u64>(&cpu_root.join(format!("cpu{number}/{file}")));
-    let top_speeds =
-        ["cpu_capacity", "cpufreq/cpuinfo_max_freq"].map(|file| (file, online.iter().filter_map(|cpu| speed(*cpu, file)).max()));
+    let (memory_nodes, with_memory) = (
+        memory_nodes.filter(|_| cpuset.is_some()),
+        read_list(&node_root.join("has_memory")),
+    );
+    let has_memory = |node| {
+        (with_memory.is_empty() || with_memory.contains(node))
+            && memory_nodes
+                .as_ref()
+                .is_none_or(|nodes| nodes.contains(node))
+    };
+    let speed =
+        |number: usize, file| read_number::<u64>(&cpu_root.join(format!("cpu{number}/{file}")));
+    let top_speeds = ["cpu_capacity", "cpufreq/cpuinfo_max_freq"].map(|file| {
+        (
+            file,
+            online.iter().filter_map(|cpu| speed(*cpu, file)).max(),
+        )
+    });
     let read = |&number: &usize| {
         let dir = cpu_root.join(format!("cpu{number}"));
         let first_in = |file: &str| read_list(&dir.join(file)).into_iter().min();
         let socket = read_number(&dir.join("topology/physical_package_id")).unwrap_or(0);
         let node = nodes.iter().find(|(_, cpus)| cpus.contains(&number));
-        let level_3 = (0..8).rfind(|index| read_number(&dir.join(format!("cache/index{index}/level"))) == Some(3));
-        let cache = first_in(&format!("cache/index{}/shared_cpu_list", level_3.unwrap_or(3)));
-        let is_slow =
-            |&(file, top): &(_, Option<u64>)| speed(number, file).zip(top).is_some_and(|(own, top)| own * 100 < top * EFFICIENCY_PERCENT);
+        let level_3 = (0..8)
+            .rfind(|index| read_number(&dir.join(format!("cache/index{index}/level"))) == Some(3));
+        let cache = first_in(&format!(
+            "cache/index{}/shared_cpu_list",
+            level_3.unwrap_or(3)
+        ));
+        let is_slow = |&(file, top): &(_, Option<u64>)| {
+            speed(number, file)
+                .zip(top)
+                .is_some_and(|(own, top)| own * 100 < top * EFFICIENCY_PERCENT)
+        };
         HardwareThread {
             number,
-            core: first_in("topology/thread_siblings_list").or_else(|| first_in("topology/core_cpus_list")).unwrap_or(number),
+            core: first_in("topology/thread_siblings_list")
+                .or_else(|| first_in("topology/core_cpus_list"))
+                .unwrap_or(number),
             cache: cache.or_else(|| node?.1.first().copied()).unwrap_or(0),
             node: node.map_or(0, |(node, _)| *node),
             socket,
@@ -167,14 +246,21 @@ fn read_cpus(devices: &Path, allowed: &[usize], cpuset: Option<Vec<usize>>, memo
     online.iter().map(read).collect()
 }
 
-/// Sums device interrupts per CPU from /proc/interrupts. Device lines start with a number; on some machines timer lines do too.
+/// Sums device interrupts per CPU from /proc/interrupts. Device lines start with a number; on some
+/// machines timer lines do too.
 fn device_interrupts(text: &str) -> BTreeMap<usize, u64> {
     let mut lines = text.lines();
-    let columns = lines.next().unwrap_or_default().split_whitespace().filter_map(|name| name.strip_prefix("CPU")?.parse().ok());
+    let columns = lines
+        .next()
+        .unwrap_or_default()
+        .split_whitespace()
+        .filter_map(|name| name.strip_prefix("CPU")?.parse().ok());
     let mut sums: BTreeMap<usize, u64> = columns.map(|cpu| (cpu, 0)).collect();
     for (name, counts) in lines.filter_map(|line| line.split_once(':')) {
         if name.trim().parse::<u32>().is_ok() && !counts.contains("timer") {
-            sums.values_mut().zip(counts.split_whitespace()).for_each(|(sum, count)| *sum += count.parse().unwrap_or(0));
+            sums.values_mut()
+                .zip(counts.split_whitespace())
+                .for_each(|(sum, count)| *sum += count.parse().unwrap_or(0));
         }
     }
     sums
@@ -194,12 +280,26 @@ mod tests {
         };
         write("cpu/online", "0-3");
         write("cpu/isolated", "2");
-        for (cpu, (siblings, khz)) in [("0-1", "5400000"), ("0-1", "5400000"), ("2", "5200000"), ("3", "4300000")].iter().enumerate() {
-            write(&format!("cpu/cpu{cpu}/topology/thread_siblings_list"), siblings);
+        for (cpu, (siblings, khz)) in [
+            ("0-1", "5400000"),
+            ("0-1", "5400000"),
+            ("2", "5200000"),
+            ("3", "4300000"),
+        ]
+        .iter()
+        .enumerate()
+        {
+            write(
+                &format!("cpu/cpu{cpu}/topology/thread_siblings_list"),
+                siblings,
+            );
             write(&format!("cpu/cpu{cpu}/cpufreq/cpuinfo_max_freq"), khz);
         }
         let cpus = read_cpus(devices.path(), &[0, 1], Some(vec![0, 1, 2]), None);
-        assert_eq!([cpus[2].access, cpus[3].access], [CpuAccess::OnRequest, CpuAccess::Forbidden]);
+        assert_eq!(
+            [cpus[2].access, cpus[3].access],
+            [CpuAccess::OnRequest, CpuAccess::Forbidden]
+        );
         assert_eq!(
             Machine { cpus, quota: None }.to_string(),
             "4 CPUs on 3 physical cores in 1 socket, with 1 NUMA node and 1 L3 cache; allowed: CPUs 0-1; isolated: CPU 2; efficiency cores: CPU 3"
@@ -216,14 +316,27 @@ mod tests {
         }
         fs::write(nodes.join("online"), "0-2").unwrap();
         fs::write(nodes.join("has_memory"), "1-2").unwrap();
-        let cpus = read_cpus(devices.path(), &[0, 1, 2], Some(vec![0, 1, 2]), Some(vec![0, 1]));
-        assert_eq!(cpus.iter().map(|cpu| cpu.has_memory).collect::<Vec<_>>(), [false, true, false]);
+        let cpus = read_cpus(
+            devices.path(),
+            &[0, 1, 2],
+            Some(vec![0, 1, 2]),
+            Some(vec![0, 1]),
+        );
+        assert_eq!(
+            cpus.iter().map(|cpu| cpu.has_memory).collect::<Vec<_>>(),
+            [false, true, false]
+        );
     }
 
     #[test]
     fn without_sysfs_each_allowed_cpu_is_a_core() {
         let cpus = read_cpus(tempfile::tempdir().unwrap().path(), &[2, 5], None, None);
-        assert_eq!(cpus.iter().map(|cpu| (cpu.core, cpu.cache, cpu.node)).collect::<Vec<_>>(), [(2, 0, 0), (5, 0, 0)]);
+        assert_eq!(
+            cpus.iter()
+                .map(|cpu| (cpu.core, cpu.cache, cpu.node))
+                .collect::<Vec<_>>(),
+            [(2, 0, 0), (5, 0, 0)]
+        );
     }
 
     #[test]

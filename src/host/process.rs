@@ -9,7 +9,8 @@ use std::sync::OnceLock;
 /// The affinity of the process before [`confine_background_threads`].
 static INITIAL_CPUS: OnceLock<Vec<usize>> = OnceLock::new();
 
-/// Returns the CPUs that this process may run on, in order, regardless of how it has pinned its threads. Empty on failure.
+/// Returns the CPUs that this process may run on, in order, regardless of how it has pinned its
+/// threads. Empty on failure.
 pub fn allowed_cpus() -> Vec<usize> {
     INITIAL_CPUS.get().cloned().unwrap_or_else(background_cpus)
 }
@@ -24,12 +25,16 @@ pub fn confine_background_threads(cpus: &[usize]) -> io::Result<()> {
 pub fn background_cpus() -> Vec<usize> {
     let mut set = cpu_set(&[]);
     // SAFETY: the kernel writes at most the given size.
-    let failed = unsafe { libc::sched_getaffinity(libc::getpid(), size_of::<libc::cpu_set_t>(), &raw mut set) } != 0;
+    let failed = unsafe {
+        libc::sched_getaffinity(libc::getpid(), size_of::<libc::cpu_set_t>(), &raw mut set)
+    } != 0;
     if failed {
         return Vec::new();
     }
     // SAFETY: the index is below the size of the set.
-    (0..libc::CPU_SETSIZE as usize).filter(|cpu| unsafe { libc::CPU_ISSET(*cpu, &set) }).collect()
+    (0..libc::CPU_SETSIZE as usize)
+        .filter(|cpu| unsafe { libc::CPU_ISSET(*cpu, &set) })
+        .collect()
 }
 
 /// Returns the set of these CPUs in the kernel's format.
@@ -37,7 +42,9 @@ pub fn cpu_set(cpus: &[usize]) -> libc::cpu_set_t {
     // SAFETY: the set is an array of integers, so all zeros is valid.
     let mut set: libc::cpu_set_t = unsafe { std::mem::zeroed() };
     // SAFETY: the index is below the size of the set.
-    cpus.iter().filter(|cpu| **cpu < libc::CPU_SETSIZE as usize).for_each(|cpu| unsafe { libc::CPU_SET(*cpu, &mut set) });
+    cpus.iter()
+        .filter(|cpu| **cpu < libc::CPU_SETSIZE as usize)
+        .for_each(|cpu| unsafe { libc::CPU_SET(*cpu, &mut set) });
     set
 }
 
@@ -51,7 +58,8 @@ pub fn stay_on(cpus: &[usize]) -> io::Result<()> {
     }
 }
 
-/// Makes the kernel kill the process that `command` spawns when the spawning thread exits, for any reason.
+/// Makes the kernel kill the process that `command` spawns when the spawning thread exits, for any
+/// reason.
 pub fn die_with_parent(command: &mut Command) {
     let parent = std::process::id();
     // SAFETY: between fork and exec only prctl and getppid are called, which are safe there.
@@ -69,9 +77,16 @@ pub fn die_with_parent(command: &mut Command) {
     }
 }
 
-/// Raises the soft limit on open files to the hard limit, since each client needs a descriptor. Returns the resulting soft limit.
+/// Raises the soft limit on open files to the hard limit, since each client needs a descriptor.
+/// Returns the resulting soft limit.
 pub fn raise_open_files() -> u64 {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    let raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+    let raised = setrlimit(
+        Resource::Nofile,
+        Rlimit {
+            current: maximum,
+            maximum,
+        },
+    );
     raised.map_or(current, |()| maximum).unwrap_or(u64::MAX)
 }

@@ -3,11 +3,21 @@
 use std::os::unix::fs::MetadataExt;
 
 pub fn own_uid() -> Option<u32> {
-    std::fs::metadata("/proc/self").ok().map(|about| about.uid())
+    std::fs::metadata("/proc/self")
+        .ok()
+        .map(|about| about.uid())
 }
 
 /// Looks the user up in `/etc/passwd`.
 pub fn user_name(uid: u32) -> Option<String> {
-    let (uid, passwd) = (uid.to_string(), std::fs::read_to_string("/etc/passwd").ok()?);
-    passwd.lines().find(|line| line.split(':').nth(2) == Some(&uid))?.split(':').next().map(str::to_owned)
+    let (uid, passwd) = (
+        uid.to_string(),
+        std::fs::read_to_string("/etc/passwd").ok()?,
+    );
+    passwd
+        .lines()
+        .find(|line| line.split(':').nth(2) == Some(&uid))?
+        .split(':')
+        .next()
+        .map(str::to_owned)
 }

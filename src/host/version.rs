@@ -1,4 +1,5 @@
-//! The version and commit of this program. `main` supplies the commit at run time, so that no library crate depends on it.
+//! The version and commit of this program. `main` supplies the commit at run time, so that no
+//! library crate depends on it.
 
 use std::sync::{LazyLock, OnceLock};
 
@@ -7,7 +8,8 @@ static COMMIT: OnceLock<&str> = OnceLock::new();
 /// Precedes the commit in the version of a server's status.
 const COMMIT_PREFIX: &str = ", commit ";
 
-/// Records the commit, which is empty if the build does not know it. Call this before anything else in this module.
+/// Records the commit, which is empty if the build does not know it. Call this before anything else
+/// in this module.
 pub fn set_commit(commit: &'static str) {
     if !commit.is_empty() {
         COMMIT.get_or_init(|| commit);
@@ -16,7 +18,10 @@ pub fn set_commit(commit: &'static str) {
 
 /// Appends this program's commit to `version`.
 pub fn with_commit(version: &str) -> String {
-    COMMIT.get().map_or_else(|| version.into(), |commit| format!("{version}{COMMIT_PREFIX}{commit}"))
+    COMMIT.get().map_or_else(
+        || version.into(),
+        |commit| format!("{version}{COMMIT_PREFIX}{commit}"),
+    )
 }
 
 /// Returns the commit that [`with_commit`] appended. Release 0.2.0 reports none.
@@ -32,7 +37,8 @@ pub fn short(version: &str) -> String {
 
 /// Returns the text for `--version`, such as `0.3.0 (1a2b3c4d)`.
 pub fn of_this_program() -> &'static str {
-    static VERSION: LazyLock<String> = LazyLock::new(|| short(&with_commit(env!("CARGO_PKG_VERSION"))));
+    static VERSION: LazyLock<String> =
+        LazyLock::new(|| short(&with_commit(env!("CARGO_PKG_VERSION"))));
     &VERSION
 }
 
@@ -43,7 +49,13 @@ mod tests {
     #[test]
     fn the_short_form_drops_the_date_and_keeps_the_commit() {
         let released = "3.9.5-falconer-0.1.0, built on 2026-01-02 03:04 UTC";
-        assert_eq!((short(released).as_str(), commit_of(released)), ("3.9.5-falconer-0.1.0", None));
-        assert_eq!(short(&format!("{released}, commit 1a2b3c4d")), "3.9.5-falconer-0.1.0 (1a2b3c4d)");
+        assert_eq!(
+            (short(released).as_str(), commit_of(released)),
+            ("3.9.5-falconer-0.1.0", None)
+        );
+        assert_eq!(
+            short(&format!("{released}, commit 1a2b3c4d")),
+            "3.9.5-falconer-0.1.0 (1a2b3c4d)"
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Keeps threads pinned when the cpuset of a running server changes, which makes the kernel reset every thread's affinity.
+//! Keeps threads pinned when the cpuset of a running server changes, which makes the kernel reset
+//! every thread's affinity.
 //!
 //! A change of the affinity alone is an operator's decision. It is reported and left in place.
 
@@ -14,16 +15,26 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Starts the thread, if any thread is pinned. Call once all threads are in their places.
 pub(crate) fn start() -> io::Result<()> {
-    let mut guard = AffinityGuard { cpuset: cgroup::cpuset(), threads: BTreeMap::new() };
+    let mut guard = AffinityGuard {
+        cpuset: cgroup::cpuset(),
+        threads: BTreeMap::new(),
+    };
     guard.check();
-    let is_pinned = |thread: &PlacedThread| guard.threads.values().any(|other| other.wanted != thread.wanted);
+    let is_pinned = |thread: &PlacedThread| {
+        guard
+            .threads
+            .values()
+            .any(|other| other.wanted != thread.wanted)
+    };
     if guard.threads.values().next().is_some_and(is_pinned) {
-        thread::Builder::new().name("affinity".into()).spawn(move || {
-            loop {
-                thread::sleep(POLL_INTERVAL);
-                guard.check();
-            }
-        })?;
+        thread::Builder::new()
+            .name("affinity".into())
+            .spawn(move || {
+                loop {
+                    thread::sleep(POLL_INTERVAL);
+                    guard.check();
+                }
+            })?;
     }
     Ok(())
 }
@@ -51,24 +62,43 @@ impl AffinityGuard {
         self.threads.retain(|id, _| affinities.contains_key(id));
         let mut moved = Vec::new();
         for (id, actual) in affinities {
-            let thread = self.threads.entry(id).or_insert_with(|| PlacedThread::new(id, &actual));
+            let thread = self
+                .threads
+                .entry(id)
+                .or_insert_with(|| PlacedThread::new(id, &actual));
             if cpuset != self.cpuset {
                 thread.restore(id);
-                moved.extend((thread.wanted.len() == 1 && thread.actual != thread.wanted).then(|| thread.name.clone()));
+                moved.extend(
+                    (thread.wanted.len() == 1 && thread.actual != thread.wanted)
+                        .then(|| thread.name.clone()),
+                );
             } else if actual != thread.actual {
                 moved.extend((thread.wanted.len() == 1).then(|| thread.name.clone()));
                 (thread.wanted, thread.actual) = (actual.clone(), actual);
             }
         }
-        let (threads, cpus) = (moved.join(","), cpu_list(cpuset.as_deref().unwrap_or_default()));
+        let (threads, cpus) = (
+            moved.join(","),
+            cpu_list(cpuset.as_deref().unwrap_or_default()),
+        );
         match (cpuset != self.cpuset, moved.is_empty()) {
             (false, true) => {}
             (false, false) => {
-                tracing::warn!(threads, "another process has changed the affinity of pinned threads; a restart pins them again")
+                tracing::warn!(
+                    threads,
+                    "another process has changed the affinity of pinned threads; a restart pins them again"
+                )
             }
-            (true, true) => tracing::warn!(cpus, "the cpuset has changed; all threads are pinned as before until a restart plans for it"),
+            (true, true) => tracing::warn!(
+                cpus,
+                "the cpuset has changed; all threads are pinned as before until a restart plans for it"
+            ),
             (true, false) => {
-                tracing::warn!(cpus, threads, "the cpuset has changed, and these threads are no longer pinned; restart the server")
+                tracing::warn!(
+                    cpus,
+                    threads,
+                    "the cpuset has changed, and these threads are no longer pinned; restart the server"
+                )
             }
         }
         self.cpuset = cpuset;
@@ -77,14 +107,22 @@ impl AffinityGuard {
 
 impl PlacedThread {
     fn new(id: i32, cpus: &[usize]) -> PlacedThread {
-        let name = fs::read_to_string(format!("/proc/self/task/{id}/comm")).unwrap_or_default().trim().to_owned();
-        PlacedThread { name, wanted: cpus.into(), actual: cpus.into() }
+        let name = fs::read_to_string(format!("/proc/self/task/{id}/comm"))
+            .unwrap_or_default()
+            .trim()
+            .to_owned();
+        PlacedThread {
+            name,
+            wanted: cpus.into(),
+            actual: cpus.into(),
+        }
     }
 
     fn restore(&mut self, id: i32) {
         let mut set = CpuSet::new();
         self.wanted.iter().for_each(|cpu| set.set(*cpu));
-        // The kernel keeps the CPUs that the cpuset has, and fails if there are none. `actual` shows either.
+        // The kernel keeps the CPUs that the cpuset has, and fails if there are none. `actual`
+        // shows either.
         let _ = sched_setaffinity(Pid::from_raw(id), &set);
         self.actual = affinity(id).unwrap_or_default();
     }
@@ -92,11 +130,19 @@ impl PlacedThread {
 
 /// Returns the affinity of each thread of this process.
 fn affinities() -> BTreeMap<i32, Vec<usize>> {
-    let ids = fs::read_dir("/proc/self/task").into_iter().flatten().flatten().filter_map(|task| task.file_name().to_str()?.parse().ok());
+    let ids = fs::read_dir("/proc/self/task")
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(|task| task.file_name().to_str()?.parse().ok());
     ids.filter_map(|id| Some((id, affinity(id)?))).collect()
 }
 
 fn affinity(id: i32) -> Option<Vec<usize>> {
     let set = sched_getaffinity(Pid::from_raw(id)).ok()?;
-    Some((0..CpuSet::MAX_CPU).filter(|cpu| set.is_set(*cpu)).collect())
+    Some(
+        (0..CpuSet::MAX_CPU)
+            .filter(|cpu| set.is_set(*cpu))
+            .collect(),
+    )
 }

@@ -1,7 +1,7 @@
 //! Writes the audit log on a dedicated thread.
 //!
-//! Cores submit whole lines and never block. Lines that overflow the bounded queue are dropped, and the log records how many. A file that
-//! was moved away is recreated, as log rotation tools expect.
+//! Cores submit whole lines and never block. Lines that overflow the bounded queue are dropped, and
+//! the log records how many. A file that was moved away is recreated, as log rotation tools expect.
 
 use crate::admin::date::log_date;
 use crate::admin::escape::Lines;
@@ -51,8 +51,17 @@ impl AuditLog {
             reported_lost: 0,
             is_failing: false,
         };
-        thread::Builder::new().name("audit".into()).spawn(move || messages.into_iter().for_each(|message| writer.on_message(message)))?;
-        Ok(AuditLog { sender, waiting_bytes, lost, user: own_user() })
+        thread::Builder::new().name("audit".into()).spawn(move || {
+            messages
+                .into_iter()
+                .for_each(|message| writer.on_message(message))
+        })?;
+        Ok(AuditLog {
+            sender,
+            waiting_bytes,
+            lost,
+            user: own_user(),
+        })
     }
 
     /// Returns the user that the server runs as.
@@ -86,9 +95,17 @@ impl AuditLog {
         self.write(line.into(), wall_ms);
     }
 
-    /// Records a server start or stop, then waits up to `FLUSH_TIMEOUT` for the queue to be written.
+    /// Records a server start or stop, then waits up to `FLUSH_TIMEOUT` for the queue to be
+    /// written.
     pub(crate) fn note(&self, operation: &str, result: &str, wall_ms: i64) {
-        self.record(&[("user", &self.user), ("operation", operation), ("result", result)], wall_ms);
+        self.record(
+            &[
+                ("user", &self.user),
+                ("operation", operation),
+                ("result", result),
+            ],
+            wall_ms,
+        );
         let (done, written) = mpsc::channel();
         let _ = self.sender.send(AuditMessage::Flush(done));
         let _ = written.recv_timeout(FLUSH_TIMEOUT);
@@ -108,19 +125,40 @@ fn own_user() -> String {
 /// Destination of the audit log.
 enum AuditSink {
     Output,
-    File { path: PathBuf, file: File, checked_at: Instant },
+    File {
+        path: PathBuf,
+        file: File,
+        checked_at: Instant,
+    },
 }
 
 impl AuditSink {
     fn open(path: Option<&Path>) -> io::Result<AuditSink> {
-        let Some(path) = path else { return Ok(AuditSink::Output) };
+        let Some(path) = path else {
+            return Ok(AuditSink::Output);
+        };
         // The log contains identities and ACLs, so it is not world-readable.
-        let file = OpenOptions::new().append(true).create(true).mode(0o640).open(path)?;
-        Ok(AuditSink::File { path: path.to_owned(), file, checked_at: Instant::now() })
+        let file = OpenOptions::new()
+            .append(true)
+            .create(true)
+            .mode(0o640)
+            .open(path)?;
+        Ok(AuditSink::File {
+            path: path.to_owned(),
+            file,
+            checked_at: Instant::now(),
+        })
     }
 
     fn write(&mut self, text: &[u8]) -> io::Result<()> {
-        let AuditSink::File { path, file, checked_at } = self else { return io::stdout().write_all(text) };
+        let AuditSink::File {
+            path,
+            file,
+            checked_at,
+        } = self
+        else {
+            return io::stdout().write_all(text);
+        };
         if checked_at.elapsed() > ROTATION_CHECK_INTERVAL {
             *checked_at = Instant::now();
             let inode = file.metadata()?.ino();
@@ -155,9 +193,21 @@ impl AuditWriter {
         };
         self.waiting_bytes.fetch_sub(lines.len(), Ordering::Relaxed);
         let date = log_date(wall_ms);
-        let level = |line: &str| if line.ends_with("result=failure") { " ERROR " } else { " INFO " };
+        let level = |line: &str| {
+            if line.ends_with("result=failure") {
+                " ERROR "
+            } else {
+                " INFO "
+            }
+        };
         let mut escaped = Lines::default();
-        lines.lines().for_each(|line| escaped.fields([&date, level(line), LOGGER_NAME, " ", line].concat().split('\t')));
+        lines.lines().for_each(|line| {
+            escaped.fields(
+                [&date, level(line), LOGGER_NAME, " ", line]
+                    .concat()
+                    .split('\t'),
+            )
+        });
         let mut text = String::from(escaped);
         let lost = self.lost.load(Ordering::Relaxed);
         if lost > self.reported_lost {
@@ -169,7 +219,10 @@ impl AuditWriter {
         match self.sink.write(text.as_bytes()) {
             Ok(()) => {
                 if lost > self.reported_lost {
-                    tracing::warn!(count = lost - self.reported_lost, "audit log lines were dropped");
+                    tracing::warn!(
+                        count = lost - self.reported_lost,
+                        "audit log lines were dropped"
+                    );
                 }
                 (self.reported_lost, self.is_failing) = (lost, false);
             }

@@ -1,4 +1,5 @@
-//! Threads for blocking work: one per lane of `pipeline::work`, one for scrubs, and one per shard for long reads.
+//! Threads for blocking work: one per lane of `pipeline::work`, one for scrubs, and one per shard
+//! for long reads.
 //!
 //! Results are posted to the requesting core. A fatal disk error ends the process.
 
@@ -9,14 +10,17 @@ use crate::os::files::FileDisk;
 use crate::os::sys;
 use crate::preload::run_on_all_cpus;
 use falconer_config::thread_names::APPLY_THREAD;
-use falconer_core::pipeline::work::{BackgroundTask, FatalDiskError, LaneWorker, TaskLane, TaskResult};
+use falconer_core::pipeline::work::{
+    BackgroundTask, FatalDiskError, LaneWorker, TaskLane, TaskResult,
+};
 use falconer_core::shard::LongRead;
 use falconer_core::tree::TreeView;
 use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// A busy thread returns its empty pages to the system at most this often, and an idle one after this long.
+/// A busy thread returns its empty pages to the system at most this often, and an idle one after
+/// this long.
 const RELEASE_EVERY: Duration = Duration::from_millis(100);
 /// A snapshot transfer that has stalled for this long gives up its memory.
 const IDLE_AFTER: Duration = Duration::from_secs(60);
@@ -29,27 +33,37 @@ pub(crate) struct BackgroundThreads {
 }
 
 impl BackgroundThreads {
-    /// Starts the threads. `apply` is the placement of the apply stage, which runs in the tree lane.
+    /// Starts the threads. `apply` is the placement of the apply stage, which runs in the tree
+    /// lane.
     pub(crate) fn start(
         disk: &Arc<FileDisk>,
         server: &Arc<ServerShared>,
         apply: Option<Option<usize>>,
     ) -> std::io::Result<BackgroundThreads> {
         let apply = |lane| apply.filter(|_| lane == TaskLane::Tree);
-        let [journal, snapshots, peers, tree] = TaskLane::ALL.map(|lane| spawn(lane, apply(lane), disk.clone(), server.clone()));
-        Ok(BackgroundThreads { threads: [journal?, snapshots?, peers?, tree?], scrubs: spawn_scrubs(server.clone())? })
+        let [journal, snapshots, peers, tree] =
+            TaskLane::ALL.map(|lane| spawn(lane, apply(lane), disk.clone(), server.clone()));
+        Ok(BackgroundThreads {
+            threads: [journal?, snapshots?, peers?, tree?],
+            scrubs: spawn_scrubs(server.clone())?,
+        })
     }
 
     pub(crate) fn send(&self, task: BackgroundTask) {
-        self.threads[task.lane() as usize].send(task).expect("the background threads outlive the cores");
+        self.threads[task.lane() as usize]
+            .send(task)
+            .expect("the background threads outlive the cores");
     }
 
     pub(crate) fn scrub(&self, view: Arc<TreeView>) {
-        self.scrubs.send(view).expect("the background threads outlive the cores");
+        self.scrubs
+            .send(view)
+            .expect("the background threads outlive the cores");
     }
 }
 
-/// Starts the scrub thread. It keeps its normal priority, because the tree cannot free what an unfinished scrub's view holds.
+/// Starts the scrub thread. It keeps its normal priority, because the tree cannot free what an
+/// unfinished scrub's view holds.
 fn spawn_scrubs(server: Arc<ServerShared>) -> std::io::Result<mpsc::Sender<Arc<TreeView>>> {
     let (sender, views) = mpsc::channel::<Arc<TreeView>>();
     thread::Builder::new().name("scrub".into()).spawn(move || {
@@ -57,20 +71,31 @@ fn spawn_scrubs(server: Arc<ServerShared>) -> std::io::Result<mpsc::Sender<Arc<T
         for view in views {
             let started = Instant::now();
             let (zxid, result) = (view.applied(), view.scrub());
-            server.post_pipeline(PipelineMessage::Scrubbed { zxid, result, took_ms: started.elapsed().as_millis() as u64 });
+            server.post_pipeline(PipelineMessage::Scrubbed {
+                zxid,
+                result,
+                took_ms: started.elapsed().as_millis() as u64,
+            });
         }
     })?;
     Ok(sender)
 }
 
 /// Starts the thread that serves one shard's long reads. It exits when the sender is dropped.
-pub(crate) fn long_reads(server: Arc<ServerShared>, core: usize) -> std::io::Result<mpsc::Sender<LongRead>> {
+pub(crate) fn long_reads(
+    server: Arc<ServerShared>,
+    core: usize,
+) -> std::io::Result<mpsc::Sender<LongRead>> {
     let (sender, reads) = mpsc::channel::<LongRead>();
-    thread::Builder::new().name(format!("reads-{core}")).spawn(move || {
-        let _abort = AbortOnPanic;
-        sys::lower_priority();
-        reads.iter().for_each(|read| server.cores[core].post(CoreMessage::LongReply(read.answer())));
-    })?;
+    thread::Builder::new()
+        .name(format!("reads-{core}"))
+        .spawn(move || {
+            let _abort = AbortOnPanic;
+            sys::lower_priority();
+            reads
+                .iter()
+                .for_each(|read| server.cores[core].post(CoreMessage::LongReply(read.answer())));
+        })?;
     Ok(sender)
 }
 
@@ -81,7 +106,11 @@ fn spawn(
     server: Arc<ServerShared>,
 ) -> std::io::Result<mpsc::Sender<BackgroundTask>> {
     let (sender, tasks) = mpsc::channel();
-    let name = if apply.is_some() { APPLY_THREAD } else { lane.name() };
+    let name = if apply.is_some() {
+        APPLY_THREAD
+    } else {
+        lane.name()
+    };
     thread::Builder::new().name(name.into()).spawn(move || {
         if let Some(Err(error)) = apply.flatten().map(|cpu| sys::stay_on(&[cpu])) {
             tracing::warn!(thread = name, %error, "cannot pin thread");
@@ -95,18 +124,25 @@ fn spawn(
             let (release_at, mut next) = (Instant::now() + RELEASE_EVERY, Some(first));
             while let Some(task) = next {
                 let outcome = worker.run(task);
-                if matches!(outcome, Ok(TaskResult::Job(_) | TaskResult::SnapshotWritten(_))) {
+                if matches!(
+                    outcome,
+                    Ok(TaskResult::Job(_) | TaskResult::SnapshotWritten(_))
+                ) {
                     disk.measure_room();
                 }
                 match outcome {
                     Ok(result) => server.post_pipeline(PipelineMessage::Done(result)),
                     // The repair of a corrupt log, during which the server serves no clients.
-                    Err(FatalDiskError::Write(shortage)) if !shortage.errno.is_failure() => give_up(&shortage),
+                    Err(FatalDiskError::Write(shortage)) if !shortage.errno.is_failure() => {
+                        give_up(&shortage)
+                    }
                     // Startup repairs a corrupt file from the peers.
                     Err(failure) if failure.is_corruption() => restart(&failure.to_string()),
                     Err(failure) => die(&failure),
                 }
-                next = release_at.checked_duration_since(Instant::now()).and_then(|left| tasks.recv_timeout(left).ok());
+                next = release_at
+                    .checked_duration_since(Instant::now())
+                    .and_then(|left| tasks.recv_timeout(left).ok());
             }
             sys::release_own_pages();
         }
@@ -115,7 +151,10 @@ fn spawn(
 }
 
 /// Waits for a task. Returns `None` when the server stops.
-fn next_task(tasks: &mpsc::Receiver<BackgroundTask>, worker: &mut LaneWorker<Arc<FileDisk>>) -> Option<BackgroundTask> {
+fn next_task(
+    tasks: &mpsc::Receiver<BackgroundTask>,
+    worker: &mut LaneWorker<Arc<FileDisk>>,
+) -> Option<BackgroundTask> {
     tasks.recv_timeout(IDLE_AFTER).ok().or_else(|| {
         worker.on_idle();
         tasks.recv().ok()

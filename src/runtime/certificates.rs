@@ -1,7 +1,9 @@
-//! Loads certificates and the peer secret at startup, and reloads them when their files change. New connections use the new ones.
+//! Loads certificates and the peer secret at startup, and reloads them when their files change. New
+//! connections use the new ones.
 //!
-//! A thread polls the file contents, because a mounted secret is updated by swapping a symbolic link in a parent directory, which a watch
-//! on the file misses. If the new files are unusable, the previous ones stay in use, and the log and `mntr` report it.
+//! A thread polls the file contents, because a mounted secret is updated by swapping a symbolic
+//! link in a parent directory, which a watch on the file misses. If the new files are unusable, the
+//! previous ones stay in use, and the log and `mntr` report it.
 
 use crate::config::{Config, TlsSettings};
 use crate::control::{CoreMessage, ServerShared};
@@ -45,11 +47,13 @@ pub enum CertificatesError {
     Thread(#[from] io::Error),
 }
 
-/// A set of files that are reloaded together, with the function that applies them. `F` is their contents.
+/// A set of files that are reloaded together, with the function that applies them. `F` is their
+/// contents.
 struct WatchedFiles<F, Read, Use> {
     what: &'static str,
     current: F,
-    /// The contents last rejected, so that they are not retried or logged again. `Some(None)` if the files were unreadable.
+    /// The contents last rejected, so that they are not retried or logged again. `Some(None)` if
+    /// the files were unreadable.
     rejected: Option<Option<F>>,
     read: Read,
     apply: Use,
@@ -61,10 +65,20 @@ where
     Read: Fn() -> Result<F, String>,
     Use: Fn(&F, CredentialLoad) -> Result<(), String>,
 {
-    fn start(what: &'static str, read: Read, apply: Use) -> Result<WatchedFiles<F, Read, Use>, String> {
+    fn start(
+        what: &'static str,
+        read: Read,
+        apply: Use,
+    ) -> Result<WatchedFiles<F, Read, Use>, String> {
         let current = read()?;
         apply(&current, CredentialLoad::Initial)?;
-        Ok(WatchedFiles { what, current, rejected: None, read, apply })
+        Ok(WatchedFiles {
+            what,
+            current,
+            rejected: None,
+            read,
+            apply,
+        })
     }
 
     /// Reloads the files if they have changed. Returns false if the new contents are unusable.
@@ -102,7 +116,8 @@ enum CredentialLoad {
     Reload,
 }
 
-/// Handles a certificate that clients would reject: a warning at startup, and an error on reload, which keeps the previous one.
+/// Handles a certificate that clients would reject: a warning at startup, and an error on reload,
+/// which keeps the previous one.
 fn check_fitness(validity_problem: Option<&str>, load: CredentialLoad) -> Result<(), String> {
     match validity_problem {
         Some(why) if load == CredentialLoad::Reload => Err(format!("the new certificate {why}")),
@@ -115,7 +130,10 @@ fn check_fitness(validity_problem: Option<&str>, load: CredentialLoad) -> Result
 }
 
 fn now_unix_s() -> i64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() as i64
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default()
+        .as_secs() as i64
 }
 
 /// Handles to the reloadable TLS state.
@@ -127,47 +145,93 @@ pub(crate) struct Certificates {
 }
 
 /// Loads the certificates for clients, HTTPS and peer links, and starts the polling thread.
-pub(crate) fn start(server: &Arc<ServerShared>, config: &Arc<Config>) -> Result<Certificates, CertificatesError> {
-    let (current, http) = (SharedPeerCredentials::new(PeerCredentials::of_secret(None)), Arc::new(HttpTls::default()));
+pub(crate) fn start(
+    server: &Arc<ServerShared>,
+    config: &Arc<Config>,
+) -> Result<Certificates, CertificatesError> {
+    let (current, http) = (
+        SharedPeerCredentials::new(PeerCredentials::of_secret(None)),
+        Arc::new(HttpTls::default()),
+    );
     let mut polls: Vec<ReloadPoll> = Vec::new();
     if config.client.takes_tls() {
-        polls.push(for_clients(server.clone(), config.clone(), http.clone()).map_err(CertificatesError::Files)?);
+        polls.push(
+            for_clients(server.clone(), config.clone(), http.clone())
+                .map_err(CertificatesError::Files)?,
+        );
     }
     if let Some(tls) = config.https() {
         polls.push(for_https(tls, http.clone()).map_err(CertificatesError::Files)?);
     }
-    if config.ensemble.is_some() && (config.replication.peer_secret_file.is_some() || config.links.tls.certificate.is_some()) {
-        polls.push(for_links(server.clone(), config.clone(), current.clone()).map_err(CertificatesError::Files)?);
+    if config.ensemble.is_some()
+        && (config.replication.peer_secret_file.is_some() || config.links.tls.certificate.is_some())
+    {
+        polls.push(
+            for_links(server.clone(), config.clone(), current.clone())
+                .map_err(CertificatesError::Files)?,
+        );
     }
     if polls.is_empty() {
-        return Ok(Certificates { watcher: None, links: current, http });
+        return Ok(Certificates {
+            watcher: None,
+            links: current,
+            http,
+        });
     }
     let server = server.clone();
-    let watcher = thread::Builder::new().name("certificates".into()).spawn(move || {
-        loop {
-            thread::park_timeout(POLL_INTERVAL);
-            let good = polls.iter_mut().filter_map(|poll| poll().then_some(())).count();
-            server.certificates.is_stale.store(good < polls.len(), Ordering::Relaxed);
-        }
-    })?;
-    Ok(Certificates { watcher: Some(watcher.thread().clone()), links: current, http })
+    let watcher = thread::Builder::new()
+        .name("certificates".into())
+        .spawn(move || {
+            loop {
+                thread::park_timeout(POLL_INTERVAL);
+                let good = polls
+                    .iter_mut()
+                    .filter_map(|poll| poll().then_some(()))
+                    .count();
+                server
+                    .certificates
+                    .is_stale
+                    .store(good < polls.len(), Ordering::Relaxed);
+            }
+        })?;
+    Ok(Certificates {
+        watcher: Some(watcher.thread().clone()),
+        links: current,
+        http,
+    })
 }
 
-fn for_clients(server: Arc<ServerShared>, config: Arc<Config>, http: Arc<HttpTls>) -> Result<ReloadPoll, String> {
+fn for_clients(
+    server: Arc<ServerShared>,
+    config: Arc<Config>,
+    http: Arc<HttpTls>,
+) -> Result<ReloadPoll, String> {
     let own = config.clone();
     let read = move || own.tls.read().map_err(|error| error.to_string());
     let apply = move |files: &_, load| {
-        let acceptor: TlsAcceptor = config.tls.acceptor(files).map_err(|error| error.to_string())?;
+        let acceptor: TlsAcceptor = config
+            .tls
+            .acceptor(files)
+            .map_err(|error| error.to_string())?;
         check_fitness(acceptor.validity_problem(now_unix_s()), load)?;
         if acceptor.has_old_lists(now_unix_s()) {
-            tracing::warn!("revocation list is out of date; certificates revoked since it was issued are accepted");
+            tracing::warn!(
+                "revocation list is out of date; certificates revoked since it was issued are accepted"
+            );
         }
         server.certificates.expires_unix_s[0].store(acceptor.expires_unix_s, Ordering::Relaxed);
         server.post_all(|| CoreMessage::Certificates(acceptor.clone()));
         if !config.client.plaintext {
-            // Without a trust store there is no client configuration, and other servers cannot be queried.
+            // Without a trust store there is no client configuration, and other servers cannot be
+            // queried.
             let client = config.tls.trust.as_ref().and_then(|_| {
-                config.tls.client(files).inspect_err(|error| tracing::warn!(%error, "cannot query other servers over TLS")).ok()
+                config
+                    .tls
+                    .client(files)
+                    .inspect_err(
+                        |error| tracing::warn!(%error, "cannot query other servers over TLS"),
+                    )
+                    .ok()
             });
             *http.client.lock().expect("lock is not poisoned") = client;
         }
@@ -190,12 +254,22 @@ fn for_https(tls: TlsSettings, http: Arc<HttpTls>) -> Result<ReloadPoll, String>
     Ok(Box::new(move || watched.poll()))
 }
 
-fn for_links(server: Arc<ServerShared>, config: Arc<Config>, current: Arc<SharedPeerCredentials>) -> Result<ReloadPoll, String> {
+fn for_links(
+    server: Arc<ServerShared>,
+    config: Arc<Config>,
+    current: Arc<SharedPeerCredentials>,
+) -> Result<ReloadPoll, String> {
     let own = config.clone();
     let read = move || own.read_link_files().map_err(|error| error.to_string());
     let apply = move |files: &_, load| {
         let credentials = PeerCredentials::read(&config, files)?;
-        check_fitness(credentials.tls.as_ref().and_then(|tls| tls.validity_problem(now_unix_s())), load)?;
+        check_fitness(
+            credentials
+                .tls
+                .as_ref()
+                .and_then(|tls| tls.validity_problem(now_unix_s())),
+            load,
+        )?;
         let expires_unix_s = credentials.tls.as_ref().and_then(|tls| tls.expires_unix_s);
         server.certificates.expires_unix_s[1].store(expires_unix_s.unwrap_or(0), Ordering::Relaxed);
         current.set(credentials);

@@ -1,7 +1,9 @@
-//! State shared by a server's threads: a handle to each core, connection counts, and whether clients are served.
+//! State shared by a server's threads: a handle to each core, connection counts, and whether
+//! clients are served.
 //!
-//! A core is woken through the caller's I/O ring if the caller has one, otherwise through its eventfd. Infrequent control messages go
-//! through its mailbox; requests and transactions use dedicated rings.
+//! A core is woken through the caller's I/O ring if the caller has one, otherwise through its
+//! eventfd. Infrequent control messages go through its mailbox; requests and transactions use
+//! dedicated rings.
 
 use crate::admin::details::StatusDetails;
 use crate::admin::{ConnectionStats, ReplicationStats, ServerStats, StatsListings};
@@ -28,7 +30,9 @@ use falconer_core::pipeline::{BackupSource, ClockReading, CoreControl, LoadPermi
 use falconer_core::sequencer::SequencerQueueStats;
 use falconer_core::shard::rates::RateLimiter;
 use falconer_core::shard::sampler::{RequestSample, SlowRequest};
-use falconer_core::shard::{CreditPool, LongReply, NodeWatcher, ShardStats, WatchPage, WatchSample};
+use falconer_core::shard::{
+    CreditPool, LongReply, NodeWatcher, ShardStats, WatchPage, WatchSample,
+};
 use falconer_core::timing::LatencyHistogram;
 use falconer_core::timing::Log;
 use falconer_core::tree::{TreeDamage, TreeView};
@@ -119,13 +123,20 @@ pub(crate) enum PipelineMessage {
     /// End this session if it is a local one of this server, and report whether it was.
     EndLocalSession(i64, oneshot::Sender<bool>),
     /// Start a leadership transfer, and report whether it has begun.
-    MoveLeadership(falconer_core::zab::priority::LeadershipMove, mpsc::Sender<bool>),
+    MoveLeadership(
+        falconer_core::zab::priority::LeadershipMove,
+        mpsc::Sender<bool>,
+    ),
     /// The server list of a reloaded configuration.
     ServerList(Members),
     /// A background task has finished.
     Done(TaskResult),
     /// The scrub of the view at `zxid` has finished.
-    Scrubbed { zxid: Zxid, result: Result<(), TreeDamage>, took_ms: u64 },
+    Scrubbed {
+        zxid: Zxid,
+        result: Result<(), TreeDamage>,
+        took_ms: u64,
+    },
     /// The size that the tree may reach before the process runs out of memory.
     TreeBudget(u64),
     /// A core has closed its client connections.
@@ -171,7 +182,8 @@ pub(crate) struct CoreReport {
     /// Response latencies, indexed by operation, and write latencies, indexed by stage.
     pub times: Vec<LatencyHistogram>,
     pub stages: Vec<LatencyHistogram>,
-    /// Log stats. Set by the pipeline core, as are `tree_bytes` (memory of nodes and sessions) and `waits` (queue sizes).
+    /// Log stats. Set by the pipeline core, as are `tree_bytes` (memory of nodes and sessions) and
+    /// `waits` (queue sizes).
     pub log: Log,
     pub tree_bytes: u64,
     pub waits: Option<SequencerQueueStats>,
@@ -226,7 +238,8 @@ impl CoreHandle {
         self.last_iteration_ms.store(now.ms, Ordering::Relaxed);
     }
 
-    /// Wakes the core, if it is asleep, using the caller's ring. Call this after publishing something for it.
+    /// Wakes the core, if it is asleep, using the caller's ring. Call this after publishing
+    /// something for it.
     pub(crate) fn wake(&self, with: &mut IoRing) {
         if self.sleep.claim() {
             match self.ring.get() {
@@ -268,7 +281,8 @@ pub(crate) struct ServerShared {
     pub(crate) ready: AtomicBool,
     /// True if the last core serves ZooKeeper learners.
     pub expects_learners: bool,
-    /// The leader, once its epoch is established on this server. Maintained only if `expects_learners`.
+    /// The leader, once its epoch is established on this server. Maintained only if
+    /// `expects_learners`.
     leader: Mutex<Option<ReportedLeader>>,
     /// Requests in flight on all shards. Maintained only if they are limited.
     pub outstanding: AtomicU64,
@@ -287,7 +301,8 @@ pub(crate) struct ServerShared {
 }
 
 impl ServerShared {
-    /// Creates `shards` cores for clients, then one for the pipeline if `dedicated`, then one for ZooKeeper learners if `learners`.
+    /// Creates `shards` cores for clients, then one for the pipeline if `dedicated`, then one for
+    /// ZooKeeper learners if `learners`.
     pub(crate) fn new(
         shards: usize,
         dedicated: bool,
@@ -297,7 +312,9 @@ impl ServerShared {
     ) -> io::Result<ServerShared> {
         let count = shards + usize::from(dedicated) + usize::from(learners);
         Ok(ServerShared {
-            cores: (0..count).map(|_| CoreHandle::new()).collect::<io::Result<_>>()?,
+            cores: (0..count)
+                .map(|_| CoreHandle::new())
+                .collect::<io::Result<_>>()?,
             pipeline: if dedicated { shards } else { 0 },
             shards,
             plan,
@@ -325,9 +342,15 @@ impl ServerShared {
 
     pub(crate) fn now(&self) -> ClockReading {
         // A wall clock before 1970 is not set, so 0 will do.
-        let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let wall = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default();
         let us = self.started.elapsed().as_micros() as u64;
-        ClockReading { ms: us / 1000, us, wall_ms: wall.as_millis() as i64 }
+        ClockReading {
+            ms: us / 1000,
+            us,
+            wall_ms: wall.as_millis() as i64,
+        }
     }
 
     /// Returns the core that runs the pipeline.
@@ -335,11 +358,19 @@ impl ServerShared {
         &self.cores[self.pipeline]
     }
 
-    /// Returns the longest time since any core's last loop iteration. Cores that are still loading are ignored.
+    /// Returns the longest time since any core's last loop iteration. Cores that are still loading
+    /// are ignored.
     pub(crate) fn silent_ms(&self) -> u64 {
         let now_ms = self.now().ms;
-        let turned = self.cores.iter().map(|core| core.last_iteration_ms.load(Ordering::Relaxed)).filter(|ms| *ms > 0);
-        turned.map(|ms| now_ms.saturating_sub(ms)).max().unwrap_or(0)
+        let turned = self
+            .cores
+            .iter()
+            .map(|core| core.last_iteration_ms.load(Ordering::Relaxed))
+            .filter(|ms| *ms > 0);
+        turned
+            .map(|ms| now_ms.saturating_sub(ms))
+            .max()
+            .unwrap_or(0)
     }
 
     pub(crate) fn is_ready(&self) -> bool {
@@ -385,7 +416,8 @@ impl ServerShared {
 /// Certificate status for monitoring.
 #[derive(Default)]
 pub(crate) struct CertificateState {
-    /// Expiry of the client port's certificate and of the peer certificate, in Unix seconds; 0 if there is none.
+    /// Expiry of the client port's certificate and of the peer certificate, in Unix seconds; 0 if
+    /// there is none.
     pub(crate) expires_unix_s: [AtomicI64; 2],
     /// True if files have changed and are unusable.
     pub is_stale: AtomicBool,
@@ -394,7 +426,11 @@ pub(crate) struct CertificateState {
 impl CertificateState {
     /// Returns the earliest expiry among the server's certificates, or `None` if it has none.
     pub(crate) fn expires_unix_s(&self) -> Option<i64> {
-        self.expires_unix_s.iter().map(|at| at.load(Ordering::Relaxed)).filter(|at| *at != 0).min()
+        self.expires_unix_s
+            .iter()
+            .map(|at| at.load(Ordering::Relaxed))
+            .filter(|at| *at != 0)
+            .min()
     }
 }
 
@@ -408,8 +444,13 @@ pub(crate) struct KerberosResult {
 /// The origin of an admin request.
 pub(crate) enum FourLetterRequester {
     /// A connection that sent a four-letter command. It receives text.
-    Client { core: usize, conn: ConnId, address: Option<IpAddr> },
-    /// Another member, over an authenticated peer link. It needs no whitelist for `fourletter::OWN`. The callback receives the text.
+    Client {
+        core: usize,
+        conn: ConnId,
+        address: Option<IpAddr>,
+    },
+    /// Another member, over an authenticated peer link. It needs no whitelist for
+    /// `fourletter::OWN`. The callback receives the text.
     Peer(Box<dyn FnOnce(String) + Send>),
     /// An HTTP handler. It receives the stats.
     Http(oneshot::Sender<Box<(ServerStats, StatusDetails)>>),

@@ -22,10 +22,12 @@ use falconer_wire::limits::{FRAME_BYTES_BASIC_MAX, READ_WORK_MAX, TURN_WORK_MAX}
 use falconer_wire::members::Members;
 use falconer_wire::version;
 
-/// Bounds of the interval at which session activity and expiry are handled. Within them it is an eighth of the tick time.
+/// Bounds of the interval at which session activity and expiry are handled. Within them it is an
+/// eighth of the tick time.
 const TICK_MS: std::ops::RangeInclusive<u64> = 10..=250;
 
-/// Covers a peer's connection attempt that times out (1 s), its pause (250 ms) and the next attempt.
+/// Covers a peer's connection attempt that times out (1 s), its pause (250 ms) and the next
+/// attempt.
 const BOOTSTRAP_DELAY_MS: u64 = 2000;
 
 /// Returns the interval at which a core reports session activity.
@@ -64,7 +66,10 @@ fn schemes(config: &Config) -> AuthSchemes {
 /// Collects the configured membership and the one stored in the tree, which takes precedence.
 fn members_config(config: &Config, tree: &TreeView) -> MembersConfig {
     let configured = config.ensemble.as_ref().map(EnsembleConfig::members);
-    let known = tree.members().filter(|_| configured.is_some()).and_then(|text| Members::parse(text).ok());
+    let known = tree
+        .members()
+        .filter(|_| configured.is_some())
+        .and_then(|text| Members::parse(text).ok());
     if let (Some(configured), Some(known)) = (&configured, &known)
         && config.features.reconfig
         && !configured.is_same_ensemble(known)
@@ -75,7 +80,11 @@ fn members_config(config: &Config, tree: &TreeView) -> MembersConfig {
              `falconer members`, and update the file"
         );
     }
-    MembersConfig { configured, known, may_change: config.features.reconfig }
+    MembersConfig {
+        configured,
+        known,
+        may_change: config.features.reconfig,
+    }
 }
 
 fn zab_config(config: &Config, members: &MembersConfig, is_keeper: bool, seed: u64) -> ZabConfig {
@@ -85,7 +94,9 @@ fn zab_config(config: &Config, members: &MembersConfig, is_keeper: bool, seed: u
     ZabConfig {
         version: match () {
             () if is_keeper => version::KEEPER_CVERSION,
-            () if config.client.frame_bytes_max > FRAME_BYTES_BASIC_MAX => version::LARGE_TRANSACTIONS,
+            () if config.client.frame_bytes_max > FRAME_BYTES_BASIC_MAX => {
+                version::LARGE_TRANSACTIONS
+            }
             () => version::NEWEST,
         },
         ensemble_since,
@@ -95,7 +106,11 @@ fn zab_config(config: &Config, members: &MembersConfig, is_keeper: bool, seed: u
         join_stall_ms: config.ticks_ms(replication.init_limit_ticks),
         ack_stall_ms: config.ticks_ms(replication.sync_limit_ticks),
         relays: replication.feed_observers,
-        bootstrap_delay_ms: if members.configured.as_ref().is_some_and(may_be_stale) { BOOTSTRAP_DELAY_MS } else { 0 },
+        bootstrap_delay_ms: if members.configured.as_ref().is_some_and(may_be_stale) {
+            BOOTSTRAP_DELAY_MS
+        } else {
+            0
+        },
         rollback_protection: replication.rollback_protection,
         seed,
         ..ZabConfig::new(config.server.id, ensemble)
@@ -166,7 +181,12 @@ fn shard_limits(config: &Config, plan: &ResourcePlan) -> ShardLimits {
     }
 }
 
-pub(crate) fn shard_config(config: &Config, boot: u32, core: usize, server: &ServerShared) -> ShardConfig {
+pub(crate) fn shard_config(
+    config: &Config,
+    boot: u32,
+    core: usize,
+    server: &ServerShared,
+) -> ShardConfig {
     let mut hash_key = [0; 16];
     getrandom::fill(&mut hash_key).expect("cannot get random bytes from the kernel");
     ShardConfig {
@@ -187,14 +207,20 @@ pub(crate) fn shard_config(config: &Config, boot: u32, core: usize, server: &Ser
         // Do not wait for the argument of a command that will be rejected.
         word_argument: match config.admin.four_letter_words.allows(*b"stmk") {
             true => fourletter::argument_bytes,
-            false => |word, rest| fourletter::argument_bytes(word, rest).map(|len| if word == *b"stmk" { 0 } else { len }),
+            false => |word, rest| {
+                fourletter::argument_bytes(word, rest)
+                    .map(|len| if word == *b"stmk" { 0 } else { len })
+            },
         },
         requests_outstanding_max: u64::from(config.client.requests_outstanding_max),
         alone: config.ensemble.is_none(),
         linearizable_reads: config.replication.linearizable_reads,
         read_only_mode: config.replication.read_only_mode,
         local_sessions: has_local_sessions(config),
-        membership: config.ensemble.as_ref().map_or(String::new(), |ensemble| ensemble.members().to_string()),
+        membership: config
+            .ensemble
+            .as_ref()
+            .map_or(String::new(), |ensemble| ensemble.members().to_string()),
         audit: None,
         hash_key,
     }
@@ -202,10 +228,14 @@ pub(crate) fn shard_config(config: &Config, boot: u32, core: usize, server: &Ser
 
 pub(crate) fn feed_config(config: &Config, plan: &ResourcePlan) -> FeedConfig {
     let buffer_bytes = plan.feed_bytes as usize;
-    FeedConfig { buffer_bytes, always_buffer: config.feed.always_buffer || config.watch.replay }
+    FeedConfig {
+        buffer_bytes,
+        always_buffer: config.feed.always_buffer || config.watch.replay,
+    }
 }
 
-/// The log may use 1/`LOG_SPACE_DIVISOR` of its file system to reach back to the second newest snapshot.
+/// The log may use 1/`LOG_SPACE_DIVISOR` of its file system to reach back to the second newest
+/// snapshot.
 const LOG_SPACE_DIVISOR: u64 = 8;
 
 pub(crate) fn log_config(config: &Config) -> LogConfig {
@@ -213,13 +243,16 @@ pub(crate) fn log_config(config: &Config) -> LogConfig {
     let defaults = LogConfig::default();
     let payload_bytes = match config.data.snapshot_log_kb {
         0 => defaults.snapshot_payload_bytes,
-        kib => defaults.snapshot_payload_bytes.min(kib.saturating_mul(1024)),
+        kib => defaults
+            .snapshot_payload_bytes
+            .min(kib.saturating_mul(1024)),
     };
     LogConfig {
         snapshot_payload_bytes: payload_bytes,
         snapshot_txns: u64::from(config.data.snapshot_txns),
         snapshots_retained: config.data.snapshots_retained as usize,
-        slots_for_fallback: (room_bytes / LOG_SPACE_DIVISOR / SEGMENT_BYTES as u64).min(u64::from(u32::MAX)) as u32,
+        slots_for_fallback: (room_bytes / LOG_SPACE_DIVISOR / SEGMENT_BYTES as u64)
+            .min(u64::from(u32::MAX)) as u32,
         ..defaults
     }
 }

@@ -1,8 +1,8 @@
-//! One core's thread: a glommio executor, used only to start and pin it, or a plain thread where io_uring is unavailable
-//! or the resource plan has nothing to spare for the executor.
+//! One core's thread: a glommio executor, used only to start and pin it, or a plain thread where
+//! io_uring is unavailable or the resource plan has nothing to spare for the executor.
 //!
-//! The thread builds the state machines and then runs the event loop. The pipeline core first loads the tree; the other cores wait for
-//! their view of it. A panic on any core aborts the process.
+//! The thread builds the state machines and then runs the event loop. The pipeline core first loads
+//! the tree; the other cores wait for their view of it. A panic on any core aborts the process.
 
 use crate::config::Config;
 use crate::core_config::{log_config, sequencer_config, shard_config, tick_ms};
@@ -41,7 +41,8 @@ const EXECUTOR_PREEMPT: Duration = Duration::from_secs(3600);
 pub(crate) struct CoreThreadArgs {
     pub host: IoBackend,
     pub links: ShardChannels,
-    /// Set on the pipeline core: its ring ends, and a sender for each core that waits for its first view of the tree.
+    /// Set on the pipeline core: its ring ends, and a sender for each core that waits for its first
+    /// view of the tree.
     pub ends: Option<(PipelineChannels, Vec<mpsc::Sender<Arc<TreeView>>>)>,
     pub first_view: mpsc::Receiver<Arc<TreeView>>,
     /// Set on the pipeline core if the snapshot is being preloaded.
@@ -51,7 +52,8 @@ pub(crate) struct CoreThreadArgs {
     pub config: Arc<Config>,
     pub budgets: Arc<SharedBudgets>,
     pub milestones: mpsc::Sender<LifecycleEvent>,
-    /// Applying has its own thread, which leaves the sequencer as the limit. The shards then relieve it of lookups.
+    /// Applying has its own thread, which leaves the sequencer as the limit. The shards then
+    /// relieve it of lookups.
     pub has_apply_stage: bool,
     /// On the pipeline core, see `ThreadPlacement::log_worker_cpus`. Empty on the others.
     pub log_worker_cpus: Vec<usize>,
@@ -78,22 +80,39 @@ impl CoreThread {
 pub(crate) fn spawn(args: CoreThreadArgs, cpu: Option<usize>) -> Result<CoreThread, StartError> {
     let name = thread_name(args.links.core, args.links.server.shards);
     match args.host {
-        IoBackend::Uring if args.links.server.plan.has_executors => spawn_hosted(args, cpu).map(CoreThread::Hosted),
+        IoBackend::Uring if args.links.server.plan.has_executors => {
+            spawn_hosted(args, cpu).map(CoreThread::Hosted)
+        }
         _ => spawn_plain(args, name, cpu).map(CoreThread::Plain),
     }
 }
 
 /// Starts a thread without glommio.
-fn spawn_plain(args: CoreThreadArgs, name: String, cpu: Option<usize>) -> Result<JoinHandle<()>, StartError> {
+fn spawn_plain(
+    args: CoreThreadArgs,
+    name: String,
+    cpu: Option<usize>,
+) -> Result<JoinHandle<()>, StartError> {
     let on_its_core = move || match cpu.map_or(Ok(()), |cpu| sys::stay_on(&[cpu])) {
         Ok(()) => run(args),
         // The main thread receives this unless another core has already failed.
-        Err(error) => drop(args.milestones.send(LifecycleEvent::Failed(StartError::Thread(error.to_string())))),
+        Err(error) => drop(
+            args.milestones
+                .send(LifecycleEvent::Failed(StartError::Thread(
+                    error.to_string(),
+                ))),
+        ),
     };
-    std::thread::Builder::new().name(name).spawn(on_its_core).map_err(|error| StartError::Thread(error.to_string()))
+    std::thread::Builder::new()
+        .name(name)
+        .spawn(on_its_core)
+        .map_err(|error| StartError::Thread(error.to_string()))
 }
 
-fn spawn_hosted(args: CoreThreadArgs, cpu: Option<usize>) -> Result<ExecutorJoinHandle<()>, StartError> {
+fn spawn_hosted(
+    args: CoreThreadArgs,
+    cpu: Option<usize>,
+) -> Result<ExecutorJoinHandle<()>, StartError> {
     let placement = cpu.map_or(Placement::Unbound, Placement::Fixed);
     LocalExecutorBuilder::new(placement)
         .name("executor")
@@ -130,7 +149,12 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
     if core != server.pipeline {
         sys::prefer_local_node()?;
     }
-    let mut ring = IoRing::new(args.host, server.cores[core].waker.clone(), RECEIVE_BUFFERS, RECEIVE_BUFFER_BYTES)?;
+    let mut ring = IoRing::new(
+        args.host,
+        server.cores[core].waker.clone(),
+        RECEIVE_BUFFERS,
+        RECEIVE_BUFFER_BYTES,
+    )?;
     server.cores[core].set_ring(ring.fd());
     if let busy_poll_us @ 1.. = args.config.tuning.napi_busy_poll_us
         && let Err(error) = ring.enable_napi(busy_poll_us)
@@ -143,20 +167,40 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
     {
         tracing::warn!(%error, "cannot set the CPUs of io_uring's workers; the pipeline submits all log writes itself");
     }
-    let CoreThreadArgs { links, ends, first_view, preload, disk, recovered, config, has_apply_stage, budgets, .. } = args;
-    let loaded = recovered.positions().iter().find(|p| p.zxid == recovered.committed);
+    let CoreThreadArgs {
+        links,
+        ends,
+        first_view,
+        preload,
+        disk,
+        recovered,
+        config,
+        has_apply_stage,
+        budgets,
+        ..
+    } = args;
+    let loaded = recovered
+        .positions()
+        .iter()
+        .find(|p| p.zxid == recovered.committed);
     let position = *loaded.expect("the committed zxid is at a batch boundary");
     let tick_ms = tick_ms(&config);
     let boot = recovered.run();
     let keeper = server.extra.keeper.profile(&config);
     let pipeline = ends.map(|(ends, waiting)| -> Result<PipelineDriver, StartError> {
         let report = |bytes| server.progress.set_done(bytes);
-        let (hash_seed, snapshot_zxid) =
-            (server_hash_seed(), recovered.snapshot.map(|snapshot| snapshot.position.zxid).unwrap_or_default());
+        let (hash_seed, snapshot_zxid) = (
+            server_hash_seed(),
+            recovered
+                .snapshot
+                .map(|snapshot| snapshot.position.zxid)
+                .unwrap_or_default(),
+        );
         let state = match preload.and_then(|begun| begun.finish(&recovered, &server.feed)) {
             Some(state) => state,
-            None => load_state(&*disk, &recovered, snapshot_zxid, hash_seed, report)
-                .map_err(|error| repair::restart_without_bad_snapshot(&disk, &config, &recovered, error))?,
+            None => load_state(&*disk, &recovered, snapshot_zxid, hash_seed, report).map_err(
+                |error| repair::restart_without_bad_snapshot(&disk, &config, &recovered, error),
+            )?,
         };
         server.progress.begin(LoadPhase::ReplayingLog);
         let state = replay_log(&disk, &recovered, state, &server.feed, report)?;
@@ -168,7 +212,10 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
         let node_config = sequencer_config(&config, &recovered, tree.view(), &server, seed as u64);
         let committed = node_config.members.known.clone();
         let mut node = Sequencer::new(node_config, zab_start(&disk, &recovered)?, server.now().ms);
-        if let Some(line) = node.replication_view(true).line_of(config.server.id, committed.as_ref()) {
+        if let Some(line) = node
+            .replication_view(true)
+            .line_of(config.server.id, committed.as_ref())
+        {
             server.loaded_line.get_or_init(|| line.clone());
         }
         node.set_write_rules(keeper.rules);
@@ -176,17 +223,33 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
         node.set_peak_bytes_max(server.plan.peak_bytes() as usize);
         let mut journal = Journal::new(&recovered, log_config(&config), seed);
         if server.extra.has_log_limit {
-            journal.limit_payload_between_snapshots(config.data.snapshot_log_kb.saturating_mul(1024));
+            journal
+                .limit_payload_between_snapshots(config.data.snapshot_log_kb.saturating_mul(1024));
         }
-        let (alone, cores, id) = (config.ensemble.is_none(), server.cores.len(), config.server.id);
+        let (alone, cores, id) = (
+            config.ensemble.is_none(),
+            server.cores.len(),
+            config.server.id,
+        );
         let large_step_nodes = (core < server.shards).then_some(LARGE_STEP_NODES);
-        let pipeline_config = PipelineConfig { boot, server: id, cores, alone, tick_ms, hash_seed, large_step_nodes };
+        let pipeline_config = PipelineConfig {
+            boot,
+            server: id,
+            cores,
+            alone,
+            tick_ms,
+            hash_seed,
+            large_step_nodes,
+        };
         let mut pipeline = pipeline::Pipeline::new(pipeline_config, tree, node, journal);
         pipeline.set_commit_window(config.tuning.commit_window_us.into());
         if has_apply_stage {
             pipeline.enable_apply_stage(ApplyStageConfig::default());
         }
-        pipeline.enable_integrity_checks(repair::integrity_config(&config, server.now().wall_ms), server.now().ms);
+        pipeline.enable_integrity_checks(
+            repair::integrity_config(&config, server.now().wall_ms),
+            server.now().ms,
+        );
         pipeline.set_feed(server.feed.clone());
         pipeline.set_load_permit(server.load_permit.clone());
         for core in waiting {
@@ -196,9 +259,18 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
         Ok(PipelineDriver::new(ends, pipeline, (boot, id), alone))
     });
     let pipeline = pipeline.transpose()?;
-    let Ok(view) = first_view.recv() else { return Ok(None) };
+    let Ok(view) = first_view.recv() else {
+        return Ok(None);
+    };
     let audit = server.audit.as_ref().map(|audit| audit.user().to_owned());
-    let mut replica = Shard::with_budgets(ShardConfig { audit, ..shard_config(&config, boot, core, &server) }, view, budgets);
+    let mut replica = Shard::with_budgets(
+        ShardConfig {
+            audit,
+            ..shard_config(&config, boot, core, &server)
+        },
+        view,
+        budgets,
+    );
     replica.set_keeper_profile(keeper);
     replica.set_restore_enabled(config.admin.restore_enabled);
     replica.set_feed(server.feed.clone());
@@ -206,11 +278,24 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
         replica.enable_write_lookups();
     }
     replica.set_watch_replay(config.watch.replay);
-    let shard = ShardDriver::new(links, replica, tick_ms, config.client.requests_outstanding_max > 0);
-    Ok(Some(CoreLoop::new(server, core, ring, shard, pipeline, &config.tuning)))
+    let shard = ShardDriver::new(
+        links,
+        replica,
+        tick_ms,
+        config.client.requests_outstanding_max > 0,
+    );
+    Ok(Some(CoreLoop::new(
+        server,
+        core,
+        ring,
+        shard,
+        pipeline,
+        &config.tuning,
+    )))
 }
 
-/// Builds ZAB's initial state from stable storage. Batches not known to be committed are published once an epoch is established.
+/// Builds ZAB's initial state from stable storage. Batches not known to be committed are published
+/// once an epoch is established.
 fn zab_start(disk: &FileDisk, recovered: &RecoveredLog) -> Result<ZabStartState, StartError> {
     let pending = recovered.pending(disk, recovered.committed)?;
     Ok(ZabStartState {
@@ -227,13 +312,25 @@ fn zab_start(disk: &FileDisk, recovered: &RecoveredLog) -> Result<ZabStartState,
     })
 }
 
-/// Fails if a standalone server is about to serve the data of an ensemble whose other voters may still be running.
+/// Fails if a standalone server is about to serve the data of an ensemble whose other voters may
+/// still be running.
 fn check_standalone(config: &Config, tree: &TreeView) -> Result<(), StartError> {
-    let members = tree.members().filter(|_| config.ensemble.is_none()).and_then(|text| Members::parse(text).ok());
-    match members.filter(|members| members.servers().iter().filter(|server| !server.observer).count() > 1) {
-        Some(members) => {
-            Err(StartError::NotStandalone { directory: config.data.dir.display().to_string(), members: members.in_one_line() })
-        }
+    let members = tree
+        .members()
+        .filter(|_| config.ensemble.is_none())
+        .and_then(|text| Members::parse(text).ok());
+    match members.filter(|members| {
+        members
+            .servers()
+            .iter()
+            .filter(|server| !server.observer)
+            .count()
+            > 1
+    }) {
+        Some(members) => Err(StartError::NotStandalone {
+            directory: config.data.dir.display().to_string(),
+            members: members.in_one_line(),
+        }),
         None => Ok(()),
     }
 }

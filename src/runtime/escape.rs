@@ -1,6 +1,8 @@
-//! Escapes text from clients and servers, so that it can neither control a terminal nor forge a line of output.
+//! Escapes text from clients and servers, so that it can neither control a terminal nor forge a
+//! line of output.
 //!
-//! The escapes are JSON's (`\n`, `\u001b`), so escaping a line of JSON preserves its value. Escaping twice changes nothing.
+//! The escapes are JSON's (`\n`, `\u001b`), so escaping a line of JSON preserves its value.
+//! Escaping twice changes nothing.
 
 use std::fmt::{self, Display, Write};
 
@@ -13,7 +15,8 @@ impl<T: Display> Display for Escaped<T> {
     }
 }
 
-/// Returns true for control characters other than tab, for line separators, and for characters that reorder the text after them.
+/// Returns true for control characters other than tab, for line separators, and for characters that
+/// reorder the text after them.
 pub fn needs_escape(c: char) -> bool {
     c.is_control() && c != '\t' || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
@@ -35,9 +38,15 @@ impl<W: Write> Write for Escaper<W> {
     }
 }
 
-/// Escapes a message of one or more lines. Lines after the first are indented, so that none can pass for a message of its own.
+/// Escapes a message of one or more lines. Lines after the first are indented, so that none can
+/// pass for a message of its own.
 pub fn escape_message(message: impl Display) -> String {
-    message.to_string().lines().map(|line| Escaped(line).to_string()).collect::<Vec<_>>().join("\n  ")
+    message
+        .to_string()
+        .lines()
+        .map(|line| Escaped(line).to_string())
+        .collect::<Vec<_>>()
+        .join("\n  ")
 }
 
 #[cfg(test)]
@@ -48,8 +57,14 @@ mod tests {
 
     #[test]
     fn only_control_characters_are_escaped() {
-        assert_eq!(Escaped(HOSTILE).to_string(), r"a\u001b]0;b\u0007\r\nc\u009b\u007f\u2028\u202e");
-        assert_eq!(Escaped(Escaped(HOSTILE)).to_string(), Escaped(HOSTILE).to_string());
+        assert_eq!(
+            Escaped(HOSTILE).to_string(),
+            r"a\u001b]0;b\u0007\r\nc\u009b\u007f\u2028\u202e"
+        );
+        assert_eq!(
+            Escaped(Escaped(HOSTILE)).to_string(),
+            Escaped(HOSTILE).to_string()
+        );
         assert_eq!(Escaped("größe\t\\ שלום").to_string(), "größe\t\\ שלום");
     }
 
@@ -63,6 +78,9 @@ mod tests {
 
     #[test]
     fn further_lines_of_a_message_are_indented() {
-        assert_eq!(escape_message("failed\nfalconer: done\x1b[K\n"), "failed\n  falconer: done\\u001b[K");
+        assert_eq!(
+            escape_message("failed\nfalconer: done\x1b[K\n"),
+            "failed\n  falconer: done\\u001b[K"
+        );
     }
 }

@@ -1,10 +1,13 @@
-//! The threads that write the change files, read them for the shards' consumers and watch replays, and rebuild older ones.
+//! The threads that write the change files, read them for the shards' consumers and watch replays,
+//! and rebuild older ones.
 
 use crate::control::{CoreMessage, PipelineMessage, ServerShared};
 use crate::lifecycle::AbortOnPanic;
 use crate::os::files::FileDisk;
 use crate::os::{memory, sys};
-use falconer_core::feed::{ArchiveRead, ArchiveSource, Backfill, BackfillHost, ChangeFileLimits, FeedArchive};
+use falconer_core::feed::{
+    ArchiveRead, ArchiveSource, Backfill, BackfillHost, ChangeFileLimits, FeedArchive,
+};
 use falconer_core::log::disk::Disk;
 use falconer_core::log::snapshot;
 use falconer_wire::limits::SEGMENT_BYTES;
@@ -17,46 +20,64 @@ use tokio::sync::oneshot;
 const WRITE_DELAY: Duration = Duration::from_millis(50);
 /// Interval at which the free memory and disk space are measured.
 const MEASURE_EVERY_MS: u64 = 1000;
-/// The change files take at most this fraction of the space that the log and the next snapshot do not need.
+/// The change files take at most this fraction of the space that the log and the next snapshot do
+/// not need.
 const SPARE_DIVISOR: u64 = 4;
-/// A backfill leaves this fraction of the memory free, so that it does not lower the limit of the tree.
+/// A backfill leaves this fraction of the memory free, so that it does not lower the limit of the
+/// tree.
 const HEADROOM_DIVISOR: u64 = 8;
-/// The record of one batch copies previous values up to this fraction of the memory. Writing it needs as much again.
+/// The record of one batch copies previous values up to this fraction of the memory. Writing it
+/// needs as much again.
 const COPY_DIVISOR: u64 = 64;
 
 type Archive = FeedArchive<Arc<FileDisk>>;
 
-/// Starts the threads. The reader takes reads with the index of their core. They exit when all senders are dropped.
-pub(crate) fn start(server: Arc<ServerShared>, disk: Arc<FileDisk>) -> std::io::Result<mpsc::Sender<(usize, ArchiveRead)>> {
+/// Starts the threads. The reader takes reads with the index of their core. They exit when all
+/// senders are dropped.
+pub(crate) fn start(
+    server: Arc<ServerShared>,
+    disk: Arc<FileDisk>,
+) -> std::io::Result<mpsc::Sender<(usize, ArchiveRead)>> {
     if !server.plan.is_feed_enabled {
         server.feed.disable();
     }
     if server.plan.change_files.keep_ms > 0 {
         server.feed.activate();
     }
-    server.feed.limit_copies((server.plan.memory_bytes / COPY_DIVISOR) as usize);
+    server
+        .feed
+        .limit_copies((server.plan.memory_bytes / COPY_DIVISOR) as usize);
     let archive = Arc::new(FeedArchive::new(disk.clone(), server.feed.clone()));
     archive.set_limits(limits(&server, &disk, archive.bytes()));
     let writer = {
         let (server, disk, archive) = (server.clone(), disk.clone(), Arc::downgrade(&archive));
-        thread::Builder::new().name("changes".into()).spawn(move || write(&server, &disk, &archive))?.thread().clone()
+        thread::Builder::new()
+            .name("changes".into())
+            .spawn(move || write(&server, &disk, &archive))?
+            .thread()
+            .clone()
     };
     let woken = writer.clone();
     server.feed.set_writer(move || woken.unpark());
     let ((sender, reads), (backfiller, backfills)) = (mpsc::channel(), mpsc::channel());
     {
         let (server, archive) = (server.clone(), Arc::downgrade(&archive));
-        thread::Builder::new().name("backfill".into()).spawn(move || backfill(&server, &archive, backfills))?;
+        thread::Builder::new()
+            .name("backfill".into())
+            .spawn(move || backfill(&server, &archive, backfills))?;
     }
-    thread::Builder::new().name("archive".into()).spawn(move || {
-        read(&server, &disk, &archive, reads, &backfiller);
-        drop(archive);
-        writer.unpark();
-    })?;
+    thread::Builder::new()
+        .name("archive".into())
+        .spawn(move || {
+            read(&server, &disk, &archive, reads, &backfiller);
+            drop(archive);
+            writer.unpark();
+        })?;
     Ok(sender)
 }
 
-/// The pipeline wakes this thread for the first batch of its queue, and again if the queue grows quickly.
+/// The pipeline wakes this thread for the first batch of its queue, and again if the queue grows
+/// quickly.
 fn write(server: &ServerShared, disk: &FileDisk, archive: &Weak<Archive>) {
     let (_abort, mut next_measure_ms) = (AbortOnPanic, 0);
     while let Some(archive) = archive.upgrade() {
@@ -80,15 +101,29 @@ fn write(server: &ServerShared, disk: &FileDisk, archive: &Weak<Archive>) {
     }
 }
 
-/// Returns the plan's limits, lowered so that the log can grow by two segments and the next snapshot fits.
+/// Returns the plan's limits, lowered so that the log can grow by two segments and the next
+/// snapshot fits.
 fn limits(server: &ServerShared, disk: &FileDisk, used_bytes: u64) -> ChangeFileLimits {
     let size = |name: &String| disk.len(&disk.open(name).ok()??).ok();
-    let snapshot_bytes = disk.list().unwrap_or_default().iter().filter(|name| snapshot::zxid_of(name).is_some()).filter_map(size).max();
+    let snapshot_bytes = disk
+        .list()
+        .unwrap_or_default()
+        .iter()
+        .filter(|name| snapshot::zxid_of(name).is_some())
+        .filter_map(size)
+        .max();
     let needed_bytes = 2 * SEGMENT_BYTES as u64 + 2 * snapshot_bytes.unwrap_or(0);
     let free_bytes = sys::room(disk.dirs().0).map_or(0, |(free_bytes, _)| free_bytes);
-    let spare_bytes = if disk.is_reserve_in_use() { 0 } else { (free_bytes + used_bytes).saturating_sub(needed_bytes) };
+    let spare_bytes = if disk.is_reserve_in_use() {
+        0
+    } else {
+        (free_bytes + used_bytes).saturating_sub(needed_bytes)
+    };
     let planned = server.plan.change_files;
-    ChangeFileLimits { bytes_max: planned.bytes_max.min(spare_bytes / SPARE_DIVISOR), ..planned }
+    ChangeFileLimits {
+        bytes_max: planned.bytes_max.min(spare_bytes / SPARE_DIVISOR),
+        ..planned
+    }
 }
 
 fn free_bytes(server: &ServerShared) -> u64 {
@@ -111,7 +146,11 @@ fn read(
             (free_memory_bytes, next_measure_ms) = (free_bytes(server), now_ms + MEASURE_EVERY_MS);
         }
         let (reply, backfill) = archive.start_read(source(server, free_memory_bytes), read, now_ms);
-        backfill.into_iter().for_each(|backfill| backfiller.send(backfill).expect("that thread outlives this one"));
+        backfill.into_iter().for_each(|backfill| {
+            backfiller
+                .send(backfill)
+                .expect("that thread outlives this one")
+        });
         server.cores[core].post(CoreMessage::Archive(reply));
     }
 }
@@ -119,8 +158,16 @@ fn read(
 fn backfill(server: &ServerShared, archive: &Weak<Archive>, backfills: mpsc::Receiver<Backfill>) {
     let _abort = AbortOnPanic;
     for backfill in backfills {
-        let Some(archive) = archive.upgrade() else { return };
-        archive.backfill(backfill, BackfillHost { now_ms: &|| server.now().ms, has_memory: &|| free_bytes(server) > 0 });
+        let Some(archive) = archive.upgrade() else {
+            return;
+        };
+        archive.backfill(
+            backfill,
+            BackfillHost {
+                now_ms: &|| server.now().ms,
+                has_memory: &|| free_bytes(server) > 0,
+            },
+        );
         sys::release_own_pages();
     }
 }
@@ -128,5 +175,10 @@ fn backfill(server: &ServerShared, archive: &Weak<Archive>, backfills: mpsc::Rec
 fn source(server: &ServerShared, free_memory_bytes: u64) -> Option<ArchiveSource> {
     let (to, source) = oneshot::channel();
     server.post_pipeline(PipelineMessage::BackupSource(to));
-    Some(source.blocking_recv().ok()??.into_archive_source(sys::hash_seed(), free_memory_bytes))
+    Some(
+        source
+            .blocking_recv()
+            .ok()??
+            .into_archive_source(sys::hash_seed(), free_memory_bytes),
+    )
 }

@@ -1,7 +1,8 @@
-//! Processes Kerberos tokens on a low-priority thread, so that logins do not delay established clients.
+//! Processes Kerberos tokens on a low-priority thread, so that logins do not delay established
+//! clients.
 //!
-//! An exchange moves with its tokens: this thread owns it while processing one, and the connection's core owns it in between, so it is
-//! dropped with its connection.
+//! An exchange moves with its tokens: this thread owns it while processing one, and the
+//! connection's core owns it in between, so it is dropped with its connection.
 
 use crate::config::SaslConfig;
 use crate::control::{CoreMessage, KerberosResult, ServerShared};
@@ -33,25 +34,45 @@ pub(crate) struct KerberosRequest {
 }
 
 /// Starts the thread if a keytab is configured.
-pub(crate) fn start(server: &Arc<ServerShared>, sasl: &SaslConfig) -> Result<Option<mpsc::Sender<KerberosRequest>>, KerberosError> {
-    let Some(service) = &sasl.kerberos else { return Ok(None) };
-    let keys = GssCredential::open(&service.keytab, service.principal.as_deref()).map_err(KerberosError::Keys)?;
+pub(crate) fn start(
+    server: &Arc<ServerShared>,
+    sasl: &SaslConfig,
+) -> Result<Option<mpsc::Sender<KerberosRequest>>, KerberosError> {
+    let Some(service) = &sasl.kerberos else {
+        return Ok(None);
+    };
+    let keys = GssCredential::open(&service.keytab, service.principal.as_deref())
+        .map_err(KerberosError::Keys)?;
     let naming = sasl.naming().map_err(KerberosError::Keys)?;
     let (keys, server) = (Arc::new(keys), server.clone());
     let (sender, tokens) = mpsc::channel::<KerberosRequest>();
-    thread::Builder::new().name("kerberos".into()).spawn(move || {
-        sys::lower_priority();
-        for KerberosRequest { core, conn, exchange, bytes } in tokens {
-            let mut exchange = exchange.unwrap_or_else(|| Box::new(KerberosExchange::new(GssAcceptor::new(keys.clone()))));
-            let step = match exchange.step(&bytes) {
-                KerberosStep::Known(principal) => {
-                    naming.id(&principal, &keys.default_realm).map_or_else(KerberosStep::Refused, KerberosStep::Known)
-                }
-                step => step,
-            };
-            server.cores[core].post(CoreMessage::Kerberos(KerberosResult { conn, step, exchange }));
-        }
-    })?;
+    thread::Builder::new()
+        .name("kerberos".into())
+        .spawn(move || {
+            sys::lower_priority();
+            for KerberosRequest {
+                core,
+                conn,
+                exchange,
+                bytes,
+            } in tokens
+            {
+                let mut exchange = exchange.unwrap_or_else(|| {
+                    Box::new(KerberosExchange::new(GssAcceptor::new(keys.clone())))
+                });
+                let step = match exchange.step(&bytes) {
+                    KerberosStep::Known(principal) => naming
+                        .id(&principal, &keys.default_realm)
+                        .map_or_else(KerberosStep::Refused, KerberosStep::Known),
+                    step => step,
+                };
+                server.cores[core].post(CoreMessage::Kerberos(KerberosResult {
+                    conn,
+                    step,
+                    exchange,
+                }));
+            }
+        })?;
     Ok(Some(sender))
 }
 
@@ -61,9 +82,20 @@ pub(crate) struct KerberosExchanges(HashMap<ConnId, Box<KerberosExchange<GssAcce
 
 impl KerberosExchanges {
     /// Sends a token to the Kerberos thread.
-    pub(crate) fn ask(&mut self, to: &mpsc::Sender<KerberosRequest>, core: usize, conn: ConnId, bytes: Vec<u8>) {
+    pub(crate) fn ask(
+        &mut self,
+        to: &mpsc::Sender<KerberosRequest>,
+        core: usize,
+        conn: ConnId,
+        bytes: Vec<u8>,
+    ) {
         // The thread outlives every core.
-        let _ = to.send(KerberosRequest { core, conn, exchange: self.0.remove(&conn), bytes });
+        let _ = to.send(KerberosRequest {
+            core,
+            conn,
+            exchange: self.0.remove(&conn),
+            bytes,
+        });
     }
 
     /// Stores the exchange until the client's next token.

@@ -1,5 +1,5 @@
-//! The I/O drivers of a server: event loops, sockets, files, threads and clocks. They carry out the effects of the state machines and make
-//! no decisions about data or protocol.
+//! The I/O drivers of a server: event loops, sockets, files, threads and clocks. They carry out the
+//! effects of the state machines and make no decisions about data or protocol.
 //!
 //! ```text
 //! start ──> core_thread (one per core) ──> event_loop ──┬── shard: sockets <──> tls_layer <──> Shard
@@ -52,7 +52,8 @@ pub use lifecycle::StartError;
 #[doc(hidden)]
 pub use os::machine::Machine;
 pub use os::sys::{
-    ResourceLimit, Waker, die_with_parent, hash_seed, locked_memory, open_files, raise_open_files, send_signal, use_small_pages,
+    ResourceLimit, Waker, die_with_parent, hash_seed, locked_memory, open_files, raise_open_files,
+    send_signal, use_small_pages,
 };
 pub use os::topology::CpuTopology;
 pub use peer::{driver as peers, links};
@@ -60,6 +61,6 @@ pub use probe::{EPOLL_COST, ProbeError, probe};
 pub use start::serve;
 #[doc(hidden)]
 pub use {
-    lifecycle::restart_with, os::sys::is_open_elsewhere, preload::PreparedData, start::prepare_process, start::serve_and_notify,
-    start::serve_full, start::serve_prepared,
+    lifecycle::restart_with, os::sys::is_open_elsewhere, preload::PreparedData,
+    start::prepare_process, start::serve_and_notify, start::serve_full, start::serve_prepared,
 };

@@ -1,4 +1,5 @@
-//! The client listeners: the client port (plaintext, TLS or both) and the TLS-only port. Every shard accepts on them.
+//! The client listeners: the client port (plaintext, TLS or both) and the TLS-only port. Every
+//! shard accepts on them.
 
 use crate::config::Config;
 use crate::control::{CoreHandle, CoreMessage};
@@ -18,8 +19,9 @@ impl ClientListeners {
         };
         let usual = config.client.uses_port().then(|| config.client_address());
         let addresses = [(usual, port), (config.tls_address(), PortTransport::Tls)];
-        let bound =
-            addresses.into_iter().filter_map(|(address, port)| Some(TcpListenSocket::bind(address?).map(|listener| (listener, port))));
+        let bound = addresses.into_iter().filter_map(|(address, port)| {
+            Some(TcpListenSocket::bind(address?).map(|listener| (listener, port)))
+        });
         Ok(ClientListeners(bound.collect::<Result<_, _>>()?))
     }
 
@@ -27,7 +29,9 @@ impl ClientListeners {
     pub(crate) fn open(&self, backlog: u32, cores: &[CoreHandle]) -> Result<(), ListenError> {
         for (listener, port) in &self.0 {
             listener.listen(backlog)?;
-            cores.iter().for_each(|core| core.post(CoreMessage::Serve(listener.fd(), *port)));
+            cores
+                .iter()
+                .for_each(|core| core.post(CoreMessage::Serve(listener.fd(), *port)));
         }
         Ok(())
     }
@@ -46,7 +50,12 @@ impl fmt::Display for ClientListeners {
                 PortTransport::Either => " (with and without TLS)",
                 PortTransport::Tls => " (TLS)",
             };
-            write!(f, "{}{}{by}", if place > 0 { " and " } else { "" }, listener.address())?;
+            write!(
+                f,
+                "{}{}{by}",
+                if place > 0 { " and " } else { "" },
+                listener.address()
+            )?;
         }
         Ok(())
     }

@@ -19,48 +19,114 @@ use tracing_subscriber::fmt::format::{DefaultFields, Writer};
 use tracing_subscriber::reload::Handle;
 
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
-/// The modules that a filter can name, one per line. A line is never removed: when a module moves, [`MOVED`] maps its old name.
+/// The modules that a filter can name, one per line. A line is never removed: when a module moves,
+/// [`MOVED`] maps its old name.
 const MODULES: &str = include_str!("log_modules.txt");
-/// Precedes the user's directives. Hides glommio's warnings about its own buffers, which the server does not use.
+/// Precedes the user's directives. Hides glommio's warnings about its own buffers, which the server
+/// does not use.
 const LEADING_DIRECTIVES: &str = "glommio=error";
-/// Follows the user's directives, so that [`announce`] and [`announce_fatal`] are never filtered out.
+/// Follows the user's directives, so that [`announce`] and [`announce_fatal`] are never filtered
+/// out.
 const TRAILING_DIRECTIVES: &str = concat!(module_path!(), "=info");
 
 /// Former log targets, and the current ones.
 const MOVED: &[(&str, &[&str])] = &[
-    ("falconer_runtime::admin_thread", &["falconer_runtime::admin_server::handler"]),
-    ("falconer_runtime::http", &["falconer_runtime::admin_server::http"]),
-    ("falconer_runtime::learners", &["falconer_runtime::zk_learners"]),
-    ("falconer_runtime::links", &["falconer_runtime::peer::links"]),
-    ("falconer_runtime::peers", &["falconer_runtime::peer::driver"]),
-    ("falconer_runtime::pipeline", &["falconer_runtime::event_loop::pipeline"]),
-    ("falconer_runtime::settings", &["falconer_runtime::core_config"]),
-    ("falconer_runtime::shard", &["falconer_runtime::event_loop::shard"]),
+    (
+        "falconer_runtime::admin_thread",
+        &["falconer_runtime::admin_server::handler"],
+    ),
+    (
+        "falconer_runtime::http",
+        &["falconer_runtime::admin_server::http"],
+    ),
+    (
+        "falconer_runtime::learners",
+        &["falconer_runtime::zk_learners"],
+    ),
+    (
+        "falconer_runtime::links",
+        &["falconer_runtime::peer::links"],
+    ),
+    (
+        "falconer_runtime::peers",
+        &["falconer_runtime::peer::driver"],
+    ),
+    (
+        "falconer_runtime::pipeline",
+        &["falconer_runtime::event_loop::pipeline"],
+    ),
+    (
+        "falconer_runtime::settings",
+        &["falconer_runtime::core_config"],
+    ),
+    (
+        "falconer_runtime::shard",
+        &["falconer_runtime::event_loop::shard"],
+    ),
 ];
 
-/// The `falconer::` module paths that filters accept, and the log targets that they stand for. The first match applies.
+/// The `falconer::` module paths that filters accept, and the log targets that they stand for. The
+/// first match applies.
 const TARGETS: &[(&str, &[&str])] = &[
     ("falconer::pipeline::node", &["falconer_core::sequencer"]),
-    ("falconer::pipeline::replica::notices", &["falconer_core::shard::client_limit"]),
-    ("falconer::pipeline::replica::session", &["falconer_core::shard::connect"]),
+    (
+        "falconer::pipeline::replica::notices",
+        &["falconer_core::shard::client_limit"],
+    ),
+    (
+        "falconer::pipeline::replica::session",
+        &["falconer_core::shard::connect"],
+    ),
     ("falconer::pipeline::replica", &["falconer_core::shard"]),
     ("falconer::pipeline::prepare", &["falconer_core::prepare"]),
-    ("falconer::pipeline::quota", &["falconer_core::prepare::quota"]),
-    ("falconer::pipeline::learners", &["falconer_core::zk_learners"]),
-    ("falconer::pipeline", &["falconer_core::sequencer", "falconer_core::shard", "falconer_core::prepare", "falconer_core::zk_learners"]),
-    ("falconer::server::pipeline", &["falconer_core::pipeline::iteration"]),
+    (
+        "falconer::pipeline::quota",
+        &["falconer_core::prepare::quota"],
+    ),
+    (
+        "falconer::pipeline::learners",
+        &["falconer_core::zk_learners"],
+    ),
+    (
+        "falconer::pipeline",
+        &[
+            "falconer_core::sequencer",
+            "falconer_core::shard",
+            "falconer_core::prepare",
+            "falconer_core::zk_learners",
+        ],
+    ),
+    (
+        "falconer::server::pipeline",
+        &["falconer_core::pipeline::iteration"],
+    ),
     ("falconer::server", &["falconer_core::pipeline"]),
-    ("falconer::runtime::core_thread", &["falconer_runtime::settings"]),
-    ("falconer::runtime::pipeline::standing", &["falconer_runtime::pipeline::role"]),
-    ("falconer::runtime::readiness", &["falconer_runtime::os::readiness"]),
+    (
+        "falconer::runtime::core_thread",
+        &["falconer_runtime::settings"],
+    ),
+    (
+        "falconer::runtime::pipeline::standing",
+        &["falconer_runtime::pipeline::role"],
+    ),
+    (
+        "falconer::runtime::readiness",
+        &["falconer_runtime::os::readiness"],
+    ),
     ("falconer::runtime", &["falconer_runtime"]),
     ("falconer::logging", &["falconer_runtime::logging"]),
     ("falconer::cli", &["falconer_cli"]),
     ("falconer::tree", &["falconer_core::tree"]),
     ("falconer::zab::feeding", &["falconer_core::zab::learners"]),
-    ("falconer::zab::leader::room", &["falconer_core::zab::leader::transfer"]),
+    (
+        "falconer::zab::leader::room",
+        &["falconer_core::zab::leader::transfer"],
+    ),
     ("falconer::zab::mending", &["falconer_core::zab::repair"]),
-    ("falconer::zab::witness", &["falconer_core::zab::watermarks"]),
+    (
+        "falconer::zab::witness",
+        &["falconer_core::zab::watermarks"],
+    ),
     ("falconer::zab", &["falconer_core::zab"]),
 ];
 
@@ -74,7 +140,8 @@ struct Logger {
 
 static LOG: OnceLock<Logger> = OnceLock::new();
 
-/// Escapes the message and the fields of an event in the text format, so that a client's text cannot forge a line.
+/// Escapes the message and the fields of an event in the text format, so that a client's text
+/// cannot forge a line.
 struct EscapedFields;
 
 impl<'w> FormatFields<'w> for EscapedFields {
@@ -85,18 +152,29 @@ impl<'w> FormatFields<'w> for EscapedFields {
     }
 }
 
-/// Installs the logger. `FALCONER_LOG` overrides the configured level and may name modules: `info,falconer::zab=debug`.
+/// Installs the logger. `FALCONER_LOG` overrides the configured level and may name modules:
+/// `info,falconer::zab=debug`.
 pub fn start(config: &Config) -> Result<(), String> {
-    let levels = std::env::var("FALCONER_LOG").ok().filter(|levels| !levels.trim().is_empty());
+    let levels = std::env::var("FALCONER_LOG")
+        .ok()
+        .filter(|levels| !levels.trim().is_empty());
     let filter = match levels {
         Some(levels) => filter(&levels).map_err(|error| format!("FALCONER_LOG: {error}"))?,
         None => filter(&config.log.level)?,
     };
-    let output = LogOutput { is_json: config.log.format == LogFormat::Json };
-    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(move || output).log_internal_errors(false);
+    let output = LogOutput {
+        is_json: config.log.format == LogFormat::Json,
+    };
+    let log = tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_writer(move || output)
+        .log_internal_errors(false);
     match config.log.format {
         LogFormat::Text => {
-            let log = log.fmt_fields(EscapedFields).with_ansi(std::io::stderr().is_terminal()).with_filter_reloading();
+            let log = log
+                .fmt_fields(EscapedFields)
+                .with_ansi(std::io::stderr().is_terminal())
+                .with_filter_reloading();
             register_logger(LogFormat::Text, log.reload_handle());
             log.init();
         }
@@ -124,8 +202,8 @@ pub fn change(levels: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Writes one message to standard error, escaped and without interleaving with other threads. Ignores write errors, on which `eprintln!`
-/// would panic.
+/// Writes one message to standard error, escaped and without interleaving with other threads.
+/// Ignores write errors, on which `eprintln!` would panic.
 pub fn print_line(what: Arguments<'_>) {
     let line = format!("falconer: {}\n", escape_message(what));
     let _ = match LOG.get() {
@@ -143,7 +221,8 @@ macro_rules! stderr_line {
 #[doc(hidden)]
 pub use stderr_line;
 
-/// Prints a message regardless of the log filter: as a plain line, or as an info event if the log format is JSON.
+/// Prints a message regardless of the log filter: as a plain line, or as an info event if the log
+/// format is JSON.
 pub fn announce(what: impl Display) {
     match is_json() {
         true => tracing::info!("{what}"),
@@ -164,13 +243,26 @@ fn is_json() -> bool {
 }
 
 fn filter(levels: &str) -> Result<EnvFilter, String> {
-    let directives: Vec<&str> = levels.split(',').map(str::trim).filter(|directive| !directive.is_empty()).collect();
+    let directives: Vec<&str> = levels
+        .split(',')
+        .map(str::trim)
+        .filter(|directive| !directive.is_empty())
+        .collect();
     if directives.is_empty() {
-        return Err(format!("no log level given: expected {}, or {EXAMPLE}", LEVELS.join(", ")));
+        return Err(format!(
+            "no log level given: expected {}, or {EXAMPLE}",
+            LEVELS.join(", ")
+        ));
     }
-    directives.iter().try_for_each(|directive| check(directive))?;
+    directives
+        .iter()
+        .try_for_each(|directive| check(directive))?;
     let directives: Vec<String> = directives.into_iter().flat_map(translate).collect();
-    EnvFilter::try_new(format!("{LEADING_DIRECTIVES},{},{TRAILING_DIRECTIVES}", directives.join(","))).map_err(|error| error.to_string())
+    EnvFilter::try_new(format!(
+        "{LEADING_DIRECTIVES},{},{TRAILING_DIRECTIVES}",
+        directives.join(",")
+    ))
+    .map_err(|error| error.to_string())
 }
 
 const EXAMPLE: &str = "MODULE=LEVEL such as falconer::zab=debug";
@@ -182,10 +274,20 @@ fn check(directive: &str) -> Result<(), String> {
         None if directive.starts_with("falconer") => (Some(directive), None),
         None => (None, Some(directive)),
     };
-    if let Some(level) = level.filter(|level| !LEVELS.contains(&level.to_ascii_lowercase().as_str())) {
-        return Err(format!("unknown log level {level:?}: expected {}, or {EXAMPLE}", LEVELS.join(", ")));
+    if let Some(level) =
+        level.filter(|level| !LEVELS.contains(&level.to_ascii_lowercase().as_str()))
+    {
+        return Err(format!(
+            "unknown log level {level:?}: expected {}, or {EXAMPLE}",
+            LEVELS.join(", ")
+        ));
     }
-    match module.filter(|module| *module != "falconer" && !translate(module).iter().any(|target| is_known_module(target))) {
+    match module.filter(|module| {
+        *module != "falconer"
+            && !translate(module)
+                .iter()
+                .any(|target| is_known_module(target))
+    }) {
         Some(module) => Err(format!(
             "unknown log module {module:?}: expected {EXAMPLE}, with a prefix of one of {}",
             MODULES.trim().replace('\n', ", ")
@@ -196,19 +298,34 @@ fn check(directive: &str) -> Result<(), String> {
 
 /// Returns true if the module or one of its submodules emits log events.
 fn is_known_module(module: &str) -> bool {
-    let contains = |outer: &str, inner: &str| inner.strip_prefix(outer).is_some_and(|rest| rest.is_empty() || rest.starts_with("::"));
+    let contains = |outer: &str, inner: &str| {
+        inner
+            .strip_prefix(outer)
+            .is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))
+    };
     MODULES.lines().any(|known| contains(module, known))
 }
 
-/// Rewrites a directive for a `falconer::` path or a moved module into directives for the targets that its events have.
+/// Rewrites a directive for a `falconer::` path or a moved module into directives for the targets
+/// that its events have.
 fn translate(directive: &str) -> Vec<String> {
-    rename(directive, TARGETS).iter().flat_map(|directive| rename(directive, MOVED)).collect()
+    rename(directive, TARGETS)
+        .iter()
+        .flat_map(|directive| rename(directive, MOVED))
+        .collect()
 }
 
 fn rename(directive: &str, names: &[(&str, &[&str])]) -> Vec<String> {
     let translated = names.iter().find_map(|(path, targets)| {
-        let rest = directive.strip_prefix(path).filter(|rest| rest.is_empty() || rest.starts_with([':', '=']))?;
-        Some(targets.iter().map(|target| format!("{target}{rest}")).collect())
+        let rest = directive
+            .strip_prefix(path)
+            .filter(|rest| rest.is_empty() || rest.starts_with([':', '=']))?;
+        Some(
+            targets
+                .iter()
+                .map(|target| format!("{target}{rest}"))
+                .collect(),
+        )
     });
     translated.unwrap_or_else(|| vec![directive.to_owned()])
 }
@@ -232,18 +349,34 @@ mod tests {
 
     #[test]
     fn a_falconer_path_selects_the_events_of_its_crate() {
-        let subscriber =
-            tracing_subscriber::fmt().with_env_filter(filter("warn,falconer::zab=debug,falconer::runtime::peers=debug").unwrap()).finish();
+        let subscriber = tracing_subscriber::fmt()
+            .with_env_filter(
+                filter("warn,falconer::zab=debug,falconer::runtime::peers=debug").unwrap(),
+            )
+            .finish();
         tracing::subscriber::with_default(subscriber, || {
-            assert!(tracing::enabled!(target: "falconer_core::zab::election", tracing::Level::DEBUG));
-            assert!(tracing::enabled!(target: "falconer_runtime::peer::driver", tracing::Level::DEBUG));
-            assert!(!tracing::enabled!(target: "falconer_core::tree::apply", tracing::Level::DEBUG));
+            assert!(
+                tracing::enabled!(target: "falconer_core::zab::election", tracing::Level::DEBUG)
+            );
+            assert!(
+                tracing::enabled!(target: "falconer_runtime::peer::driver", tracing::Level::DEBUG)
+            );
+            assert!(
+                !tracing::enabled!(target: "falconer_core::tree::apply", tracing::Level::DEBUG)
+            );
         });
     }
 
     #[test]
     fn an_invalid_log_filter_is_an_error() {
-        for fine in ["info", "DEBUG", "warn,falconer::zab=debug", "off, falconer=trace", "falconer::runtime::http", "falconer::runtime"] {
+        for fine in [
+            "info",
+            "DEBUG",
+            "warn,falconer::zab=debug",
+            "off, falconer=trace",
+            "falconer::runtime::http",
+            "falconer::runtime",
+        ] {
             assert!(filter(fine).is_ok(), "{fine}");
         }
         for (wrong, why) in [
@@ -258,7 +391,10 @@ mod tests {
             ("info falconer=debug", "unknown log module"),
         ] {
             let error = filter(wrong).unwrap_err();
-            assert!(error.contains(why) && error.contains("falconer::zab"), "{wrong}: {error}");
+            assert!(
+                error.contains(why) && error.contains("falconer::zab"),
+                "{wrong}: {error}"
+            );
         }
     }
 }

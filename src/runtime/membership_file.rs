@@ -1,8 +1,10 @@
-//! Keeps the membership on disk outside the data directory, so that it survives the loss of that directory.
+//! Keeps the membership on disk outside the data directory, so that it survives the loss of that
+//! directory.
 //!
-//! With reconfiguration enabled, the file that `dynamicConfigFile` names is rewritten after every change. A configuration without
-//! one is left alone: while the ensemble has voters that it does not list, `<configuration file>.members` holds the membership,
-//! and a server with an empty data directory starts from that.
+//! With reconfiguration enabled, the file that `dynamicConfigFile` names is rewritten after every
+//! change. A configuration without one is left alone: while the ensemble has voters that it does
+//! not list, `<configuration file>.members` holds the membership, and a server with an empty data
+//! directory starts from that.
 
 use crate::config::{Config, EnsembleConfig, MembershipPath};
 use falconer_wire::members::Members;
@@ -32,19 +34,29 @@ impl MembershipFile {
     /// Returns `None` if the membership cannot change.
     pub(crate) fn of(config: &Config) -> Option<MembershipFile> {
         let configured = config.ensemble.clone()?;
-        Some(MembershipFile { location: configured.membership_path()?.clone(), configured })
+        Some(MembershipFile {
+            location: configured.membership_path()?.clone(),
+            configured,
+        })
     }
 
-    /// Returns the ensemble that an empty server starts from, if its configuration is known to be stale.
+    /// Returns the ensemble that an empty server starts from, if its configuration is known to be
+    /// stale.
     pub(crate) fn load(&self) -> Result<Option<EnsembleConfig>, MembershipFileError> {
-        let MembershipPath::Sidecar(path) = &self.location else { return Ok(None) };
-        let error = |cause: String| MembershipFileError { path: path.clone(), cause };
+        let MembershipPath::Sidecar(path) = &self.location else {
+            return Ok(None);
+        };
+        let error = |cause: String| MembershipFileError {
+            path: path.clone(),
+            cause,
+        };
         let text = match fs::read_to_string(path) {
             Err(cause) if cause.kind() == io::ErrorKind::NotFound => return Ok(None),
             read => read.map_err(|cause| error(cause.to_string()))?,
         };
         let lines: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
-        let members = Members::parse(&lines.join("\n")).map_err(|cause| error(cause.to_string()))?;
+        let members =
+            Members::parse(&lines.join("\n")).map_err(|cause| error(cause.to_string()))?;
         if !self.has_unlisted_voters(&members) {
             return Ok(None);
         }
@@ -54,7 +66,10 @@ impl MembershipFile {
             "the data directory is empty and the configuration lacks servers of the ensemble: joining the saved membership. \
              To start a new ensemble instead, delete this file or pass --new"
         );
-        self.configured.with_members(&members).map(Some).map_err(error)
+        self.configured
+            .with_members(&members)
+            .map(Some)
+            .map_err(error)
     }
 
     /// Starts the thread that saves each membership sent to it. It ends when the sender is dropped.
@@ -74,23 +89,42 @@ impl MembershipFile {
     fn save(&self, members: &Members) -> io::Result<()> {
         let (path, header) = match &self.location {
             MembershipPath::Dynamic(path) => (fs::canonicalize(path)?, ""),
-            MembershipPath::Sidecar(path) if self.has_unlisted_voters(members) => (std::path::absolute(path)?, HEADER),
+            MembershipPath::Sidecar(path) if self.has_unlisted_voters(members) => {
+                (std::path::absolute(path)?, HEADER)
+            }
             MembershipPath::Sidecar(path) if path.exists() => return fs::remove_file(path),
             MembershipPath::Sidecar(_) => return Ok(()),
         };
-        let local = self.configured.with_members(members).map_err(io::Error::other)?.members().to_string();
+        let local = self
+            .configured
+            .with_members(members)
+            .map_err(io::Error::other)?
+            .members()
+            .to_string();
         // ZooKeeper rejects a dynamic file that has a version.
         let lines = local.lines().filter(|line| !line.starts_with("version="));
-        replace(&path, &lines.fold(header.to_owned(), |text, line| text + line + "\n"))
+        replace(
+            &path,
+            &lines.fold(header.to_owned(), |text, line| text + line + "\n"),
+        )
     }
 
     fn has_unlisted_voters(&self, members: &Members) -> bool {
-        let is_listed = |id| self.configured.servers.iter().any(|server| server.id == id && !server.observer);
-        members.servers().iter().any(|server| !server.observer && !is_listed(server.id))
+        let is_listed = |id| {
+            self.configured
+                .servers
+                .iter()
+                .any(|server| server.id == id && !server.observer)
+        };
+        members
+            .servers()
+            .iter()
+            .any(|server| !server.observer && !is_listed(server.id))
     }
 }
 
-/// Replaces the contents of the file at the absolute `path` atomically and durably, keeping its permissions.
+/// Replaces the contents of the file at the absolute `path` atomically and durably, keeping its
+/// permissions.
 fn replace(path: &Path, text: &str) -> io::Result<()> {
     if fs::read_to_string(path).is_ok_and(|current| current == text) {
         return Ok(());
@@ -98,7 +132,11 @@ fn replace(path: &Path, text: &str) -> io::Result<()> {
     let directory = path.parent().ok_or(io::ErrorKind::IsADirectory)?;
     let mut file = tempfile::NamedTempFile::new_in(directory)?;
     file.write_all(text.as_bytes())?;
-    file.as_file().set_permissions(fs::metadata(path).map_or(fs::Permissions::from_mode(0o644), |current| current.permissions()))?;
+    file.as_file().set_permissions(
+        fs::metadata(path).map_or(fs::Permissions::from_mode(0o644), |current| {
+            current.permissions()
+        }),
+    )?;
     file.as_file().sync_all()?;
     file.persist(path)?;
     fs::File::open(directory)?.sync_all()

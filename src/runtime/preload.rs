@@ -1,8 +1,9 @@
 //! Speeds up startup by using several CPUs.
 //!
-//! A loader thread builds the tree from the snapshot that the superblock names, and then applies the batches that recovery scans. The
-//! result is used only if recovery selects that snapshot. Chunks and batches are applied while the next ones are read and verified, and nodes
-//! are linked on all CPUs. A process that has just written the directory passes its tree instead.
+//! A loader thread builds the tree from the snapshot that the superblock names, and then applies
+//! the batches that recovery scans. The result is used only if recovery selects that snapshot.
+//! Chunks and batches are applied while the next ones are read and verified, and nodes are linked
+//! on all CPUs. A process that has just written the directory passes its tree instead.
 
 use crate::lifecycle::StartError;
 use crate::os::files::FileDisk;
@@ -27,7 +28,8 @@ const READ_AHEAD: usize = 32;
 /// Snapshot size from which the load uses huge pages. Partly used ones cost some tens of MiB.
 const HUGE_PAGES_FROM_BYTES: u64 = 256 << 20;
 
-/// A locked data directory that this process has written, with the results of recovering and loading it.
+/// A locked data directory that this process has written, with the results of recovering and
+/// loading it.
 pub struct PreparedData {
     pub disk: FileDisk,
     pub recovered: RecoveredLog,
@@ -43,25 +45,41 @@ pub(crate) enum SnapshotPreload {
 }
 
 impl SnapshotPreload {
-    /// Starts loading on a new thread, which reports its `progress` and applies no batch after `until`. Returns `None` if there is no
-    /// snapshot or no thread.
-    pub(crate) fn begin(disk: Arc<FileDisk>, until: Zxid, progress: Arc<LoadProgress>) -> Option<(SnapshotPreload, LoaderFeed)> {
+    /// Starts loading on a new thread, which reports its `progress` and applies no batch after
+    /// `until`. Returns `None` if there is no snapshot or no thread.
+    pub(crate) fn begin(
+        disk: Arc<FileDisk>,
+        until: Zxid,
+        progress: Arc<LoadProgress>,
+    ) -> Option<(SnapshotPreload, LoaderFeed)> {
         let (pointer, cluster) = named_snapshot(&*disk)?;
         if pointer.bytes >= HUGE_PAGES_FROM_BYTES {
             memory::use_huge_pages();
         }
         progress.set_sizes(pointer.bytes, pointer.bytes);
-        let ((on_verified, verified), (sender, batches), (recycle, spares)) =
-            (mpsc::channel(), mpsc::sync_channel(READ_AHEAD), mpsc::channel());
+        let ((on_verified, verified), (sender, batches), (recycle, spares)) = (
+            mpsc::channel(),
+            mpsc::sync_channel(READ_AHEAD),
+            mpsc::channel(),
+        );
         let scanned = ScannedBatches::new(pointer.position, until);
-        let feed = LoaderFeed { scanned, sender, spares, verified, unreported: Some((progress.clone(), pointer.bytes)) };
+        let feed = LoaderFeed {
+            scanned,
+            sender,
+            spares,
+            verified,
+            unreported: Some((progress.clone(), pointer.bytes)),
+        };
         let load = move || {
             progress.begin(LoadPhase::ReadingSnapshot);
             let loader = read_snapshot(&disk, pointer, cluster, &progress)?;
             progress.begin(LoadPhase::BuildingTree);
             // Recovery may have failed already.
             let _ = on_verified.send(pointer);
-            let (mut replayer, mut done_bytes) = (LogReplayer::new(loader.finish_on(run_on_all_cpus).ok()?), pointer.bytes);
+            let (mut replayer, mut done_bytes) = (
+                LogReplayer::new(loader.finish_on(run_on_all_cpus).ok()?),
+                pointer.bytes,
+            );
             progress.begin(LoadPhase::ReplayingLog);
             // The first buffer starts the scan, unless recovery has ended.
             let _ = recycle.send(AlignedBuf::with_capacity(0));
@@ -74,15 +92,20 @@ impl SnapshotPreload {
             }
             Some((pointer, replayer.finish()))
         };
-        Some((SnapshotPreload::Loading(Builder::new().name("loader".into()).spawn(load).ok()?), feed))
+        Some((
+            SnapshotPreload::Loading(Builder::new().name("loader".into()).spawn(load).ok()?),
+            feed,
+        ))
     }
 
-    /// Waits for the load. Returns the state if it is part of the `recovered` history, and has skipped nothing that `feed` must record.
+    /// Waits for the load. Returns the state if it is part of the `recovered` history, and has
+    /// skipped nothing that `feed` must record.
     pub(crate) fn finish(self, recovered: &RecoveredLog, feed: &FeedHub) -> Option<TreeState> {
         match self {
             SnapshotPreload::Loading(loader) => {
                 let (pointer, state) = loader.join().expect("the loader thread panicked")?;
-                let is_recorded = state.applied() <= feed.unrecorded_after().max(pointer.position.zxid);
+                let is_recorded =
+                    state.applied() <= feed.unrecorded_after().max(pointer.position.zxid);
                 (recovered.confirms(pointer, state.applied()) && is_recorded).then_some(state)
             }
             SnapshotPreload::Loaded(state) => Some(*state),
@@ -104,7 +127,8 @@ impl ConcurrentLoad for LoaderFeed {
     fn on_frame(&mut self, frame: &[u8], log_bytes: u64) {
         if let Some((progress, snapshot_bytes)) = self.unreported.take() {
             progress.set_sizes(snapshot_bytes, snapshot_bytes + log_bytes);
-            // Until the loader takes batches, large ones would pile up beside the snapshot. It fails if the loader has exited.
+            // Until the loader takes batches, large ones would pile up beside the snapshot. It
+            // fails if the loader has exited.
             let _ = self.spares.recv();
         }
         self.scanned.push(frame, || spare(&self.spares));
@@ -120,12 +144,19 @@ impl ConcurrentLoad for LoaderFeed {
 }
 
 fn spare(spares: &mpsc::Receiver<AlignedBuf>) -> AlignedBuf {
-    spares.try_recv().unwrap_or_else(|_| AlignedBuf::with_capacity(0))
+    spares
+        .try_recv()
+        .unwrap_or_else(|_| AlignedBuf::with_capacity(0))
 }
 
-/// Stores the nodes of a snapshot while another thread reads and verifies its file. Returns `None` on any error, because the regular
-/// load path hits the same error and reports it.
-fn read_snapshot(disk: &FileDisk, pointer: SnapshotPointer, cluster: u128, progress: &LoadProgress) -> Option<SnapshotLoader> {
+/// Stores the nodes of a snapshot while another thread reads and verifies its file. Returns `None`
+/// on any error, because the regular load path hits the same error and reports it.
+fn read_snapshot(
+    disk: &FileDisk,
+    pointer: SnapshotPointer,
+    cluster: u128,
+    progress: &LoadProgress,
+) -> Option<SnapshotLoader> {
     let ((sender, chunks), (recycle, spares)) = (mpsc::sync_channel(READ_AHEAD), mpsc::channel());
     let read = move || {
         let hand_on = |chunk: &[u8]| {
@@ -142,7 +173,10 @@ fn read_snapshot(disk: &FileDisk, pointer: SnapshotPointer, cluster: u128, progr
     };
     let mut loader = SnapshotLoader::with_seed(true, server_hash_seed());
     let found = std::thread::scope(|scope| {
-        let reader = Builder::new().name("loader".into()).spawn_scoped(scope, read).ok()?;
+        let reader = Builder::new()
+            .name("loader".into())
+            .spawn_scoped(scope, read)
+            .ok()?;
         for chunk in chunks {
             loader.push(&chunk);
             // The reader exits after the last chunk.
@@ -154,13 +188,18 @@ fn read_snapshot(disk: &FileDisk, pointer: SnapshotPointer, cluster: u128, progr
 }
 
 pub(crate) fn run_on_all_cpus(jobs: Vec<LoadJob<'_>>) {
-    let threads = std::thread::available_parallelism().map_or(1, usize::from).min(jobs.len());
+    let threads = std::thread::available_parallelism()
+        .map_or(1, usize::from)
+        .min(jobs.len());
     let jobs = Mutex::new(jobs);
-    let work = || std::iter::from_fn(|| jobs.lock().expect("lock poisoned").pop()).for_each(|job| job());
+    let work =
+        || std::iter::from_fn(|| jobs.lock().expect("lock poisoned").pop()).for_each(|job| job());
     std::thread::scope(|scope| {
         for _ in 1..threads {
             // The other threads do the work of one that cannot start.
-            let _ = Builder::new().name("loader".into()).spawn_scoped(scope, work);
+            let _ = Builder::new()
+                .name("loader".into())
+                .spawn_scoped(scope, work);
         }
         work();
     });
@@ -183,12 +222,28 @@ pub(crate) fn replay_log(
     let read = move || {
         // Undo the pinning inherited from the parent thread. A failure only slows startup.
         let _ = sys::stay_on(&sys::allowed_cpus());
-        let hand_on = |batch: &Batch| sender.send(batch.copy(spare(&spares))).expect("the receiver drains every batch");
-        recovered.replay_after(disk, after, recovered.committed, hand_on, |bytes, _total| report(bytes))
+        let hand_on = |batch: &Batch| {
+            sender
+                .send(batch.copy(spare(&spares)))
+                .expect("the receiver drains every batch")
+        };
+        recovered.replay_after(
+            disk,
+            after,
+            recovered.committed,
+            hand_on,
+            |bytes, _total| report(bytes),
+        )
     };
     std::thread::scope(|scope| {
-        let reader = Builder::new().name("loader".into()).spawn_scoped(scope, read)?;
-        let (mut replayer, mut batches, unrecorded_after) = (LogReplayer::new(state), batches.iter().peekable(), feed.unrecorded_after());
+        let reader = Builder::new()
+            .name("loader".into())
+            .spawn_scoped(scope, read)?;
+        let (mut replayer, mut batches, unrecorded_after) = (
+            LogReplayer::new(state),
+            batches.iter().peekable(),
+            feed.unrecorded_after(),
+        );
         while let Some(batch) = batches.next_if(|batch| batch.position().zxid <= unrecorded_after) {
             replayer.apply(&batch);
             // The reader exits after the last batch.

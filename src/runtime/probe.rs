@@ -1,4 +1,5 @@
-//! Checks the kernel's io_uring support before anything else is opened. Each failure is one line with a remedy.
+//! Checks the kernel's io_uring support before anything else is opened. Each failure is one line
+//! with a remedy.
 //!
 //! Without io_uring the event loops fall back to epoll, unless the configuration requires io_uring.
 
@@ -18,7 +19,9 @@ pub(crate) const RING_LOCKED_BYTES: u64 = 128 << 10;
 pub enum ProbeError {
     #[error("this kernel has no io_uring (Linux {0}): Linux 6.1 or newer is needed")]
     NoIoUring(String),
-    #[error("io_uring is disabled by the sysctl kernel.io_uring_disabled = {0}: run `sysctl kernel.io_uring_disabled=0`")]
+    #[error(
+        "io_uring is disabled by the sysctl kernel.io_uring_disabled = {0}: run `sysctl kernel.io_uring_disabled=0`"
+    )]
     Disabled(String),
     #[error(
         "io_uring is forbidden for this process: allow the system calls io_uring_setup, io_uring_enter and io_uring_register \
@@ -26,17 +29,25 @@ pub enum ProbeError {
     )]
     Forbidden,
     #[error("Linux {found} is too old: {missing} is missing, Linux 6.1 or newer is needed")]
-    TooOld { found: String, missing: &'static str },
+    TooOld {
+        found: String,
+        missing: &'static str,
+    },
     #[error(
         "the locked memory limit is {have_kib} KiB, but {cores} cores need {need_kib} KiB: raise it with `ulimit -l` or, for a \
          systemd service, LimitMEMLOCK="
     )]
-    LockedMemory { have_kib: u64, need_kib: u64, cores: usize },
+    LockedMemory {
+        have_kib: u64,
+        need_kib: u64,
+        cores: usize,
+    },
     #[error("cannot set up io_uring: {0}")]
     Other(io::Error),
 }
 
-/// The cost of running without io_uring, for use in messages. docs/performance.md has the measurements.
+/// The cost of running without io_uring, for use in messages. docs/performance.md has the
+/// measurements.
 pub const EPOLL_COST: &str = "uses more CPU per write";
 
 /// Chooses the I/O backend for `cores` threads, and prints a notice when falling back to epoll.
@@ -48,7 +59,9 @@ pub(crate) fn choose(wanted: IoRuntime, cores: usize) -> Result<IoBackend, Probe
         Ok(()) => Ok(IoBackend::Uring),
         Err(error) if wanted == IoRuntime::Uring => Err(error),
         Err(error) => {
-            logging::announce(format_args!("running on epoll, which {EPOLL_COST}: {error}"));
+            logging::announce(format_args!(
+                "running on epoll, which {EPOLL_COST}: {error}"
+            ));
             Ok(IoBackend::Epoll)
         }
     }
@@ -58,9 +71,14 @@ pub(crate) fn choose(wanted: IoRuntime, cores: usize) -> Result<IoBackend, Probe
 pub fn probe(cores: usize) -> Result<(), ProbeError> {
     let locked = sys::locked_memory().soft;
     check_locked_memory(locked, sys::may_lock_memory(), cores)?;
-    let uring = Uring::builder().build(8).map_err(|error| diagnose(&error, locked, cores))?;
+    let uring = Uring::builder()
+        .build(8)
+        .map_err(|error| diagnose(&error, locked, cores))?;
     let mut supported = Probe::new();
-    uring.submitter().register_probe(&mut supported).map_err(ProbeError::Other)?;
+    uring
+        .submitter()
+        .register_probe(&mut supported)
+        .map_err(ProbeError::Other)?;
     let needed = [
         (opcode::MsgRingData::CODE, "waking another ring (MSG_RING)"),
         (opcode::RecvMulti::CODE, "receiving (RECV)"),
@@ -68,23 +86,38 @@ pub fn probe(cores: usize) -> Result<(), ProbeError> {
         (opcode::AcceptMulti::CODE, "accepting (ACCEPT)"),
         (opcode::AsyncCancel::CODE, "cancelling (ASYNC_CANCEL)"),
     ];
-    match needed.iter().find(|(code, _)| !supported.is_supported(*code)) {
-        Some((_, missing)) => return Err(ProbeError::TooOld { found: kernel_release(), missing }),
+    match needed
+        .iter()
+        .find(|(code, _)| !supported.is_supported(*code))
+    {
+        Some((_, missing)) => {
+            return Err(ProbeError::TooOld {
+                found: kernel_release(),
+                missing,
+            });
+        }
         None => drop(uring),
     }
     let waker = Waker::new().map_err(ProbeError::Other)?;
     match Uring::new(Arc::new(waker), 8, RECEIVE_BUFFER_BYTES) {
-        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {
-            Err(ProbeError::TooOld { found: kernel_release(), missing: "a ring of provided buffers" })
-        }
-        made => made.map(drop).map_err(|error| diagnose(&error, locked, cores)),
+        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => Err(ProbeError::TooOld {
+            found: kernel_release(),
+            missing: "a ring of provided buffers",
+        }),
+        made => made
+            .map(drop)
+            .map_err(|error| diagnose(&error, locked, cores)),
     }
 }
 
 fn check_locked_memory(soft: u64, exempt: bool, cores: usize) -> Result<(), ProbeError> {
     let need = cores as u64 * RING_LOCKED_BYTES;
     if soft < need && !exempt {
-        return Err(ProbeError::LockedMemory { have_kib: soft >> 10, need_kib: need >> 10, cores });
+        return Err(ProbeError::LockedMemory {
+            have_kib: soft >> 10,
+            need_kib: need >> 10,
+            cores,
+        });
     }
     Ok(())
 }
@@ -93,24 +126,36 @@ fn check_locked_memory(soft: u64, exempt: bool, cores: usize) -> Result<(), Prob
 fn diagnose(error: &io::Error, locked: u64, cores: usize) -> ProbeError {
     match error.raw_os_error() {
         Some(libc::ENOSYS) if !is_filtered() => ProbeError::NoIoUring(kernel_release()),
-        Some(libc::EINVAL) => ProbeError::TooOld { found: kernel_release(), missing: "deferred task running (DEFER_TASKRUN)" },
+        Some(libc::EINVAL) => ProbeError::TooOld {
+            found: kernel_release(),
+            missing: "deferred task running (DEFER_TASKRUN)",
+        },
         Some(libc::EPERM | libc::EACCES | libc::ENOSYS) => match disabled() {
             Some(level) => ProbeError::Disabled(level),
             None => ProbeError::Forbidden,
         },
         Some(libc::ENOMEM) => {
             let need_kib = (cores as u64 * RING_LOCKED_BYTES) >> 10;
-            ProbeError::LockedMemory { have_kib: locked >> 10, need_kib, cores }
+            ProbeError::LockedMemory {
+                have_kib: locked >> 10,
+                need_kib,
+                cores,
+            }
         }
-        code => ProbeError::Other(code.map_or_else(|| io::ErrorKind::Other.into(), io::Error::from_raw_os_error)),
+        code => ProbeError::Other(
+            code.map_or_else(|| io::ErrorKind::Other.into(), io::Error::from_raw_os_error),
+        ),
     }
 }
 
 fn proc_value(path: &str) -> Option<String> {
-    std::fs::read_to_string(path).ok().map(|text| text.trim().to_string())
+    std::fs::read_to_string(path)
+        .ok()
+        .map(|text| text.trim().to_string())
 }
 
-/// Returns true if this process has a seccomp filter. Podman's profile returns ENOSYS for forbidden calls.
+/// Returns true if this process has a seccomp filter. Podman's profile returns ENOSYS for forbidden
+/// calls.
 fn is_filtered() -> bool {
     proc_value("/proc/self/status").is_some_and(|status| status.contains("\nSeccomp:\t2"))
 }
@@ -134,12 +179,22 @@ mod tests {
 
     #[test]
     fn every_probe_error_is_one_line_with_a_remedy() {
-        for (errno, remedy) in [(libc::ENOSYS, "io_uring"), (libc::EINVAL, "6.1"), (libc::ENOMEM, "ulimit -l"), (libc::EPERM, "io_uring")] {
+        for (errno, remedy) in [
+            (libc::ENOSYS, "io_uring"),
+            (libc::EINVAL, "6.1"),
+            (libc::ENOMEM, "ulimit -l"),
+            (libc::EPERM, "io_uring"),
+        ] {
             let text = diagnose(&io::Error::from_raw_os_error(errno), 64 << 10, 3).to_string();
             assert!(text.contains(remedy) && !text.contains('\n'), "{text}");
         }
-        let little = check_locked_memory(64 << 10, false, 2).unwrap_err().to_string();
-        assert!(little.contains("64 KiB") && little.contains("LimitMEMLOCK"), "{little}");
+        let little = check_locked_memory(64 << 10, false, 2)
+            .unwrap_err()
+            .to_string();
+        assert!(
+            little.contains("64 KiB") && little.contains("LimitMEMLOCK"),
+            "{little}"
+        );
         check_locked_memory(8 << 20, false, 17).unwrap();
         check_locked_memory(1 << 20, true, 64).unwrap();
     }

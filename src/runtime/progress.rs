@@ -42,9 +42,19 @@ struct LoadState {
 
 impl LoadProgress {
     pub(crate) fn new(cores: usize) -> LoadProgress {
-        let state =
-            LoadState { phase: LoadPhase::CheckingLog, snapshot_bytes: 0, done_bytes: 0, total_bytes: 0, done_after: Duration::ZERO };
-        LoadProgress { started: Instant::now(), state: Mutex::new(state), loading: AtomicUsize::new(cores), took_ms: AtomicU64::new(0) }
+        let state = LoadState {
+            phase: LoadPhase::CheckingLog,
+            snapshot_bytes: 0,
+            done_bytes: 0,
+            total_bytes: 0,
+            done_after: Duration::ZERO,
+        };
+        LoadProgress {
+            started: Instant::now(),
+            state: Mutex::new(state),
+            loading: AtomicUsize::new(cores),
+            took_ms: AtomicU64::new(0),
+        }
     }
 
     /// Starts a thread that prints the progress until loading ends.
@@ -57,7 +67,10 @@ impl LoadProgress {
                 thread::sleep(REPORT_EVERY);
             }
         };
-        thread::Builder::new().name("progress".into()).spawn(report).map(drop)
+        thread::Builder::new()
+            .name("progress".into())
+            .spawn(report)
+            .map(drop)
     }
 
     fn state(&self) -> MutexGuard<'_, LoadState> {
@@ -83,13 +96,21 @@ impl LoadProgress {
         self.loading.load(Ordering::Relaxed) > 0
     }
 
-    /// Returns the progress and its description at one instant, or `None` once loading has finished.
+    /// Returns the progress and its description at one instant, or `None` once loading has
+    /// finished.
     pub(crate) fn report(&self) -> Option<(Loading, String)> {
         let state = self.is_loading().then(|| *self.state())?;
-        Some((Loading { done_bytes: state.done_bytes, total_bytes: state.total_bytes }, state.describe(self.started.elapsed())))
+        Some((
+            Loading {
+                done_bytes: state.done_bytes,
+                total_bytes: state.total_bytes,
+            },
+            state.describe(self.started.elapsed()),
+        ))
     }
 
-    /// Returns the bytes, the phase and the remaining time as text, or `None` once loading has finished.
+    /// Returns the bytes, the phase and the remaining time as text, or `None` once loading has
+    /// finished.
     pub(crate) fn describe(&self) -> Option<String> {
         self.report().map(|(_, description)| description)
     }
@@ -111,16 +132,35 @@ impl LoadState {
         let (done_mib, total_mib) = (self.done_bytes >> 20, self.total_bytes >> 20);
         match self.remaining(elapsed) {
             _ if self.total_bytes == 0 => format!("loading data: {}", self.phase),
-            Some(left) => format!("loading data: {done_mib} of {total_mib} MiB, {}, about {} s left", self.phase, left.as_secs() + 1),
-            None => format!("loading data: {done_mib} of {total_mib} MiB, {}", self.phase),
+            Some(left) => format!(
+                "loading data: {done_mib} of {total_mib} MiB, {}, about {} s left",
+                self.phase,
+                left.as_secs() + 1
+            ),
+            None => format!(
+                "loading data: {done_mib} of {total_mib} MiB, {}",
+                self.phase
+            ),
         }
     }
 
-    /// Extrapolates the speed so far. Building the tree takes about as long as reading its snapshot.
+    /// Extrapolates the speed so far. Building the tree takes about as long as reading its
+    /// snapshot.
     fn remaining(&self, elapsed: Duration) -> Option<Duration> {
-        let built_bytes = if self.phase == LoadPhase::ReplayingLog { self.snapshot_bytes } else { 0 };
-        let (done, total) = (self.done_bytes + built_bytes, self.total_bytes + self.snapshot_bytes);
-        (self.done_bytes > 0).then(|| self.done_after.mul_f64(total as f64 / done as f64).saturating_sub(elapsed))
+        let built_bytes = if self.phase == LoadPhase::ReplayingLog {
+            self.snapshot_bytes
+        } else {
+            0
+        };
+        let (done, total) = (
+            self.done_bytes + built_bytes,
+            self.total_bytes + self.snapshot_bytes,
+        );
+        (self.done_bytes > 0).then(|| {
+            self.done_after
+                .mul_f64(total as f64 / done as f64)
+                .saturating_sub(elapsed)
+        })
     }
 }
 
@@ -143,12 +183,30 @@ mod tests {
     fn the_remaining_time_falls_through_all_phases() {
         let describe = |phase, done_mib: u64, done_after_s, elapsed_s| {
             let (done_bytes, done_after) = (done_mib << 20, Duration::from_secs(done_after_s));
-            LoadState { phase, snapshot_bytes: 400 << 20, done_bytes, total_bytes: 600 << 20, done_after }
-                .describe(Duration::from_secs(elapsed_s))
+            LoadState {
+                phase,
+                snapshot_bytes: 400 << 20,
+                done_bytes,
+                total_bytes: 600 << 20,
+                done_after,
+            }
+            .describe(Duration::from_secs(elapsed_s))
         };
-        assert_eq!(describe(LoadPhase::ReadingSnapshot, 0, 0, 1), "loading data: 0 of 600 MiB, reading the snapshot");
-        assert_eq!(describe(LoadPhase::ReadingSnapshot, 200, 2, 2), "loading data: 200 of 600 MiB, reading the snapshot, about 9 s left");
-        assert_eq!(describe(LoadPhase::BuildingTree, 400, 4, 7), "loading data: 400 of 600 MiB, building the tree, about 4 s left");
-        assert_eq!(describe(LoadPhase::ReplayingLog, 600, 10, 12), "loading data: 600 of 600 MiB, replaying the log, about 1 s left");
+        assert_eq!(
+            describe(LoadPhase::ReadingSnapshot, 0, 0, 1),
+            "loading data: 0 of 600 MiB, reading the snapshot"
+        );
+        assert_eq!(
+            describe(LoadPhase::ReadingSnapshot, 200, 2, 2),
+            "loading data: 200 of 600 MiB, reading the snapshot, about 9 s left"
+        );
+        assert_eq!(
+            describe(LoadPhase::BuildingTree, 400, 4, 7),
+            "loading data: 400 of 600 MiB, building the tree, about 4 s left"
+        );
+        assert_eq!(
+            describe(LoadPhase::ReplayingLog, 600, 10, 12),
+            "loading data: 600 of 600 MiB, replaying the log, about 1 s left"
+        );
     }
 }

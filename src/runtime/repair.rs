@@ -1,6 +1,8 @@
-//! Restarts a server whose tree or snapshot is corrupt, and keeps a record of it in the data directory.
+//! Restarts a server whose tree or snapshot is corrupt, and keeps a record of it in the data
+//! directory.
 //!
-//! The record outlives the restart. It feeds `status` and the metrics, and keeps a recurring fault from filling the disk with quarantines.
+//! The record outlives the restart. It feeds `status` and the metrics, and keeps a recurring fault
+//! from filling the disk with quarantines.
 
 use crate::admin::integrity::{REPAIR_FILE, RepairRecord};
 use crate::config::Config;
@@ -29,13 +31,23 @@ fn is_recent(record: &RepairRecord, wall_ms: i64) -> bool {
 }
 
 pub(crate) fn integrity_config(config: &Config, wall_ms: i64) -> IntegrityConfig {
-    let was_reloaded = last_repair(&config.data.dir).is_some_and(|last| !last.quarantined && is_recent(&last, wall_ms));
-    IntegrityConfig { scrub_interval_ms: config.data.scrub_interval_ms, was_reloaded }
+    let was_reloaded = last_repair(&config.data.dir)
+        .is_some_and(|last| !last.quarantined && is_recent(&last, wall_ms));
+    IntegrityConfig {
+        scrub_interval_ms: config.data.scrub_interval_ms,
+        was_reloaded,
+    }
 }
 
-/// Returns the repair to make, or `None` if the server must exit. `allowed` is what the ensemble allows, and `earlier` counts the repairs
-/// in a row before this one. The files of a server with corrupt memory are intact, so it can always fall back on them.
-fn choose(corruption: &Corruption, allowed: Repair, earlier: u64, has_room: bool) -> Option<Repair> {
+/// Returns the repair to make, or `None` if the server must exit. `allowed` is what the ensemble
+/// allows, and `earlier` counts the repairs in a row before this one. The files of a server with
+/// corrupt memory are intact, so it can always fall back on them.
+fn choose(
+    corruption: &Corruption,
+    allowed: Repair,
+    earlier: u64,
+    has_room: bool,
+) -> Option<Repair> {
     match corruption {
         Corruption::Memory { .. } if earlier > 0 || !has_room => Some(Repair::Reload),
         Corruption::Minority { .. } if allowed == Repair::Resync && earlier >= IN_A_ROW_MAX => None,
@@ -43,18 +55,33 @@ fn choose(corruption: &Corruption, allowed: Repair, earlier: u64, has_room: bool
     }
 }
 
-/// Whether each directory could hold its files twice more: once for the new copy, and once as a margin.
+/// Whether each directory could hold its files twice more: once for the new copy, and once as a
+/// margin.
 fn has_room_for_quarantine(disk: &FileDisk) -> bool {
     <[&Path; 2]>::from(disk.dirs()).into_iter().all(|dir| {
-        let files = std::fs::read_dir(dir).into_iter().flatten().flatten().filter_map(|entry| entry.metadata().ok());
-        sys::room(dir).is_ok_and(|(free_bytes, _)| free_bytes > 2 * files.map(|file| file.len()).sum::<u64>())
+        let files = std::fs::read_dir(dir)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .filter_map(|entry| entry.metadata().ok());
+        sys::room(dir)
+            .is_ok_and(|(free_bytes, _)| free_bytes > 2 * files.map(|file| file.len()).sum::<u64>())
     })
 }
 
 /// Restarts a server that has left service because of `corruption`.
-pub(crate) fn restart_corrupt_server(disk: &FileDisk, corruption: &Corruption, allowed: Repair, wall_ms: i64) -> ! {
+pub(crate) fn restart_corrupt_server(
+    disk: &FileDisk,
+    corruption: &Corruption,
+    allowed: Repair,
+    wall_ms: i64,
+) -> ! {
     let last = last_repair(disk.dirs().0).unwrap_or_default();
-    let earlier = if is_recent(&last, wall_ms) { last.in_a_row } else { 0 };
+    let earlier = if is_recent(&last, wall_ms) {
+        last.in_a_row
+    } else {
+        0
+    };
     let Some(repair) = choose(corruption, allowed, earlier, has_room_for_quarantine(disk)) else {
         logging::announce_fatal(format_args!(
             "{corruption}, although it was repaired {earlier} times in a row. Exiting. Test or replace the machine, then delete {}",
@@ -63,7 +90,13 @@ pub(crate) fn restart_corrupt_server(disk: &FileDisk, corruption: &Corruption, a
         std::process::exit(EXIT_CORRUPT.into())
     };
     let quarantined = repair == Repair::Resync;
-    let record = RepairRecord { at_ms: wall_ms, cause: corruption.to_string(), quarantined, count: last.count + 1, in_a_row: earlier + 1 };
+    let record = RepairRecord {
+        at_ms: wall_ms,
+        cause: corruption.to_string(),
+        quarantined,
+        count: last.count + 1,
+        in_a_row: earlier + 1,
+    };
     if let Err(error) = write_record(disk, &record) {
         tracing::warn!(path = %disk.path(REPAIR_FILE), %error, "cannot record the repair; status and metrics will not show it");
     }
@@ -75,7 +108,13 @@ pub(crate) fn restart_corrupt_server(disk: &FileDisk, corruption: &Corruption, a
 
 pub(crate) fn restart_in_quarantine(disk: &FileDisk) -> ! {
     disk.condemn().unwrap_or_else(|error| match &error {
-        FilesError::Io { error: cause, .. } if cause.raw_os_error().is_some_and(|code| !Errno(code).is_failure()) => give_up(&error),
+        FilesError::Io { error: cause, .. }
+            if cause
+                .raw_os_error()
+                .is_some_and(|code| !Errno(code).is_failure()) =>
+        {
+            give_up(&error)
+        }
         _ => die(&error),
     });
     restart("the data files will be quarantined and the data fetched from the other servers")
@@ -83,18 +122,32 @@ pub(crate) fn restart_in_quarantine(disk: &FileDisk) -> ! {
 
 fn write_record(disk: &FileDisk, record: &RepairRecord) -> Result<(), Errno> {
     let file = disk.create(REPAIR_FILE)?;
-    disk.write_at(&file, 0, &serde_json::to_vec_pretty(record).expect("the record has only plain fields"))?;
+    disk.write_at(
+        &file,
+        0,
+        &serde_json::to_vec_pretty(record).expect("the record has only plain fields"),
+    )?;
     disk.sync(&file)?;
     disk.sync_names()
 }
 
-/// Handles a failure to load the tree at startup. Release 0.1.0 could write or accept a snapshot of a corrupt tree, with valid checksums.
-/// Such a file is renamed, so that the next start uses an older snapshot or, failing that, the other servers. Returns if neither can help.
-pub(crate) fn restart_without_bad_snapshot(disk: &FileDisk, config: &Config, recovered: &RecoveredLog, error: LoadError) -> StartError {
-    let (LoadError::Records(_), Some(snapshot)) = (&error, recovered.snapshot) else { return error.into() };
+/// Handles a failure to load the tree at startup. Release 0.1.0 could write or accept a snapshot of
+/// a corrupt tree, with valid checksums. Such a file is renamed, so that the next start uses an
+/// older snapshot or, failing that, the other servers. Returns if neither can help.
+pub(crate) fn restart_without_bad_snapshot(
+    disk: &FileDisk,
+    config: &Config,
+    recovered: &RecoveredLog,
+    error: LoadError,
+) -> StartError {
+    let (LoadError::Records(_), Some(snapshot)) = (&error, recovered.snapshot) else {
+        return error.into();
+    };
     let path = disk.dirs().0.join(snapshot.file_name());
     let quarantined = path.with_file_name(format!("corrupt-{}", snapshot.file_name()));
-    let has_peers = config.ensemble.as_ref().is_some_and(|ensemble| ensemble.servers.len() > 1 || recovered.superblock.has_seen_peers());
+    let has_peers = config.ensemble.as_ref().is_some_and(|ensemble| {
+        ensemble.servers.len() > 1 || recovered.superblock.has_seen_peers()
+    });
     if let Err(error) = std::fs::rename(&path, &quarantined) {
         tracing::warn!(path = %path.display(), %error, "cannot rename the corrupt snapshot");
     } else if has_peers || recovery::inspect(disk).is_ok() {
@@ -115,10 +168,38 @@ mod tests {
     #[test]
     fn a_recurring_fault_does_not_fill_the_disk_or_stop_a_server_that_is_needed() {
         use Repair::{Reload, Resync};
-        let (memory, minority) = (Corruption::Memory { zxid: Zxid(1), damage: TreeDamage::Digest }, Corruption::Minority { zxid: Zxid(1) });
-        let cases = [(Resync, 0, true), (Resync, 0, false), (Resync, 2, true), (Resync, 3, true), (Reload, 0, true), (Reload, 9, true)];
-        let chosen = |corruption| cases.map(|(allowed, earlier, has_room)| choose(corruption, allowed, earlier, has_room));
-        assert_eq!(chosen(&memory), [Resync, Reload, Reload, Reload, Reload, Reload].map(Some));
-        assert_eq!(chosen(&minority), [Some(Resync), Some(Resync), Some(Resync), None, Some(Reload), Some(Reload)]);
+        let (memory, minority) = (
+            Corruption::Memory {
+                zxid: Zxid(1),
+                damage: TreeDamage::Digest,
+            },
+            Corruption::Minority { zxid: Zxid(1) },
+        );
+        let cases = [
+            (Resync, 0, true),
+            (Resync, 0, false),
+            (Resync, 2, true),
+            (Resync, 3, true),
+            (Reload, 0, true),
+            (Reload, 9, true),
+        ];
+        let chosen = |corruption| {
+            cases.map(|(allowed, earlier, has_room)| choose(corruption, allowed, earlier, has_room))
+        };
+        assert_eq!(
+            chosen(&memory),
+            [Resync, Reload, Reload, Reload, Reload, Reload].map(Some)
+        );
+        assert_eq!(
+            chosen(&minority),
+            [
+                Some(Resync),
+                Some(Resync),
+                Some(Resync),
+                None,
+                Some(Reload),
+                Some(Reload)
+            ]
+        );
     }
 }

@@ -1,7 +1,9 @@
-//! The resource plan: how a server divides the descriptors, memory and disk space that the system grants it.
+//! The resource plan: how a server divides the descriptors, memory and disk space that the system
+//! grants it.
 //!
-//! The plan is computed once, at startup. It first sets aside what the server needs for its own work, and gives clients the rest, so that
-//! a shortage rejects a client and does not stop the server.
+//! The plan is computed once, at startup. It first sets aside what the server needs for its own
+//! work, and gives clients the rest, so that a shortage rejects a client and does not stop the
+//! server.
 //!
 //! ```text
 //! memory ── own work: threads, queues of writes, allocator and kernel overhead
@@ -16,7 +18,8 @@ use falconer_config::placement::ThreadPlacement;
 use falconer_core::feed::{ChangeFileLimits, FeedConfig};
 use falconer_core::sequencer::SequencerQueueLimits;
 use falconer_wire::limits::{
-    BLOCK_BYTES, FORWARDED_BYTES_MAX, PEER_FRAME_BYTES_MAX, PEER_HANDSHAKES_MAX, PROPOSED_BYTES_MAX, SEGMENT_BYTES,
+    BLOCK_BYTES, FORWARDED_BYTES_MAX, PEER_FRAME_BYTES_MAX, PEER_HANDSHAKES_MAX,
+    PROPOSED_BYTES_MAX, SEGMENT_BYTES,
 };
 use std::fmt;
 
@@ -39,7 +42,8 @@ const SESSION_BYTES: u64 = 256;
 const STACK_BYTES: u64 = 2 * MIB;
 const BASE_THREADS: u64 = 24;
 
-/// Descriptors for standard streams, locks, listeners, the disk reserve and the files of the background threads.
+/// Descriptors for standard streams, locks, listeners, the disk reserve and the files of the
+/// background threads.
 const BASE_DESCRIPTORS: u64 = 48;
 /// Descriptors of a core's event loop, of its glommio executor, and of the link to one peer.
 const CORE_DESCRIPTORS: u64 = 2;
@@ -52,7 +56,8 @@ const CONNECTIONS_MIN: u64 = 8;
 
 /// Locked memory of a glommio executor's three idle rings.
 const EXECUTOR_LOCKED_BYTES: u64 = 512 << 10;
-/// Executors may take this fraction of the descriptors and of the locked memory, which all processes of the user share.
+/// Executors may take this fraction of the descriptors and of the locked memory, which all
+/// processes of the user share.
 const EXECUTOR_DIVISOR: u64 = 4;
 
 /// The disk reserve is this fraction of the file system, up to the size of a log segment.
@@ -76,13 +81,21 @@ impl SystemLimits {
     /// Reads the limits. Descriptors are given by the hard limit, to which a server raises its own.
     pub fn read(config: &Config) -> SystemLimits {
         let locked = sys::locked_memory().soft;
-        let disks = [&config.data.dir, &config.data.log_dir].into_iter().filter_map(|dir| sys::room(dir).ok());
+        let disks = [&config.data.dir, &config.data.log_dir]
+            .into_iter()
+            .filter_map(|dir| sys::room(dir).ok());
         SystemLimits {
             descriptors: sys::open_files().hard,
-            memory_bytes: Some(memory::total_bytes()).filter(|bytes| *bytes > 0).unwrap_or(u64::MAX),
+            memory_bytes: Some(memory::total_bytes())
+                .filter(|bytes| *bytes > 0)
+                .unwrap_or(u64::MAX),
             mappable_bytes: memory::mappable_bytes().unwrap_or(u64::MAX),
             // glommio checks the limit even if the process is exempt from it.
-            locked_bytes: if sys::may_lock_memory() && locked >= EXECUTOR_LOCKED_BYTES { u64::MAX } else { locked },
+            locked_bytes: if sys::may_lock_memory() && locked >= EXECUTOR_LOCKED_BYTES {
+                u64::MAX
+            } else {
+                locked
+            },
             file_bytes: sys::file_size().soft,
             disk_bytes: disks.map(|(_, total_bytes)| total_bytes).min().unwrap_or(0),
         }
@@ -104,7 +117,8 @@ pub enum ResourceError {
     AddressSpace(u64),
 }
 
-/// The limits that a server runs with. They take precedence over the settings that they are derived from.
+/// The limits that a server runs with. They take precedence over the settings that they are derived
+/// from.
 #[derive(Clone, Debug)]
 pub struct ResourcePlan {
     pub system: SystemLimits,
@@ -129,68 +143,131 @@ pub struct ResourcePlan {
     pub(crate) write_queues: SequencerQueueLimits,
     /// Per HTTP listener.
     pub(crate) http_connections: usize,
-    /// Whether glommio hosts the io_uring event loops. Plain threads need less locked memory and fewer descriptors.
+    /// Whether glommio hosts the io_uring event loops. Plain threads need less locked memory and
+    /// fewer descriptors.
     pub(crate) has_executors: bool,
     pub disk_reserve_bytes: u64,
 }
 
 impl ResourcePlan {
     /// Divides the system's limits for a server with this configuration and these threads.
-    pub fn new(system: SystemLimits, config: &Config, placement: &ThreadPlacement) -> Result<ResourcePlan, ResourceError> {
+    pub fn new(
+        system: SystemLimits,
+        config: &Config,
+        placement: &ThreadPlacement,
+    ) -> Result<ResourcePlan, ResourceError> {
         if system.file_bytes < FILE_BYTES_MIN {
             return Err(ResourceError::FileSize(system.file_bytes >> 10));
         }
         let cores = placement.cores().len() as u64;
-        let servers = config.ensemble.as_ref().map_or(1, |ensemble| ensemble.servers.len() as u64);
+        let servers = config
+            .ensemble
+            .as_ref()
+            .map_or(1, |ensemble| ensemble.servers.len() as u64);
 
-        let memory_bytes = system.memory_bytes.min(memory_within(system.mappable_bytes, cores)?);
+        let memory_bytes = system
+            .memory_bytes
+            .min(memory_within(system.mappable_bytes, cores)?);
         let proposed_bytes = (memory_bytes / 32).clamp(MIB, PROPOSED_BYTES_MAX as u64);
         let waiting_bytes = (memory_bytes / 128).clamp(MIB, FORWARDED_BYTES_MAX as u64);
-        let (feed_bytes, feed_default) = (config.feed.buffer_mb << 20, FeedConfig::default().buffer_bytes as u64);
-        let feed_bytes = if feed_bytes > feed_default { feed_bytes } else { feed_bytes.min(memory_bytes / 32) };
-        // Proposals count twice, because they enter the tree even if it has reached its limit in the meantime.
-        let own_bytes =
-            BASE_BYTES + cores * CORE_BYTES + 2 * proposed_bytes + 2 * waiting_bytes + feed_bytes + memory_bytes / OVERHEAD_DIVISOR;
+        let (feed_bytes, feed_default) = (
+            config.feed.buffer_mb << 20,
+            FeedConfig::default().buffer_bytes as u64,
+        );
+        let feed_bytes = if feed_bytes > feed_default {
+            feed_bytes
+        } else {
+            feed_bytes.min(memory_bytes / 32)
+        };
+        // Proposals count twice, because they enter the tree even if it has reached its limit in
+        // the meantime.
+        let own_bytes = BASE_BYTES
+            + cores * CORE_BYTES
+            + 2 * proposed_bytes
+            + 2 * waiting_bytes
+            + feed_bytes
+            + memory_bytes / OVERHEAD_DIVISOR;
         let rest_bytes = memory_bytes.saturating_sub(own_bytes).max(memory_bytes / 4);
         let eighth = rest_bytes / 4 / 8;
         // A snapshot is one file, and can be larger than its tree.
         let tree_share = (rest_bytes / 4 * 3).min(system.file_bytes / 2);
 
-        let has_executors = cores * (EXECUTOR_LOCKED_BYTES + RING_LOCKED_BYTES) <= system.locked_bytes / EXECUTOR_DIVISOR
-            && cores * EXECUTOR_DESCRIPTORS * EXECUTOR_DIVISOR <= system.descriptors / EXECUTOR_DIVISOR;
-        let http_connections = (system.descriptors / 16).clamp(HTTP_CONNECTIONS.0, HTTP_CONNECTIONS.1);
+        let has_executors = cores * (EXECUTOR_LOCKED_BYTES + RING_LOCKED_BYTES)
+            <= system.locked_bytes / EXECUTOR_DIVISOR
+            && cores * EXECUTOR_DESCRIPTORS * EXECUTOR_DIVISOR
+                <= system.descriptors / EXECUTOR_DIVISOR;
+        let http_connections =
+            (system.descriptors / 16).clamp(HTTP_CONNECTIONS.0, HTTP_CONNECTIONS.1);
         // An admin request may open a file as well.
-        let http_descriptors = http_connections * (2 * u64::from(config.admin.enabled) + u64::from(config.metrics.port > 0));
-        let handshakes = if config.ensemble.is_some() { http_connections.min(PEER_HANDSHAKES_MAX as u64) } else { 0 };
-        let core_descriptors = cores * (CORE_DESCRIPTORS + u64::from(has_executors) * EXECUTOR_DESCRIPTORS);
-        let own_descriptors = BASE_DESCRIPTORS + core_descriptors + http_descriptors + (servers - 1) * PEER_DESCRIPTORS + handshakes;
+        let http_descriptors = http_connections
+            * (2 * u64::from(config.admin.enabled) + u64::from(config.metrics.port > 0));
+        let handshakes = if config.ensemble.is_some() {
+            http_connections.min(PEER_HANDSHAKES_MAX as u64)
+        } else {
+            0
+        };
+        let core_descriptors =
+            cores * (CORE_DESCRIPTORS + u64::from(has_executors) * EXECUTOR_DESCRIPTORS);
+        let own_descriptors = BASE_DESCRIPTORS
+            + core_descriptors
+            + http_descriptors
+            + (servers - 1) * PEER_DESCRIPTORS
+            + handshakes;
         if system.descriptors < own_descriptors + CONNECTIONS_MIN {
-            return Err(ResourceError::Descriptors { have: system.descriptors, need: own_descriptors + CONNECTIONS_MIN });
+            return Err(ResourceError::Descriptors {
+                have: system.descriptors,
+                need: own_descriptors + CONNECTIONS_MIN,
+            });
         }
         let connections = match config.client.connections_max {
-            0 => (eighth / if config.client.takes_tls() { TLS_CONNECTION_BYTES } else { CONNECTION_BYTES }).max(CONNECTIONS_MIN),
+            0 => (eighth
+                / if config.client.takes_tls() {
+                    TLS_CONNECTION_BYTES
+                } else {
+                    CONNECTION_BYTES
+                })
+            .max(CONNECTIONS_MIN),
             configured => u64::from(configured),
         };
 
         // A value above the default is deliberate. Any other is an upper bound.
         let (limits, defaults) = (&config.limits, LimitsConfig::default());
-        let within = |share: u64, of: fn(&LimitsConfig) -> u64| if of(limits) > of(&defaults) { of(limits) } else { of(limits).min(share) };
-        let sessions = within((eighth / SESSION_BYTES).max(CONNECTIONS_MIN), |limits| limits.sessions_max);
-        let address_share = if sessions < limits.sessions_max { (sessions / 2 / servers).max(1) } else { u64::MAX };
-        // The server must be able to hold a request or a response of the maximum size while the next one arrives.
+        let within = |share: u64, of: fn(&LimitsConfig) -> u64| {
+            if of(limits) > of(&defaults) {
+                of(limits)
+            } else {
+                of(limits).min(share)
+            }
+        };
+        let sessions = within((eighth / SESSION_BYTES).max(CONNECTIONS_MIN), |limits| {
+            limits.sessions_max
+        });
+        let address_share = if sessions < limits.sessions_max {
+            (sessions / 2 / servers).max(1)
+        } else {
+            u64::MAX
+        };
+        // The server must be able to hold a request or a response of the maximum size while the
+        // next one arrives.
         let frames_bytes = 2 * (config.client.frame_bytes_max as u64 + 1);
         let waiting_bytes = waiting_bytes as usize;
         Ok(ResourcePlan {
             system,
             memory_bytes,
             own_bytes,
-            tree_bytes: if limits.tree_bytes_max == 0 { tree_share } else { limits.tree_bytes_max },
+            tree_bytes: if limits.tree_bytes_max == 0 {
+                tree_share
+            } else {
+                limits.tree_bytes_max
+            },
             own_descriptors,
             connections: connections.min(system.descriptors - own_descriptors),
             sessions,
             sessions_per_address: limits.sessions_per_address_max.min(address_share),
             unparsed_bytes: within(eighth.max(frames_bytes), |limits| limits.unparsed_bytes_max),
-            queued_bytes: within((2 * eighth).max(frames_bytes), |limits| limits.queued_bytes_max),
+            queued_bytes: within((2 * eighth).max(frames_bytes), |limits| {
+                limits.queued_bytes_max
+            }),
             watch_bytes: within(3 * eighth, |limits| limits.watch_bytes_max),
             feed_bytes,
             is_feed_enabled: true,
@@ -202,59 +279,88 @@ impl ResourcePlan {
             },
             http_connections: http_connections as usize,
             has_executors,
-            disk_reserve_bytes: (system.disk_bytes / DISK_RESERVE_DIVISOR).min(SEGMENT_BYTES as u64),
+            disk_reserve_bytes: (system.disk_bytes / DISK_RESERVE_DIVISOR)
+                .min(SEGMENT_BYTES as u64),
         })
     }
 
     /// Applies the settings outside `Config`.
     pub(crate) fn with_extra(self, extra: &ExtraConfig) -> Result<ResourcePlan, ResourceError> {
-        let own_descriptors = self.own_descriptors + self.http_connections as u64 * u64::from(extra.keeper.control_port > 0);
+        let own_descriptors = self.own_descriptors
+            + self.http_connections as u64 * u64::from(extra.keeper.control_port > 0);
         let (have, need) = (self.system.descriptors, own_descriptors + CONNECTIONS_MIN);
         if have < need {
             return Err(ResourceError::Descriptors { have, need });
         }
         let connections = self.connections.min(have - own_descriptors);
-        Ok(ResourcePlan { own_descriptors, connections, is_feed_enabled: extra.is_feed_enabled, ..self })
+        Ok(ResourcePlan {
+            own_descriptors,
+            connections,
+            is_feed_enabled: extra.is_feed_enabled,
+            ..self
+        })
     }
 
     /// Returns the limit on partial requests, queued requests and responses, and watches together.
     pub fn client_bytes(&self) -> u64 {
-        self.unparsed_bytes.saturating_add(self.queued_bytes).saturating_add(self.watch_bytes)
+        self.unparsed_bytes
+            .saturating_add(self.queued_bytes)
+            .saturating_add(self.watch_bytes)
     }
 
-    /// Returns the limit on the old and the new tree together while one replaces the other, which may borrow the clients' share.
+    /// Returns the limit on the old and the new tree together while one replaces the other, which
+    /// may borrow the clients' share.
     pub fn peak_bytes(&self) -> u64 {
-        self.memory_bytes.saturating_sub(self.own_bytes).max(self.tree_bytes)
+        self.memory_bytes
+            .saturating_sub(self.own_bytes)
+            .max(self.tree_bytes)
     }
 
-    /// Returns the memory for the tree and for requests and responses of many megabytes together, which take the place of other queues.
+    /// Returns the memory for the tree and for requests and responses of many megabytes together,
+    /// which take the place of other queues.
     pub(crate) fn tree_and_large_bytes(&self, cores: usize) -> u64 {
-        let fixed_bytes = BASE_BYTES + cores as u64 * CORE_BYTES + self.memory_bytes / OVERHEAD_DIVISOR;
-        self.memory_bytes.saturating_sub(fixed_bytes).max(self.peak_bytes())
+        let fixed_bytes =
+            BASE_BYTES + cores as u64 * CORE_BYTES + self.memory_bytes / OVERHEAD_DIVISOR;
+        self.memory_bytes
+            .saturating_sub(fixed_bytes)
+            .max(self.peak_bytes())
     }
 
-    /// Returns the size to which a tree of `tree_bytes` may grow in a process that has `resident_bytes`. This catches memory that no share
-    /// counts, such as the allocator's fragmentation.
+    /// Returns the size to which a tree of `tree_bytes` may grow in a process that has
+    /// `resident_bytes`. This catches memory that no share counts, such as the allocator's
+    /// fragmentation.
     pub(crate) fn tree_budget(&self, tree_bytes: u64, resident_bytes: u64) -> u64 {
         let usable_bytes = self.memory_bytes - self.memory_bytes / OVERHEAD_DIVISOR;
         usable_bytes.saturating_sub(resident_bytes.saturating_sub(tree_bytes))
     }
 
-    /// Returns whether the limits add up to more memory than there is, because of the settings or the number of threads.
+    /// Returns whether the limits add up to more memory than there is, because of the settings or
+    /// the number of threads.
     pub fn is_overcommitted(&self) -> bool {
-        self.own_bytes.saturating_add(self.tree_bytes).saturating_add(self.client_bytes()) > self.memory_bytes
+        self.own_bytes
+            .saturating_add(self.tree_bytes)
+            .saturating_add(self.client_bytes())
+            > self.memory_bytes
     }
 }
 
-/// By default the change files take at most a sixteenth of the disk. A retention time is deliberate, and lifts that limit, as does a
-/// consumer that needs older changes.
+/// By default the change files take at most a sixteenth of the disk. A retention time is
+/// deliberate, and lifts that limit, as does a consumer that needs older changes.
 fn change_file_limits(config: &Config, disk_bytes: u64) -> ChangeFileLimits {
-    let (bytes_kept, keep_ms) = (ChangeFileLimits::default().bytes_kept.min(disk_bytes / 16), config.feed.retention_s * 1000);
-    ChangeFileLimits { bytes_max: (config.feed.retention_mb << 20).max(if keep_ms > 0 { 0 } else { bytes_kept }), bytes_kept, keep_ms }
+    let (bytes_kept, keep_ms) = (
+        ChangeFileLimits::default().bytes_kept.min(disk_bytes / 16),
+        config.feed.retention_s * 1000,
+    );
+    ChangeFileLimits {
+        bytes_max: (config.feed.retention_mb << 20).max(if keep_ms > 0 { 0 } else { bytes_kept }),
+        bytes_kept,
+        keep_ms,
+    }
 }
 
-/// Returns the memory that can be used within `mappable_bytes` of address space. The tree's heap and the allocator both keep the addresses
-/// of freed memory, so each may come to hold as many as all memory in use.
+/// Returns the memory that can be used within `mappable_bytes` of address space. The tree's heap
+/// and the allocator both keep the addresses of freed memory, so each may come to hold as many as
+/// all memory in use.
 fn memory_within(mappable_bytes: u64, cores: u64) -> Result<u64, ResourceError> {
     let stack_bytes = (BASE_THREADS + 2 * cores) * STACK_BYTES;
     match (stack_bytes + 2 * (BASE_BYTES + cores * CORE_BYTES)).saturating_sub(mappable_bytes) {
@@ -265,8 +371,13 @@ fn memory_within(mappable_bytes: u64, cores: u64) -> Result<u64, ResourceError> 
 
 impl fmt::Display for ResourcePlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [memory, own, tree, clients] =
-            [self.memory_bytes, self.own_bytes, self.tree_bytes, self.client_bytes()].map(|bytes| bytes / MIB);
+        let [memory, own, tree, clients] = [
+            self.memory_bytes,
+            self.own_bytes,
+            self.tree_bytes,
+            self.client_bytes(),
+        ]
+        .map(|bytes| bytes / MIB);
         write!(
             f,
             "{memory} MiB, of which {tree} for the tree, {clients} for client buffers and watches, and {own} for the server's own work"
@@ -288,49 +399,113 @@ mod tests {
         disk_bytes: 1 << 40,
     };
 
-    fn plan(system: SystemLimits, edit: impl FnOnce(&mut Config)) -> Result<ResourcePlan, ResourceError> {
+    fn plan(
+        system: SystemLimits,
+        edit: impl FnOnce(&mut Config),
+    ) -> Result<ResourcePlan, ResourceError> {
         let mut config = Config::default();
         config.threads.shards = Some(2);
         edit(&mut config);
-        ResourcePlan::new(system, &config, &ThreadPlacement::on(&CpuTopology::of_this_machine(), &config.threads, 1))
+        ResourcePlan::new(
+            system,
+            &config,
+            &ThreadPlacement::on(&CpuTopology::of_this_machine(), &config.threads, 1),
+        )
     }
 
     #[test]
     fn a_large_machine_keeps_the_defaults() {
         let (plan, defaults) = (plan(AMPLE, |_| ()).unwrap(), LimitsConfig::default());
-        assert_eq!(plan.client_bytes(), defaults.unparsed_bytes_max + defaults.queued_bytes_max + defaults.watch_bytes_max);
-        assert_eq!((plan.sessions, plan.sessions_per_address), (defaults.sessions_max, defaults.sessions_per_address_max));
+        assert_eq!(
+            plan.client_bytes(),
+            defaults.unparsed_bytes_max + defaults.queued_bytes_max + defaults.watch_bytes_max
+        );
+        assert_eq!(
+            (plan.sessions, plan.sessions_per_address),
+            (defaults.sessions_max, defaults.sessions_per_address_max)
+        );
         assert!(plan.has_executors && plan.connections > 99_000);
     }
 
     #[test]
     fn the_budgets_fit_in_any_memory_size() {
         for memory_bytes in (7..20).map(|bits| MIB << bits) {
-            let plan = plan(SystemLimits { memory_bytes, ..AMPLE }, |_| ()).unwrap();
-            assert!(!plan.is_overcommitted() && plan.tree_bytes > memory_bytes / 3, "{plan}");
+            let plan = plan(
+                SystemLimits {
+                    memory_bytes,
+                    ..AMPLE
+                },
+                |_| (),
+            )
+            .unwrap();
+            assert!(
+                !plan.is_overcommitted() && plan.tree_bytes > memory_bytes / 3,
+                "{plan}"
+            );
             assert!(plan.sessions_per_address <= plan.sessions / 2);
         }
     }
 
     #[test]
     fn explicit_settings_are_kept_but_the_descriptor_limit_always_applies() {
-        let plan = plan(SystemLimits { memory_bytes: 256 * MIB, descriptors: 256, ..AMPLE }, |config| {
-            (config.limits.watch_bytes_max, config.limits.sessions_max, config.client.connections_max) = (3 << 30, 0, 1000);
-        });
+        let plan = plan(
+            SystemLimits {
+                memory_bytes: 256 * MIB,
+                descriptors: 256,
+                ..AMPLE
+            },
+            |config| {
+                (
+                    config.limits.watch_bytes_max,
+                    config.limits.sessions_max,
+                    config.client.connections_max,
+                ) = (3 << 30, 0, 1000);
+            },
+        );
         let plan = plan.unwrap();
-        assert_eq!((plan.watch_bytes, plan.sessions, plan.connections + plan.own_descriptors), (3 << 30, 0, 256));
+        assert_eq!(
+            (
+                plan.watch_bytes,
+                plan.sessions,
+                plan.connections + plan.own_descriptors
+            ),
+            (3 << 30, 0, 256)
+        );
         assert!(plan.is_overcommitted());
     }
 
     #[test]
     fn insufficient_limits_are_rejected_with_a_remedy() {
         let cases = [
-            (SystemLimits { descriptors: 32, ..AMPLE }, "ulimit -Hn"),
-            (SystemLimits { file_bytes: MIB, ..AMPLE }, "ulimit -f"),
-            (SystemLimits { mappable_bytes: 50 * MIB, ..AMPLE }, "ulimit -v"),
+            (
+                SystemLimits {
+                    descriptors: 32,
+                    ..AMPLE
+                },
+                "ulimit -Hn",
+            ),
+            (
+                SystemLimits {
+                    file_bytes: MIB,
+                    ..AMPLE
+                },
+                "ulimit -f",
+            ),
+            (
+                SystemLimits {
+                    mappable_bytes: 50 * MIB,
+                    ..AMPLE
+                },
+                "ulimit -v",
+            ),
         ];
         for (system, remedy) in cases {
-            assert!(plan(system, |_| ()).unwrap_err().to_string().contains(remedy));
+            assert!(
+                plan(system, |_| ())
+                    .unwrap_err()
+                    .to_string()
+                    .contains(remedy)
+            );
         }
     }
 }

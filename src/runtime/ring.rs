@@ -1,13 +1,14 @@
-//! One core's asynchronous I/O interface: sockets, log writes, wake-ups and waiting. Callers submit buffers and receive events; the ring
-//! owns a buffer until its operation completes. There are two equivalent backends:
+//! One core's asynchronous I/O interface: sockets, log writes, wake-ups and waiting. Callers submit
+//! buffers and receive events; the ring owns a buffer until its operation completes. There are two
+//! equivalent backends:
 //!
 //! ```text
 //! uring   one io_uring; the preferred backend
 //! epoll   epoll plus a thread for log writes; used where io_uring is unavailable
 //! ```
 //!
-//! Each operation dispatches on the backend, which is a perfectly predicted branch. The ring does not close sockets or retry failed
-//! operations: it reports the outcome as an [`IoEvent`].
+//! Each operation dispatches on the backend, which is a perfectly predicted branch. The ring does
+//! not close sockets or retry failed operations: it reports the outcome as an [`IoEvent`].
 
 mod epoll;
 mod uring;
@@ -25,8 +26,9 @@ pub use uring::Uring;
 
 /// Maximum number of events handled in one loop iteration.
 pub const EVENTS_MAX: usize = 512;
-/// Number of receive buffers per core. Together they bound the input of one iteration. Input is copied, possibly into fresh pages, before
-/// its cost is known, so the total must be small enough to copy within one iteration.
+/// Number of receive buffers per core. Together they bound the input of one iteration. Input is
+/// copied, possibly into fresh pages, before its cost is known, so the total must be small enough
+/// to copy within one iteration.
 pub const RECEIVE_BUFFERS: u16 = 256;
 pub const RECEIVE_BUFFER_BYTES: u32 = 4 << 10;
 /// Maximum number of log writes in flight.
@@ -41,7 +43,8 @@ pub enum IoBackend {
     Epoll,
 }
 
-/// Identifies a socket by the caller's slot and the slot's generation, so that stale completions are recognised.
+/// Identifies a socket by the caller's slot and the slot's generation, so that stale completions
+/// are recognised.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SocketToken {
     pub slot: u32,
@@ -56,7 +59,10 @@ impl SocketToken {
     }
 
     fn of(data: u64) -> SocketToken {
-        SocketToken { slot: data as u32, generation: (data >> 32) as u32 & 0x0fff_ffff }
+        SocketToken {
+            slot: data as u32,
+            generation: (data >> 32) as u32 & 0x0fff_ffff,
+        }
     }
 }
 
@@ -97,19 +103,38 @@ impl SendBuffer {
 #[derive(Debug)]
 pub enum IoEvent {
     /// A client connected. `more`: accepting is still armed.
-    Accepted { listener: RawFd, socket: OwnedFd, more: bool },
+    Accepted {
+        listener: RawFd,
+        socket: OwnedFd,
+        more: bool,
+    },
     /// Accepting stopped with this errno; it has to be armed again.
     AcceptEnded { listener: RawFd, errno: i32 },
     /// Bytes arrived. `more`: the receive is still armed.
-    Received { token: SocketToken, data: ReceivedBuffer, more: bool },
-    /// The receive ended: 0 for the end of the stream, or an errno (ENOBUFS, ECANCELED, or the connection is broken).
+    Received {
+        token: SocketToken,
+        data: ReceivedBuffer,
+        more: bool,
+    },
+    /// The receive ended: 0 for the end of the stream, or an errno (ENOBUFS, ECANCELED, or the
+    /// connection is broken).
     ReceiveEnded { token: SocketToken, errno: i32 },
     /// A send finished and returns its buffer. Errno 0 means that the kernel accepted all bytes.
-    Sent { token: SocketToken, errno: i32, buffer: Vec<u8> },
+    Sent {
+        token: SocketToken,
+        errno: i32,
+        buffer: Vec<u8>,
+    },
     /// A send on a peer link finished. Errno 0 means that the kernel accepted all bytes.
     LinkSent { token: SocketToken, errno: i32 },
-    /// A receive on a peer link filled `bytes` of `room`. Zero bytes with errno 0 means end of stream.
-    LinkReceived { token: SocketToken, room: ReceiveBuffers, bytes: usize, errno: i32 },
+    /// A receive on a peer link filled `bytes` of `room`. Zero bytes with errno 0 means end of
+    /// stream.
+    LinkReceived {
+        token: SocketToken,
+        room: ReceiveBuffers,
+        bytes: usize,
+        errno: i32,
+    },
     /// Another thread signalled this ring's eventfd.
     Bell,
 }
@@ -122,7 +147,8 @@ pub struct WriteCompletion {
 }
 
 impl WriteCompletion {
-    /// `written` is a byte count or an errno. A write to a file is short if the space runs out partway, so that is reported as ENOSPC.
+    /// `written` is a byte count or an errno. A write to a file is short if the space runs out
+    /// partway, so that is reported as ENOSPC.
     fn new(op: u64, frame: &LogWriteBuffer, written: Result<usize, i32>) -> WriteCompletion {
         let errno = match written {
             Ok(all) if all == frame.byte_count() => 0,
@@ -150,8 +176,14 @@ macro_rules! on {
 }
 
 impl IoRing {
-    /// Creates a ring for the calling thread that is woken by `waker` and has `buffers` receive buffers of `buffer_bytes` each.
-    pub fn new(host: IoBackend, waker: Arc<Waker>, buffers: u16, buffer_bytes: u32) -> io::Result<IoRing> {
+    /// Creates a ring for the calling thread that is woken by `waker` and has `buffers` receive
+    /// buffers of `buffer_bytes` each.
+    pub fn new(
+        host: IoBackend,
+        waker: Arc<Waker>,
+        buffers: u16,
+        buffer_bytes: u32,
+    ) -> io::Result<IoRing> {
         Ok(match host {
             IoBackend::Uring => IoRing::Uring(Uring::new(waker, buffers, buffer_bytes)?),
             IoBackend::Epoll => IoRing::Epoll(Epoll::new(waker, buffers, buffer_bytes)?),
@@ -190,7 +222,8 @@ impl IoRing {
         on!(self, host => host.send(socket, token, buffer));
     }
 
-    /// Makes later sends on this socket cheaper, if the backend can. The socket then stays open until [`IoRing::unregister_socket`].
+    /// Makes later sends on this socket cheaper, if the backend can. The socket then stays open
+    /// until [`IoRing::unregister_socket`].
     pub(crate) fn register_socket(&mut self, socket: RawFd, token: SocketToken) {
         if let IoRing::Uring(ring) = self {
             ring.register_socket(socket, token);
@@ -204,18 +237,21 @@ impl IoRing {
         }
     }
 
-    /// Sends all pieces, in order; one [`IoEvent::LinkSent`] follows. At most [`PIECES_MAX`], and one send in flight per socket.
+    /// Sends all pieces, in order; one [`IoEvent::LinkSent`] follows. At most [`PIECES_MAX`], and
+    /// one send in flight per socket.
     pub fn link_send(&mut self, socket: RawFd, token: SocketToken, pieces: Vec<SendBuffer>) {
         assert!(pieces.len() <= PIECES_MAX, "too many buffers for one send");
         on!(self, host => host.link_send(socket, token, pieces));
     }
 
-    /// Receives the available bytes into `room`; one [`IoEvent::LinkReceived`] follows. At most one receive in flight per socket.
+    /// Receives the available bytes into `room`; one [`IoEvent::LinkReceived`] follows. At most one
+    /// receive in flight per socket.
     pub fn link_receive(&mut self, socket: RawFd, token: SocketToken, room: ReceiveBuffers) {
         on!(self, host => host.link_receive(socket, token, room));
     }
 
-    /// Writes `frame` to the log; `op` comes back in [`IoRing::next_written`]. At most [`WRITES_MAX`] in flight.
+    /// Writes `frame` to the log; `op` comes back in [`IoRing::next_written`]. At most
+    /// [`WRITES_MAX`] in flight.
     pub fn write(&mut self, op: u64, target: WriteTarget, frame: LogWriteBuffer) {
         on!(self, host => host.write(op, target, frame));
     }
@@ -228,7 +264,8 @@ impl IoRing {
         }
     }
 
-    /// Like [`IoRing::write`], but after [`IoRing::set_worker_cpus`] a worker passes the write to the device, which saves this thread's time.
+    /// Like [`IoRing::write`], but after [`IoRing::set_worker_cpus`] a worker passes the write to
+    /// the device, which saves this thread's time.
     pub(crate) fn write_on_worker(&mut self, op: u64, target: WriteTarget, frame: LogWriteBuffer) {
         match self {
             IoRing::Uring(ring) => ring.write_on_worker(op, target, frame),
@@ -278,7 +315,8 @@ impl IoRing {
         on!(self, host => host.has_completions())
     }
 
-    /// Makes the kernel poll the receive queues of this ring's sockets for up to `busy_poll_us` before a wait sleeps.
+    /// Makes the kernel poll the receive queues of this ring's sockets for up to `busy_poll_us`
+    /// before a wait sleeps.
     pub(crate) fn enable_napi(&self, busy_poll_us: u32) -> io::Result<()> {
         match self {
             IoRing::Uring(ring) => ring.enable_napi(busy_poll_us),
@@ -291,7 +329,8 @@ impl IoRing {
         on!(self, host => host.reap(events))
     }
 
-    /// Returns the next completed log write. These are separate from other events because an iteration handles them first.
+    /// Returns the next completed log write. These are separate from other events because an
+    /// iteration handles them first.
     pub fn next_written(&mut self) -> Option<WriteCompletion> {
         on!(self, host => host.next_written())
     }

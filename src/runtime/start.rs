@@ -1,7 +1,8 @@
-//! Starts and stops a server: probes the kernel, locks the directory, recovers, starts one thread per core, and serves clients once this
-//! run's epoch is committed.
+//! Starts and stops a server: probes the kernel, locks the directory, recovers, starts one thread
+//! per core, and serves clients once this run's epoch is committed.
 //!
-//! A startup failure is reported in one line and leaves the data unchanged. If any core fails to start or dies, the process exits.
+//! A startup failure is reported in one line and leaves the data unchanged. If any core fails to
+//! start or dies, the process exits.
 
 mod data_dir;
 mod takeover;
@@ -29,7 +30,10 @@ use crate::os::files::FileDisk;
 use crate::os::memory;
 use crate::os::readiness;
 use crate::os::sys;
-use crate::peer::links::{DurableClusterState, PeerAddress, PeerConnector, PeerConnectorConfig, SharedClusterState, SharedPeerCredentials};
+use crate::peer::links::{
+    DurableClusterState, PeerAddress, PeerConnector, PeerConnectorConfig, SharedClusterState,
+    SharedPeerCredentials,
+};
 use crate::preload::{PreparedData, SnapshotPreload};
 use crate::probe;
 use crate::resources::{ResourcePlan, SystemLimits};
@@ -54,7 +58,8 @@ use std::time::{Duration, Instant};
 
 /// Interval between attempts to resolve this server's own peer address.
 const RESOLVE_EVERY: Duration = Duration::from_millis(500);
-/// Maximum wait at shutdown for client responses and then for the log's durability marker. No acknowledged write depends on the marker.
+/// Maximum wait at shutdown for client responses and then for the log's durability marker. No
+/// acknowledged write depends on the marker.
 const STOP_WAIT: Duration = Duration::from_millis(pipeline::ANSWERS_MS + 700);
 
 /// Size to which the descriptor table is grown at startup. Each entry costs the kernel 8 bytes.
@@ -62,8 +67,13 @@ const DESCRIPTORS_RESERVED: u64 = 1 << 18;
 
 /// Runs a server until SIGTERM or SIGINT, and returns `Ok` after a clean shutdown.
 ///
-/// `reload` rereads the configuration on SIGHUP and reports its own errors. `is_new` is the operator's request to bootstrap a new ensemble.
-pub fn serve(config: Config, is_new: bool, reload: impl Fn() -> Option<Config>) -> Result<(), StartError> {
+/// `reload` rereads the configuration on SIGHUP and reports its own errors. `is_new` is the
+/// operator's request to bootstrap a new ensemble.
+pub fn serve(
+    config: Config,
+    is_new: bool,
+    reload: impl Fn() -> Option<Config>,
+) -> Result<(), StartError> {
     serve_and_notify(config, is_new, &reload, &|| ())
 }
 
@@ -76,10 +86,18 @@ pub fn serve_and_notify(
     on_serving: &dyn Fn(),
 ) -> Result<(), StartError> {
     prepare_process();
-    serve_full(config, ExtraConfig::default(), is_new, None, reload, on_serving)
+    serve_full(
+        config,
+        ExtraConfig::default(),
+        is_new,
+        None,
+        reload,
+        on_serving,
+    )
 }
 
-/// Like [`serve`], but without reading the data directory. Call [`prepare_process`] first. `on_serving` runs once clients are served.
+/// Like [`serve`], but without reading the data directory. Call [`prepare_process`] first.
+/// `on_serving` runs once clients are served.
 #[doc(hidden)]
 pub fn serve_prepared(
     config: Config,
@@ -87,7 +105,14 @@ pub fn serve_prepared(
     reload: &dyn Fn() -> Option<Config>,
     on_serving: &dyn Fn(),
 ) -> Result<(), StartError> {
-    serve_full(config, ExtraConfig::default(), false, Some(data), reload, on_serving)
+    serve_full(
+        config,
+        ExtraConfig::default(),
+        false,
+        Some(data),
+        reload,
+        on_serving,
+    )
 }
 
 /// Makes the settings that are cheap only before the process has threads and a large heap.
@@ -118,20 +143,42 @@ pub fn serve_full(
     }
     let host = probe::choose(config.threads.runtime, placements.cores().len())?;
     let (disk, prepared) = match prepared {
-        Some(PreparedData { disk, recovered, state }) => (Arc::new(disk), Some((recovered, state))),
-        None => (Arc::new(FileDisk::open(&config.data.dir, &config.data.log_dir)?), None),
+        Some(PreparedData {
+            disk,
+            recovered,
+            state,
+        }) => (Arc::new(disk), Some((recovered, state))),
+        None => (
+            Arc::new(FileDisk::open(&config.data.dir, &config.data.log_dir)?),
+            None,
+        ),
     };
     takeover::leave_unsealed(&disk, &config, is_new)?;
     let listeners = ClientListeners::bind(&config)?;
     let learners = zk_learners::ZkLearnerListeners::bind(&config.learners)?;
-    let plan = ResourcePlan::new(SystemLimits::read(&config), &config, &placements)?.with_extra(&extra)?;
-    let mut server = ServerShared::new(placements.shards, placements.dedicated(), learners.is_some(), audit_log(&config)?, plan)?;
-    server.feed = Arc::new(FeedHub::new(core_config::feed_config(&config, &server.plan)));
+    let plan =
+        ResourcePlan::new(SystemLimits::read(&config), &config, &placements)?.with_extra(&extra)?;
+    let mut server = ServerShared::new(
+        placements.shards,
+        placements.dedicated(),
+        learners.is_some(),
+        audit_log(&config)?,
+        plan,
+    )?;
+    server.feed = Arc::new(FeedHub::new(core_config::feed_config(
+        &config,
+        &server.plan,
+    )));
     server.extra = extra;
     let server = Arc::new(server);
     // Recovery can take minutes, during which liveness probes must be answered.
     let certificates = certificates::start(&server, &Arc::new(config.clone()))?;
-    let http = http::start(server.clone(), disk.clone(), certificates.http.clone(), &config)?;
+    let http = http::start(
+        server.clone(),
+        disk.clone(),
+        certificates.http.clone(),
+        &config,
+    )?;
     server.progress.report_regularly()?;
     crate::systemd::start(server.clone())?;
     let mut preload = None;
@@ -140,42 +187,75 @@ pub fn serve_full(
         recovered.next_run(false)
     } else {
         data_dir::recover(&disk, &config, is_new, || {
-            let may_record = core_config::feed_config(&config, &server.plan).always_buffer || server.plan.change_files.keep_ms > 0;
-            let until = newest_change_file(&*disk).unwrap_or(if may_record { Zxid::ZERO } else { Zxid::MAX });
-            let (begun, feed) = SnapshotPreload::begin(disk.clone(), until, server.progress.clone())?;
+            let may_record = core_config::feed_config(&config, &server.plan).always_buffer
+                || server.plan.change_files.keep_ms > 0;
+            let until = newest_change_file(&*disk).unwrap_or(if may_record {
+                Zxid::ZERO
+            } else {
+                Zxid::MAX
+            });
+            let (begun, feed) =
+                SnapshotPreload::begin(disk.clone(), until, server.progress.clone())?;
             preload = Some(begun);
             Some(feed)
         })?
     };
     let recovered = recovered.salted(random()? as u64);
     let membership_file = MembershipFile::of(&config);
-    if let Some(file) = membership_file.as_ref().filter(|_| recovered.is_empty() && !recovered.superblock.founds)
+    if let Some(file) = membership_file
+        .as_ref()
+        .filter(|_| recovered.is_empty() && !recovered.superblock.founds)
         && let Some(saved) = file.load()?
     {
         config.ensemble = Some(saved);
     }
     tracing::info!("{placements}");
     log_plan(&server.plan);
-    server.progress.set_sizes(recovered.snapshot.map_or(0, |snapshot| snapshot.bytes), recovered.bytes_to_load());
-    let data = RecoveredData { disk, recovered, preload, membership_file };
-    let mut running =
-        RunningServer::start(server, config, host, &placements, data, ServerPorts { listeners, learners, http, certificates })?;
+    server.progress.set_sizes(
+        recovered.snapshot.map_or(0, |snapshot| snapshot.bytes),
+        recovered.bytes_to_load(),
+    );
+    let data = RecoveredData {
+        disk,
+        recovered,
+        preload,
+        membership_file,
+    };
+    let mut running = RunningServer::start(
+        server,
+        config,
+        host,
+        &placements,
+        data,
+        ServerPorts {
+            listeners,
+            learners,
+            http,
+            certificates,
+        },
+    )?;
     running.run(reload, on_serving)?;
     running.stop();
     Ok(())
 }
 
-/// Sets the affinity and the memory policy that all other threads inherit, including those that load the tree.
+/// Sets the affinity and the memory policy that all other threads inherit, including those that
+/// load the tree.
 fn place_main_thread(placements: &ThreadPlacement) {
     if placements.background_cpus() != sys::allowed_cpus()
         && let Err(error) = sys::confine_background_threads(placements.background_cpus())
     {
         tracing::warn!(%error, "cannot keep background threads off the cores of the pipeline and the apply stage");
     }
-    let Some(node) = placements.tree_node() else { return };
+    let Some(node) = placements.tree_node() else {
+        return;
+    };
     match sys::prefer_node(node) {
         Ok(true) => {}
-        Ok(false) => tracing::warn!(node, "the process was started with a NUMA memory policy, which decides where the tree is allocated"),
+        Ok(false) => tracing::warn!(
+            node,
+            "the process was started with a NUMA memory policy, which decides where the tree is allocated"
+        ),
         Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
             tracing::warn!(node, %error, "cannot prefer the pipeline's NUMA node for the tree; check that cpuset.mems includes it")
         }
@@ -186,7 +266,11 @@ fn place_main_thread(placements: &ThreadPlacement) {
 }
 
 fn log_plan(plan: &ResourcePlan) {
-    tracing::info!(connections_max = plan.connections, sessions_max = plan.sessions, "memory: {plan}");
+    tracing::info!(
+        connections_max = plan.connections,
+        sessions_max = plan.sessions,
+        "memory: {plan}"
+    );
     if plan.is_overcommitted() {
         tracing::warn!(
             "the memory limits add up to more than is available: lower threads.shards or the settings in [limits], or add memory"
@@ -245,21 +329,47 @@ impl RunningServer {
         data: RecoveredData,
         ports: ServerPorts,
     ) -> Result<RunningServer, StartError> {
-        let RecoveredData { disk, recovered, mut preload, membership_file } = data;
-        let ServerPorts { listeners, mut learners, http, certificates: Certificates { watcher, links: credentials, .. } } = ports;
+        let RecoveredData {
+            disk,
+            recovered,
+            mut preload,
+            membership_file,
+        } = data;
+        let ServerPorts {
+            listeners,
+            mut learners,
+            http,
+            certificates:
+                Certificates {
+                    watcher,
+                    links: credentials,
+                    ..
+                },
+        } = ports;
         let archive = feed_archive::start(server.clone(), disk.clone())?;
         let (sender, milestones) = mpsc::channel();
         let count = server.cores.len();
         let background = BackgroundThreads::start(&disk, &server, placements.apply())?;
         let has_history = recovered.tail.zxid > Zxid::ZERO;
         let promise = recovered.promise();
-        let state = DurableClusterState { cluster: promise.cluster, has_history, version: promise.version };
+        let state = DurableClusterState {
+            cluster: promise.cluster,
+            has_history,
+            version: promise.version,
+        };
         let introduction = Arc::new(SharedClusterState::new(state));
-        let queries = admin_server::handler::start(server.clone(), disk.clone(), introduction.clone(), &config)?;
+        let queries = admin_server::handler::start(
+            server.clone(),
+            disk.clone(),
+            introduction.clone(),
+            &config,
+        )?;
         let (commits, readers) = commit_ring(COMMIT_RING_SLOTS, count);
         let (waiting, first_views): (Vec<_>, Vec<_>) = (0..count).map(|_| mpsc::channel()).unzip();
-        let (submit_ends, submits): (Vec<_>, Vec<_>) = (0..count).map(|_| byte_ring(SUBMIT_RING_BYTES)).unzip();
-        let (responses, response_ends): (Vec<_>, Vec<_>) = (0..count).map(|_| slot_ring(DOWN_RING_SLOTS)).unzip();
+        let (submit_ends, submits): (Vec<_>, Vec<_>) =
+            (0..count).map(|_| byte_ring(SUBMIT_RING_BYTES)).unzip();
+        let (responses, response_ends): (Vec<_>, Vec<_>) =
+            (0..count).map(|_| slot_ring(DOWN_RING_SLOTS)).unzip();
         let milestone = sender.clone();
         let mut ends = Some((
             PipelineChannels {
@@ -290,39 +400,80 @@ impl RunningServer {
                 crate::os::memory::anonymous_bytes,
             )),
         );
-        for (core, (((commits, submits), responses), first_view)) in
-            readers.into_iter().zip(submit_ends).zip(response_ends).zip(first_views).enumerate()
+        for (core, (((commits, submits), responses), first_view)) in readers
+            .into_iter()
+            .zip(submit_ends)
+            .zip(response_ends)
+            .zip(first_views)
+            .enumerate()
         {
-            let (queries, kerberos, long_reads) = (queries.clone(), kerberos.clone(), background::long_reads(server.clone(), core)?);
+            let (queries, kerberos, long_reads) = (
+                queries.clone(),
+                kerberos.clone(),
+                background::long_reads(server.clone(), core)?,
+            );
             let archive = archive.clone();
-            let links = ShardChannels { server: server.clone(), core, commits, responses, submits, queries, long_reads, archive, kerberos };
+            let links = ShardChannels {
+                server: server.clone(),
+                core,
+                commits,
+                responses,
+                submits,
+                queries,
+                long_reads,
+                archive,
+                kerberos,
+            };
             if core == placements.cores().len() {
-                let listeners = learners.take().expect("the extra core exists only for learners");
+                let listeners = learners
+                    .take()
+                    .expect("the extra core exists only for learners");
                 let (config, milestones) = (config.clone(), sender.clone());
-                let args =
-                    zk_learners::ZkLearnerThreadArgs { ends: links, listeners, first_view, boot: recovered.run(), config, milestones };
+                let args = zk_learners::ZkLearnerThreadArgs {
+                    ends: links,
+                    listeners,
+                    first_view,
+                    boot: recovered.run(),
+                    config,
+                    milestones,
+                };
                 cores.push(CoreThread::Plain(zk_learners::spawn(args)?));
                 continue;
             }
             let args = CoreThreadArgs {
                 host,
                 links,
-                ends: if core == server.pipeline { ends.take() } else { None },
+                ends: if core == server.pipeline {
+                    ends.take()
+                } else {
+                    None
+                },
                 first_view,
-                preload: if core == server.pipeline { preload.take() } else { None },
+                preload: if core == server.pipeline {
+                    preload.take()
+                } else {
+                    None
+                },
                 disk: disk.clone(),
                 recovered: recovered.clone(),
                 config: config.clone(),
                 budgets: budgets.clone(),
                 milestones: sender.clone(),
                 has_apply_stage: placements.apply().is_some(),
-                log_worker_cpus: if core == server.pipeline { placements.log_worker_cpus() } else { Vec::new() },
+                log_worker_cpus: if core == server.pipeline {
+                    placements.log_worker_cpus()
+                } else {
+                    Vec::new()
+                },
             };
             cores.push(spawn(args, placements.cores()[core])?);
         }
         server.set_rates(RateLimiter::new(config.limits.rates.clone()));
         let (backlog, alone) = (config.client.backlog, config.ensemble.is_none());
-        let links = config.ensemble.is_some().then(|| (config.clone(), credentials));
+        let links = config
+            .ensemble
+            .is_some()
+            .then(|| (config.clone(), credentials));
         Ok(RunningServer {
             server,
             unwritten: Some((disk, recovered)),
@@ -339,10 +490,18 @@ impl RunningServer {
     }
 
     /// Handles lifecycle events until shutdown is requested.
-    fn run(&mut self, reload: &dyn Fn() -> Option<Config>, on_serving: &dyn Fn()) -> Result<(), StartError> {
+    fn run(
+        &mut self,
+        reload: &dyn Fn() -> Option<Config>,
+        on_serving: &dyn Fn(),
+    ) -> Result<(), StartError> {
         let mut loading = self.server.cores.len();
         loop {
-            let patience = if loading == 0 && self.links.is_some() { RESOLVE_EVERY } else { Duration::MAX };
+            let patience = if loading == 0 && self.links.is_some() {
+                RESOLVE_EVERY
+            } else {
+                Duration::MAX
+            };
             match self.milestones.recv_timeout(patience) {
                 Ok(LifecycleEvent::Loaded) => {
                     loading -= 1;
@@ -353,24 +512,41 @@ impl RunningServer {
                 Ok(LifecycleEvent::Serving) => self.on_serving().map(|()| on_serving())?,
                 Ok(LifecycleEvent::Failed(error)) => return Err(error),
                 Ok(LifecycleEvent::Stopping) => return Ok(()),
-                Ok(LifecycleEvent::Reload) => reload().into_iter().for_each(|config| self.on_reloaded(config)),
+                Ok(LifecycleEvent::Reload) => reload()
+                    .into_iter()
+                    .for_each(|config| self.on_reloaded(config)),
                 Ok(LifecycleEvent::Settled) => unreachable!("shutdown has not been requested"),
                 Err(mpsc::RecvTimeoutError::Timeout) => self.join()?,
-                Err(mpsc::RecvTimeoutError::Disconnected) => unreachable!("this thread's own sender is alive"),
+                Err(mpsc::RecvTimeoutError::Disconnected) => {
+                    unreachable!("this thread's own sender is alive")
+                }
             }
         }
     }
 
-    /// Applies the rate limits of a reloaded configuration and, as Keeper does, the server list of one in its format.
+    /// Applies the rate limits of a reloaded configuration and, as Keeper does, the server list of
+    /// one in its format.
     fn on_reloaded(&mut self, config: Config) {
         let count = config.limits.rates.len();
         self.server.set_rates(RateLimiter::new(config.limits.rates));
         let follows_files = self.server.extra.keeper.files.is_some() && !config.features.reconfig;
-        match config.ensemble.filter(|_| follows_files).map(|ensemble| ensemble.members()) {
-            None => tracing::info!(count, "reloaded the client rate limits; other settings need a restart"),
-            Some(_) if self.standalone => tracing::warn!("this server started standalone; restart it to apply the server list"),
+        match config
+            .ensemble
+            .filter(|_| follows_files)
+            .map(|ensemble| ensemble.members())
+        {
+            None => tracing::info!(
+                count,
+                "reloaded the client rate limits; other settings need a restart"
+            ),
+            Some(_) if self.standalone => tracing::warn!(
+                "this server started standalone; restart it to apply the server list"
+            ),
             Some(list) => {
-                tracing::info!(list = list.in_one_line(), "reloaded the server list and the client rate limits");
+                tracing::info!(
+                    list = list.in_one_line(),
+                    "reloaded the server list and the client rate limits"
+                );
                 self.edited_list = Some(list);
                 self.post_edited_list();
             }
@@ -383,13 +559,15 @@ impl RunningServer {
         }
     }
 
-    /// Starts the pipeline once every core has its view of the tree. In an ensemble that also waits until peers can connect.
+    /// Starts the pipeline once every core has its view of the tree. In an ensemble that also waits
+    /// until peers can connect.
     fn begin(&mut self) -> Result<(), StartError> {
         let (disk, recovered) = self.unwritten.take().expect("the cores load only once");
         memory::stop_using_huge_pages();
         crate::affinity::start()?;
         if self.server.pipeline < self.server.shards {
-            // A small machine has no idle core for that thread, and it would delay a shard's clients.
+            // A small machine has no idle core for that thread, and it would delay a shard's
+            // clients.
             memory::stop_prefaulting();
         }
         data_dir::begin_run(&disk, &recovered)?;
@@ -400,11 +578,15 @@ impl RunningServer {
         self.join()
     }
 
-    /// Listens for peers and clients once this server's own address resolves. The client port opens without waiting for a leader, which may
-    /// take long, so that clients and operators can learn the server's state.
+    /// Listens for peers and clients once this server's own address resolves. The client port opens
+    /// without waiting for a leader, which may take long, so that clients and operators can learn
+    /// the server's state.
     fn join(&mut self) -> Result<(), StartError> {
-        let Some((config, credentials)) = &self.links else { return Ok(()) };
-        let config = match links_config(config, credentials.clone(), self.server.loaded_line.get()) {
+        let Some((config, credentials)) = &self.links else {
+            return Ok(());
+        };
+        let config = match links_config(config, credentials.clone(), self.server.loaded_line.get())
+        {
             Err(error @ StartError::Resolve { .. }) => {
                 if !std::mem::replace(&mut self.resolve_failure_logged, true) {
                     tracing::warn!(%error, "waiting for this server's address to resolve before joining the ensemble");
@@ -415,7 +597,9 @@ impl RunningServer {
         };
         self.links = None;
         let server = self.server.clone();
-        let links = PeerConnector::start(config, self.advertised.clone(), move |link| server.post_pipeline(PipelineMessage::Link(link)))?;
+        let links = PeerConnector::start(config, self.advertised.clone(), move |link| {
+            server.post_pipeline(PipelineMessage::Link(link))
+        })?;
         self.server.post_pipeline(PipelineMessage::Begin);
         self.server.post_pipeline(PipelineMessage::Links(links));
         self.post_edited_list();
@@ -435,18 +619,22 @@ impl RunningServer {
     }
 
     fn accept_clients(&self) -> Result<(), StartError> {
-        self.listeners.open(self.backlog, &self.server.cores[..self.server.shards])?;
+        self.listeners
+            .open(self.backlog, &self.server.cores[..self.server.shards])?;
         Ok(())
     }
 
-    /// Shuts down: stops accepting clients, transfers leadership, sends outstanding responses, closes connections, marks the log as
-    /// complete and joins the threads.
+    /// Shuts down: stops accepting clients, transfers leadership, sends outstanding responses,
+    /// closes connections, marks the log as complete and joins the threads.
     fn stop(self) {
         readiness::notify("STOPPING=1");
         self.listeners.shut();
         self.server.post_pipeline(PipelineMessage::Stop);
         let deadline = Instant::now() + STOP_WAIT;
-        while let Ok(milestone) = self.milestones.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
+        while let Ok(milestone) = self
+            .milestones
+            .recv_timeout(deadline.saturating_duration_since(Instant::now()))
+        {
             if matches!(milestone, LifecycleEvent::Settled) {
                 break;
             }
@@ -459,14 +647,22 @@ impl RunningServer {
 
 /// Records a server start or stop in the audit log, if it is enabled.
 fn audit_event(server: &ServerShared, operation: &str, result: &str) {
-    server.audit.iter().for_each(|audit| audit.note(operation, result, server.now().wall_ms));
+    server
+        .audit
+        .iter()
+        .for_each(|audit| audit.note(operation, result, server.now().wall_ms));
 }
 
 /// Starts the audit log if it is enabled.
 fn audit_log(config: &Config) -> Result<Option<AuditLog>, StartError> {
     let config::AuditLogConfig { enabled, file } = &config.audit;
-    let started = enabled.then(|| AuditLog::start(file.as_deref())).transpose();
-    started.map_err(|error| StartError::Audit { file: file.clone().unwrap_or_default().display().to_string(), error })
+    let started = enabled
+        .then(|| AuditLog::start(file.as_deref()))
+        .transpose();
+    started.map_err(|error| StartError::Audit {
+        file: file.clone().unwrap_or_default().display().to_string(),
+        error,
+    })
 }
 
 /// A peer link is closed after this many election timeouts without input.
@@ -478,13 +674,28 @@ fn links_config(
     credentials: Arc<SharedPeerCredentials>,
     loaded_line: Option<&Member>,
 ) -> Result<PeerConnectorConfig, StartError> {
-    let ensemble = config.ensemble.as_ref().expect("only a server of an ensemble has links");
+    let ensemble = config
+        .ensemble
+        .as_ref()
+        .expect("only a server of an ensemble has links");
     let resolve = |place: (&str, u16)| {
-        let found = place.to_socket_addrs().and_then(|mut found| found.next().ok_or_else(|| io::ErrorKind::NotFound.into()));
-        found.map_err(|error| StartError::Resolve { host: place.0.to_string(), error })
+        let found = place
+            .to_socket_addrs()
+            .and_then(|mut found| found.next().ok_or_else(|| io::ErrorKind::NotFound.into()));
+        found.map_err(|error| StartError::Resolve {
+            host: place.0.to_string(),
+            error,
+        })
     };
-    let mut listen: Vec<_> = ensemble.listen_places().into_iter().map(resolve).collect::<Result<_, _>>()?;
-    let former = loaded_line.into_iter().flat_map(|line| ensemble.former_places(line)).flat_map(resolve);
+    let mut listen: Vec<_> = ensemble
+        .listen_places()
+        .into_iter()
+        .map(resolve)
+        .collect::<Result<_, _>>()?;
+    let former = loaded_line
+        .into_iter()
+        .flat_map(|line| ensemble.former_places(line))
+        .flat_map(resolve);
     // The address may no longer be this host's. The server then still dials its peers.
     listen.extend(former.filter(|address| std::net::TcpListener::bind(address).is_ok()));
     let peers = ensemble.peers().map(PeerAddress::from);
@@ -499,22 +710,31 @@ fn links_config(
     })
 }
 
-/// Starts the thread that turns signals into milestones. A second SIGTERM or SIGINT exits immediately. SIGHUP also wakes the `certificates`
-/// thread to check for changed files.
-fn handle_signals(milestones: mpsc::Sender<LifecycleEvent>, certificates: Option<Thread>) -> io::Result<()> {
+/// Starts the thread that turns signals into milestones. A second SIGTERM or SIGINT exits
+/// immediately. SIGHUP also wakes the `certificates` thread to check for changed files.
+fn handle_signals(
+    milestones: mpsc::Sender<LifecycleEvent>,
+    certificates: Option<Thread>,
+) -> io::Result<()> {
     let mut signals = Signals::new([SIGTERM, SIGINT, SIGHUP])?;
-    std::thread::Builder::new().name("signals".into()).spawn(move || {
-        let mut stopping = false;
-        for signal in signals.forever() {
-            if signal != SIGHUP && std::mem::replace(&mut stopping, true) {
-                std::process::exit(1);
+    std::thread::Builder::new()
+        .name("signals".into())
+        .spawn(move || {
+            let mut stopping = false;
+            for signal in signals.forever() {
+                if signal != SIGHUP && std::mem::replace(&mut stopping, true) {
+                    std::process::exit(1);
+                }
+                if signal == SIGHUP {
+                    certificates.iter().for_each(Thread::unpark);
+                }
+                // The main thread lives as long as the process.
+                let _ = milestones.send(if signal == SIGHUP {
+                    LifecycleEvent::Reload
+                } else {
+                    LifecycleEvent::Stopping
+                });
             }
-            if signal == SIGHUP {
-                certificates.iter().for_each(Thread::unpark);
-            }
-            // The main thread lives as long as the process.
-            let _ = milestones.send(if signal == SIGHUP { LifecycleEvent::Reload } else { LifecycleEvent::Stopping });
-        }
-    })?;
+        })?;
     Ok(())
 }

@@ -1,5 +1,6 @@
-//! Collects the status of all servers of an ensemble. Any one server supplies the membership, and the status of the peers that it is
-//! connected to. For Apache ZooKeeper, the status is limited to what `srvr` reports.
+//! Collects the status of all servers of an ensemble. Any one server supplies the membership, and
+//! the status of the peers that it is connected to. For Apache ZooKeeper, the status is limited to
+//! what `srvr` reports.
 
 use crate::admin::api::ServerResponses;
 use crate::admin::details::{FullStatus, StatusDetails};
@@ -24,7 +25,8 @@ use std::time::{Duration, Instant};
 pub const CLIENT_PORT: u16 = 2181;
 /// The record type and major version with which a TLS server rejects plain text.
 const TLS_ALERT: &str = "\x15\x03";
-/// Round trips after connecting: a TLS handshake, the command, and the server's own query to its peers.
+/// Round trips after connecting: a TLS handshake, the command, and the server's own query to its
+/// peers.
 const ROUND_TRIPS: u32 = 4;
 
 /// Connection options for a survey.
@@ -48,7 +50,11 @@ type Response = (SurveyedServer, StatusDetails);
 type PeerStatuses = BTreeMap<u16, PeerResponse<FullStatus>>;
 
 impl Survey {
-    fn of(EnsembleReport { servers, listed, .. }: EnsembleReport) -> Survey {
+    fn of(
+        EnsembleReport {
+            servers, listed, ..
+        }: EnsembleReport,
+    ) -> Survey {
         Survey { servers, listed }
     }
 }
@@ -61,62 +67,133 @@ pub fn survey(addresses: &[String], survey_options: &SurveyOptions) -> Survey {
 /// Like [`survey`], with each server's details.
 #[doc(hidden)]
 pub fn report(addresses: &[String], options: &SurveyOptions) -> EnsembleReport {
-    complete_with(in_parallel(addresses, |address| ask(0, address.clone(), options)), options, |reporter| ask_peers(reporter, options))
+    complete_with(
+        in_parallel(addresses, |address| ask(0, address.clone(), options)),
+        options,
+        |reporter| ask_peers(reporter, options),
+    )
 }
 
 /// Queries the members that are missing from `servers`.
 pub fn complete(servers: Vec<SurveyedServer>, survey_options: &SurveyOptions) -> Survey {
-    let responses = servers.into_iter().map(|seen| (seen, StatusDetails::default())).collect();
-    Survey::of(complete_with(responses, survey_options, |reporter| ask_peers(reporter, survey_options)))
+    let responses = servers
+        .into_iter()
+        .map(|seen| (seen, StatusDetails::default()))
+        .collect();
+    Survey::of(complete_with(responses, survey_options, |reporter| {
+        ask_peers(reporter, survey_options)
+    }))
 }
 
 fn ask_peers(reporter: &SurveyedServer, options: &SurveyOptions) -> Option<PeerStatuses> {
-    serde_json::from_str(&four_letters(&reporter.address, &PEER_STATUS, Instant::now() + options.patience, options).ok()?).ok()
+    serde_json::from_str(
+        &four_letters(
+            &reporter.address,
+            &PEER_STATUS,
+            Instant::now() + options.patience,
+            options,
+        )
+        .ok()?,
+    )
+    .ok()
 }
 
-/// Adds the members that are missing from `responses`. `ask_peers` returns the status of the peers that one of them is connected to, or
-/// `None` if that server cannot tell. The remaining members are queried at their client ports.
+/// Adds the members that are missing from `responses`. `ask_peers` returns the status of the peers
+/// that one of them is connected to, or `None` if that server cannot tell. The remaining members
+/// are queried at their client ports.
 pub(crate) fn complete_with(
     mut responses: Vec<Response>,
     survey_options: &SurveyOptions,
     ask_peers: impl FnOnce(&SurveyedServer) -> Option<PeerStatuses>,
 ) -> EnsembleReport {
     let servers = || responses.iter().map(|(seen, _)| seen);
-    let members = servers().filter_map(|seen| Some((seen, seen.status.as_ref()?))).filter(|(_, status)| !status.membership.is_empty());
+    let members = servers()
+        .filter_map(|seen| Some((seen, seen.status.as_ref()?)))
+        .filter(|(_, status)| !status.membership.is_empty());
     let Some((reporter, status)) = members.min_by_key(|(_, status)| !status.serving) else {
         return EnsembleReport::new(responses, Vec::new());
     };
-    let (listed, port, via) = (membership::servers(&status.membership), port_of(&reporter.address), reporter.id);
-    // A server that has reported its id is not queried again, even if it was reached at another address.
-    let missing: Vec<&ListedServer> =
-        listed.iter().filter(|server| servers().all(|seen| seen.id != server.id || seen.status.is_none())).collect();
-    let peers = if missing.is_empty() { None } else { ask_peers(reporter) };
-    let reporter_address = listed.iter().find(|server| server.id == via).map(|server| client_address(server, port));
+    let (listed, port, via) = (
+        membership::servers(&status.membership),
+        port_of(&reporter.address),
+        reporter.id,
+    );
+    // A server that has reported its id is not queried again, even if it was reached at another
+    // address.
+    let missing: Vec<&ListedServer> = listed
+        .iter()
+        .filter(|server| servers().all(|seen| seen.id != server.id || seen.status.is_none()))
+        .collect();
+    let peers = if missing.is_empty() {
+        None
+    } else {
+        ask_peers(reporter)
+    };
+    let reporter_address = listed
+        .iter()
+        .find(|server| server.id == via)
+        .map(|server| client_address(server, port));
     let survey_one = |server: &ListedServer| {
         let (id, address) = (server.id, client_address(server, port));
         // `None` if the reporter cannot tell, and `Some(None)` if it has no link to the server.
         let over_link = peers.as_ref().map(|peers| peers.get(&id).cloned());
         let error = match over_link {
             Some(Some(PeerResponse::Value(FullStatus { status, details }))) => {
-                let address = client_address(server, status.client_port.filter(|_| survey_options.tls.is_none()).unwrap_or(port));
-                return (SurveyedServer { id, address, status: Some(status), error: None }, details);
+                let address = client_address(
+                    server,
+                    status
+                        .client_port
+                        .filter(|_| survey_options.tls.is_none())
+                        .unwrap_or(port),
+                );
+                return (
+                    SurveyedServer {
+                        id,
+                        address,
+                        status: Some(status),
+                        error: None,
+                    },
+                    details,
+                );
             }
             Some(Some(PeerResponse::Failed(error))) => error,
-            _ => match (ask(id, address.clone(), survey_options), server.client_address.is_some()) {
-                ((seen, details), _) if seen.id == id && seen.status.is_some() => return (seen, details),
-                ((SurveyedServer { error: Some(error), .. }, _), is_listed)
-                    if over_link == Some(None) || over_link.is_none() && is_listed =>
-                {
-                    error
+            _ => match (
+                ask(id, address.clone(), survey_options),
+                server.client_address.is_some(),
+            ) {
+                ((seen, details), _) if seen.id == id && seen.status.is_some() => {
+                    return (seen, details);
                 }
+                (
+                    (
+                        SurveyedServer {
+                            error: Some(error), ..
+                        },
+                        _,
+                    ),
+                    is_listed,
+                ) if over_link == Some(None) || over_link.is_none() && is_listed => error,
                 _ if over_link == Some(None) => format!("not connected to server {via}"),
                 _ => format!("{STATUS_UNKNOWN}: its client address is not listed or not reachable"),
             },
         };
         // The guessed client address may be that of another server on the same host.
-        let is_taken = server.client_address.is_none() && Some(&address) == reporter_address.as_ref();
-        let address = if is_taken { server.peer_address.clone() } else { address };
-        (SurveyedServer { id, address, status: None, error: Some(error) }, StatusDetails::default())
+        let is_taken =
+            server.client_address.is_none() && Some(&address) == reporter_address.as_ref();
+        let address = if is_taken {
+            server.peer_address.clone()
+        } else {
+            address
+        };
+        (
+            SurveyedServer {
+                id,
+                address,
+                status: None,
+                error: Some(error),
+            },
+            StatusDetails::default(),
+        )
     };
     let others = in_parallel(missing, survey_one);
     // A member that did not respond at the given address is in `others`.
@@ -127,8 +204,9 @@ pub(crate) fn complete_with(
     EnsembleReport::new(responses, listed)
 }
 
-/// Sends a four-letter command to the client port of every member except `own`, and returns the JSON responses by server id. `question` is
-/// the command with its argument. `port` is the client port to assume for members that list none.
+/// Sends a four-letter command to the client port of every member except `own`, and returns the
+/// JSON responses by server id. `question` is the command with its argument. `port` is the client
+/// port to assume for members that list none.
 pub fn ask_others<T: DeserializeOwned + Send>(
     membership: &str,
     own: u16,
@@ -136,8 +214,12 @@ pub fn ask_others<T: DeserializeOwned + Send>(
     question: &[u8],
     survey_options: &SurveyOptions,
 ) -> ServerResponses<T> {
-    let others = membership::servers(membership).into_iter().filter(|server| server.id != own);
-    in_parallel(others, |server| (server.id, ask_json(&server, port, question, survey_options)))
+    let others = membership::servers(membership)
+        .into_iter()
+        .filter(|server| server.id != own);
+    in_parallel(others, |server| {
+        (server.id, ask_json(&server, port, question, survey_options))
+    })
 }
 
 pub(crate) fn ask_json<T: DeserializeOwned>(
@@ -146,28 +228,59 @@ pub(crate) fn ask_json<T: DeserializeOwned>(
     question: &[u8],
     survey_options: &SurveyOptions,
 ) -> Result<T, String> {
-    let answer = four_letters(&client_address(server, port), question, Instant::now() + survey_options.patience, survey_options);
+    let answer = four_letters(
+        &client_address(server, port),
+        question,
+        Instant::now() + survey_options.patience,
+        survey_options,
+    );
     let answer = answer.map_err(|error| describe_error(&error))?;
-    serde_json::from_str(&answer).map_err(|_| answer.lines().next().unwrap_or("the server does not support this command").to_owned())
+    serde_json::from_str(&answer).map_err(|_| {
+        answer
+            .lines()
+            .next()
+            .unwrap_or("the server does not support this command")
+            .to_owned()
+    })
 }
 
 /// Calls `request` for each item on a thread of its own.
-pub(crate) fn in_parallel<I: Send, T: Send>(items: impl IntoIterator<Item = I>, request: impl Fn(I) -> T + Sync) -> Vec<T> {
+pub(crate) fn in_parallel<I: Send, T: Send>(
+    items: impl IntoIterator<Item = I>,
+    request: impl Fn(I) -> T + Sync,
+) -> Vec<T> {
     thread::scope(|scope| {
-        let threads: Vec<_> = items.into_iter().map(|item| scope.spawn(|| request(item))).collect();
-        threads.into_iter().map(|thread| thread.join().expect("status requests do not panic")).collect()
+        let threads: Vec<_> = items
+            .into_iter()
+            .map(|item| scope.spawn(|| request(item)))
+            .collect();
+        threads
+            .into_iter()
+            .map(|thread| thread.join().expect("status requests do not panic"))
+            .collect()
     })
 }
 
 /// Returns the client address of member `id`. `port` is assumed if the member lists none.
 pub fn listed_address(membership: &str, id: u16, port: u16) -> Option<String> {
-    membership::servers(membership).iter().find(|server| server.id == id).map(|server| client_address(server, port))
+    membership::servers(membership)
+        .iter()
+        .find(|server| server.id == id)
+        .map(|server| client_address(server, port))
 }
 
-/// Returns a member's client address. A missing or wildcard host is taken from the peer address, and a missing port from `port`.
+/// Returns a member's client address. A missing or wildcard host is taken from the peer address,
+/// and a missing port from `port`.
 fn client_address(server: &ListedServer, port: u16) -> String {
-    let host = server.peer_address.rsplit_once(':').map_or("", |(host, _)| host);
-    match server.client_address.as_deref().and_then(|address| address.rsplit_once(':')) {
+    let host = server
+        .peer_address
+        .rsplit_once(':')
+        .map_or("", |(host, _)| host);
+    match server
+        .client_address
+        .as_deref()
+        .and_then(|address| address.rsplit_once(':'))
+    {
         Some(("0.0.0.0" | "[::]" | "", port)) => format!("{host}:{port}"),
         Some((own, port)) => format!("{own}:{port}"),
         None => format!("{host}:{port}"),
@@ -176,13 +289,32 @@ fn client_address(server: &ListedServer, port: u16) -> String {
 
 #[doc(hidden)]
 pub fn port_of(address: &str) -> u16 {
-    address.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or(CLIENT_PORT)
+    address
+        .rsplit_once(':')
+        .and_then(|(_, port)| port.parse().ok())
+        .unwrap_or(CLIENT_PORT)
 }
 
 fn ask(id: u16, address: String, survey_options: &SurveyOptions) -> Response {
     match full_status(&address, survey_options) {
-        Ok(FullStatus { status, details }) => (SurveyedServer { id: status.id, address, status: Some(status), error: None }, details),
-        Err(error) => (SurveyedServer { id, address, status: None, error: Some(describe_error(&error)) }, StatusDetails::default()),
+        Ok(FullStatus { status, details }) => (
+            SurveyedServer {
+                id: status.id,
+                address,
+                status: Some(status),
+                error: None,
+            },
+            details,
+        ),
+        Err(error) => (
+            SurveyedServer {
+                id,
+                address,
+                status: None,
+                error: Some(describe_error(&error)),
+            },
+            StatusDetails::default(),
+        ),
     }
 }
 
@@ -211,22 +343,55 @@ fn full_status(address: &str, survey_options: &SurveyOptions) -> io::Result<Full
     }
     let theirs = four_letters(address, b"srvr", deadline, survey_options)?;
     ServerStatus::of_srvr(&theirs)
-        .map(|status| FullStatus { status, details: StatusDetails::default() })
-        .ok_or_else(|| io::Error::other(theirs.lines().next().unwrap_or("the server closed the connection").to_owned()))
+        .map(|status| FullStatus {
+            status,
+            details: StatusDetails::default(),
+        })
+        .ok_or_else(|| {
+            io::Error::other(
+                theirs
+                    .lines()
+                    .next()
+                    .unwrap_or("the server closed the connection")
+                    .to_owned(),
+            )
+        })
 }
 
-/// Sends a four-letter command with its argument. The response is empty if the server does not know the command.
-pub fn four_letters(address: &str, question: &[u8], deadline: Instant, survey_options: &SurveyOptions) -> io::Result<String> {
-    let left = || Some(deadline.saturating_duration_since(Instant::now())).filter(|left| !left.is_zero()).ok_or(ErrorKind::TimedOut);
-    let has_port = address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-    let full = if has_port { address.to_owned() } else { format!("{address}:{CLIENT_PORT}") };
+/// Sends a four-letter command with its argument. The response is empty if the server does not know
+/// the command.
+pub fn four_letters(
+    address: &str,
+    question: &[u8],
+    deadline: Instant,
+    survey_options: &SurveyOptions,
+) -> io::Result<String> {
+    let left = || {
+        Some(deadline.saturating_duration_since(Instant::now()))
+            .filter(|left| !left.is_zero())
+            .ok_or(ErrorKind::TimedOut)
+    };
+    let has_port = address
+        .rsplit_once(':')
+        .is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    let full = if has_port {
+        address.to_owned()
+    } else {
+        format!("{address}:{CLIENT_PORT}")
+    };
     let started = Instant::now();
     let stream = connect(&full, left()?)?;
-    // Connecting takes one round trip, so a distant server gets that much longer for each of the others.
+    // Connecting takes one round trip, so a distant server gets that much longer for each of the
+    // others.
     let timeout = left().unwrap_or_default() + ROUND_TRIPS * started.elapsed();
-    let host = full.rsplit_once(':').map_or(&*full, |(host, _)| host).trim_matches(['[', ']']);
+    let host = full
+        .rsplit_once(':')
+        .map_or(&*full, |(host, _)| host)
+        .trim_matches(['[', ']']);
     match query(stream, survey_options.tls.as_ref(), host, question, timeout)? {
-        response if response.starts_with(TLS_ALERT) => Err(io::Error::other("this port requires TLS: pass --tls-ca")),
+        response if response.starts_with(TLS_ALERT) => {
+            Err(io::Error::other("this port requires TLS: pass --tls-ca"))
+        }
         response => Ok(response),
     }
 }
@@ -252,14 +417,32 @@ mod tests {
     #[test]
     fn client_addresses_are_derived_from_the_membership() {
         let text = "server.1=zk1:2888:3888:participant;0.0.0.0:2191\nserver.2=zk2:2888:3888:participant;10.0.0.2:2192\nserver.3=[::1]:1:2:observer";
-        let found: Vec<String> = membership::servers(text).iter().map(|server| client_address(server, 2199)).collect();
+        let found: Vec<String> = membership::servers(text)
+            .iter()
+            .map(|server| client_address(server, 2199))
+            .collect();
         assert_eq!(found, ["zk1:2191", "10.0.0.2:2192", "[::1]:2199"]);
-        assert_eq!((listed_address(text, 1, 2199).as_deref(), listed_address(text, 4, 2199)), (Some("zk1:2191"), None));
+        assert_eq!(
+            (
+                listed_address(text, 1, 2199).as_deref(),
+                listed_address(text, 4, 2199)
+            ),
+            (Some("zk1:2191"), None)
+        );
     }
 
     #[test]
     fn an_unreachable_server_reports_connection_refused() {
-        let found = survey(&["127.0.0.1:1".into()], &SurveyOptions { patience: Duration::from_secs(5), tls: None });
-        assert_eq!((found.servers.len(), found.servers[0].error.as_deref()), (1, Some("connection refused")));
+        let found = survey(
+            &["127.0.0.1:1".into()],
+            &SurveyOptions {
+                patience: Duration::from_secs(5),
+                tls: None,
+            },
+        );
+        assert_eq!(
+            (found.servers.len(), found.servers[0].error.as_deref()),
+            (1, Some("connection refused"))
+        );
     }
 }

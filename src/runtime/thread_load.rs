@@ -1,7 +1,9 @@
-//! Measures the load of the threads that requests wait for: the shards, the pipeline and the apply stage.
+//! Measures the load of the threads that requests wait for: the shards, the pipeline and the apply
+//! stage.
 //!
-//! The kernel counts each thread's time on a CPU and in the run queue, so a thread does no accounting of its own, except for the time
-//! in which it polls for work. Without `schedstat` in procfs there are no figures.
+//! The kernel counts each thread's time on a CPU and in the run queue, so a thread does no
+//! accounting of its own, except for the time in which it polls for work. Without `schedstat` in
+//! procfs there are no figures.
 
 use crate::admin::threads::{ThreadLoads, ThreadStats};
 use std::collections::VecDeque;
@@ -43,20 +45,30 @@ struct LoadHistory {
 
 impl LoadHistory {
     fn update(&mut self, times: ThreadTimes) {
-        // Polling is timed by the wall clock, so it exceeds the run time if the thread was preempted.
+        // Polling is timed by the wall clock, so it exceeds the run time if the thread was
+        // preempted.
         self.busy_ns += (times.run - self.last.run).saturating_sub(times.poll - self.last.poll);
         self.last = times;
     }
 
     fn tick(&mut self, now_ms: u64) {
         self.ticks.push_back((now_ms, self.busy_ns, self.last.wait));
-        while self.ticks.get(1).is_some_and(|(at_ms, ..)| at_ms + WINDOW_MS <= now_ms) {
+        while self
+            .ticks
+            .get(1)
+            .is_some_and(|(at_ms, ..)| at_ms + WINDOW_MS <= now_ms)
+        {
             self.ticks.pop_front();
         }
     }
 
     fn stats(&self, server: u16, name: &str, now_ms: u64) -> ThreadStats {
-        let (at_ms, busy_ns, wait_ns) = self.ticks.front().copied().filter(|(at_ms, ..)| at_ms + WINDOW_MS <= now_ms).unwrap_or_default();
+        let (at_ms, busy_ns, wait_ns) = self
+            .ticks
+            .front()
+            .copied()
+            .filter(|(at_ms, ..)| at_ms + WINDOW_MS <= now_ms)
+            .unwrap_or_default();
         let percent = |ns: u64| (ns as f64 / 1e4 / (now_ms - at_ms).max(1) as f64).min(100.0);
         ThreadStats {
             server,
@@ -80,7 +92,11 @@ impl MonitoredThread {
     fn read(&self) -> Option<ThreadTimes> {
         let text = std::fs::read_to_string(&self.schedstat).ok()?;
         let mut numbers = text.split(' ').map(|number| number.parse().ok());
-        Some(ThreadTimes { run: numbers.next()??, wait: numbers.next()??, poll: self.poll_time.0.load(Ordering::Relaxed) })
+        Some(ThreadTimes {
+            run: numbers.next()??,
+            wait: numbers.next()??,
+            poll: self.poll_time.0.load(Ordering::Relaxed),
+        })
     }
 }
 
@@ -97,8 +113,16 @@ impl ThreadMonitor {
     pub(crate) fn register(&self, name: &str) -> Arc<PollTime> {
         let poll_time = Arc::<PollTime>::default();
         if let Ok(task) = std::fs::read_link("/proc/thread-self") {
-            let (schedstat, mut threads) = (Path::new("/proc").join(task).join("schedstat"), self.threads());
-            threads.push(MonitoredThread { name: name.into(), schedstat, poll_time: poll_time.clone(), history: LoadHistory::default() });
+            let (schedstat, mut threads) = (
+                Path::new("/proc").join(task).join("schedstat"),
+                self.threads(),
+            );
+            threads.push(MonitoredThread {
+                name: name.into(),
+                schedstat,
+                poll_time: poll_time.clone(),
+                history: LoadHistory::default(),
+            });
         }
         poll_time
     }
@@ -113,9 +137,12 @@ impl ThreadMonitor {
         self.threads().iter_mut().filter_map(stats).collect()
     }
 
-    /// Advances the window of the utilization to the last call of [`ThreadMonitor::stats`], which was made at `now_ms`.
+    /// Advances the window of the utilization to the last call of [`ThreadMonitor::stats`], which
+    /// was made at `now_ms`.
     pub(crate) fn tick(&self, now_ms: u64) {
-        self.threads().iter_mut().for_each(|thread| thread.history.tick(now_ms));
+        self.threads()
+            .iter_mut()
+            .for_each(|thread| thread.history.tick(now_ms));
     }
 }
 

@@ -1,7 +1,9 @@
-//! The TLS layer between a shard's sockets and its connections. Plaintext connections pass through unchanged.
+//! The TLS layer between a shard's sockets and its connections. Plaintext connections pass through
+//! unchanged.
 //!
-//! A port that accepts both tells them apart by the first byte. A handshake costs as much as a thousand requests, so handshakes are queued
-//! and get a slice of each loop iteration. Thousands of reconnecting clients therefore do not stall the others.
+//! A port that accepts both tells them apart by the first byte. A handshake costs as much as a
+//! thousand requests, so handshakes are queued and get a slice of each loop iteration. Thousands of
+//! reconnecting clients therefore do not stall the others.
 
 use falconer_auth::tls::{TlsAcceptor, TlsSession, TlsSessionError};
 use falconer_core::conn_id::ConnId;
@@ -56,17 +58,27 @@ pub(crate) struct TlsLayer {
 }
 
 impl TlsLayer {
-    /// Uses `acceptor` for new sessions, and queues the existing ones for re-verification against it.
+    /// Uses `acceptor` for new sessions, and queues the existing ones for re-verification against
+    /// it.
     pub(crate) fn set_acceptor(&mut self, acceptor: TlsAcceptor) {
         self.acceptor = Some(acceptor);
-        let sessions = self.slots.iter().flatten().filter(|slot| matches!(slot.transport, ConnTransport::Tls(_)));
+        let sessions = self
+            .slots
+            .iter()
+            .flatten()
+            .filter(|slot| matches!(slot.transport, ConnTransport::Tls(_)));
         self.to_reverify = sessions.map(|slot| slot.conn).collect();
     }
 
-    /// Re-verifies the next queued connection, which must be closed on error. Returns `None` if the queue is empty.
+    /// Re-verifies the next queued connection, which must be closed on error. Returns `None` if the
+    /// queue is empty.
     pub(crate) fn reverify_next(&mut self) -> Option<(ConnId, Result<(), TlsSessionError>)> {
         let (conn, acceptor) = (self.to_reverify.pop()?, self.acceptor.clone()?);
-        Some((conn, self.session_of(conn).map_or(Ok(()), |session| session.reverify(&acceptor))))
+        Some((
+            conn,
+            self.session_of(conn)
+                .map_or(Ok(()), |session| session.reverify(&acceptor)),
+        ))
     }
 
     /// Registers a new connection on a port of the given kind.
@@ -79,11 +91,18 @@ impl TlsLayer {
             PortTransport::Either => ConnTransport::Unknown,
             PortTransport::Tls => self.session(),
         };
-        self.slots[conn.slot()] = Some(TlsLayerSlot { conn, transport, waits: false });
+        self.slots[conn.slot()] = Some(TlsLayerSlot {
+            conn,
+            transport,
+            waits: false,
+        });
     }
 
     fn session(&self) -> ConnTransport {
-        let acceptor = self.acceptor.as_ref().expect("certificates are set before a TLS port opens");
+        let acceptor = self
+            .acceptor
+            .as_ref()
+            .expect("certificates are set before a TLS port opens");
         ConnTransport::Tls(Box::new(TlsSession::new(acceptor)))
     }
 
@@ -94,28 +113,62 @@ impl TlsLayer {
 
     /// Returns true if the connection is known to be plaintext.
     pub(crate) fn is_plain(&self, conn: ConnId) -> bool {
-        matches!(&self.slots[conn.slot()], Some(TlsLayerSlot { transport: ConnTransport::Plain, .. }))
+        matches!(
+            &self.slots[conn.slot()],
+            Some(TlsLayerSlot {
+                transport: ConnTransport::Plain,
+                ..
+            })
+        )
     }
 
     /// Returns true if the connection uses TLS.
     pub(crate) fn is_tls(&self, conn: ConnId) -> bool {
-        matches!(self.slots.get(conn.slot()), Some(Some(TlsLayerSlot { transport: ConnTransport::Tls(_), .. })))
+        matches!(
+            self.slots.get(conn.slot()),
+            Some(Some(TlsLayerSlot {
+                transport: ConnTransport::Tls(_),
+                ..
+            }))
+        )
     }
 
     fn session_of(&mut self, conn: ConnId) -> Option<&mut TlsSession> {
         match self.slots[conn.slot()].as_mut()? {
-            TlsLayerSlot { conn: own, transport: ConnTransport::Tls(session), .. } if *own == conn => Some(session),
+            TlsLayerSlot {
+                conn: own,
+                transport: ConnTransport::Tls(session),
+                ..
+            } if *own == conn => Some(session),
             _ => None,
         }
     }
 
     /// Processes bytes received on a connection that is not known to be plaintext.
     pub(crate) fn open<'a>(&'a mut self, conn: ConnId, bytes: &'a mut [u8]) -> TlsInput<'a> {
-        if matches!(&self.slots[conn.slot()], Some(TlsLayerSlot { transport: ConnTransport::Unknown, .. })) {
+        if matches!(
+            &self.slots[conn.slot()],
+            Some(TlsLayerSlot {
+                transport: ConnTransport::Unknown,
+                ..
+            })
+        ) {
             let is_tls = bytes.first() == Some(&HANDSHAKE_RECORD);
-            self.insert(conn, if is_tls { PortTransport::Tls } else { PortTransport::Plain });
+            self.insert(
+                conn,
+                if is_tls {
+                    PortTransport::Tls
+                } else {
+                    PortTransport::Plain
+                },
+            );
         }
-        let Some(TlsLayerSlot { transport: ConnTransport::Tls(session), waits, .. }) = &mut self.slots[conn.slot()] else {
+        let Some(TlsLayerSlot {
+            transport: ConnTransport::Tls(session),
+            waits,
+            ..
+        }) = &mut self.slots[conn.slot()]
+        else {
             return TlsInput::Text(bytes);
         };
         self.plaintext.clear();
@@ -140,34 +193,49 @@ impl TlsLayer {
         loop {
             let conn = self.waiting.pop_front()?;
             // The connection may have closed and its slot been reused.
-            if let Some(slot) = self.slots[conn.slot()].as_mut().filter(|slot| slot.conn == conn) {
+            if let Some(slot) = self.slots[conn.slot()]
+                .as_mut()
+                .filter(|slot| slot.conn == conn)
+            {
                 slot.waits = false;
                 return Some(conn);
             }
         }
     }
 
-    /// Advances the connection's handshake. Once it completes, returns the name in the client's certificate, if one was presented, and any
-    /// plaintext that followed.
+    /// Advances the connection's handshake. Once it completes, returns the name in the client's
+    /// certificate, if one was presented, and any plaintext that followed.
     pub(crate) fn shake_hands(&mut self, conn: ConnId) -> (Option<String>, TlsInput<'_>) {
         let mut text = std::mem::take(&mut self.plaintext);
         text.clear();
-        let Some(session) = self.session_of(conn) else { return (None, TlsInput::Text(&[])) };
+        let Some(session) = self.session_of(conn) else {
+            return (None, TlsInput::Text(&[]));
+        };
         let outcome = session.go_on(&mut text);
-        let name = if session.is_handshaking() || outcome.is_err() { None } else { session.client_name() };
+        let name = if session.is_handshaking() || outcome.is_err() {
+            None
+        } else {
+            session.client_name()
+        };
         self.plaintext = text;
-        (name, outcome.map_or_else(TlsInput::Failed, |()| TlsInput::Text(&self.plaintext)))
+        (
+            name,
+            outcome.map_or_else(TlsInput::Failed, |()| TlsInput::Text(&self.plaintext)),
+        )
     }
 
     /// Returns true if the TLS session has records of its own to send.
     pub(crate) fn has_outgoing(&mut self, conn: ConnId) -> bool {
-        self.session_of(conn).is_some_and(|session| session.has_outgoing())
+        self.session_of(conn)
+            .is_some_and(|session| session.has_outgoing())
     }
 
     /// Returns the bytes to send for `text`. `last` is true if no more output follows.
     pub(crate) fn seal(&mut self, conn: ConnId, mut text: Vec<u8>, last: bool) -> Vec<u8> {
         let mut sealed = std::mem::take(&mut self.spare);
-        let Some(session) = self.session_of(conn) else { return text };
+        let Some(session) = self.session_of(conn) else {
+            return text;
+        };
         session.seal(&text, last, &mut sealed);
         text.clear();
         self.spare = text;

@@ -1,6 +1,7 @@
 //! A server's change files, under limits on disk space and memory that change while it runs.
 //!
-//! * `K6` the change files stay within their limit, and a server without free memory loads no second tree.
+//! * `K6` the change files stay within their limit, and a server without free memory loads no
+//!   second tree.
 
 use falconer_core::feed::{ArchiveRead, ArchiveReply, ChangeFileLimits, FeedArchive, FeedHub};
 use falconer_core::pipeline::Pipeline;
@@ -26,7 +27,13 @@ impl SimArchive {
             hub.limit_copies(*rng.pick(&[1, 100, usize::MAX]));
         }
         let archive = FeedArchive::new(disk, hub.clone());
-        SimArchive { archive, hub, rng: is_limited.then_some(rng), limits: ChangeFileLimits::default(), free_memory_bytes: u64::MAX }
+        SimArchive {
+            archive,
+            hub,
+            rng: is_limited.then_some(rng),
+            limits: ChangeFileLimits::default(),
+            free_memory_bytes: u64::MAX,
+        }
     }
 
     /// Changes the limits and runs the writer, each at random.
@@ -34,7 +41,11 @@ impl SimArchive {
         let Some(rng) = &mut self.rng else { return };
         if rng.chance(10) {
             let bytes_max = *rng.pick(&[0, 8 << 10, 64 << 10, 256 << 20]);
-            self.limits = ChangeFileLimits { bytes_max, bytes_kept: bytes_max / 2, keep_ms: *rng.pick(&[0, 300, 60_000]) };
+            self.limits = ChangeFileLimits {
+                bytes_max,
+                bytes_kept: bytes_max / 2,
+                keep_ms: *rng.pick(&[0, 300, 60_000]),
+            };
             self.free_memory_bytes = *rng.pick(&[0, 16 << 10, u64::MAX]);
             self.archive.set_limits(self.limits);
         }
@@ -44,20 +55,36 @@ impl SimArchive {
         }
     }
 
-    pub(crate) fn read(&mut self, pipeline: &Pipeline, hash_seed: u64, read: ArchiveRead, now_ms: u64) -> ArchiveReply {
-        let source = pipeline.backup_source().map(|source| source.into_archive_source(hash_seed, self.free_memory_bytes));
+    pub(crate) fn read(
+        &mut self,
+        pipeline: &Pipeline,
+        hash_seed: u64,
+        read: ArchiveRead,
+        now_ms: u64,
+    ) -> ArchiveReply {
+        let source = pipeline
+            .backup_source()
+            .map(|source| source.into_archive_source(hash_seed, self.free_memory_bytes));
         let (writes, rebuilds) = (source.is_some(), self.hub.stats().rebuilds);
         let reply = self.archive.read(source, read, now_ms);
-        assert!(self.free_memory_bytes > 0 || self.hub.stats().rebuilds == rebuilds, "K6: {read:?} loads a tree without free memory");
+        assert!(
+            self.free_memory_bytes > 0 || self.hub.stats().rebuilds == rebuilds,
+            "K6: {read:?} loads a tree without free memory"
+        );
         if writes {
             self.check_disk_space();
         }
         reply
     }
 
-    /// Uses the archive's own count, because an injected disk error can keep it from removing a file.
+    /// Uses the archive's own count, because an injected disk error can keep it from removing a
+    /// file.
     fn check_disk_space(&self) {
         let bytes = self.archive.bytes();
-        assert!(bytes <= self.limits.bytes_max, "K6: the change files take {bytes} bytes under {:?}", self.limits);
+        assert!(
+            bytes <= self.limits.bytes_max,
+            "K6: the change files take {bytes} bytes under {:?}",
+            self.limits
+        );
     }
 }

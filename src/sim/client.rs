@@ -1,8 +1,10 @@
-//! A simulated client with real session semantics: it sends its last zxid in the handshake, pings at a third of the timeout, reconnects,
-//! restores credentials and watches, and replaces an expired session. Some clients misbehave: they go silent, stop reading, send partial
-//! frames, use wrong passwords or take over other sessions.
+//! A simulated client with real session semantics: it sends its last zxid in the handshake, pings
+//! at a third of the timeout, reconnects, restores credentials and watches, and replaces an expired
+//! session. Some clients misbehave: they go silent, stop reading, send partial frames, use wrong
+//! passwords or take over other sessions.
 //!
-//! The world moves the bytes and the checker verifies the responses. An operation interrupted by a disconnect is never retried.
+//! The world moves the bytes and the checker verifies the responses. An operation interrupted by a
+//! disconnect is never retried.
 
 use crate::checker::{CheckedConnId, CheckedFrame, CheckedHandshake, ClientChecker, SimHandshake};
 use crate::linear::{RegisterCall, RegisterOpId};
@@ -76,9 +78,18 @@ impl ClientFaults {
         };
         match focus {
             // Recipes give no guarantees to clients that share a session.
-            WorkloadFocus::Recipes => ClientFaults { takes_over: false, ..faults },
-            WorkloadFocus::Permissions => ClientFaults { takes_over: true, ..faults },
-            WorkloadFocus::Everything | WorkloadFocus::Registers | WorkloadFocus::Restores | WorkloadFocus::LargeTree => faults,
+            WorkloadFocus::Recipes => ClientFaults {
+                takes_over: false,
+                ..faults
+            },
+            WorkloadFocus::Permissions => ClientFaults {
+                takes_over: true,
+                ..faults
+            },
+            WorkloadFocus::Everything
+            | WorkloadFocus::Registers
+            | WorkloadFocus::Restores
+            | WorkloadFocus::LargeTree => faults,
         }
     }
 }
@@ -125,7 +136,8 @@ pub struct SimClient {
     timeout_ms: u64,
     /// The highest zxid of any frame, for the next handshake.
     last_zxid: Zxid,
-    /// The highest zxid of a response, for setWatches. Events do not count: a transaction's later events may have been lost.
+    /// The highest zxid of a response, for setWatches. Events do not count: a transaction's later
+    /// events may have been lost.
     reply_zxid: Zxid,
     link: Option<CheckedConnId>,
     attached: bool,
@@ -150,7 +162,12 @@ pub struct SimClient {
 
 impl SimClient {
     /// Creates a client with a random behaviour and workload. `id` must be unique.
-    pub fn new(id: u64, focus: WorkloadFocus, linearizable_reads: bool, rng: &mut SimRng) -> SimClient {
+    pub fn new(
+        id: u64,
+        focus: WorkloadFocus,
+        linearizable_reads: bool,
+        rng: &mut SimRng,
+    ) -> SimClient {
         let mut rng = SimRng::new(rng.roll() ^ id);
         let restores = focus == WorkloadFocus::Restores && id == 0;
         SimClient {
@@ -204,7 +221,11 @@ impl SimClient {
     /// Disables all misbehaviour.
     pub fn behave(&mut self) {
         self.faults = ClientFaults::default();
-        (self.silent_until_ms, self.deaf_until_ms, self.next_connect_ms) = (0, 0, 0);
+        (
+            self.silent_until_ms,
+            self.deaf_until_ms,
+            self.next_connect_ms,
+        ) = (0, 0, 0);
     }
 
     pub fn is_connected(&self) -> bool {
@@ -228,12 +249,22 @@ impl SimClient {
 
     /// Whether the read timeout has expired, in which case the world closes the connection.
     pub fn gives_up(&self, now_ms: u64) -> bool {
-        self.link.is_some() && self.reads(now_ms) && now_ms > self.last_received_ms + self.timeout_ms * 2 / 3
+        self.link.is_some()
+            && self.reads(now_ms)
+            && now_ms > self.last_received_ms + self.timeout_ms * 2 / 3
     }
 
     /// Describes the client's state for a violation report.
     pub fn describe(&self) -> String {
-        let SimClient { session, attached, closing, waiting, stash, outgoing, .. } = self;
+        let SimClient {
+            session,
+            attached,
+            closing,
+            waiting,
+            stash,
+            outgoing,
+            ..
+        } = self;
         let (stash, outgoing) = (stash.len(), outgoing.len());
         let (last_zxid, timeout_ms) = (self.last_zxid, self.timeout_ms);
         format!(
@@ -262,7 +293,11 @@ impl SimClient {
         self.lied = self.session != 0 && self.faults.faulty_peer && self.rng.chance(30);
         let mut password = self.password;
         password[3] ^= u8::from(self.lied);
-        let timeout_ms = if self.is_patient { 60_000 } else { *self.rng.pick(&[4000, 4000, 2500, 100, 60_000]) };
+        let timeout_ms = if self.is_patient {
+            60_000
+        } else {
+            *self.rng.pick(&[4000, 4000, 2500, 100, 60_000])
+        };
         let read_only = *self.rng.pick(&[None, Some(false), Some(!self.must_write)]);
         let request = ConnectRequest {
             protocol_version: 0,
@@ -299,7 +334,8 @@ impl SimClient {
         if let Some(recipe) = &mut self.recipe {
             recipe.session_lost(&mut checker.recipes);
         }
-        (self.session, self.password, self.last_zxid, self.reply_zxid) = (0, [0; 16], Zxid::ZERO, Zxid::ZERO);
+        (self.session, self.password, self.last_zxid, self.reply_zxid) =
+            (0, [0; 16], Zxid::ZERO, Zxid::ZERO);
         self.borrowed = false;
         self.expected_watches = ClientWatches::default();
         self.credentials.clear();
@@ -334,7 +370,11 @@ impl SimClient {
 
     /// Sends one random request, if the client's state allows it.
     pub fn act(&mut self, rng: &mut SimRng, checker: &mut ClientChecker, now_ms: u64) {
-        if !self.attached || self.closing || self.waiting >= WAITING_MAX || now_ms < self.silent_until_ms {
+        if !self.attached
+            || self.closing
+            || self.waiting >= WAITING_MAX
+            || now_ms < self.silent_until_ms
+        {
             return;
         }
         if self.faults.falls_silent && rng.chance(1) {
@@ -354,9 +394,15 @@ impl SimClient {
         }
         let class = self.swarm.pick(rng);
         match self.swarm.ask(class, rng, &self.recent) {
-            Some(SimRequest::Reconfig(spec)) if self.never_confirms => {
-                self.request(SimRequest::Reconfig(ReconfigSpec { version: -1, ..spec }), None, checker, now_ms)
-            }
+            Some(SimRequest::Reconfig(spec)) if self.never_confirms => self.request(
+                SimRequest::Reconfig(ReconfigSpec {
+                    version: -1,
+                    ..spec
+                }),
+                None,
+                checker,
+                now_ms,
+            ),
             Some(request) => self.request(request, None, checker, now_ms),
             None => self.use_register(rng, checker, now_ms),
         }
@@ -369,8 +415,14 @@ impl SimClient {
         }
     }
 
-    /// Creates a node with a request of `frame_bytes`. Returns false if the client cannot send one now.
-    pub(crate) fn create_large(&mut self, frame_bytes: usize, checker: &mut ClientChecker, now_ms: u64) -> bool {
+    /// Creates a node with a request of `frame_bytes`. Returns false if the client cannot send one
+    /// now.
+    pub(crate) fn create_large(
+        &mut self,
+        frame_bytes: usize,
+        checker: &mut ClientChecker,
+        now_ms: u64,
+    ) -> bool {
         if !self.attached || self.closing {
             return false;
         }
@@ -378,7 +430,11 @@ impl SimClient {
             op: falconer_wire::request::opcode::CREATE,
             path: format!("/large-{}", self.id),
             data: Some(vec![7; bytes]),
-            acl: vec![falconer_wire::record::Acl { perms: 31, scheme: "world".into(), id: "anyone".into() }],
+            acl: vec![falconer_wire::record::Acl {
+                perms: 31,
+                scheme: "world".into(),
+                id: "anyone".into(),
+            }],
             mode: CreateMode::Persistent,
             ttl_ms: 0,
         };
@@ -398,7 +454,11 @@ impl SimClient {
         match if self.only_reads { 9 } else { rng.below(10) } {
             0..2 => {
                 let token = checker.registers.call(RegisterCall::Create(value));
-                let acl = vec![falconer_wire::record::Acl { perms: 31, scheme: "world".into(), id: "anyone".into() }];
+                let acl = vec![falconer_wire::record::Acl {
+                    perms: 31,
+                    scheme: "world".into(),
+                    id: "anyone".into(),
+                }];
                 let create = SimRequest::Create {
                     op: falconer_wire::request::opcode::CREATE,
                     path,
@@ -411,18 +471,42 @@ impl SimClient {
             }
             2..5 => {
                 let token = checker.registers.call(RegisterCall::Set(value));
-                self.request(SimRequest::SetData { path, data, version: -1 }, Some(token), checker, now_ms);
+                self.request(
+                    SimRequest::SetData {
+                        path,
+                        data,
+                        version: -1,
+                    },
+                    Some(token),
+                    checker,
+                    now_ms,
+                );
             }
             5 => {
                 let token = checker.registers.call(RegisterCall::Delete);
-                self.request(SimRequest::Delete { path, version: -1 }, Some(token), checker, now_ms);
+                self.request(
+                    SimRequest::Delete { path, version: -1 },
+                    Some(token),
+                    checker,
+                    now_ms,
+                );
             }
             _ => {
                 let token = checker.registers.call(RegisterCall::Read);
                 if !self.linearizable_reads {
-                    self.request(SimRequest::Sync { path: path.clone() }, None, checker, now_ms);
+                    self.request(
+                        SimRequest::Sync { path: path.clone() },
+                        None,
+                        checker,
+                        now_ms,
+                    );
                 }
-                self.request(SimRequest::GetData { path, watch: false }, Some(token), checker, now_ms);
+                self.request(
+                    SimRequest::GetData { path, watch: false },
+                    Some(token),
+                    checker,
+                    now_ms,
+                );
             }
         }
     }
@@ -440,7 +524,13 @@ impl SimClient {
         }
     }
 
-    fn request(&mut self, request: SimRequest, token: Option<RegisterOpId>, checker: &mut ClientChecker, now_ms: u64) {
+    fn request(
+        &mut self,
+        request: SimRequest,
+        token: Option<RegisterOpId>,
+        checker: &mut ClientChecker,
+        now_ms: u64,
+    ) {
         let xid = match request {
             SimRequest::Ping => xids::PING,
             SimRequest::Auth { .. } => xids::AUTH,
@@ -464,7 +554,13 @@ impl SimClient {
             self.waiting += 1;
         }
         self.last_sent_ms = now_ms;
-        checker.sent(self.link.expect("the client has a session"), xid, Rc::new(request), len, token);
+        checker.sent(
+            self.link.expect("the client has a session"),
+            xid,
+            Rc::new(request),
+            len,
+            token,
+        );
     }
 
     /// Handles bytes from the server.
@@ -477,7 +573,10 @@ impl SimClient {
         let incoming = std::mem::take(&mut self.incoming);
         let mut rest = &incoming[..];
         while let Some((len, tail)) = rest.split_first_chunk::<4>() {
-            let Some((frame, tail)) = tail.split_at_checked(u32::from_be_bytes(*len) as usize) else { break };
+            let Some((frame, tail)) = tail.split_at_checked(u32::from_be_bytes(*len) as usize)
+            else {
+                break;
+            };
             match self.attached {
                 true => self.frame(frame, checker),
                 false => self.welcome(frame, checker, now_ms),
@@ -495,12 +594,17 @@ impl SimClient {
                 self.forget_session(checker);
                 self.tally.expired += 1;
             }
-            CheckedHandshake::Open { session, timeout_ms, password } => {
+            CheckedHandshake::Open {
+                session,
+                timeout_ms,
+                password,
+            } => {
                 match self.session == session {
                     true => self.tally.resumed += 1,
                     false => self.tally.sessions += 1,
                 }
-                (self.session, self.password, self.timeout_ms) = (session, password, timeout_ms as u64);
+                (self.session, self.password, self.timeout_ms) =
+                    (session, password, timeout_ms as u64);
                 self.attached = true;
                 for credentials in std::mem::take(&mut self.credentials) {
                     self.request(SimRequest::Auth { credentials }, None, checker, now_ms);
@@ -520,7 +624,12 @@ impl SimClient {
             persistent: list(&self.expected_watches.persistent),
             recursive: list(&self.expected_watches.recursive),
         };
-        if lists != (WatchLists { relative_zxid: self.reply_zxid, ..WatchLists::default() }) {
+        if lists
+            != (WatchLists {
+                relative_zxid: self.reply_zxid,
+                ..WatchLists::default()
+            })
+        {
             self.request(SimRequest::SetWatches(lists), None, checker, now_ms);
         }
     }
@@ -533,7 +642,12 @@ impl SimClient {
                 self.last_zxid = self.last_zxid.max(zxid.unwrap_or_default());
                 self.expected_watches.on_watch_event(kind, &path);
             }
-            CheckedFrame::Reply { ask: request, zxid, err, record } => {
+            CheckedFrame::Reply {
+                ask: request,
+                zxid,
+                err,
+                record,
+            } => {
                 self.waiting -= 1;
                 self.tally.replies += 1;
                 (self.last_zxid, self.reply_zxid) = (zxid, zxid);
@@ -546,7 +660,13 @@ impl SimClient {
         }
     }
 
-    fn learn(&mut self, request: &SimRequest, err: Code, record: &[u8], checker: &mut ClientChecker) {
+    fn learn(
+        &mut self,
+        request: &SimRequest,
+        err: Code,
+        record: &[u8],
+        checker: &mut ClientChecker,
+    ) {
         self.expected_watches.learn(request, err);
         if let Some(recipe) = &mut self.recipe {
             checker.follow_recipe(recipe, (self.session, request, err, record), &mut self.rng);
@@ -555,13 +675,18 @@ impl SimClient {
             SimRequest::CloseSession if err == Code::OK => self.forget_session(checker),
             // Other requests must not touch registers or the large subtree.
             SimRequest::Create { path, .. }
-                if err == Code::OK && !path.starts_with("/register-") && !path.starts_with(crate::large_tree::TOP) =>
+                if err == Code::OK
+                    && !path.starts_with("/register-")
+                    && !path.starts_with(crate::large_tree::TOP) =>
             {
                 if self.recent.len() >= RECENT_MAX {
                     self.recent.remove(0);
                 }
-                let path = JuteReader::new(record).required().map(|path| path.into_owned());
-                self.recent.push(path.expect("the checker has validated the response"));
+                let path = JuteReader::new(record)
+                    .required()
+                    .map(|path| path.into_owned());
+                self.recent
+                    .push(path.expect("the checker has validated the response"));
             }
             _ => {}
         }
@@ -575,8 +700,13 @@ impl ClientWatches {
         match request {
             SimRequest::GetData { path, watch: true } if ok => drop(self.data.insert(path.clone())),
             SimRequest::Exists { path, watch: true } if ok => drop(self.data.insert(path.clone())),
-            SimRequest::Exists { path, watch: true } if err == Code::NO_NODE => drop(self.exist.insert(path.clone())),
-            SimRequest::GetChildren { path, watch: true } | SimRequest::GetChildren2 { path, watch: true } if ok => {
+            SimRequest::Exists { path, watch: true } if err == Code::NO_NODE => {
+                drop(self.exist.insert(path.clone()))
+            }
+            SimRequest::GetChildren { path, watch: true }
+            | SimRequest::GetChildren2 { path, watch: true }
+                if ok =>
+            {
                 self.child.insert(path.clone());
             }
             SimRequest::AddWatch { path, mode } if ok => match mode {
@@ -588,7 +718,11 @@ impl ClientWatches {
                     self.data.remove(path);
                     self.exist.remove(path);
                 }
-                for (named, set) in [(1, &mut self.child), (4, &mut self.persistent), (5, &mut self.recursive)] {
+                for (named, set) in [
+                    (1, &mut self.child),
+                    (4, &mut self.persistent),
+                    (5, &mut self.recursive),
+                ] {
                     if *kind == named || *kind == 3 {
                         set.remove(path);
                     }

@@ -1,13 +1,17 @@
-//! Simulated readers of past changes: consumers of the change feed, and a stock client with a persistent watch that relies on replay.
+//! Simulated readers of past changes: consumers of the change feed, and a stock client with a
+//! persistent watch that relies on replay.
 //!
-//! Both reconnect to any server, lose whatever they have not read, and report each frame to the checker.
+//! Both reconnect to any server, lose whatever they have not read, and report each frame to the
+//! checker.
 
 use crate::checker::ClientChecker;
 use crate::checker::feed::{FeedProgress, Interest, WatchProgress};
 use crate::model::access::SUPER;
 use falconer_core::testing::random::SimRng;
 use falconer_wire::code::Code;
-use falconer_wire::feed::{self, FeedError, FeedMessage, FeedParams, FeedPosition, FeedRequest, FeedStart};
+use falconer_wire::feed::{
+    self, FeedError, FeedMessage, FeedParams, FeedPosition, FeedRequest, FeedStart,
+};
 use falconer_wire::jute::{self, JuteReader};
 use falconer_wire::record::{ConnectRequest, ConnectResponse, xid};
 use falconer_wire::request::{Request, opcode};
@@ -42,7 +46,8 @@ struct FeedState {
     progress: Option<FeedProgress>,
     /// The progress of a feed that has been requested.
     requested: Option<FeedProgress>,
-    /// Bytes consumed since credit was last granted, or `None` for a consumer with unlimited credit.
+    /// Bytes consumed since credit was last granted, or `None` for a consumer with unlimited
+    /// credit.
     consumed: Option<u32>,
 }
 
@@ -70,13 +75,31 @@ impl SimConsumer {
     pub(crate) fn new(is_watcher: bool, checker: &ClientChecker, mut rng: SimRng) -> SimConsumer {
         let credentials = *rng.pick(&[&b"bob:secret"[..], b"eve:x", SUPER]);
         // A watcher's live events would include a staged backup, which a replay omits.
-        let path = *rng.pick(if is_watcher { &["/a", "/b", "/e"][..] } else { &["/", "/", "/", "/a", "/b"] });
-        let interest = Interest { path, is_recursive: rng.chance(85), ids: checker.identities(credentials), now: Zxid::ZERO };
-        let feed = FeedState { position: None, progress: None, requested: None, consumed: None };
+        let path = *rng.pick(if is_watcher {
+            &["/a", "/b", "/e"][..]
+        } else {
+            &["/", "/", "/", "/a", "/b"]
+        });
+        let interest = Interest {
+            path,
+            is_recursive: rng.chance(85),
+            ids: checker.identities(credentials),
+            now: Zxid::ZERO,
+        };
+        let feed = FeedState {
+            position: None,
+            progress: None,
+            requested: None,
+            consumed: None,
+        };
         SimConsumer {
             interest,
             credentials,
-            role: if is_watcher { Role::Watcher(None) } else { Role::Feed(feed) },
+            role: if is_watcher {
+                Role::Watcher(None)
+            } else {
+                Role::Feed(feed)
+            },
             rng,
             session: (0, [0; 16]),
             has_session: false,
@@ -103,21 +126,32 @@ impl SimConsumer {
                 Zxid::ZERO
             }
             Role::Watcher(progress) => {
-                *progress = progress.map(|progress| WatchProgress { next: None, ..progress });
+                *progress = progress.map(|progress| WatchProgress {
+                    next: None,
+                    ..progress
+                });
                 progress.map_or(Zxid::ZERO, |progress| progress.since)
             }
         };
         let ((session, password), timeout_ms) = (self.session, TIMEOUT_MS as i32);
         self.outgoing.clear();
         let last_zxid_seen = last_zxid_seen.into();
-        ConnectRequest { protocol_version: 0, last_zxid_seen, timeout_ms, session, password: &password, read_only: None }
-            .encode(&mut self.outgoing);
+        ConnectRequest {
+            protocol_version: 0,
+            last_zxid_seen,
+            timeout_ms,
+            session,
+            password: &password,
+            read_only: None,
+        }
+        .encode(&mut self.outgoing);
     }
 
     /// Sends whatever is due, or drops the connection.
     pub(crate) fn act(&mut self, checker: &ClientChecker, now_ms: u64) {
         let drops_in = if self.is_watcher() { 400 } else { 60 };
-        self.is_gone |= now_ms > self.heard_ms + TIMEOUT_MS * 2 / 3 || !self.behaves && self.rng.below(drops_in) == 0;
+        self.is_gone |= now_ms > self.heard_ms + TIMEOUT_MS * 2 / 3
+            || !self.behaves && self.rng.below(drops_in) == 0;
         if self.is_gone || !self.has_session {
             return;
         }
@@ -125,49 +159,99 @@ impl SimConsumer {
             self.pinged_ms = now_ms;
             Request::Ping.encode_frame(xid::PING, &mut self.outgoing);
         }
-        let Role::Feed(feed) = &mut self.role else { return };
+        let Role::Feed(feed) = &mut self.role else {
+            return;
+        };
         if feed.progress.is_none() && feed.requested.is_none() {
             return self.start_feed(checker);
         }
         if !self.behaves && self.rng.chance(2) {
             self.busy_until_ms = now_ms + self.rng.below(600) as u64;
         }
-        if let Some(consumed) = feed.consumed.as_mut().filter(|consumed| **consumed > 0 && (self.behaves || now_ms >= self.busy_until_ms)) {
+        if let Some(consumed) = feed
+            .consumed
+            .as_mut()
+            .filter(|consumed| **consumed > 0 && (self.behaves || now_ms >= self.busy_until_ms))
+        {
             let bytes = std::mem::take(consumed) + if self.behaves { 1 << 20 } else { 0 };
             FeedRequest::Credit { bytes }.encode_frame(CREDIT, &mut self.outgoing);
         }
     }
 
     fn start_feed(&mut self, checker: &ClientChecker) {
-        let Role::Feed(feed) = &mut self.role else { return };
+        let Role::Feed(feed) = &mut self.role else {
+            return;
+        };
         let at_least = checker.acknowledged();
-        let (start, progress) = match (feed.position, self.rng.below(if self.behaves { 60 } else { 100 })) {
-            (None, 0..40) => (FeedStart::Snapshot, FeedProgress::Snapshot { at_least, nodes: 0 }),
+        let (start, progress) = match (
+            feed.position,
+            self.rng.below(if self.behaves { 60 } else { 100 }),
+        ) {
+            (None, 0..40) => (
+                FeedStart::Snapshot,
+                FeedProgress::Snapshot { at_least, nodes: 0 },
+            ),
             (None, 40..70) => (FeedStart::Now, FeedProgress::Now { at_least }),
             (None, _) => (FeedStart::Zxid(Zxid::ZERO), FeedProgress::After(Zxid::ZERO)),
-            (Some(position), 0..10) => (FeedStart::Zxid(position.zxid), FeedProgress::After(position.zxid)),
-            (Some(position), 90..93) => (FeedStart::Position(FeedPosition { chain: !position.chain, ..position }), FeedProgress::Forged),
-            (Some(position), 93..95) => {
-                (FeedStart::Position(FeedPosition { cluster: !position.cluster, ..position }), FeedProgress::Forged)
-            }
-            (Some(_), 95..) => (FeedStart::Snapshot, FeedProgress::Snapshot { at_least, nodes: 0 }),
-            (Some(position), _) => (FeedStart::Position(position), FeedProgress::After(position.zxid)),
+            (Some(position), 0..10) => (
+                FeedStart::Zxid(position.zxid),
+                FeedProgress::After(position.zxid),
+            ),
+            (Some(position), 90..93) => (
+                FeedStart::Position(FeedPosition {
+                    chain: !position.chain,
+                    ..position
+                }),
+                FeedProgress::Forged,
+            ),
+            (Some(position), 93..95) => (
+                FeedStart::Position(FeedPosition {
+                    cluster: !position.cluster,
+                    ..position
+                }),
+                FeedProgress::Forged,
+            ),
+            (Some(_), 95..) => (
+                FeedStart::Snapshot,
+                FeedProgress::Snapshot { at_least, nodes: 0 },
+            ),
+            (Some(position), _) => (
+                FeedStart::Position(position),
+                FeedProgress::After(position.zxid),
+            ),
         };
         let credit_bytes = *self.rng.pick(&[0, 1, 300, 5000]);
         (feed.requested, feed.consumed) = (Some(progress), (credit_bytes > 0).then_some(0));
-        let Interest { path, is_recursive: recursive, .. } = self.interest;
-        FeedRequest::Start(FeedParams { path, recursive, start, credit_bytes, progress_ms: 100 }).encode_frame(START, &mut self.outgoing);
+        let Interest {
+            path,
+            is_recursive: recursive,
+            ..
+        } = self.interest;
+        FeedRequest::Start(FeedParams {
+            path,
+            recursive,
+            start,
+            credit_bytes,
+            progress_ms: 100,
+        })
+        .encode_frame(START, &mut self.outgoing);
     }
 
     /// Handles one frame, without its length prefix.
-    pub(crate) fn receive(&mut self, frame: &[u8], checker: &ClientChecker, context: ConsumerContext) {
+    pub(crate) fn receive(
+        &mut self,
+        frame: &[u8],
+        checker: &ClientChecker,
+        context: ConsumerContext,
+    ) {
         self.is_gone |= !self.behaves && self.rng.below(300) == 0;
         if self.is_gone {
             return;
         }
         (self.heard_ms, self.interest.now) = (context.now_ms, context.applied);
         if !self.has_session {
-            return self.on_handshake(&ConnectResponse::decode(frame).expect("a handshake response"));
+            return self
+                .on_handshake(&ConnectResponse::decode(frame).expect("a handshake response"));
         }
         let mut reader = JuteReader::new(frame);
         let header = ReplyHeader::decode(&mut reader).expect("a response header");
@@ -179,32 +263,64 @@ impl SimConsumer {
             }
             (Role::Feed(feed), START) => feed.progress = feed.requested.take(),
             (Role::Feed(feed), feed::XID) => {
-                let message = FeedMessage::decode(&mut reader).expect("K1: a feed message is malformed");
-                let progress = feed.progress.as_mut().expect("K3: a message arrives outside a feed");
+                let message =
+                    FeedMessage::decode(&mut reader).expect("K1: a feed message is malformed");
+                let progress = feed
+                    .progress
+                    .as_mut()
+                    .expect("K3: a message arrives outside a feed");
                 checker.feed_message(&self.interest, progress, &message);
                 feed.consumed = feed.consumed.map(|consumed| consumed + frame.len() as u32);
-                self.received += feed.on_message(&message, &mut self.rng, (self.behaves, &mut self.is_gone));
+                self.received +=
+                    feed.on_message(&message, &mut self.rng, (self.behaves, &mut self.is_gone));
             }
             (Role::Watcher(progress), ADD_WATCH) => {
-                *progress = Some(WatchProgress { since: header.zxid.into(), received: 0, next: Some(0), connected_at: Zxid::ZERO })
+                *progress = Some(WatchProgress {
+                    since: header.zxid.into(),
+                    received: 0,
+                    next: Some(0),
+                    connected_at: Zxid::ZERO,
+                })
             }
             (Role::Watcher(Some(progress)), xid::SET_WATCHES) => {
-                assert_eq!(header.zxid, i64::from(progress.since), "K5: the response to setWatches2 advances the client's zxid");
+                assert_eq!(
+                    header.zxid,
+                    i64::from(progress.since),
+                    "K5: the response to setWatches2 advances the client's zxid"
+                );
                 if context.replays_failed > 0 {
                     self.lose_session();
                 }
             }
-            // The watch is set when its replay fails, so its events can precede a response that waits for a barrier.
-            (Role::Watcher(_), xid::NOTIFICATION) if context.replays_failed > 0 => self.lose_session(),
+            // The watch is set when its replay fails, so its events can precede a response that
+            // waits for a barrier.
+            (Role::Watcher(_), xid::NOTIFICATION) if context.replays_failed > 0 => {
+                self.lose_session()
+            }
             (Role::Watcher(progress), xid::NOTIFICATION) => {
                 let (kind, _state, path) = (reader.i32(), reader.i32(), reader.utf8());
-                let event = (header.zxid.into(), kind.expect("an event has a type"), path.expect("an event has a path"));
-                checker.watcher_event(&self.interest, progress.as_mut().expect("K5: an event arrives without a watch"), event);
+                let event = (
+                    header.zxid.into(),
+                    kind.expect("an event has a type"),
+                    path.expect("an event has a path"),
+                );
+                checker.watcher_event(
+                    &self.interest,
+                    progress
+                        .as_mut()
+                        .expect("K5: an event arrives without a watch"),
+                    event,
+                );
                 self.received += 1;
             }
             _ => {}
         }
-        assert_eq!(header.err, Code::OK, "K3: a consumer's request {} fails", header.xid);
+        assert_eq!(
+            header.err,
+            Code::OK,
+            "K3: a consumer's request {} fails",
+            header.xid
+        );
     }
 
     fn lose_session(&mut self) {
@@ -218,14 +334,31 @@ impl SimConsumer {
         if response.session == 0 {
             return self.lose_session();
         }
-        (self.session, self.has_session) = ((response.session, response.password.try_into().expect("16 bytes")), true);
-        Request::Auth { scheme: "digest".into(), credentials: Some(self.credentials) }.encode_frame(xid::AUTH, &mut self.outgoing);
-        let Interest { path, is_recursive, now, .. } = self.interest;
+        (self.session, self.has_session) = (
+            (
+                response.session,
+                response.password.try_into().expect("16 bytes"),
+            ),
+            true,
+        );
+        Request::Auth {
+            scheme: "digest".into(),
+            credentials: Some(self.credentials),
+        }
+        .encode_frame(xid::AUTH, &mut self.outgoing);
+        let Interest {
+            path,
+            is_recursive,
+            now,
+            ..
+        } = self.interest;
         match &mut self.role {
             Role::Feed(_) => {}
-            Role::Watcher(None) => {
-                Request::AddWatch { path: path.into(), mode: is_recursive.into() }.encode_frame(ADD_WATCH, &mut self.outgoing)
+            Role::Watcher(None) => Request::AddWatch {
+                path: path.into(),
+                mode: is_recursive.into(),
             }
+            .encode_frame(ADD_WATCH, &mut self.outgoing),
             Role::Watcher(Some(progress)) => {
                 progress.connected_at = now;
                 let mut body = Vec::new();
@@ -236,7 +369,9 @@ impl SimConsumer {
                         jute::write_string(&mut body, path);
                     }
                 }
-                Request::decode(opcode::SET_WATCHES2, &body).expect("a valid record").encode_frame(xid::SET_WATCHES, &mut self.outgoing);
+                Request::decode(opcode::SET_WATCHES2, &body)
+                    .expect("a valid record")
+                    .encode_frame(xid::SET_WATCHES, &mut self.outgoing);
             }
         }
     }
@@ -244,15 +379,27 @@ impl SimConsumer {
     /// Asserts that the consumer has everything up to `zxid`.
     pub(crate) fn assert_caught_up(&self, checker: &ClientChecker, zxid: Zxid) {
         match &self.role {
-            Role::Feed(feed) => checker.consumer_caught_up(&self.interest, feed.position.map(|position| position.zxid), zxid),
-            Role::Watcher(progress) => progress.iter().for_each(|progress| checker.watcher_caught_up(&self.interest, progress, zxid)),
+            Role::Feed(feed) => checker.consumer_caught_up(
+                &self.interest,
+                feed.position.map(|position| position.zxid),
+                zxid,
+            ),
+            Role::Watcher(progress) => progress
+                .iter()
+                .for_each(|progress| checker.watcher_caught_up(&self.interest, progress, zxid)),
         }
     }
 }
 
 impl FeedState {
-    /// Stores the position after a message, or fails after one of its groups. Returns the number of changes.
-    fn on_message(&mut self, message: &FeedMessage<'_>, rng: &mut SimRng, (behaves, is_gone): (bool, &mut bool)) -> u64 {
+    /// Stores the position after a message, or fails after one of its groups. Returns the number of
+    /// changes.
+    fn on_message(
+        &mut self,
+        message: &FeedMessage<'_>,
+        rng: &mut SimRng,
+        (behaves, is_gone): (bool, &mut bool),
+    ) -> u64 {
         match message {
             FeedMessage::Snapshot { nodes, .. } => {
                 self.position = None;
@@ -260,12 +407,17 @@ impl FeedState {
             }
             FeedMessage::Changes { position, groups } => {
                 *is_gone = !behaves && groups.len() > 1 && rng.chance(10);
-                self.position = Some(if *is_gone { rng.pick(groups).position } else { *position });
+                self.position = Some(if *is_gone {
+                    rng.pick(groups).position
+                } else {
+                    *position
+                });
                 groups.iter().map(|group| group.changes.len() as u64).sum()
             }
             FeedMessage::Error(error) => {
                 // Another server may still have the history, so a consumer sometimes tries again.
-                let retries = !behaves && matches!(error, FeedError::TooOld { .. }) && rng.chance(50);
+                let retries =
+                    !behaves && matches!(error, FeedError::TooOld { .. }) && rng.chance(50);
                 if self.progress.take() != Some(FeedProgress::Forged) && !retries {
                     self.position = None;
                 }

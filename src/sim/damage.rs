@@ -1,4 +1,5 @@
-//! Injects disk corruption: bit flips, misdirected writes and lost files. The location is derived from a number in the plan.
+//! Injects disk corruption: bit flips, misdirected writes and lost files. The location is derived
+//! from a number in the plan.
 
 use falconer_core::log::disk::Disk;
 use falconer_core::log::recovery::inspect;
@@ -15,15 +16,27 @@ fn used_blocks(disk: &SimDisk) -> Vec<(String, u64)> {
         let bytes = disk.contents(name);
         let used = |(_, block): &(usize, &[u8])| block.iter().any(|byte| *byte != 0);
         let at = |(index, _)| (name.clone(), (index * BLOCK_BYTES) as u64);
-        bytes.chunks(BLOCK_BYTES).enumerate().filter(used).map(at).collect::<Vec<_>>()
+        bytes
+            .chunks(BLOCK_BYTES)
+            .enumerate()
+            .filter(used)
+            .map(at)
+            .collect::<Vec<_>>()
     };
     names.iter().flat_map(blocks).collect()
 }
 
 /// Deletes a log file. Returns false if there is none.
 pub fn lose_log(disk: &SimDisk, pick: u32) -> bool {
-    let names: Vec<String> = disk.list().unwrap_or_default().into_iter().filter(|name| name.starts_with("log.")).collect();
-    names.get(pick as usize % names.len().max(1)).is_some_and(|name| disk.remove(name).is_ok())
+    let names: Vec<String> = disk
+        .list()
+        .unwrap_or_default()
+        .into_iter()
+        .filter(|name| name.starts_with("log."))
+        .collect();
+    names
+        .get(pick as usize % names.len().max(1))
+        .is_some_and(|name| disk.remove(name).is_ok())
 }
 
 /// Flips a few bits of one block. Returns false if the disk is empty.
@@ -33,9 +46,15 @@ pub fn rot(disk: &SimDisk, pick: u32) -> bool {
 
 /// Like [`rot`], in the newest snapshot. Returns false if there is none.
 pub fn rot_snapshot(disk: &SimDisk, pick: u32) -> bool {
-    let snapshots: Vec<_> = used_blocks(disk).into_iter().filter(|(name, _)| zxid_of(name).is_some()).collect();
+    let snapshots: Vec<_> = used_blocks(disk)
+        .into_iter()
+        .filter(|(name, _)| zxid_of(name).is_some())
+        .collect();
     let newest = snapshots.last().map(|(name, _)| name.clone());
-    let blocks: Vec<_> = snapshots.into_iter().filter(|(name, _)| Some(name) == newest.as_ref()).collect();
+    let blocks: Vec<_> = snapshots
+        .into_iter()
+        .filter(|(name, _)| Some(name) == newest.as_ref())
+        .collect();
     rot_one_of(disk, &blocks, pick)
 }
 
@@ -54,18 +73,24 @@ fn rot_one_of(disk: &SimDisk, blocks: &[(String, u64)], pick: u32) -> bool {
     true
 }
 
-/// Overwrites one block with another. The source keeps its data or reads as zeros; zeros only if it was written after the target, because a
-/// later write to the target would have overwritten it. A block without a header does not say where it belongs, so it is not taken from the
-/// last batch: that would look like a torn write.
+/// Overwrites one block with another. The source keeps its data or reads as zeros; zeros only if it
+/// was written after the target, because a later write to the target would have overwritten it. A
+/// block without a header does not say where it belongs, so it is not taken from the last batch:
+/// that would look like a torn write.
 pub fn misdirect(disk: &SimDisk, pick: u32) -> bool {
     let mut rng = SimRng::new(u64::from(pick));
-    let blocks: Vec<_> = used_blocks(disk).into_iter().filter(|(name, _)| name.starts_with("log.")).collect();
+    let blocks: Vec<_> = used_blocks(disk)
+        .into_iter()
+        .filter(|(name, _)| name.starts_with("log."))
+        .collect();
     if blocks.len() < 2 {
         return false;
     }
     let ((from, from_at), (to, to_at)) = (rng.pick(&blocks).clone(), rng.pick(&blocks).clone());
     let block = disk.contents(&from)[from_at as usize..from_at as usize + BLOCK_BYTES].to_vec();
-    let is_traceable = from_at == 0 || LocalHeader::decode(&block).is_some() || !looks_torn_without(disk, &from, from_at);
+    let is_traceable = from_at == 0
+        || LocalHeader::decode(&block).is_some()
+        || !looks_torn_without(disk, &from, from_at);
     disk.overwrite(&to, to_at, &block);
     if rng.chance(50) && is_traceable && disk.written(&from, from_at) > disk.written(&to, to_at) {
         disk.zero(&from, from_at, BLOCK_BYTES as u64);

@@ -1,5 +1,6 @@
-//! Generates messages of an authenticated but faulty peer: every kind with nearly correct fields, and occasionally malformed bytes. It
-//! never claims a newer membership, which correct servers would have to trust.
+//! Generates messages of an authenticated but faulty peer: every kind with nearly correct fields,
+//! and occasionally malformed bytes. It never claims a newer membership, which correct servers
+//! would have to trust.
 
 use falconer_core::log::snapshot::SnapshotPointer;
 use falconer_core::zab::message::{EpochKind, ForwardResponseCode, PeerMessage, SyncMode};
@@ -41,13 +42,24 @@ pub fn invent(known: &ProtocolFacts, choose: &mut dyn FnMut(usize) -> usize) -> 
     frame
 }
 
-/// Returns an `Append` that continues the log after `after` and commits random, probably inconsistent transactions.
-pub fn invent_history(known: &ProtocolFacts, after: LogPosition, choose: &mut dyn FnMut(usize) -> usize) -> Vec<u8> {
+/// Returns an `Append` that continues the log after `after` and commits random, probably
+/// inconsistent transactions.
+pub fn invent_history(
+    known: &ProtocolFacts,
+    after: LogPosition,
+    choose: &mut dyn FnMut(usize) -> usize,
+) -> Vec<u8> {
     let (mut faulty, mut frame) = (FaultyPeer { known, choose }, Vec::new());
     let count = 1 + faulty.below(3) as u64;
     let batch = Some(faulty.batch_of(after, after.zxid.0.wrapping_add(1), count));
     let committed = Zxid(after.zxid.0.saturating_add(count));
-    PeerMessage::Append { epoch: known.epoch, committed, round: faulty.number(), batch }.encode(&mut frame);
+    PeerMessage::Append {
+        epoch: known.epoch,
+        committed,
+        round: faulty.number(),
+        batch,
+    }
+    .encode(&mut frame);
     frame
 }
 
@@ -67,7 +79,18 @@ impl FaultyPeer<'_, '_> {
 
     fn epoch(&mut self) -> u32 {
         let now = self.known.epoch;
-        [now, now, now, now, now + 1, now + 2, now.saturating_sub(1), now + (1 << 20), u32::MAX - 1, u32::MAX][self.below(10)]
+        [
+            now,
+            now,
+            now,
+            now,
+            now + 1,
+            now + 2,
+            now.saturating_sub(1),
+            now + (1 << 20),
+            u32::MAX - 1,
+            u32::MAX,
+        ][self.below(10)]
     }
 
     fn number(&mut self) -> u64 {
@@ -82,12 +105,25 @@ impl FaultyPeer<'_, '_> {
 
     fn position(&mut self) -> LogPosition {
         let known = self.known.positions.len();
-        let real = if known > 0 { self.known.positions[self.below(known)] } else { LogPosition::default() };
+        let real = if known > 0 {
+            self.known.positions[self.below(known)]
+        } else {
+            LogPosition::default()
+        };
         match self.below(8) {
             0 => LogPosition::default(),
-            1 => LogPosition { chain: real.chain ^ 1, ..real },
-            2 => LogPosition { zxid: real.zxid.next(), ..real },
-            3 => LogPosition { zxid: Zxid::MAX, ..real },
+            1 => LogPosition {
+                chain: real.chain ^ 1,
+                ..real
+            },
+            2 => LogPosition {
+                zxid: real.zxid.next(),
+                ..real
+            },
+            3 => LogPosition {
+                zxid: Zxid::MAX,
+                ..real
+            },
             _ => real,
         }
     }
@@ -100,15 +136,29 @@ impl FaultyPeer<'_, '_> {
     }
 
     fn snapshot(&mut self) -> SnapshotPointer {
-        SnapshotPointer { position: self.position(), bytes: [0, 1, 900, u64::MAX][self.below(4)], digest: self.below(2) as u128 }
+        SnapshotPointer {
+            position: self.position(),
+            bytes: [0, 1, 900, u64::MAX][self.below(4)],
+            digest: self.below(2) as u128,
+        }
     }
 
     fn origin(&mut self) -> Origin {
         let known = self.known.origins.len();
-        let real = if known > 0 { self.known.origins[self.below(known)] } else { Origin::default() };
+        let real = if known > 0 {
+            self.known.origins[self.below(known)]
+        } else {
+            Origin::default()
+        };
         match self.below(6) {
-            0 => Origin { shard: u16::MAX, ..real },
-            1 => Origin { sequence: real.sequence.wrapping_add(1), ..real },
+            0 => Origin {
+                shard: u16::MAX,
+                ..real
+            },
+            1 => Origin {
+                sequence: real.sequence.wrapping_add(1),
+                ..real
+            },
             2 => Origin::default(),
             _ => real,
         }
@@ -118,7 +168,11 @@ impl FaultyPeer<'_, '_> {
     fn batch(&mut self) -> RawBatch {
         let after = self.position();
         let epoch = self.epoch();
-        let first = if self.one_in(3) { Zxid::begin(epoch).0 } else { after.zxid.0.wrapping_add(1) };
+        let first = if self.one_in(3) {
+            Zxid::begin(epoch).0
+        } else {
+            after.zxid.0.wrapping_add(1)
+        };
         let count = 1 + self.below(3) as u64;
         self.batch_of(after, first, count)
     }
@@ -133,19 +187,66 @@ impl FaultyPeer<'_, '_> {
     }
 
     fn change(&mut self) -> Change<'static> {
-        let odd = ["", "/", "a", "/a/", "//a", "/zookeeper", "/zookeeper/config", "/zookeeper/quota"];
-        let path = if self.one_in(4) { self.one_of(&odd) } else { self.one_of(&["/a", "/a", "/a/b", "/c"]) };
-        let (path_hash, data, version) = (0, self.one_of(&[None, Some(&b"x"[..])]), self.one_of(&[-1, 1, i32::MAX]));
-        let acl = self.one_in(3).then(|| vec![AclRef { perms: u32::MAX, scheme: "", id: "" }; self.below(3)]);
+        let odd = [
+            "",
+            "/",
+            "a",
+            "/a/",
+            "//a",
+            "/zookeeper",
+            "/zookeeper/config",
+            "/zookeeper/quota",
+        ];
+        let path = if self.one_in(4) {
+            self.one_of(&odd)
+        } else {
+            self.one_of(&["/a", "/a", "/a/b", "/c"])
+        };
+        let (path_hash, data, version) = (
+            0,
+            self.one_of(&[None, Some(&b"x"[..])]),
+            self.one_of(&[-1, 1, i32::MAX]),
+        );
+        let acl = self.one_in(3).then(|| {
+            vec![
+                AclRef {
+                    perms: u32::MAX,
+                    scheme: "",
+                    id: ""
+                };
+                self.below(3)
+            ]
+        });
         match self.below(10) {
             0..=4 => {
-                let (owner, parent_creates) = (if self.one_in(4) { self.session() } else { 0 }, self.one_of(&[1, 1, 1, 1, 1, 2, 3, 0]));
-                Change::Create { path, path_hash, data, acl, owner, parent_creates, with_stat: self.one_in(2) }
+                let (owner, parent_creates) = (
+                    if self.one_in(4) { self.session() } else { 0 },
+                    self.one_of(&[1, 1, 1, 1, 1, 2, 3, 0]),
+                );
+                Change::Create {
+                    path,
+                    path_hash,
+                    data,
+                    acl,
+                    owner,
+                    parent_creates,
+                    with_stat: self.one_in(2),
+                }
             }
             5 => Change::Delete { path, path_hash },
             6 => Change::DeleteTree { path, path_hash },
-            7 => Change::SetData { path, path_hash, data, version },
-            8 => Change::SetAcl { path, path_hash, acl, aversion: version },
+            7 => Change::SetData {
+                path,
+                path_hash,
+                data,
+                version,
+            },
+            8 => Change::SetAcl {
+                path,
+                path_hash,
+                acl,
+                aversion: version,
+            },
             _ => Change::CreateSkipped { path },
         }
     }
@@ -154,15 +255,27 @@ impl FaultyPeer<'_, '_> {
         let timeout_ms = self.one_of(&[0, -1, 4000, i32::MAX]);
         match self.below(20) {
             0 => Op::NewEpoch { leader: u16::MAX },
-            1..=3 => Op::CreateSession { timeout_ms, password: [0; 16] },
+            1..=3 => Op::CreateSession {
+                timeout_ms,
+                password: [0; 16],
+            },
             4 => Op::AttachSession { timeout_ms },
             5 => Op::CloseSession,
-            6 => Op::MultiError { codes: vec![Code::OK; self.below(3)] },
-            7 => Op::Error { code: Code(-(self.below(120) as i32)) },
-            8 if self.one_in(2) => Op::Members { text: self.one_of(&["", "server.x"]) },
+            6 => Op::MultiError {
+                codes: vec![Code::OK; self.below(3)],
+            },
+            7 => Op::Error {
+                code: Code(-(self.below(120) as i32)),
+            },
+            8 if self.one_in(2) => Op::Members {
+                text: self.one_of(&["", "server.x"]),
+            },
             8 => Op::Replace,
             9 if self.one_in(2) => Op::MembersSettled,
-            9 => Op::Admit { server: self.one_of(&[0, 2, u16::MAX]), incarnation: [1; 16] },
+            9 => Op::Admit {
+                server: self.one_of(&[0, 2, u16::MAX]),
+                incarnation: [1; 16],
+            },
             10..=13 => Op::Multi((0..self.below(6)).map(|_| self.change()).collect()),
             _ => Op::Change(self.change()),
         }
@@ -172,17 +285,42 @@ impl FaultyPeer<'_, '_> {
         let mut builder = BatchBuilder::default();
         for zxid in (0..count).filter_map(|more| first.checked_add(more)) {
             let (origin, session, op) = (self.origin(), self.session(), self.op());
-            builder.push(&Txn { zxid: Zxid(zxid), time_ms: i64::MIN, session, origin, op }).expect("a few small ones");
+            builder
+                .push(&Txn {
+                    zxid: Zxid(zxid),
+                    time_ms: i64::MIN,
+                    session,
+                    origin,
+                    op,
+                })
+                .expect("a few small ones");
         }
         let (cluster, committed) = (self.known.cluster, Zxid(self.number()));
-        RawBatch::copy_of(builder.close(cluster, committed, after.chain, AlignedBuf::with_capacity(0)).bytes())
+        RawBatch::copy_of(
+            builder
+                .close(
+                    cluster,
+                    committed,
+                    after.chain,
+                    AlignedBuf::with_capacity(0),
+                )
+                .bytes(),
+        )
     }
 
     fn message(&mut self) -> PeerMessage<'static> {
-        let (epoch, cluster) = (self.epoch(), self.known.cluster ^ u128::from(self.one_in(10)));
+        let (epoch, cluster) = (
+            self.epoch(),
+            self.known.cluster ^ u128::from(self.one_in(10)),
+        );
         let (member, granted) = (!self.one_in(4), !self.one_in(3));
         match self.below(19) {
-            0 => PeerMessage::PreVote { round: self.number(), last: self.position(), members: Zxid::ZERO, ended: epoch },
+            0 => PeerMessage::PreVote {
+                round: self.number(),
+                last: self.position(),
+                members: Zxid::ZERO,
+                ended: epoch,
+            },
             1 => PeerMessage::PreVoteReply {
                 round: self.number(),
                 granted,
@@ -193,13 +331,33 @@ impl FaultyPeer<'_, '_> {
                 last: self.position(),
             },
             2 | 3 => {
-                let term = [EpochKind::Vote, EpochKind::Bootstrap, EpochKind::Found, EpochKind::Established, EpochKind::Established]
-                    [self.below(5)];
-                PeerMessage::NewEpoch { epoch, term, cluster, last: self.position(), members: Zxid::ZERO, version: 1 }
+                let term = [
+                    EpochKind::Vote,
+                    EpochKind::Bootstrap,
+                    EpochKind::Found,
+                    EpochKind::Established,
+                    EpochKind::Established,
+                ][self.below(5)];
+                PeerMessage::NewEpoch {
+                    epoch,
+                    term,
+                    cluster,
+                    last: self.position(),
+                    members: Zxid::ZERO,
+                    version: 1,
+                }
             }
             4 | 5 => {
                 let (attempt, promised) = (self.number(), self.epoch());
-                PeerMessage::AckEpoch { epoch, attempt, granted, member, incarnation: 1, promised, table: self.table() }
+                PeerMessage::AckEpoch {
+                    epoch,
+                    attempt,
+                    granted,
+                    member,
+                    incarnation: 1,
+                    promised,
+                    table: self.table(),
+                }
             }
             6 | 7 => {
                 let sync = match self.below(4) {
@@ -207,10 +365,18 @@ impl FaultyPeer<'_, '_> {
                     2 => SyncMode::Trunc(self.position()),
                     _ => SyncMode::Snap(self.snapshot()),
                 };
-                PeerMessage::SyncStart { epoch, attempt: self.number(), sync }
+                PeerMessage::SyncStart {
+                    epoch,
+                    attempt: self.number(),
+                    sync,
+                }
             }
             8 => PeerMessage::NeedSnapshot { epoch },
-            9 => PeerMessage::SnapshotWanted { epoch, zxid: self.position().zxid, offset: [0, 1, 899, u64::MAX][self.below(4)] },
+            9 => PeerMessage::SnapshotWanted {
+                epoch,
+                zxid: self.position().zxid,
+                offset: [0, 1, 899, u64::MAX][self.below(4)],
+            },
             10 => PeerMessage::SnapshotChunk {
                 epoch,
                 zxid: self.position().zxid,
@@ -219,26 +385,77 @@ impl FaultyPeer<'_, '_> {
             },
             11..=13 => {
                 let batch = (!self.one_in(4)).then(|| self.batch());
-                let committed = if self.one_in(4) { Zxid(self.number()) } else { self.position().zxid };
-                PeerMessage::Append { epoch, committed, round: self.number(), batch }
+                let committed = if self.one_in(4) {
+                    Zxid(self.number())
+                } else {
+                    self.position().zxid
+                };
+                PeerMessage::Append {
+                    epoch,
+                    committed,
+                    round: self.number(),
+                    batch,
+                }
             }
-            14 => PeerMessage::Ack { epoch, upto: self.position(), round: self.number(), full: self.one_in(4) },
-            15 => PeerMessage::Touch { epoch, round: self.number(), sessions: vec![0, i64::MIN, 1 << 56 | 1] },
+            14 => PeerMessage::Ack {
+                epoch,
+                upto: self.position(),
+                round: self.number(),
+                full: self.one_in(4),
+            },
+            15 => PeerMessage::Touch {
+                epoch,
+                round: self.number(),
+                sessions: vec![0, i64::MIN, 1 << 56 | 1],
+            },
             16 => {
-                let Origin { conn, sequence, boot, shard, .. } = self.origin();
-                let code = [ForwardResponseCode::Refused(Code::MARSHALLING_ERROR), ForwardResponseCode::Drop, ForwardResponseCode::Synced]
-                    [self.below(3)];
-                PeerMessage::Answer { epoch, boot, shard, conn, sequence, after: self.position().zxid, code }
+                let Origin {
+                    conn,
+                    sequence,
+                    boot,
+                    shard,
+                    ..
+                } = self.origin();
+                let code = [
+                    ForwardResponseCode::Refused(Code::MARSHALLING_ERROR),
+                    ForwardResponseCode::Drop,
+                    ForwardResponseCode::Synced,
+                ][self.below(3)];
+                PeerMessage::Answer {
+                    epoch,
+                    boot,
+                    shard,
+                    conn,
+                    sequence,
+                    after: self.position().zxid,
+                    code,
+                }
             }
-            17 if self.one_in(2) => {
-                PeerMessage::Seen { disks: vec![AckWatermark { server: self.below(5) as u16, incarnation: 1, zxid: Zxid(self.number()) }] }
-            }
+            17 if self.one_in(2) => PeerMessage::Seen {
+                disks: vec![AckWatermark {
+                    server: self.below(5) as u16,
+                    incarnation: 1,
+                    zxid: Zxid(self.number()),
+                }],
+            },
             17 if self.one_in(2) => PeerMessage::Counts { epoch },
             17 if self.one_in(2) => PeerMessage::Feeds { epoch, on: granted },
-            17 => PeerMessage::FedBy { epoch, source: self.below(5) as u16, member, incarnation: 1 },
-            _ if self.one_in(2) => PeerMessage::StepDown { heir: self.below(4) as u16 },
+            17 => PeerMessage::FedBy {
+                epoch,
+                source: self.below(5) as u16,
+                member,
+                incarnation: 1,
+            },
+            _ if self.one_in(2) => PeerMessage::StepDown {
+                heir: self.below(4) as u16,
+            },
             // A malformed request.
-            _ => PeerMessage::Forward { epoch, boot: 1, shard: u16::MAX, submit: &[1; 50][..self.below(50)] },
+            _ => PeerMessage::Forward {
+                epoch,
+                boot: 1,
+                shard: u16::MAX,
+                submit: &[1; 50][..self.below(50)],
+            },
         }
     }
 }
@@ -254,12 +471,19 @@ mod tests {
         let known = ProtocolFacts {
             cluster: 7,
             epoch: 3,
-            positions: vec![LogPosition { zxid: Zxid::new(3, 4), chain: 5 }],
+            positions: vec![LogPosition {
+                zxid: Zxid::new(3, 4),
+                chain: 5,
+            }],
             ..ProtocolFacts::default()
         };
         let mut rng = SimRng::new(1);
-        let frames: Vec<Vec<u8>> = (0..2000).map(|_| invent(&known, &mut |n| rng.below(n))).collect();
-        let whole = |frame: &&Vec<u8>| frame_len(frame) == Ok(Some(frame.len())) && PeerMessage::decode(&frame[4..]).is_ok();
+        let frames: Vec<Vec<u8>> = (0..2000)
+            .map(|_| invent(&known, &mut |n| rng.below(n)))
+            .collect();
+        let whole = |frame: &&Vec<u8>| {
+            frame_len(frame) == Ok(Some(frame.len())) && PeerMessage::decode(&frame[4..]).is_ok()
+        };
         assert!(frames.iter().filter(whole).count() > 1500);
     }
 }

@@ -1,5 +1,6 @@
-//! Checks the replication invariants listed in docs/internals/specification.md. It tracks the committed history, all proposals, each
-//! server's durable log, leaders and votes, using only the servers' observable actions. The first violation panics with the invariant's id.
+//! Checks the replication invariants listed in docs/internals/specification.md. It tracks the
+//! committed history, all proposals, each server's durable log, leaders and votes, using only the
+//! servers' observable actions. The first violation panics with the invariant's id.
 
 mod recovery;
 
@@ -21,7 +22,8 @@ pub struct InvariantChecker {
     lists: BTreeMap<Zxid, Ensemble>,
     /// Positions of all membership records ever proposed.
     changes: Vec<LogPosition>,
-    /// The zxid of the last membership and the membership before it, kept until servers can know that the change is committed.
+    /// The zxid of the last membership and the membership before it, kept until servers can know
+    /// that the change is committed.
     leaving: Option<(Zxid, Ensemble)>,
     memberships_committed: usize,
     /// The voters of all memberships so far.
@@ -32,7 +34,8 @@ pub struct InvariantChecker {
     committed: Vec<LogPosition>,
     /// For each of `committed`, the epoch in which it was first published.
     commit_epochs: Vec<u32>,
-    /// The highest commit zxid of any voter. Publishing may lag behind it during a tree replacement.
+    /// The highest commit zxid of any voter. Publishing may lag behind it during a tree
+    /// replacement.
     called: Zxid,
     /// The end position of every proposed batch, by its first zxid.
     proposed: BTreeMap<Zxid, LogPosition>,
@@ -76,12 +79,17 @@ impl ObservedServer {
 }
 
 fn at(ends: &[LogPosition], zxid: Zxid) -> Option<LogPosition> {
-    ends.binary_search_by_key(&zxid, |p| p.zxid).ok().map(|i| ends[i])
+    ends.binary_search_by_key(&zxid, |p| p.zxid)
+        .ok()
+        .map(|i| ends[i])
 }
 
 impl InvariantChecker {
     pub fn new(ensemble: Ensemble) -> InvariantChecker {
-        let servers = ensemble.servers().map(|server| (server, ObservedServer::default())).collect();
+        let servers = ensemble
+            .servers()
+            .map(|server| (server, ObservedServer::default()))
+            .collect();
         InvariantChecker {
             lists: BTreeMap::new(),
             changes: Vec::new(),
@@ -102,10 +110,14 @@ impl InvariantChecker {
         }
     }
 
-    /// Whether `has` holds for a quorum of every membership in effect: the committed one, proposed ones, and one being left.
+    /// Whether `has` holds for a quorum of every membership in effect: the committed one, proposed
+    /// ones, and one being left.
     pub fn is_quorum(&self, has: impl Fn(u16) -> bool) -> bool {
         let leaving = self.leaving.iter().map(|(_, list)| list);
-        std::iter::once(&self.ensemble).chain(self.lists.values()).chain(leaving).all(|list| list.is_quorum(&has))
+        std::iter::once(&self.ensemble)
+            .chain(self.lists.values())
+            .chain(leaving)
+            .all(|list| list.is_quorum(&has))
     }
 
     /// Returns the membership as of the last committed batch.
@@ -114,7 +126,9 @@ impl InvariantChecker {
     }
 
     fn seen(&mut self, server: u16) -> &mut ObservedServer {
-        self.servers.get_mut(&server).expect("a server of the ensemble")
+        self.servers
+            .get_mut(&server)
+            .expect("a server of the ensemble")
     }
 
     /// Returns the last committed zxid.
@@ -130,16 +144,24 @@ impl InvariantChecker {
         self.memberships_committed
     }
 
-    /// Returns a server whose durable log holds the last batch that any server has logged, and with it every commit.
+    /// Returns a server whose durable log holds the last batch that any server has logged, and with
+    /// it every commit.
     pub(crate) fn holder_of_all_commits(&self) -> Option<u16> {
         let last = *self.proposed.last_key_value()?.1;
-        self.servers.iter().find(|(_, seen)| seen.has(last) && self.called <= last.zxid).map(|(server, _)| *server)
+        self.servers
+            .iter()
+            .find(|(_, seen)| seen.has(last) && self.called <= last.zxid)
+            .map(|(server, _)| *server)
     }
 
     /// Whether `other` is admitted, and has every committed batch that the disk of `server` holds.
     pub(crate) fn has_all_commits_of(&self, other: u16, server: u16) -> bool {
-        let last = self.committed.iter().rfind(|position| self.servers[&server].has(**position));
-        !self.non_members.contains(&other) && last.is_none_or(|last| self.servers[&other].has(*last))
+        let last = self
+            .committed
+            .iter()
+            .rfind(|position| self.servers[&server].has(**position));
+        !self.non_members.contains(&other)
+            && last.is_none_or(|last| self.servers[&other].has(*last))
     }
 
     /// Asserts that a disconnect between correct servers has a benign cause (A9).
@@ -154,17 +176,32 @@ impl InvariantChecker {
             // The peer connected before the ensemble changed version.
             "peer does not support the ensemble's protocol version",
         ];
-        // After a faulty peer has raised the epoch this far, a server with a new disk has to wait until it is plausible.
-        let is_delayed = why == "peer claims an implausibly high epoch" && self.servers.values().any(|seen| seen.promised > 1 << 20);
-        assert!(excused.contains(&why) || is_delayed, "A9: server {server} disconnects server {of}: {why}");
+        // After a faulty peer has raised the epoch this far, a server with a new disk has to wait
+        // until it is plausible.
+        let is_delayed = why == "peer claims an implausibly high epoch"
+            && self.servers.values().any(|seen| seen.promised > 1 << 20);
+        assert!(
+            excused.contains(&why) || is_delayed,
+            "A9: server {server} disconnects server {of}: {why}"
+        );
     }
 
     /// Returns recent protocol state, from which plausible faulty messages are built.
     pub fn known(&self) -> ProtocolFacts {
-        let last = |positions: &mut dyn DoubleEndedIterator<Item = LogPosition>| positions.rev().take(8).collect::<Vec<_>>();
-        let positions = [last(&mut self.committed.iter().copied()), last(&mut self.proposed.values().copied())].concat();
+        let last = |positions: &mut dyn DoubleEndedIterator<Item = LogPosition>| {
+            positions.rev().take(8).collect::<Vec<_>>()
+        };
+        let positions = [
+            last(&mut self.committed.iter().copied()),
+            last(&mut self.proposed.values().copied()),
+        ]
+        .concat();
         let epoch = self.leaders.last_key_value().map_or(0, |(epoch, _)| *epoch);
-        ProtocolFacts { epoch, positions, ..ProtocolFacts::default() }
+        ProtocolFacts {
+            epoch,
+            positions,
+            ..ProtocolFacts::default()
+        }
     }
 
     // ---- logs and disks
@@ -178,9 +215,15 @@ impl InvariantChecker {
 
     /// Asserts that a server that supports `version` can read a batch that it logs (V1).
     pub fn reads(&self, server: u16, version: u16, batch: &Batch) {
-        let is_new = |op: &ArchivedOp<'_>| matches!(op, ArchivedOp::Identify { .. } | ArchivedOp::Replace);
-        let reads = version >= version::IDENTITIES_AND_TREES || !batch.txns().any(|txn| is_new(&txn.op));
-        assert!(reads, "V1: server {server} is to log {}, which its release cannot read", batch.position().zxid);
+        let is_new =
+            |op: &ArchivedOp<'_>| matches!(op, ArchivedOp::Identify { .. } | ArchivedOp::Replace);
+        let reads =
+            version >= version::IDENTITIES_AND_TREES || !batch.txns().any(|txn| is_new(&txn.op));
+        assert!(
+            reads,
+            "V1: server {server} is to log {}, which its release cannot read",
+            batch.position().zxid
+        );
     }
 
     /// Checks a batch that a server appends to its log (A6, A7, R2).
@@ -188,17 +231,33 @@ impl InvariantChecker {
         let (first, position) = (batch.header().first_zxid, batch.position());
         self.spreads(server, batch);
         let voter = self.voters.contains(&server);
-        assert!(voter || position.zxid <= self.called, "R2: observer {server} logs {first}, which is not committed");
+        assert!(
+            voter || position.zxid <= self.called,
+            "R2: observer {server} logs {first}, which is not committed"
+        );
         let known = *self.proposed.entry(first).or_insert(position);
-        assert_eq!(known, position, "A6: server {server} logs a batch at {first} that differs from the proposed one");
-        let overlaps = self.proposed.range(first.next()..position.zxid.next()).next();
-        assert!(overlaps.is_none(), "A6: server {server} logs {first} to {} over {overlaps:x?}", position.zxid);
-        assert!(first.counter() != 0 || batch.header().count == 1, "A7: {first} is not alone in its batch");
+        assert_eq!(
+            known, position,
+            "A6: server {server} logs a batch at {first} that differs from the proposed one"
+        );
+        let overlaps = self
+            .proposed
+            .range(first.next()..position.zxid.next())
+            .next();
+        assert!(
+            overlaps.is_none(),
+            "A6: server {server} logs {first} to {} over {overlaps:x?}",
+            position.zxid
+        );
+        assert!(
+            first.counter() != 0 || batch.header().count == 1,
+            "A7: {first} is not alone in its batch"
+        );
         self.seen(server).taken.push(position);
     }
 
-    /// Records a batch that a server sends or logs; the first to do so is its proposer. If it is a membership record, its voters may
-    /// receive uncommitted batches from then on.
+    /// Records a batch that a server sends or logs; the first to do so is its proposer. If it is a
+    /// membership record, its voters may receive uncommitted batches from then on.
     pub fn spreads(&mut self, server: u16, batch: &Batch) {
         let position = batch.position();
         if let Some(members) = members_in(batch).filter(|_| !self.changes.contains(&position)) {
@@ -207,15 +266,32 @@ impl InvariantChecker {
         }
     }
 
-    /// Checks a membership proposal: one at a time (C1), and only if a quorum of the new voters has caught up (C2). Proposals of later
-    /// leaders are ignored, since this one cannot know them.
+    /// Checks a membership proposal: one at a time (C1), and only if a quorum of the new voters has
+    /// caught up (C2). Proposals of later leaders are ignored, since this one cannot know them.
     fn on_membership_proposed(&mut self, server: u16, position: LogPosition, list: Ensemble) {
         let first = Zxid::begin(position.zxid.epoch());
-        let before = self.lists.range(first..position.zxid).next_back().filter(|(zxid, _)| **zxid > self.called);
-        assert!(before.is_none(), "C1: server {server} proposes a membership at {} while {before:?} is in flight", position.zxid);
-        let begins = self.proposed.get(&first).copied().expect("a leader begins its epoch first");
-        let caught_up = list.is_quorum(|voter| self.servers[&voter].has(begins) || self.servers[&voter].had(begins));
-        assert!(caught_up, "C2: server {server} proposes {list:?}, of which too few have caught up");
+        let before = self
+            .lists
+            .range(first..position.zxid)
+            .next_back()
+            .filter(|(zxid, _)| **zxid > self.called);
+        assert!(
+            before.is_none(),
+            "C1: server {server} proposes a membership at {} while {before:?} is in flight",
+            position.zxid
+        );
+        let begins = self
+            .proposed
+            .get(&first)
+            .copied()
+            .expect("a leader begins its epoch first");
+        let caught_up = list.is_quorum(|voter| {
+            self.servers[&voter].has(begins) || self.servers[&voter].had(begins)
+        });
+        assert!(
+            caught_up,
+            "C2: server {server} proposes {list:?}, of which too few have caught up"
+        );
         self.voters.extend(list.voters());
         self.lists.insert(position.zxid, list);
     }
@@ -223,22 +299,42 @@ impl InvariantChecker {
     /// Records that a server's log is durable up to `position`.
     pub fn durable(&mut self, server: u16, position: LogPosition) {
         let seen = self.seen(server);
-        assert!(seen.durable.last().is_none_or(|last| last.zxid < position.zxid), "A7: the durable zxid of server {server} decreases");
-        let written = seen.taken.iter().position(|taken| *taken == position).expect("D1: a durable batch must have been appended");
+        assert!(
+            seen.durable
+                .last()
+                .is_none_or(|last| last.zxid < position.zxid),
+            "A7: the durable zxid of server {server} decreases"
+        );
+        let written = seen
+            .taken
+            .iter()
+            .position(|taken| *taken == position)
+            .expect("D1: a durable batch must have been appended");
         seen.durable.extend(seen.taken.drain(..=written));
     }
 
-    /// Checks a log truncation (B3). A server that has not promised the epoch of a commit is not in its quorum, and may still follow an
-    /// earlier leader that lacks the batch.
+    /// Checks a log truncation (B3). A server that has not promised the epoch of a commit is not in
+    /// its quorum, and may still follow an earlier leader that lacks the batch.
     pub fn truncated(&mut self, server: u16, to: LogPosition) {
         let last = self.last_committed();
         let promised = self.seen(server).promised;
         let is_protected = |p: &LogPosition| {
-            let index = self.committed.partition_point(|committed| committed.zxid < p.zxid);
-            self.committed.get(index) == Some(p) && self.commit_epochs[index] <= promised.max(p.zxid.epoch())
+            let index = self
+                .committed
+                .partition_point(|committed| committed.zxid < p.zxid);
+            self.committed.get(index) == Some(p)
+                && self.commit_epochs[index] <= promised.max(p.zxid.epoch())
         };
-        let lost = self.servers[&server].durable.iter().rev().take_while(|p| p.zxid > to.zxid).find(|p| is_protected(p));
-        assert!(lost.is_none(), "B3: server {server} truncates {lost:x?}, committed up to {last}");
+        let lost = self.servers[&server]
+            .durable
+            .iter()
+            .rev()
+            .take_while(|p| p.zxid > to.zxid)
+            .find(|p| is_protected(p));
+        assert!(
+            lost.is_none(),
+            "B3: server {server} truncates {lost:x?}, committed up to {last}"
+        );
         let seen = self.seen(server);
         let keep = seen.durable.partition_point(|p| p.zxid <= to.zxid);
         seen.durable.truncate(keep);
@@ -247,9 +343,16 @@ impl InvariantChecker {
 
     /// Checks a snapshot installation (B3, B5).
     pub fn installed(&mut self, server: u16, position: LogPosition) {
-        assert_eq!(at(&self.committed, position.zxid), Some(position), "B5: server {server} installs a snapshot that was never committed");
+        assert_eq!(
+            at(&self.committed, position.zxid),
+            Some(position),
+            "B5: server {server} installs a snapshot that was never committed"
+        );
         let seen = self.seen(server);
-        assert!(seen.floor <= position.zxid, "B3: server {server} goes back to an older snapshot");
+        assert!(
+            seen.floor <= position.zxid,
+            "B3: server {server} goes back to an older snapshot"
+        );
         seen.durable.clear();
         seen.taken.clear();
         seen.durable.push(position);
@@ -259,37 +362,78 @@ impl InvariantChecker {
     /// Checks a durable promise (A1).
     pub fn promised(&mut self, server: u16, epoch: u32) {
         let seen = self.seen(server);
-        assert!(epoch >= seen.promised, "A1: server {server} promised {} and now {epoch}", seen.promised);
+        assert!(
+            epoch >= seen.promised,
+            "A1: server {server} promised {} and now {epoch}",
+            seen.promised
+        );
         seen.promised = epoch;
     }
 
-    /// Checks a server's recovered state: no durable batch is lost (B2), and its commit zxid is really committed (D5).
-    pub fn restarted(&mut self, server: u16, promised: u32, ends: &[LogPosition], snapshot: Option<LogPosition>, committed: Zxid) {
+    /// Checks a server's recovered state: no durable batch is lost (B2), and its commit zxid is
+    /// really committed (D5).
+    pub fn restarted(
+        &mut self,
+        server: u16,
+        promised: u32,
+        ends: &[LogPosition],
+        snapshot: Option<LogPosition>,
+        committed: Zxid,
+    ) {
         let known = self.committed.partition_point(|p| p.zxid <= committed);
         let exact = committed == Zxid::ZERO || at(&self.committed, committed).is_some();
-        assert!(exact, "D5: server {server} recovers commit zxid {committed}, which was never committed");
+        assert!(
+            exact,
+            "D5: server {server} recovers commit zxid {committed}, which was never committed"
+        );
         let seen = self.seen(server);
         let floor = snapshot.map_or(Zxid::ZERO, |p| p.zxid);
-        let lost = seen.durable.iter().find(|p| p.zxid > floor && at(ends, p.zxid) != Some(**p));
-        assert!(lost.is_none() || seen.wiped, "B2: server {server} lost {lost:x?}, which was durable");
-        assert!(promised >= seen.promised || seen.wiped, "A1: server {server} forgot its promise of {}", seen.promised);
-        seen.durable = ends.iter().copied().filter(|p| p.zxid > Zxid::ZERO).collect();
+        let lost = seen
+            .durable
+            .iter()
+            .find(|p| p.zxid > floor && at(ends, p.zxid) != Some(**p));
+        assert!(
+            lost.is_none() || seen.wiped,
+            "B2: server {server} lost {lost:x?}, which was durable"
+        );
+        assert!(
+            promised >= seen.promised || seen.wiped,
+            "A1: server {server} forgot its promise of {}",
+            seen.promised
+        );
+        seen.durable = ends
+            .iter()
+            .copied()
+            .filter(|p| p.zxid > Zxid::ZERO)
+            .collect();
         seen.taken.clear();
         (seen.floor, seen.promised, seen.published, seen.wiped) = (floor, promised, known, false);
     }
 
     /// Records that a server's disk was replaced by an empty one.
     pub fn wiped(&mut self, server: u16) {
-        let ObservedServer { durable, floor, mut lost, lost_floor, .. } = std::mem::take(self.seen(server));
+        let ObservedServer {
+            durable,
+            floor,
+            mut lost,
+            lost_floor,
+            ..
+        } = std::mem::take(self.seen(server));
         lost.extend(durable);
-        *self.seen(server) = ObservedServer { wiped: true, lost, lost_floor: lost_floor.max(floor), ..ObservedServer::default() };
+        *self.seen(server) = ObservedServer {
+            wiped: true,
+            lost,
+            lost_floor: lost_floor.max(floor),
+            ..ObservedServer::default()
+        };
         self.votes.retain(|(voter, _), _| *voter != server);
         if !self.committed.is_empty() {
             self.non_members.insert(server);
         }
     }
 
-    /// Records that a disk was rolled back to an old copy. The server votes as usual, but its vote must not count.
+    /// Records that a disk was rolled back to an old copy. The server votes as usual, but its vote
+    /// must not count.
     pub fn put_back(&mut self, server: u16) {
         self.wiped(server);
         self.non_members.remove(&server);
@@ -300,17 +444,24 @@ impl InvariantChecker {
         self.seen(server).incarnation = incarnation;
     }
 
-    /// Whether another current voter and another statically configured voter hold any history. If not, wiping `server` could lead to
-    /// the bootstrap of a new ensemble.
+    /// Whether another current voter and another statically configured voter hold any history. If
+    /// not, wiping `server` could lead to the bootstrap of a new ensemble.
     pub fn others_have_history(&self, server: u16) -> bool {
-        let holds = |other: u16| other != server && !(self.servers[&other].durable.is_empty() && self.servers[&other].floor == Zxid::ZERO);
+        let holds = |other: u16| {
+            other != server
+                && !(self.servers[&other].durable.is_empty()
+                    && self.servers[&other].floor == Zxid::ZERO)
+        };
         self.ensemble.voters().any(holds) && self.configured.iter().copied().any(holds)
     }
 
-    /// Checks that an admission was committed without the admitted server (R3), unless its disk was already a member.
+    /// Checks that an admission was committed without the admitted server (R3), unless its disk was
+    /// already a member.
     fn admitted(&mut self, server: u16, incarnation: u128, position: LogPosition) {
-        let others =
-            self.ensemble.is_quorum(|voter| voter != server && (self.servers[&voter].has(position) || self.servers[&voter].had(position)));
+        let others = self.ensemble.is_quorum(|voter| {
+            voter != server
+                && (self.servers[&voter].has(position) || self.servers[&voter].had(position))
+        });
         assert!(
             others || !self.non_members.contains(&server),
             "R3: server {server} is admitted by {position:x?}, which too few others have"
@@ -322,15 +473,18 @@ impl InvariantChecker {
 
     // ---- server actions
 
-    /// Checks that epoch `of` has one leader (A2), and that a new leader has all batches committed in earlier epochs (A5). `has` tests
-    /// whether its log contains a position.
+    /// Checks that epoch `of` has one leader (A2), and that a new leader has all batches committed
+    /// in earlier epochs (A5). `has` tests whether its log contains a position.
     pub fn leads(&mut self, server: u16, of: u32, has: impl Fn(LogPosition) -> bool) {
         if let Some(known) = self.leaders.insert(of, server) {
             return assert_eq!(known, server, "A2: two servers lead epoch {of}");
         }
         let before = self.committed.partition_point(|p| p.zxid.epoch() < of);
         if let Some(last) = before.checked_sub(1).map(|i| self.committed[i]) {
-            assert!(has(last) || last.zxid <= self.seen(server).floor, "A5: the leader of {of}, server {server}, lacks {last:x?}");
+            assert!(
+                has(last) || last.zxid <= self.seen(server).floor,
+                "A5: the leader of {of}, server {server}, lacks {last:x?}"
+            );
         }
     }
 
@@ -340,19 +494,39 @@ impl InvariantChecker {
             PeerMessage::NewEpoch { epoch, term, .. } => {
                 self.calls.insert((server, to, *epoch), *term);
                 let promised = self.seen(server).promised;
-                assert!(promised >= *epoch, "D2: server {server} announces epoch {epoch}, but has promised only {promised}");
+                assert!(
+                    promised >= *epoch,
+                    "D2: server {server} announces epoch {epoch}, but has promised only {promised}"
+                );
             }
             // A candidate that has lost the epoch now offers to relay it.
             PeerMessage::Feeds { epoch, on: true } => _ = self.calls.remove(&(server, to, *epoch)),
-            PeerMessage::AckEpoch { epoch, granted: true, member, table, .. } => {
-                assert!(!member || !self.non_members.contains(&server), "A4: server {server} votes with a disk that is not admitted");
+            PeerMessage::AckEpoch {
+                epoch,
+                granted: true,
+                member,
+                table,
+                ..
+            } => {
+                assert!(
+                    !member || !self.non_members.contains(&server),
+                    "A4: server {server} votes with a disk that is not admitted"
+                );
                 self.votes(server, to, *epoch, table);
             }
             PeerMessage::Ack { upto, .. } if upto.zxid > Zxid::ZERO => {
-                assert!(self.seen(server).has(*upto), "D1: server {server} acknowledges {upto:x?}, which it could lose");
+                assert!(
+                    self.seen(server).has(*upto),
+                    "D1: server {server} acknowledges {upto:x?}, which it could lose"
+                );
             }
-            PeerMessage::PreVote { last, .. } | PeerMessage::PreVoteReply { last, .. } if last.zxid > Zxid::ZERO => {
-                assert!(self.seen(server).has(*last), "D3: server {server} claims {last:x?}, which it could lose");
+            PeerMessage::PreVote { last, .. } | PeerMessage::PreVoteReply { last, .. }
+                if last.zxid > Zxid::ZERO =>
+            {
+                assert!(
+                    self.seen(server).has(*last),
+                    "D3: server {server} claims {last:x?}, which it could lose"
+                );
             }
             _ => {}
         }
@@ -360,11 +534,22 @@ impl InvariantChecker {
 
     fn votes(&mut self, server: u16, to: u16, of: u32, table: &[LogPosition]) {
         let seen = self.seen(server);
-        assert!(seen.promised >= of, "D2: server {server} acknowledges epoch {of} with {} promised", seen.promised);
+        assert!(
+            seen.promised >= of,
+            "D2: server {server} acknowledges epoch {of} with {} promised",
+            seen.promised
+        );
         let last = table.last().copied().unwrap_or_default();
-        assert!(last.zxid == Zxid::ZERO || seen.has(last), "D3: server {server} claims {last:x?}, which it could lose");
+        assert!(
+            last.zxid == Zxid::ZERO || seen.has(last),
+            "D3: server {server} claims {last:x?}, which it could lose"
+        );
         // An observer sends the same message to its relay, which has not requested a vote.
-        if self.calls.get(&(to, server, of)).is_some_and(|term| *term != EpochKind::Established) {
+        if self
+            .calls
+            .get(&(to, server, of))
+            .is_some_and(|term| *term != EpochKind::Established)
+        {
             let known = *self.votes.entry((server, of)).or_insert(to);
             assert_eq!(known, to, "A3: server {server} votes twice in epoch {of}");
         }
@@ -377,27 +562,46 @@ impl InvariantChecker {
         let first = index == self.committed.len();
         if first {
             let last = self.committed.last().copied().unwrap_or_default();
-            assert_eq!(batch.header().prev_chain, last.chain, "B4: server {server} publishes {position:x?} after {last:x?}");
+            assert_eq!(
+                batch.header().prev_chain,
+                last.chain,
+                "B4: server {server} publishes {position:x?} after {last:x?}"
+            );
             let (servers, ensemble) = (&self.servers, &self.ensemble);
             let list = self.lists.get(&position.zxid);
             let has = |voter: u16| servers[&voter].has(position) || servers[&voter].had(position);
             let safe = ensemble.is_quorum(has) && list.is_none_or(|list| list.is_quorum(has));
-            assert!(safe, "B1: server {server} commits {position:x?}, which a quorum could lose");
+            assert!(
+                safe,
+                "B1: server {server} commits {position:x?}, which a quorum could lose"
+            );
             self.committed.push(position);
             self.commit_epochs.push(self.servers[&server].promised);
             if let Some(list) = self.lists.remove(&position.zxid) {
                 self.memberships_committed += 1;
                 self.leaving = Some((position.zxid, std::mem::replace(&mut self.ensemble, list)));
             }
-            self.leaving.take_if(|(zxid, _)| *zxid <= batch.header().committed);
+            self.leaving
+                .take_if(|(zxid, _)| *zxid <= batch.header().committed);
             self.lists.retain(|zxid, _| *zxid > position.zxid);
             for txn in batch.txns() {
-                if let ArchivedOp::Admit { server, incarnation } = &txn.op {
-                    self.admitted(server.to_native(), u128::from_le_bytes(*incarnation), position);
+                if let ArchivedOp::Admit {
+                    server,
+                    incarnation,
+                } = &txn.op
+                {
+                    self.admitted(
+                        server.to_native(),
+                        u128::from_le_bytes(*incarnation),
+                        position,
+                    );
                 }
             }
         } else {
-            assert_eq!(self.committed[index], position, "B4: server {server} publishes a different batch than other servers");
+            assert_eq!(
+                self.committed[index], position,
+                "B4: server {server} publishes a different batch than other servers"
+            );
         }
         self.seen(server).published += 1;
         first

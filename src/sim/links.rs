@@ -1,5 +1,5 @@
-//! The peer links of one simulated server, as its pipeline sees them. Incoming bytes are split into frames; outgoing messages go to the
-//! most recently announced link.
+//! The peer links of one simulated server, as its pipeline sees them. Incoming bytes are split into
+//! frames; outgoing messages go to the most recently announced link.
 
 use falconer_core::peer::{IdHolders, PeerFrame, Reassembly};
 use falconer_core::pipeline::PeerEvent;
@@ -31,14 +31,24 @@ impl SimPeerLinks {
     /// Adds a connection to `peer`, replacing any existing one.
     pub fn up(&mut self, peer: u16, version: u16, generation: u64) {
         self.end(peer);
-        self.links.insert(peer, SimPeerLink { generation, announced: false, partial: Vec::new(), fragments: Reassembly::default() });
+        self.links.insert(
+            peer,
+            SimPeerLink {
+                generation,
+                announced: false,
+                partial: Vec::new(),
+                fragments: Reassembly::default(),
+            },
+        );
         self.events.push_back(PeerEvent::Up { peer, version });
         self.holders.on_link_up(peer, generation.into());
     }
 
-    /// Returns the processes that hold the peers' ids. Every open link counts as alive, as if pings arrived on it.
+    /// Returns the processes that hold the peers' ids. Every open link counts as alive, as if pings
+    /// arrived on it.
     pub(crate) fn holders(&mut self, now_ms: u64) -> &mut IdHolders {
-        self.holders.tick(now_ms, self.links.keys().map(|peer| (*peer, now_ms)));
+        self.holders
+            .tick(now_ms, self.links.keys().map(|peer| (*peer, now_ms)));
         &mut self.holders
     }
 
@@ -51,7 +61,9 @@ impl SimPeerLinks {
 
     /// Closes the connection and drops its undelivered events.
     pub fn close(&mut self, peer: u16) {
-        self.events.retain(|events| !matches!(events, PeerEvent::Message { peer: from, .. } if *from == peer));
+        self.events.retain(
+            |events| !matches!(events, PeerEvent::Message { peer: from, .. } if *from == peer),
+        );
         self.end(peer);
     }
 
@@ -59,7 +71,10 @@ impl SimPeerLinks {
         self.receiving.remove(&peer);
         self.holders.on_link_down(peer);
         match self.links.remove(&peer) {
-            Some(link) if link.announced => self.events.push_back(PeerEvent::Down { peer, why: String::new() }),
+            Some(link) if link.announced => self.events.push_back(PeerEvent::Down {
+                peer,
+                why: String::new(),
+            }),
             // The link was never announced, so it needs no `Down` event.
             Some(_) => self.forget_last(peer),
             None => {}
@@ -73,12 +88,15 @@ impl SimPeerLinks {
             .position(|events| matches!(events, PeerEvent::Up { peer: up, .. } if *up == peer))
             .expect("an unannounced link has a queued Up event");
         let later = self.events.split_off(begin);
-        self.events.extend(later.into_iter().filter(|events| events.peer() != peer));
+        self.events
+            .extend(later.into_iter().filter(|events| events.peer() != peer));
     }
 
     /// Whether `generation` is the server's current connection to `peer`.
     pub fn know(&self, peer: u16, generation: u64) -> bool {
-        self.links.get(&peer).is_some_and(|link| link.generation == generation)
+        self.links
+            .get(&peer)
+            .is_some_and(|link| link.generation == generation)
     }
 
     /// Handles bytes received from `peer`.
@@ -89,11 +107,21 @@ impl SimPeerLinks {
             let rest = link.partial.split_off(len);
             let fields = std::mem::replace(&mut link.partial, rest).split_off(4);
             let mut deliver = |frame| self.events.push_back(PeerEvent::Message { peer, frame });
-            match link.fragments.on_frame(PeerFrame { fields, batch: None }, &mut deliver) {
+            match link.fragments.on_frame(
+                PeerFrame {
+                    fields,
+                    batch: None,
+                },
+                &mut deliver,
+            ) {
                 Ok(true) => {}
                 Ok(false) => self.receiving.extend([peer]),
-                // The pipeline closes the link of a peer whose fragment is malformed, as it does for any other frame.
-                Err(_) => deliver(PeerFrame { fields: vec![0], batch: None }),
+                // The pipeline closes the link of a peer whose fragment is malformed, as it does
+                // for any other frame.
+                Err(_) => deliver(PeerFrame {
+                    fields: vec![0],
+                    batch: None,
+                }),
             }
         }
         if !link.partial.is_empty() && !bytes.is_empty() {
@@ -108,13 +136,19 @@ impl SimPeerLinks {
 
     /// Returns the generation of the connection on which messages for `peer` are sent.
     pub fn current(&self, peer: u16) -> Option<u64> {
-        self.links.get(&peer).filter(|link| link.announced).map(|link| link.generation)
+        self.links
+            .get(&peer)
+            .filter(|link| link.announced)
+            .map(|link| link.generation)
     }
 
-    /// Returns the next event. An `Up` that follows a `Down` of the same peer waits for the next loop iteration.
+    /// Returns the next event. An `Up` that follows a `Down` of the same peer waits for the next
+    /// loop iteration.
     pub fn next_news(&mut self) -> Option<PeerEvent> {
         let went_down = &self.went_down;
-        let events = self.events.pop_front_if(|events| !matches!(events, PeerEvent::Up { peer, .. } if went_down.contains(peer)))?;
+        let events = self.events.pop_front_if(
+            |events| !matches!(events, PeerEvent::Up { peer, .. } if went_down.contains(peer)),
+        )?;
         match &events {
             PeerEvent::Up { peer, .. } => {
                 if let Some(link) = self.links.get_mut(peer) {

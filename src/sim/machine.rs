@@ -22,8 +22,16 @@ pub struct MachineClock {
 impl MachineClock {
     fn roll(drift_ppm: u32, rng: &mut SimRng) -> MachineClock {
         let ppm = rng.below(2 * drift_ppm as usize + 1) as i64 - i64::from(drift_ppm);
-        let wrong_ms = if drift_ppm > 0 { rng.below(4000) as i64 - 2000 } else { 0 };
-        MachineClock { started_ms: rng.below(100_000) as u64, ppm, wall_ms: WALL_MS + wrong_ms }
+        let wrong_ms = if drift_ppm > 0 {
+            rng.below(4000) as i64 - 2000
+        } else {
+            0
+        };
+        MachineClock {
+            started_ms: rng.below(100_000) as u64,
+            ppm,
+            wall_ms: WALL_MS + wrong_ms,
+        }
     }
 
     /// Returns the monotonic clock's value at simulated time `now_us`.
@@ -34,7 +42,11 @@ impl MachineClock {
 
     pub fn read(&self, now_us: u64) -> ClockReading {
         let ms = self.now_ms(now_us);
-        ClockReading { ms, us: ms * 1000, wall_ms: self.wall_ms + ms as i64 }
+        ClockReading {
+            ms,
+            us: ms * 1000,
+            wall_ms: self.wall_ms + ms as i64,
+        }
     }
 
     pub fn step(&mut self, by_ms: i64) {
@@ -73,7 +85,8 @@ pub struct SimMachine {
     pub(crate) is_off: bool,
     /// Its configuration lists no other server.
     pub has_stale_config: bool,
-    /// See [`falconer_core::log::recovery::RecoveredLog::salted`]. It changes only where nothing else tells two runs apart.
+    /// See [`falconer_core::log::recovery::RecoveredLog::salted`]. It changes only where nothing
+    /// else tells two runs apart.
     pub salt: u64,
     pub next_incarnation: u64,
     /// The id of the current server run in request origins.

@@ -1,4 +1,5 @@
-//! The scenario in which an operator stops a server while links are cut or disks are full. `world::maintenance` checks the outcome.
+//! The scenario in which an operator stops a server while links are cut or disks are full.
+//! `world::maintenance` checks the outcome.
 
 use crate::plan::{SimFault, SimPlan};
 use crate::scenario::{Scenario, plain_ensemble};
@@ -13,26 +14,65 @@ pub(crate) fn maintenance(plan: &mut SimPlan, rng: &mut SimRng) {
     for _ in 0..rng.below(usize::from(plan.voters)) {
         let [a, b] = [(); 2].map(|()| 1 + rng.below(usize::from(plan.voters)) as u16);
         if a == b {
-            plan.schedule_fault(1500 + rng.below(290) as u64, SimFault::DiskFull { server: a, for_ms: FOR_MS });
+            plan.schedule_fault(
+                1500 + rng.below(290) as u64,
+                SimFault::DiskFull {
+                    server: a,
+                    for_ms: FOR_MS,
+                },
+            );
         } else {
             plan.schedule_fault(600, SimFault::Reset { a, b });
-            plan.schedule_fault(600, SimFault::Cut { from: a, to: b, for_ms: FOR_MS });
+            plan.schedule_fault(
+                600,
+                SimFault::Cut {
+                    from: a,
+                    to: b,
+                    for_ms: FOR_MS,
+                },
+            );
         }
     }
-    let server = if rng.chance(60) { 0 } else { 1 + rng.below(usize::from(plan.voters)) as u16 };
-    plan.schedule_fault(1800, SimFault::Stop { server, down_ms: FOR_MS });
+    let server = if rng.chance(60) {
+        0
+    } else {
+        1 + rng.below(usize::from(plan.voters)) as u16
+    };
+    plan.schedule_fault(
+        1800,
+        SimFault::Stop {
+            server,
+            down_ms: FOR_MS,
+        },
+    );
 }
 
 /// Whether `plan` is this scenario, without the faults that other features add.
 pub(crate) fn is_maintenance(plan: &SimPlan) -> bool {
     let belongs = |(_, fault): &(u64, SimFault)| {
         use SimFault::{Cut, DiskFull, Reset, Stop};
-        matches!(fault, Reset { .. } | Cut { for_ms: FOR_MS, .. } | DiskFull { for_ms: FOR_MS, .. } | Stop { down_ms: FOR_MS, .. })
+        matches!(
+            fault,
+            Reset { .. }
+                | Cut { for_ms: FOR_MS, .. }
+                | DiskFull { for_ms: FOR_MS, .. }
+                | Stop {
+                    down_ms: FOR_MS,
+                    ..
+                }
+        )
     };
     // A link that is cut without a reset looks intact until it times out.
     let is_noticed = |(_, fault): &(u64, SimFault)| match *fault {
-        SimFault::Cut { from: a, to: b, .. } => plan.faults.iter().any(|(_, fault)| *fault == SimFault::Reset { a, b }),
+        SimFault::Cut { from: a, to: b, .. } => plan
+            .faults
+            .iter()
+            .any(|(_, fault)| *fault == SimFault::Reset { a, b }),
         _ => true,
     };
-    plan.story == Some(Scenario::Flapping) && plan.faults.iter().all(|fault| belongs(fault) && is_noticed(fault))
+    plan.story == Some(Scenario::Flapping)
+        && plan
+            .faults
+            .iter()
+            .all(|fault| belongs(fault) && is_noticed(fault))
 }

@@ -1,5 +1,5 @@
-//! Scenarios in which an operator makes one mistake on one machine. The other servers must keep their votes and their data, and keep
-//! committing (M1 to M3).
+//! Scenarios in which an operator makes one mistake on one machine. The other servers must keep
+//! their votes and their data, and keep committing (M1 to M3).
 
 use crate::plan::{SimFault, SimPlan};
 use crate::scenario::{Scenario, plain_ensemble};
@@ -10,32 +10,62 @@ pub(crate) fn one_mistake(plan: &mut SimPlan, rng: &mut SimRng) {
     plain_ensemble(plan, 3);
     plan.election_timeout_ms = *rng.pick(&[60, 120]);
     let at_ms = 600 + rng.below(300) as u64;
-    let mistake = *rng.pick(&[wrong_file, wrong_file_during_growth, original_file_on_empty_disk, duplicate_id]);
-    let end_ms = if plan.seed % 5 == 3 { low_limit(plan, rng, at_ms) } else { mistake(plan, rng, at_ms) };
+    let mistake = *rng.pick(&[
+        wrong_file,
+        wrong_file_during_growth,
+        original_file_on_empty_disk,
+        duplicate_id,
+    ]);
+    let end_ms = if plan.seed % 5 == 3 {
+        low_limit(plan, rng, at_ms)
+    } else {
+        mistake(plan, rng, at_ms)
+    };
     plan.duration_ms = end_ms + 1000;
 }
 
 /// Whether `plan` is one of these scenarios, on a fast network.
 pub(crate) fn has_one_mistake(plan: &SimPlan) -> bool {
     let is_mistake = |(_, fault): &(u64, SimFault)| match *fault {
-        SimFault::StaleConfig { .. } | SimFault::Replace { .. } | SimFault::Shortage { for_ms: 0, .. } => true,
+        SimFault::StaleConfig { .. }
+        | SimFault::Replace { .. }
+        | SimFault::Shortage { for_ms: 0, .. } => true,
         SimFault::EditList { server, list, .. } => plan.is_duplicate(server, list),
         _ => false,
     };
     let is_slow = |(_, fault): &(u64, SimFault)| matches!(fault, SimFault::SlowNetwork { .. });
-    plan.story == Some(Scenario::EditedList) && plan.faults.iter().any(is_mistake) && !plan.faults.iter().any(is_slow)
+    plan.story == Some(Scenario::EditedList)
+        && plan.faults.iter().any(is_mistake)
+        && !plan.faults.iter().any(is_slow)
 }
 
 fn voters(count: u16) -> SimServerList {
-    SimServerList { voters: count, observers: 0, moved: 0 }
+    SimServerList {
+        voters: count,
+        observers: 0,
+        moved: 0,
+    }
 }
 
-/// A voter restarts with its data and a list of only itself. Like the other mistakes, this returns the time of its last fault.
+/// A voter restarts with its data and a list of only itself. Like the other mistakes, this returns
+/// the time of its last fault.
 fn wrong_file(plan: &mut SimPlan, rng: &mut SimRng, at_ms: u64) -> u64 {
     let server = 1 + rng.below(3) as u16;
     plan.schedule_fault(at_ms, SimFault::StaleConfig { server });
-    plan.schedule_fault(at_ms, SimFault::Kill { server, down_ms: *rng.pick(&[1, 200]) });
-    plan.schedule_fault(at_ms + 400, SimFault::Kill { server: 0, down_ms: 100 });
+    plan.schedule_fault(
+        at_ms,
+        SimFault::Kill {
+            server,
+            down_ms: *rng.pick(&[1, 200]),
+        },
+    );
+    plan.schedule_fault(
+        at_ms + 400,
+        SimFault::Kill {
+            server: 0,
+            down_ms: 100,
+        },
+    );
     at_ms + 400
 }
 
@@ -44,40 +74,114 @@ fn wrong_file_during_growth(plan: &mut SimPlan, rng: &mut SimRng, at_ms: u64) ->
     plan.spares = 2;
     plan.schedule_fault(at_ms, SimFault::StaleConfig { server: 3 });
     for (server, step) in [3, 1, 2, 4, 5].into_iter().zip(0..) {
-        plan.schedule_fault(at_ms + 300 * step, SimFault::EditList { server, list: voters(5), down_ms: *rng.pick(&[1, 50]) });
+        plan.schedule_fault(
+            at_ms + 300 * step,
+            SimFault::EditList {
+                server,
+                list: voters(5),
+                down_ms: *rng.pick(&[1, 50]),
+            },
+        );
     }
     at_ms + 1200
 }
 
-/// One voter and two observers become three voters. Then the first loses its disk and the edit to its file.
+/// One voter and two observers become three voters. Then the first loses its disk and the edit to
+/// its file.
 fn original_file_on_empty_disk(plan: &mut SimPlan, rng: &mut SimRng, at_ms: u64) -> u64 {
     (plan.voters, plan.observers) = (1, 2);
     for server in 1..=3 {
-        plan.schedule_fault(at_ms, SimFault::EditList { server, list: voters(3), down_ms: *rng.pick(&[1, 50]) });
+        plan.schedule_fault(
+            at_ms,
+            SimFault::EditList {
+                server,
+                list: voters(3),
+                down_ms: *rng.pick(&[1, 50]),
+            },
+        );
     }
-    let (list, lost_ms) = (SimServerList { voters: 1, observers: 2, moved: 0 }, at_ms + 1000);
-    plan.schedule_fault(lost_ms, SimFault::Replace { server: 1, down_ms: 20 });
-    plan.schedule_fault(lost_ms, SimFault::EditList { server: 1, list, down_ms: 20 });
+    let (list, lost_ms) = (
+        SimServerList {
+            voters: 1,
+            observers: 2,
+            moved: 0,
+        },
+        at_ms + 1000,
+    );
+    plan.schedule_fault(
+        lost_ms,
+        SimFault::Replace {
+            server: 1,
+            down_ms: 20,
+        },
+    );
+    plan.schedule_fault(
+        lost_ms,
+        SimFault::EditList {
+            server: 1,
+            list,
+            down_ms: 20,
+        },
+    );
     lost_ms
 }
 
-/// A fourth machine starts with the id of server 3. Once it has been rejected, servers restart and links break.
+/// A fourth machine starts with the id of server 3. Once it has been rejected, servers restart and
+/// links break.
 fn duplicate_id(plan: &mut SimPlan, rng: &mut SimRng, at_ms: u64) -> u64 {
     plan.spares = 1;
-    plan.schedule_fault(at_ms, SimFault::EditList { server: 4, list: voters(3), down_ms: 1 });
+    plan.schedule_fault(
+        at_ms,
+        SimFault::EditList {
+            server: 4,
+            list: voters(3),
+            down_ms: 1,
+        },
+    );
     for step in 0..4 {
         let (server, down_ms) = (1 + rng.below(3) as u16, 1 + rng.below(300) as u64);
-        let faults = [SimFault::Kill { server, down_ms }, SimFault::Reset { a: 3, b: 1 + server % 2 }];
+        let faults = [
+            SimFault::Kill { server, down_ms },
+            SimFault::Reset {
+                a: 3,
+                b: 1 + server % 2,
+            },
+        ];
         plan.schedule_fault(at_ms + 1200 + 300 * step, *rng.pick(&faults));
     }
     at_ms + 2100
 }
 
-/// A fourth server has too little memory for the tree and for its own snapshots. An operator keeps removing and adding servers.
+/// A fourth server has too little memory for the tree and for its own snapshots. An operator keeps
+/// removing and adding servers.
 fn low_limit(plan: &mut SimPlan, rng: &mut SimRng, at_ms: u64) -> u64 {
-    (plan.observers, plan.reconfigures, plan.tight, plan.snapshot_txns) = (1, true, true, 15);
-    plan.schedule_fault(at_ms, SimFault::Shortage { server: 4, for_ms: 0 });
-    plan.schedule_fault(at_ms, SimFault::SlowDisk { server: 4, factor: *rng.pick(&[30, 100]), for_ms: 600 });
-    plan.schedule_fault(at_ms + 600, SimFault::Kill { server: 4, down_ms: 300 });
+    (
+        plan.observers,
+        plan.reconfigures,
+        plan.tight,
+        plan.snapshot_txns,
+    ) = (1, true, true, 15);
+    plan.schedule_fault(
+        at_ms,
+        SimFault::Shortage {
+            server: 4,
+            for_ms: 0,
+        },
+    );
+    plan.schedule_fault(
+        at_ms,
+        SimFault::SlowDisk {
+            server: 4,
+            factor: *rng.pick(&[30, 100]),
+            for_ms: 600,
+        },
+    );
+    plan.schedule_fault(
+        at_ms + 600,
+        SimFault::Kill {
+            server: 4,
+            down_ms: 300,
+        },
+    );
     at_ms + 600
 }

@@ -1,6 +1,7 @@
-//! The simulated network between servers, at the level of connections. Bytes arrive in order, delayed and possibly in chunks. They wait
-//! during a partition and are lost when the connection breaks. While bandwidth is limited, messages pass through the production send queue
-//! and arrive packet by packet.
+//! The simulated network between servers, at the level of connections. Bytes arrive in order,
+//! delayed and possibly in chunks. They wait during a partition and are lost when the connection
+//! breaks. While bandwidth is limited, messages pass through the production send queue and arrive
+//! packet by packet.
 
 use falconer_core::peer::SendQueue;
 use falconer_core::testing::random::SimRng;
@@ -40,7 +41,11 @@ struct SimPipe {
 }
 
 fn is_heartbeat(message: &EncodedPeerMessage) -> bool {
-    message.batch.is_none() && matches!(PeerMessage::decode(&message.head[4..]), Ok(PeerMessage::Append { .. }))
+    message.batch.is_none()
+        && matches!(
+            PeerMessage::decode(&message.head[4..]),
+            Ok(PeerMessage::Append { .. })
+        )
 }
 
 /// Connections between servers.
@@ -99,16 +104,34 @@ impl SimNetwork {
     }
 
     /// Sends bytes and returns their arrival time, or `None` if there is no connection.
-    pub fn send(&mut self, from: u16, to: u16, bytes: &[u8], now_us: u64, rng: &mut SimRng) -> Option<u64> {
+    pub fn send(
+        &mut self,
+        from: u16,
+        to: u16,
+        bytes: &[u8],
+        now_us: u64,
+        rng: &mut SimRng,
+    ) -> Option<u64> {
         let open_us = self.open_us(from, to, now_us);
         let pipe = self.pipes.get_mut(&(from, to))?;
-        let tail_us = if rng.chance(2) { rng.below(30_000) as u64 } else { 0 };
+        let tail_us = if rng.chance(2) {
+            rng.below(30_000) as u64
+        } else {
+            0
+        };
         let delay_us = 50 + rng.below(400) as u64 + if self.calm { 0 } else { tail_us };
         let at_us = (open_us + delay_us).max(pipe.last_us);
         pipe.last_us = at_us;
-        let split = if rng.chance(5) { rng.below(bytes.len() + 1) } else { 0 };
+        let split = if rng.chance(5) {
+            rng.below(bytes.len() + 1)
+        } else {
+            0
+        };
         let chunks = [&bytes[..split], &bytes[split..]];
-        chunks.into_iter().filter(|chunk| !chunk.is_empty()).for_each(|chunk| pipe.queue.push_back((at_us, chunk.to_vec())));
+        chunks
+            .into_iter()
+            .filter(|chunk| !chunk.is_empty())
+            .for_each(|chunk| pipe.queue.push_back((at_us, chunk.to_vec())));
         Some(at_us)
     }
 
@@ -121,26 +144,45 @@ impl SimNetwork {
     }
 
     fn speed(&self, now_us: u64) -> Option<LinkSpeed> {
-        self.slow.filter(|(_, until_us)| now_us < *until_us).map(|(speed, _)| speed)
+        self.slow
+            .filter(|(_, until_us)| now_us < *until_us)
+            .map(|(speed, _)| speed)
     }
 
     /// Returns how long a link is busy with `bytes`.
     pub(crate) fn transfer_us(&self, bytes: usize, now_us: u64) -> u64 {
-        self.speed(now_us).map_or(0, |speed| bytes as u64 * 8000 / speed.kbit_per_s)
+        self.speed(now_us)
+            .map_or(0, |speed| bytes as u64 * 8000 / speed.kbit_per_s)
     }
 
     /// Whether messages must go through [`SimNetwork::enqueue`].
     pub(crate) fn is_slow(&self, from: u16, to: u16, now_us: u64) -> bool {
-        self.speed(now_us).is_some() || self.pipes.get(&(from, to)).is_some_and(|pipe| pipe.is_sending)
+        self.speed(now_us).is_some()
+            || self
+                .pipes
+                .get(&(from, to))
+                .is_some_and(|pipe| pipe.is_sending)
     }
 
-    /// Queues a message for a peer that supports `version`. Returns true if the link is idle, so that the caller must transmit.
-    pub(crate) fn enqueue(&mut self, from: u16, to: u16, version: u16, message: EncodedPeerMessage, now_us: u64) -> bool {
-        let Some(pipe) = self.pipes.get_mut(&(from, to)) else { return false };
+    /// Queues a message for a peer that supports `version`. Returns true if the link is idle, so
+    /// that the caller must transmit.
+    pub(crate) fn enqueue(
+        &mut self,
+        from: u16,
+        to: u16,
+        version: u16,
+        message: EncodedPeerMessage,
+        now_us: u64,
+    ) -> bool {
+        let Some(pipe) = self.pipes.get_mut(&(from, to)) else {
+            return false;
+        };
         if is_heartbeat(&message) {
             pipe.heartbeat_us.get_or_insert(now_us);
         }
-        pipe.waiting.get_or_insert_with(|| SendQueue::new(version)).push(message);
+        pipe.waiting
+            .get_or_insert_with(|| SendQueue::new(version))
+            .push(message);
         !pipe.is_sending
     }
 
@@ -157,21 +199,36 @@ impl SimNetwork {
         }
         let messages = waiting.take(usize::MAX, now_us / 1000);
         let heartbeat_waited_us = pipe.heartbeat_us.map_or(0, |queued_us| now_us - queued_us);
-        pipe.heartbeat_us.take_if(|_| messages.iter().any(is_heartbeat));
+        pipe.heartbeat_us
+            .take_if(|_| messages.iter().any(is_heartbeat));
         let mut arrivals_us = Vec::new();
-        for packet in messages.iter().map(EncodedPeerMessage::to_frame).collect::<Vec<_>>().concat().chunks(PACKET_BYTES) {
+        for packet in messages
+            .iter()
+            .map(EncodedPeerMessage::to_frame)
+            .collect::<Vec<_>>()
+            .concat()
+            .chunks(PACKET_BYTES)
+        {
             done_us += speed.map_or(1, |speed| packet.len() as u64 * 8000 / speed.kbit_per_s);
-            pipe.last_us = pipe.last_us.max(done_us + speed.map_or(50, |speed| speed.delay_us));
+            pipe.last_us = pipe
+                .last_us
+                .max(done_us + speed.map_or(50, |speed| speed.delay_us));
             pipe.queue.push_back((pipe.last_us, packet.to_vec()));
             arrivals_us.push(pipe.last_us);
         }
-        Some(Transmission { arrivals_us, done_us, heartbeat_waited_us })
+        Some(Transmission {
+            arrivals_us,
+            done_us,
+            heartbeat_waited_us,
+        })
     }
 
     /// Takes the bytes that have arrived by `now_us`.
     pub fn arrived(&mut self, from: u16, to: u16, now_us: u64) -> Vec<u8> {
         let mut bytes = Vec::new();
-        let Some(pipe) = self.pipes.get_mut(&(from, to)) else { return bytes };
+        let Some(pipe) = self.pipes.get_mut(&(from, to)) else {
+            return bytes;
+        };
         while let Some((_, chunk)) = pipe.queue.pop_front_if(|(at_us, _)| *at_us <= now_us) {
             bytes.extend_from_slice(&chunk);
         }

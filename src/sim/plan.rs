@@ -1,5 +1,6 @@
-//! The plan of a run: the numbers of servers, shards and clients, and each fault with its time. A plan is derived from a seed and runs
-//! deterministically, so a failing one can be shrunk and saved. A standalone server's disk is never corrupted or replaced.
+//! The plan of a run: the numbers of servers, shards and clients, and each fault with its time. A
+//! plan is derived from a seed and runs deterministically, so a failing one can be shrunk and
+//! saved. A standalone server's disk is never corrupted or replaced.
 
 use crate::scenario::Scenario;
 use crate::server_list::SimServerList;
@@ -12,9 +13,11 @@ use std::fmt;
 pub enum SimFault {
     /// The process is killed. Writes that were not synced survive in the page cache.
     Kill { server: u16, down_ms: u64 },
-    /// SIGTERM: the process responds to requests in flight, closes its client connections and exits.
+    /// SIGTERM: the process responds to requests in flight, closes its client connections and
+    /// exits.
     Stop { server: u16, down_ms: u64 },
-    /// Stops the server and restarts it as the newest release. Until then it supports only the oldest version.
+    /// Stops the server and restarts it as the newest release. Until then it supports only the
+    /// oldest version.
     Upgrade { server: u16, down_ms: u64 },
     /// The machine loses power. Writes that were not synced may be lost in whole or in part.
     PowerCut { server: u16, down_ms: u64 },
@@ -33,7 +36,11 @@ pub enum SimFault {
     /// Blocks all messages to a server.
     Deafen { server: u16, for_ms: u64 },
     /// Every link between servers has this bandwidth in each direction, and this round trip.
-    SlowNetwork { kbit_per_s: u64, round_trip_ms: u64, for_ms: u64 },
+    SlowNetwork {
+        kbit_per_s: u64,
+        round_trip_ms: u64,
+        for_ms: u64,
+    },
     /// A client creates a node with a request of this size.
     LargeWrite { client: usize, frame_bytes: usize },
     /// The server loses its disk, and its clients abandon their sessions.
@@ -43,35 +50,56 @@ pub enum SimFault {
     /// For a while, every server that installs a snapshot is killed soon afterwards.
     Interrupt { for_ms: u64 },
     /// Disk operations take `factor` times as long.
-    SlowDisk { server: u16, factor: u64, for_ms: u64 },
+    SlowDisk {
+        server: u16,
+        factor: u64,
+        for_ms: u64,
+    },
     /// The next log write or, with `job`, the next background job fails. The process must exit.
     DiskError { server: u16, job: bool },
     /// Kills the process and fails the given read of its next start. The start after that succeeds.
-    BadStart { server: u16, down_ms: u64, read: u64 },
+    BadStart {
+        server: u16,
+        down_ms: u64,
+        read: u64,
+    },
     /// The disk is full.
     DiskFull { server: u16, for_ms: u64 },
-    /// Writes, including overwrites, fail for lack of descriptors, memory or disk space. The process must not exit.
-    /// With a duration of 0, the server instead has a low limit on its tree for the whole run.
+    /// Writes, including overwrites, fail for lack of descriptors, memory or disk space. The
+    /// process must not exit. With a duration of 0, the server instead has a low limit on its tree
+    /// for the whole run.
     Shortage { server: u16, for_ms: u64 },
     /// Bits flip on the disk; `pick` chooses which.
     Rot { server: u16, pick: u32 },
     /// Bits flip in the newest snapshot.
     RotSnapshot { server: u16, pick: u32 },
-    /// A misdirected write: a block lands at the wrong offset. `pick` chooses the block and the offset.
+    /// A misdirected write: a block lands at the wrong offset. `pick` chooses the block and the
+    /// offset.
     Misdirect { server: u16, pick: u32 },
     /// The disk is replaced by an empty one, regardless of the other servers' state.
     Wipe { server: u16, down_ms: u64 },
     /// Like `Wipe`, but only once the other servers form a quorum.
     Replace { server: u16, down_ms: u64 },
-    /// From its next start on, the server's configuration lists only that server, as it did before the ensemble grew.
+    /// From its next start on, the server's configuration lists only that server, as it did before
+    /// the ensemble grew.
     StaleConfig { server: u16 },
-    /// Writes this list to the server's configuration, and starts or restarts the server. A spare machine that the list does not name
-    /// starts with the id of the list's last voter.
-    EditList { server: u16, list: SimServerList, down_ms: u64 },
-    /// All machines lose power. One that has every committed write keeps its disk, and the others get their saved copies.
+    /// Writes this list to the server's configuration, and starts or restarts the server. A spare
+    /// machine that the list does not name starts with the id of the list's last voter.
+    EditList {
+        server: u16,
+        list: SimServerList,
+        down_ms: u64,
+    },
+    /// All machines lose power. One that has every committed write keeps its disk, and the others
+    /// get their saved copies.
     RestoreVolumes { down_ms: u64 },
-    /// All machines lose power, and a new ensemble is made from the data of `server`. The others lose their disks, except `old_server`.
-    Recover { server: u16, old_server: Option<u16>, down_ms: u64 },
+    /// All machines lose power, and a new ensemble is made from the data of `server`. The others
+    /// lose their disks, except `old_server`.
+    Recover {
+        server: u16,
+        old_server: Option<u16>,
+        down_ms: u64,
+    },
     /// Restarts the server that kept its disk in `Recover` without its data.
     QuarantineOldData,
     /// The next forwarded request kills every leader that it is sent to.
@@ -80,7 +108,8 @@ pub enum SimFault {
     Copy { server: u16 },
     /// Replaces the disk with the saved copy.
     PutBack { server: u16, down_ms: u64 },
-    /// Like `PutBack`, during a power cut of all machines, so only persisted watermarks can reveal it.
+    /// Like `PutBack`, during a power cut of all machines, so only persisted watermarks can reveal
+    /// it.
     RollBack { server: u16, down_ms: u64 },
     /// The machine loses power and one of its log files.
     LoseLog { server: u16, pick: u32 },
@@ -92,7 +121,11 @@ pub enum SimFault {
     /// The link to a client breaks.
     Client { client: usize },
     /// A bit flips in memory, in a leaf that [`WorkloadFocus::LargeTree`] has created.
-    FlipBit { server: u16, site: FlipSite, pick: u32 },
+    FlipBit {
+        server: u16,
+        site: FlipSite,
+        pick: u32,
+    },
 }
 
 /// The part of a node in which a bit flips.
@@ -132,7 +165,8 @@ pub struct SimPlan {
     pub observers: u16,
     pub shards: usize,
     pub clients: usize,
-    /// Readers of past changes: one watcher that relies on replay, and consumers of the change feed.
+    /// Readers of past changes: one watcher that relies on replay, and consumers of the change
+    /// feed.
     #[serde(default)]
     pub consumers: usize,
     pub focus: WorkloadFocus,
@@ -153,7 +187,8 @@ pub struct SimPlan {
     /// The log writes one batch at a time, so that batches queue up.
     #[serde(default)]
     pub small_writes: bool,
-    /// Lowers thresholds so that small removals and short lists run on background threads and all watch events go through the backlog.
+    /// Lowers thresholds so that small removals and short lists run on background threads and all
+    /// watch events go through the backlog.
     #[serde(default)]
     pub offloads: bool,
     /// Every read waits for a leadership check.
@@ -205,7 +240,8 @@ const KINDS: usize = 21;
 const PRIORITY_SEEDS: u64 = 11;
 
 impl SimPlan {
-    /// Derives the plan of a seed. Favours small ensembles and dense faults, which find the most bugs.
+    /// Derives the plan of a seed. Favours small ensembles and dense faults, which find the most
+    /// bugs.
     pub fn of_seed(seed: u64) -> SimPlan {
         let mut rng = SimRng::new(seed ^ 0xfa17);
         let voters = *rng.pick(&[1, 3, 3, 3, 3, 3, 5]);
@@ -228,7 +264,11 @@ impl SimPlan {
             duration_ms,
             events_max: 50_000,
             election_timeout_ms: *rng.pick(&[60, 120, 300]),
-            counter_max: if rng.chance(10) { 20 + rng.below(200) as u32 } else { u32::MAX - (1 << 20) },
+            counter_max: if rng.chance(10) {
+                20 + rng.below(200) as u32
+            } else {
+                u32::MAX - (1 << 20)
+            },
             snapshot_txns: *rng.pick(&[15, 60, 100_000]),
             drift_ppm: *rng.pick(&[0, 200, 1000, 20_000]),
             tight: rng.chance(25),
@@ -263,24 +303,40 @@ impl SimPlan {
         }
         plan.faults.sort_by_key(|(at_ms, _)| *at_ms);
         // A faulty observer must not be promoted to a voter.
-        plan.reconfigures &= !plan.faults.iter().any(|(_, fault)| matches!(fault, SimFault::Lie { .. }));
+        plan.reconfigures &= !plan
+            .faults
+            .iter()
+            .any(|(_, fault)| matches!(fault, SimFault::Lie { .. }));
         // With a full disk, a rejected request cannot be distinguished from a waiting one.
-        let refuses = plan.faults.iter().any(|(_, fault)| matches!(fault, SimFault::DiskFull { .. } | SimFault::Shortage { .. }));
+        let refuses = plan.faults.iter().any(|(_, fault)| {
+            matches!(fault, SimFault::DiskFull { .. } | SimFault::Shortage { .. })
+        });
         plan.linearizable_reads = rng.chance(20) && !refuses;
         // A separate generator keeps the seeds that detect known bugs valid.
         plan.stop_in_order(&mut SimRng::new(seed ^ 0x5709));
         // Observers trust their relay, so a faulty observer must not be one.
-        plan.relays &= !plan.faults.iter().any(|(_, fault)| matches!(fault, SimFault::Lie { .. }));
-        // Also a separate generator. Not with restores, which end local sessions without a transaction that the checker could see.
-        plan.local_sessions = SimRng::new(seed ^ 0x11ac).chance(20) && plan.servers() > 1 && plan.focus != WorkloadFocus::Restores;
+        plan.relays &= !plan
+            .faults
+            .iter()
+            .any(|(_, fault)| matches!(fault, SimFault::Lie { .. }));
+        // Also a separate generator. Not with restores, which end local sessions without a
+        // transaction that the checker could see.
+        plan.local_sessions = SimRng::new(seed ^ 0x11ac).chance(20)
+            && plan.servers() > 1
+            && plan.focus != WorkloadFocus::Restores;
         plan.roll_slow_network(&mut SimRng::new(seed ^ 0x510e));
         // The previous release finds no flipped bit.
-        if plan.edited_list().is_none() && !plan.has_sustained_slowness() && plan.story != Some(Scenario::FlippedBits) {
+        if plan.edited_list().is_none()
+            && !plan.has_sustained_slowness()
+            && plan.story != Some(Scenario::FlippedBits)
+        {
             plan.roll_upgrades(&mut SimRng::new(seed ^ 0x0b5e));
         }
         plan.local_sessions &= plan.voters > 1;
-        // A server whose log is under repair reports no position, so the others might wait for it forever.
-        plan.rollback_protection |= SimRng::new(seed ^ 0x9a7a).chance(10) && !plan.faults.iter().any(|(_, fault)| fault.damages());
+        // A server whose log is under repair reports no position, so the others might wait for it
+        // forever.
+        plan.rollback_protection |= SimRng::new(seed ^ 0x9a7a).chance(10)
+            && !plan.faults.iter().any(|(_, fault)| fault.damages());
         plan.roll_shortages(&mut SimRng::new(seed ^ 0x5407));
         let mut scrub_rng = SimRng::new(seed ^ 0x5c2b);
         plan.scrubs |= scrub_rng.chance(30);
@@ -288,14 +344,30 @@ impl SimPlan {
             plan.focus = WorkloadFocus::LargeTree;
         }
         // Consumers would see the quota's usage, which changes without a transaction.
-        let is_plain = plan.focus == WorkloadFocus::Everything && plan.consumers == 0 && !plan.has_sustained_slowness();
+        let is_plain = plan.focus == WorkloadFocus::Everything
+            && plan.consumers == 0
+            && !plan.has_sustained_slowness();
         plan.quota = is_plain && SimRng::new(seed ^ 0x9074).chance(12);
-        // The visitor compares with the commits, which do not include the state that `recover` writes.
+        // The visitor compares with the commits, which do not include the state that `recover`
+        // writes.
         let is_replicated = plan.voters > 1 && plan.story != Some(Scenario::LostMajority);
         plan.read_only = is_plain && is_replicated && SimRng::new(seed ^ 0x4ead).chance(12);
         // These scenarios forbid or time a change of leader.
-        if seed % 16 == PRIORITY_SEEDS && plan.voters > 1 && !plan.has_sustained_slowness() && plan.story != Some(Scenario::Flapping) {
-            plan.faults.insert(0, (0, SimFault::ClockStep { server: 1, by_ms: 0 }));
+        if seed % 16 == PRIORITY_SEEDS
+            && plan.voters > 1
+            && !plan.has_sustained_slowness()
+            && plan.story != Some(Scenario::Flapping)
+        {
+            plan.faults.insert(
+                0,
+                (
+                    0,
+                    SimFault::ClockStep {
+                        server: 1,
+                        by_ms: 0,
+                    },
+                ),
+            );
         }
         plan
     }
@@ -306,23 +378,40 @@ impl SimPlan {
 
     /// Returns the server list that an operator rolls out during the run.
     pub(crate) fn edited_list(&self) -> Option<SimServerList> {
-        self.faults.iter().find_map(|(_, fault)| if let SimFault::EditList { list, .. } = fault { Some(*list) } else { None })
+        self.faults.iter().find_map(|(_, fault)| {
+            if let SimFault::EditList { list, .. } = fault {
+                Some(*list)
+            } else {
+                None
+            }
+        })
     }
 
-    /// Whether `server` is a spare machine that starts with the id of another, because `list` does not name it.
+    /// Whether `server` is a spare machine that starts with the id of another, because `list` does
+    /// not name it.
     pub(crate) fn is_duplicate(&self, server: u16, list: SimServerList) -> bool {
         server > self.voters + self.observers && !list.has(server)
     }
 
     /// Returns the server whose tree has a low limit.
     pub(crate) fn limited_server(&self) -> Option<u16> {
-        self.faults.iter().find_map(|(_, fault)| if let SimFault::Shortage { server, for_ms: 0 } = fault { Some(*server) } else { None })
+        self.faults.iter().find_map(|(_, fault)| {
+            if let SimFault::Shortage { server, for_ms: 0 } = fault {
+                Some(*server)
+            } else {
+                None
+            }
+        })
     }
 
     /// Returns the leader priority of `server`, if the run has priorities.
     pub(crate) fn priority(&self, server: u16) -> Option<u32> {
-        let has_priorities = self.faults.iter().any(|(_, fault)| matches!(fault, SimFault::ClockStep { by_ms: 0, .. }));
-        has_priorities.then(|| SimRng::new(self.seed ^ 0x9410 ^ u64::from(server) << 32).below(4) as u32)
+        let has_priorities = self
+            .faults
+            .iter()
+            .any(|(_, fault)| matches!(fault, SimFault::ClockStep { by_ms: 0, .. }));
+        has_priorities
+            .then(|| SimRng::new(self.seed ^ 0x9410 ^ u64::from(server) << 32).below(4) as u32)
     }
 
     fn roll_faults(&mut self, rng: &mut SimRng) {
@@ -365,14 +454,23 @@ impl SimPlan {
     fn roll_upgrades(&mut self, rng: &mut SimRng) {
         self.upgrades = rng.chance(15);
         if self.upgrades {
-            let restore_ms =
-                self.faults.iter().find(|(_, fault)| matches!(fault, SimFault::RestoreVolumes { .. })).map(|(at_ms, _)| *at_ms);
+            let restore_ms = self
+                .faults
+                .iter()
+                .find(|(_, fault)| matches!(fault, SimFault::RestoreVolumes { .. }))
+                .map(|(at_ms, _)| *at_ms);
             for server in 1..=self.servers() {
-                let (at_ms, down_ms) = (rng.below(self.duration_ms as usize) as u64, *rng.pick(&[1, 50, 400]));
+                let (at_ms, down_ms) = (
+                    rng.below(self.duration_ms as usize) as u64,
+                    *rng.pick(&[1, 50, 400]),
+                );
                 // The newest volume wins the election only if its server is up.
-                let elected_ms = restore_ms.filter(|restore_ms| at_ms + down_ms >= *restore_ms).map_or(0, |restore_ms| restore_ms + 1000);
+                let elected_ms = restore_ms
+                    .filter(|restore_ms| at_ms + down_ms >= *restore_ms)
+                    .map_or(0, |restore_ms| restore_ms + 1000);
                 let at_ms = at_ms.max(elected_ms);
-                self.faults.push((at_ms, SimFault::Upgrade { server, down_ms }));
+                self.faults
+                    .push((at_ms, SimFault::Upgrade { server, down_ms }));
             }
             self.faults.sort_by_key(|(at_ms, _)| *at_ms);
         }
@@ -380,7 +478,11 @@ impl SimPlan {
 
     /// Returns a random server id, or 0 for the leader.
     fn roll_server(&self, rng: &mut SimRng) -> u16 {
-        if rng.chance(20) { 0 } else { 1 + rng.below(usize::from(self.servers())) as u16 }
+        if rng.chance(20) {
+            0
+        } else {
+            1 + rng.below(usize::from(self.servers())) as u16
+        }
     }
 
     fn roll_fault(&self, kind: usize, rng: &mut SimRng) -> SimFault {
@@ -394,24 +496,65 @@ impl SimPlan {
             1 => SimFault::PowerCut { server, down_ms },
             2 => SimFault::Blackout { down_ms },
             3 => SimFault::Pause { server, for_ms },
-            4 => SimFault::Reset { a: server, b: other },
-            5 => SimFault::Cut { from: server, to: other, for_ms },
+            4 => SimFault::Reset {
+                a: server,
+                b: other,
+            },
+            5 => SimFault::Cut {
+                from: server,
+                to: other,
+                for_ms,
+            },
             6 => SimFault::Isolate { server, for_ms },
-            7 => SimFault::SlowDisk { server, factor: *rng.pick(&[10, 100, 1000]), for_ms },
-            8 => SimFault::DiskError { server, job: rng.chance(30) },
-            9 if rng.chance(60) => SimFault::Replace { server: voter, down_ms },
-            9 if rng.chance(20) => SimFault::Wipe { server: voter, down_ms },
+            7 => SimFault::SlowDisk {
+                server,
+                factor: *rng.pick(&[10, 100, 1000]),
+                for_ms,
+            },
+            8 => SimFault::DiskError {
+                server,
+                job: rng.chance(30),
+            },
+            9 if rng.chance(60) => SimFault::Replace {
+                server: voter,
+                down_ms,
+            },
+            9 if rng.chance(20) => SimFault::Wipe {
+                server: voter,
+                down_ms,
+            },
             10 => SimFault::Mute { server, for_ms },
             11 => SimFault::Deafen { server, for_ms },
             12 if rng.chance(30) => SimFault::Usurp { for_ms: 3 * for_ms },
-            13 if rng.chance(60) => SimFault::DiskFull { server, for_ms: 2 * for_ms },
-            14 if rng.chance(20) => SimFault::Rot { server: voter, pick },
-            15 if rng.chance(20) => SimFault::Misdirect { server: voter, pick },
+            13 if rng.chance(60) => SimFault::DiskFull {
+                server,
+                for_ms: 2 * for_ms,
+            },
+            14 if rng.chance(20) => SimFault::Rot {
+                server: voter,
+                pick,
+            },
+            15 if rng.chance(20) => SimFault::Misdirect {
+                server: voter,
+                pick,
+            },
             16 => SimFault::Interrupt { for_ms: 2 * for_ms },
-            17 => SimFault::ClockStep { server, by_ms: *rng.pick(&[-3_600_000, -500, -3, 3, 500, 3_600_000]) },
-            18 => SimFault::BadStart { server, down_ms, read: rng.below(60) as u64 },
-            19 if self.observers > 0 => SimFault::Lie { server: self.servers(), for_ms: 2 * for_ms },
-            _ => SimFault::Client { client: rng.below(self.clients) },
+            17 => SimFault::ClockStep {
+                server,
+                by_ms: *rng.pick(&[-3_600_000, -500, -3, 3, 500, 3_600_000]),
+            },
+            18 => SimFault::BadStart {
+                server,
+                down_ms,
+                read: rng.below(60) as u64,
+            },
+            19 if self.observers > 0 => SimFault::Lie {
+                server: self.servers(),
+                for_ms: 2 * for_ms,
+            },
+            _ => SimFault::Client {
+                client: rng.below(self.clients),
+            },
         }
     }
 }
@@ -419,15 +562,33 @@ impl SimPlan {
 impl SimFault {
     /// Whether this fault permanently corrupts or replaces a disk.
     pub fn damages(&self) -> bool {
-        use SimFault::{LoseLog, Misdirect, PutBack, Replace, RestoreVolumes, RollBack, Rot, RotSnapshot, Wipe};
-        let rots = matches!(self, Rot { .. } | RotSnapshot { .. } | Misdirect { .. } | LoseLog { .. });
-        rots || matches!(self, PutBack { .. } | RollBack { .. } | RestoreVolumes { .. } | Wipe { .. } | Replace { .. })
+        use SimFault::{
+            LoseLog, Misdirect, PutBack, Replace, RestoreVolumes, RollBack, Rot, RotSnapshot, Wipe,
+        };
+        let rots = matches!(
+            self,
+            Rot { .. } | RotSnapshot { .. } | Misdirect { .. } | LoseLog { .. }
+        );
+        rots || matches!(
+            self,
+            PutBack { .. } | RollBack { .. } | RestoreVolumes { .. } | Wipe { .. } | Replace { .. }
+        )
     }
 }
 
 impl fmt::Display for SimPlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let SimPlan { seed, voters, observers, shards, clients, consumers, focus, duration_ms, .. } = self;
+        let SimPlan {
+            seed,
+            voters,
+            observers,
+            shards,
+            clients,
+            consumers,
+            focus,
+            duration_ms,
+            ..
+        } = self;
         let SimPlan {
             counter_max,
             snapshot_txns,
@@ -457,7 +618,10 @@ impl fmt::Display for SimPlan {
             f,
             "election after {election_timeout_ms} ms, epochs of {counter_max} transactions, a snapshot every {snapshot_txns}, clocks {drift_ppm} ppm off, tight {tight}, linearizable reads {linearizable_reads}, local sessions {local_sessions}, observers fed by others {relays}, changes of servers {reconfigures}, founded {founded}, upgrades {upgrades}, spares {spares}, wildcards {wildcards}, rollback protection {rollback_protection}, scrubs {scrubs}, quota {quota}, read-only mode {read_only}, story {story:?}"
         )?;
-        self.faults.iter().enumerate().try_for_each(|(n, (at_ms, fault))| writeln!(f, "{n:>4} {at_ms:>7} ms {fault:?}"))
+        self.faults
+            .iter()
+            .enumerate()
+            .try_for_each(|(n, (at_ms, fault))| writeln!(f, "{n:>4} {at_ms:>7} ms {fault:?}"))
     }
 }
 
@@ -470,9 +634,18 @@ mod tests {
         assert_eq!(SimPlan::of_seed(7), SimPlan::of_seed(7));
         let damaged = |plan: &SimPlan| plan.faults.iter().filter(|(_, f)| f.damages()).count();
         let plans: Vec<SimPlan> = (0..300).map(SimPlan::of_seed).collect();
-        assert!(plans.iter().all(|plan| damaged(plan) == 0 || plan.servers() > 2) && plans.iter().any(|plan| damaged(plan) > 3));
+        assert!(
+            plans
+                .iter()
+                .all(|plan| damaged(plan) == 0 || plan.servers() > 2)
+                && plans.iter().any(|plan| damaged(plan) > 3)
+        );
         assert!(plans.iter().any(|plan| plan.faults.len() > 20));
-        assert!(plans.iter().all(|plan| plan.faults.is_sorted_by_key(|(at_ms, _)| *at_ms)));
+        assert!(
+            plans
+                .iter()
+                .all(|plan| plan.faults.is_sorted_by_key(|(at_ms, _)| *at_ms))
+        );
     }
 
     #[test]

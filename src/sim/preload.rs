@@ -1,7 +1,10 @@
-//! Opens a data directory as the server does, with a tree that is loaded while recovery scans the log.
+//! Opens a data directory as the server does, with a tree that is loaded while recovery scans the
+//! log.
 
 use falconer_core::log::ScannedBatches;
-use falconer_core::log::recovery::{ConcurrentLoad, RecoveredLog, RecoveryError, named_snapshot, sync_and_inspect_beside};
+use falconer_core::log::recovery::{
+    ConcurrentLoad, RecoveredLog, RecoveryError, named_snapshot, sync_and_inspect_beside,
+};
 use falconer_core::log::repair::accept_repairable;
 use falconer_core::log::snapshot::SnapshotPointer;
 use falconer_core::pipeline::load_snapshot;
@@ -18,13 +21,23 @@ pub(crate) struct SimPreload {
 }
 
 impl SimPreload {
-    /// Recovers the directory and begins the next run. There is no preload without an intact snapshot.
-    pub(crate) fn open(disk: &SimDisk, is_member: bool, preload: &mut Option<SimPreload>) -> Result<RecoveredLog, RecoveryError> {
+    /// Recovers the directory and begins the next run. There is no preload without an intact
+    /// snapshot.
+    pub(crate) fn open(
+        disk: &SimDisk,
+        is_member: bool,
+        preload: &mut Option<SimPreload>,
+    ) -> Result<RecoveredLog, RecoveryError> {
         let inspected = sync_and_inspect_beside(disk, || {
             *preload = SimPreload::begin(disk);
             preload.as_mut()
         });
-        let found = if is_member { accept_repairable(disk, inspected) } else { inspected }?.next_run(false);
+        let found = if is_member {
+            accept_repairable(disk, inspected)
+        } else {
+            inspected
+        }?
+        .next_run(false);
         found.begin_run(disk)?;
         Ok(found)
     }
@@ -32,10 +45,15 @@ impl SimPreload {
     fn begin(disk: &SimDisk) -> Option<SimPreload> {
         let (pointer, cluster) = named_snapshot(disk)?;
         let state = load_snapshot(disk, &pointer, cluster, 0, |_| ()).ok()?;
-        Some(SimPreload { pointer, scanned: ScannedBatches::new(pointer.position, Zxid::MAX), replayer: LogReplayer::new(state) })
+        Some(SimPreload {
+            pointer,
+            scanned: ScannedBatches::new(pointer.position, Zxid::MAX),
+            replayer: LogReplayer::new(state),
+        })
     }
 
-    /// Panics if a server would use this tree, and the rest of the log does not turn it into the one that a plain load has given.
+    /// Panics if a server would use this tree, and the rest of the log does not turn it into the
+    /// one that a plain load has given.
     pub(crate) fn assert_becomes(self, loaded: &TreeView, disk: &SimDisk, found: &RecoveredLog) {
         let state = self.replayer.finish();
         let after = state.applied();
@@ -46,9 +64,21 @@ impl SimPreload {
             falconer_wire::mark!("batches applied while recovery scans the log");
         }
         let mut replayer = LogReplayer::new(state);
-        found.replay_after(disk, after, found.committed, |batch| replayer.apply(batch), |_, _| ()).expect("the plain load has read this");
+        found
+            .replay_after(
+                disk,
+                after,
+                found.committed,
+                |batch| replayer.apply(batch),
+                |_, _| (),
+            )
+            .expect("the plain load has read this");
         let state = replayer.finish();
-        assert_eq!((state.applied(), state.digest()), (loaded.applied(), loaded.digest()), "B2: the single read gives another tree");
+        assert_eq!(
+            (state.applied(), state.digest()),
+            (loaded.applied(), loaded.digest()),
+            "B2: the single read gives another tree"
+        );
     }
 }
 

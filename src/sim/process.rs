@@ -1,5 +1,6 @@
-//! A running server in the simulator: the production pipeline and shards, with queues in place of rings, mailboxes and background threads.
-//! External effects are emitted as [`ProcessEffect`]. It accesses the disk only to start and to load snapshots.
+//! A running server in the simulator: the production pipeline and shards, with queues in place of
+//! rings, mailboxes and background threads. External effects are emitted as [`ProcessEffect`]. It
+//! accesses the disk only to start and to load snapshots.
 
 use crate::archive::SimArchive;
 use crate::checker::violated;
@@ -19,11 +20,13 @@ use falconer_core::peer::{PeerAddress, Roster};
 use falconer_core::pipeline::LoadPermit;
 use falconer_core::pipeline::work::{BackgroundTask, LaneWorker, TaskLane, TaskResult};
 use falconer_core::pipeline::{
-    AppliedTree, ApplyStageConfig, ClockReading, CoreControl, LoadError, PeerEvent, Pipeline, PipelineConfig, PipelineEffect,
-    PipelineInputs, ShardMessage, load_state,
+    AppliedTree, ApplyStageConfig, ClockReading, CoreControl, LoadError, PeerEvent, Pipeline,
+    PipelineConfig, PipelineEffect, PipelineInputs, ShardMessage, load_state,
 };
 use falconer_core::prepare::PrepareConfig;
-use falconer_core::sequencer::{LocalSessionConfig, MembersConfig, Sequencer, SequencerConfig, SequencerQueueLimits};
+use falconer_core::sequencer::{
+    LocalSessionConfig, MembersConfig, Sequencer, SequencerConfig, SequencerQueueLimits,
+};
 use falconer_core::shard::{LongRead, Shard, ShardAction, ShardConfig};
 use falconer_core::testing::disk::SimDisk;
 use falconer_core::testing::random::SimRng;
@@ -32,7 +35,10 @@ use falconer_core::zab::message::EncodedPeerMessage;
 use falconer_core::zab::positions::Positions;
 use falconer_core::zab::{ZabConfig, ZabStartState};
 use falconer_wire::batch::{Batch, LogPosition};
-use falconer_wire::limits::{COMMIT_RING_SLOTS, DISK_LAG_BYTES_MAX, LARGE_STEP_NODES, PEER_WINDOW_BYTES, READ_WORK_MAX, TURN_WORK_MAX};
+use falconer_wire::limits::{
+    COMMIT_RING_SLOTS, DISK_LAG_BYTES_MAX, LARGE_STEP_NODES, PEER_WINDOW_BYTES, READ_WORK_MAX,
+    TURN_WORK_MAX,
+};
 use falconer_wire::members::{Member, Members};
 use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeMap, VecDeque};
@@ -78,7 +84,8 @@ pub struct ProcessSettings {
     pub offloads: bool,
     /// See [`crate::plan::SimPlan::tunes`].
     pub tunes: bool,
-    /// Persists watermarks frequently and retains logs for lagging peers. Otherwise more syncs use snapshots.
+    /// Persists watermarks frequently and retains logs for lagging peers. Otherwise more syncs use
+    /// snapshots.
     pub takes_notes: bool,
     pub seed: u64,
     pub rollback_protection: bool,
@@ -189,7 +196,8 @@ pub struct SimProcess {
     pub medium: (LogPosition, u32),
     pub notices: VecDeque<ThreadNotice>,
     pub links: SimPeerLinks,
-    /// The peers that this server dials and accepts, and the address on which it listens. See [`ProcessSettings::edits_list`].
+    /// The peers that this server dials and accepts, and the address on which it listens. See
+    /// [`ProcessSettings::edits_list`].
     pub(crate) roster: Option<(Roster, (String, u16))>,
     /// Time of the pipeline's next loop iteration, in µs.
     pub turn_us: Option<u64>,
@@ -222,12 +230,18 @@ impl PipelineInputs for SimPipelineInputs<'_> {
     }
 
     fn peek(&self, shard: usize, max: usize, see: impl FnMut(&[u8])) {
-        self.requests[shard].iter().take(max).map(Vec::as_slice).for_each(see);
+        self.requests[shard]
+            .iter()
+            .take(max)
+            .map(Vec::as_slice)
+            .for_each(see);
     }
 
     fn requests(&mut self, shard: usize, max: usize, mut take: impl FnMut(&[u8]) -> bool) {
         for _ in 0..max {
-            let Some(record) = self.requests[shard].pop_front() else { return };
+            let Some(record) = self.requests[shard].pop_front() else {
+                return;
+            };
             if !take(&record) {
                 return;
             }
@@ -238,7 +252,10 @@ impl PipelineInputs for SimPipelineInputs<'_> {
 impl SimProcess {
     /// Ends the process, which only a disk failure may cause.
     pub(crate) fn die(&mut self, failure: &falconer_core::log::DiskFailure) {
-        assert!(failure.errno == falconer_core::log::disk::Errno::EIO, "the server exits although its disk has not failed: {failure}");
+        assert!(
+            failure.errno == falconer_core::log::disk::Errno::EIO,
+            "the server exits although its disk has not failed: {failure}"
+        );
         self.outs.push(ProcessEffect::Died);
     }
 
@@ -252,12 +269,28 @@ impl SimProcess {
     ) -> Result<SimProcess, LoadError> {
         let boot = found.run();
         let committed = found.committed;
-        let known = found.positions().iter().copied().chain(found.snapshot.map(|s| s.position));
-        let position = known.into_iter().find(|p| p.zxid == committed).expect("what is committed is a batch end");
-        let tree = AppliedTree::new(load_state(disk, found, committed, HASH_SEED, |_| ())?, position);
+        let known = found
+            .positions()
+            .iter()
+            .copied()
+            .chain(found.snapshot.map(|s| s.position));
+        let position = known
+            .into_iter()
+            .find(|p| p.zxid == committed)
+            .expect("what is committed is a batch end");
+        let tree = AppliedTree::new(
+            load_state(disk, found, committed, HASH_SEED, |_| ())?,
+            position,
+        );
         let replica = replica_config(settings, boot);
         let shard = |k| SimShard {
-            replica: Shard::new(ShardConfig { shard: k as u16, ..replica.clone() }, tree.view().clone()),
+            replica: Shard::new(
+                ShardConfig {
+                    shard: k as u16,
+                    ..replica.clone()
+                },
+                tree.view().clone(),
+            ),
             applied: 0,
             slept_through: 0,
             responses: VecDeque::new(),
@@ -270,7 +303,11 @@ impl SimProcess {
             turn_us: None,
         };
         let shards = (0..settings.shards).map(shard).collect();
-        let journal = Journal::new(found, log_config(settings), u128::from(settings.seed) + u128::from(boot));
+        let journal = Journal::new(
+            found,
+            log_config(settings),
+            u128::from(settings.seed) + u128::from(boot),
+        );
         let pending = found.pending(disk, committed)?;
         let start = ZabStartState {
             promise: found.promise(),
@@ -284,17 +321,43 @@ impl SimProcess {
             hole: found.hole.clone(),
             seen: found.superblock.seen.to_vec(),
         };
-        let thread = |lane| (lane, SimThread { tasks: VecDeque::new(), busy: false, worker: LaneWorker::new(disk.clone()) });
-        let known = tree.view().members().and_then(|text| Members::parse(text).ok());
+        let thread = |lane| {
+            (
+                lane,
+                SimThread {
+                    tasks: VecDeque::new(),
+                    busy: false,
+                    worker: LaneWorker::new(disk.clone()),
+                },
+            )
+        };
+        let known = tree
+            .view()
+            .members()
+            .and_then(|text| Members::parse(text).ok());
         let mut node = Sequencer::new(node_config(settings, boot, known.clone()), start, now.ms);
-        let loaded_line = node.replication_view(true).line_of(settings.server, known.as_ref());
+        let loaded_line = node
+            .replication_view(true)
+            .line_of(settings.server, known.as_ref());
         let roster = roster(settings, loaded_line, found.tail.zxid > Zxid::ZERO);
-        settings.priority.into_iter().for_each(|priority| node.set_leader_priority(priority));
+        settings
+            .priority
+            .into_iter()
+            .for_each(|priority| node.set_leader_priority(priority));
         let medium = (journal.durable(), journal.superblock().promise().epoch);
         let feed = Arc::new(FeedHub::new(feed_config(settings)));
-        let checks = IntegrityConfig { scrub_interval_ms: if settings.scrubs { SCRUB_INTERVAL_MS } else { 0 }, was_reloaded: false };
+        let checks = IntegrityConfig {
+            scrub_interval_ms: if settings.scrubs {
+                SCRUB_INTERVAL_MS
+            } else {
+                0
+            },
+            was_reloaded: false,
+        };
         let mut process = SimProcess {
-            archive: settings.has_consumers.then(|| SimArchive::new(disk.clone(), feed.clone(), settings.seed)),
+            archive: settings
+                .has_consumers
+                .then(|| SimArchive::new(disk.clone(), feed.clone(), settings.seed)),
             feed,
             incarnation,
             reads: settings.version,
@@ -323,11 +386,16 @@ impl SimProcess {
         if !settings.tight {
             let permit = LoadPermit::default();
             process.pipeline.set_load_permit(permit.clone());
-            process.thread(TaskLane::Snapshots).worker.enable_fast_loads(permit, |jobs| jobs.into_iter().rev().for_each(|job| job()));
+            process
+                .thread(TaskLane::Snapshots)
+                .worker
+                .enable_fast_loads(permit, |jobs| jobs.into_iter().rev().for_each(|job| job()));
         }
         for (k, shard) in process.shards.iter_mut().enumerate() {
             shard.replica.set_feed(process.feed.clone());
-            shard.replica.set_watch_replay(settings.has_consumers && k + 1 == settings.shards);
+            shard
+                .replica
+                .set_watch_replay(settings.has_consumers && k + 1 == settings.shards);
         }
         process.pipeline.enable_integrity_checks(checks, now.ms);
         process.pipeline.begin(now);
@@ -340,8 +408,8 @@ impl SimProcess {
         self.threads.get_mut(&lane).expect("every lane has one")
     }
 
-    /// Begins a graceful stop (SIGTERM): transfers leadership, sends pending responses and drains the pipeline. The caller polls for
-    /// completion.
+    /// Begins a graceful stop (SIGTERM): transfers leadership, sends pending responses and drains
+    /// the pipeline. The caller polls for completion.
     pub fn stop(&mut self, now: ClockReading) {
         self.stops = true;
         self.pipeline.stop(now);
@@ -350,7 +418,8 @@ impl SimProcess {
 
     // ---- a shard
 
-    /// Takes responses, then applies published batches. The order matters: responses belong between transactions.
+    /// Takes responses, then applies published batches. The order matters: responses belong between
+    /// transactions.
     fn hear(&mut self, k: usize, now_ms: u64, mut applied: impl FnMut(&TreeView)) {
         let shard = &mut self.shards[k];
         shard.replica.begin_iteration(now_ms * 1000);
@@ -363,7 +432,13 @@ impl SimProcess {
             let events = (shard.slept_through > 0).then(|| shard.replica.stats().events);
             shard.replica.apply(committed);
             if events.is_some_and(|events| events != shard.replica.stats().events) {
-                violated("W8", format_args!("shard {k} was not woken for the watch events of {}", committed.view().applied()));
+                violated(
+                    "W8",
+                    format_args!(
+                        "shard {k} was not woken for the watch events of {}",
+                        committed.view().applied()
+                    ),
+                );
             }
             shard.slept_through = shard.slept_through.saturating_sub(1);
             shard.applied += 1;
@@ -373,22 +448,37 @@ impl SimProcess {
 
     /// Drops the batches that every shard has applied, so that their views pin no memory.
     pub(crate) fn release_applied(&mut self) {
-        let applied = self.shards.iter().map(|shard| shard.applied).min().expect("a server has a shard");
-        let unshared = self.published.drain(..applied).filter_map(|committed| Arc::into_inner(Arc::into_inner(committed)?.into_batch()?));
+        let applied = self
+            .shards
+            .iter()
+            .map(|shard| shard.applied)
+            .min()
+            .expect("a server has a shard");
+        let unshared = self
+            .published
+            .drain(..applied)
+            .filter_map(|committed| Arc::into_inner(Arc::into_inner(committed)?.into_batch()?));
         unshared.for_each(|batch| self.pipeline.recycle(batch));
-        self.shards.iter_mut().for_each(|shard| shard.applied -= applied);
+        self.shards
+            .iter_mut()
+            .for_each(|shard| shard.applied -= applied);
     }
 
     /// Whether shard `k` has pending input.
     pub fn has_pending(&self, k: usize) -> bool {
         let shard = &self.shards[k];
-        shard.applied < self.published.len() || !shard.responses.is_empty() || !shard.orders.is_empty() || self.has_reads(k)
+        shard.applied < self.published.len()
+            || !shard.responses.is_empty()
+            || !shard.orders.is_empty()
+            || self.has_reads(k)
     }
 
     /// Whether shard `k` waits for a background read, or has consumers to serve.
     fn has_reads(&self, k: usize) -> bool {
         let shard = &self.shards[k];
-        shard.long_read.is_some() || shard.archive_read.is_some() || self.archive.is_some() && shard.replica.has_more()
+        shard.long_read.is_some()
+            || shard.archive_read.is_some()
+            || self.archive.is_some() && shard.replica.has_more()
     }
 
     /// Runs one loop iteration of a shard. Returns true if the pipeline has new input.
@@ -405,15 +495,22 @@ impl SimProcess {
             shard.replica.long_reply(read.answer());
         }
         if let Some((read, archive)) = shard.archive_read.take().zip(self.archive.as_mut()) {
-            shard.replica.archive_reply(archive.read(&self.pipeline, HASH_SEED, read, now_ms));
+            shard
+                .replica
+                .archive_reply(archive.read(&self.pipeline, HASH_SEED, read, now_ms));
         }
         if now_ms >= shard.next_tick_ms {
             shard.next_tick_ms = now_ms + TICK_MS;
             shard.replica.tick();
-            self.archive.iter_mut().for_each(|archive| archive.tick(now_ms));
+            self.archive
+                .iter_mut()
+                .for_each(|archive| archive.tick(now_ms));
         }
         self.act(k);
-        !self.requests[k].is_empty() || !self.notices.is_empty() || self.pipeline.next_shard_message().is_some() || self.has_reads(k)
+        !self.requests[k].is_empty()
+            || !self.notices.is_empty()
+            || self.pipeline.next_shard_message().is_some()
+            || self.has_reads(k)
     }
 
     fn obey(&mut self, k: usize, order: CoreControl) {
@@ -444,18 +541,35 @@ impl SimProcess {
             let (conn, close) = match action {
                 ShardAction::Flush(conn) => (conn, false),
                 ShardAction::Close(conn) => (conn, true),
-                ShardAction::Pause(_) | ShardAction::Resume(_) | ShardAction::FourLetter(..) | ShardAction::Kerberos(_) => continue,
+                ShardAction::Pause(_)
+                | ShardAction::Resume(_)
+                | ShardAction::FourLetter(..)
+                | ShardAction::Kerberos(_) => continue,
             };
-            let bytes = if close { shard.replica.take_last_output(conn) } else { shard.replica.take_output(conn) };
-            self.outs.push(ProcessEffect::Client { shard: k, conn, bytes: bytes.clone(), close });
+            let bytes = if close {
+                shard.replica.take_last_output(conn)
+            } else {
+                shard.replica.take_output(conn)
+            };
+            self.outs.push(ProcessEffect::Client {
+                shard: k,
+                conn,
+                bytes: bytes.clone(),
+                close,
+            });
             shard.replica.sent(conn, bytes);
             if close {
                 shard.replica.closed(conn);
             }
             shard.submit(requests);
         }
-        shard.long_read = shard.long_read.take().or_else(|| shard.replica.next_long_read());
-        shard.archive_read = shard.archive_read.or_else(|| shard.replica.next_archive_read());
+        shard.long_read = shard
+            .long_read
+            .take()
+            .or_else(|| shard.replica.next_long_read());
+        shard.archive_read = shard
+            .archive_read
+            .or_else(|| shard.replica.next_archive_read());
         if shard.replica.conns().next().is_none() && std::mem::take(&mut shard.parting) {
             self.notices.push_back(ThreadNotice::Answered);
         }
@@ -480,13 +594,31 @@ impl SimProcess {
         if let Some(view) = self.scrubbing.take() {
             self.pipeline.scrubbed(view.applied(), view.scrub(), 0, now);
         }
-        let SimProcess { pipeline, links, requests, outs, .. } = self;
-        pipeline.run_iteration(&mut SimPipelineInputs { links, requests, outs }, now);
+        let SimProcess {
+            pipeline,
+            links,
+            requests,
+            outs,
+            ..
+        } = self;
+        pipeline.run_iteration(
+            &mut SimPipelineInputs {
+                links,
+                requests,
+                outs,
+            },
+            now,
+        );
         self.carry_out();
         self.links.end_turn();
         self.scrubbing = self.pipeline.next_scrub(now);
         if let Some((roster, _)) = &mut self.roster {
-            roster.update(&self.pipeline.sequencer().replication_view(self.pipeline.journal().durable().zxid > Zxid::ZERO));
+            roster.update(
+                &self
+                    .pipeline
+                    .sequencer()
+                    .replication_view(self.pipeline.journal().durable().zxid > Zxid::ZERO),
+            );
         }
     }
 
@@ -494,16 +626,30 @@ impl SimProcess {
     pub fn carry_out(&mut self) {
         while let Some(effect) = self.pipeline.next_effect() {
             match effect {
-                PipelineEffect::Write { op, slot, offset, frame } => {
-                    self.outs.extend(frame.batches().iter().cloned().map(ProcessEffect::Took));
-                    self.write = Some(PendingLogWrite { op, slot, offset, frame });
+                PipelineEffect::Write {
+                    op,
+                    slot,
+                    offset,
+                    frame,
+                } => {
+                    self.outs
+                        .extend(frame.batches().iter().cloned().map(ProcessEffect::Took));
+                    self.write = Some(PendingLogWrite {
+                        op,
+                        slot,
+                        offset,
+                        frame,
+                    });
                 }
                 PipelineEffect::Members(members) => {
                     if let Some((roster, _)) = &mut self.roster {
-                        roster.set_members(members.servers().iter().map(PeerAddress::from).collect());
+                        roster
+                            .set_members(members.servers().iter().map(PeerAddress::from).collect());
                     }
                 }
-                PipelineEffect::Send { peer, message } => self.outs.push(ProcessEffect::Send { peer, message }),
+                PipelineEffect::Send { peer, message } => {
+                    self.outs.push(ProcessEffect::Send { peer, message })
+                }
                 PipelineEffect::Disconnect { peer, why } => {
                     self.links.close(peer);
                     self.outs.push(ProcessEffect::Disconnect { peer, why });
@@ -512,9 +658,16 @@ impl SimProcess {
                     if let BackgroundTask::Load { pointer, .. } = &task {
                         self.outs.push(ProcessEffect::Installed(*pointer));
                     }
-                    self.threads.get_mut(&task.lane()).expect("every lane has a thread").tasks.push_back(task);
+                    self.threads
+                        .get_mut(&task.lane())
+                        .expect("every lane has a thread")
+                        .tasks
+                        .push_back(task);
                 }
-                PipelineEffect::TellAll(order) => self.shards.iter_mut().for_each(|shard| shard.orders.push_back(order.clone())),
+                PipelineEffect::TellAll(order) => self
+                    .shards
+                    .iter_mut()
+                    .for_each(|shard| shard.orders.push_back(order.clone())),
                 PipelineEffect::SetAside => self.outs.push(ProcessEffect::SetAside),
                 PipelineEffect::StartAgain => self.outs.push(ProcessEffect::StartAgain),
                 PipelineEffect::Fatal(failure) => self.die(&failure),
@@ -529,16 +682,26 @@ impl SimProcess {
         }
         while let Some(message) = self.pipeline.next_shard_message() {
             match message {
-                ShardMessage::Answer { shard, message } => self.shards[usize::from(*shard)].responses.push_back(*message),
+                ShardMessage::Answer { shard, message } => self.shards[usize::from(*shard)]
+                    .responses
+                    .push_back(*message),
                 ShardMessage::Batch(committed) => {
-                    let slowest = self.shards.iter().map(|shard| shard.applied).min().expect("a server has a shard");
+                    let slowest = self
+                        .shards
+                        .iter()
+                        .map(|shard| shard.applied)
+                        .min()
+                        .expect("a server has a shard");
                     if self.published.len() - slowest >= self.ring_slots {
                         return;
                     }
                     let mut probes = BatchProbes::new(committed);
                     for shard in &mut self.shards {
-                        let is_asleep = shard.applied + shard.slept_through == self.published.len() && shard.has_only_watches();
-                        shard.slept_through += usize::from(is_asleep && !probes.may_fire(shard.replica.watches().filter()));
+                        let is_asleep = shard.applied + shard.slept_through == self.published.len()
+                            && shard.has_only_watches();
+                        shard.slept_through += usize::from(
+                            is_asleep && !probes.may_fire(shard.replica.watches().filter()),
+                        );
                     }
                     self.published.push(committed.clone());
                 }
@@ -551,7 +714,9 @@ impl SimProcess {
 impl SimShard {
     /// Whether nothing but a watch can make a batch matter to this shard.
     fn has_only_watches(&self) -> bool {
-        !self.replica.has_event_backlog() && !self.replica.awaits_any_commit() && self.replica.conns().all(|conn| conn.pending.is_empty())
+        !self.replica.has_event_backlog()
+            && !self.replica.awaits_any_commit()
+            && self.replica.conns().all(|conn| conn.pending.is_empty())
     }
 
     /// Moves the shard's submitted requests into the ring, record by record.
@@ -565,29 +730,64 @@ impl SimShard {
     }
 }
 
-fn roster(settings: &ProcessSettings, loaded_line: Option<&Member>, has_history: bool) -> Option<(Roster, (String, u16))> {
-    let (own, members) = (settings.server, settings.members.as_ref().filter(|_| settings.edits_list)?);
-    let peers = members.servers().iter().filter(|server| server.id != own).map(PeerAddress::from).collect();
-    let line = members.get(own).or(loaded_line.filter(|_| !falconer_wire::mutant!(RemovedServerDoesNotListen)));
+fn roster(
+    settings: &ProcessSettings,
+    loaded_line: Option<&Member>,
+    has_history: bool,
+) -> Option<(Roster, (String, u16))> {
+    let (own, members) = (
+        settings.server,
+        settings.members.as_ref().filter(|_| settings.edits_list)?,
+    );
+    let peers = members
+        .servers()
+        .iter()
+        .filter(|server| server.id != own)
+        .map(PeerAddress::from)
+        .collect();
+    let line = members
+        .get(own)
+        .or(loaded_line.filter(|_| !falconer_wire::mutant!(RemovedServerDoesNotListen)));
     // A server without a line listens on a port that no peer knows.
-    Some((Roster::new(own, peers, true, has_history), (format!("s{own}"), line.map_or(0, |line| line.peer_port))))
+    Some((
+        Roster::new(own, peers, true, has_history),
+        (format!("s{own}"), line.map_or(0, |line| line.peer_port)),
+    ))
 }
 
 fn auth_config() -> AuthConfig {
-    AuthConfig { digest_enabled: true, super_digest: Some(access::digest_id(SUPER)), ..AuthConfig::default() }
+    AuthConfig {
+        digest_enabled: true,
+        super_digest: Some(access::digest_id(SUPER)),
+        ..AuthConfig::default()
+    }
 }
 
 fn pipeline_config(settings: &ProcessSettings, boot: u32) -> PipelineConfig {
     let (server, cores, alone) = (settings.server, settings.shards, settings.members.is_none());
-    PipelineConfig { boot, server, cores, alone, tick_ms: TICK_MS, hash_seed: HASH_SEED, large_step_nodes: settings.offloads.then_some(1) }
+    PipelineConfig {
+        boot,
+        server,
+        cores,
+        alone,
+        tick_ms: TICK_MS,
+        hash_seed: HASH_SEED,
+        large_step_nodes: settings.offloads.then_some(1),
+    }
 }
 
-/// Enables the apply stage and the shards' lookups on one server in three, and the group-commit window on one in five.
+/// Enables the apply stage and the shards' lookups on one server in three, and the group-commit
+/// window on one in five.
 fn tune(pipeline: &mut Pipeline, shards: &mut [SimShard], settings: &ProcessSettings) {
     let mut rng = SimRng::new(settings.seed ^ 0x57a6 ^ u64::from(settings.server) << 32);
     if rng.chance(33) {
-        pipeline.enable_apply_stage(ApplyStageConfig { batch_bytes_min: 200 + rng.below(400), backlog_bytes_max: 4 << 10 });
-        shards.iter_mut().for_each(|shard| shard.replica.enable_write_lookups());
+        pipeline.enable_apply_stage(ApplyStageConfig {
+            batch_bytes_min: 200 + rng.below(400),
+            backlog_bytes_max: 4 << 10,
+        });
+        shards
+            .iter_mut()
+            .for_each(|shard| shard.replica.enable_write_lookups());
     }
     if rng.chance(20) {
         pipeline.set_commit_window(1000);
@@ -597,15 +797,26 @@ fn tune(pipeline: &mut Pipeline, shards: &mut [SimShard], settings: &ProcessSett
 /// Most servers have a very small buffer, so that consumers often read from the archive.
 fn feed_config(settings: &ProcessSettings) -> FeedConfig {
     let mut rng = SimRng::new(settings.seed ^ 0xfeed);
-    FeedConfig { buffer_bytes: *rng.pick(&[0, 4 << 10, 32 << 10, 16 << 20]), always_buffer: settings.has_consumers && rng.chance(60) }
+    FeedConfig {
+        buffer_bytes: *rng.pick(&[0, 4 << 10, 32 << 10, 16 << 20]),
+        always_buffer: settings.has_consumers && rng.chance(60),
+    }
 }
 
 fn log_config(settings: &ProcessSettings) -> LogConfig {
     let defaults = LogConfig::default();
     LogConfig {
         slots: 3,
-        slots_for_peers: if settings.takes_notes { defaults.slots_for_peers } else { 3 },
-        write_bytes_max: if settings.small_writes { 0 } else { defaults.write_bytes_max },
+        slots_for_peers: if settings.takes_notes {
+            defaults.slots_for_peers
+        } else {
+            3
+        },
+        write_bytes_max: if settings.small_writes {
+            0
+        } else {
+            defaults.write_bytes_max
+        },
         snapshot_payload_bytes: 1 << 30,
         snapshot_txns: settings.snapshot_txns,
         ..defaults
@@ -614,8 +825,17 @@ fn log_config(settings: &ProcessSettings) -> LogConfig {
 
 fn replica_config(settings: &ProcessSettings, boot: u32) -> ShardConfig {
     let alone = settings.members.is_none();
-    let ProcessSettings { server, linearizable_reads, local_sessions, .. } = *settings;
-    let (read_work_max, event_work_max) = if settings.offloads { (0, 0) } else { (READ_WORK_MAX, TURN_WORK_MAX) };
+    let ProcessSettings {
+        server,
+        linearizable_reads,
+        local_sessions,
+        ..
+    } = *settings;
+    let (read_work_max, event_work_max) = if settings.offloads {
+        (0, 0)
+    } else {
+        (READ_WORK_MAX, TURN_WORK_MAX)
+    };
     ShardConfig {
         server,
         boot,
@@ -633,7 +853,11 @@ fn replica_config(settings: &ProcessSettings, boot: u32) -> ShardConfig {
 /// See [`ProcessSettings::tight`].
 pub fn waiting_config(tight: bool) -> SequencerQueueLimits {
     match tight {
-        true => SequencerQueueLimits { proposed_bytes_max: 32 << 10, forwarded_bytes_max: 400, parked_bytes_max: 2 << 10 },
+        true => SequencerQueueLimits {
+            proposed_bytes_max: 32 << 10,
+            forwarded_bytes_max: 400,
+            parked_bytes_max: 2 << 10,
+        },
         false => SequencerQueueLimits::default(),
     }
 }
@@ -654,22 +878,50 @@ fn zab_config(settings: &ProcessSettings, boot: u32, members: &MembersConfig) ->
         relay_seats: 1,
         rollback_protection: settings.rollback_protection,
         // Only where it matters: runs are short.
-        bootstrap_delay_ms: if settings.members.as_ref().is_some_and(|members| members.servers().len() == 1) { 400 } else { 0 },
-        disk_lag_bytes_max: if settings.tight { 64 << 10 } else { DISK_LAG_BYTES_MAX },
-        peer_window_bytes: if settings.tight { 8 << 10 } else { PEER_WINDOW_BYTES },
+        bootstrap_delay_ms: if settings
+            .members
+            .as_ref()
+            .is_some_and(|members| members.servers().len() == 1)
+        {
+            400
+        } else {
+            0
+        },
+        disk_lag_bytes_max: if settings.tight {
+            64 << 10
+        } else {
+            DISK_LAG_BYTES_MAX
+        },
+        peer_window_bytes: if settings.tight {
+            8 << 10
+        } else {
+            PEER_WINDOW_BYTES
+        },
         ..ZabConfig::new(settings.server, ensemble)
     }
 }
 
 fn node_config(settings: &ProcessSettings, boot: u32, known: Option<Members>) -> SequencerConfig {
-    let members = MembersConfig { configured: settings.members.clone(), known, may_change: settings.reconfigures };
+    let members = MembersConfig {
+        configured: settings.members.clone(),
+        known,
+        may_change: settings.reconfigures,
+    };
     let lists_members = settings.members.is_some() || settings.edits_list;
     SequencerConfig {
         boot,
         counter_max: settings.counter_max,
-        large_step_nodes: if settings.offloads { 1 } else { LARGE_STEP_NODES },
+        large_step_nodes: if settings.offloads {
+            1
+        } else {
+            LARGE_STEP_NODES
+        },
         waiting: waiting_config(settings.tight),
-        local: LocalSessionConfig { enabled: settings.local_sessions, upgrading: true, sessions_max: 0 },
+        local: LocalSessionConfig {
+            enabled: settings.local_sessions,
+            upgrading: true,
+            sessions_max: 0,
+        },
         prepare: PrepareConfig {
             auth: auth_config(),
             extended_types_enabled: true,

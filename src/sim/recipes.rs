@@ -1,6 +1,6 @@
-//! Client recipes: lock, election, queue and counter. Each survives lost connections and sessions as a careful client would. The checks use
-//! only responses and the final model: one lock holder at a time with increasing tokens, each item taken exactly once, and each increment
-//! counted.
+//! Client recipes: lock, election, queue and counter. Each survives lost connections and sessions
+//! as a careful client would. The checks use only responses and the final model: one lock holder at
+//! a time with increasing tokens, each item taken exactly once, and each increment counted.
 
 use crate::model::Model;
 use crate::request::SimRequest;
@@ -80,11 +80,22 @@ pub struct Recipes {
 }
 
 fn open() -> Vec<Acl> {
-    vec![Acl { perms: 31, scheme: "world".into(), id: "anyone".into() }]
+    vec![Acl {
+        perms: 31,
+        scheme: "world".into(),
+        id: "anyone".into(),
+    }]
 }
 
 fn create(path: String, data: &[u8], mode: CreateMode) -> SimRequest {
-    SimRequest::Create { op: opcode::CREATE, path, data: Some(data.to_vec()), acl: open(), mode, ttl_ms: 0 }
+    SimRequest::Create {
+        op: opcode::CREATE,
+        path,
+        data: Some(data.to_vec()),
+        acl: open(),
+        mode,
+        ttl_ms: 0,
+    }
 }
 
 /// The number at the end of a sequential node's name.
@@ -95,19 +106,32 @@ fn number(name: &str) -> u64 {
 fn names(record: &[u8]) -> Vec<String> {
     let mut reader = JuteReader::new(record);
     let count = reader.vector(4).expect("a list").unwrap_or(0);
-    (0..count).map(|_| reader.required().expect("a name").into_owned()).collect()
+    (0..count)
+        .map(|_| reader.required().expect("a name").into_owned())
+        .collect()
 }
 
 impl Recipe {
     pub fn roll(client: u64, rng: &mut SimRng) -> Recipe {
         let kind = match rng.below(6) {
-            0 | 1 => RecipeKind::Lock { path: "/lock", keeps: 1 + rng.below(6) },
-            2 => RecipeKind::Lock { path: "/election", keeps: 1000 },
+            0 | 1 => RecipeKind::Lock {
+                path: "/lock",
+                keeps: 1 + rng.below(6),
+            },
+            2 => RecipeKind::Lock {
+                path: "/election",
+                keeps: 1000,
+            },
             3 => RecipeKind::Producer,
             4 => RecipeKind::Consumer,
             _ => RecipeKind::Counter,
         };
-        Recipe { client, kind, step: RecipeStep::Prepare, requested: false }
+        Recipe {
+            client,
+            kind,
+            step: RecipeStep::Prepare,
+            requested: false,
+        }
     }
 
     /// Returns the next request, or `None` while one is in flight.
@@ -116,9 +140,20 @@ impl Recipe {
             return None;
         }
         let request = match &mut self.step {
-            RecipeStep::Prepare => create(self.under().into(), &0u64.to_be_bytes(), CreateMode::Persistent),
-            RecipeStep::Enter => create(format!("{}/{}-", self.under(), self.client), &[], CreateMode::EphemeralSequential),
-            RecipeStep::Look | RecipeStep::Choose => SimRequest::GetChildren { path: self.under().into(), watch: false },
+            RecipeStep::Prepare => create(
+                self.under().into(),
+                &0u64.to_be_bytes(),
+                CreateMode::Persistent,
+            ),
+            RecipeStep::Enter => create(
+                format!("{}/{}-", self.under(), self.client),
+                &[],
+                CreateMode::EphemeralSequential,
+            ),
+            RecipeStep::Look | RecipeStep::Choose => SimRequest::GetChildren {
+                path: self.under().into(),
+                watch: false,
+            },
             RecipeStep::Hold { left, .. } if *left > 0 => {
                 *left -= 1;
                 return None;
@@ -127,15 +162,33 @@ impl Recipe {
                 let node = node.clone();
                 recipes.leaves(self.under(), self.client);
                 self.step = RecipeStep::Leave { node: node.clone() };
-                SimRequest::Delete { path: node, version: -1 }
+                SimRequest::Delete {
+                    path: node,
+                    version: -1,
+                }
             }
-            RecipeStep::Leave { node } => SimRequest::Delete { path: node.clone(), version: -1 },
-            RecipeStep::Produce => create(format!("{QUEUE}/item-"), &self.client.to_be_bytes(), CreateMode::PersistentSequential),
-            RecipeStep::Take { item } => SimRequest::Delete { path: item.clone(), version: -1 },
-            RecipeStep::Count => SimRequest::GetData { path: COUNTER.into(), watch: false },
-            RecipeStep::Add { value, version } => {
-                SimRequest::SetData { path: COUNTER.into(), data: Some((*value + 1).to_be_bytes().to_vec()), version: *version }
-            }
+            RecipeStep::Leave { node } => SimRequest::Delete {
+                path: node.clone(),
+                version: -1,
+            },
+            RecipeStep::Produce => create(
+                format!("{QUEUE}/item-"),
+                &self.client.to_be_bytes(),
+                CreateMode::PersistentSequential,
+            ),
+            RecipeStep::Take { item } => SimRequest::Delete {
+                path: item.clone(),
+                version: -1,
+            },
+            RecipeStep::Count => SimRequest::GetData {
+                path: COUNTER.into(),
+                watch: false,
+            },
+            RecipeStep::Add { value, version } => SimRequest::SetData {
+                path: COUNTER.into(),
+                data: Some((*value + 1).to_be_bytes().to_vec()),
+                version: *version,
+            },
         };
         self.requested = true;
         Some(request)
@@ -172,8 +225,14 @@ impl Recipe {
         }
         self.requested = false;
         // Retry after a full disk, a lagging server or an ended session.
-        let again =
-            matches!(self.step, RecipeStep::Enter | RecipeStep::Look | RecipeStep::Produce | RecipeStep::Choose | RecipeStep::Count);
+        let again = matches!(
+            self.step,
+            RecipeStep::Enter
+                | RecipeStep::Look
+                | RecipeStep::Produce
+                | RecipeStep::Choose
+                | RecipeStep::Count
+        );
         if err == Code::SYSTEM_ERROR || again && err != Code::OK {
             return;
         }
@@ -183,7 +242,10 @@ impl Recipe {
             RecipeStep::Look => self.looks(session, &names(record), recipes, model),
             RecipeStep::Leave { .. } => RecipeStep::Enter,
             RecipeStep::Produce => {
-                let made = JuteReader::new(record).required().expect("the checker has validated the response").into_owned();
+                let made = JuteReader::new(record)
+                    .required()
+                    .expect("the checker has validated the response")
+                    .into_owned();
                 recipes.produced.insert(made);
                 RecipeStep::Produce
             }
@@ -211,16 +273,31 @@ impl Recipe {
     }
 
     /// Finds our lock node by the client id. Nodes of our earlier sessions expire by themselves.
-    fn looks(&self, session: i64, names: &[String], recipes: &mut Recipes, model: &Model) -> RecipeStep {
-        let RecipeKind::Lock { path, keeps } = self.kind else { unreachable!("only lock recipes reach this step") };
+    fn looks(
+        &self,
+        session: i64,
+        names: &[String],
+        recipes: &mut Recipes,
+        model: &Model,
+    ) -> RecipeStep {
+        let RecipeKind::Lock { path, keeps } = self.kind else {
+            unreachable!("only lock recipes reach this step")
+        };
         let prefix = format!("{}-", self.client);
-        let owned = |name: &&String| name.starts_with(&prefix) && model.owner(&format!("{path}/{name}")) == Some(session);
-        let Some(ours) = names.iter().filter(owned).min_by_key(|name| number(name)) else { return RecipeStep::Enter };
+        let owned = |name: &&String| {
+            name.starts_with(&prefix) && model.owner(&format!("{path}/{name}")) == Some(session)
+        };
+        let Some(ours) = names.iter().filter(owned).min_by_key(|name| number(name)) else {
+            return RecipeStep::Enter;
+        };
         if names.iter().any(|name| number(name) < number(ours)) {
             return RecipeStep::Look;
         }
         recipes.enters(path, self.client, session, number(ours), model);
-        RecipeStep::Hold { node: format!("{path}/{ours}"), left: keeps }
+        RecipeStep::Hold {
+            node: format!("{path}/{ours}"),
+            left: keeps,
+        }
     }
 
     /// Handles a lost connection, which leaves the last request's outcome unknown.
@@ -255,16 +332,25 @@ fn chooses(mut items: Vec<String>, rng: &mut SimRng) -> RecipeStep {
     items.truncate(3);
     match items.is_empty() {
         true => RecipeStep::Choose,
-        false => RecipeStep::Take { item: format!("{QUEUE}/{}", rng.pick(&items)) },
+        false => RecipeStep::Take {
+            item: format!("{QUEUE}/{}", rng.pick(&items)),
+        },
     }
 }
 
 fn reads(record: &[u8]) -> RecipeStep {
     let mut reader = JuteReader::new(record);
-    let data = reader.buffer().ok().flatten().and_then(|data| data.try_into().ok());
+    let data = reader
+        .buffer()
+        .ok()
+        .flatten()
+        .and_then(|data| data.try_into().ok());
     let stat = reader.rest();
     // czxid, mzxid, ctime and mtime come before the version.
-    let version = stat.get(32..36).and_then(|bytes| bytes.try_into().ok()).map(i32::from_be_bytes);
+    let version = stat
+        .get(32..36)
+        .and_then(|bytes| bytes.try_into().ok())
+        .map(i32::from_be_bytes);
     match (data.map(u64::from_be_bytes), version) {
         (Some(value), Some(version)) => RecipeStep::Add { value, version },
         _ => panic!("X3: the counter is {record:?}"),
@@ -274,10 +360,19 @@ fn reads(record: &[u8]) -> RecipeStep {
 impl Recipes {
     /// Checks that a client that acquires a lock is its only holder (X1).
     fn enters(&mut self, path: &'static str, client: u64, session: i64, token: u64, model: &Model) {
-        let other = self.holders.iter().find(|((at, who), held)| *at == path && *who != client && model.is_open(**held));
-        assert!(other.is_none(), "X1: client {client} holds {path} with token {token}, and so does {other:?}");
+        let other = self
+            .holders
+            .iter()
+            .find(|((at, who), held)| *at == path && *who != client && model.is_open(**held));
+        assert!(
+            other.is_none(),
+            "X1: client {client} holds {path} with token {token}, and so does {other:?}"
+        );
         let last = self.tokens.insert(path, token);
-        assert!(last.is_none_or(|last| last <= token), "X1: client {client} holds {path} with token {token} after {last:?}");
+        assert!(
+            last.is_none_or(|last| last <= token),
+            "X1: client {client} holds {path} with token {token} after {last:?}"
+        );
         self.holders.insert((path, client), session);
         self.held += 1;
     }
@@ -301,9 +396,13 @@ impl Recipes {
 
     /// Asserts at the end of a run that no item or increment is lost or duplicated (X2, X3).
     pub fn finish(&self, model: &Model) {
-        let left: BTreeSet<String> = model.children(QUEUE).map(|name| format!("{QUEUE}/{name}")).collect();
+        let left: BTreeSet<String> = model
+            .children(QUEUE)
+            .map(|name| format!("{QUEUE}/{name}"))
+            .collect();
         for item in &self.produced {
-            let accounted = left.contains(item) || self.taken.contains(item) || self.maybe_taken.contains(item);
+            let accounted =
+                left.contains(item) || self.taken.contains(item) || self.maybe_taken.contains(item);
             assert!(accounted, "X2: {item} is gone but no client took it");
         }
         let again = left.intersection(&self.taken).next();
@@ -311,7 +410,10 @@ impl Recipes {
         if let Some(data) = model.data(COUNTER) {
             let value = u64::from_be_bytes(data.try_into().expect("eight bytes"));
             let range = self.added..=self.added + self.maybe_added;
-            assert!(range.contains(&value), "X3: the counter is {value}, increments were {range:?}");
+            assert!(
+                range.contains(&value),
+                "X3: the counter is {value}, increments were {range:?}"
+            );
         }
     }
 }

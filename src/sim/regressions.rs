@@ -1,5 +1,6 @@
-//! Regression plans, replayed by the tests. Each reproduces a fixed bug or detects a mutant. The whole plan is stored, because code changes
-//! can alter what a seed generates. Unknown fields are rejected.
+//! Regression plans, replayed by the tests. Each reproduces a fixed bug or detects a mutant. The
+//! whole plan is stored, because code changes can alter what a seed generates. Unknown fields are
+//! rejected.
 
 use crate::plan::SimPlan;
 use serde::{Deserialize, Serialize};
@@ -24,33 +25,59 @@ pub struct Regression {
 #[derive(Debug, thiserror::Error)]
 pub enum RegressionFileError {
     #[error("{path}: {error}")]
-    Io { path: PathBuf, error: std::io::Error },
+    Io {
+        path: PathBuf,
+        error: std::io::Error,
+    },
     #[error("cannot parse plan {path}: {why}")]
     Text { path: PathBuf, why: String },
 }
 
 impl Regression {
     pub fn read(path: &Path) -> Result<Regression, RegressionFileError> {
-        let text = std::fs::read_to_string(path).map_err(|error| RegressionFileError::Io { path: path.into(), error })?;
-        toml::from_str(&text).map_err(|error| RegressionFileError::Text { path: path.into(), why: error.to_string() })
+        let text = std::fs::read_to_string(path).map_err(|error| RegressionFileError::Io {
+            path: path.into(),
+            error,
+        })?;
+        toml::from_str(&text).map_err(|error| RegressionFileError::Text {
+            path: path.into(),
+            why: error.to_string(),
+        })
     }
 
     pub fn write(&self, path: &Path) -> Result<(), RegressionFileError> {
-        let text = toml::to_string(self).map_err(|error| RegressionFileError::Text { path: path.into(), why: error.to_string() })?;
-        std::fs::write(path, text).map_err(|error| RegressionFileError::Io { path: path.into(), error })
+        let text = toml::to_string(self).map_err(|error| RegressionFileError::Text {
+            path: path.into(),
+            why: error.to_string(),
+        })?;
+        std::fs::write(path, text).map_err(|error| RegressionFileError::Io {
+            path: path.into(),
+            error,
+        })
     }
 }
 
 /// Reads all regression files in `directory`, sorted by name.
 pub fn all(directory: &Path) -> Result<Vec<(String, Regression)>, RegressionFileError> {
-    let bad = |error| RegressionFileError::Io { path: directory.into(), error };
+    let bad = |error| RegressionFileError::Io {
+        path: directory.into(),
+        error,
+    };
     let mut paths = Vec::new();
     for entry in std::fs::read_dir(directory).map_err(bad)? {
         paths.push(entry.map_err(bad)?.path());
     }
     paths.sort();
-    let name = |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    paths.iter().map(|path| Ok((name(path), Regression::read(path)?))).collect()
+    let name = |path: &Path| {
+        path.file_name()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned()
+    };
+    paths
+        .iter()
+        .map(|path| Ok((name(path), Regression::read(path)?)))
+        .collect()
 }
 
 #[cfg(test)]

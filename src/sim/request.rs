@@ -1,5 +1,5 @@
-//! Requests of simulated clients and their wire encoding. The encoder follows the protocol description and shares only primitive writers
-//! with the server.
+//! Requests of simulated clients and their wire encoding. The encoder follows the protocol
+//! description and shares only primitive writers with the server.
 
 use falconer_wire::create_mode::CreateMode;
 use falconer_wire::extension::opcode as extension;
@@ -38,12 +38,23 @@ impl ReconfigSpec {
 
     /// Returns the `server.N` line of a simulated server.
     pub fn line(server: u16, observer: bool) -> String {
-        let host = if server == ReconfigSpec::MALFORMED { "[[s2]]".to_owned() } else { format!("s{server}") };
-        format!("server.{server}={host}:1:2:{};0.0.0.0:9", if observer { "observer" } else { "participant" })
+        let host = if server == ReconfigSpec::MALFORMED {
+            "[[s2]]".to_owned()
+        } else {
+            format!("s{server}")
+        };
+        format!(
+            "server.{server}={host}:1:2:{};0.0.0.0:9",
+            if observer { "observer" } else { "participant" }
+        )
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
-        let lines: Vec<String> = self.joining.iter().map(|(server, observer)| ReconfigSpec::line(*server, *observer)).collect();
+        let lines: Vec<String> = self
+            .joining
+            .iter()
+            .map(|(server, observer)| ReconfigSpec::line(*server, *observer))
+            .collect();
         let leaving: Vec<String> = self.leaving.iter().map(u16::to_string).collect();
         let (joining, leaving) = (lines.join(","), leaving.join(","));
         match self.all {
@@ -59,7 +70,8 @@ impl ReconfigSpec {
 /// A request of a simulated client.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SimRequest {
-    /// `op` is one of the four creating opcodes, or createIfNotExists; `ttl_ms` is only sent with createTTL.
+    /// `op` is one of the four creating opcodes, or createIfNotExists; `ttl_ms` is only sent with
+    /// createTTL.
     Create {
         op: i32,
         path: String,
@@ -216,17 +228,23 @@ impl SimRequest {
     /// Whether the request creates an ephemeral node.
     pub fn makes_ephemeral(&self) -> bool {
         match self {
-            SimRequest::Create { op, mode, .. } => mode.is_ephemeral() && *op != opcode::CREATE_CONTAINER,
+            SimRequest::Create { op, mode, .. } => {
+                mode.is_ephemeral() && *op != opcode::CREATE_CONTAINER
+            }
             SimRequest::Multi(requests) => requests.iter().any(SimRequest::makes_ephemeral),
             _ => false,
         }
     }
 
-    /// Whether a server with a full disk may reject the request. Requests that free space are always accepted.
+    /// Whether a server with a full disk may reject the request. Requests that free space are
+    /// always accepted.
     pub fn may_grow(&self) -> bool {
         let shrinks = matches!(
             self,
-            SimRequest::Delete { .. } | SimRequest::TryRemove { .. } | SimRequest::RemoveRecursive { .. } | SimRequest::CloseSession
+            SimRequest::Delete { .. }
+                | SimRequest::TryRemove { .. }
+                | SimRequest::RemoveRecursive { .. }
+                | SimRequest::CloseSession
         );
         self.is_write() && !shrinks && !matches!(self, SimRequest::Reconfig(_))
     }
@@ -246,8 +264,18 @@ impl SimRequest {
         match self {
             SimRequest::Reconfig(intent) => intent.encode(out),
             SimRequest::Lead { server } => write_i32(out, i32::from(*server)),
-            SimRequest::Replace | SimRequest::CloseSession | SimRequest::WhoAmI | SimRequest::Ping => {}
-            SimRequest::Create { op, path, data, acl, mode, ttl_ms } => {
+            SimRequest::Replace
+            | SimRequest::CloseSession
+            | SimRequest::WhoAmI
+            | SimRequest::Ping => {}
+            SimRequest::Create {
+                op,
+                path,
+                data,
+                acl,
+                mode,
+                ttl_ms,
+            } => {
                 write_string(out, path);
                 write_buffer(out, data.as_deref());
                 write_acl(out, acl);
@@ -256,7 +284,11 @@ impl SimRequest {
                     write_i64(out, *ttl_ms);
                 }
             }
-            SimRequest::SetData { path, data, version } => {
+            SimRequest::SetData {
+                path,
+                data,
+                version,
+            } => {
                 write_string(out, path);
                 write_buffer(out, data.as_deref());
                 write_i32(out, *version);
@@ -266,10 +298,22 @@ impl SimRequest {
                 write_acl(out, acl);
                 write_i32(out, *version);
             }
-            SimRequest::Delete { path, version: number }
-            | SimRequest::TryRemove { path, version: number }
-            | SimRequest::RemoveRecursive { path, nodes_max: number }
-            | SimRequest::Check { path, version: number }
+            SimRequest::Delete {
+                path,
+                version: number,
+            }
+            | SimRequest::TryRemove {
+                path,
+                version: number,
+            }
+            | SimRequest::RemoveRecursive {
+                path,
+                nodes_max: number,
+            }
+            | SimRequest::Check {
+                path,
+                version: number,
+            }
             | SimRequest::AddWatch { path, mode: number }
             | SimRequest::CheckWatches { path, kind: number }
             | SimRequest::RemoveWatches { path, kind: number } => {
@@ -303,7 +347,13 @@ impl SimRequest {
             }
             SimRequest::SetWatches(lists) => {
                 write_i64(out, lists.relative_zxid.into());
-                for list in [&lists.data, &lists.exist, &lists.child, &lists.persistent, &lists.recursive] {
+                for list in [
+                    &lists.data,
+                    &lists.exist,
+                    &lists.child,
+                    &lists.persistent,
+                    &lists.recursive,
+                ] {
                     write_i32(out, list.len() as i32);
                     list.iter().for_each(|path| write_string(out, path));
                 }
@@ -337,31 +387,93 @@ mod tests {
     #[test]
     fn the_server_decodes_the_clients_requests() {
         let path = || "/a".to_string();
-        let acl = || vec![Acl { perms: 31, scheme: "world".into(), id: "anyone".into() }];
-        let create = |op, mode| SimRequest::Create { op, path: path(), data: Some(vec![1]), acl: acl(), mode, ttl_ms: 5 };
-        let lists = WatchLists { relative_zxid: Zxid(3), data: vec![path()], recursive: vec![path()], ..WatchLists::default() };
+        let acl = || {
+            vec![Acl {
+                perms: 31,
+                scheme: "world".into(),
+                id: "anyone".into(),
+            }]
+        };
+        let create = |op, mode| SimRequest::Create {
+            op,
+            path: path(),
+            data: Some(vec![1]),
+            acl: acl(),
+            mode,
+            ttl_ms: 5,
+        };
+        let lists = WatchLists {
+            relative_zxid: Zxid(3),
+            data: vec![path()],
+            recursive: vec![path()],
+            ..WatchLists::default()
+        };
         for request in [
             create(opcode::CREATE, CreateMode::Ephemeral),
             create(opcode::CREATE_TTL, CreateMode::Ttl),
             create(extension::CREATE_IF_NOT_EXISTS, CreateMode::Ephemeral),
-            SimRequest::TryRemove { path: path(), version: 3 },
-            SimRequest::RemoveRecursive { path: path(), nodes_max: 4 },
-            SimRequest::Multi(vec![create(opcode::CREATE2, CreateMode::Persistent), SimRequest::Check { path: path(), version: 1 }]),
-            SimRequest::MultiRead(vec![SimRequest::GetData { path: path(), watch: true }]),
-            SimRequest::SetAcl { path: path(), acl: acl(), version: 2 },
-            SimRequest::SetData { path: path(), data: None, version: 2 },
-            SimRequest::GetChildren2 { path: path(), watch: true },
-            SimRequest::AddWatch { path: path(), mode: 1 },
+            SimRequest::TryRemove {
+                path: path(),
+                version: 3,
+            },
+            SimRequest::RemoveRecursive {
+                path: path(),
+                nodes_max: 4,
+            },
+            SimRequest::Multi(vec![
+                create(opcode::CREATE2, CreateMode::Persistent),
+                SimRequest::Check {
+                    path: path(),
+                    version: 1,
+                },
+            ]),
+            SimRequest::MultiRead(vec![SimRequest::GetData {
+                path: path(),
+                watch: true,
+            }]),
+            SimRequest::SetAcl {
+                path: path(),
+                acl: acl(),
+                version: 2,
+            },
+            SimRequest::SetData {
+                path: path(),
+                data: None,
+                version: 2,
+            },
+            SimRequest::GetChildren2 {
+                path: path(),
+                watch: true,
+            },
+            SimRequest::AddWatch {
+                path: path(),
+                mode: 1,
+            },
             SimRequest::SetWatches(lists),
             SimRequest::Replace,
-            SimRequest::Auth { credentials: b"u:p".to_vec() },
-            SimRequest::Reconfig(ReconfigSpec { all: true, joining: vec![(1, false)], version: -1, ..ReconfigSpec::default() }),
-            SimRequest::Reconfig(ReconfigSpec { joining: vec![(1, true)], leaving: vec![2, 3], ..ReconfigSpec::default() }),
+            SimRequest::Auth {
+                credentials: b"u:p".to_vec(),
+            },
+            SimRequest::Reconfig(ReconfigSpec {
+                all: true,
+                joining: vec![(1, false)],
+                version: -1,
+                ..ReconfigSpec::default()
+            }),
+            SimRequest::Reconfig(ReconfigSpec {
+                joining: vec![(1, true)],
+                leaving: vec![2, 3],
+                ..ReconfigSpec::default()
+            }),
         ] {
             let mut frame = Vec::new();
             request.encode_frame(9, &mut frame);
-            assert_eq!(frame.len() - 4, u32::from_be_bytes(frame[..4].try_into().unwrap()) as usize);
-            let read = Request::decode(request.opcode(), &frame[12..]).unwrap_or_else(|e| panic!("{request:?}: {e:?}"));
+            assert_eq!(
+                frame.len() - 4,
+                u32::from_be_bytes(frame[..4].try_into().unwrap()) as usize
+            );
+            let read = Request::decode(request.opcode(), &frame[12..])
+                .unwrap_or_else(|e| panic!("{request:?}: {e:?}"));
             let mut again = Vec::new();
             read.encode(&mut again);
             assert_eq!(again, frame[12..], "{request:?}");

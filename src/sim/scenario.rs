@@ -1,5 +1,5 @@
-//! Scenarios: timed sequences of faults for bugs that independent random faults rarely trigger. Most seeds use one. Timings are randomised,
-//! so each scenario has many variants.
+//! Scenarios: timed sequences of faults for bugs that independent random faults rarely trigger.
+//! Most seeds use one. Timings are randomised, so each scenario has many variants.
 
 use crate::plan::{FlipSite, SimFault, SimPlan, WorkloadFocus};
 use crate::server_list::SimServerList;
@@ -53,14 +53,48 @@ impl Scenario {
     pub(crate) fn roll(seed: u64, rng: &mut SimRng) -> Option<Scenario> {
         use Scenario::*;
         // Scenarios with a narrower timing window are picked more often.
-        let often = [PingPong, PingPong, ReplacedDisk, ReplacedDisk, DeposedLeader, DeposedLeader, DeposedLeader];
-        let others = [LeftBehind, LeftBehind, DiskByDisk, DiskByDisk, RotEverywhere, Flapping, SlowLeader, SlowFollower, OldCopy];
-        let scenario = rng.chance(60).then(|| if rng.chance(64) { *rng.pick(&often) } else { *rng.pick(&others) });
+        let often = [
+            PingPong,
+            PingPong,
+            ReplacedDisk,
+            ReplacedDisk,
+            DeposedLeader,
+            DeposedLeader,
+            DeposedLeader,
+        ];
+        let others = [
+            LeftBehind,
+            LeftBehind,
+            DiskByDisk,
+            DiskByDisk,
+            RotEverywhere,
+            Flapping,
+            SlowLeader,
+            SlowFollower,
+            OldCopy,
+        ];
+        let scenario = rng.chance(60).then(|| {
+            if rng.chance(64) {
+                *rng.pick(&often)
+            } else {
+                *rng.pick(&others)
+            }
+        });
         // A separate generator leaves the plans of the other seeds unchanged.
         let mut operator = SimRng::new(seed ^ 0x09e7);
-        let procedures = [EditedList, EditedList, EditedList, EditedList, UnwitnessedRollback, VolumeSnapshots, PoisonedRequest];
+        let procedures = [
+            EditedList,
+            EditedList,
+            EditedList,
+            EditedList,
+            UnwitnessedRollback,
+            VolumeSnapshots,
+            PoisonedRequest,
+        ];
         let flips = SimRng::new(seed ^ 0xf11b).chance(5).then_some(FlippedBits);
-        let slow = SimRng::new(seed ^ 0x5107).chance(4).then_some(LastingSlowness);
+        let slow = SimRng::new(seed ^ 0x5107)
+            .chance(4)
+            .then_some(LastingSlowness);
         operator
             .chance(12)
             .then(|| *operator.pick(&procedures))
@@ -72,7 +106,8 @@ impl Scenario {
 
     /// Adds the scenario's faults to `plan` and adjusts its parameters.
     pub(crate) fn apply_to(self, plan: &mut SimPlan, rng: &mut SimRng) {
-        // A separate generator, so that a new variant leaves the plans of the other seeds unchanged.
+        // A separate generator, so that a new variant leaves the plans of the other seeds
+        // unchanged.
         let mut variant = SimRng::new(plan.seed ^ 0x7e71);
         match self {
             Scenario::PingPong => ping_pong(plan, rng),
@@ -85,13 +120,17 @@ impl Scenario {
             Scenario::RotEverywhere => rot_everywhere(plan, rng),
             Scenario::DeposedLeader => deposed_leader(plan, rng),
             Scenario::LeftBehind => left_behind(plan, rng),
-            Scenario::Flapping if variant.chance(40) => crate::maintenance::maintenance(plan, &mut variant),
+            Scenario::Flapping if variant.chance(40) => {
+                crate::maintenance::maintenance(plan, &mut variant)
+            }
             Scenario::Flapping => flapping(plan, rng),
             Scenario::SlowLeader => slow_leader(plan, rng),
             Scenario::SlowFollower => slow_follower(plan, rng),
             Scenario::LastingSlowness => crate::slowness::lasting_slowness(plan, rng),
             Scenario::OldCopy => old_copy(plan, rng),
-            Scenario::EditedList if variant.chance(40) => crate::mistakes::one_mistake(plan, &mut variant),
+            Scenario::EditedList if variant.chance(40) => {
+                crate::mistakes::one_mistake(plan, &mut variant)
+            }
             Scenario::EditedList => edited_list(plan, rng, variant.chance(50)),
             Scenario::UnwitnessedRollback => unwitnessed_rollback(plan, rng),
             Scenario::VolumeSnapshots => volume_snapshots(plan, rng),
@@ -114,7 +153,9 @@ fn voter(plan: &SimPlan, rng: &mut SimRng) -> u16 {
 
 /// Returns a random voter that is not in `but`.
 fn another(plan: &SimPlan, rng: &mut SimRng, but: &[u16]) -> u16 {
-    let others: Vec<u16> = (1..=plan.voters).filter(|server| !but.contains(server)).collect();
+    let others: Vec<u16> = (1..=plan.voters)
+        .filter(|server| !but.contains(server))
+        .collect();
     *rng.pick(&others)
 }
 
@@ -124,16 +165,29 @@ impl SimPlan {
     }
 }
 
-/// Short-lived leaders on disks of different speeds, so that each new leader meets batches that its predecessor left on a minority.
+/// Short-lived leaders on disks of different speeds, so that each new leader meets batches that its
+/// predecessor left on a minority.
 fn ping_pong(plan: &mut SimPlan, rng: &mut SimRng) {
     plan.voters = 3;
     plan.election_timeout_ms = *rng.pick(&[60, 60, 120]);
     plan.duration_ms = 3000 + rng.below(3000) as u64;
-    plan.schedule_fault(300 + rng.below(300) as u64, SimFault::Usurp { for_ms: plan.duration_ms });
+    plan.schedule_fault(
+        300 + rng.below(300) as u64,
+        SimFault::Usurp {
+            for_ms: plan.duration_ms,
+        },
+    );
     let mut at_ms = 300;
     while at_ms < plan.duration_ms {
         let (server, for_ms) = (voter(plan, rng), 100 + rng.below(600) as u64);
-        plan.schedule_fault(at_ms, SimFault::SlowDisk { server, factor: *rng.pick(&[5, 20, 60]), for_ms });
+        plan.schedule_fault(
+            at_ms,
+            SimFault::SlowDisk {
+                server,
+                factor: *rng.pick(&[5, 20, 60]),
+                for_ms,
+            },
+        );
         at_ms += rng.below(400) as u64 + 50;
     }
 }
@@ -152,15 +206,41 @@ fn replaced_disk(plan: &mut SimPlan, rng: &mut SimRng) {
     let wiped_ms = lags_ms + 330 + rng.below(300) as u64;
     // By then the server with the new disk has joined, but is still catching up.
     let gone_ms = wiped_ms + 100 + rng.below(300) as u64;
-    plan.schedule_fault(lags_ms, SimFault::Isolate { server: lags, for_ms: gone_ms - lags_ms - 3 });
-    plan.schedule_fault(wiped_ms, SimFault::Wipe { server: replaced, down_ms: 1 });
-    plan.schedule_fault(wiped_ms + 2, SimFault::SlowDisk { server: replaced, factor: *rng.pick(&[10, 30, 80]), for_ms: 2500 });
-    plan.schedule_fault(gone_ms, SimFault::Isolate { server: knows, for_ms: 1500 + rng.below(1000) as u64 });
+    plan.schedule_fault(
+        lags_ms,
+        SimFault::Isolate {
+            server: lags,
+            for_ms: gone_ms - lags_ms - 3,
+        },
+    );
+    plan.schedule_fault(
+        wiped_ms,
+        SimFault::Wipe {
+            server: replaced,
+            down_ms: 1,
+        },
+    );
+    plan.schedule_fault(
+        wiped_ms + 2,
+        SimFault::SlowDisk {
+            server: replaced,
+            factor: *rng.pick(&[10, 30, 80]),
+            for_ms: 2500,
+        },
+    );
+    plan.schedule_fault(
+        gone_ms,
+        SimFault::Isolate {
+            server: knows,
+            for_ms: 1500 + rng.below(1000) as u64,
+        },
+    );
     plan.duration_ms = gone_ms + 2500;
 }
 
-/// A voter boots on an empty disk and is readmitted. Later its old disk returns. In most runs the only other running voter has
-/// lost power in between and missed the latest writes, and the voter that has them is unreachable.
+/// A voter boots on an empty disk and is readmitted. Later its old disk returns. In most runs the
+/// only other running voter has lost power in between and missed the latest writes, and the voter
+/// that has them is unreachable.
 fn retired_disk(plan: &mut SimPlan, rng: &mut SimRng) {
     plan.voters = 3;
     (plan.observers, plan.reconfigures, plan.founded) = (0, false, false);
@@ -171,19 +251,43 @@ fn retired_disk(plan: &mut SimPlan, rng: &mut SimRng) {
     let retired = another(plan, rng, &[knows, lags]);
     let wiped_ms = 500 + rng.below(300) as u64;
     plan.schedule_fault(wiped_ms, SimFault::Copy { server: retired });
-    plan.schedule_fault(wiped_ms, SimFault::Wipe { server: retired, down_ms: 1 });
+    plan.schedule_fault(
+        wiped_ms,
+        SimFault::Wipe {
+            server: retired,
+            down_ms: 1,
+        },
+    );
     let lags_ms = wiped_ms + 30 + rng.below(400) as u64;
     let back_ms = lags_ms + 100 + rng.below(300) as u64;
-    plan.schedule_fault(back_ms, SimFault::PutBack { server: retired, down_ms: 1 });
+    plan.schedule_fault(
+        back_ms,
+        SimFault::PutBack {
+            server: retired,
+            down_ms: 1,
+        },
+    );
     if rng.chance(80) {
-        plan.schedule_fault(lags_ms, SimFault::PowerCut { server: lags, down_ms: back_ms - lags_ms });
-        plan.schedule_fault(back_ms, SimFault::Isolate { server: knows, for_ms: 800 + rng.below(500) as u64 });
+        plan.schedule_fault(
+            lags_ms,
+            SimFault::PowerCut {
+                server: lags,
+                down_ms: back_ms - lags_ms,
+            },
+        );
+        plan.schedule_fault(
+            back_ms,
+            SimFault::Isolate {
+                server: knows,
+                for_ms: 800 + rng.below(500) as u64,
+            },
+        );
     }
     plan.duration_ms = back_ms + 2000;
 }
 
-/// A voter whose configuration lists only itself loses its disk. In half of the runs the other two have no leader for a while,
-/// because one of them is down.
+/// A voter whose configuration lists only itself loses its disk. In half of the runs the other two
+/// have no leader for a while, because one of them is down.
 fn stale_config(plan: &mut SimPlan, rng: &mut SimRng) {
     plan.voters = 3;
     (plan.observers, plan.reconfigures, plan.founded) = (0, false, false);
@@ -191,14 +295,27 @@ fn stale_config(plan: &mut SimPlan, rng: &mut SimRng) {
     let stale = voter(plan, rng);
     let wiped_ms = 600 + rng.below(300) as u64;
     plan.schedule_fault(wiped_ms, SimFault::StaleConfig { server: stale });
-    plan.schedule_fault(wiped_ms, SimFault::Wipe { server: stale, down_ms: *rng.pick(&[1, 200]) });
+    plan.schedule_fault(
+        wiped_ms,
+        SimFault::Wipe {
+            server: stale,
+            down_ms: *rng.pick(&[1, 200]),
+        },
+    );
     if rng.chance(50) {
-        plan.schedule_fault(wiped_ms, SimFault::PowerCut { server: another(plan, rng, &[stale]), down_ms: 1200 });
+        plan.schedule_fault(
+            wiped_ms,
+            SimFault::PowerCut {
+                server: another(plan, rng, &[stale]),
+                down_ms: 1200,
+            },
+        );
     }
     plan.duration_ms = wiped_ms + 2000;
 }
 
-/// Disks are replaced in turn, each as soon as the others form a quorum, while servers (mostly leaders) crash.
+/// Disks are replaced in turn, each as soon as the others form a quorum, while servers (mostly
+/// leaders) crash.
 fn disk_by_disk(plan: &mut SimPlan, rng: &mut SimRng) {
     plan.voters = *rng.pick(&[3, 3, 5]);
     plan.clients = plan.clients.max(3);
@@ -216,28 +333,43 @@ fn disk_by_disk(plan: &mut SimPlan, rng: &mut SimRng) {
         let fault = match rng.below(4) {
             0 => SimFault::Kill { server, down_ms },
             1 => SimFault::PowerCut { server, down_ms },
-            2 => SimFault::Isolate { server, for_ms: down_ms },
-            _ => SimFault::SlowDisk { server, factor: 50, for_ms: 3 * down_ms },
+            2 => SimFault::Isolate {
+                server,
+                for_ms: down_ms,
+            },
+            _ => SimFault::SlowDisk {
+                server,
+                factor: 50,
+                for_ms: 3 * down_ms,
+            },
         };
         plan.schedule_fault(at_ms, fault);
         at_ms += 50 + rng.below(900) as u64;
     }
 }
 
-/// All disks are corrupted before any server restarts. Ranges that a peer still has are repaired; servers that lost files must not
-/// bootstrap a new ensemble.
+/// All disks are corrupted before any server restarts. Ranges that a peer still has are repaired;
+/// servers that lost files must not bootstrap a new ensemble.
 fn rot_everywhere(plan: &mut SimPlan, rng: &mut SimRng) {
     plan.voters = 3;
     plan.duration_ms = 2500;
     let files = rng.chance(30);
     for turn in 0..24 {
         let (server, pick) = (1 + (turn % 3) as u16, rng.roll() as u32);
-        plan.schedule_fault(1000 + turn * 10, if files { SimFault::LoseLog { server, pick } } else { SimFault::Rot { server, pick } });
+        plan.schedule_fault(
+            1000 + turn * 10,
+            if files {
+                SimFault::LoseLog { server, pick }
+            } else {
+                SimFault::Rot { server, pick }
+            },
+        );
     }
     plan.schedule_fault(1400, SimFault::Blackout { down_ms: 50 });
 }
 
-/// A deposed leader keeps leading for a while because messages are delayed. Clients on both sides use the same registers.
+/// A deposed leader keeps leading for a while because messages are delayed. Clients on both sides
+/// use the same registers.
 fn deposed_leader(plan: &mut SimPlan, rng: &mut SimRng) {
     plan.focus = WorkloadFocus::Registers;
     plan.clients = 3 + rng.below(3);
@@ -248,24 +380,44 @@ fn deposed_leader(plan: &mut SimPlan, rng: &mut SimRng) {
         let late_ms = about(rng, timeout_ms, 45);
         let muted_ms = at_ms + rng.below(late_ms as usize / 2 + 1) as u64;
         let for_ms = about(rng, timeout_ms, 200);
-        plan.schedule_fault(at_ms, SimFault::Deafen { server: 0, for_ms: late_ms });
+        plan.schedule_fault(
+            at_ms,
+            SimFault::Deafen {
+                server: 0,
+                for_ms: late_ms,
+            },
+        );
         plan.schedule_fault(muted_ms, SimFault::Mute { server: 0, for_ms });
-        plan.schedule_fault(at_ms + late_ms + 1 + rng.below(3) as u64, SimFault::Deafen { server: 0, for_ms });
+        plan.schedule_fault(
+            at_ms + late_ms + 1 + rng.below(3) as u64,
+            SimFault::Deafen { server: 0, for_ms },
+        );
         if rng.chance(30) {
-            plan.schedule_fault(muted_ms, SimFault::Pause { server: 0, for_ms: about(rng, timeout_ms, 60) });
+            plan.schedule_fault(
+                muted_ms,
+                SimFault::Pause {
+                    server: 0,
+                    for_ms: about(rng, timeout_ms, 60),
+                },
+            );
         }
         at_ms += for_ms + about(rng, timeout_ms, 80);
     }
 }
 
-/// A leader with uncommitted batches is partitioned until the others' logs no longer reach back to it. Its snapshot transfer is then
-/// followed by a crash, or the snapshot is corrupt at the source.
+/// A leader with uncommitted batches is partitioned until the others' logs no longer reach back to
+/// it. Its snapshot transfer is then followed by a crash, or the snapshot is corrupt at the source.
 fn left_behind(plan: &mut SimPlan, rng: &mut SimRng) {
     plan.voters = 3;
     plan.snapshot_txns = 15;
     plan.clients = plan.clients.max(3);
     if rng.chance(60) {
-        plan.schedule_fault(300, SimFault::Interrupt { for_ms: plan.duration_ms });
+        plan.schedule_fault(
+            300,
+            SimFault::Interrupt {
+                for_ms: plan.duration_ms,
+            },
+        );
     }
     let mut at_ms = 400 + rng.below(400) as u64;
     let mut rots = rng.chance(50);
@@ -276,19 +428,30 @@ fn left_behind(plan: &mut SimPlan, rng: &mut SimRng) {
         at_ms += for_ms;
         if std::mem::take(&mut rots) {
             // The returning server is about to request this snapshot.
-            plan.schedule_fault(at_ms - rng.below(20) as u64, SimFault::RotSnapshot { server: 0, pick: rng.roll() as u32 });
+            plan.schedule_fault(
+                at_ms - rng.below(20) as u64,
+                SimFault::RotSnapshot {
+                    server: 0,
+                    pick: rng.roll() as u32,
+                },
+            );
         }
         for _ in 0..rng.below(4) {
             at_ms += 30 + rng.below(150) as u64;
             let (server, down_ms) = (voter(plan, rng), 1 + rng.below(30) as u64);
-            let dies = if rng.chance(50) { SimFault::Kill { server, down_ms } } else { SimFault::PowerCut { server, down_ms } };
+            let dies = if rng.chance(50) {
+                SimFault::Kill { server, down_ms }
+            } else {
+                SimFault::PowerCut { server, down_ms }
+            };
             plan.schedule_fault(at_ms, dies);
         }
         at_ms += 100 + rng.below(400) as u64;
     }
 }
 
-/// The links between a voter and its leader flap, each direction independently, at about the election timeout.
+/// The links between a voter and its leader flap, each direction independently, at about the
+/// election timeout.
 fn flapping(plan: &mut SimPlan, rng: &mut SimRng) {
     plan.voters = 3;
     plan.election_timeout_ms = *rng.pick(&[60, 60, 120]);
@@ -303,7 +466,13 @@ fn flapping(plan: &mut SimPlan, rng: &mut SimRng) {
         }
     }
     if rng.chance(50) {
-        plan.schedule_fault(800 + rng.below(1500) as u64, SimFault::Isolate { server: 0, for_ms: about(rng, timeout_ms, 200) });
+        plan.schedule_fault(
+            800 + rng.below(1500) as u64,
+            SimFault::Isolate {
+                server: 0,
+                for_ms: about(rng, timeout_ms, 200),
+            },
+        );
     }
 }
 
@@ -313,16 +482,27 @@ fn slow_leader(plan: &mut SimPlan, rng: &mut SimRng) {
     let mut at_ms = 500 + rng.below(300) as u64;
     while at_ms < plan.duration_ms {
         let for_ms = 100 + rng.below(1500) as u64;
-        plan.schedule_fault(at_ms, SimFault::SlowDisk { server: 0, factor: *rng.pick(&[20, 100, 1000, 5000]), for_ms });
+        plan.schedule_fault(
+            at_ms,
+            SimFault::SlowDisk {
+                server: 0,
+                factor: *rng.pick(&[20, 100, 1000, 5000]),
+                for_ms,
+            },
+        );
         at_ms += for_ms + 100 + rng.below(600) as u64;
         if rng.chance(40) {
             let (server, down_ms) = (*rng.pick(&[0, 1, 2]), 1 + rng.below(200) as u64);
-            plan.schedule_fault(at_ms - rng.below(300) as u64, SimFault::PowerCut { server, down_ms });
+            plan.schedule_fault(
+                at_ms - rng.below(300) as u64,
+                SimFault::PowerCut { server, down_ms },
+            );
         }
     }
 }
 
-/// A voter's disk is slow until the others have recycled their logs, while many received batches still wait for it.
+/// A voter's disk is slow until the others have recycled their logs, while many received batches
+/// still wait for it.
 fn slow_follower(plan: &mut SimPlan, rng: &mut SimRng) {
     plan.voters = 3;
     plan.clients = 8;
@@ -332,11 +512,18 @@ fn slow_follower(plan: &mut SimPlan, rng: &mut SimRng) {
     plan.duration_ms = 5000 + rng.below(2000) as u64;
     plan.events_max = 100_000;
     let server = voter(plan, rng);
-    plan.schedule_fault(600, SimFault::SlowDisk { server, factor: *rng.pick(&[40, 60, 120]), for_ms: plan.duration_ms });
+    plan.schedule_fault(
+        600,
+        SimFault::SlowDisk {
+            server,
+            factor: *rng.pick(&[40, 60, 120]),
+            for_ms: plan.duration_ms,
+        },
+    );
 }
 
-/// A voter's disk is rolled back while another voter lags, and the leader, which alone has the acknowledged writes, is unreachable. In half
-/// of the runs all servers have lost power in between.
+/// A voter's disk is rolled back while another voter lags, and the leader, which alone has the
+/// acknowledged writes, is unreachable. In half of the runs all servers have lost power in between.
 fn old_copy(plan: &mut SimPlan, rng: &mut SimRng) {
     plan.voters = 3;
     (plan.observers, plan.reconfigures, plan.founded) = (0, false, false);
@@ -347,11 +534,34 @@ fn old_copy(plan: &mut SimPlan, rng: &mut SimRng) {
     let old = another(plan, rng, &[knows, lags]);
     plan.schedule_fault(700 + rng.below(300) as u64, SimFault::Copy { server: old });
     let slow_ms = 1300 + rng.below(300) as u64;
-    plan.schedule_fault(slow_ms, SimFault::SlowDisk { server: lags, factor: *rng.pick(&[300, 1000]), for_ms: 500 });
+    plan.schedule_fault(
+        slow_ms,
+        SimFault::SlowDisk {
+            server: lags,
+            factor: *rng.pick(&[300, 1000]),
+            for_ms: 500,
+        },
+    );
     let gone_ms = slow_ms + 150 + rng.below(200) as u64;
-    let back = if rng.chance(50) { SimFault::PutBack { server: old, down_ms: 1 } } else { SimFault::RollBack { server: old, down_ms: 1 } };
+    let back = if rng.chance(50) {
+        SimFault::PutBack {
+            server: old,
+            down_ms: 1,
+        }
+    } else {
+        SimFault::RollBack {
+            server: old,
+            down_ms: 1,
+        }
+    };
     plan.schedule_fault(gone_ms, back);
-    plan.schedule_fault(gone_ms, SimFault::Isolate { server: knows, for_ms: 1500 + rng.below(1000) as u64 });
+    plan.schedule_fault(
+        gone_ms,
+        SimFault::Isolate {
+            server: knows,
+            for_ms: 1500 + rng.below(1000) as u64,
+        },
+    );
     plan.duration_ms = gone_ms + 3000;
 }
 
@@ -361,42 +571,94 @@ pub(crate) fn plain_ensemble(plan: &mut SimPlan, voters: u16) {
     plan.clients = plan.clients.max(3);
 }
 
-/// An operator edits the server list and restarts the servers in a random order, while servers and links fail.
+/// An operator edits the server list and restarts the servers in a random order, while servers and
+/// links fail.
 fn edited_list(plan: &mut SimPlan, rng: &mut SimRng, drops_lines: bool) {
-    let (before, voters, moved): (u16, u16, u16) =
-        *rng.pick(&[(1, 3, 0), (3, 5, 0), (5, 3, 0), (3, 1, 0), (3, 3, 1), (3, 3, 3), (3, 5, 2)]);
+    let (before, voters, moved): (u16, u16, u16) = *rng.pick(&[
+        (1, 3, 0),
+        (3, 5, 0),
+        (5, 3, 0),
+        (3, 1, 0),
+        (3, 3, 1),
+        (3, 3, 3),
+        (3, 5, 2),
+    ]);
     plain_ensemble(plan, before);
     (plan.spares, plan.wildcards) = (voters.saturating_sub(before), rng.chance(40));
     plan.election_timeout_ms = *rng.pick(&[60, 120]);
-    // One file cannot remove voters, so the servers that lose their votes get the list too, as observers or without their lines.
+    // One file cannot remove voters, so the servers that lose their votes get the list too, as
+    // observers or without their lines.
     let leaving = if voters == 1 { before - 1 } else { 0 };
     let observers = if drops_lines { 0 } else { leaving };
-    let (list, mut waiting) = (SimServerList { voters, observers, moved }, Vec::from_iter(1..=voters + leaving));
+    let (list, mut waiting) = (
+        SimServerList {
+            voters,
+            observers,
+            moved,
+        },
+        Vec::from_iter(1..=voters + leaving),
+    );
     let mut at_ms = 600 + rng.below(300) as u64;
     while !waiting.is_empty() {
         let server = waiting.swap_remove(rng.below(waiting.len()));
-        plan.schedule_fault(at_ms, SimFault::EditList { server, list, down_ms: *rng.pick(&[1, 50, 300]) });
+        plan.schedule_fault(
+            at_ms,
+            SimFault::EditList {
+                server,
+                list,
+                down_ms: *rng.pick(&[1, 50, 300]),
+            },
+        );
         at_ms += *rng.pick(&[0, 30, 200, 500]);
     }
     plan.duration_ms = at_ms + 1000;
     for _ in 0..rng.below(6) {
-        let (server, for_ms) = (rng.below(usize::from(plan.servers()) + 1) as u16, 1 + rng.below(300) as u64);
-        let faults = [SimFault::PowerCut { server, down_ms: for_ms }, SimFault::Isolate { server, for_ms }, SimFault::Usurp { for_ms }];
+        let (server, for_ms) = (
+            rng.below(usize::from(plan.servers()) + 1) as u16,
+            1 + rng.below(300) as u64,
+        );
+        let faults = [
+            SimFault::PowerCut {
+                server,
+                down_ms: for_ms,
+            },
+            SimFault::Isolate { server, for_ms },
+            SimFault::Usurp { for_ms },
+        ];
         plan.schedule_fault(600 + rng.below(at_ms as usize) as u64, *rng.pick(&faults));
     }
 }
 
-/// A voter's disk is rolled back while the only other voter with the latest writes is down. Only rollback protection keeps them.
+/// A voter's disk is rolled back while the only other voter with the latest writes is down. Only
+/// rollback protection keeps them.
 fn unwitnessed_rollback(plan: &mut SimPlan, rng: &mut SimRng) {
     plain_ensemble(plan, 3);
     (plan.election_timeout_ms, plan.rollback_protection) = (*rng.pick(&[60, 120]), true);
     let away = voter(plan, rng);
     let old = another(plan, rng, &[away]);
     let (away_ms, back_ms) = (600 + rng.below(200) as u64, 1200 + rng.below(300) as u64);
-    plan.schedule_fault(away_ms, SimFault::PowerCut { server: away, down_ms: back_ms - away_ms });
+    plan.schedule_fault(
+        away_ms,
+        SimFault::PowerCut {
+            server: away,
+            down_ms: back_ms - away_ms,
+        },
+    );
     plan.schedule_fault(away_ms + 1, SimFault::Copy { server: old });
-    plan.schedule_fault(back_ms, SimFault::PowerCut { server: 6 - away - old, down_ms: 1000 });
-    plan.schedule_fault(back_ms, SimFault::PutBack { server: old, down_ms: 1 });
+    plan.schedule_fault(
+        back_ms,
+        SimFault::PowerCut {
+            server: 6 - away - old,
+            down_ms: 1000,
+        },
+    );
+    plan.schedule_fault(
+        back_ms,
+        SimFault::PutBack {
+            server: old,
+            down_ms: 1,
+        },
+    );
     plan.duration_ms = back_ms + 2000;
 }
 
@@ -404,8 +666,13 @@ fn unwitnessed_rollback(plan: &mut SimPlan, rng: &mut SimRng) {
 fn volume_snapshots(plan: &mut SimPlan, rng: &mut SimRng) {
     plain_ensemble(plan, *rng.pick(&[3, 3, 5]));
     plan.election_timeout_ms = 300;
-    (1..=plan.voters).for_each(|server| plan.schedule_fault(700 + rng.below(600) as u64, SimFault::Copy { server }));
-    plan.schedule_fault(1300 + rng.below(400) as u64, SimFault::RestoreVolumes { down_ms: 1 });
+    (1..=plan.voters).for_each(|server| {
+        plan.schedule_fault(700 + rng.below(600) as u64, SimFault::Copy { server })
+    });
+    plan.schedule_fault(
+        1300 + rng.below(400) as u64,
+        SimFault::RestoreVolumes { down_ms: 1 },
+    );
     plan.duration_ms = 3500;
 }
 
@@ -416,8 +683,9 @@ fn poisoned_request(plan: &mut SimPlan, rng: &mut SimRng) {
     plan.schedule_fault(800 + rng.below(500) as u64, SimFault::Poison);
 }
 
-/// A majority is lost for good, and the ensemble is recovered from one server, which has often missed writes and an election. Another
-/// server may return with its old data. Servers and links fail while the ensemble grows again.
+/// A majority is lost for good, and the ensemble is recovered from one server, which has often
+/// missed writes and an election. Another server may return with its old data. Servers and links
+/// fail while the ensemble grows again.
 fn lost_majority(plan: &mut SimPlan, rng: &mut SimRng) {
     plain_ensemble(plan, *rng.pick(&[3, 3, 5]));
     plan.election_timeout_ms = *rng.pick(&[60, 120]);
@@ -426,17 +694,52 @@ fn lost_majority(plan: &mut SimPlan, rng: &mut SimRng) {
     if plan.focus == WorkloadFocus::Recipes {
         plan.focus = WorkloadFocus::Everything;
     }
-    let (survivor, away_ms, lost_ms) = (voter(plan, rng), 400 + rng.below(200) as u64, 1100 + rng.below(200) as u64);
+    let (survivor, away_ms, lost_ms) = (
+        voter(plan, rng),
+        400 + rng.below(200) as u64,
+        1100 + rng.below(200) as u64,
+    );
     if rng.chance(60) {
-        plan.schedule_fault(away_ms, SimFault::Isolate { server: survivor, for_ms: lost_ms - away_ms });
-        plan.schedule_fault(away_ms + 100, SimFault::Kill { server: 0, down_ms: 1 });
+        plan.schedule_fault(
+            away_ms,
+            SimFault::Isolate {
+                server: survivor,
+                for_ms: lost_ms - away_ms,
+            },
+        );
+        plan.schedule_fault(
+            away_ms + 100,
+            SimFault::Kill {
+                server: 0,
+                down_ms: 1,
+            },
+        );
     }
     let old_server = rng.chance(50).then(|| another(plan, rng, &[survivor]));
-    plan.schedule_fault(lost_ms, SimFault::Recover { server: survivor, old_server, down_ms: 1 });
-    plan.schedule_fault(lost_ms + 300 + rng.below(700) as u64, SimFault::QuarantineOldData);
+    plan.schedule_fault(
+        lost_ms,
+        SimFault::Recover {
+            server: survivor,
+            old_server,
+            down_ms: 1,
+        },
+    );
+    plan.schedule_fault(
+        lost_ms + 300 + rng.below(700) as u64,
+        SimFault::QuarantineOldData,
+    );
     for _ in 0..rng.below(5) {
-        let (server, for_ms) = (rng.below(usize::from(plan.voters) + 1) as u16, 1 + rng.below(300) as u64);
-        let faults = [SimFault::PowerCut { server, down_ms: for_ms }, SimFault::Isolate { server, for_ms }];
+        let (server, for_ms) = (
+            rng.below(usize::from(plan.voters) + 1) as u16,
+            1 + rng.below(300) as u64,
+        );
+        let faults = [
+            SimFault::PowerCut {
+                server,
+                down_ms: for_ms,
+            },
+            SimFault::Isolate { server, for_ms },
+        ];
         plan.schedule_fault(lost_ms + 2 + rng.below(400) as u64, *rng.pick(&faults));
     }
     plan.duration_ms = lost_ms + 1500;
@@ -445,17 +748,45 @@ fn lost_majority(plan: &mut SimPlan, rng: &mut SimRng) {
 /// Bits flip in memory: on one server, on two at once, or while another server is down.
 fn flipped_bits(plan: &mut SimPlan, rng: &mut SimRng) {
     plain_ensemble(plan, *rng.pick(&[1, 2, 3, 3, 3, 5]));
-    (plan.focus, plan.scrubs, plan.relays, plan.duration_ms) = (WorkloadFocus::LargeTree, true, false, 2500);
+    (plan.focus, plan.scrubs, plan.relays, plan.duration_ms) =
+        (WorkloadFocus::LargeTree, true, false, 2500);
     // A consumer of the root would read the corrupt node before a scrub finds it.
     plan.consumers = 0;
-    let (at_ms, server) = (900 + rng.below(400) as u64, if rng.chance(40) { 0 } else { voter(plan, rng) });
+    let (at_ms, server) = (
+        900 + rng.below(400) as u64,
+        if rng.chance(40) { 0 } else { voter(plan, rng) },
+    );
     let site = *rng.pick(&[FlipSite::Data, FlipSite::Stat, FlipSite::Name]);
-    let flip = |server, site, rng: &mut SimRng| SimFault::FlipBit { server, site, pick: rng.roll() as u32 };
+    let flip = |server, site, rng: &mut SimRng| SimFault::FlipBit {
+        server,
+        site,
+        pick: rng.roll() as u32,
+    };
     let variant = if plan.voters > 2 { rng.below(4) } else { 0 };
-    plan.schedule_fault(at_ms, flip(server, if variant == 1 { FlipSite::Transaction } else { site }, rng));
+    plan.schedule_fault(
+        at_ms,
+        flip(
+            server,
+            if variant == 1 {
+                FlipSite::Transaction
+            } else {
+                site
+            },
+            rng,
+        ),
+    );
     match variant {
-        2 => plan.schedule_fault(at_ms, flip(another(plan, rng, &[server]), FlipSite::Data, rng)),
-        3 => plan.schedule_fault(at_ms - 200, SimFault::PowerCut { server: another(plan, rng, &[server]), down_ms: 800 }),
+        2 => plan.schedule_fault(
+            at_ms,
+            flip(another(plan, rng, &[server]), FlipSite::Data, rng),
+        ),
+        3 => plan.schedule_fault(
+            at_ms - 200,
+            SimFault::PowerCut {
+                server: another(plan, rng, &[server]),
+                down_ms: 800,
+            },
+        ),
         _ => {}
     }
 }
@@ -468,11 +799,19 @@ mod tests {
     fn every_scenario_starts_within_the_run() {
         for story in STORIES {
             for seed in 0..50 {
-                let mut plan = SimPlan { faults: Vec::new(), voters: 3, spares: 0, ..SimPlan::of_seed(seed) };
+                let mut plan = SimPlan {
+                    faults: Vec::new(),
+                    voters: 3,
+                    spares: 0,
+                    ..SimPlan::of_seed(seed)
+                };
                 story.apply_to(&mut plan, &mut SimRng::new(seed));
                 let servers = plan.servers();
                 let first = plan.faults.iter().map(|(at_ms, _)| *at_ms).min();
-                assert!(first.is_some_and(|at_ms| at_ms < plan.duration_ms), "{plan}");
+                assert!(
+                    first.is_some_and(|at_ms| at_ms < plan.duration_ms),
+                    "{plan}"
+                );
                 assert!(servers <= 8, "{plan}");
             }
         }

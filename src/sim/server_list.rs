@@ -24,16 +24,31 @@ impl SimServerList {
     /// Returns the line of `server` as the other servers have it.
     pub(crate) fn line(&self, server: u16) -> Member {
         let line = ReconfigSpec::line(server, server > self.voters);
-        let member = Member::parse(&server.to_string(), line.split_once('=').expect("a line has a key").1).expect("the line is valid");
-        if server <= self.moved { Member { peer_port: MOVED_PORT, ..member } } else { member }
+        let member = Member::parse(
+            &server.to_string(),
+            line.split_once('=').expect("a line has a key").1,
+        )
+        .expect("the line is valid");
+        if server <= self.moved {
+            Member {
+                peer_port: MOVED_PORT,
+                ..member
+            }
+        } else {
+            member
+        }
     }
 
     /// Returns the list. The line of `wildcard`, if any, has the host `0.0.0.0`.
     pub(crate) fn members(&self, wildcard: Option<u16>) -> Members {
         let line = |server| match self.line(server) {
-            line if wildcard == Some(server) => Member { host: "0.0.0.0".into(), ..line },
+            line if wildcard == Some(server) => Member {
+                host: "0.0.0.0".into(),
+                ..line
+            },
             line => line,
         };
-        Members::new((1..=self.voters + self.observers).map(line).collect(), 0).expect("the membership is valid")
+        Members::new((1..=self.voters + self.observers).map(line).collect(), 0)
+            .expect("the membership is valid")
     }
 }

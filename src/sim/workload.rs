@@ -1,5 +1,5 @@
-//! Generates client requests: every opcode, on few paths so that clients conflict. Each client draws which request classes it uses and how
-//! often (swarm testing).
+//! Generates client requests: every opcode, on few paths so that clients conflict. Each client
+//! draws which request classes it uses and how often (swarm testing).
 
 use crate::large_tree;
 use crate::model::access::SUPER;
@@ -90,11 +90,27 @@ const CLASSES: [(RequestClass, u32); 30] = [
     (RequestClass::Register, 6),
 ];
 
-const PATHS: [&str; 14] = ["/a", "/b", "/c", "/a/x", "/a/y", "/a/x/p", "/b/x", "/e", "/e/x", "/k", "/k/x", "/t", "/t/x", "/q"];
+const PATHS: [&str; 14] = [
+    "/a", "/b", "/c", "/a/x", "/a/y", "/a/x/p", "/b/x", "/e", "/e/x", "/k", "/k/x", "/t", "/t/x",
+    "/q",
+];
 
 /// Invalid, reserved and nonexistent paths.
-const ODD_PATHS: [&str; 13] =
-    ["", "a", "/a/", "//", "/a//b", "/.", "/a/..", "/a\0b", "/\u{1}", "/zookeeper", "/zookeeper/config", "/", "/nowhere/x"];
+const ODD_PATHS: [&str; 13] = [
+    "",
+    "a",
+    "/a/",
+    "//",
+    "/a//b",
+    "/.",
+    "/a/..",
+    "/a\0b",
+    "/\u{1}",
+    "/zookeeper",
+    "/zookeeper/config",
+    "/",
+    "/nowhere/x",
+];
 
 /// The request mix of one client.
 #[derive(Clone, Debug)]
@@ -112,16 +128,29 @@ pub struct RequestMix {
 }
 
 impl RequestMix {
-    /// Draws a request mix. Each class is disabled in a quarter of the mixes and five times as frequent in an eighth.
+    /// Draws a request mix. Each class is disabled in a quarter of the mixes and five times as
+    /// frequent in an eighth.
     pub fn roll(focus: WorkloadFocus, id: u64, rng: &mut SimRng) -> RequestMix {
         if focus == WorkloadFocus::Registers && id % 2 == 1 {
-            return RequestMix::only(&[RequestClass::Register, RequestClass::Sync, RequestClass::Get]);
+            return RequestMix::only(&[
+                RequestClass::Register,
+                RequestClass::Sync,
+                RequestClass::Get,
+            ]);
         }
         let mut weights = CLASSES.map(|(class, weight)| match rng.below(8) {
-            _ if focus == WorkloadFocus::Registers && matches!(class, RequestClass::Register | RequestClass::Sync) => 100,
+            _ if focus == WorkloadFocus::Registers
+                && matches!(class, RequestClass::Register | RequestClass::Sync) =>
+            {
+                100
+            }
             // A restore would delete the register outside its checked history.
             _ if focus == WorkloadFocus::Restores && class == RequestClass::Register => 0,
-            _ if focus == WorkloadFocus::Permissions && matches!(class, RequestClass::Auth | RequestClass::SetAcl) => 20,
+            _ if focus == WorkloadFocus::Permissions
+                && matches!(class, RequestClass::Auth | RequestClass::SetAcl) =>
+            {
+                20
+            }
             0 | 1 => 0,
             2 => weight * 5,
             _ => weight,
@@ -131,7 +160,14 @@ impl RequestMix {
         if weights.iter().sum::<u32>() == 0 {
             weights[0] = 1;
         }
-        RequestMix { weights, odd_percent: *rng.pick(&[0, 2, 10]), watch_percent: *rng.pick(&[0, 30, 60, 90]), servers: 1, restores, grown }
+        RequestMix {
+            weights,
+            odd_percent: *rng.pick(&[0, 2, 10]),
+            watch_percent: *rng.pick(&[0, 30, 60, 90]),
+            servers: 1,
+            restores,
+            grown,
+        }
     }
 
     /// Returns a mix of `classes` with equal weights.
@@ -153,7 +189,11 @@ impl RequestMix {
             RequestClass::Get => 20,
             _ => 0,
         };
-        RequestMix { weights: CLASSES.map(|(class, _)| weight(class)), servers, ..RequestMix::only(&[]) }
+        RequestMix {
+            weights: CLASSES.map(|(class, _)| weight(class)),
+            servers,
+            ..RequestMix::only(&[])
+        }
     }
 
     /// Returns a random reconfiguration, occasionally without any voter.
@@ -170,7 +210,16 @@ impl RequestMix {
                 _ => {}
             }
         }
-        ReconfigSpec { all, joining, leaving, version: if rng.chance(90) { -1 } else { Zxid::new(1, 1).into() } }
+        ReconfigSpec {
+            all,
+            joining,
+            leaving,
+            version: if rng.chance(90) {
+                -1
+            } else {
+                Zxid::new(1, 1).into()
+            },
+        }
     }
 
     pub fn pick(&self, rng: &mut SimRng) -> RequestClass {
@@ -190,27 +239,55 @@ impl RequestMix {
         unreachable!("the draw is below the total weight")
     }
 
-    /// Returns a random request of `class`, or `None` if the class is not a single request. `recent` holds paths that the client created.
-    pub fn ask(&self, class: RequestClass, rng: &mut SimRng, recent: &[String]) -> Option<SimRequest> {
+    /// Returns a random request of `class`, or `None` if the class is not a single request.
+    /// `recent` holds paths that the client created.
+    pub fn ask(
+        &self,
+        class: RequestClass,
+        rng: &mut SimRng,
+        recent: &[String],
+    ) -> Option<SimRequest> {
         use CreateMode::*;
         let path = self.path(rng, recent);
         let watch = rng.chance(self.watch_percent);
-        let version = if rng.chance(70) { -1 } else { rng.below(3) as i32 };
+        let version = if rng.chance(70) {
+            -1
+        } else {
+            rng.below(3) as i32
+        };
         Some(match class {
-            RequestClass::Create => create(rng, *rng.clone().pick(&[opcode::CREATE, opcode::CREATE2]), path, Persistent, 0),
+            RequestClass::Create => create(
+                rng,
+                *rng.clone().pick(&[opcode::CREATE, opcode::CREATE2]),
+                path,
+                Persistent,
+                0,
+            ),
             RequestClass::Ephemeral => create(rng, opcode::CREATE, path, Ephemeral, 0),
             RequestClass::Sequential => {
                 let prefix = *rng.pick(&["/q/", "/a/s-", "/b/s-", "/q/lock-"]);
                 let mode = *rng.pick(&[PersistentSequential, EphemeralSequential]);
-                create(rng, *rng.clone().pick(&[opcode::CREATE, opcode::CREATE2]), prefix.into(), mode, 0)
+                create(
+                    rng,
+                    *rng.clone().pick(&[opcode::CREATE, opcode::CREATE2]),
+                    prefix.into(),
+                    mode,
+                    0,
+                )
             }
             RequestClass::Container => {
                 let mode = *rng.pick(&[Container, Container, Container, Persistent]);
                 create(rng, opcode::CREATE_CONTAINER, path, mode, 0)
             }
             RequestClass::Ttl => {
-                let (mode, ttl_ms) =
-                    *rng.pick(&[(Ttl, 200), (Ttl, 5_000), (TtlSequential, 1_000), (Ttl, 0), (Persistent, 10), (Unknown(7), 10)]);
+                let (mode, ttl_ms) = *rng.pick(&[
+                    (Ttl, 200),
+                    (Ttl, 5_000),
+                    (TtlSequential, 1_000),
+                    (Ttl, 0),
+                    (Persistent, 10),
+                    (Unknown(7), 10),
+                ]);
                 create(rng, opcode::CREATE_TTL, path, mode, ttl_ms)
             }
             RequestClass::Delete => SimRequest::Delete { path, version },
@@ -219,8 +296,15 @@ impl RequestMix {
                 create(rng, extension::CREATE_IF_NOT_EXISTS, path, mode, 0)
             }
             RequestClass::TryRemove => SimRequest::TryRemove { path, version },
-            RequestClass::RemoveTree => SimRequest::RemoveRecursive { path, nodes_max: *rng.pick(&[1, 2, 4, 1000, -1]) },
-            RequestClass::Set => SimRequest::SetData { path, data: data(rng), version },
+            RequestClass::RemoveTree => SimRequest::RemoveRecursive {
+                path,
+                nodes_max: *rng.pick(&[1, 2, 4, 1000, -1]),
+            },
+            RequestClass::Set => SimRequest::SetData {
+                path,
+                data: data(rng),
+                version,
+            },
             RequestClass::Get => SimRequest::GetData { path, watch },
             RequestClass::Exists => SimRequest::Exists { path, watch },
             RequestClass::Children => match rng.chance(50) {
@@ -230,25 +314,59 @@ impl RequestMix {
             RequestClass::GetAcl => SimRequest::GetAcl { path },
             // Keep the root's ACL, or no more nodes could be created.
             RequestClass::SetAcl if path == "/" => SimRequest::GetAcl { path },
-            RequestClass::SetAcl => SimRequest::SetAcl { path, acl: acl(rng), version },
-            RequestClass::Multi => SimRequest::Multi((0..rng.below(5)).map(|_| self.in_multi(rng, recent)).collect()),
-            RequestClass::MultiRead => SimRequest::MultiRead((0..rng.below(4)).map(|_| self.in_multi_read(rng, recent)).collect()),
-            RequestClass::Ephemerals => {
-                SimRequest::GetEphemerals { prefix: rng.pick(&["", "/", "/a", "/e", " ", " /\u{1}", "\u{a0}"]).to_string() }
-            }
+            RequestClass::SetAcl => SimRequest::SetAcl {
+                path,
+                acl: acl(rng),
+                version,
+            },
+            RequestClass::Multi => SimRequest::Multi(
+                (0..rng.below(5))
+                    .map(|_| self.in_multi(rng, recent))
+                    .collect(),
+            ),
+            RequestClass::MultiRead => SimRequest::MultiRead(
+                (0..rng.below(4))
+                    .map(|_| self.in_multi_read(rng, recent))
+                    .collect(),
+            ),
+            RequestClass::Ephemerals => SimRequest::GetEphemerals {
+                prefix: rng
+                    .pick(&["", "/", "/a", "/e", " ", " /\u{1}", "\u{a0}"])
+                    .to_string(),
+            },
             RequestClass::AllChildren => SimRequest::GetAllChildrenNumber { path },
             RequestClass::WhoAmI => SimRequest::WhoAmI,
             RequestClass::Sync => SimRequest::Sync { path },
             RequestClass::Ping => SimRequest::Ping,
-            RequestClass::AddWatch => SimRequest::AddWatch { path, mode: *rng.pick(&[0, 1, 1, 0, 2]) },
-            RequestClass::RemoveWatches => SimRequest::RemoveWatches { path, kind: rng.below(7) as i32 },
-            RequestClass::CheckWatches => SimRequest::CheckWatches { path, kind: rng.below(7) as i32 },
-            RequestClass::Auth => SimRequest::Auth { credentials: rng.pick(&[&b"bob:secret"[..], b"eve:x", b"bare", SUPER]).to_vec() },
+            RequestClass::AddWatch => SimRequest::AddWatch {
+                path,
+                mode: *rng.pick(&[0, 1, 1, 0, 2]),
+            },
+            RequestClass::RemoveWatches => SimRequest::RemoveWatches {
+                path,
+                kind: rng.below(7) as i32,
+            },
+            RequestClass::CheckWatches => SimRequest::CheckWatches {
+                path,
+                kind: rng.below(7) as i32,
+            },
+            RequestClass::Auth => SimRequest::Auth {
+                credentials: rng
+                    .pick(&[&b"bob:secret"[..], b"eve:x", b"bare", SUPER])
+                    .to_vec(),
+            },
             RequestClass::Reconfig => SimRequest::Reconfig(self.intent(rng)),
-            RequestClass::Lead => SimRequest::Lead { server: 1 + rng.below(usize::from(self.servers)) as u16 },
+            RequestClass::Lead => SimRequest::Lead {
+                server: 1 + rng.below(usize::from(self.servers)) as u16,
+            },
             RequestClass::Close => SimRequest::CloseSession,
             RequestClass::Restore => restore(rng),
-            RequestClass::Grow => large_tree::grow(self.grown.as_ref().map(|grown| grown.replace(grown.get() + 1))?, rng),
+            RequestClass::Grow => large_tree::grow(
+                self.grown
+                    .as_ref()
+                    .map(|grown| grown.replace(grown.get() + 1))?,
+                rng,
+            ),
             RequestClass::Register => return None,
         })
     }
@@ -275,14 +393,22 @@ impl RequestMix {
             RequestClass::RemoveTree,
         ]);
         if rng.chance(15) {
-            return SimRequest::Check { path: self.path(rng, recent), version: rng.below(3) as i32 - 1 };
+            return SimRequest::Check {
+                path: self.path(rng, recent),
+                version: rng.below(3) as i32 - 1,
+            };
         }
-        self.ask(class, rng, recent).expect("each of these classes is a single request")
+        self.ask(class, rng, recent)
+            .expect("each of these classes is a single request")
     }
 
     fn in_multi_read(&self, rng: &mut SimRng, recent: &[String]) -> SimRequest {
         let (path, watch) = (self.path(rng, recent), rng.chance(20));
-        if rng.chance(50) { SimRequest::GetData { path, watch } } else { SimRequest::GetChildren { path, watch } }
+        if rng.chance(50) {
+            SimRequest::GetData { path, watch }
+        } else {
+            SimRequest::GetChildren { path, watch }
+        }
     }
 }
 
@@ -295,18 +421,33 @@ fn restore(rng: &mut SimRng) -> SimRequest {
         2 => (format!("{PARTS}/2"), &records[cut..], CreateMode::Ephemeral),
         _ => return SimRequest::Replace,
     };
-    SimRequest::Create { op: opcode::CREATE, path, data: Some(data.to_vec()), acl: open(), mode, ttl_ms: 0 }
+    SimRequest::Create {
+        op: opcode::CREATE,
+        path,
+        data: Some(data.to_vec()),
+        acl: open(),
+        mode,
+        ttl_ms: 0,
+    }
 }
 
 fn create(rng: &mut SimRng, op: i32, path: String, mode: CreateMode, ttl_ms: i64) -> SimRequest {
     let acl = if rng.chance(90) { open() } else { acl(rng) };
     let mode = match rng.chance(1) {
         true if op == opcode::CREATE_TTL => CreateMode::Unknown(9),
-        // Inside a multi, ZooKeeper fails to decode an unknown mode. That of createTTL is validated later.
+        // Inside a multi, ZooKeeper fails to decode an unknown mode. That of createTTL is validated
+        // later.
         true => CreateMode::Container,
         false => mode,
     };
-    SimRequest::Create { op, path, data: data(rng), acl, mode, ttl_ms }
+    SimRequest::Create {
+        op,
+        path,
+        data: data(rng),
+        acl,
+        mode,
+        ttl_ms,
+    }
 }
 
 fn data(rng: &mut SimRng) -> SimNodeData {
@@ -326,7 +467,11 @@ pub(crate) fn open() -> Vec<Acl> {
 }
 
 fn entry(perms: i32, scheme: &str, id: &str) -> Acl {
-    Acl { perms, scheme: scheme.into(), id: id.into() }
+    Acl {
+        perms,
+        scheme: scheme.into(),
+        id: id.into(),
+    }
 }
 
 fn acl(rng: &mut SimRng) -> Vec<Acl> {
@@ -335,7 +480,11 @@ fn acl(rng: &mut SimRng) -> Vec<Acl> {
         1 => vec![entry(31, "world", "everybody")],
         2 => vec![entry(1, "world", "anyone")],
         3 => vec![entry(31, "auth", "")],
-        4 => vec![entry(31, "auth", ""), entry(1, "world", "anyone"), entry(1, "world", "anyone")],
+        4 => vec![
+            entry(31, "auth", ""),
+            entry(1, "world", "anyone"),
+            entry(1, "world", "anyone"),
+        ],
         5 => vec![entry(31, "ip", "127.0.0.0/8")],
         6 => vec![entry(1, "ip", "10.0.0.1"), entry(16, "world", "anyone")],
         7 => vec![entry(31, "digest", "bob:"), entry(1, "world", "anyone")],

@@ -1,6 +1,7 @@
-//! A simulated ensemble: servers with several shards, disks, network, clients, faults and checkers. Virtual time jumps from event to event;
-//! simultaneous events run in the order in which they were scheduled. After the fault phase everything heals, and all servers must converge
-//! to the same state.
+//! A simulated ensemble: servers with several shards, disks, network, clients, faults and checkers.
+//! Virtual time jumps from event to event; simultaneous events run in the order in which they were
+//! scheduled. After the fault phase everything heals, and all servers must converge to the same
+//! state.
 
 use crate::checker::{CheckCounts, CheckerSettings, ClientChecker};
 use crate::client::{SimClient, SimClientStats};
@@ -234,7 +235,11 @@ pub fn run(plan: SimPlan) -> SimReport {
 impl World {
     fn new(plan: SimPlan) -> World {
         let ensemble = Ensemble::majority(1..=plan.voters, plan.voters + 1..=plan.servers());
-        let first = SimServerList { voters: plan.voters, observers: plan.observers, moved: 0 };
+        let first = SimServerList {
+            voters: plan.voters,
+            observers: plan.observers,
+            moved: 0,
+        };
         let mut world = World {
             rng: SimRng::new(plan.seed ^ 0x5eed),
             now_us: 0,
@@ -269,15 +274,34 @@ impl World {
         for server in 1..=world.plan.servers() {
             let disk = SimDisk::new(world.plan.seed ^ u64::from(server) << 40);
             let machine = SimMachine::new(disk, world.plan.drift_ppm, &mut world.rng);
-            let reads = if world.plan.upgrades { version::OLDEST } else { version::NEWEST };
-            world.machines.insert(server, SimMachine { reads, list: first.has(2).then_some(first), is_off: !first.has(server), ..machine });
+            let reads = if world.plan.upgrades {
+                version::OLDEST
+            } else {
+                version::NEWEST
+            };
+            world.machines.insert(
+                server,
+                SimMachine {
+                    reads,
+                    list: first.has(2).then_some(first),
+                    is_off: !first.has(server),
+                    ..machine
+                },
+            );
             world.format(server, false);
             let starts_late = world.plan.founded && server == world.plan.voters;
-            let delay_us = world.rng.below(if starts_late { 2_000_000 } else { 50_000 }) as u64;
+            let delay_us = world
+                .rng
+                .below(if starts_late { 2_000_000 } else { 50_000 })
+                as u64;
             world.at(delay_us, SimEvent::Restart { server });
         }
         for client in 0..world.plan.clients {
-            world.clients.push(clients::ClientSlot::new(client as u64, &world.plan, &mut world.rng));
+            world.clients.push(clients::ClientSlot::new(
+                client as u64,
+                &world.plan,
+                &mut world.rng,
+            ));
             world.at(1000, SimEvent::ClientTurn { client });
         }
         world.add_consumers();
@@ -295,13 +319,22 @@ impl World {
     fn format(&mut self, server: u16, after_damage: bool) {
         let machine = self.machines.get_mut(&server).expect("a machine");
         machine.formats += 1;
-        let identity = u128::from(self.plan.seed) << 32 | u128::from(server) << 8 | u128::from(machine.formats);
+        let identity = u128::from(self.plan.seed) << 32
+            | u128::from(server) << 8
+            | u128::from(machine.formats);
         let member = machine.list.is_none() && !machine.is_off;
         let (incarnation, segment_bytes) = (identity, SEGMENT_BYTES);
         // An operator never sets the bootstrap flag on a replacement disk.
         let founds = self.plan.founded && machine.formats == 1;
-        let format =
-            FormatOptions { cluster: identity, server: u64::from(server), incarnation, segment_bytes, member, after_damage, founds };
+        let format = FormatOptions {
+            cluster: identity,
+            server: u64::from(server),
+            incarnation,
+            segment_bytes,
+            member,
+            after_damage,
+            founds,
+        };
         recovery::format(&machine.disk, &format).expect("an empty disk can be formatted");
     }
 
@@ -322,7 +355,8 @@ impl World {
 
     fn at(&mut self, at_us: u64, event: SimEvent) {
         self.sequence += 1;
-        self.queue.push(Reverse((at_us.max(self.now_us), self.sequence, event)));
+        self.queue
+            .push(Reverse((at_us.max(self.now_us), self.sequence, event)));
     }
 
     fn after(&mut self, delay_us: u64, event: SimEvent) {
@@ -360,15 +394,45 @@ impl World {
 
     fn handle(&mut self, event: SimEvent) {
         match event {
-            SimEvent::ShardTurn { server, incarnation, shard } => self.shard_turn(server, incarnation, shard),
-            SimEvent::PipelineTurn { server, incarnation } => self.pipeline_turn(server, incarnation),
-            SimEvent::Arrive { from, to, generation } => self.arrive(from, to, generation),
-            SimEvent::Transmit { from, to, generation } => self.transmit(from, to, generation),
+            SimEvent::ShardTurn {
+                server,
+                incarnation,
+                shard,
+            } => self.shard_turn(server, incarnation, shard),
+            SimEvent::PipelineTurn {
+                server,
+                incarnation,
+            } => self.pipeline_turn(server, incarnation),
+            SimEvent::Arrive {
+                from,
+                to,
+                generation,
+            } => self.arrive(from, to, generation),
+            SimEvent::Transmit {
+                from,
+                to,
+                generation,
+            } => self.transmit(from, to, generation),
             SimEvent::Connect { a, b } => self.connect(a, b),
-            SimEvent::LinkUp { server, peer, generation } => self.link_up(server, peer, generation),
-            SimEvent::LinkDown { server, peer, generation } => self.link_down(server, peer, generation),
-            SimEvent::DiskDone { server, incarnation } => self.disk_done(server, incarnation),
-            SimEvent::TaskDone { server, incarnation, lane } => self.task_done(server, incarnation, lane),
+            SimEvent::LinkUp {
+                server,
+                peer,
+                generation,
+            } => self.link_up(server, peer, generation),
+            SimEvent::LinkDown {
+                server,
+                peer,
+                generation,
+            } => self.link_down(server, peer, generation),
+            SimEvent::DiskDone {
+                server,
+                incarnation,
+            } => self.disk_done(server, incarnation),
+            SimEvent::TaskDone {
+                server,
+                incarnation,
+                lane,
+            } => self.task_done(server, incarnation, lane),
             SimEvent::Restart { server } => self.restart(server),
             SimEvent::ClientTurn { client } => self.client_turn(client),
             SimEvent::ConsumerTurn { consumer } => self.consumer_turn(consumer),
@@ -377,26 +441,49 @@ impl World {
             SimEvent::Fault { index } => self.strike(index),
             SimEvent::Depose { server, alone } => self.depose(server, alone),
             SimEvent::Die { server } => self.die(server),
-            SimEvent::Stopping { server, incarnation, down_us, until_us } => self.stopping(server, incarnation, down_us, until_us),
+            SimEvent::Stopping {
+                server,
+                incarnation,
+                down_us,
+                until_us,
+            } => self.stopping(server, incarnation, down_us, until_us),
             SimEvent::Lie { server, until_us } => self.send_faulty_message(server, until_us),
             SimEvent::DuplicateDials => self.dial_as_duplicate(),
             SimEvent::FreeSpace { server } => self.free_space(server),
         }
     }
 
-    /// Runs `f` on the process and performs its effects, unless it has restarted since. A paused process gets `event` when it resumes.
-    fn with_process(&mut self, server: u16, incarnation: u64, event: SimEvent, f: impl FnOnce(&mut World, &mut SimProcess)) {
-        let Some(machine) = self.machines.get_mut(&server) else { return };
-        if machine.process.as_ref().is_none_or(|p| p.incarnation != incarnation) {
+    /// Runs `f` on the process and performs its effects, unless it has restarted since. A paused
+    /// process gets `event` when it resumes.
+    fn with_process(
+        &mut self,
+        server: u16,
+        incarnation: u64,
+        event: SimEvent,
+        f: impl FnOnce(&mut World, &mut SimProcess),
+    ) {
+        let Some(machine) = self.machines.get_mut(&server) else {
+            return;
+        };
+        if machine
+            .process
+            .as_ref()
+            .is_none_or(|p| p.incarnation != incarnation)
+        {
             return;
         }
         if machine.paused_until_us > self.now_us {
             let until_us = machine.paused_until_us;
             return self.at(until_us, event);
         }
-        let Some(mut process) = machine.process.take() else { return };
+        let Some(mut process) = machine.process.take() else {
+            return;
+        };
         if let Some(free_bytes) = machine.disk.free_bytes() {
-            process.pipeline.set_disk_room(DiskRoom { free_bytes, holds_snapshots: true });
+            process.pipeline.set_disk_room(DiskRoom {
+                free_bytes,
+                holds_snapshots: true,
+            });
         }
         f(self, &mut process);
         process.carry_out();
@@ -413,13 +500,21 @@ impl World {
             _ => None,
         };
         if let Some(epoch) = leads {
-            self.invariants.leads(server, epoch, |position| process.pipeline.sequencer().has(position));
+            self.invariants.leads(server, epoch, |position| {
+                process.pipeline.sequencer().has(position)
+            });
             self.check_version(server, process.pipeline.journal().superblock().version);
             self.claim_epoch(server, epoch);
         }
-        self.machines.get_mut(&server).expect("the machine exists").process = Some(process);
+        self.machines
+            .get_mut(&server)
+            .expect("the machine exists")
+            .process = Some(process);
         self.outs(server, incarnation, outs);
-        let process = self.machines[&server].process.as_ref().filter(|process| !process.stops);
+        let process = self.machines[&server]
+            .process
+            .as_ref()
+            .filter(|process| !process.stops);
         if let Some((cause, repair)) = process.and_then(|process| process.pipeline.repair()) {
             self.repair(server, repair, &cause.to_string());
         }
@@ -427,15 +522,26 @@ impl World {
     }
 
     fn shard_turn(&mut self, server: u16, incarnation: u64, shard: usize) {
-        let event = SimEvent::ShardTurn { server, incarnation, shard };
+        let event = SimEvent::ShardTurn {
+            server,
+            incarnation,
+            shard,
+        };
         self.with_process(server, incarnation, event, |world, process| {
-            if process.shards[shard].turn_us.take_if(|due| *due <= world.now_us).is_none() {
+            if process.shards[shard]
+                .turn_us
+                .take_if(|due| *due <= world.now_us)
+                .is_none()
+            {
                 return;
             }
             let now_ms = world.clock_ms(server);
             let events = process.shard_turn(shard, now_ms, |state| world.agree(server, state));
             let astray = process.shards[shard].replica.stats().answers_astray;
-            assert_eq!(astray, 0, "E2: shard {shard} of server {server} receives unexpected responses");
+            assert_eq!(
+                astray, 0,
+                "E2: shard {shard} of server {server} receives unexpected responses"
+            );
             world.wake_shard(process, server, shard, 50_000);
             if events {
                 world.wake_pipeline(process, server, 5);
@@ -444,17 +550,28 @@ impl World {
     }
 
     fn pipeline_turn(&mut self, server: u16, incarnation: u64) {
-        let event = SimEvent::PipelineTurn { server, incarnation };
+        let event = SimEvent::PipelineTurn {
+            server,
+            incarnation,
+        };
         self.with_process(server, incarnation, event, |world, process| {
-            if process.turn_us.take_if(|due| *due <= world.now_us).is_none() {
+            if process
+                .turn_us
+                .take_if(|due| *due <= world.now_us)
+                .is_none()
+            {
                 return;
             }
             let now = world.clock(server);
             process.pipeline_turn(now, |state| world.agree(server, state));
             world.check_waits(server, process.pipeline.sequencer());
-            let waits = process.pipeline.next_shard_message().is_some() || process.links.has_pending();
+            let waits =
+                process.pipeline.next_shard_message().is_some() || process.links.has_pending();
             let most_ms = if waits { 1 } else { 50 };
-            let next_ms = process.pipeline.deadline_ms(now, most_ms).clamp(now.ms + 1, now.ms + most_ms);
+            let next_ms = process
+                .pipeline
+                .deadline_ms(now, most_ms)
+                .clamp(now.ms + 1, now.ms + most_ms);
             world.wake_pipeline(process, server, (next_ms - now.ms) * 1000);
             for shard in 0..process.shards.len() {
                 if process.has_pending(shard) {
@@ -465,40 +582,70 @@ impl World {
         });
     }
 
-    /// Asserts that the ensemble moves only to a version that every member supports (V2). An older server added later is rejected until it
-    /// is upgraded, and so is one that missed the bootstrap.
+    /// Asserts that the ensemble moves only to a version that every member supports (V2). An older
+    /// server added later is rejected until it is upgraded, and so is one that missed the
+    /// bootstrap.
     fn check_version(&mut self, server: u16, version: u16) {
         if version <= self.version_led {
             return;
         }
         self.version_led = version;
         // A bootstrap waits for no observer, and in a declared ensemble only for a majority.
-        let may_be_absent = |member: u16| self.invariants.batches_committed() == 0 && (self.plan.founded || member > self.plan.voters);
-        let behind = self.invariants.ensemble().servers().find(|member| self.reads(*member) < version && !may_be_absent(*member));
-        assert!(behind.is_none(), "V2: server {server} leads with version {version}, which server {behind:?} does not read");
+        let may_be_absent = |member: u16| {
+            self.invariants.batches_committed() == 0
+                && (self.plan.founded || member > self.plan.voters)
+        };
+        let behind = self
+            .invariants
+            .ensemble()
+            .servers()
+            .find(|member| self.reads(*member) < version && !may_be_absent(*member));
+        assert!(
+            behind.is_none(),
+            "V2: server {server} leads with version {version}, which server {behind:?} does not read"
+        );
     }
 
-    /// Asserts that states with equal zxids have equal digests, unless a flipped bit has changed one (B4).
+    /// Asserts that states with equal zxids have equal digests, unless a flipped bit has changed
+    /// one (B4).
     fn agree(&mut self, server: u16, state: &TreeView) {
-        assert_eq!(state.skipped_changes(), 0, "B4: a change up to zxid {} is inconsistent with the tree", state.applied());
+        assert_eq!(
+            state.skipped_changes(),
+            0,
+            "B4: a change up to zxid {} is inconsistent with the tree",
+            state.applied()
+        );
         if !self.machines[&server].may_have_diverged {
             let digest = state.digest().expect("the simulator keeps digests");
             let known = *self.digests.entry(state.applied()).or_insert(digest);
-            assert_eq!(known, digest, "B4: two states at zxid {} differ", state.applied());
+            assert_eq!(
+                known,
+                digest,
+                "B4: two states at zxid {} differ",
+                state.applied()
+            );
         }
     }
 
     /// Asserts that a server's queues are bounded (L3).
     fn check_waits(&self, server: u16, node: &Sequencer) {
-        let SequencerQueueLimits { proposed_bytes_max, forwarded_bytes_max, parked_bytes_max } = waiting_config(self.plan.tight);
+        let SequencerQueueLimits {
+            proposed_bytes_max,
+            forwarded_bytes_max,
+            parked_bytes_max,
+        } = waiting_config(self.plan.tight);
         let waits = node.waits();
         let forwards = waits.forwarded_bytes - waits.longest_bytes <= forwarded_bytes_max;
         let heartbeat_ms = self.plan.election_timeout_ms / 6 + 50;
         let keeps_up = waits.lag_ms <= node.disk_stall_ms() + heartbeat_ms;
         let proposes = waits.proposed_bytes <= proposed_bytes_max + 2 * BATCH_BYTES_POOLED;
-        let windows_bytes = usize::from(self.plan.servers()) * (forwarded_bytes_max + REQUEST_BYTES_MAX);
+        let windows_bytes =
+            usize::from(self.plan.servers()) * (forwarded_bytes_max + REQUEST_BYTES_MAX);
         let parks = waits.parked_bytes <= parked_bytes_max + windows_bytes;
-        assert!(forwards && proposes && parks && keeps_up, "L3: queues of server {server} exceed their limits: {waits:?}");
+        assert!(
+            forwards && proposes && parks && keeps_up,
+            "L3: queues of server {server} exceed their limits: {waits:?}"
+        );
     }
 
     /// Schedules a pipeline loop iteration within `delay_us`, unless one is due earlier.
@@ -506,7 +653,13 @@ impl World {
         let at_us = self.now_us + delay_us;
         if process.turn_us.is_none_or(|due| due > at_us) {
             process.turn_us = Some(at_us);
-            self.at(at_us, SimEvent::PipelineTurn { server, incarnation: process.incarnation });
+            self.at(
+                at_us,
+                SimEvent::PipelineTurn {
+                    server,
+                    incarnation: process.incarnation,
+                },
+            );
         }
     }
 
@@ -514,17 +667,40 @@ impl World {
         let at_us = self.now_us + delay_us;
         if process.shards[shard].turn_us.is_none_or(|due| due > at_us) {
             process.shards[shard].turn_us = Some(at_us);
-            self.at(at_us, SimEvent::ShardTurn { server, incarnation: process.incarnation, shard });
+            self.at(
+                at_us,
+                SimEvent::ShardTurn {
+                    server,
+                    incarnation: process.incarnation,
+                    shard,
+                },
+            );
         }
     }
 }
 
 /// Derives the checker's settings from a plan.
 fn checker_settings(plan: &SimPlan) -> CheckerSettings {
-    let refusals = plan.faults.iter().any(|(_, fault)| matches!(fault, SimFault::DiskFull { .. } | SimFault::Shortage { .. }));
-    let SimPlan { linearizable_reads, local_sessions, reconfigures, .. } = *plan;
+    let refusals = plan
+        .faults
+        .iter()
+        .any(|(_, fault)| matches!(fault, SimFault::DiskFull { .. } | SimFault::Shortage { .. }));
+    let SimPlan {
+        linearizable_reads,
+        local_sessions,
+        reconfigures,
+        ..
+    } = *plan;
     let (drift_ppm, in_ensemble) = (u64::from(plan.drift_ppm), plan.servers() > 1);
-    CheckerSettings { refusals, drift_ppm, linearizable_reads, local_sessions, in_ensemble, reconfigures, ..CheckerSettings::default() }
+    CheckerSettings {
+        refusals,
+        drift_ppm,
+        linearizable_reads,
+        local_sessions,
+        in_ensemble,
+        reconfigures,
+        ..CheckerSettings::default()
+    }
 }
 
 trait PopBefore {
@@ -533,6 +709,10 @@ trait PopBefore {
 
 impl PopBefore for BinaryHeap<Reverse<(u64, u64, SimEvent)>> {
     fn pop_if_before(&mut self, end_us: u64) -> Option<Reverse<(u64, u64, SimEvent)>> {
-        if self.peek()?.0.0 > end_us { None } else { self.pop() }
+        if self.peek()?.0.0 > end_us {
+            None
+        } else {
+            self.pop()
+        }
     }
 }

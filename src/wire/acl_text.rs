@@ -1,4 +1,5 @@
-//! ACLs in the text format of ZooKeeper's command line: comma-separated `scheme:id:permissions` entries.
+//! ACLs in the text format of ZooKeeper's command line: comma-separated `scheme:id:permissions`
+//! entries.
 
 use crate::jute::{write_i32, write_string};
 use crate::request::AclList;
@@ -12,7 +13,10 @@ pub struct EncodedAcl(Vec<u8>);
 
 impl EncodedAcl {
     pub fn of(list: &AclList<'_>) -> EncodedAcl {
-        let entries: Vec<(u32, &str, &str)> = list.iter().map(|entry| (entry.perms, entry.scheme, entry.id)).collect();
+        let entries: Vec<(u32, &str, &str)> = list
+            .iter()
+            .map(|entry| (entry.perms, entry.scheme, entry.id))
+            .collect();
         EncodedAcl::write(&entries)
     }
 
@@ -34,15 +38,30 @@ impl EncodedAcl {
 
 /// Parses an ACL.
 pub fn encoded(text: &str) -> Result<EncodedAcl, String> {
-    text.split(',').map(entry).collect::<Result<Vec<_>, _>>().map(|entries| EncodedAcl::write(&entries))
+    text.split(',')
+        .map(entry)
+        .collect::<Result<Vec<_>, _>>()
+        .map(|entries| EncodedAcl::write(&entries))
 }
 
-/// Parses one entry. The id may contain colons: the scheme ends at the first colon and the permissions follow the last.
+/// Parses one entry. The id may contain colons: the scheme ends at the first colon and the
+/// permissions follow the last.
 fn entry(text: &str) -> Result<(u32, &str, &str), String> {
-    let parts = text.split_once(':').and_then(|(scheme, rest)| rest.rsplit_once(':').map(|(id, letters)| (scheme, id, letters)));
-    let (scheme, id, letters) = parts.ok_or_else(|| format!("invalid ACL entry {text:?}: expected SCHEME:ID:PERMISSIONS"))?;
-    let bit = |letter| PERMISSIONS.iter().find(|(known, _)| *known == letter).map(|(_, bit)| *bit);
-    let permissions = letters.chars().try_fold(0, |sum, letter| Some(sum | bit(letter)?));
+    let parts = text.split_once(':').and_then(|(scheme, rest)| {
+        rest.rsplit_once(':')
+            .map(|(id, letters)| (scheme, id, letters))
+    });
+    let (scheme, id, letters) = parts
+        .ok_or_else(|| format!("invalid ACL entry {text:?}: expected SCHEME:ID:PERMISSIONS"))?;
+    let bit = |letter| {
+        PERMISSIONS
+            .iter()
+            .find(|(known, _)| *known == letter)
+            .map(|(_, bit)| *bit)
+    };
+    let permissions = letters
+        .chars()
+        .try_fold(0, |sum, letter| Some(sum | bit(letter)?));
     let permissions = permissions
         .ok_or_else(|| format!("invalid permissions {letters:?}: expected letters of cdrwa (create, delete, read, write, admin)"))?;
     Ok((permissions, scheme, id))
@@ -50,11 +69,17 @@ fn entry(text: &str) -> Result<(u32, &str, &str), String> {
 
 /// Formats each entry in the syntax that [`encoded`] parses.
 pub fn text(list: &AclList<'_>) -> Vec<String> {
-    list.iter().map(|entry| entry_text(entry.perms, entry.scheme, entry.id)).collect()
+    list.iter()
+        .map(|entry| entry_text(entry.perms, entry.scheme, entry.id))
+        .collect()
 }
 
 pub fn entry_text(permissions: u32, scheme: &str, id: &str) -> String {
-    let letters: String = PERMISSIONS.iter().filter(|(_, bit)| permissions & bit != 0).map(|(letter, _)| *letter).collect();
+    let letters: String = PERMISSIONS
+        .iter()
+        .filter(|(_, bit)| permissions & bit != 0)
+        .map(|(letter, _)| *letter)
+        .collect();
     format!("{scheme}:{id}:{letters}")
 }
 

@@ -1,4 +1,5 @@
-//! A fixed-size buffer aligned to 4 KiB, so that a prepared batch can be written with `O_DIRECT` without a copy.
+//! A fixed-size buffer aligned to 4 KiB, so that a prepared batch can be written with `O_DIRECT`
+//! without a copy.
 
 use crate::limits::BLOCK_BYTES;
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
@@ -18,11 +19,16 @@ unsafe impl Sync for AlignedBuf {}
 impl AlignedBuf {
     /// Allocates at least `bytes`, rounded up to one or more whole blocks.
     pub fn with_capacity(bytes: usize) -> AlignedBuf {
-        let len = bytes.max(1).checked_next_multiple_of(BLOCK_BYTES).expect("a buffer is smaller than the address space");
+        let len = bytes
+            .max(1)
+            .checked_next_multiple_of(BLOCK_BYTES)
+            .expect("a buffer is smaller than the address space");
         let layout = Self::layout(len);
         // SAFETY: the layout has a non-zero size.
         let raw = unsafe { alloc_zeroed(layout) };
-        let Some(ptr) = std::ptr::NonNull::new(raw) else { handle_alloc_error(layout) };
+        let Some(ptr) = std::ptr::NonNull::new(raw) else {
+            handle_alloc_error(layout)
+        };
         AlignedBuf { ptr, len }
     }
 
@@ -33,7 +39,8 @@ impl AlignedBuf {
 
 impl Drop for AlignedBuf {
     fn drop(&mut self) {
-        // SAFETY: `with_capacity` allocated the memory with the same layout, and ownership is never transferred.
+        // SAFETY: `with_capacity` allocated the memory with the same layout, and ownership is never
+        // transferred.
         unsafe { dealloc(self.ptr.as_ptr(), Self::layout(self.len)) }
     }
 }

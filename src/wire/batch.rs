@@ -1,6 +1,7 @@
 //! The batch: the unit of replication, durability, commit, hash chaining and repair.
 //!
-//! A batch is one 4 KiB-aligned buffer. It has the same bytes on every server, in the log, on the wire and in memory:
+//! A batch is one 4 KiB-aligned buffer. It has the same bytes on every server, in the log, on the
+//! wire and in memory:
 //!
 //! ```text
 //!   0   local header   64   specific to one disk; filled in by the log, never sent
@@ -105,15 +106,27 @@ impl BatchHeader {
     }
 
     fn check_shape(&self) -> Result<(), BatchError> {
-        let (count, bytes, table) = (self.count as usize, self.bytes as usize, self.table as usize);
+        let (count, bytes, table) = (
+            self.count as usize,
+            self.bytes as usize,
+            self.table as usize,
+        );
         let fits = (1..=BATCH_TXNS_MAX).contains(&count)
             && bytes <= TXN_BYTES_MAX + BLOCK_BYTES + BATCH_BYTES_POOLED
             && table >= BODY_START
             && table.is_multiple_of(8)
             && table + count * 8 == LOCAL_HEADER_BYTES + bytes;
-        // Evaluated only once `count` is known to be in range, because no checksum has verified the header yet.
-        let zxids = || self.first_zxid.epoch() == self.epoch && self.last_zxid.since(self.first_zxid) == Some(u64::from(self.count) - 1);
-        if fits && zxids() { Ok(()) } else { Err(BatchError::Shape) }
+        // Evaluated only once `count` is known to be in range, because no checksum has verified the
+        // header yet.
+        let zxids = || {
+            self.first_zxid.epoch() == self.epoch
+                && self.last_zxid.since(self.first_zxid) == Some(u64::from(self.count) - 1)
+        };
+        if fits && zxids() {
+            Ok(())
+        } else {
+            Err(BatchError::Shape)
+        }
     }
 
     fn encode(&self, out: &mut [u8]) {
@@ -133,7 +146,8 @@ impl BatchHeader {
     }
 }
 
-/// Computes the chain hash: xxh3-128 of the replicated bytes, which include the previous hash, with the chain field taken as zero.
+/// Computes the chain hash: xxh3-128 of the replicated bytes, which include the previous hash, with
+/// the chain field taken as zero.
 fn chain_hash(buf: &[u8], bytes: usize) -> u128 {
     let all = &buf[LOCAL_HEADER_BYTES..LOCAL_HEADER_BYTES + bytes];
     let mut hash = Xxh3::new();
@@ -153,7 +167,8 @@ pub struct BatchBuilder {
     scratch: ArchiveScratch,
 }
 
-/// The transaction does not fit in the open batch. Close the batch and retry; an empty builder grows as needed, up to the size limit.
+/// The transaction does not fit in the open batch. Close the batch and retry; an empty builder
+/// grows as needed, up to the size limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BatchFull;
 
@@ -180,15 +195,28 @@ impl BatchBuilder {
         self.offsets.len()
     }
 
-    /// Appends a transaction; its zxid must follow the last one. An empty builder grows to take one large transaction.
+    /// Appends a transaction; its zxid must follow the last one. An empty builder grows to take one
+    /// large transaction.
     pub fn push(&mut self, txn: &Txn<'_>) -> Result<(), BatchFull> {
-        assert!(self.is_empty() || txn.zxid == self.last_zxid.next(), "zxids in a batch are consecutive");
-        // Estimate the size of a multi first, to avoid serializing it repeatedly into buffers that are too small.
-        let bytes_min = if let Op::Multi(changes) = &txn.op { changes.iter().map(Change::archived_bytes).sum() } else { 0 };
+        assert!(
+            self.is_empty() || txn.zxid == self.last_zxid.next(),
+            "zxids in a batch are consecutive"
+        );
+        // Estimate the size of a multi first, to avoid serializing it repeatedly into buffers that
+        // are too small.
+        let bytes_min = if let Op::Multi(changes) = &txn.op {
+            changes.iter().map(Change::archived_bytes).sum()
+        } else {
+            0
+        };
         loop {
             let table_bytes = (self.offsets.len() + 1) * 8 + 8;
             let limit = self.buf.len().saturating_sub(table_bytes);
-            let room = if self.end < limit { &mut self.buf[self.end..limit] } else { &mut [] };
+            let room = if self.end < limit {
+                &mut self.buf[self.end..limit]
+            } else {
+                &mut []
+            };
             if self.offsets.len() < BATCH_TXNS_MAX
                 && bytes_min <= room.len()
                 && let Some(len) = archived::write(txn, room, &mut self.scratch)
@@ -199,8 +227,16 @@ impl BatchBuilder {
             if !self.is_empty() || self.buf.len() > TXN_BYTES_MAX {
                 return Err(BatchFull);
             }
-            let bytes_min = if let Op::Change(change) = &txn.op { change.archived_bytes() } else { bytes_min };
-            let bytes = if bytes_min > self.buf.len() { bytes_min + bytes_min / 8 } else { self.buf.len() * 4 };
+            let bytes_min = if let Op::Change(change) = &txn.op {
+                change.archived_bytes()
+            } else {
+                bytes_min
+            };
+            let bytes = if bytes_min > self.buf.len() {
+                bytes_min + bytes_min / 8
+            } else {
+                self.buf.len() * 4
+            };
             self.buf = AlignedBuf::with_capacity(bytes.min(TXN_BYTES_MAX + BLOCK_BYTES));
         }
     }
@@ -216,12 +252,19 @@ impl BatchBuilder {
             self.first_zxid = zxid;
         }
         self.last_zxid = zxid;
-        self.offsets.push((self.end as u32, (self.end + len) as u32));
+        self.offsets
+            .push((self.end as u32, (self.end + len) as u32));
         self.end = (self.end + len).next_multiple_of(8);
     }
 
     /// Closes the batch. `buffer` becomes the builder's next buffer.
-    pub fn close(&mut self, cluster: u128, committed: Zxid, prev_chain: u128, buffer: AlignedBuf) -> Batch {
+    pub fn close(
+        &mut self,
+        cluster: u128,
+        committed: Zxid,
+        prev_chain: u128,
+        buffer: AlignedBuf,
+    ) -> Batch {
         assert!(!self.is_empty(), "an empty batch is never closed");
         let table = self.end;
         let mut buf = std::mem::replace(&mut self.buf, buffer);
@@ -248,13 +291,15 @@ impl BatchBuilder {
         header.encode(&mut buf[LOCAL_HEADER_BYTES..]);
         // The chain field is still zero, so this equals `chain_hash`.
         header.chain = xxh3_128(&buf[LOCAL_HEADER_BYTES..at]);
-        buf[LOCAL_HEADER_BYTES + 80..LOCAL_HEADER_BYTES + 96].copy_from_slice(&header.chain.to_le_bytes());
+        buf[LOCAL_HEADER_BYTES + 80..LOCAL_HEADER_BYTES + 96]
+            .copy_from_slice(&header.chain.to_le_bytes());
         self.end = BODY_START;
         Batch { buf, header }
     }
 }
 
-/// A closed batch. It was either validated or built by this process, so reading it needs no further checks.
+/// A closed batch. It was either validated or built by this process, so reading it needs no further
+/// checks.
 pub struct Batch {
     buf: AlignedBuf,
     header: BatchHeader,
@@ -275,8 +320,8 @@ impl std::fmt::Debug for Batch {
 }
 
 impl Batch {
-    /// Validates a batch from disk or from a peer: the header, the chain hash, the offset table and every transaction. `buf` starts with
-    /// the 64-byte local header.
+    /// Validates a batch from disk or from a peer: the header, the chain hash, the offset table and
+    /// every transaction. `buf` starts with the 64-byte local header.
     pub fn check(buf: AlignedBuf) -> Result<Batch, BatchError> {
         let header = BatchHeader::decode(buf.get(LOCAL_HEADER_BYTES..).unwrap_or(&[]))?;
         if LOCAL_HEADER_BYTES + header.bytes as usize > buf.len() {
@@ -298,7 +343,12 @@ impl Batch {
             if !ordered || !archived::check(&self.buf[start..end]) {
                 return Err(BatchError::Txn(i));
             }
-            if archived::access(&self.buf[start..end]).zxid.to_native().since(self.header.first_zxid) != Some(u64::from(i)) {
+            if archived::access(&self.buf[start..end])
+                .zxid
+                .to_native()
+                .since(self.header.first_zxid)
+                != Some(u64::from(i))
+            {
                 return Err(BatchError::Txn(i));
             }
             floor = end.next_multiple_of(8);
@@ -309,7 +359,10 @@ impl Batch {
     #[inline]
     fn range(&self, i: u32) -> (usize, usize) {
         let at = self.header.table as usize + i as usize * 8;
-        (u32::from_le_bytes(get(&self.buf, at)) as usize, u32::from_le_bytes(get(&self.buf, at + 4)) as usize)
+        (
+            u32::from_le_bytes(get(&self.buf, at)) as usize,
+            u32::from_le_bytes(get(&self.buf, at + 4)) as usize,
+        )
     }
 
     pub fn header(&self) -> &BatchHeader {
@@ -317,15 +370,25 @@ impl Batch {
     }
 
     pub fn position(&self) -> LogPosition {
-        LogPosition { zxid: self.header.last_zxid, chain: self.header.chain }
+        LogPosition {
+            zxid: self.header.last_zxid,
+            chain: self.header.chain,
+        }
     }
 
     /// Copies the batch, reusing `buffer` if it is large enough.
     pub fn copy(&self, buffer: AlignedBuf) -> Batch {
         let frame = self.frame();
-        let mut buf = if frame.len() <= buffer.len() { buffer } else { AlignedBuf::with_capacity(frame.len()) };
+        let mut buf = if frame.len() <= buffer.len() {
+            buffer
+        } else {
+            AlignedBuf::with_capacity(frame.len())
+        };
         buf[..frame.len()].copy_from_slice(frame);
-        Batch { buf, header: self.header }
+        Batch {
+            buf,
+            header: self.header,
+        }
     }
 
     /// Returns the transactions in order, read in place.
@@ -338,12 +401,18 @@ impl Batch {
 
     /// Returns whether the batch replaces the whole tree.
     pub fn replaces_tree(&self) -> bool {
-        self.txns().next().is_some_and(|txn| matches!(txn.op, ArchivedOp::Replace))
+        self.txns()
+            .next()
+            .is_some_and(|txn| matches!(txn.op, ArchivedOp::Replace))
     }
 
-    /// Returns whether a membership change or tree replacement, which must be alone in its batch, shares it with other transactions.
+    /// Returns whether a membership change or tree replacement, which must be alone in its batch,
+    /// shares it with other transactions.
     pub fn mixes_what_stands_alone(&self) -> bool {
-        self.header.count > 1 && self.txns().any(|txn| matches!(txn.op, ArchivedOp::Members { .. } | ArchivedOp::Replace))
+        self.header.count > 1
+            && self
+                .txns()
+                .any(|txn| matches!(txn.op, ArchivedOp::Members { .. } | ArchivedOp::Replace))
     }
 
     /// Returns the bytes sent to peers: header, transactions and offset table.
@@ -352,7 +421,8 @@ impl Batch {
         &self.buf[LOCAL_HEADER_BYTES..LOCAL_HEADER_BYTES + self.header.bytes as usize]
     }
 
-    /// Returns the bytes written to the log: local header, [`Batch::bytes`] and zero padding to a whole block.
+    /// Returns the bytes written to the log: local header, [`Batch::bytes`] and zero padding to a
+    /// whole block.
     pub fn frame(&self) -> &[u8] {
         &self.buf[..(LOCAL_HEADER_BYTES + self.header.bytes as usize).next_multiple_of(BLOCK_BYTES)]
     }
@@ -374,12 +444,28 @@ mod tests {
     use crate::txn::{Change, Op, Origin};
 
     fn txn(zxid: Zxid, data: &[u8]) -> Txn<'_> {
-        let change = Change::SetData { path: "/x", path_hash: 1, data: Some(data), version: 1 };
-        Txn { zxid, time_ms: 5, session: 1, origin: Origin::default(), op: Op::Change(change) }
+        let change = Change::SetData {
+            path: "/x",
+            path_hash: 1,
+            data: Some(data),
+            version: 1,
+        };
+        Txn {
+            zxid,
+            time_ms: 5,
+            session: 1,
+            origin: Origin::default(),
+            op: Op::Change(change),
+        }
     }
 
     fn close(builder: &mut BatchBuilder) -> Batch {
-        builder.close(9, Zxid::ZERO, 77, AlignedBuf::with_capacity(BATCH_BYTES_POOLED))
+        builder.close(
+            9,
+            Zxid::ZERO,
+            77,
+            AlignedBuf::with_capacity(BATCH_BYTES_POOLED),
+        )
     }
 
     fn copy(batch: &Batch) -> AlignedBuf {
@@ -392,11 +478,25 @@ mod tests {
     fn a_batch_reads_back_what_was_pushed() {
         let mut builder = BatchBuilder::default();
         for i in 0..100 {
-            builder.push(&txn(Zxid::new(1, 5 + i), &vec![b'a'; i as usize])).unwrap();
+            builder
+                .push(&txn(Zxid::new(1, 5 + i), &vec![b'a'; i as usize]))
+                .unwrap();
         }
         let batch = Batch::check(copy(&close(&mut builder))).unwrap();
-        assert_eq!((batch.header().count, batch.header().first_zxid, batch.position().zxid), (100, Zxid::new(1, 5), Zxid::new(1, 104)));
-        assert!(batch.txns().zip(5..).all(|(txn, counter)| txn.zxid.to_native() == Zxid::new(1, counter)));
+        assert_eq!(
+            (
+                batch.header().count,
+                batch.header().first_zxid,
+                batch.position().zxid
+            ),
+            (100, Zxid::new(1, 5), Zxid::new(1, 104))
+        );
+        assert!(
+            batch
+                .txns()
+                .zip(5..)
+                .all(|(txn, counter)| txn.zxid.to_native() == Zxid::new(1, counter))
+        );
         assert!(builder.is_empty());
     }
 
@@ -405,7 +505,8 @@ mod tests {
         let mut builder = BatchBuilder::default();
         builder.push(&txn(Zxid::new(1, 1), b"hello")).unwrap();
         let batch = close(&mut builder);
-        for bit in LOCAL_HEADER_BYTES * 8..(LOCAL_HEADER_BYTES + batch.header().bytes as usize) * 8 {
+        for bit in LOCAL_HEADER_BYTES * 8..(LOCAL_HEADER_BYTES + batch.header().bytes as usize) * 8
+        {
             let mut buf = copy(&batch);
             buf[bit / 8] ^= 1 << (bit % 8);
             assert!(Batch::check(buf).is_err(), "bit {bit}");
@@ -417,9 +518,19 @@ mod tests {
         let mut builder = BatchBuilder::default();
         builder.push(&txn(Zxid::new(1, 1), b"hello")).unwrap();
         let sound = *close(&mut builder).header();
-        for (epoch, first_zxid, count) in [(0, Zxid::ZERO, 0), (u32::MAX, Zxid::MAX, 2), (1, Zxid::begin(1), u32::MAX)] {
+        for (epoch, first_zxid, count) in [
+            (0, Zxid::ZERO, 0),
+            (u32::MAX, Zxid::MAX, 2),
+            (1, Zxid::begin(1), u32::MAX),
+        ] {
             let mut bytes = [0; HEADER_BYTES];
-            BatchHeader { epoch, first_zxid, count, ..sound }.encode(&mut bytes);
+            BatchHeader {
+                epoch,
+                first_zxid,
+                count,
+                ..sound
+            }
+            .encode(&mut bytes);
             assert_eq!(BatchHeader::decode(&bytes), Err(BatchError::Shape));
         }
     }
@@ -434,6 +545,9 @@ mod tests {
         builder.push(&txn(Zxid::new(1, 2), &large)).unwrap();
         let batch = Batch::check(copy(&close(&mut builder))).unwrap();
         assert_eq!(batch.header().count, 1);
-        assert_eq!(builder.push(&txn(Zxid::new(1, 3), &vec![0; TXN_BYTES_MAX + BLOCK_BYTES])), Err(BatchFull));
+        assert_eq!(
+            builder.push(&txn(Zxid::new(1, 3), &vec![0; TXN_BYTES_MAX + BLOCK_BYTES])),
+            Err(BatchFull)
+        );
     }
 }

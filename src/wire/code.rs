@@ -1,7 +1,7 @@
 //! ZooKeeper result codes (`KeeperException.Code`).
 //!
-//! An unknown code from another server is preserved. Only codes that ZooKeeper defines may be added here, because its Java client throws on
-//! any other.
+//! An unknown code from another server is preserved. Only codes that ZooKeeper defines may be added
+//! here, because its Java client throws on any other.
 
 use rkyv::{Archive, Serialize};
 use std::fmt;
@@ -87,14 +87,31 @@ mod tests {
     fn every_code_is_one_that_zookeeper_sends() {
         // The codes that ZooKeeper's server sends. Its Java client throws on an unknown code.
         let theirs = [
-            0, -1, -2, -5, -6, -8, -13, -14, -101, -102, -103, -108, -110, -111, -112, -114, -115, -119, -120, -121, -123, -124, -125, -127,
+            0, -1, -2, -5, -6, -8, -13, -14, -101, -102, -103, -108, -110, -111, -112, -114, -115,
+            -119, -120, -121, -123, -124, -125, -127,
         ];
         let source = include_str!("code.rs").split("pub fn name").next().unwrap();
         let ours: Vec<i32> = source
             .lines()
-            .filter_map(|line| line.trim().strip_prefix("pub const ")?.split_once("Code(")?.1.strip_suffix(");")?.parse().ok())
+            .filter_map(|line| {
+                line.trim()
+                    .strip_prefix("pub const ")?
+                    .split_once("Code(")?
+                    .1
+                    .strip_suffix(");")?
+                    .parse()
+                    .ok()
+            })
             .collect();
-        assert_eq!((ours.len(), ours.iter().find(|code| !theirs.contains(code))), (23, None));
-        assert_eq!(ours.iter().find(|code| super::Code(**code).name() == "unknown error"), None, "every code has a name");
+        assert_eq!(
+            (ours.len(), ours.iter().find(|code| !theirs.contains(code))),
+            (23, None)
+        );
+        assert_eq!(
+            ours.iter()
+                .find(|code| super::Code(**code).name() == "unknown error"),
+            None,
+            "every code has a name"
+        );
     }
 }

@@ -1,6 +1,7 @@
 //! ZooKeeper's `CreateMode`, whose numeric values appear only in requests.
 //!
-//! Decoding preserves unknown values. The code that validates the request rejects them, and decides which modes each opcode allows.
+//! Decoding preserves unknown values. The code that validates the request rejects them, and decides
+//! which modes each opcode allows.
 
 /// The kind of node that a create request asks for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -18,12 +19,20 @@ pub enum CreateMode {
 impl CreateMode {
     /// Returns whether the node is deleted when its session ends.
     pub fn is_ephemeral(self) -> bool {
-        matches!(self, CreateMode::Ephemeral | CreateMode::EphemeralSequential)
+        matches!(
+            self,
+            CreateMode::Ephemeral | CreateMode::EphemeralSequential
+        )
     }
 
     /// Returns whether a sequence number is appended to the node's name.
     pub fn is_sequential(self) -> bool {
-        matches!(self, CreateMode::PersistentSequential | CreateMode::EphemeralSequential | CreateMode::TtlSequential)
+        matches!(
+            self,
+            CreateMode::PersistentSequential
+                | CreateMode::EphemeralSequential
+                | CreateMode::TtlSequential
+        )
     }
 
     /// Returns whether the node expires after a period without modification.
@@ -69,7 +78,11 @@ mod tests {
     #[test]
     fn every_mode_number_round_trips() {
         assert!((-2..10).all(|number| i32::from(CreateMode::from(number)) == number));
-        let which = |is: fn(CreateMode) -> bool| (-2..10).filter(|number| is(CreateMode::from(*number))).collect::<Vec<_>>();
+        let which = |is: fn(CreateMode) -> bool| {
+            (-2..10)
+                .filter(|number| is(CreateMode::from(*number)))
+                .collect::<Vec<_>>()
+        };
         assert_eq!(which(CreateMode::is_ephemeral), [1, 3]);
         assert_eq!(which(CreateMode::is_sequential), [2, 3, 6]);
         assert_eq!(which(CreateMode::has_ttl), [5, 6]);

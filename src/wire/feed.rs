@@ -1,11 +1,14 @@
 //! The change feed protocol. `docs/reference/change-feed.md` specifies it.
 //!
-//! A [`FeedRequest`] starts the connection's feed and gets an ordinary response without a record. The server then pushes one
-//! [`FeedMessage`] per frame, with the reserved xid [`XID`], for as long as the consumer has credit.
+//! A [`FeedRequest`] starts the connection's feed and gets an ordinary response without a record.
+//! The server then pushes one [`FeedMessage`] per frame, with the reserved xid [`XID`], for as long
+//! as the consumer has credit.
 
 use crate::code::Code;
 use crate::framing::end_frame;
-use crate::jute::{JuteReader, Malformed, write_bool, write_buffer, write_i32, write_i64, write_string};
+use crate::jute::{
+    JuteReader, Malformed, write_bool, write_buffer, write_i32, write_i64, write_string,
+};
 use crate::record::Stat;
 use crate::response::begin_reply;
 use crate::zxid::Zxid;
@@ -32,24 +35,35 @@ pub struct FeedPosition {
     pub cluster: u64,
     /// Every change up to and including this transaction precedes the position.
     pub zxid: Zxid,
-    /// The low 64 bits of the chain hash of the batch that holds `zxid`. It tells apart histories that use the same zxids.
+    /// The low 64 bits of the chain hash of the batch that holds `zxid`. It tells apart histories
+    /// that use the same zxids.
     pub chain: u64,
 }
 
 impl FeedPosition {
     fn encode(&self, out: &mut Vec<u8>) {
-        [self.cluster, self.zxid.0, self.chain].into_iter().for_each(|field| write_i64(out, field as i64));
+        [self.cluster, self.zxid.0, self.chain]
+            .into_iter()
+            .for_each(|field| write_i64(out, field as i64));
     }
 
     fn decode(r: &mut JuteReader<'_>) -> Result<FeedPosition, Malformed> {
-        Ok(FeedPosition { cluster: r.i64()? as u64, zxid: r.i64()?.into(), chain: r.i64()? as u64 })
+        Ok(FeedPosition {
+            cluster: r.i64()? as u64,
+            zxid: r.i64()?.into(),
+            chain: r.i64()? as u64,
+        })
     }
 }
 
 /// Formats the position as `CLUSTER-ZXID-CHAIN`, in hexadecimal.
 impl fmt::Display for FeedPosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}-{:x}-{:016x}", self.cluster, self.zxid, self.chain)
+        write!(
+            f,
+            "{:016x}-{:x}-{:016x}",
+            self.cluster, self.zxid, self.chain
+        )
     }
 }
 
@@ -65,7 +79,11 @@ impl FromStr for FeedPosition {
         let number = |digits| u64::from_str_radix(digits, 16).map_err(|_| ParsePositionError);
         match text.split('-').collect::<Vec<_>>()[..] {
             [cluster, zxid, chain] if cluster.len() == 16 && chain.len() == 16 => {
-                Ok(FeedPosition { cluster: number(cluster)?, zxid: Zxid(number(zxid)?), chain: number(chain)? })
+                Ok(FeedPosition {
+                    cluster: number(cluster)?,
+                    zxid: Zxid(number(zxid)?),
+                    chain: number(chain)?,
+                })
             }
             _ => Err(ParsePositionError),
         }
@@ -79,7 +97,8 @@ pub enum FeedStart {
     Now,
     /// Like `Now`, preceded by the nodes that exist at that point.
     Snapshot,
-    /// After this transaction. A zxid does not identify its history, so a consumer resumes with a position instead.
+    /// After this transaction. A zxid does not identify its history, so a consumer resumes with a
+    /// position instead.
     Zxid(Zxid),
     /// After a position from an earlier feed.
     Position(FeedPosition),
@@ -93,7 +112,8 @@ pub struct FeedParams<'a> {
     /// Includes the node's descendants.
     pub recursive: bool,
     pub start: FeedStart,
-    /// The server pauses once it has sent this many bytes of messages, not counting their length prefixes. 0 means no limit.
+    /// The server pauses once it has sent this many bytes of messages, not counting their length
+    /// prefixes. 0 means no limit.
     pub credit_bytes: u32,
     /// Minimum interval between progress markers. 0 selects one second.
     pub progress_ms: u32,
@@ -109,7 +129,13 @@ impl<'a> FeedParams<'a> {
             (3, position) => FeedStart::Position(position),
             _ => return Err(Malformed),
         };
-        Ok(FeedParams { path, recursive, start, credit_bytes: read_unsigned(r)?, progress_ms: read_unsigned(r)? })
+        Ok(FeedParams {
+            path,
+            recursive,
+            start,
+            credit_bytes: read_unsigned(r)?,
+            progress_ms: read_unsigned(r)?,
+        })
     }
 }
 
@@ -125,7 +151,8 @@ pub struct FeedFilter {
     pub kinds: u32,
     /// Sends null instead of any data.
     pub omits_data: bool,
-    /// Precedes a data change or a deletion with the node as it was before, as an `Existing` change in the same group.
+    /// Precedes a data change or a deletion with the node as it was before, as an `Existing` change
+    /// in the same group.
     pub with_previous: bool,
 }
 
@@ -136,7 +163,10 @@ impl FeedFilter {
 
     /// Returns the bit of the kind with this name.
     pub fn kind_bit(name: &str) -> Option<u32> {
-        FeedChangeKind::ALL.into_iter().find(|kind| kind.name() == name && *kind != FeedChangeKind::Existing).map(|kind| 1 << kind as u8)
+        FeedChangeKind::ALL
+            .into_iter()
+            .find(|kind| kind.name() == name && *kind != FeedChangeKind::Existing)
+            .map(|kind| 1 << kind as u8)
     }
 }
 
@@ -162,23 +192,37 @@ impl<'a> FeedSelection<'a> {
         let r = &mut JuteReader::new(body);
         let params = FeedParams::decode(r)?;
         if op == opcode::FEED {
-            return Ok(FeedSelection { params, more_paths: Vec::new(), filter: FeedFilter::default() });
+            return Ok(FeedSelection {
+                params,
+                more_paths: Vec::new(),
+                filter: FeedFilter::default(),
+            });
         }
-        let more_paths = (0..r.vector(4)?.ok_or(Malformed)?).map(|_| r.utf8()).collect::<Result<_, _>>()?;
+        let more_paths = (0..r.vector(4)?.ok_or(Malformed)?)
+            .map(|_| r.utf8())
+            .collect::<Result<_, _>>()?;
         Ok(FeedSelection {
             params,
             more_paths,
-            filter: FeedFilter { kinds: read_unsigned(r)?, omits_data: r.bool()?, with_previous: r.bool()? },
+            filter: FeedFilter {
+                kinds: read_unsigned(r)?,
+                omits_data: r.bool()?,
+                with_previous: r.bool()?,
+            },
         })
     }
 
     /// Appends the whole frame: length, header and record.
     pub fn encode_frame(&self, xid: i32, out: &mut Vec<u8>) {
         let mark = out.len();
-        [0, xid, opcode::FEED_SELECT].into_iter().for_each(|field| write_i32(out, field));
+        [0, xid, opcode::FEED_SELECT]
+            .into_iter()
+            .for_each(|field| write_i32(out, field));
         FeedRequest::Start(self.params).encode(out);
         write_i32(out, self.more_paths.len() as i32);
-        self.more_paths.iter().for_each(|path| write_string(out, path));
+        self.more_paths
+            .iter()
+            .for_each(|path| write_string(out, path));
         write_i32(out, self.filter.kinds as i32);
         write_bool(out, self.filter.omits_data);
         write_bool(out, self.filter.with_previous);
@@ -189,7 +233,8 @@ impl<'a> FeedSelection<'a> {
 /// A request that controls the connection's feed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FeedRequest<'a> {
-    /// Starts a feed, replacing any earlier one. The messages that follow a successful response belong to the new feed.
+    /// Starts a feed, replacing any earlier one. The messages that follow a successful response
+    /// belong to the new feed.
     Start(FeedParams<'a>),
     /// Adds to the credit. Has no effect if there is no feed or its credit is unlimited.
     Credit { bytes: u32 },
@@ -217,7 +262,9 @@ impl<'a> FeedRequest<'a> {
         let r = &mut JuteReader::new(body);
         match op {
             opcode::FEED => FeedParams::decode(r).map(FeedRequest::Start),
-            opcode::FEED_CREDIT => Ok(FeedRequest::Credit { bytes: read_unsigned(r)? }),
+            opcode::FEED_CREDIT => Ok(FeedRequest::Credit {
+                bytes: read_unsigned(r)?,
+            }),
             opcode::FEED_STOP => Ok(FeedRequest::Stop),
             _ => Err(Malformed),
         }
@@ -225,15 +272,29 @@ impl<'a> FeedRequest<'a> {
 
     /// Appends the record, without header.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        let unsigned = |out: &mut Vec<u8>, value: u32| write_i32(out, i32::try_from(value).unwrap_or(i32::MAX));
+        let unsigned = |out: &mut Vec<u8>, value: u32| {
+            write_i32(out, i32::try_from(value).unwrap_or(i32::MAX))
+        };
         match *self {
-            FeedRequest::Start(FeedParams { path, recursive, start, credit_bytes, progress_ms }) => {
+            FeedRequest::Start(FeedParams {
+                path,
+                recursive,
+                start,
+                credit_bytes,
+                progress_ms,
+            }) => {
                 write_string(out, path);
                 write_bool(out, recursive);
                 let (kind, position) = match start {
                     FeedStart::Now => (0, FeedPosition::default()),
                     FeedStart::Snapshot => (1, FeedPosition::default()),
-                    FeedStart::Zxid(zxid) => (2, FeedPosition { zxid, ..FeedPosition::default() }),
+                    FeedStart::Zxid(zxid) => (
+                        2,
+                        FeedPosition {
+                            zxid,
+                            ..FeedPosition::default()
+                        },
+                    ),
                     FeedStart::Position(position) => (3, position),
                 };
                 out.push(kind);
@@ -249,7 +310,9 @@ impl<'a> FeedRequest<'a> {
     /// Appends the whole frame: length, header and record.
     pub fn encode_frame(&self, xid: i32, out: &mut Vec<u8>) {
         let mark = out.len();
-        [0, xid, self.opcode()].into_iter().for_each(|field| write_i32(out, field));
+        [0, xid, self.opcode()]
+            .into_iter()
+            .for_each(|field| write_i32(out, field));
         self.encode(out);
         end_frame(out, mark);
     }
@@ -264,14 +327,22 @@ pub enum FeedChangeKind {
     DataChanged = 3,
     /// The ACL was set, and the consumer may read the node under the new one.
     AclChanged = 5,
-    /// The ACL was set, and the consumer may no longer read the node or list its descendants. Has no data and no Stat.
+    /// The ACL was set, and the consumer may no longer read the node or list its descendants. Has
+    /// no data and no Stat.
     Revoked = 6,
     /// The node is part of a snapshot.
     Existing = 7,
 }
 
 impl FeedChangeKind {
-    const ALL: [FeedChangeKind; 6] = [Self::Created, Self::Deleted, Self::DataChanged, Self::AclChanged, Self::Revoked, Self::Existing];
+    const ALL: [FeedChangeKind; 6] = [
+        Self::Created,
+        Self::Deleted,
+        Self::DataChanged,
+        Self::AclChanged,
+        Self::Revoked,
+        Self::Existing,
+    ];
 
     /// Returns the name used in text and JSON.
     pub fn name(self) -> &'static str {
@@ -310,15 +381,30 @@ impl<'a> FeedChange<'a> {
 
     pub fn decode(r: &mut JuteReader<'a>) -> Result<FeedChange<'a>, Malformed> {
         let (number, path) = (r.u8()?, r.utf8()?);
-        let kind = FeedChangeKind::ALL.into_iter().find(|kind| *kind as u8 == number).ok_or(Malformed)?;
+        let kind = FeedChangeKind::ALL
+            .into_iter()
+            .find(|kind| *kind as u8 == number)
+            .ok_or(Malformed)?;
         Ok(match kind {
-            FeedChangeKind::Deleted | FeedChangeKind::Revoked => FeedChange { kind, path, data: None, stat: None },
-            _ => FeedChange { kind, path, data: r.buffer()?, stat: Some(Stat::decode(r)?) },
+            FeedChangeKind::Deleted | FeedChangeKind::Revoked => FeedChange {
+                kind,
+                path,
+                data: None,
+                stat: None,
+            },
+            _ => FeedChange {
+                kind,
+                path,
+                data: r.buffer()?,
+                stat: Some(Stat::decode(r)?),
+            },
         })
     }
 
     fn decode_all(r: &mut JuteReader<'a>) -> Result<Vec<FeedChange<'a>>, Malformed> {
-        (0..r.vector(5)?.ok_or(Malformed)?).map(|_| FeedChange::decode(r)).collect()
+        (0..r.vector(5)?.ok_or(Malformed)?)
+            .map(|_| FeedChange::decode(r))
+            .collect()
     }
 }
 
@@ -355,10 +441,18 @@ pub enum FeedError {
 /// A message that the server pushes to a consumer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum FeedMessage<'a> {
-    /// The next nodes of the snapshot, parents first. The first `Changes` message ends the snapshot: it is empty and has its position.
-    Snapshot { zxid: Zxid, nodes: Vec<FeedChange<'a>> },
-    /// All changes up to `position` that earlier messages did not hold. Without groups it is a progress marker.
-    Changes { position: FeedPosition, groups: Vec<FeedGroup<'a>> },
+    /// The next nodes of the snapshot, parents first. The first `Changes` message ends the
+    /// snapshot: it is empty and has its position.
+    Snapshot {
+        zxid: Zxid,
+        nodes: Vec<FeedChange<'a>>,
+    },
+    /// All changes up to `position` that earlier messages did not hold. Without groups it is a
+    /// progress marker.
+    Changes {
+        position: FeedPosition,
+        groups: Vec<FeedGroup<'a>>,
+    },
     /// The feed has ended. The connection stays open.
     Error(FeedError),
 }
@@ -371,14 +465,28 @@ impl<'a> FeedMessage<'a> {
     /// Decodes the record that follows a response header with xid [`XID`].
     pub fn decode(r: &mut JuteReader<'a>) -> Result<FeedMessage<'a>, Malformed> {
         match r.u8()? {
-            SNAPSHOT => Ok(FeedMessage::Snapshot { zxid: r.i64()?.into(), nodes: FeedChange::decode_all(r)? }),
+            SNAPSHOT => Ok(FeedMessage::Snapshot {
+                zxid: r.i64()?.into(),
+                nodes: FeedChange::decode_all(r)?,
+            }),
             CHANGES => {
                 let (position, count) = (FeedPosition::decode(r)?, r.vector(28)?.ok_or(Malformed)?);
                 let group = |_| {
-                    let position = FeedPosition { zxid: r.i64()?.into(), chain: r.i64()? as u64, ..position };
-                    Ok(FeedGroup { position, time_ms: r.i64()?, changes: FeedChange::decode_all(r)? })
+                    let position = FeedPosition {
+                        zxid: r.i64()?.into(),
+                        chain: r.i64()? as u64,
+                        ..position
+                    };
+                    Ok(FeedGroup {
+                        position,
+                        time_ms: r.i64()?,
+                        changes: FeedChange::decode_all(r)?,
+                    })
                 };
-                Ok(FeedMessage::Changes { position, groups: (0..count).map(group).collect::<Result<_, Malformed>>()? })
+                Ok(FeedMessage::Changes {
+                    position,
+                    groups: (0..count).map(group).collect::<Result<_, Malformed>>()?,
+                })
             }
             ERROR => Ok(FeedMessage::Error(match (r.u8()?, Zxid::from(r.i64()?)) {
                 (1, oldest) => FeedError::TooOld { oldest },
@@ -406,7 +514,9 @@ impl<'a> FeedMessage<'a> {
             FeedMessage::Changes { position, groups } => {
                 let mut encoder = ChangesEncoder::begin(out);
                 for group in groups {
-                    group.changes.iter().for_each(|change| change.encode(encoder.add_change(group.position, group.time_ms)));
+                    group.changes.iter().for_each(|change| {
+                        change.encode(encoder.add_change(group.position, group.time_ms))
+                    });
                 }
                 encoder.finish(*position);
             }
@@ -428,7 +538,8 @@ impl<'a> FeedMessage<'a> {
     }
 }
 
-/// The header has no zxid: a message says nothing about the watch events that the connection has received.
+/// The header has no zxid: a message says nothing about the watch events that the connection has
+/// received.
 fn begin_message(out: &mut Vec<u8>, kind: u8) -> usize {
     let mark = begin_reply(out, XID, Zxid::MAX, Code::OK);
     out.push(kind);
@@ -450,17 +561,27 @@ impl<'o> ChangesEncoder<'o> {
     pub fn begin(out: &'o mut Vec<u8>) -> ChangesEncoder<'o> {
         let (frame_at, position_at) = (begin_message(out, CHANGES), out.len());
         out.extend_from_slice(&[0; ChangesEncoder::POSITION_BYTES + 4]);
-        ChangesEncoder { out, frame_at, position_at, group: None }
+        ChangesEncoder {
+            out,
+            frame_at,
+            position_at,
+            group: None,
+        }
     }
 
-    /// Counts a change of the transaction at `position`. The caller appends the change to the returned buffer.
+    /// Counts a change of the transaction at `position`. The caller appends the change to the
+    /// returned buffer.
     #[inline]
     pub fn add_change(&mut self, position: FeedPosition, time_ms: i64) -> &mut Vec<u8> {
         match self.group {
             Some((zxid, count_at)) if zxid == position.zxid => self.increment(count_at),
             _ => {
                 self.increment(self.position_at + ChangesEncoder::POSITION_BYTES);
-                self.out.extend_from_slice([position.zxid.0, position.chain, time_ms as u64].map(u64::to_be_bytes).as_flattened());
+                self.out.extend_from_slice(
+                    [position.zxid.0, position.chain, time_ms as u64]
+                        .map(u64::to_be_bytes)
+                        .as_flattened(),
+                );
                 self.group = Some((position.zxid, self.out.len()));
                 write_i32(self.out, 1);
             }
@@ -470,13 +591,16 @@ impl<'o> ChangesEncoder<'o> {
 
     #[inline]
     fn increment(&mut self, at: usize) {
-        let count: &mut [u8; 4] = self.out[at..].first_chunk_mut().expect("the count was written");
+        let count: &mut [u8; 4] = self.out[at..]
+            .first_chunk_mut()
+            .expect("the count was written");
         *count = (i32::from_be_bytes(*count) + 1).to_be_bytes();
     }
 
     pub fn finish(self, position: FeedPosition) {
         let fields = [position.cluster, position.zxid.0, position.chain].map(u64::to_be_bytes);
-        self.out[self.position_at..][..ChangesEncoder::POSITION_BYTES].copy_from_slice(fields.as_flattened());
+        self.out[self.position_at..][..ChangesEncoder::POSITION_BYTES]
+            .copy_from_slice(fields.as_flattened());
         end_frame(self.out, self.frame_at);
     }
 }
@@ -486,49 +610,131 @@ mod tests {
     use super::*;
     use crate::response::ReplyHeader;
 
-    const POSITION: FeedPosition = FeedPosition { cluster: 0xab, zxid: Zxid::new(3, 7), chain: u64::MAX };
+    const POSITION: FeedPosition = FeedPosition {
+        cluster: 0xab,
+        zxid: Zxid::new(3, 7),
+        chain: u64::MAX,
+    };
 
     #[test]
     fn a_position_round_trips_as_text_and_a_truncated_one_is_rejected() {
         let text = POSITION.to_string();
-        assert_eq!((text.as_str(), text.parse()), ("00000000000000ab-300000007-ffffffffffffffff", Ok(POSITION)));
+        assert_eq!(
+            (text.as_str(), text.parse()),
+            ("00000000000000ab-300000007-ffffffffffffffff", Ok(POSITION))
+        );
         assert!((0..text.len()).all(|end| text[..end].parse::<FeedPosition>().is_err()));
     }
 
     #[test]
     fn requests_round_trip_and_truncated_ones_are_rejected() {
-        let starts = [FeedStart::Now, FeedStart::Snapshot, FeedStart::Zxid(POSITION.zxid), FeedStart::Position(POSITION)];
-        let starts =
-            starts.map(|start| FeedRequest::Start(FeedParams { path: "/a", recursive: true, start, credit_bytes: 9, progress_ms: 5 }));
-        for request in starts.into_iter().chain([FeedRequest::Credit { bytes: 70 }, FeedRequest::Stop]) {
+        let starts = [
+            FeedStart::Now,
+            FeedStart::Snapshot,
+            FeedStart::Zxid(POSITION.zxid),
+            FeedStart::Position(POSITION),
+        ];
+        let starts = starts.map(|start| {
+            FeedRequest::Start(FeedParams {
+                path: "/a",
+                recursive: true,
+                start,
+                credit_bytes: 9,
+                progress_ms: 5,
+            })
+        });
+        for request in starts
+            .into_iter()
+            .chain([FeedRequest::Credit { bytes: 70 }, FeedRequest::Stop])
+        {
             let mut body = Vec::new();
             request.encode(&mut body);
             assert_eq!(FeedRequest::decode(request.opcode(), &body), Ok(request));
-            assert!((0..body.len()).all(|end| FeedRequest::decode(request.opcode(), &body[..end]).is_err()));
+            assert!(
+                (0..body.len())
+                    .all(|end| FeedRequest::decode(request.opcode(), &body[..end]).is_err())
+            );
         }
     }
 
     #[test]
     fn a_selection_round_trips_and_a_truncated_one_is_rejected() {
-        let params = FeedParams { path: "/a", recursive: true, start: FeedStart::Position(POSITION), credit_bytes: 9, progress_ms: 5 };
-        let filter = FeedFilter { kinds: 6, omits_data: false, with_previous: true };
-        let (selection, mut frame) = (FeedSelection { params, more_paths: vec!["/b", "/c"], filter }, Vec::new());
+        let params = FeedParams {
+            path: "/a",
+            recursive: true,
+            start: FeedStart::Position(POSITION),
+            credit_bytes: 9,
+            progress_ms: 5,
+        };
+        let filter = FeedFilter {
+            kinds: 6,
+            omits_data: false,
+            with_previous: true,
+        };
+        let (selection, mut frame) = (
+            FeedSelection {
+                params,
+                more_paths: vec!["/b", "/c"],
+                filter,
+            },
+            Vec::new(),
+        );
         selection.encode_frame(1, &mut frame);
-        assert_eq!(FeedSelection::decode(opcode::FEED_SELECT, &frame[12..]), Ok(selection));
-        assert!((12..frame.len()).all(|end| FeedSelection::decode(opcode::FEED_SELECT, &frame[12..end]).is_err()));
+        assert_eq!(
+            FeedSelection::decode(opcode::FEED_SELECT, &frame[12..]),
+            Ok(selection)
+        );
+        assert!(
+            (12..frame.len()).all(|end| FeedSelection::decode(
+                opcode::FEED_SELECT,
+                &frame[12..end]
+            )
+            .is_err())
+        );
     }
 
     #[test]
     fn messages_round_trip_and_truncated_ones_are_rejected() {
-        let set = FeedChange { kind: FeedChangeKind::DataChanged, path: "/a", data: Some(b"x"), stat: Some(Stat::default()) };
-        let deleted = FeedChange { kind: FeedChangeKind::Deleted, path: "/b", data: None, stat: None };
-        let group =
-            |counter, changes| FeedGroup { position: FeedPosition { zxid: Zxid::new(3, counter), ..POSITION }, time_ms: 4, changes };
+        let set = FeedChange {
+            kind: FeedChangeKind::DataChanged,
+            path: "/a",
+            data: Some(b"x"),
+            stat: Some(Stat::default()),
+        };
+        let deleted = FeedChange {
+            kind: FeedChangeKind::Deleted,
+            path: "/b",
+            data: None,
+            stat: None,
+        };
+        let group = |counter, changes| FeedGroup {
+            position: FeedPosition {
+                zxid: Zxid::new(3, counter),
+                ..POSITION
+            },
+            time_ms: 4,
+            changes,
+        };
         let messages = [
-            FeedMessage::Snapshot { zxid: POSITION.zxid, nodes: vec![FeedChange { kind: FeedChangeKind::Existing, data: None, ..set }] },
-            FeedMessage::Changes { position: POSITION, groups: vec![] },
-            FeedMessage::Changes { position: POSITION, groups: vec![group(1, vec![set, deleted]), group(2, vec![deleted])] },
-            FeedMessage::Error(FeedError::TooOld { oldest: POSITION.zxid }),
+            FeedMessage::Snapshot {
+                zxid: POSITION.zxid,
+                nodes: vec![FeedChange {
+                    kind: FeedChangeKind::Existing,
+                    data: None,
+                    ..set
+                }],
+            },
+            FeedMessage::Changes {
+                position: POSITION,
+                groups: vec![],
+            },
+            FeedMessage::Changes {
+                position: POSITION,
+                groups: vec![group(1, vec![set, deleted]), group(2, vec![deleted])],
+            },
+            FeedMessage::Error(FeedError::TooOld {
+                oldest: POSITION.zxid,
+            }),
             FeedMessage::Error(FeedError::Unavailable),
         ];
         for message in messages {
@@ -538,7 +744,10 @@ mod tests {
             assert_eq!(ReplyHeader::decode(&mut reader).unwrap().xid, XID);
             let record = reader.rest();
             assert_eq!(FeedMessage::decode(&mut reader), Ok(message));
-            assert!((0..record.len()).all(|end| FeedMessage::decode(&mut JuteReader::new(&record[..end])).is_err()));
+            assert!(
+                (0..record.len())
+                    .all(|end| FeedMessage::decode(&mut JuteReader::new(&record[..end])).is_err())
+            );
         }
     }
 }

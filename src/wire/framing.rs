@@ -1,4 +1,5 @@
-//! Framing that requests and responses share: the length prefix, and the headers between the parts of a multi.
+//! Framing that requests and responses share: the length prefix, and the headers between the parts
+//! of a multi.
 
 use crate::jute::write_i32;
 
@@ -9,7 +10,8 @@ pub fn end_frame(out: &mut [u8], mark: usize) {
     out[mark..mark + 4].copy_from_slice(&len.to_be_bytes());
 }
 
-/// Appends the header that precedes each operation or result of a multi and follows the last. `err` is -1 where it is unused.
+/// Appends the header that precedes each operation or result of a multi and follows the last. `err`
+/// is -1 where it is unused.
 #[inline]
 pub fn multi_header(out: &mut Vec<u8>, kind: i32, done: bool, err: i32) {
     write_i32(out, kind);

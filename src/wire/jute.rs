@@ -1,7 +1,8 @@
-//! Jute, ZooKeeper's encoding: big-endian integers, length-prefixed buffers and strings (-1 is null), and counted vectors.
+//! Jute, ZooKeeper's encoding: big-endian integers, length-prefixed buffers and strings (-1 is
+//! null), and counted vectors.
 //!
-//! Reading borrows from a slice and fails only with [`Malformed`]. Writing appends to a vector. A length or count from the wire is never
-//! trusted as an allocation size.
+//! Reading borrows from a slice and fails only with [`Malformed`]. Writing appends to a vector. A
+//! length or count from the wire is never trusted as an allocation size.
 
 use crate::text;
 use std::borrow::Cow;
@@ -70,7 +71,9 @@ impl<'a> JuteReader<'a> {
     /// Reads a string. Invalid UTF-8 becomes U+FFFD, as in Java's `new String(bytes, UTF_8)`.
     #[inline(always)]
     pub fn string(&mut self) -> Result<Option<Cow<'a, str>>, Malformed> {
-        Ok(self.buffer()?.map(|bytes| text::of(bytes).map_or_else(|| String::from_utf8_lossy(bytes), Cow::Borrowed)))
+        Ok(self.buffer()?.map(|bytes| {
+            text::of(bytes).map_or_else(|| String::from_utf8_lossy(bytes), Cow::Borrowed)
+        }))
     }
 
     /// Reads a non-null string.
@@ -84,8 +87,8 @@ impl<'a> JuteReader<'a> {
         self.buffer()?.and_then(text::of).ok_or(Malformed)
     }
 
-    /// Reads the count of a vector whose elements take at least `element_bytes_min` each. Returns `None` for null (count -1). Any other
-    /// negative count is an empty vector, as in Java.
+    /// Reads the count of a vector whose elements take at least `element_bytes_min` each. Returns
+    /// `None` for null (count -1). Any other negative count is an empty vector, as in Java.
     #[inline]
     pub fn vector(&mut self, element_bytes_min: usize) -> Result<Option<usize>, Malformed> {
         let count = self.i32()?;

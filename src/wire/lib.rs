@@ -1,4 +1,5 @@
-//! Wire and log formats: jute primitives, client records, requests, responses, transactions and batches.
+//! Wire and log formats: jute primitives, client records, requests, responses, transactions and
+//! batches.
 //!
 //! This module only encodes and decodes buffers. It does no I/O and executes no requests.
 

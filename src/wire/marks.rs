@@ -1,7 +1,8 @@
 //! Test instrumentation, active only in builds with debug assertions.
 //!
-//! `mark!` records that a rare code path ran, so that the simulator can report the paths it never reached. `mutant!` enables one known bug,
-//! selected at run time, to verify that the simulator detects it.
+//! `mark!` records that a rare code path ran, so that the simulator can report the paths it never
+//! reached. `mutant!` enables one known bug, selected at run time, to verify that the simulator
+//! detects it.
 
 /// Records that this line was reached. Reports list it under the given name.
 #[macro_export]

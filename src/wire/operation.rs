@@ -38,7 +38,8 @@ const SMALL: [Operation; 32] = {
 };
 
 impl Operation {
-    /// All categories, indexed by discriminant. Those that wait for a transaction or a leader come first.
+    /// All categories, indexed by discriminant. Those that wait for a transaction or a leader come
+    /// first.
     pub const ALL: [Operation; 16] = [
         Operation::Create,
         Operation::Delete,
@@ -60,14 +61,19 @@ impl Operation {
 
     #[inline]
     pub fn of(op: i32) -> Operation {
-        SMALL.get(op as usize).copied().unwrap_or_else(|| Operation::of_any(op))
+        SMALL
+            .get(op as usize)
+            .copied()
+            .unwrap_or_else(|| Operation::of_any(op))
     }
 
     const fn of_any(op: i32) -> Operation {
         match op {
-            opcode::CREATE | opcode::CREATE2 | opcode::CREATE_CONTAINER | opcode::CREATE_TTL | more::CREATE_IF_NOT_EXISTS => {
-                Operation::Create
-            }
+            opcode::CREATE
+            | opcode::CREATE2
+            | opcode::CREATE_CONTAINER
+            | opcode::CREATE_TTL
+            | more::CREATE_IF_NOT_EXISTS => Operation::Create,
             opcode::DELETE | more::REMOVE_RECURSIVE | more::TRY_REMOVE => Operation::Delete,
             opcode::SET_DATA => Operation::SetData,
             opcode::SET_ACL => Operation::SetAcl,
@@ -85,9 +91,11 @@ impl Operation {
             | LIST_RECURSIVE
             | more::CHILDREN_PAGE => Operation::GetChildren,
             opcode::MULTI_READ => Operation::MultiRead,
-            opcode::ADD_WATCH | opcode::CHECK_WATCHES | opcode::REMOVE_WATCHES | opcode::SET_WATCHES | opcode::SET_WATCHES2 => {
-                Operation::Watches
-            }
+            opcode::ADD_WATCH
+            | opcode::CHECK_WATCHES
+            | opcode::REMOVE_WATCHES
+            | opcode::SET_WATCHES
+            | opcode::SET_WATCHES2 => Operation::Watches,
             opcode::PING => Operation::Ping,
             _ => Operation::Other,
         }
@@ -129,8 +137,17 @@ mod tests {
     fn every_operation_has_its_index_and_a_unique_name() {
         for (number, operation) in Operation::ALL.into_iter().enumerate() {
             assert_eq!(operation as usize, number);
-            assert_eq!(Operation::ALL.iter().filter(|other| other.name() == operation.name()).count(), 1);
+            assert_eq!(
+                Operation::ALL
+                    .iter()
+                    .filter(|other| other.name() == operation.name())
+                    .count(),
+                1
+            );
         }
-        assert!(Operation::of(opcode::CLOSE_SESSION).is_write() && !Operation::of(opcode::EXISTS).is_write());
+        assert!(
+            Operation::of(opcode::CLOSE_SESSION).is_write()
+                && !Operation::of(opcode::EXISTS).is_write()
+        );
     }
 }

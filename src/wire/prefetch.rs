@@ -1,4 +1,5 @@
-//! CPU cache hints. They never fault, whatever the address, and do nothing under Miri or on other architectures than x86-64 and AArch64.
+//! CPU cache hints. They never fault, whatever the address, and do nothing under Miri or on other
+//! architectures than x86-64 and AArch64.
 
 /// Size of a cache line.
 pub const LINE_BYTES: usize = 64;
@@ -21,13 +22,14 @@ pub fn line(address: *const u8) {
     let _ = address;
 }
 
-/// Starts taking the cache line at `address` from other cores. Without this, a store to a line that another core has read delays all
-/// later stores.
+/// Starts taking the cache line at `address` from other cores. Without this, a store to a line that
+/// another core has read delays all later stores.
 #[inline]
 pub fn line_for_write(address: *const u8) {
     // The intrinsic emits `prefetchw` only with a target feature that is not stable.
     #[cfg(all(target_arch = "x86_64", not(miri)))]
-    // SAFETY: a prefetch is a hint and never faults. Processors without this instruction execute it as a no-op.
+    // SAFETY: a prefetch is a hint and never faults. Processors without this instruction execute it
+    // as a no-op.
     unsafe {
         std::arch::asm!("prefetchw [{}]", in(reg) address, options(nostack, readonly, preserves_flags));
     }
@@ -50,12 +52,16 @@ pub fn lines_for_write(start: *const u8, lines: usize) {
 #[inline]
 pub fn tail<T>(vec: &[T]) {
     const PUSHES_AHEAD: usize = 4;
-    lines_for_write(vec.as_ptr_range().end.wrapping_add(PUSHES_AHEAD).cast(), size_of::<T>().div_ceil(LINE_BYTES));
+    lines_for_write(
+        vec.as_ptr_range().end.wrapping_add(PUSHES_AHEAD).cast(),
+        size_of::<T>().div_ceil(LINE_BYTES),
+    );
 }
 
 /// Starts loading all of `value`.
 #[inline]
 pub fn value<T: ?Sized>(value: &T) {
     let start = std::ptr::from_ref(value).cast::<u8>();
-    (0..=size_of_val(value) / LINE_BYTES).for_each(|number| line(start.wrapping_add(number * LINE_BYTES)));
+    (0..=size_of_val(value) / LINE_BYTES)
+        .for_each(|number| line(start.wrapping_add(number * LINE_BYTES)));
 }

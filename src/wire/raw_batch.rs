@@ -1,7 +1,7 @@
 //! Receive buffer for a batch from a peer.
 //!
-//! The buffer reserves space for the local header, so the log can write it without a copy. Its contents are untrusted until
-//! [`RawBatch::check`] turns it into a [`Batch`].
+//! The buffer reserves space for the local header, so the log can write it without a copy. Its
+//! contents are untrusted until [`RawBatch::check`] turns it into a [`Batch`].
 
 use crate::aligned::AlignedBuf;
 use crate::batch::{Batch, BatchError, HEADER_BYTES, LOCAL_HEADER_BYTES};
@@ -16,7 +16,10 @@ pub struct RawBatch {
 impl RawBatch {
     /// Allocates space for a batch of `bytes` (header and body).
     pub fn with_room(bytes: usize) -> RawBatch {
-        RawBatch { buf: AlignedBuf::with_capacity(LOCAL_HEADER_BYTES + bytes), bytes }
+        RawBatch {
+            buf: AlignedBuf::with_capacity(LOCAL_HEADER_BYTES + bytes),
+            bytes,
+        }
     }
 
     /// Copies a batch that arrived in chunks or in a buffer shared with other data.
@@ -40,7 +43,11 @@ impl RawBatch {
             return Err(BatchError::Shape);
         }
         let batch = Batch::check(self.buf)?;
-        if batch.bytes().len() == self.bytes { Ok(batch) } else { Err(BatchError::Shape) }
+        if batch.bytes().len() == self.bytes {
+            Ok(batch)
+        } else {
+            Err(BatchError::Shape)
+        }
     }
 }
 
@@ -67,7 +74,13 @@ mod tests {
 
     fn batch() -> Batch {
         let mut builder = BatchBuilder::default();
-        let txn = Txn { zxid: Zxid::begin(1), time_ms: 0, session: 0, origin: Origin::default(), op: Op::NewEpoch { leader: 1 } };
+        let txn = Txn {
+            zxid: Zxid::begin(1),
+            time_ms: 0,
+            session: 0,
+            origin: Origin::default(),
+            op: Op::NewEpoch { leader: 1 },
+        };
         builder.push(&txn).unwrap();
         builder.close(7, Zxid::ZERO, 0, AlignedBuf::with_capacity(4096))
     }
@@ -77,16 +90,26 @@ mod tests {
         let sent = batch();
         let received = RawBatch::copy_of(sent.bytes()).check().unwrap();
         assert!(received.bytes() == sent.bytes() && received.position() == sent.position());
-        assert!(received.frame()[LOCAL_HEADER_BYTES + sent.bytes().len()..].iter().all(|byte| *byte == 0));
+        assert!(
+            received.frame()[LOCAL_HEADER_BYTES + sent.bytes().len()..]
+                .iter()
+                .all(|byte| *byte == 0)
+        );
     }
 
     #[test]
     fn a_batch_with_a_wrong_length_is_rejected() {
         let sent = batch();
         for len in [0, HEADER_BYTES - 1, HEADER_BYTES, sent.bytes().len() - 1] {
-            assert!(RawBatch::copy_of(&sent.bytes()[..len]).check().is_err(), "{len}");
+            assert!(
+                RawBatch::copy_of(&sent.bytes()[..len]).check().is_err(),
+                "{len}"
+            );
         }
         let longer = [sent.bytes(), &[0]].concat();
-        assert!(matches!(RawBatch::copy_of(&longer).check(), Err(BatchError::Shape)));
+        assert!(matches!(
+            RawBatch::copy_of(&longer).check(),
+            Err(BatchError::Shape)
+        ));
     }
 }

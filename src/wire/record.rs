@@ -1,4 +1,5 @@
-//! Plain records and constants of the client protocol: `Stat`, `Acl`, `AuthId` and the handshake. Layouts follow `zookeeper.jute`.
+//! Plain records and constants of the client protocol: `Stat`, `Acl`, `AuthId` and the handshake.
+//! Layouts follow `zookeeper.jute`.
 
 use crate::jute::{JuteReader, Malformed, write_bool, write_buffer, write_i32, write_i64};
 
@@ -108,13 +109,20 @@ impl<'a> ConnectRequest<'a> {
             timeout_ms: reader.i32()?,
             session: reader.i64()?,
             password: reader.buffer()?.unwrap_or(&[]),
-            read_only: if reader.rest().is_empty() { None } else { Some(reader.bool()?) },
+            read_only: if reader.rest().is_empty() {
+                None
+            } else {
+                Some(reader.bool()?)
+            },
         })
     }
 
     /// Appends the whole frame.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        write_i32(out, 28 + self.password.len() as i32 + i32::from(self.read_only.is_some()));
+        write_i32(
+            out,
+            28 + self.password.len() as i32 + i32::from(self.read_only.is_some()),
+        );
         write_i32(out, self.protocol_version);
         write_i64(out, self.last_zxid_seen);
         write_i32(out, self.timeout_ms);
@@ -144,13 +152,20 @@ impl<'a> ConnectResponse<'a> {
             timeout_ms: reader.i32()?,
             session: reader.i64()?,
             password: reader.buffer()?.unwrap_or(&[]),
-            read_only: if reader.rest().is_empty() { None } else { Some(reader.bool()?) },
+            read_only: if reader.rest().is_empty() {
+                None
+            } else {
+                Some(reader.bool()?)
+            },
         })
     }
 
     /// Appends the whole frame.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        write_i32(out, 20 + self.password.len() as i32 + i32::from(self.read_only.is_some()));
+        write_i32(
+            out,
+            20 + self.password.len() as i32 + i32::from(self.read_only.is_some()),
+        );
         write_i32(out, self.protocol_version);
         write_i32(out, self.timeout_ms);
         write_i64(out, self.session);
@@ -168,13 +183,25 @@ mod tests {
     #[test]
     fn the_handshake_with_and_without_read_only() {
         for read_only in [None, Some(false), Some(true)] {
-            let request =
-                ConnectRequest { protocol_version: 0, last_zxid_seen: 3, timeout_ms: 10_000, session: -5, password: &[7; 16], read_only };
+            let request = ConnectRequest {
+                protocol_version: 0,
+                last_zxid_seen: 3,
+                timeout_ms: 10_000,
+                session: -5,
+                password: &[7; 16],
+                read_only,
+            };
             let mut frame = Vec::new();
             request.encode(&mut frame);
             assert_eq!(frame.len(), 4 + 44 + usize::from(read_only.is_some()));
             assert_eq!(ConnectRequest::decode(&frame[4..]), Ok(request));
-            let response = ConnectResponse { protocol_version: 0, timeout_ms: 4000, session: 9, password: &[1; 16], read_only };
+            let response = ConnectResponse {
+                protocol_version: 0,
+                timeout_ms: 4000,
+                session: 9,
+                password: &[1; 16],
+                read_only,
+            };
             let mut frame = Vec::new();
             response.encode(&mut frame);
             assert_eq!(frame.len(), 4 + 36 + usize::from(read_only.is_some()));

@@ -1,7 +1,7 @@
 //! Client requests: opcodes, decoding and encoding.
 //!
-//! A decoded request borrows from its frame. Lists are validated once and then iterated in place. Unknown opcodes and malformed records
-//! produce the same two errors as in ZooKeeper.
+//! A decoded request borrows from its frame. Lists are validated once and then iterated in place.
+//! Unknown opcodes and malformed records produce the same two errors as in ZooKeeper.
 
 pub mod extension;
 #[doc(hidden)]
@@ -11,7 +11,9 @@ pub mod scan;
 
 use crate::create_mode::CreateMode;
 use crate::framing::{end_frame, multi_end, multi_header};
-use crate::jute::{JuteReader, Malformed, write_bool, write_buffer, write_i32, write_i64, write_string};
+use crate::jute::{
+    JuteReader, Malformed, write_bool, write_buffer, write_i32, write_i64, write_string,
+};
 use crate::limits::{BULK_NODES_MAX, MULTI_OPS_MAX};
 use crate::txn::AclRef;
 use extension::ExtensionRequest;
@@ -51,7 +53,8 @@ pub mod opcode {
     pub const WHO_AM_I: i32 = 107;
     pub const CLOSE_SESSION: i32 = -11;
 
-    /// Returns the abbreviation that `cons` prints. An extension uses that of the standard request it extends.
+    /// Returns the abbreviation that `cons` prints. An extension uses that of the standard request
+    /// it extends.
     pub fn short_name(op: i32) -> &'static str {
         use super::extension::opcode as more;
         match op {
@@ -62,7 +65,11 @@ pub mod opcode {
             SET_DATA => "SETD",
             GET_ACL => "GETA",
             SET_ACL => "SETA",
-            GET_CHILDREN | GET_CHILDREN2 | more::FILTERED_LIST | more::LIST_WITH_STATS_AND_DATA | more::CHILDREN_PAGE => "GETC",
+            GET_CHILDREN
+            | GET_CHILDREN2
+            | more::FILTERED_LIST
+            | more::LIST_WITH_STATS_AND_DATA
+            | more::CHILDREN_PAGE => "GETC",
             super::keeper::LIST_RECURSIVE => "GETC",
             SYNC => "SYNC",
             PING => "PING",
@@ -84,12 +91,16 @@ pub mod opcode {
     }
 }
 
-/// Returns the unvalidated path of a common request without decoding the rest. It is only a prefetch hint.
+/// Returns the unvalidated path of a common request without decoding the rest. It is only a
+/// prefetch hint.
 #[inline]
 pub fn leading_path(op: i32, body: &[u8]) -> Option<&[u8]> {
     use opcode::*;
-    matches!(op, GET_DATA | EXISTS | GET_CHILDREN | GET_CHILDREN2 | CREATE | CREATE2 | SET_DATA | DELETE)
-        .then(|| JuteReader::new(body).buffer().ok()?)?
+    matches!(
+        op,
+        GET_DATA | EXISTS | GET_CHILDREN | GET_CHILDREN2 | CREATE | CREATE2 | SET_DATA | DELETE
+    )
+    .then(|| JuteReader::new(body).buffer().ok()?)?
 }
 
 /// The reason why a request cannot be decoded.
@@ -137,7 +148,8 @@ pub enum WatchList {
     PersistentRecursive,
 }
 
-/// The record of reconfig: either joining and leaving servers or the full membership, and the expected version (-1 for any).
+/// The record of reconfig: either joining and leaving servers or the full membership, and the
+/// expected version (-1 for any).
 #[derive(Clone, Debug)]
 pub struct ReconfigRequest<'a> {
     pub joining: Option<Cow<'a, str>>,
@@ -240,48 +252,97 @@ impl<'a> Request<'a> {
             opcode::PING => Request::Ping,
             opcode::CLOSE_SESSION => Request::CloseSession,
             opcode::WHO_AM_I => Request::WhoAmI,
-            opcode::GET_ACL => Request::GetAcl { path: r.required()? },
-            // Writes that validate the path first treat a null path as invalid. All other requests treat it as a malformed record.
-            opcode::SET_ACL => Request::SetAcl { path: r.string()?.unwrap_or_default(), acl: AclList::read(&mut r)?, version: r.i32()? },
-            opcode::GET_CHILDREN2 => Request::GetChildren2 { path: r.required()?, watch: r.bool()? },
-            opcode::SYNC => Request::Sync { path: r.required()? },
+            opcode::GET_ACL => Request::GetAcl {
+                path: r.required()?,
+            },
+            // Writes that validate the path first treat a null path as invalid. All other requests
+            // treat it as a malformed record.
+            opcode::SET_ACL => Request::SetAcl {
+                path: r.string()?.unwrap_or_default(),
+                acl: AclList::read(&mut r)?,
+                version: r.i32()?,
+            },
+            opcode::GET_CHILDREN2 => Request::GetChildren2 {
+                path: r.required()?,
+                watch: r.bool()?,
+            },
+            opcode::SYNC => Request::Sync {
+                path: r.required()?,
+            },
             opcode::MULTI => Request::Multi(MultiOps::read(&mut r, is_write, BULK_NODES_MAX)?),
-            opcode::MULTI_READ => Request::MultiRead(MultiOps::read(&mut r, is_read, MULTI_OPS_MAX)?),
+            opcode::MULTI_READ => {
+                Request::MultiRead(MultiOps::read(&mut r, is_read, MULTI_OPS_MAX)?)
+            }
             opcode::RECONFIG => {
                 let (joining, leaving, members) = (r.string()?, r.string()?, r.string()?);
-                Request::Reconfig(ReconfigRequest { joining, leaving, members, version: r.i64()? })
+                Request::Reconfig(ReconfigRequest {
+                    joining,
+                    leaving,
+                    members,
+                    version: r.i64()?,
+                })
             }
-            opcode::CHECK_WATCHES => Request::CheckWatches { path: r.required()?, kind: r.i32()? },
-            opcode::REMOVE_WATCHES => Request::RemoveWatches { path: r.required()?, kind: r.i32()? },
+            opcode::CHECK_WATCHES => Request::CheckWatches {
+                path: r.required()?,
+                kind: r.i32()?,
+            },
+            opcode::REMOVE_WATCHES => Request::RemoveWatches {
+                path: r.required()?,
+                kind: r.i32()?,
+            },
             opcode::AUTH => {
                 r.i32()?;
                 // A null scheme is unknown, not malformed.
-                Request::Auth { scheme: r.string()?.unwrap_or_default(), credentials: r.buffer()? }
+                Request::Auth {
+                    scheme: r.string()?.unwrap_or_default(),
+                    credentials: r.buffer()?,
+                }
             }
             opcode::SET_WATCHES => Request::SetWatches(SetWatches::read(&mut r, false)?),
             opcode::SET_WATCHES2 => Request::SetWatches2(SetWatches::read(&mut r, true)?),
-            opcode::GET_EPHEMERALS => Request::GetEphemerals { prefix: r.string()?.unwrap_or_default() },
-            opcode::GET_ALL_CHILDREN_NUMBER => Request::GetAllChildrenNumber { path: r.required()? },
-            opcode::ADD_WATCH => Request::AddWatch { path: r.required()?, mode: r.i32()? },
+            opcode::GET_EPHEMERALS => Request::GetEphemerals {
+                prefix: r.string()?.unwrap_or_default(),
+            },
+            opcode::GET_ALL_CHILDREN_NUMBER => Request::GetAllChildrenNumber {
+                path: r.required()?,
+            },
+            opcode::ADD_WATCH => Request::AddWatch {
+                path: r.required()?,
+                mode: r.i32()?,
+            },
             // ZooKeeper rejects check outside a multi since 3.9.3 (T80).
             _ => return Err(RequestDecodeError::Unimplemented),
         })
     }
 
-    /// Like [`Request::decode`], which accepts any multi that some server may accept, but with this server's limit on its operations.
+    /// Like [`Request::decode`], which accepts any multi that some server may accept, but with this
+    /// server's limit on its operations.
     #[doc(hidden)]
     #[inline]
-    pub fn decode_within(op: i32, body: &'a [u8], multi_ops_max: usize) -> Result<Request<'a>, RequestDecodeError> {
+    pub fn decode_within(
+        op: i32,
+        body: &'a [u8],
+        multi_ops_max: usize,
+    ) -> Result<Request<'a>, RequestDecodeError> {
         match op {
-            opcode::MULTI => Ok(Request::Multi(MultiOps::read(&mut JuteReader::new(body), is_write, multi_ops_max)?)),
+            opcode::MULTI => Ok(Request::Multi(MultiOps::read(
+                &mut JuteReader::new(body),
+                is_write,
+                multi_ops_max,
+            )?)),
             _ => Request::decode(op, body),
         }
     }
 
-    /// Like [`Request::decode`], but also accepts getChildren2 in a multiRead. ClickHouse Keeper clients send it; ZooKeeper rejects it.
+    /// Like [`Request::decode`], but also accepts getChildren2 in a multiRead. ClickHouse Keeper
+    /// clients send it; ZooKeeper rejects it.
     pub fn decode_of_keeper(op: i32, body: &'a [u8]) -> Result<Request<'a>, RequestDecodeError> {
         match op {
-            opcode::MULTI_READ => Ok(Request::MultiRead(MultiOps::read(&mut JuteReader::new(body), is_keeper_read, MULTI_OPS_MAX)?)),
+            opcode::MULTI_READ => Ok(Request::MultiRead(MultiOps::read(
+                &mut JuteReader::new(body),
+                is_keeper_read,
+                MULTI_OPS_MAX,
+            )?)),
             _ => Request::decode(op, body),
         }
     }
@@ -294,19 +355,38 @@ impl<'a> Request<'a> {
             opcode::CREATE2 => Request::Create2(CreateRequest::read(r)?),
             opcode::CREATE_CONTAINER => Request::CreateContainer(CreateRequest::read(r)?),
             opcode::CREATE_TTL => Request::CreateTtl(CreateRequest::read(r)?, r.i64()?),
-            opcode::DELETE => Request::Delete { path: r.required()?, version: r.i32()? },
-            opcode::SET_DATA => Request::SetData { path: r.string()?.unwrap_or_default(), data: r.buffer()?, version: r.i32()? },
-            opcode::GET_DATA => Request::GetData { path: r.required()?, watch: r.bool()? },
-            opcode::GET_CHILDREN => Request::GetChildren { path: r.required()?, watch: r.bool()? },
-            opcode::EXISTS => Request::Exists { path: r.required()?, watch: r.bool()? },
+            opcode::DELETE => Request::Delete {
+                path: r.required()?,
+                version: r.i32()?,
+            },
+            opcode::SET_DATA => Request::SetData {
+                path: r.string()?.unwrap_or_default(),
+                data: r.buffer()?,
+                version: r.i32()?,
+            },
+            opcode::GET_DATA => Request::GetData {
+                path: r.required()?,
+                watch: r.bool()?,
+            },
+            opcode::GET_CHILDREN => Request::GetChildren {
+                path: r.required()?,
+                watch: r.bool()?,
+            },
+            opcode::EXISTS => Request::Exists {
+                path: r.required()?,
+                watch: r.bool()?,
+            },
             _ => return Ok(ExtensionRequest::decode(op, r)?.map(Request::Extension)),
         }))
     }
 
-    /// Returns whether the request, or any operation of a multi, creates an ephemeral node. createContainer never does, whatever its mode.
+    /// Returns whether the request, or any operation of a multi, creates an ephemeral node.
+    /// createContainer never does, whatever its mode.
     pub fn makes_ephemeral(&self) -> bool {
         match self {
-            Request::Create(create) | Request::Create2(create) | Request::Extension(ExtensionRequest::CreateIfNotExists(create)) => {
+            Request::Create(create)
+            | Request::Create2(create)
+            | Request::Extension(ExtensionRequest::CreateIfNotExists(create)) => {
                 create.mode.is_ephemeral()
             }
             Request::Multi(ops) => ops.iter().any(|op| op.makes_ephemeral()),
@@ -353,9 +433,10 @@ impl<'a> Request<'a> {
     #[inline]
     pub fn path(&self) -> Option<&str> {
         Some(match self {
-            Request::Create(create) | Request::Create2(create) | Request::CreateContainer(create) | Request::CreateTtl(create, _) => {
-                &create.path
-            }
+            Request::Create(create)
+            | Request::Create2(create)
+            | Request::CreateContainer(create)
+            | Request::CreateTtl(create, _) => &create.path,
             Request::Delete { path, .. }
             | Request::Exists { path, .. }
             | Request::GetData { path, .. }
@@ -379,17 +460,30 @@ impl<'a> Request<'a> {
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Request::Ping | Request::WhoAmI | Request::CloseSession => {}
-            Request::Reconfig(ReconfigRequest { joining, leaving, members, version }) => {
-                [joining, leaving, members].into_iter().for_each(|text| write_buffer(out, text.as_deref().map(str::as_bytes)));
+            Request::Reconfig(ReconfigRequest {
+                joining,
+                leaving,
+                members,
+                version,
+            }) => {
+                [joining, leaving, members]
+                    .into_iter()
+                    .for_each(|text| write_buffer(out, text.as_deref().map(str::as_bytes)));
                 write_i64(out, *version);
             }
-            Request::Create(create) | Request::Create2(create) | Request::CreateContainer(create) => create.encode(out),
+            Request::Create(create)
+            | Request::Create2(create)
+            | Request::CreateContainer(create) => create.encode(out),
             Request::CreateTtl(create, ttl_ms) => {
                 create.encode(out);
                 write_i64(out, *ttl_ms);
             }
-            Request::Delete { path, version } | Request::Check { path, version } => path_and_i32(out, path, *version),
-            Request::CheckWatches { path, kind } | Request::RemoveWatches { path, kind } => path_and_i32(out, path, *kind),
+            Request::Delete { path, version } | Request::Check { path, version } => {
+                path_and_i32(out, path, *version)
+            }
+            Request::CheckWatches { path, kind } | Request::RemoveWatches { path, kind } => {
+                path_and_i32(out, path, *kind)
+            }
             Request::AddWatch { path, mode } => path_and_i32(out, path, *mode),
             Request::Exists { path, watch }
             | Request::GetData { path, watch }
@@ -398,7 +492,11 @@ impl<'a> Request<'a> {
                 write_string(out, path);
                 write_bool(out, *watch);
             }
-            Request::SetData { path, data, version } => {
+            Request::SetData {
+                path,
+                data,
+                version,
+            } => {
                 write_string(out, path);
                 write_buffer(out, *data);
                 write_i32(out, *version);
@@ -408,10 +506,15 @@ impl<'a> Request<'a> {
                 acl.encode(out);
                 write_i32(out, *version);
             }
-            Request::GetAcl { path } | Request::Sync { path } | Request::GetAllChildrenNumber { path } => write_string(out, path),
+            Request::GetAcl { path }
+            | Request::Sync { path }
+            | Request::GetAllChildrenNumber { path } => write_string(out, path),
             Request::GetEphemerals { prefix } => write_string(out, prefix),
             Request::Multi(ops) | Request::MultiRead(ops) => out.extend_from_slice(ops.raw),
-            Request::Auth { scheme, credentials } => {
+            Request::Auth {
+                scheme,
+                credentials,
+            } => {
                 write_i32(out, 0);
                 write_string(out, scheme);
                 write_buffer(out, *credentials);
@@ -440,12 +543,17 @@ fn path_and_i32(out: &mut Vec<u8>, path: &str, number: i32) {
 
 fn is_write(op: i32) -> bool {
     use opcode::*;
-    matches!(op, CREATE | DELETE | SET_DATA | CHECK | CREATE2 | CREATE_CONTAINER | CREATE_TTL) || extension::opcode::in_multi(op)
+    matches!(
+        op,
+        CREATE | DELETE | SET_DATA | CHECK | CREATE2 | CREATE_CONTAINER | CREATE_TTL
+    ) || extension::opcode::in_multi(op)
 }
 
-/// Returns whether `op` is allowed in a multiRead. ZooKeeper accepts only getData and getChildren; Keeper clients send the others.
+/// Returns whether `op` is allowed in a multiRead. ZooKeeper accepts only getData and getChildren;
+/// Keeper clients send the others.
 fn is_read(op: i32) -> bool {
-    matches!(op, opcode::GET_DATA | opcode::GET_CHILDREN | opcode::EXISTS) || extension::opcode::in_multi_read(op)
+    matches!(op, opcode::GET_DATA | opcode::GET_CHILDREN | opcode::EXISTS)
+        || extension::opcode::in_multi_read(op)
 }
 
 fn is_keeper_read(op: i32) -> bool {
@@ -455,7 +563,12 @@ fn is_keeper_read(op: i32) -> bool {
 impl<'a> CreateRequest<'a> {
     #[inline(always)]
     pub(crate) fn read(r: &mut JuteReader<'a>) -> Result<CreateRequest<'a>, Malformed> {
-        Ok(CreateRequest { path: r.required()?, data: r.buffer()?, acl: AclList::read(r)?, mode: r.i32()?.into() })
+        Ok(CreateRequest {
+            path: r.required()?,
+            data: r.buffer()?,
+            acl: AclList::read(r)?,
+            mode: r.i32()?.into(),
+        })
     }
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
@@ -466,7 +579,8 @@ impl<'a> CreateRequest<'a> {
     }
 }
 
-/// A cursor over the paths of a setWatches request, so that a long request is decoded only once however often processing resumes.
+/// A cursor over the paths of a setWatches request, so that a long request is decoded only once
+/// however often processing resumes.
 pub struct SetWatchesCursor {
     pub relative_zxid: i64,
     /// Total number of paths in all lists.
@@ -480,7 +594,11 @@ pub struct SetWatchesCursor {
 impl SetWatchesCursor {
     /// Returns the next path of `record` and the list that contains it.
     pub fn next<'a>(&mut self, record: &'a [u8]) -> Option<(WatchList, Cow<'a, str>)> {
-        let (nth, (list, left)) = self.left.iter_mut().enumerate().find(|(_, (_, left))| *left > 0)?;
+        let (nth, (list, left)) = self
+            .left
+            .iter_mut()
+            .enumerate()
+            .find(|(_, (_, left))| *left > 0)?;
         // Skip the zxid and the counts of this list and the preceding lists.
         let rest = &record[8 + 4 * (nth + 1) + self.read_bytes..];
         let mut reader = JuteReader::new(rest);
@@ -498,8 +616,16 @@ impl<'a> SetWatches<'a> {
             data: StringList::read(r)?,
             exist: StringList::read(r)?,
             child: StringList::read(r)?,
-            persistent: if persistent { StringList::read(r)? } else { StringList::default() },
-            persistent_recursive: if persistent { StringList::read(r)? } else { StringList::default() },
+            persistent: if persistent {
+                StringList::read(r)?
+            } else {
+                StringList::default()
+            },
+            persistent_recursive: if persistent {
+                StringList::read(r)?
+            } else {
+                StringList::default()
+            },
         })
     }
 
@@ -516,18 +642,28 @@ impl<'a> SetWatches<'a> {
 
     /// Returns every path with the list that contains it.
     pub fn iter(&self) -> impl Iterator<Item = (WatchList, Cow<'a, str>)> + use<'a> {
-        self.lists().into_iter().flat_map(|(list, paths)| paths.iter().map(move |path| (list, path)))
+        self.lists()
+            .into_iter()
+            .flat_map(|(list, paths)| paths.iter().map(move |path| (list, path)))
     }
 
     /// Returns a cursor at the first path of the record that `self` was decoded from.
     pub fn cursor(&self) -> SetWatchesCursor {
         let left = self.lists().map(|(list, paths)| (list, paths.len() as u32));
-        SetWatchesCursor { relative_zxid: self.relative_zxid, paths: self.len(), left: Box::new(left), read_bytes: 0 }
+        SetWatchesCursor {
+            relative_zxid: self.relative_zxid,
+            paths: self.len(),
+            left: Box::new(left),
+            read_bytes: 0,
+        }
     }
 
     /// Returns the total length of all paths.
     pub fn path_bytes(&self) -> usize {
-        self.lists().iter().map(|(_, paths)| paths.raw.len() - 4 - 4 * paths.len()).sum()
+        self.lists()
+            .iter()
+            .map(|(_, paths)| paths.raw.len() - 4 - 4 * paths.len())
+            .sum()
     }
 
     /// Returns the number of paths.
@@ -565,7 +701,9 @@ pub struct AclList<'a> {
 }
 
 /// `world:anyone` with all permissions.
-pub const OPEN_ACL: AclList<'static> = AclList { raw: b"\0\0\0\x01\0\0\0\x1f\0\0\0\x05world\0\0\0\x06anyone" };
+pub const OPEN_ACL: AclList<'static> = AclList {
+    raw: b"\0\0\0\x01\0\0\0\x1f\0\0\0\x05world\0\0\0\x06anyone",
+};
 
 impl<'a> AclList<'a> {
     #[inline]
@@ -580,7 +718,9 @@ impl<'a> AclList<'a> {
             r.buffer()?;
             r.buffer()?;
         }
-        Ok(AclList { raw: between(start, *r) })
+        Ok(AclList {
+            raw: between(start, *r),
+        })
     }
 
     /// Validates the structure of an encoded ACL.
@@ -594,8 +734,8 @@ impl<'a> AclList<'a> {
         self.raw == OPEN_ACL.raw
     }
 
-    /// Returns the index of the first entry with a null id and a scheme that needs an id. ZooKeeper rejects such an entry with
-    /// MARSHALLINGERROR instead of INVALIDACL.
+    /// Returns the index of the first entry with a null id and a scheme that needs an id. ZooKeeper
+    /// rejects such an entry with MARSHALLINGERROR instead of INVALIDACL.
     pub fn null_id_at(&self) -> Option<usize> {
         let mut r = JuteReader::new(self.raw);
         let count = r.vector(12).ok().flatten().unwrap_or(0);
@@ -610,7 +750,11 @@ impl<'a> AclList<'a> {
         let mut r = JuteReader::new(self.raw);
         let count = r.vector(12).ok().flatten().unwrap_or(0);
         (0..count).map_while(move |_| {
-            Some(AclRef { perms: r.i32().ok()? as u32, scheme: read_str_or_empty(&mut r)?, id: read_str_or_empty(&mut r)? })
+            Some(AclRef {
+                perms: r.i32().ok()? as u32,
+                scheme: read_str_or_empty(&mut r)?,
+                id: read_str_or_empty(&mut r)?,
+            })
         })
     }
 
@@ -622,7 +766,11 @@ impl<'a> AclList<'a> {
 /// Reads a string of a validated list. A null or non-UTF-8 string reads as empty.
 fn read_str_or_empty<'a>(r: &mut JuteReader<'a>) -> Option<&'a str> {
     let bytes = r.buffer().ok()?;
-    Some(bytes.and_then(|b| std::str::from_utf8(b).ok()).unwrap_or(""))
+    Some(
+        bytes
+            .and_then(|b| std::str::from_utf8(b).ok())
+            .unwrap_or(""),
+    )
 }
 
 /// A validated list of strings, borrowed from its frame.
@@ -645,7 +793,9 @@ impl<'a> StringList<'a> {
         for _ in 0..r.vector(4)?.ok_or(Malformed)? {
             r.buffer()?.ok_or(Malformed)?;
         }
-        Ok(StringList { raw: between(start, *r) })
+        Ok(StringList {
+            raw: between(start, *r),
+        })
     }
 
     /// Validates an encoded list.
@@ -655,7 +805,11 @@ impl<'a> StringList<'a> {
 
     /// Returns the number of strings.
     pub fn len(&self) -> usize {
-        JuteReader::new(self.raw).vector(4).ok().flatten().unwrap_or(0)
+        JuteReader::new(self.raw)
+            .vector(4)
+            .ok()
+            .flatten()
+            .unwrap_or(0)
     }
 
     pub fn is_empty(&self) -> bool {
@@ -688,24 +842,40 @@ impl<'a> MultiOps<'a> {
         self.raw.len()
     }
 
-    fn read(r: &mut JuteReader<'a>, allowed: fn(i32) -> bool, ops_max: usize) -> Result<MultiOps<'a>, Malformed> {
+    fn read(
+        r: &mut JuteReader<'a>,
+        allowed: fn(i32) -> bool,
+        ops_max: usize,
+    ) -> Result<MultiOps<'a>, Malformed> {
         let start = *r;
         let (mut count, mut removes_subtree) = (0, false);
         loop {
-            while let Some(op) = NodeWrite::skip_in_multi(r).map(|write| write.opcode).or_else(|| scan::skip_read_in_multi(r)) {
+            while let Some(op) = NodeWrite::skip_in_multi(r)
+                .map(|write| write.opcode)
+                .or_else(|| scan::skip_read_in_multi(r))
+            {
                 count += 1;
                 if !allowed(op) || count > ops_max {
                     return Err(Malformed);
                 }
             }
-            let Some(op) = MultiOps::read_op(r)? else { break };
-            removes_subtree |= matches!(op, Request::Extension(ExtensionRequest::RemoveRecursive { .. }));
+            let Some(op) = MultiOps::read_op(r)? else {
+                break;
+            };
+            removes_subtree |= matches!(
+                op,
+                Request::Extension(ExtensionRequest::RemoveRecursive { .. })
+            );
             count += 1;
             if !allowed(op.opcode()) || count > ops_max || !mode_is_known(&op) {
                 return Err(Malformed);
             }
         }
-        Ok(MultiOps { raw: between(start, *r), count, removes_subtree })
+        Ok(MultiOps {
+            raw: between(start, *r),
+            count,
+            removes_subtree,
+        })
     }
 
     /// Reads one operation header and its record. Returns `None` at the end marker.
@@ -715,10 +885,27 @@ impl<'a> MultiOps<'a> {
             return Ok(None);
         }
         match kind {
-            opcode::CHECK => return Ok(Some(Request::Check { path: r.required()?, version: r.i32()? })),
-            // A null path is an invalid path in a standalone setData, but makes a whole multi malformed.
-            opcode::SET_DATA => return Ok(Some(Request::SetData { path: r.required()?, data: r.buffer()?, version: r.i32()? })),
-            opcode::GET_CHILDREN2 => return Ok(Some(Request::GetChildren2 { path: r.required()?, watch: r.bool()? })),
+            opcode::CHECK => {
+                return Ok(Some(Request::Check {
+                    path: r.required()?,
+                    version: r.i32()?,
+                }));
+            }
+            // A null path is an invalid path in a standalone setData, but makes a whole multi
+            // malformed.
+            opcode::SET_DATA => {
+                return Ok(Some(Request::SetData {
+                    path: r.required()?,
+                    data: r.buffer()?,
+                    version: r.i32()?,
+                }));
+            }
+            opcode::GET_CHILDREN2 => {
+                return Ok(Some(Request::GetChildren2 {
+                    path: r.required()?,
+                    watch: r.bool()?,
+                }));
+            }
             _ => {}
         }
         Request::decode_op(kind, r)?.ok_or(Malformed).map(Some)
@@ -742,12 +929,16 @@ impl<'a> MultiOps<'a> {
 
     /// Validates encoded operations, such as the output of [`MultiOps::encode_ops`].
     pub fn from_encoded(raw: &'a [u8]) -> Result<MultiOps<'a>, Malformed> {
-        MultiOps::read(&mut JuteReader::new(raw), |op| is_write(op) || is_keeper_read(op), BULK_NODES_MAX)
+        MultiOps::read(
+            &mut JuteReader::new(raw),
+            |op| is_write(op) || is_keeper_read(op),
+            BULK_NODES_MAX,
+        )
     }
 }
 
-/// Returns false for an unknown create mode, or a TTL mode without a TTL. Either makes a whole multi malformed (T74). The mode of createTTL
-/// is validated later, by prepare.
+/// Returns false for an unknown create mode, or a TTL mode without a TTL. Either makes a whole
+/// multi malformed (T74). The mode of createTTL is validated later, by prepare.
 fn mode_is_known(op: &Request<'_>) -> bool {
     match op {
         Request::Create(c) | Request::Create2(c) | Request::CreateContainer(c) => {
@@ -764,7 +955,10 @@ mod tests {
     fn round_trip(request: &Request<'_>) -> Vec<u8> {
         let mut frame = Vec::new();
         request.encode_frame(7, &mut frame);
-        assert_eq!(frame.len(), 4 + u32::from_be_bytes(frame[..4].try_into().unwrap()) as usize);
+        assert_eq!(
+            frame.len(),
+            4 + u32::from_be_bytes(frame[..4].try_into().unwrap()) as usize
+        );
         let op = i32::from_be_bytes(frame[8..12].try_into().unwrap());
         let again = Request::decode(op, &frame[12..]).unwrap();
         assert_eq!(format!("{again:?}"), format!("{request:?}"));
@@ -774,29 +968,66 @@ mod tests {
     #[test]
     fn requests_round_trip_and_truncated_ones_are_rejected() {
         let path = Cow::Borrowed("/some/path");
-        let create = CreateRequest { path: path.clone(), data: Some(b"data"), acl: OPEN_ACL, mode: CreateMode::EphemeralSequential };
-        let ops = MultiOps::encode_ops(&[Request::Create(create.clone()), Request::Check { path: path.clone(), version: 2 }]);
+        let create = CreateRequest {
+            path: path.clone(),
+            data: Some(b"data"),
+            acl: OPEN_ACL,
+            mode: CreateMode::EphemeralSequential,
+        };
+        let ops = MultiOps::encode_ops(&[
+            Request::Create(create.clone()),
+            Request::Check {
+                path: path.clone(),
+                version: 2,
+            },
+        ]);
         let mut list = Vec::new();
         write_i32(&mut list, 2);
         write_string(&mut list, "/a");
         write_string(&mut list, "/b");
         let paths = StringList::from_encoded(&list).unwrap();
-        let watches =
-            SetWatches { relative_zxid: 9, data: paths, exist: paths, child: paths, persistent: paths, persistent_recursive: paths };
+        let watches = SetWatches {
+            relative_zxid: 9,
+            data: paths,
+            exist: paths,
+            child: paths,
+            persistent: paths,
+            persistent_recursive: paths,
+        };
         for request in [
             Request::Create(create.clone()),
             Request::CreateTtl(create, 500),
-            Request::Delete { path: path.clone(), version: -1 },
-            Request::SetData { path: path.clone(), data: None, version: 4 },
-            Request::SetAcl { path: path.clone(), acl: OPEN_ACL, version: 1 },
-            Request::GetChildren2 { path: path.clone(), watch: true },
+            Request::Delete {
+                path: path.clone(),
+                version: -1,
+            },
+            Request::SetData {
+                path: path.clone(),
+                data: None,
+                version: 4,
+            },
+            Request::SetAcl {
+                path: path.clone(),
+                acl: OPEN_ACL,
+                version: 1,
+            },
+            Request::GetChildren2 {
+                path: path.clone(),
+                watch: true,
+            },
             Request::Multi(MultiOps::from_encoded(&ops).unwrap()),
             Request::SetWatches2(watches),
-            Request::Auth { scheme: "digest".into(), credentials: Some(b"a:b") },
+            Request::Auth {
+                scheme: "digest".into(),
+                credentials: Some(b"a:b"),
+            },
         ] {
             let frame = round_trip(&request);
             for end in 12..frame.len() {
-                assert_eq!(Request::decode(request.opcode(), &frame[12..end]).unwrap_err(), RequestDecodeError::Malformed);
+                assert_eq!(
+                    Request::decode(request.opcode(), &frame[12..end]).unwrap_err(),
+                    RequestDecodeError::Malformed
+                );
             }
         }
     }
@@ -804,22 +1035,37 @@ mod tests {
     #[test]
     fn a_multi_does_not_mix_reads_and_writes() {
         let path = Cow::Borrowed("/p");
-        let get = Request::GetData { path: path.clone(), watch: false };
+        let get = Request::GetData {
+            path: path.clone(),
+            watch: false,
+        };
         let delete = Request::Delete { path, version: -1 };
         let decode = |op, ops: &[Request<'_>]| {
-            Request::decode(op, &MultiOps::encode_ops(ops)).map(|_| ()).map_err(|e| e == RequestDecodeError::Malformed)
+            Request::decode(op, &MultiOps::encode_ops(ops))
+                .map(|_| ())
+                .map_err(|e| e == RequestDecodeError::Malformed)
         };
         assert_eq!(decode(opcode::MULTI, std::slice::from_ref(&delete)), Ok(()));
         assert_eq!(decode(opcode::MULTI, &[]), Ok(()));
-        assert_eq!(decode(opcode::MULTI_READ, std::slice::from_ref(&get)), Ok(()));
-        assert_eq!(decode(opcode::MULTI, &[delete.clone(), get.clone()]), Err(true));
+        assert_eq!(
+            decode(opcode::MULTI_READ, std::slice::from_ref(&get)),
+            Ok(())
+        );
+        assert_eq!(
+            decode(opcode::MULTI, &[delete.clone(), get.clone()]),
+            Err(true)
+        );
         assert_eq!(decode(opcode::MULTI_READ, &[get, delete]), Err(true));
     }
 
     #[test]
     fn unknown_opcodes_are_unimplemented() {
         for op in [0, 10, 13, 20, 23, 99, 108, -10, -12, i32::MAX] {
-            assert_eq!(Request::decode(op, &[]).unwrap_err(), RequestDecodeError::Unimplemented, "{op}");
+            assert_eq!(
+                Request::decode(op, &[]).unwrap_err(),
+                RequestDecodeError::Unimplemented,
+                "{op}"
+            );
         }
     }
 }

@@ -1,7 +1,10 @@
-//! Encoding and decoding of responses and watch events. Encoding appends whole frames to an output buffer and allocates nothing else.
+//! Encoding and decoding of responses and watch events. Encoding appends whole frames to an output
+//! buffer and allocates nothing else.
 
 use crate::code::Code;
-use crate::jute::{JuteReader, Malformed, write_bool, write_buffer, write_i32, write_i64, write_string};
+use crate::jute::{
+    JuteReader, Malformed, write_bool, write_buffer, write_i32, write_i64, write_string,
+};
 use crate::record::{ConnectResponse, STATE_SYNC_CONNECTED, Stat, xid as xids};
 use crate::request::extension::opcode as extension;
 use crate::request::{AclList, StringList, opcode};
@@ -10,7 +13,8 @@ use std::borrow::Cow;
 
 pub use crate::framing::{end_frame, multi_end, multi_header};
 
-/// Starts a response frame and returns its offset. Append the record, then pass the offset to [`end_frame`].
+/// Starts a response frame and returns its offset. Append the record, then pass the offset to
+/// [`end_frame`].
 #[must_use]
 #[inline]
 pub fn begin_reply(out: &mut Vec<u8>, xid: i32, zxid: Zxid, err: Code) -> usize {
@@ -25,7 +29,9 @@ pub fn begin_reply(out: &mut Vec<u8>, xid: i32, zxid: Zxid, err: Code) -> usize 
 
 /// Returns the result code of the first response in `frames`.
 pub fn error_of(frames: &[u8]) -> Option<Code> {
-    frames.get(16..20).map(|err| Code(i32::from_be_bytes(err.try_into().expect("four bytes"))))
+    frames
+        .get(16..20)
+        .map(|err| Code(i32::from_be_bytes(err.try_into().expect("four bytes"))))
 }
 
 /// Appends a response without a record, for an error or an operation that returns nothing.
@@ -35,11 +41,25 @@ pub fn reply(out: &mut Vec<u8>, xid: i32, zxid: Zxid, err: Code) {
 }
 
 /// Appends a handshake response.
-pub fn connect(out: &mut Vec<u8>, timeout_ms: i32, session: i64, password: &[u8; 16], read_only: Option<bool>) {
-    ConnectResponse { protocol_version: 0, timeout_ms, session, password, read_only }.encode(out);
+pub fn connect(
+    out: &mut Vec<u8>,
+    timeout_ms: i32,
+    session: i64,
+    password: &[u8; 16],
+    read_only: Option<bool>,
+) {
+    ConnectResponse {
+        protocol_version: 0,
+        timeout_ms,
+        session,
+        password,
+        read_only,
+    }
+    .encode(out);
 }
 
-/// Appends a watch event. `zxid` is the transaction's, or [`Zxid::MAX`] for an event missed while the client was disconnected.
+/// Appends a watch event. `zxid` is the transaction's, or [`Zxid::MAX`] for an event missed while
+/// the client was disconnected.
 pub fn watch_event(out: &mut Vec<u8>, zxid: Zxid, kind: i32, path: &str) {
     let mark = begin_reply(out, xids::NOTIFICATION, zxid, Code::OK);
     write_i32(out, kind);
@@ -54,7 +74,8 @@ pub fn multi_error(out: &mut Vec<u8>, err: Code) {
     write_i32(out, err.0);
 }
 
-/// Appends the response to a failed multi: the header's code is 0 and every result is an error (T01, T02).
+/// Appends the response to a failed multi: the header's code is 0 and every result is an error
+/// (T01, T02).
 pub fn multi_refused(out: &mut Vec<u8>, xid: i32, zxid: Zxid, codes: impl Iterator<Item = Code>) {
     let mark = begin_reply(out, xid, zxid, Code::OK);
     codes.for_each(|code| multi_error(out, code));
@@ -72,7 +93,11 @@ pub struct ReplyHeader {
 
 impl ReplyHeader {
     pub fn decode(reader: &mut JuteReader<'_>) -> Result<ReplyHeader, Malformed> {
-        Ok(ReplyHeader { xid: reader.i32()?, zxid: reader.i64()?, err: Code(reader.i32()?) })
+        Ok(ReplyHeader {
+            xid: reader.i32()?,
+            zxid: reader.i64()?,
+            err: Code(reader.i32()?),
+        })
     }
 
     pub fn encode(&self, out: &mut Vec<u8>) {
@@ -93,7 +118,11 @@ pub struct WatchEvent<'a> {
 
 impl<'a> WatchEvent<'a> {
     pub fn decode(reader: &mut JuteReader<'a>) -> Result<WatchEvent<'a>, Malformed> {
-        Ok(WatchEvent { kind: reader.i32()?, state: reader.i32()?, path: reader.required()? })
+        Ok(WatchEvent {
+            kind: reader.i32()?,
+            state: reader.i32()?,
+            path: reader.required()?,
+        })
     }
 }
 
@@ -115,7 +144,12 @@ pub enum Response<'a> {
     /// getChildren2 and the filtered list.
     Children(StringList<'a>, Stat),
     /// The listing with stats and data. Parts that were not requested are empty.
-    Listing { names: StringList<'a>, stat: Stat, stats: Vec<Stat>, data: Vec<Option<&'a [u8]>> },
+    Listing {
+        names: StringList<'a>,
+        stat: Stat,
+        stats: Vec<Stat>,
+        data: Vec<Option<&'a [u8]>>,
+    },
     /// A page of children, whether more follow, and the parent's stat.
     Page(StringList<'a>, bool, Stat),
     /// getACL.
@@ -133,33 +167,52 @@ pub enum Response<'a> {
 pub struct OpResponse<'a> {
     /// The opcode reported by the server. Every create that returns a stat is reported as create2.
     pub kind: i32,
-    /// The record, or the error code. In a failed multi every result is an error: 0 before the failed operation and RUNTIMEINCONSISTENCY
-    /// after it.
+    /// The record, or the error code. In a failed multi every result is an error: 0 before the
+    /// failed operation and RUNTIMEINCONSISTENCY after it.
     pub result: Result<Response<'a>, Code>,
 }
 
 impl<'a> Response<'a> {
-    /// Decodes the response record for opcode `op`. An opcode without a known record decodes as `Done`.
+    /// Decodes the response record for opcode `op`. An opcode without a known record decodes as
+    /// `Done`.
     pub fn decode(op: i32, r: &mut JuteReader<'a>) -> Result<Response<'a>, Malformed> {
         Ok(match op {
-            opcode::CREATE | opcode::SYNC | extension::CREATE_IF_NOT_EXISTS => Response::Path(r.required()?),
-            opcode::CREATE2 | opcode::CREATE_CONTAINER | opcode::CREATE_TTL => Response::Created(r.required()?, Stat::decode(r)?),
-            opcode::EXISTS | opcode::SET_DATA | opcode::SET_ACL | extension::TYPED_STAT => Response::Stat(Stat::decode(r)?),
+            opcode::CREATE | opcode::SYNC | extension::CREATE_IF_NOT_EXISTS => {
+                Response::Path(r.required()?)
+            }
+            opcode::CREATE2 | opcode::CREATE_CONTAINER | opcode::CREATE_TTL => {
+                Response::Created(r.required()?, Stat::decode(r)?)
+            }
+            opcode::EXISTS | opcode::SET_DATA | opcode::SET_ACL | extension::TYPED_STAT => {
+                Response::Stat(Stat::decode(r)?)
+            }
             opcode::GET_DATA | opcode::RECONFIG => Response::Data(r.buffer()?, Stat::decode(r)?),
             opcode::GET_CHILDREN | opcode::GET_EPHEMERALS => Response::Names(StringList::read(r)?),
-            opcode::GET_CHILDREN2 | extension::FILTERED_LIST => Response::Children(StringList::read(r)?, Stat::decode(r)?),
+            opcode::GET_CHILDREN2 | extension::FILTERED_LIST => {
+                Response::Children(StringList::read(r)?, Stat::decode(r)?)
+            }
             extension::LIST_WITH_STATS_AND_DATA => Response::Listing {
                 names: StringList::read(r)?,
                 stat: Stat::decode(r)?,
-                stats: (0..r.vector(68)?.unwrap_or(0)).map(|_| Stat::decode(r)).collect::<Result<_, _>>()?,
-                data: (0..r.vector(4)?.unwrap_or(0)).map(|_| r.buffer()).collect::<Result<_, _>>()?,
+                stats: (0..r.vector(68)?.unwrap_or(0))
+                    .map(|_| Stat::decode(r))
+                    .collect::<Result<_, _>>()?,
+                data: (0..r.vector(4)?.unwrap_or(0))
+                    .map(|_| r.buffer())
+                    .collect::<Result<_, _>>()?,
             },
-            extension::CHILDREN_PAGE => Response::Page(StringList::read(r)?, r.bool()?, Stat::decode(r)?),
+            extension::CHILDREN_PAGE => {
+                Response::Page(StringList::read(r)?, r.bool()?, Stat::decode(r)?)
+            }
             opcode::GET_ACL => Response::Acl(AclList::read(r)?, Stat::decode(r)?),
             opcode::GET_ALL_CHILDREN_NUMBER | opcode::ADD_WATCH => Response::Number(r.i32()?),
             opcode::WHO_AM_I => {
                 let count = r.vector(8)?.unwrap_or(0);
-                Response::Identities((0..count).map(|_| Ok((r.required()?, r.required()?))).collect::<Result<_, _>>()?)
+                Response::Identities(
+                    (0..count)
+                        .map(|_| Ok((r.required()?, r.required()?)))
+                        .collect::<Result<_, _>>()?,
+                )
             }
             opcode::MULTI | opcode::MULTI_READ => {
                 let mut results = Vec::new();
@@ -191,7 +244,12 @@ impl<'a> Response<'a> {
                 names.encode(out);
                 stat.encode(out);
             }
-            Response::Listing { names, stat, stats, data } => {
+            Response::Listing {
+                names,
+                stat,
+                stats,
+                data,
+            } => {
                 names.encode(out);
                 stat.encode(out);
                 write_i32(out, stats.len() as i32);
@@ -211,7 +269,9 @@ impl<'a> Response<'a> {
             Response::Number(number) => write_i32(out, *number),
             Response::Identities(list) => {
                 write_i32(out, list.len() as i32);
-                list.iter().flat_map(|(scheme, user)| [scheme, user]).for_each(|text| write_string(out, text));
+                list.iter()
+                    .flat_map(|(scheme, user)| [scheme, user])
+                    .for_each(|text| write_string(out, text));
             }
             Response::Multi(results) => {
                 results.iter().for_each(|result| result.encode(out));
@@ -228,8 +288,14 @@ impl<'a> OpResponse<'a> {
         let result = match kind {
             _ if done => return Ok(None),
             -1 => Err(Code(r.i32()?)),
-            opcode::CREATE | opcode::CREATE2 | opcode::SET_DATA | opcode::GET_DATA | opcode::GET_CHILDREN => Ok(Response::decode(kind, r)?),
-            opcode::EXISTS | opcode::GET_CHILDREN2 | extension::LIST_WITH_STATS_AND_DATA => Ok(Response::decode(kind, r)?),
+            opcode::CREATE
+            | opcode::CREATE2
+            | opcode::SET_DATA
+            | opcode::GET_DATA
+            | opcode::GET_CHILDREN => Ok(Response::decode(kind, r)?),
+            opcode::EXISTS | opcode::GET_CHILDREN2 | extension::LIST_WITH_STATS_AND_DATA => {
+                Ok(Response::decode(kind, r)?)
+            }
             opcode::DELETE | opcode::CHECK => Ok(Response::Done),
             // The record's length is unknown, so the next result cannot be located.
             _ => return Err(Malformed),
@@ -258,7 +324,17 @@ mod tests {
         watch_event(&mut out, Zxid(5), 1, "/a");
         assert_eq!(out[1..5], [0, 0, 0, 16 + 8 + 6]);
         let mut reader = JuteReader::new(&out[5..]);
-        assert_eq!(ReplyHeader::decode(&mut reader), Ok(ReplyHeader { xid: -1, zxid: 5, err: Code::OK }));
-        assert_eq!((reader.i32(), reader.i32(), reader.utf8()), (Ok(1), Ok(3), Ok("/a")));
+        assert_eq!(
+            ReplyHeader::decode(&mut reader),
+            Ok(ReplyHeader {
+                xid: -1,
+                zxid: 5,
+                err: Code::OK
+            })
+        );
+        assert_eq!(
+            (reader.i32(), reader.i32(), reader.utf8()),
+            (Ok(1), Ok(3), Ok("/a"))
+        );
     }
 }

@@ -1,5 +1,5 @@
-//! UTF-8 validation with a fast path for ASCII. Nearly all paths and names are short ASCII strings, which the standard library validates
-//! byte by byte.
+//! UTF-8 validation with a fast path for ASCII. Nearly all paths and names are short ASCII strings,
+//! which the standard library validates byte by byte.
 
 /// Returns `bytes` as a string, or `None` if they are not valid UTF-8.
 #[inline]
@@ -14,8 +14,16 @@ pub fn of(bytes: &[u8]) -> Option<&str> {
 /// Checks eight bytes at a time. The last word may overlap the previous one.
 #[inline]
 fn is_ascii(bytes: &[u8]) -> bool {
-    let Some(last) = bytes.last_chunk() else { return bytes.is_ascii() };
-    let all = bytes.as_chunks().0.iter().fold(u64::from_ne_bytes(*last), |all, word| all | u64::from_ne_bytes(*word));
+    let Some(last) = bytes.last_chunk() else {
+        return bytes.is_ascii();
+    };
+    let all = bytes
+        .as_chunks()
+        .0
+        .iter()
+        .fold(u64::from_ne_bytes(*last), |all, word| {
+            all | u64::from_ne_bytes(*word)
+        });
     all & u64::from_ne_bytes([0x80; 8]) == 0
 }
 

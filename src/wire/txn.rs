@@ -1,7 +1,8 @@
 //! Transactions: produced by prepare, ordered by the log and applied by every server.
 //!
-//! Each is one rkyv archive (little-endian, aligned, 32-bit pointers), serialized into the open batch directly from the request's bytes.
-//! Versions, names and owners are final results, so applying a transaction involves no decisions. A rejected write is also a transaction
+//! Each is one rkyv archive (little-endian, aligned, 32-bit pointers), serialized into the open
+//! batch directly from the request's bytes. Versions, names and owners are final results, so
+//! applying a transaction involves no decisions. A rejected write is also a transaction
 //! ([`Op::Error`]), so a client never sees an error that depends on uncommitted state.
 
 use crate::code::Code;
@@ -9,32 +10,38 @@ use crate::zxid::Zxid;
 use rkyv::with::{InlineAsBox, Map};
 use rkyv::{Archive, Serialize};
 
-/// Identifies the request behind a transaction, so that exactly one connection responds when its shard applies it.
+/// Identifies the request behind a transaction, so that exactly one connection responds when its
+/// shard applies it.
 #[derive(Archive, Serialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[rkyv(derive(Debug))]
 pub struct Origin {
     /// Connection within the shard: slot in the low 32 bits, generation above.
     pub conn: u64,
-    /// Position in the connection's FIFO of submitted requests, optionally combined with [`Origin::BEHIND_READS`].
+    /// Position in the connection's FIFO of submitted requests, optionally combined with
+    /// [`Origin::BEHIND_READS`].
     pub sequence: u32,
-    /// Identifies the server process, so that a response never reaches a connection accepted after a restart.
+    /// Identifies the server process, so that a response never reaches a connection accepted after
+    /// a restart.
     pub boot: u32,
     pub server: u16,
     pub shard: u16,
 }
 
 impl Origin {
-    /// Flag in `sequence`: earlier reads on the connection are still waiting and must not observe this write.
+    /// Flag in `sequence`: earlier reads on the connection are still waiting and must not observe
+    /// this write.
     pub const BEHIND_READS: u32 = 1 << 31;
-    /// A `sequence` value that matches no request: the transaction affects the connection, but no request waits for it.
+    /// A `sequence` value that matches no request: the transaction affects the connection, but no
+    /// request waits for it.
     pub const NO_REQUEST: u32 = u32::MAX;
 
-    /// Flag beside [`Origin::BEHIND_READS`]: none of those reads follows the connection's previous submitted request. Like the number, it
-    /// has a meaning only to the process that has set it.
+    /// Flag beside [`Origin::BEHIND_READS`]: none of those reads follows the connection's previous
+    /// submitted request. Like the number, it has a meaning only to the process that has set it.
     #[doc(hidden)]
     pub const FOLLOWS_SUBMIT: u32 = 1 << 30;
 
-    /// Sequence numbers wrap to 0 after this many requests. This is also the mask for the number in `sequence`.
+    /// Sequence numbers wrap to 0 after this many requests. This is also the mask for the number in
+    /// `sequence`.
     #[doc(hidden)]
     pub const REQUEST_NUMBERS: u32 = Origin::FOLLOWS_SUBMIT - 1;
     /// An upper bound of `sequence` without [`Origin::BEHIND_READS`].
@@ -42,7 +49,8 @@ impl Origin {
 
     /// Returns whether both requests arrived on the same connection.
     pub fn is_connection_of(&self, other: &Origin) -> bool {
-        (self.conn, self.boot, self.server, self.shard) == (other.conn, other.boot, other.server, other.shard)
+        (self.conn, self.boot, self.server, self.shard)
+            == (other.conn, other.boot, other.server, other.shard)
     }
 }
 
@@ -50,7 +58,8 @@ impl Origin {
 #[derive(Archive, Serialize, Debug)]
 pub struct Txn<'a> {
     pub zxid: Zxid,
-    /// The leader's wall clock at prepare time, in milliseconds since the Unix epoch. The only source of ctime and mtime.
+    /// The leader's wall clock at prepare time, in milliseconds since the Unix epoch. The only
+    /// source of ctime and mtime.
     pub time_ms: i64,
     /// The requesting session, or 0 for the server itself.
     pub session: i64,
@@ -101,7 +110,8 @@ pub enum Op<'a> {
     AttachSession {
         timeout_ms: i32,
     },
-    /// Closes the session and deletes, in path order, the ephemeral nodes that it owns at apply time.
+    /// Closes the session and deletes, in path order, the ephemeral nodes that it owns at apply
+    /// time.
     CloseSession,
     /// The first record of an epoch, zxid (e,0), alone in its batch.
     NewEpoch {
@@ -117,11 +127,11 @@ pub enum Op<'a> {
         #[rkyv(with = InlineAsBox)]
         text: &'a str,
     },
-    /// Records that the last membership is committed, so a server with this entry no longer depends on the removed servers. Triggers the
-    /// response to the client that requested the change.
+    /// Records that the last membership is committed, so a server with this entry no longer depends
+    /// on the removed servers. Triggers the response to the client that requested the change.
     MembersSettled,
-    /// Records the address and authenticated identity of the session's client, without secrets, for readers of the history. Precedes the
-    /// client's first request under that identity.
+    /// Records the address and authenticated identity of the session's client, without secrets, for
+    /// readers of the history. Precedes the client's first request under that identity.
     Identify {
         #[rkyv(with = InlineAsBox)]
         address: &'a str,
@@ -129,7 +139,8 @@ pub enum Op<'a> {
         #[rkyv(with = InlineAsBox)]
         user: &'a str,
     },
-    /// Replaces the whole tree with the data that the session staged, provided it is valid (`tree::replacement`). Alone in its batch.
+    /// Replaces the whole tree with the data that the session staged, provided it is valid
+    /// (`tree::replacement`). Alone in its batch.
     Replace,
 }
 
@@ -146,7 +157,8 @@ pub enum Change<'a> {
         acl: Option<Vec<AclRef<'a>>>,
         /// 0, a session id, `i64::MIN` for a container, or ZooKeeper's TTL encoding.
         owner: i64,
-        /// The parent's number of child creations, including this one (ZooKeeper's internal cversion).
+        /// The parent's number of child creations, including this one (ZooKeeper's internal
+        /// cversion).
         parent_creates: u32,
         /// True if the response carries a stat (create2, createContainer, createTTL).
         with_stat: bool,
@@ -175,7 +187,8 @@ pub enum Change<'a> {
     },
     /// A successful check. Occurs only in a multi, as a placeholder for its result in the response.
     Check,
-    /// Deletes the node and the descendants that it has at apply time, in name order with children before their parents.
+    /// Deletes the node and the descendants that it has at apply time, in name order with children
+    /// before their parents.
     DeleteTree {
         #[rkyv(with = InlineAsBox)]
         path: &'a str,
@@ -186,7 +199,8 @@ pub enum Change<'a> {
         #[rkyv(with = InlineAsBox)]
         path: &'a str,
     },
-    /// A tolerant delete, such as tryRemove, that succeeded without deleting anything. Has no effect.
+    /// A tolerant delete, such as tryRemove, that succeeded without deleting anything. Has no
+    /// effect.
     DeleteSkipped,
 }
 
@@ -203,14 +217,23 @@ pub struct AclRef<'a> {
 impl Change<'_> {
     /// Returns the serialized size of this change in a multi, excluding padding.
     pub(crate) fn archived_bytes(&self) -> usize {
-        let of_entry = |entry: &AclRef<'_>| size_of::<ArchivedAclRef<'_>>() + entry.scheme.len() + entry.id.len();
+        let of_entry = |entry: &AclRef<'_>| {
+            size_of::<ArchivedAclRef<'_>>() + entry.scheme.len() + entry.id.len()
+        };
         let (path, data, acl) = match self {
-            Change::Create { path, data, acl, .. } => (*path, *data, acl),
+            Change::Create {
+                path, data, acl, ..
+            } => (*path, *data, acl),
             Change::SetData { path, data, .. } => (*path, *data, &None),
             Change::SetAcl { path, acl, .. } => (*path, None, acl),
-            Change::Delete { path, .. } | Change::DeleteTree { path, .. } | Change::CreateSkipped { path } => (*path, None, &None),
+            Change::Delete { path, .. }
+            | Change::DeleteTree { path, .. }
+            | Change::CreateSkipped { path } => (*path, None, &None),
             Change::Check | Change::DeleteSkipped => ("", None, &None),
         };
-        size_of::<ArchivedChange<'_>>() + path.len() + data.map_or(0, <[u8]>::len) + acl.iter().flatten().map(of_entry).sum::<usize>()
+        size_of::<ArchivedChange<'_>>()
+            + path.len()
+            + data.map_or(0, <[u8]>::len)
+            + acl.iter().flatten().map(of_entry).sum::<usize>()
     }
 }

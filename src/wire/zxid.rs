@@ -1,5 +1,6 @@
-//! Transaction ids. The upper 32 bits hold the epoch of the proposing leader and the lower 32 a counter within that epoch, so numeric order
-//! is history order. The type deliberately has no general arithmetic.
+//! Transaction ids. The upper 32 bits hold the epoch of the proposing leader and the lower 32 a
+//! counter within that epoch, so numeric order is history order. The type deliberately has no
+//! general arithmetic.
 
 use rkyv::Archive;
 use serde::{Deserialize, Serialize};
@@ -7,7 +8,20 @@ use std::fmt;
 use std::num::ParseIntError;
 
 /// A transaction id. Files and messages store its 64 bits unchanged.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Archive, rkyv::Serialize, Serialize, Deserialize)]
+#[derive(
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Default,
+    Archive,
+    rkyv::Serialize,
+    Serialize,
+    Deserialize,
+)]
 pub struct Zxid(pub u64);
 
 impl Zxid {
@@ -99,14 +113,25 @@ mod tests {
     #[test]
     fn a_zxid_is_ordered_by_epoch_and_counter() {
         let third = Zxid::begin(3);
-        assert_eq!((third.epoch(), third.counter(), third.next().counter()), (3, 0, 1));
+        assert_eq!(
+            (third.epoch(), third.counter(), third.next().counter()),
+            (3, 0, 1)
+        );
         assert_eq!(Zxid(0x3_0000_0001), third.next());
-        assert!(Zxid::ZERO < Zxid::begin(1) && Zxid(0x2_ffff_ffff) < third && third < third.next() && Zxid::default() == Zxid::ZERO);
+        assert!(
+            Zxid::ZERO < Zxid::begin(1)
+                && Zxid(0x2_ffff_ffff) < third
+                && third < third.next()
+                && Zxid::default() == Zxid::ZERO
+        );
     }
 
     #[test]
     fn a_zxid_is_formatted_in_hex() {
         let zxid = Zxid::begin(3).next();
-        assert_eq!(format!("{zxid} {zxid:?} {zxid:x} {zxid:016x}"), "0x300000001 0x300000001 300000001 0000000300000001");
+        assert_eq!(
+            format!("{zxid} {zxid:?} {zxid:x} {zxid:016x}"),
+            "0x300000001 0x300000001 300000001 0000000300000001"
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Handshakes and files. The list of decoders comes from the fuzz targets, of which every decoder of external input has one.
+//! Handshakes and files. The list of decoders comes from the fuzz targets, of which every decoder
+//! of external input has one.
 
 use super::meter::{Findings, measure};
 use falconer_auth::tls::{KeyStore, check_chain, read_store};
@@ -7,8 +8,9 @@ use std::path::Path;
 
 /// The fuzz targets whose decoders these tests cover.
 const COVERED: [&str; 5] = ["config", "four_letter", "identities", "requests", "server"];
-/// Those that have no case. Their input is limited to a few kilobytes before it is decoded, or comes from an authenticated peer, from the
-/// server that a client has chosen, or from the operator's own files. The exception is `keeper_framing`, whose fuzz target checks limits.
+/// Those that have no case. Their input is limited to a few kilobytes before it is decoded, or
+/// comes from an authenticated peer, from the server that a client has chosen, or from the
+/// operator's own files. The exception is `keeper_framing`, whose fuzz target checks limits.
 const UNCOVERED: [&str; 15] = [
     "batch",
     "handshake",
@@ -31,14 +33,32 @@ const PARSED_BYTE: u64 = 400;
 
 #[test]
 fn every_decoder_is_classified() {
-    for target in Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/fuzz_targets").read_dir().unwrap() {
-        let name = target.unwrap().file_name().into_string().unwrap().replace(".rs", "");
-        assert!(COVERED.contains(&&*name) || UNCOVERED.contains(&&*name), "{name} needs a case");
+    for target in Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("fuzz/fuzz_targets")
+        .read_dir()
+        .unwrap()
+    {
+        let name = target
+            .unwrap()
+            .file_name()
+            .into_string()
+            .unwrap()
+            .replace(".rs", "");
+        assert!(
+            COVERED.contains(&&*name) || UNCOVERED.contains(&&*name),
+            "{name} needs a case"
+        );
     }
 }
 
-/// Returns a file of each format with `count` settings below `depth` levels, and the ways in which the format repeats text.
-fn configurations(name: &str, value: &str, depth: usize, count: usize) -> Vec<(&'static str, String)> {
+/// Returns a file of each format with `count` settings below `depth` levels, and the ways in which
+/// the format repeats text.
+fn configurations(
+    name: &str,
+    value: &str,
+    depth: usize,
+    count: usize,
+) -> Vec<(&'static str, String)> {
     let lines = |line: &dyn Fn(usize) -> String| (0..count).map(line).collect::<String>();
     let xml = |inner: String| {
         format!(
@@ -48,23 +68,52 @@ fn configurations(name: &str, value: &str, depth: usize, count: usize) -> Vec<(&
         )
     };
     let yaml = |inner: String| {
-        format!("v: &v {value}\nkeeper_server:\n  ? {name}\n  : {}{inner}{}\n", "{a: ".repeat(depth - 1), "}".repeat(depth - 1))
+        format!(
+            "v: &v {value}\nkeeper_server:\n  ? {name}\n  : {}{inner}{}\n",
+            "{a: ".repeat(depth - 1),
+            "}".repeat(depth - 1)
+        )
     };
     vec![
-        // Each unknown key is compared with every known one, which takes a fixed but considerable time.
+        // Each unknown key is compared with every known one, which takes a fixed but considerable
+        // time.
         (
             "cfg",
             format!(
                 "dataDir=/nowhere\n{name}{}={value}\n{}",
                 ".a".repeat(depth),
-                (0..count / 40).map(|n| format!("k{n}=1\n")).collect::<String>()
+                (0..count / 40)
+                    .map(|n| format!("k{n}=1\n"))
+                    .collect::<String>()
             ),
         ),
-        ("toml", format!("[{name}{}]\nv = \"{value}\"\n{}", ".a".repeat(depth), lines(&|n| format!("k{n} = 1\n")))),
-        ("xml", xml(format!("<v>{value}</v>{}", lines(&|n| format!("<k{n}>1</k{n}>"))))),
-        ("xml", format!("<!DOCTYPE c [<!ENTITY v \"{value}\">]>{}", xml("&v;".repeat(count)))),
+        (
+            "toml",
+            format!(
+                "[{name}{}]\nv = \"{value}\"\n{}",
+                ".a".repeat(depth),
+                lines(&|n| format!("k{n} = 1\n"))
+            ),
+        ),
+        (
+            "xml",
+            xml(format!(
+                "<v>{value}</v>{}",
+                lines(&|n| format!("<k{n}>1</k{n}>"))
+            )),
+        ),
+        (
+            "xml",
+            format!(
+                "<!DOCTYPE c [<!ENTITY v \"{value}\">]>{}",
+                xml("&v;".repeat(count))
+            ),
+        ),
         ("yaml", yaml(format!("[{}]", "*v, ".repeat(count)))),
-        ("yaml", yaml(format!("{{{}}}", lines(&|n| format!("k{n}: 1, "))))),
+        (
+            "yaml",
+            yaml(format!("{{{}}}", lines(&|n| format!("k{n}: 1, ")))),
+        ),
     ]
 }
 
@@ -74,11 +123,25 @@ fn no_configuration_file_is_amplified() {
     let findings = Findings::of(|findings| {
         for large in (0..16u32).filter(|large| large.count_ones() <= 2) {
             let size = |bit: u32, size: usize| if large >> bit & 1 == 1 { size } else { 1 };
-            let (name, value, depth, count) = ("n".repeat(size(0, 50_000)), "v".repeat(size(1, 50_000)), size(2, 20_000), size(3, 2000));
-            for (number, (extension, text)) in configurations(&name, &value, depth, count).into_iter().enumerate() {
+            let (name, value, depth, count) = (
+                "n".repeat(size(0, 50_000)),
+                "v".repeat(size(1, 50_000)),
+                size(2, 20_000),
+                size(3, 2000),
+            );
+            for (number, (extension, text)) in configurations(&name, &value, depth, count)
+                .into_iter()
+                .enumerate()
+            {
                 let file = directory.path().join("config").with_extension(extension);
                 std::fs::write(&file, &text).unwrap();
-                let (_, usage) = measure(|| load(&ConfigSources { file: Some(file), ..ConfigSources::default() }).is_ok());
+                let (_, usage) = measure(|| {
+                    load(&ConfigSources {
+                        file: Some(file),
+                        ..ConfigSources::default()
+                    })
+                    .is_ok()
+                });
                 findings.check(
                     &format!("file {number} ({extension}), dimensions {large:04b}"),
                     usage,
@@ -92,19 +155,45 @@ fn no_configuration_file_is_amplified() {
 }
 
 fn store(name: &str) -> KeyStore {
-    read_store(&std::fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/tls").join(name)).unwrap(), "").unwrap()
+    read_store(
+        &std::fs::read(
+            Path::new(env!("CARGO_MANIFEST_DIR"))
+                .join("tests/tls")
+                .join(name),
+        )
+        .unwrap(),
+        "",
+    )
+    .unwrap()
 }
 
 /// Clients, peers and servers have the same verifier.
 #[test]
 fn no_certificate_chain_is_amplified() {
-    let (trusted, own) = (store("constraints/root.crt"), store("constraints/false-intermediates.pem"));
+    let (trusted, own) = (
+        store("constraints/root.crt"),
+        store("constraints/false-intermediates.pem"),
+    );
     let large = store("constraints/false-and-large.pem");
     let findings = Findings::of(|findings| {
-        for chain in [&own.certificates[..2], &own.certificates[..10], &own.certificates, &large.certificates] {
-            let (result, usage) = measure(|| (0..10).map(|_| check_chain(chain, &trusted, 2_000_000_000)).all(|result| result.is_err()));
+        for chain in [
+            &own.certificates[..2],
+            &own.certificates[..10],
+            &own.certificates,
+            &large.certificates,
+        ] {
+            let (result, usage) = measure(|| {
+                (0..10)
+                    .map(|_| check_chain(chain, &trusted, 2_000_000_000))
+                    .all(|result| result.is_err())
+            });
             assert!(result, "the chain is false");
-            findings.check(&format!("ten handshakes with {} certificates", chain.len()), usage, 0, 0);
+            findings.check(
+                &format!("ten handshakes with {} certificates", chain.len()),
+                usage,
+                0,
+                0,
+            );
         }
     });
     assert!(findings.is_empty(), "{}", findings.join("\n"));

@@ -1,4 +1,5 @@
-//! Measures the memory and work of one thread, and compares them with what an input is allowed to cost.
+//! Measures the memory and work of one thread, and compares them with what an input is allowed to
+//! cost.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -9,7 +10,8 @@ const SLACK: u64 = 4 << 20;
 const MEMORY_FACTOR: u64 = 16;
 /// All allocated bytes per byte of allowed memory.
 const ALLOCATED_FACTOR: u64 = 4;
-/// Nanoseconds of an unoptimised build per byte of allowed memory. Reads of the deepest paths take a third of this on a busy machine.
+/// Nanoseconds of an unoptimised build per byte of allowed memory. Reads of the deepest paths take
+/// a third of this on a busy machine.
 const CPU_FACTOR: u64 = 100;
 
 #[derive(Clone, Copy)]
@@ -25,9 +27,17 @@ thread_local! {
 }
 
 fn count(before: usize, after: usize) {
-    let Counts { live, peak, allocated } = COUNTS.get();
+    let Counts {
+        live,
+        peak,
+        allocated,
+    } = COUNTS.get();
     let live = live + after as i64 - before as i64;
-    COUNTS.set(Counts { live, peak: peak.max(live), allocated: allocated + after.saturating_sub(before) as u64 });
+    COUNTS.set(Counts {
+        live,
+        peak: peak.max(live),
+        allocated: allocated + after.saturating_sub(before) as u64,
+    });
 }
 
 struct CountingAllocator;
@@ -58,9 +68,15 @@ unsafe impl GlobalAlloc for CountingAllocator {
 
 /// Unlike elapsed time, this does not count what other processes do.
 fn thread_cpu_ns() -> u64 {
-    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    let mut time = libc::timespec {
+        tv_sec: 0,
+        tv_nsec: 0,
+    };
     // SAFETY: `time` is valid for writing.
-    assert_eq!(unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &mut time) }, 0);
+    assert_eq!(
+        unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &mut time) },
+        0
+    );
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
 }
 
@@ -73,10 +89,23 @@ pub(super) struct Usage {
 }
 
 pub(super) fn measure<T>(run: impl FnOnce() -> T) -> (T, Usage) {
-    COUNTS.set(Counts { live: 0, peak: 0, allocated: 0 });
+    COUNTS.set(Counts {
+        live: 0,
+        peak: 0,
+        allocated: 0,
+    });
     let (start_ns, result) = (thread_cpu_ns(), run());
-    let Counts { peak, allocated, .. } = COUNTS.get();
-    (result, Usage { peak_bytes: peak as u64, allocated_bytes: allocated, cpu_ns: thread_cpu_ns() - start_ns })
+    let Counts {
+        peak, allocated, ..
+    } = COUNTS.get();
+    (
+        result,
+        Usage {
+            peak_bytes: peak as u64,
+            allocated_bytes: allocated,
+            cpu_ns: thread_cpu_ns() - start_ns,
+        },
+    )
 }
 
 /// The cases that have cost too much.
@@ -88,7 +117,8 @@ pub(super) struct Findings {
 }
 
 impl Findings {
-    /// `bytes`: the size of the input and the response. `charged`: what budgets were charged, in the unit of `cost`.
+    /// `bytes`: the size of the input and the response. `charged`: what budgets were charged, in
+    /// the unit of `cost`.
     pub(super) fn check(&mut self, case: &str, usage: Usage, bytes: usize, charged: u64) {
         let allowed = SLACK + MEMORY_FACTOR * bytes as u64 + charged;
         let finding = format!("{case}: {usage:?} for {bytes} bytes and a charge of {charged}");
@@ -99,7 +129,8 @@ impl Findings {
         }
     }
 
-    /// Runs a group of cases, up to three times if only CPU time is exceeded, and returns the findings that remain.
+    /// Runs a group of cases, up to three times if only CPU time is exceeded, and returns the
+    /// findings that remain.
     pub(super) fn of(cases: impl Fn(&mut Findings)) -> Vec<String> {
         let mut findings = Findings::default();
         for _ in 0..3 {

@@ -1,4 +1,5 @@
-//! Every request of the client protocol, alone, pipelined and in a multi, against trees and clients of every shape.
+//! Every request of the client protocol, alone, pipelined and in a multi, against trees and clients
+//! of every shape.
 
 use super::meter::{Findings, measure};
 use super::world::{Dimension, Shape, World, feed_record, frame, int, text};
@@ -16,15 +17,26 @@ use falconer_wire::request::{Request, opcode};
 const PIPELINED_MAX: usize = 50;
 /// Large responses are repeated only up to this total, for the sake of the test's own time.
 const RESPONSES_BYTES_MAX: usize = 16 << 20;
-/// The feed's fixed budget for the previous values of one transaction, in a buffer that may be twice as large.
+/// The feed's fixed budget for the previous values of one transaction, in a buffer that may be
+/// twice as large.
 const FEED_COPY_BYTES: u64 = 8 << 20;
 
 /// Returns the opcode and record of each case, with those that remove nodes last.
 fn cases(world: &World) -> Vec<(i32, Vec<u8>)> {
-    let (parent, child, any) = (&text(&world.parent)[..], &text(format!("{}/0", world.parent))[..], &int(-1)[..]);
+    let (parent, child, any) = (
+        &text(&world.parent)[..],
+        &text(format!("{}/0", world.parent))[..],
+        &int(-1)[..],
+    );
     let create = |mode| world.create_record(&format!("{}/new{mode}-", world.parent), mode);
-    let count = world.shape.size(Dimension::Repetition).min(FRAME_BYTES_MAX / 6 / (parent.len() + 8));
-    let paths: Vec<u8> = int(count as i32).into_iter().chain((0..count).flat_map(|n| text(format!("{}/{n}", world.parent)))).collect();
+    let count = world
+        .shape
+        .size(Dimension::Repetition)
+        .min(FRAME_BYTES_MAX / 6 / (parent.len() + 8));
+    let paths: Vec<u8> = int(count as i32)
+        .into_iter()
+        .chain((0..count).flat_map(|n| text(format!("{}/{n}", world.parent))))
+        .collect();
     let auth_acl = [int(1), int(31), text("auth"), text("")].concat();
     vec![
         (opcode::PING, vec![]),
@@ -45,46 +57,102 @@ fn cases(world: &World) -> Vec<(i32, Vec<u8>)> {
         (opcode::SET_WATCHES, [vec![0; 8], paths.repeat(3)].concat()),
         (opcode::SET_WATCHES2, [vec![0; 8], paths.repeat(5)].concat()),
         (extension::FILTERED_LIST, [parent, &[1, 2]].concat()),
-        (extension::LIST_WITH_STATS_AND_DATA, [parent, &[1, 0, 1, 1]].concat()),
-        (extension::CHILDREN_PAGE, [parent, &text(""), &int(0), &int(0), &[1]].concat()),
+        (
+            extension::LIST_WITH_STATS_AND_DATA,
+            [parent, &[1, 0, 1, 1]].concat(),
+        ),
+        (
+            extension::CHILDREN_PAGE,
+            [parent, &text(""), &int(0), &int(0), &[1]].concat(),
+        ),
         (extension::TYPED_STAT, child.into()),
         (extension::CHECK_NOT_EXISTS, [child, &int(1000)].concat()),
         (extension::CHECK_STAT, [child, any, &[0xff; 68]].concat()),
         (LIST_RECURSIVE, [&text("/"), any].concat()),
         (feed::FEED, feed_record("/", true)),
-        (feed::FEED_SELECT, [feed_record("/", true), int(63), text("/n").repeat(63), int(0), vec![1, 1]].concat()),
+        (
+            feed::FEED_SELECT,
+            [
+                feed_record("/", true),
+                int(63),
+                text("/n").repeat(63),
+                int(0),
+                vec![1, 1],
+            ]
+            .concat(),
+        ),
         (feed::FEED_CREDIT, int(i32::MAX)),
         (feed::FEED_STOP, vec![]),
-        (opcode::RECONFIG, [&world.value(), any, any, any, any].concat()),
+        (
+            opcode::RECONFIG,
+            [&world.value(), any, any, any, any].concat(),
+        ),
         (extension::LEAD, int(1)),
         (extension::REPLACE, vec![]),
         (opcode::CHECK, [child, any].concat()),
-        (opcode::SET_ACL, [child, &world.acl(world.shape.size(Dimension::Acl)), any].concat()),
+        (
+            opcode::SET_ACL,
+            [child, &world.acl(world.shape.size(Dimension::Acl)), any].concat(),
+        ),
         (opcode::SET_DATA, [child, &world.value(), any].concat()),
         (opcode::CREATE, create(2)),
-        (opcode::CREATE, [text(format!("{}/private-", world.parent)), text(""), auth_acl, int(3)].concat()),
+        (
+            opcode::CREATE,
+            [
+                text(format!("{}/private-", world.parent)),
+                text(""),
+                auth_acl,
+                int(3),
+            ]
+            .concat(),
+        ),
         (opcode::CREATE2, create(3)),
         (opcode::CREATE_CONTAINER, create(4)),
-        (opcode::CREATE_TTL, [create(6), 1_000_000_000i64.to_be_bytes().into()].concat()),
+        (
+            opcode::CREATE_TTL,
+            [create(6), 1_000_000_000i64.to_be_bytes().into()].concat(),
+        ),
         (extension::CREATE_IF_NOT_EXISTS, create(0)),
         (opcode::CLOSE_SESSION, vec![]),
         (extension::TRY_REMOVE, [parent, any].concat()),
         (opcode::DELETE, [child, any].concat()),
-        (extension::REMOVE_RECURSIVE, [text("/n"), int(i32::MAX)].concat()),
-        (extension::REMOVE_RECURSIVE, [parent, &int(i32::MAX)].concat()),
+        (
+            extension::REMOVE_RECURSIVE,
+            [text("/n"), int(i32::MAX)].concat(),
+        ),
+        (
+            extension::REMOVE_RECURSIVE,
+            [parent, &int(i32::MAX)].concat(),
+        ),
     ]
 }
 
 fn multi(op: i32, record: &[u8], count: usize) -> Vec<u8> {
-    [[&int(op), &[0][..], &int(-1), record].concat().repeat(count), int(-1), vec![1], int(-1)].concat()
+    [
+        [&int(op), &[0][..], &int(-1), record]
+            .concat()
+            .repeat(count),
+        int(-1),
+        vec![1],
+        int(-1),
+    ]
+    .concat()
 }
 
-/// Returns what the server charges to its budgets before it executes a request: the cost of a write, or a visit to each node for a read.
+/// Returns what the server charges to its budgets before it executes a request: the cost of a
+/// write, or a visit to each node for a read.
 fn charge(world: &World, op: i32, record: &[u8]) -> u64 {
-    let (state, identity_bytes) = (world.server.shards[0].state(), world.shape.size(Dimension::Identity));
+    let (state, identity_bytes) = (
+        world.server.shards[0].state(),
+        world.shape.size(Dimension::Identity),
+    );
     match Request::decode(op, record) {
         Ok(request) if is_sequenced(op) => {
-            let copy_bytes = if cost::nodes_asked(state, 0, &request) > 1 { FEED_COPY_BYTES } else { 0 };
+            let copy_bytes = if cost::nodes_asked(state, 0, &request) > 1 {
+                FEED_COPY_BYTES
+            } else {
+                0
+            };
             cost::of_write(state, 0, &request, record.len() + identity_bytes) + copy_bytes
         }
         _ => state.node_count() as u64 * cost::CHILD,
@@ -95,31 +163,53 @@ fn check_shape(shape: Shape, has_features: bool, findings: &mut Findings) {
     let mut world = World::new(shape, has_features, ShardLimits::default());
     for (op, record) in cases(&world) {
         let mut send = |outer: i32, record: &[u8], count: usize| {
-            let (client, frames, charged) =
-                (world.connect(), frame(outer, record).repeat(count), count as u64 * charge(&world, outer, record));
-            // Reading this node makes it a Keeper client, whose multiReads may hold more kinds of operation.
+            let (client, frames, charged) = (
+                world.connect(),
+                frame(outer, record).repeat(count),
+                count as u64 * charge(&world, outer, record),
+            );
+            // Reading this node makes it a Keeper client, whose multiReads may hold more kinds of
+            // operation.
             if has_features {
-                world.exchange(client, &frame(opcode::GET_DATA, &[text("/keeper/feature_flags"), vec![0]].concat()));
+                world.exchange(
+                    client,
+                    &frame(
+                        opcode::GET_DATA,
+                        &[text("/keeper/feature_flags"), vec![0]].concat(),
+                    ),
+                );
             }
             let ((_, received), usage) = measure(|| world.exchange(client, &frames));
-            let case = format!("{count} of opcode {op} as {outer}, {shape:?}, features {has_features}");
-            findings.check(&case, usage, frames.len() + received, charged + world.server.shards[0].watches().bytes() as u64);
+            let case =
+                format!("{count} of opcode {op} as {outer}, {shape:?}, features {has_features}");
+            findings.check(
+                &case,
+                usage,
+                frames.len() + received,
+                charged + world.server.shards[0].watches().bytes() as u64,
+            );
             world.server.hang_up(client);
             received
         };
         let response_bytes = send(op, &record, 1);
-        let count =
-            shape.size(Dimension::Repetition).min(FRAME_BYTES_MAX / (record.len() + 32)).min(RESPONSES_BYTES_MAX / (response_bytes + 1));
+        let count = shape
+            .size(Dimension::Repetition)
+            .min(FRAME_BYTES_MAX / (record.len() + 32))
+            .min(RESPONSES_BYTES_MAX / (response_bytes + 1));
         if count > 1 {
             send(op, &record, count.min(PIPELINED_MAX));
             let operations = multi(op, &record, count);
-            [opcode::MULTI, opcode::MULTI_READ].into_iter().for_each(|outer| _ = send(outer, &operations, 1));
+            [opcode::MULTI, opcode::MULTI_READ]
+                .into_iter()
+                .for_each(|outer| _ = send(outer, &operations, 1));
         }
     }
 }
 
 fn check_all_shapes(has_features: bool) {
-    let findings: Vec<_> = Shape::all().flat_map(|shape| Findings::of(|findings| check_shape(shape, has_features, findings))).collect();
+    let findings: Vec<_> = Shape::all()
+        .flat_map(|shape| Findings::of(|findings| check_shape(shape, has_features, findings)))
+        .collect();
     assert!(findings.is_empty(), "{}", findings.join("\n"));
 }
 
@@ -148,26 +238,61 @@ fn every_opcode_that_the_server_knows_has_a_well_formed_case() {
         code
     };
     for (op, record) in &cases {
-        assert_ne!(code_of(*op, record), Some(Code::MARSHALLING_ERROR), "the case of opcode {op}");
+        assert_ne!(
+            code_of(*op, record),
+            Some(Code::MARSHALLING_ERROR),
+            "the case of opcode {op}"
+        );
     }
-    let has_case = |op: &i32| [opcode::MULTI, opcode::MULTI_READ].contains(op) || cases.iter().any(|(known, _)| known == op);
-    let missing: Vec<i32> = (-100..3000).filter(|op| !has_case(op) && code_of(*op, &[]) != Some(Code::UNIMPLEMENTED)).collect();
+    let has_case = |op: &i32| {
+        [opcode::MULTI, opcode::MULTI_READ].contains(op)
+            || cases.iter().any(|(known, _)| known == op)
+    };
+    let missing: Vec<i32> = (-100..3000)
+        .filter(|op| !has_case(op) && code_of(*op, &[]) != Some(Code::UNIMPLEMENTED))
+        .collect();
     assert_eq!(missing, [0; 0], "these opcodes need a case");
 }
 
 #[test]
 fn no_connection_takes_all_of_the_budgets_for_watches() {
     let defaults = ShardLimits::default();
-    for (bounds, path_bytes) in
-        [(ShardLimits { watch_bytes_max: 16 << 20, ..defaults }, 500_000), (ShardLimits { watches_max: 5000, ..defaults }, 8)]
-    {
+    for (bounds, path_bytes) in [
+        (
+            ShardLimits {
+                watch_bytes_max: 16 << 20,
+                ..defaults
+            },
+            500_000,
+        ),
+        (
+            ShardLimits {
+                watches_max: 5000,
+                ..defaults
+            },
+            8,
+        ),
+    ] {
         let mut world = small_world(bounds);
         let mut fill = || {
             let (client, count) = (world.connect(), 5000.min((20 << 20) / path_bytes));
-            let watch = |number: usize| frame(opcode::ADD_WATCH, &[text(format!("/{number}{}", "n".repeat(path_bytes))), int(0)].concat());
-            world.exchange(client, &(0..count).flat_map(watch).collect::<Vec<_>>()).0.into_iter().filter(|code| *code == 0).count()
+            let watch = |number: usize| {
+                frame(
+                    opcode::ADD_WATCH,
+                    &[text(format!("/{number}{}", "n".repeat(path_bytes))), int(0)].concat(),
+                )
+            };
+            world
+                .exchange(client, &(0..count).flat_map(watch).collect::<Vec<_>>())
+                .0
+                .into_iter()
+                .filter(|code| *code == 0)
+                .count()
         };
         let (first, second) = (fill(), fill());
-        assert!(first > second && second > first / 6, "{first} watches leave room for {second}");
+        assert!(
+            first > second && second > first / 6,
+            "{first} watches leave room for {second}"
+        );
     }
 }

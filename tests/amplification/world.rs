@@ -35,7 +35,11 @@ impl Shape {
     pub(super) fn all() -> impl Iterator<Item = Shape> {
         use Dimension::*;
         const ALL: [Dimension; 7] = [Name, Depth, Children, Value, Acl, Identity, Repetition];
-        (0..ALL.len()).flat_map(|first| ALL[first..].iter().map(move |second| Shape(ALL[first], *second)))
+        (0..ALL.len()).flat_map(|first| {
+            ALL[first..]
+                .iter()
+                .map(move |second| Shape(ALL[first], *second))
+        })
     }
 
     pub(super) fn size(self, dimension: Dimension) -> usize {
@@ -46,7 +50,11 @@ impl Shape {
             Dimension::Identity => 60_000,
             Dimension::Repetition => 5000,
         };
-        if dimension == self.0 || dimension == self.1 { large } else { 1 }
+        if dimension == self.0 || dimension == self.1 {
+            large
+        } else {
+            1
+        }
     }
 }
 
@@ -77,9 +85,13 @@ pub(super) struct World {
 }
 
 impl World {
-    /// `has_features`: enables the audit log, the feed, watch replay, linearizable reads, quotas and TTL nodes.
+    /// `has_features`: enables the audit log, the feed, watch replay, linearizable reads, quotas
+    /// and TTL nodes.
     pub(super) fn new(shape: Shape, has_features: bool, bounds: ShardLimits) -> World {
-        let auth = AuthConfig { digest_enabled: true, ..AuthConfig::default() };
+        let auth = AuthConfig {
+            digest_enabled: true,
+            ..AuthConfig::default()
+        };
         let replica = ShardConfig {
             auth: auth.clone(),
             bounds,
@@ -88,31 +100,87 @@ impl World {
             session_timeout_ms_max: i32::MAX,
             ..ShardConfig::default()
         };
-        let prepare = PrepareConfig { auth, extended_types_enabled: has_features, enforce_quota: has_features, ..PrepareConfig::default() };
-        let node = SequencerConfig { prepare, ..SequencerConfig::alone(replica.server, 1) };
-        let mut server = SoloServer::start(SoloConfig { cluster: 1, replica, node, state: TreeState::new(false), keeps_batches: false });
-        let hub = Arc::new(FeedHub::new(falconer_core::feed::FeedConfig { always_buffer: has_features, ..Default::default() }));
+        let prepare = PrepareConfig {
+            auth,
+            extended_types_enabled: has_features,
+            enforce_quota: has_features,
+            ..PrepareConfig::default()
+        };
+        let node = SequencerConfig {
+            prepare,
+            ..SequencerConfig::alone(replica.server, 1)
+        };
+        let mut server = SoloServer::start(SoloConfig {
+            cluster: 1,
+            replica,
+            node,
+            state: TreeState::new(false),
+            keeps_batches: false,
+        });
+        let hub = Arc::new(FeedHub::new(falconer_core::feed::FeedConfig {
+            always_buffer: has_features,
+            ..Default::default()
+        }));
         hub.limit_copies(1 << 20);
         server.pipeline.set_feed(hub.clone());
         server.shards[0].set_feed(hub);
         server.shards[0].set_watch_replay(has_features);
-        server.shards[0].set_keeper_profile(KeeperProfile { has_ttl_nodes: has_features, ..KeeperProfile::default() });
+        server.shards[0].set_keeper_profile(KeeperProfile {
+            has_ttl_nodes: has_features,
+            ..KeeperProfile::default()
+        });
         let bystander = server.accept(0, [1; 16]);
         server.shake_hands(bystander, 0, &[0; 16], 3_600_000);
-        let mut world = World { server, shape, parent: String::new(), bystander };
+        let mut world = World {
+            server,
+            shape,
+            parent: String::new(),
+            bystander,
+        };
         let (builder, depth) = (world.connect(), shape.size(Dimension::Depth));
         for level in 1..=depth {
-            world.parent += &format!("/{}", "n".repeat(if level == depth { shape.size(Dimension::Name) } else { 1 }));
-            world.exchange(builder, &frame(opcode::CREATE, &[text(&world.parent), text(""), world.acl(1), int(0)].concat()));
+            world.parent += &format!(
+                "/{}",
+                "n".repeat(if level == depth {
+                    shape.size(Dimension::Name)
+                } else {
+                    1
+                })
+            );
+            world.exchange(
+                builder,
+                &frame(
+                    opcode::CREATE,
+                    &[text(&world.parent), text(""), world.acl(1), int(0)].concat(),
+                ),
+            );
         }
-        let create = |number| frame(opcode::CREATE, &world.create_record(&format!("{}/{number}", world.parent), 0));
-        let creates: Vec<u8> = (0..shape.size(Dimension::Children)).flat_map(create).collect();
+        let create = |number| {
+            frame(
+                opcode::CREATE,
+                &world.create_record(&format!("{}/{number}", world.parent), 0),
+            )
+        };
+        let creates: Vec<u8> = (0..shape.size(Dimension::Children))
+            .flat_map(create)
+            .collect();
         world.exchange(builder, &creates);
-        assert_eq!(world.server.shards[0].state().find(&world.parent).unwrap().num_children() as usize, shape.size(Dimension::Children));
+        assert_eq!(
+            world.server.shards[0]
+                .state()
+                .find(&world.parent)
+                .unwrap()
+                .num_children() as usize,
+            shape.size(Dimension::Children)
+        );
         if has_features {
             world.exchange(
                 bystander,
-                &[frame(FEED, &feed_record("/", false)), frame(opcode::ADD_WATCH, &[text("/"), int(1)].concat())].concat(),
+                &[
+                    frame(FEED, &feed_record("/", false)),
+                    frame(opcode::ADD_WATCH, &[text("/"), int(1)].concat()),
+                ]
+                .concat(),
             );
         }
         world
@@ -127,13 +195,26 @@ impl World {
     }
 
     pub(super) fn auth_record(&self) -> Vec<u8> {
-        [int(0), text("digest"), text("u".repeat(self.shape.size(Dimension::Identity)) + ":x")].concat()
+        [
+            int(0),
+            text("digest"),
+            text("u".repeat(self.shape.size(Dimension::Identity)) + ":x"),
+        ]
+        .concat()
     }
 
     /// Returns an ACL whose last entry permits everything to every client.
     pub(super) fn acl(&self, entries: usize) -> Vec<u8> {
-        let others = (1..entries).flat_map(|number| [int(31), text("digest"), text(format!("{number}:x"))].concat());
-        [int(entries as i32), others.collect(), int(31), text("world"), text("anyone")].concat()
+        let others = (1..entries)
+            .flat_map(|number| [int(31), text("digest"), text(format!("{number}:x"))].concat());
+        [
+            int(entries as i32),
+            others.collect(),
+            int(31),
+            text("world"),
+            text("anyone"),
+        ]
+        .concat()
     }
 
     pub(super) fn value(&self) -> Vec<u8> {
@@ -141,20 +222,39 @@ impl World {
     }
 
     pub(super) fn create_record(&self, path: &str, mode: i32) -> Vec<u8> {
-        [text(path), self.value(), self.acl(self.shape.size(Dimension::Acl)), int(mode)].concat()
+        [
+            text(path),
+            self.value(),
+            self.acl(self.shape.size(Dimension::Acl)),
+            int(mode),
+        ]
+        .concat()
     }
 
-    /// Sends frames and runs the server until it has answered them. Returns the error code of each response, and the number of bytes that
-    /// all clients have received.
+    /// Sends frames and runs the server until it has answered them. Returns the error code of each
+    /// response, and the number of bytes that all clients have received.
     pub(super) fn exchange(&mut self, client: SoloClient, frames: &[u8]) -> (Vec<i32>, usize) {
         const LAST_XID: i32 = i32::MAX;
-        let last = text([int(LAST_XID), int(opcode::GET_ALL_CHILDREN_NUMBER), text("/")].concat());
+        let last = text(
+            [
+                int(LAST_XID),
+                int(opcode::GET_ALL_CHILDREN_NUMBER),
+                text("/"),
+            ]
+            .concat(),
+        );
         let mut chunks = frames.chunks(64 << 10).chain([&last[..]]);
         let (mut input, mut codes, mut bytes, mut is_answered) = (Vec::new(), Vec::new(), 0, false);
         while !self.server.is_closed(client) {
             let shard = &mut self.server.shards[0];
-            if shard.conns().any(|conn| conn.id == client.conn && !conn.paused) {
-                chunks.next().into_iter().for_each(|chunk| shard.receive(client.conn, chunk));
+            if shard
+                .conns()
+                .any(|conn| conn.id == client.conn && !conn.paused)
+            {
+                chunks
+                    .next()
+                    .into_iter()
+                    .for_each(|chunk| shard.receive(client.conn, chunk));
             }
             self.server.wait(10);
             self.server.shards[0].take_audit_lines();
@@ -167,7 +267,8 @@ impl World {
             input.extend(received);
             let (mut reader, mut used) = (JuteReader::new(&input), 0);
             while let Ok(Some(response)) = reader.buffer() {
-                let field = |at: usize| i32::from_be_bytes(response[at..at + 4].try_into().unwrap());
+                let field =
+                    |at: usize| i32::from_be_bytes(response[at..at + 4].try_into().unwrap());
                 is_answered |= field(0) == LAST_XID;
                 codes.extend((field(0) == 1).then(|| field(12)));
                 used = input.len() - reader.rest().len();

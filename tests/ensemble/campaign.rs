@@ -1,5 +1,6 @@
-//! Injects random faults for `FALCONER_FAULT_MINUTES`, or for a few seconds by default. Each fault is healed before the next.
-//! Each round prints its seed. `FALCONER_FAULT_SEED` repeats its random choices, but not the timing of the processes.
+//! Injects random faults for `FALCONER_FAULT_MINUTES`, or for a few seconds by default. Each fault
+//! is healed before the next. Each round prints its seed. `FALCONER_FAULT_SEED` repeats its random
+//! choices, but not the timing of the processes.
 
 use crate::load::Load;
 use crate::process::ensemble::Ensemble;
@@ -16,7 +17,10 @@ const SHORT: Duration = Duration::from_secs(12);
 
 fn from_environment<T: std::str::FromStr>(name: &str) -> Option<T> {
     let text = std::env::var(name).ok()?;
-    Some(text.parse().unwrap_or_else(|_| panic!("{name} is a number, not {text:?}")))
+    Some(
+        text.parse()
+            .unwrap_or_else(|_| panic!("{name} is a number, not {text:?}")),
+    )
 }
 
 pub(crate) async fn any_fault() {
@@ -26,7 +30,8 @@ pub(crate) async fn any_fault() {
 /// Runs rounds with consecutive seeds until the time is up.
 pub(crate) async fn rounds(round: impl AsyncFn(u64, Instant)) {
     let minutes: Option<u64> = from_environment("FALCONER_FAULT_MINUTES");
-    let first = from_environment("FALCONER_FAULT_SEED").unwrap_or_else(|| u64::from(std::process::id()));
+    let first =
+        from_environment("FALCONER_FAULT_SEED").unwrap_or_else(|| u64::from(std::process::id()));
     let end = Instant::now() + minutes.map_or(SHORT, |minutes| Duration::from_secs(60 * minutes));
     let mut seed = first;
     while Instant::now() < end {
@@ -47,14 +52,27 @@ async fn round(seed: u64, end: Instant) {
         faults += 1;
     }
     load.wait_for_writes(50).await;
-    load.stop().await.check(&format!("any fault: seed {seed}, {faults} faults"), &mut ensemble).await;
+    load.stop()
+        .await
+        .check(
+            &format!("any fault: seed {seed}, {faults} faults"),
+            &mut ensemble,
+        )
+        .await;
 }
 
 async fn one_fault(random: &mut SmallRng, ensemble: &mut Ensemble, load: &Load) {
     let ids = ensemble.ids();
     let leader = ensemble.wait_for_leader();
-    let victim = if random.random_bool(0.6) { leader } else { *ids.choose(random).expect("there are servers") };
-    let other = *ensemble.others(victim).choose(random).expect("there are others");
+    let victim = if random.random_bool(0.6) {
+        leader
+    } else {
+        *ids.choose(random).expect("there are servers")
+    };
+    let other = *ensemble
+        .others(victim)
+        .choose(random)
+        .expect("there are others");
     let while_ms = random.random_range(50..2500);
     let wait = Duration::from_millis(while_ms);
     let what = match random.random_range(0..9) {
@@ -111,7 +129,9 @@ async fn one_fault(random: &mut SmallRng, ensemble: &mut Ensemble, load: &Load) 
             "an empty disk"
         }
         _ => {
-            ensemble.network.delay(victim, other, Duration::from_millis(while_ms / 20));
+            ensemble
+                .network
+                .delay(victim, other, Duration::from_millis(while_ms / 20));
             ensemble.network.reset(victim, other);
             "a reset and delay"
         }
@@ -121,7 +141,11 @@ async fn one_fault(random: &mut SmallRng, ensemble: &mut Ensemble, load: &Load) 
     let serve_ms = begin.elapsed().as_millis();
     load.wait_for_writes(1).await;
     ensemble.network.heal();
-    let role = if victim == leader { "leader" } else { "follower" };
+    let role = if victim == leader {
+        "leader"
+    } else {
+        "follower"
+    };
     println!(
         "  {} ms: {what}, {role} {victim}, {while_ms} ms; all serve after {serve_ms} ms, a write after {} ms",
         load.now_ms(),

@@ -1,5 +1,6 @@
-//! Corrupts data files and checks how each server recovers at its next start. docs/internals/fault-testing.md describes the same
-//! cases. The last two tests corrupt all servers at once.
+//! Corrupts data files and checks how each server recovers at its next start.
+//! docs/internals/fault-testing.md describes the same cases. The last two tests corrupt all servers
+//! at once.
 
 use crate::load::Load;
 use crate::process::SERVING;
@@ -48,44 +49,80 @@ const ROWS: &[(&str, Injector, Recovery)] = &[
     ("a misdirected log write", misdirect_in_log, Repairs),
     ("a torn write at the end of the log", tear_tail, Starts),
     ("a missing log file", remove_log, Quarantines("log.")),
-    ("a missing superblock file", |corruption| corruption.remove("superblock"), Starts),
-    ("all copies of the superblock but one", |corruption| superblock(corruption, 7), Starts),
-    ("all copies of the superblock", |corruption| superblock(corruption, 8), Quarantines("superblock")),
-    ("the newest snapshot", |corruption| snapshots(corruption, 1), Starts),
-    ("all snapshots", |corruption| snapshots(corruption, usize::MAX), Starts),
+    (
+        "a missing superblock file",
+        |corruption| corruption.remove("superblock"),
+        Starts,
+    ),
+    (
+        "all copies of the superblock but one",
+        |corruption| superblock(corruption, 7),
+        Starts,
+    ),
+    (
+        "all copies of the superblock",
+        |corruption| superblock(corruption, 8),
+        Quarantines("superblock"),
+    ),
+    (
+        "the newest snapshot",
+        |corruption| snapshots(corruption, 1),
+        Starts,
+    ),
+    (
+        "all snapshots",
+        |corruption| snapshots(corruption, usize::MAX),
+        Starts,
+    ),
 ];
 
 // ---- log layout
 
-/// Returns the files whose names start with `prefix`, sorted by name. Skips a file that was still being created at the kill.
+/// Returns the files whose names start with `prefix`, sorted by name. Skips a file that was still
+/// being created at the kill.
 fn files(dir: &Path, prefix: &str) -> Vec<PathBuf> {
-    let entries = fs::read_dir(dir).expect("a data directory").map(|entry| entry.expect("a data directory").path());
-    let named = |path: &PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(prefix));
-    let begun = |path: &PathBuf| fs::metadata(path).is_ok_and(|file| file.len() > CONTENT_BYTES_MIN);
+    let entries = fs::read_dir(dir)
+        .expect("a data directory")
+        .map(|entry| entry.expect("a data directory").path());
+    let named = |path: &PathBuf| {
+        path.file_name()
+            .is_some_and(|name| name.to_string_lossy().starts_with(prefix))
+    };
+    let begun =
+        |path: &PathBuf| fs::metadata(path).is_ok_and(|file| file.len() > CONTENT_BYTES_MIN);
     let mut files: Vec<PathBuf> = entries.filter(named).filter(begun).collect();
     files.sort();
     files
 }
 
 fn open(path: &Path) -> File {
-    File::options().read(true).write(true).open(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
+    File::options()
+        .read(true)
+        .write(true)
+        .open(path)
+        .unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
 fn number<const N: usize>(file: &File, at: u64) -> u64 {
     let mut bytes = [0; 8];
-    file.read_exact_at(&mut bytes[..N], at).expect("the file is long enough");
+    file.read_exact_at(&mut bytes[..N], at)
+        .expect("the file is long enough");
     u64::from_le_bytes(bytes)
 }
 
-/// Returns the newest segment, the offsets of its batch frames, and the end of its last frame. See docs/internals/data-files.md for
-/// the layout.
+/// Returns the newest segment, the offsets of its batch frames, and the end of its last frame. See
+/// docs/internals/data-files.md for the layout.
 fn newest_segment(dir: &Path) -> (PathBuf, Vec<u64>, u64) {
-    let newest = files(dir, "log.").into_iter().max_by_key(|path| number::<8>(&open(path), 40));
+    let newest = files(dir, "log.")
+        .into_iter()
+        .max_by_key(|path| number::<8>(&open(path), 40));
     let path = newest.expect("there is a log");
     let file = open(&path);
     let generation = number::<8>(&file, 40);
     let (mut frames, mut at) = (Vec::new(), BLOCK);
-    while number::<4>(&file, at) == u64::from(u32::from_le_bytes(*b"FLOG")) && number::<8>(&file, at + 8) == generation {
+    while number::<4>(&file, at) == u64::from(u32::from_le_bytes(*b"FLOG"))
+        && number::<8>(&file, at + 8) == generation
+    {
         let batch = number::<4>(&file, at + 36);
         if batch > 0 {
             frames.push(at);
@@ -98,7 +135,11 @@ fn newest_segment(dir: &Path) -> (PathBuf, Vec<u64>, u64) {
 /// Returns the newest segment and the offsets of two entries in its middle, two frames apart.
 fn middle_of_log(dir: &Path) -> (PathBuf, u64, u64) {
     let (path, frames, _) = newest_segment(dir);
-    assert!(frames.len() > 8, "{} frames in the newest segment", frames.len());
+    assert!(
+        frames.len() > 8,
+        "{} frames in the newest segment",
+        frames.len()
+    );
     (path, frames[frames.len() / 2], frames[frames.len() / 2 + 2])
 }
 
@@ -113,14 +154,20 @@ struct Corruption {
 
 impl Corruption {
     fn to(dir: &Path, inject: Injector) -> Corruption {
-        let mut corruption = Corruption { dir: dir.to_owned(), overwritten: Vec::new(), removed: None };
+        let mut corruption = Corruption {
+            dir: dir.to_owned(),
+            overwritten: Vec::new(),
+            removed: None,
+        };
         inject(&mut corruption);
         corruption
     }
 
     fn write(&mut self, path: &Path, at: u64, bytes: &[u8]) {
         let (file, mut before) = (open(path), vec![0; bytes.len()]);
-        file.read_exact_at(&mut before, at).and_then(|()| file.write_all_at(bytes, at)).expect("the file is long enough");
+        file.read_exact_at(&mut before, at)
+            .and_then(|()| file.write_all_at(bytes, at))
+            .expect("the file is long enough");
         self.overwritten.push((path.to_owned(), at, before));
     }
 
@@ -132,16 +179,20 @@ impl Corruption {
     /// Moves a file out of the data directory.
     fn remove(&mut self, name: impl AsRef<Path>) {
         let path = self.dir.join(name);
-        fs::rename(&path, self.dir.with_extension("removed")).expect("the next directory is on the same disk");
+        fs::rename(&path, self.dir.with_extension("removed"))
+            .expect("the next directory is on the same disk");
         self.removed = Some(path);
     }
 
     fn undo(self) {
         for (path, at, before) in self.overwritten {
-            open(&path).write_all_at(&before, at).expect("the file is writable");
+            open(&path)
+                .write_all_at(&before, at)
+                .expect("the file is writable");
         }
         if let Some(path) = self.removed {
-            fs::rename(self.dir.with_extension("removed"), path).expect("the removed file can be moved back");
+            fs::rename(self.dir.with_extension("removed"), path)
+                .expect("the removed file can be moved back");
         }
     }
 }
@@ -151,7 +202,8 @@ fn flip_in_log(corruption: &mut Corruption) {
     corruption.flip(&path, at + LOCAL_HEADER + 50);
 }
 
-/// Flips a bit in entry `number`. Logs are identical, so the same number selects the same entry on every server.
+/// Flips a bit in entry `number`. Logs are identical, so the same number selects the same entry on
+/// every server.
 fn flip_entry(corruption: &mut Corruption, number: usize) {
     let (path, frames, _) = newest_segment(&corruption.dir);
     corruption.flip(&path, frames[number] + LOCAL_HEADER + 50);
@@ -165,7 +217,9 @@ fn zero_in_log(corruption: &mut Corruption) {
 fn misdirect_in_log(corruption: &mut Corruption) {
     let (path, at, other) = middle_of_log(&corruption.dir);
     let mut block = [0; BLOCK as usize];
-    open(&path).read_exact_at(&mut block, other).expect("the file is long enough");
+    open(&path)
+        .read_exact_at(&mut block, other)
+        .expect("the file is long enough");
     corruption.write(&path, at, &block);
 }
 
@@ -187,11 +241,19 @@ fn superblock(corruption: &mut Corruption, copies: u64) {
 
 fn snapshots(corruption: &mut Corruption, newest: usize) {
     let snapshots = files(&corruption.dir, "snapshot.");
-    assert!(!snapshots.is_empty(), "{SNAPSHOT_TXNS} transactions make a snapshot");
-    snapshots.iter().rev().take(newest).for_each(|path| corruption.flip(path, CONTENT_BYTES_MIN));
+    assert!(
+        !snapshots.is_empty(),
+        "{SNAPSHOT_TXNS} transactions make a snapshot"
+    );
+    snapshots
+        .iter()
+        .rev()
+        .take(newest)
+        .for_each(|path| corruption.flip(path, CONTENT_BYTES_MIN));
 }
 
-/// Applies a random row of [`ROWS`] and returns its description, or `None` if the directory has too little data.
+/// Applies a random row of [`ROWS`] and returns its description, or `None` if the directory has too
+/// little data.
 pub(crate) fn inject_random_corruption(dir: &Path, random: &mut SmallRng) -> Option<&'static str> {
     let has_enough = newest_segment(dir).1.len() > 8 && !files(dir, "snapshot.").is_empty();
     let (what, inject, _) = ROWS.choose(random).filter(|_| has_enough)?;
@@ -199,7 +261,8 @@ pub(crate) fn inject_random_corruption(dir: &Path, random: &mut SmallRng) -> Opt
     Some(what)
 }
 
-/// Flips a bit in a different entry of each newest segment. Avoids the last entries, which no later frame proves durable.
+/// Flips a bit in a different entry of each newest segment. Avoids the last entries, which no later
+/// frame proves durable.
 pub(crate) fn flip_different_entries(dirs: impl Iterator<Item = PathBuf>, first: usize) {
     let mut flipped = BTreeSet::new();
     for dir in dirs {
@@ -207,10 +270,26 @@ pub(crate) fn flip_different_entries(dirs: impl Iterator<Item = PathBuf>, first:
         if frames.len() > 8 {
             // The logs differ in length and layout, so only its header identifies an entry.
             let (file, durable) = (open(&path), &frames[..frames.len() - 4]);
-            let header = |at: u64| Vec::from_iter((0..BATCH_HEADER).step_by(8).map(|word| number::<8>(&file, at + LOCAL_HEADER + word)));
-            let at = durable.iter().cycle().skip(first).take(durable.len()).find(|at| flipped.insert(header(**at)));
+            let header = |at: u64| {
+                Vec::from_iter(
+                    (0..BATCH_HEADER)
+                        .step_by(8)
+                        .map(|word| number::<8>(&file, at + LOCAL_HEADER + word)),
+                )
+            };
+            let at = durable
+                .iter()
+                .cycle()
+                .skip(first)
+                .take(durable.len())
+                .find(|at| flipped.insert(header(**at)));
             let at = at.expect("there are no more servers than entries");
-            Corruption { dir, overwritten: Vec::new(), removed: None }.flip(&path, at + LOCAL_HEADER + 50);
+            Corruption {
+                dir,
+                overwritten: Vec::new(),
+                removed: None,
+            }
+            .flip(&path, at + LOCAL_HEADER + 50);
         }
     }
 }
@@ -218,22 +297,36 @@ pub(crate) fn flip_different_entries(dirs: impl Iterator<Item = PathBuf>, first:
 // ---- tests
 
 fn spec() -> EnsembleSpec {
-    EnsembleSpec { data_settings: format!("snapshot_txns = {SNAPSHOT_TXNS}"), ..EnsembleSpec::voters(3) }
+    EnsembleSpec {
+        data_settings: format!("snapshot_txns = {SNAPSHOT_TXNS}"),
+        ..EnsembleSpec::voters(3)
+    }
 }
 
-/// Applies each kind of corruption to the leader or a follower while the other servers acknowledge writes. The server must recover
-/// without operator action.
+/// Applies each kind of corruption to the leader or a follower while the other servers acknowledge
+/// writes. The server must recover without operator action.
 pub(crate) async fn corruption_on_one_server() {
     let mut ensemble = Ensemble::of(&spec());
     let load = Load::start(&ensemble.hosts(0), SESSIONS, PAUSE, 31).await;
     for (round, (what, inject, expected)) in ROWS.iter().enumerate() {
         load.wait_for_writes(3 * WRITES_BETWEEN_FAULTS).await;
         ensemble.wait_until_caught_up();
-        let victim = if round % 2 == 0 { ensemble.wait_for_leader() } else { ensemble.wait_for_follower() };
-        let killed = if round % 3 == 2 { ensemble.ids() } else { vec![victim] };
+        let victim = if round % 2 == 0 {
+            ensemble.wait_for_leader()
+        } else {
+            ensemble.wait_for_follower()
+        };
+        let killed = if round % 3 == 2 {
+            ensemble.ids()
+        } else {
+            vec![victim]
+        };
         killed.iter().for_each(|id| ensemble.kill(*id));
         Corruption::to(&ensemble.data_dir(victim), *inject);
-        killed.into_iter().filter(|id| *id != victim).for_each(|id| ensemble.launch(id));
+        killed
+            .into_iter()
+            .filter(|id| *id != victim)
+            .for_each(|id| ensemble.launch(id));
         load.wait_for_writes(WRITES_BETWEEN_FAULTS).await;
         ensemble.launch(victim);
         ensemble.wait_until_all_admitted();
@@ -243,15 +336,28 @@ pub(crate) async fn corruption_on_one_server() {
         match expected {
             Starts => assert!(!quarantined && !repaired, "{what}: {output}"),
             Repairs => assert!(!quarantined && repaired, "{what}: {output}"),
-            Quarantines(cause) => assert!(quarantined && output.contains(cause), "{what}: {output}"),
+            Quarantines(cause) => {
+                assert!(quarantined && output.contains(cause), "{what}: {output}")
+            }
         }
-        println!("  {what}: server {victim} {}", if quarantined { "quarantined its files" } else { "kept its files" });
+        println!(
+            "  {what}: server {victim} {}",
+            if quarantined {
+                "quarantined its files"
+            } else {
+                "kept its files"
+            }
+        );
     }
     load.wait_for_writes(WRITES_BETWEEN_FAULTS).await;
-    load.stop().await.check("corruption on one server", &mut ensemble).await;
+    load.stop()
+        .await
+        .check("corruption on one server", &mut ensemble)
+        .await;
 }
 
-/// Corrupts a different entry in every log and starts all servers at once. They must repair each other.
+/// Corrupts a different entry in every log and starts all servers at once. They must repair each
+/// other.
 pub(crate) async fn different_entries_corrupt_on_all() {
     let mut ensemble = Ensemble::of(&spec());
     let load = Load::start(&ensemble.hosts(0), SESSIONS, PAUSE, 33).await;
@@ -259,21 +365,33 @@ pub(crate) async fn different_entries_corrupt_on_all() {
     ensemble.wait_until_caught_up();
     let ids = ensemble.ids();
     ids.iter().for_each(|id| ensemble.kill(*id));
-    let places: [Injector; 3] =
-        [|corruption| flip_entry(corruption, 20), |corruption| flip_entry(corruption, 30), |corruption| flip_entry(corruption, 31)];
-    ids.iter().zip(places).for_each(|(id, inject)| drop(Corruption::to(&ensemble.data_dir(*id), inject)));
+    let places: [Injector; 3] = [
+        |corruption| flip_entry(corruption, 20),
+        |corruption| flip_entry(corruption, 30),
+        |corruption| flip_entry(corruption, 31),
+    ];
+    ids.iter()
+        .zip(places)
+        .for_each(|(id, inject)| drop(Corruption::to(&ensemble.data_dir(*id), inject)));
     ids.iter().for_each(|id| ensemble.launch(*id));
     ensemble.wait_until_all_admitted();
     for id in &ids {
         ensemble.wait_until_logged(*id, REPAIRED);
         let output = ensemble.log(*id);
-        assert!(output.contains(REPAIRED) && !output.contains(QUARANTINED), "{output}");
+        assert!(
+            output.contains(REPAIRED) && !output.contains(QUARANTINED),
+            "{output}"
+        );
     }
     load.wait_for_writes(WRITES_BETWEEN_FAULTS).await;
-    load.stop().await.check("different entries corrupt on all", &mut ensemble).await;
+    load.stop()
+        .await
+        .check("different entries corrupt on all", &mut ensemble)
+        .await;
 }
 
-/// Corrupts the same entry on all servers. Each must report it and no leader may be elected, until one server has the entry again.
+/// Corrupts the same entry on all servers. Each must report it and no leader may be elected, until
+/// one server has the entry again.
 pub(crate) async fn same_entry_corrupt_on_all() {
     let mut ensemble = Ensemble::of(&spec());
     let load = Load::start(&ensemble.hosts(0), SESSIONS, PAUSE, 32).await;
@@ -282,19 +400,29 @@ pub(crate) async fn same_entry_corrupt_on_all() {
     let ids = ensemble.ids();
     ids.iter().for_each(|id| ensemble.kill(*id));
     let flip: Injector = |corruption| flip_entry(corruption, 20);
-    let mut corruptions: Vec<Corruption> = ids.iter().map(|id| Corruption::to(&ensemble.data_dir(*id), flip)).collect();
+    let mut corruptions: Vec<Corruption> = ids
+        .iter()
+        .map(|id| Corruption::to(&ensemble.data_dir(*id), flip))
+        .collect();
     ids.iter().for_each(|id| ensemble.launch(*id));
-    ids.iter().for_each(|id| ensemble.wait_until_logged(*id, "cannot read it either"));
+    ids.iter()
+        .for_each(|id| ensemble.wait_until_logged(*id, "cannot read it either"));
     // Leaves time for an election that must not succeed.
     tokio::time::sleep(Duration::from_secs(4)).await;
     for id in &ids {
         let output = ensemble.log(*id);
-        assert!(output.contains("after zxid 0x") && ensemble.mode(*id).is_empty(), "{output}");
+        assert!(
+            output.contains("after zxid 0x") && ensemble.mode(*id).is_empty(),
+            "{output}"
+        );
     }
     ensemble.kill(ids[0]);
     corruptions.swap_remove(0).undo();
     ensemble.launch(ids[0]);
     ensemble.wait_until_all_admitted();
     load.wait_for_writes(WRITES_BETWEEN_FAULTS).await;
-    load.stop().await.check("same entry corrupt on all", &mut ensemble).await;
+    load.stop()
+        .await
+        .check("same entry corrupt on all", &mut ensemble)
+        .await;
 }

@@ -1,5 +1,5 @@
-//! Process faults under write load: SIGKILL of the leader, a follower or all servers, SIGSTOP, rolling restarts and wiped disks.
-//! Each fault follows as soon as writes succeed again.
+//! Process faults under write load: SIGKILL of the leader, a follower or all servers, SIGSTOP,
+//! rolling restarts and wiped disks. Each fault follows as soon as writes succeed again.
 
 use crate::load::{Load, connect};
 use crate::process::ensemble::{Ensemble, EnsembleSpec};
@@ -27,7 +27,10 @@ pub(crate) async fn kill_9_of_the_leader() {
         ensemble.launch(leader);
         ensemble.wait_until_serving(leader);
     }
-    load.stop().await.check("kill -9 of the leader", &mut ensemble).await;
+    load.stop()
+        .await
+        .check("kill -9 of the leader", &mut ensemble)
+        .await;
 }
 
 pub(crate) async fn kill_9_of_a_follower() {
@@ -41,7 +44,10 @@ pub(crate) async fn kill_9_of_a_follower() {
         ensemble.launch(follower);
         ensemble.wait_until_serving(follower);
     }
-    load.stop().await.check("kill -9 of a follower", &mut ensemble).await;
+    load.stop()
+        .await
+        .check("kill -9 of a follower", &mut ensemble)
+        .await;
 }
 
 pub(crate) async fn kill_9_of_all() {
@@ -59,7 +65,10 @@ pub(crate) async fn kill_9_of_all() {
         ensemble.wait_until_all_serve();
     }
     load.wait_for_writes(WRITES_BETWEEN_FAULTS).await;
-    load.stop().await.check("kill -9 of all", &mut ensemble).await;
+    load.stop()
+        .await
+        .check("kill -9 of all", &mut ensemble)
+        .await;
 }
 
 /// A paused leader is replaced, and steps down when it resumes.
@@ -74,7 +83,10 @@ pub(crate) async fn pauses_of_the_leader() {
         ensemble.resume(leader);
     }
     load.wait_for_writes(WRITES_BETWEEN_FAULTS).await;
-    load.stop().await.check("pauses of the leader", &mut ensemble).await;
+    load.stop()
+        .await
+        .check("pauses of the leader", &mut ensemble)
+        .await;
 }
 
 /// Restarts the servers one at a time with SIGTERM. Each must shut down within the time limit.
@@ -86,33 +98,48 @@ pub(crate) async fn a_rolling_restart() {
 }
 
 async fn restart_each_twice(timing: &mut Timing) {
-    let mut ensemble = Ensemble::of(&EnsembleSpec { observers: 1, ..EnsembleSpec::voters(3) });
+    let mut ensemble = Ensemble::of(&EnsembleSpec {
+        observers: 1,
+        ..EnsembleSpec::voters(3)
+    });
     let load = load(&ensemble, 5).await;
     for _ in 0..2 {
         for id in ensemble.ids() {
             load.wait_for_writes(WRITES_BETWEEN_FAULTS).await;
             let (status, took) = ensemble.terminate(id);
             assert!(status.success(), "server {id} exited with {status}");
-            timing.check(took < Duration::from_secs(2), format!("server {id} took {took:?} to stop under load"));
+            timing.check(
+                took < Duration::from_secs(2),
+                format!("server {id} took {took:?} to stop under load"),
+            );
             ensemble.launch(id);
             ensemble.wait_until_serving(id);
         }
     }
     load.wait_for_writes(WRITES_BETWEEN_FAULTS).await;
-    load.stop().await.check("a rolling restart", &mut ensemble).await;
+    load.stop()
+        .await
+        .check("a rolling restart", &mut ensemble)
+        .await;
 }
 
 /// Environment variable that names the second binary for [`an_upgrade_and_back`].
 const OTHER_BUILD: &str = "FALCONER_OTHER_BIN";
 
 pub(crate) fn missing_other_build() -> Option<String> {
-    std::env::var_os(OTHER_BUILD).is_none().then(|| format!("{OTHER_BUILD} names no other build"))
+    std::env::var_os(OTHER_BUILD)
+        .is_none()
+        .then(|| format!("{OTHER_BUILD} names no other build"))
 }
 
-/// Upgrades the servers to this build one at a time, and downgrades them again. Once all run this build, the ensemble may adopt a
-/// protocol version that the other build cannot read. The other build must then reject the data directory without changing it.
+/// Upgrades the servers to this build one at a time, and downgrades them again. Once all run this
+/// build, the ensemble may adopt a protocol version that the other build cannot read. The other
+/// build must then reject the data directory without changing it.
 pub(crate) async fn an_upgrade_and_back() {
-    let [before, this] = [std::env::var_os(OTHER_BUILD).expect("the variable was checked"), crate::process::binary()];
+    let [before, this] = [
+        std::env::var_os(OTHER_BUILD).expect("the variable was checked"),
+        crate::process::binary(),
+    ];
     let mut ensemble = Ensemble::prepare(&EnsembleSpec::voters(3));
     for id in ensemble.ids() {
         ensemble.use_binary(id, before.clone());
@@ -135,13 +162,20 @@ pub(crate) async fn an_upgrade_and_back() {
         assert!(status.success(), "{status}");
         ensemble.use_binary(all[0], before);
         let (code, output) = ensemble.fails_to_start(all[0]);
-        assert!(code.is_some_and(|code| code != 0) && output.contains("written by a"), "{code:?}: {output}");
+        assert!(
+            code.is_some_and(|code| code != 0) && output.contains("written by a"),
+            "{code:?}: {output}"
+        );
         ensemble.use_binary(all[0], this);
         ensemble.launch(all[0]);
         ensemble.wait_until_all_admitted();
     }
     load.wait_for_writes(WRITES_BETWEEN_FAULTS).await;
-    let name = if can_downgrade { "an upgrade and back" } else { "an upgrade to another version, and no way back" };
+    let name = if can_downgrade {
+        "an upgrade and back"
+    } else {
+        "an upgrade to another version, and no way back"
+    };
     load.stop().await.check(name, &mut ensemble).await;
 }
 
@@ -154,13 +188,18 @@ async fn switch_binary(ensemble: &mut Ensemble, load: &Load, build: &OsString, i
         ensemble.launch(*id);
         ensemble.wait_until_all_serve();
         ensemble.wait_until_all_admitted();
-        assert!(!ensemble.log(*id).contains("quarantined corrupt data files"), "{}", ensemble.log(*id));
+        assert!(
+            !ensemble.log(*id).contains("quarantined corrupt data files"),
+            "{}",
+            ensemble.log(*id)
+        );
     }
 }
 
 /// Returns the protocol version in a server's superblock (docs/internals/data-files.md).
 fn data_version(ensemble: &Ensemble, id: u16) -> u32 {
-    let superblock = std::fs::read(ensemble.data_dir(id).join("superblock")).expect("the server has a superblock");
+    let superblock = std::fs::read(ensemble.data_dir(id).join("superblock"))
+        .expect("the server has a superblock");
     u32::from_le_bytes(superblock[8..12].try_into().expect("four bytes"))
 }
 
@@ -180,14 +219,21 @@ pub(crate) async fn a_full_restart() {
         ensemble.wait_until_all_serve();
     }
     load.wait_for_writes(WRITES_BETWEEN_FAULTS).await;
-    load.stop().await.check("a full restart", &mut ensemble).await;
+    load.stop()
+        .await
+        .check("a full restart", &mut ensemble)
+        .await;
 }
 
-/// Followers relay to the observers. When a source dies or hangs, its observers switch to another one and their clients stay
-/// connected.
+/// Followers relay to the observers. When a source dies or hangs, its observers switch to another
+/// one and their clients stay connected.
 pub(crate) async fn observers_whose_source_dies() {
     let settings = "[replication]\nfeed_observers = true\n".into();
-    let mut ensemble = Ensemble::of(&EnsembleSpec { observers: 2, settings, ..EnsembleSpec::voters(3) });
+    let mut ensemble = Ensemble::of(&EnsembleSpec {
+        observers: 2,
+        settings,
+        ..EnsembleSpec::voters(3)
+    });
     let load = Load::start(&ensemble.hosts(3), SESSIONS, PAUSE, 10).await;
     let mut watching = Vec::new();
     for observer in [4, 5] {
@@ -201,8 +247,9 @@ pub(crate) async fn observers_whose_source_dies() {
             let output = ensemble.four_letters(id, "mntr");
             output.contains("zk_server_state\tfollower") && output.contains("zk_synced_observers\t")
         };
-        let source =
-            ensemble.wait_for("a follower that feeds an observer", |ensemble| ensemble.ids().into_iter().find(|id| feeds(ensemble, *id)));
+        let source = ensemble.wait_for("a follower that feeds an observer", |ensemble| {
+            ensemble.ids().into_iter().find(|id| feeds(ensemble, *id))
+        });
         if round % 2 == 0 {
             ensemble.kill(source);
             load.wait_for_writes(WRITES_BETWEEN_FAULTS).await;
@@ -215,13 +262,21 @@ pub(crate) async fn observers_whose_source_dies() {
         }
     }
     for (change, client) in watching {
-        assert!(!change.is_finished(), "a client of an observer has lost its connection: {:?}", change.await);
+        assert!(
+            !change.is_finished(),
+            "a client of an observer has lost its connection: {:?}",
+            change.await
+        );
         drop(client);
     }
-    load.stop().await.check("observers whose source dies", &mut ensemble).await;
+    load.stop()
+        .await
+        .check("observers whose source dies", &mut ensemble)
+        .await;
 }
 
-/// A server that lost its disk fetches all data and is readmitted, so that it forms a quorum with the leader.
+/// A server that lost its disk fetches all data and is readmitted, so that it forms a quorum with
+/// the leader.
 pub(crate) async fn a_wiped_server() {
     let mut ensemble = Ensemble::start();
     let load = load(&ensemble, 7).await;
@@ -232,43 +287,73 @@ pub(crate) async fn a_wiped_server() {
     load.wait_for_writes(WRITES_BETWEEN_FAULTS).await;
     ensemble.launch(wiped);
     ensemble.wait_until_all_admitted();
-    let third = ensemble.others(wiped).into_iter().next_back().expect("there are two others");
+    let third = ensemble
+        .others(wiped)
+        .into_iter()
+        .next_back()
+        .expect("there are two others");
     ensemble.kill(third);
     load.wait_for_writes(WRITES_BETWEEN_FAULTS).await;
     ensemble.launch(third);
     ensemble.wait_until_all_admitted();
-    load.stop().await.check("a wiped server", &mut ensemble).await;
+    load.stop()
+        .await
+        .check("a wiped server", &mut ensemble)
+        .await;
 }
 
-/// With rollback protection, all servers die while only the leader and a new disk have that disk's admission. The leader stays down.
+/// With rollback protection, all servers die while only the leader and a new disk have that disk's
+/// admission. The leader stays down.
 pub(crate) async fn a_new_disk_with_the_longest_log() {
     let settings = "[replication]\nrollback_protection = true\nelection_timeout_ms = 3000\nleaderless_ms = 6000\n".into();
-    let mut ensemble = Ensemble::of(&EnsembleSpec { settings, ..EnsembleSpec::voters(5) });
+    let mut ensemble = Ensemble::of(&EnsembleSpec {
+        settings,
+        ..EnsembleSpec::voters(5)
+    });
     let load = load(&ensemble, 10).await;
     load.wait_for_writes(WRITES_BETWEEN_FAULTS).await;
     let (leader, wiped) = (ensemble.wait_for_leader(), ensemble.wait_for_follower());
     ensemble.kill(wiped);
     ensemble.wipe(wiped);
-    for follower in ensemble.others(leader).into_iter().filter(|id| *id != wiped) {
-        ensemble.network.delay(leader, follower, Duration::from_secs(2));
+    for follower in ensemble
+        .others(leader)
+        .into_iter()
+        .filter(|id| *id != wiped)
+    {
+        ensemble
+            .network
+            .delay(leader, follower, Duration::from_secs(2));
     }
     ensemble.launch(wiped);
     ensemble.wait_until_logged(leader, "admitting the new disk");
     tokio::time::sleep(Duration::from_millis(200)).await;
     // The leader last, so that no election starts.
-    ensemble.others(leader).into_iter().chain([leader]).for_each(|id| ensemble.kill(id));
+    ensemble
+        .others(leader)
+        .into_iter()
+        .chain([leader])
+        .for_each(|id| ensemble.kill(id));
     ensemble.network.heal();
-    ensemble.others(leader).into_iter().for_each(|id| ensemble.launch(id));
+    ensemble
+        .others(leader)
+        .into_iter()
+        .for_each(|id| ensemble.launch(id));
     ensemble.wait_for_leader();
     load.wait_for_writes(WRITES_BETWEEN_FAULTS).await;
-    println!("  the new disk has led: {}", ensemble.log(wiped).contains("leading with a new disk"));
+    println!(
+        "  the new disk has led: {}",
+        ensemble.log(wiped).contains("leading with a new disk")
+    );
     ensemble.launch(leader);
     ensemble.wait_until_all_admitted();
-    load.stop().await.check("a new disk with the longest log", &mut ensemble).await;
+    load.stop()
+        .await
+        .check("a new disk with the longest log", &mut ensemble)
+        .await;
 }
 
-/// Replaces each disk in turn with an empty one, in two rounds. After the first round, the original data exists only as replicated
-/// copies.
+/// Replaces each disk in turn with an empty one, in two rounds. After the first round, the original
+/// data exists only as replicated copies.
 pub(crate) async fn every_disk_replaced() {
     let mut ensemble = Ensemble::start();
     let load = load(&ensemble, 9).await;
@@ -281,17 +366,27 @@ pub(crate) async fn every_disk_replaced() {
             ensemble.launch(id);
             let launched = Instant::now();
             ensemble.wait_until_all_admitted();
-            println!("  server {id} is readmitted {} ms after it was started", launched.elapsed().as_millis());
+            println!(
+                "  server {id} is readmitted {} ms after it was started",
+                launched.elapsed().as_millis()
+            );
         }
     }
     load.wait_for_writes(WRITES_BETWEEN_FAULTS).await;
-    load.stop().await.check("every disk replaced", &mut ensemble).await;
+    load.stop()
+        .await
+        .check("every disk replaced", &mut ensemble)
+        .await;
 }
 
-/// With `replication.linearizable_reads`, reads without a sync are linearizable on every server, including a deposed leader.
+/// With `replication.linearizable_reads`, reads without a sync are linearizable on every server,
+/// including a deposed leader.
 pub(crate) async fn linearizable_reads() {
     let settings = "[replication]\nlinearizable_reads = true\n".into();
-    let mut ensemble = Ensemble::of(&EnsembleSpec { settings, ..EnsembleSpec::voters(3) });
+    let mut ensemble = Ensemble::of(&EnsembleSpec {
+        settings,
+        ..EnsembleSpec::voters(3)
+    });
     let load = Load::without_sync(&ensemble.hosts(0), SESSIONS, PAUSE, 8).await;
     for round in 0..6 {
         load.wait_for_writes(WRITES_BETWEEN_FAULTS).await;
@@ -308,5 +403,8 @@ pub(crate) async fn linearizable_reads() {
         }
     }
     load.wait_for_writes(WRITES_BETWEEN_FAULTS).await;
-    load.stop().await.check("linearizable reads", &mut ensemble).await;
+    load.stop()
+        .await
+        .check("linearizable reads", &mut ensemble)
+        .await;
 }

@@ -1,6 +1,7 @@
-//! Injects random disk faults for the duration set in `campaign`: corruption, missing files, empty disks, old copies, power loss, and
-//! replacement of every disk in turn. The only operator action is to restart servers. Each fault waits until all voters are admitted
-//! again, so that the ensemble can always recover.
+//! Injects random disk faults for the duration set in `campaign`: corruption, missing files, empty
+//! disks, old copies, power loss, and replacement of every disk in turn. The only operator action
+//! is to restart servers. Each fault waits until all voters are admitted again, so that the
+//! ensemble can always recover.
 
 use crate::campaign;
 use crate::corruption::{flip_different_entries, inject_random_corruption};
@@ -31,13 +32,27 @@ async fn round(seed: u64, end: Instant) {
     let voters = if seed.is_multiple_of(3) { 5 } else { 3 };
     // Without loop devices, the campaign runs without power loss.
     let volumes: Vec<Volume> = match missing_power_loss() {
-        None => (0..voters).map(|_| Volume::on_loop_device(VOLUME_MIB).expect("the prerequisite was probed")).collect(),
+        None => (0..voters)
+            .map(|_| Volume::on_loop_device(VOLUME_MIB).expect("the prerequisite was probed"))
+            .collect(),
         Some(_) => Vec::new(),
     };
-    println!("any disk: seed {seed}, {voters} servers, {} can lose power", volumes.len());
-    let data_dirs = (!volumes.is_empty()).then(|| volumes.iter().map(|volume| volume.path().join("data")).collect());
+    println!(
+        "any disk: seed {seed}, {voters} servers, {} can lose power",
+        volumes.len()
+    );
+    let data_dirs = (!volumes.is_empty()).then(|| {
+        volumes
+            .iter()
+            .map(|volume| volume.path().join("data"))
+            .collect()
+    });
     let data_settings = format!("snapshot_txns = {SNAPSHOT_TXNS}");
-    let mut ensemble = Ensemble::of(&EnsembleSpec { data_dirs, data_settings, ..EnsembleSpec::voters(voters) });
+    let mut ensemble = Ensemble::of(&EnsembleSpec {
+        data_dirs,
+        data_settings,
+        ..EnsembleSpec::voters(voters)
+    });
     let load = Load::start(&ensemble.hosts(0), SESSIONS, PAUSE, seed).await;
     let mut faults = 0;
     while Instant::now() < end || faults < 3 {
@@ -46,32 +61,62 @@ async fn round(seed: u64, end: Instant) {
         let begin = Instant::now();
         ensemble.wait_until_all_serve();
         ensemble.wait_until_all_admitted();
-        println!("  {} ms: {what}; all admitted after {} ms", load.now_ms(), begin.elapsed().as_millis());
-        ensemble.ids().iter().for_each(|id| remove_quarantined(&ensemble.data_dir(*id)));
+        println!(
+            "  {} ms: {what}; all admitted after {} ms",
+            load.now_ms(),
+            begin.elapsed().as_millis()
+        );
+        ensemble
+            .ids()
+            .iter()
+            .for_each(|id| remove_quarantined(&ensemble.data_dir(*id)));
         faults += 1;
     }
     load.wait_for_writes(50).await;
-    load.stop().await.check(&format!("any disk: seed {seed}, {faults} faults"), &mut ensemble).await;
+    load.stop()
+        .await
+        .check(
+            &format!("any disk: seed {seed}, {faults} faults"),
+            &mut ensemble,
+        )
+        .await;
 }
 
-async fn one_fault(random: &mut SmallRng, ensemble: &mut Ensemble, volumes: &[Volume], load: &Load) -> String {
+async fn one_fault(
+    random: &mut SmallRng,
+    ensemble: &mut Ensemble,
+    volumes: &[Volume],
+    load: &Load,
+) -> String {
     let ids = ensemble.ids();
-    let victim = if random.random_bool(0.4) { ensemble.wait_for_leader() } else { *ids.choose(random).expect("there are servers") };
+    let victim = if random.random_bool(0.4) {
+        ensemble.wait_for_leader()
+    } else {
+        *ids.choose(random).expect("there are servers")
+    };
     match random.random_range(0..9) {
         0 => {
             empty_disk(ensemble, victim);
             format!("an empty disk under server {victim}")
         }
         1..=3 => {
-            let killed = if random.random_bool(0.3) { ids } else { vec![victim] };
+            let killed = if random.random_bool(0.3) {
+                ids
+            } else {
+                vec![victim]
+            };
             killed.iter().for_each(|id| ensemble.kill(*id));
-            let what = inject_random_corruption(&ensemble.data_dir(victim), random).unwrap_or("kill -9");
+            let what =
+                inject_random_corruption(&ensemble.data_dir(victim), random).unwrap_or("kill -9");
             killed.iter().for_each(|id| ensemble.launch(*id));
             format!("{what}, server {victim}, {} killed", killed.len())
         }
         4 => {
             ids.iter().for_each(|id| ensemble.kill(*id));
-            flip_different_entries(ids.iter().map(|id| ensemble.data_dir(*id)), random.random_range(0..1000));
+            flip_different_entries(
+                ids.iter().map(|id| ensemble.data_dir(*id)),
+                random.random_range(0..1000),
+            );
             ids.iter().for_each(|id| ensemble.launch(*id));
             "a different corrupt entry in every log".into()
         }
@@ -80,7 +125,11 @@ async fn one_fault(random: &mut SmallRng, ensemble: &mut Ensemble, volumes: &[Vo
             format!("an old copy under server {victim}")
         }
         6 if !volumes.is_empty() => {
-            let hit = if random.random_bool(0.5) { ids } else { vec![victim] };
+            let hit = if random.random_bool(0.5) {
+                ids
+            } else {
+                vec![victim]
+            };
             cut_power(ensemble, volumes, &hit);
             format!("power loss on {hit:?}")
         }
@@ -111,8 +160,16 @@ fn empty_disk(ensemble: &mut Ensemble, victim: u16) {
 async fn old_copy(ensemble: &mut Ensemble, victim: u16, load: &Load) {
     let (data, copies) = (ensemble.data_dir(victim), data_dir());
     let copy = |from: &Path, to: &Path| {
-        let copied = Command::new("cp").args(["-a", "--sparse=always"]).arg(from.join(".")).arg(to).status();
-        assert!(copied.is_ok_and(|status| status.success()), "{} can be copied", from.display());
+        let copied = Command::new("cp")
+            .args(["-a", "--sparse=always"])
+            .arg(from.join("."))
+            .arg(to)
+            .status();
+        assert!(
+            copied.is_ok_and(|status| status.success()),
+            "{} can be copied",
+            from.display()
+        );
     };
     ensemble.kill(victim);
     copy(&data, copies.path());
@@ -127,7 +184,9 @@ async fn old_copy(ensemble: &mut Ensemble, victim: u16, load: &Load) {
 
 fn cut_power(ensemble: &mut Ensemble, volumes: &[Volume], hit: &[u16]) {
     for id in hit {
-        volumes[usize::from(*id) - 1].power_off().expect("the prerequisite was probed");
+        volumes[usize::from(*id) - 1]
+            .power_off()
+            .expect("the prerequisite was probed");
     }
     for id in hit {
         ensemble.end(*id);
@@ -136,10 +195,12 @@ fn cut_power(ensemble: &mut Ensemble, volumes: &[Volume], hit: &[u16]) {
     hit.iter().for_each(|id| ensemble.launch(*id));
 }
 
-/// Deletes quarantined files, as an operator would after readmission. They would otherwise fill the volume.
+/// Deletes quarantined files, as an operator would after readmission. They would otherwise fill the
+/// volume.
 fn remove_quarantined(dir: &Path) {
     let entries = fs::read_dir(dir).expect("a data directory").flatten();
-    for entry in entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("damaged-")) {
+    for entry in entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("damaged-"))
+    {
         fs::remove_dir_all(entry.path()).expect("the directory is unused");
     }
 }

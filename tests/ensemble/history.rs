@@ -1,5 +1,6 @@
-//! Checks the history that clients observed: no acknowledged write is lost or applied twice, zxid order agrees with real time, and all
-//! servers have the same state. Servers are queried only after all faults are healed.
+//! Checks the history that clients observed: no acknowledged write is lost or applied twice, zxid
+//! order agrees with real time, and all servers have the same state. Servers are queried only after
+//! all faults are healed.
 
 use crate::load::{connect, value_of};
 use crate::process::ensemble::Ensemble;
@@ -30,11 +31,19 @@ pub(crate) struct Write {
 impl std::fmt::Display for Write {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let ms = |ns: u64| ns as f64 / 1e6;
-        write!(f, "session {}'s write of {} from {:.3} to {:.3} ms", self.session, self.path, ms(self.called), ms(self.returned))
+        write!(
+            f,
+            "session {}'s write of {} from {:.3} to {:.3} ms",
+            self.session,
+            self.path,
+            ms(self.called),
+            ms(self.returned)
+        )
     }
 }
 
-/// A node with a single writer: its last known state and the possible state after a write of unknown outcome, as (version, value).
+/// A node with a single writer: its last known state and the possible state after a write of
+/// unknown outcome, as (version, value).
 #[derive(Clone, Debug)]
 pub(crate) struct Node {
     pub path: String,
@@ -44,7 +53,11 @@ pub(crate) struct Node {
 
 impl Node {
     pub(crate) fn new(path: String, state: (i32, u64), outcome: Outcome) -> Node {
-        let mut node = Node { path, acknowledged: None, possible: None };
+        let mut node = Node {
+            path,
+            acknowledged: None,
+            possible: None,
+        };
         node.changed(state, outcome);
         node
     }
@@ -87,20 +100,42 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// Runs all checks against every running server and panics on a violation. The servers must be able to serve.
+    /// Runs all checks against every running server and panics on a violation. The servers must be
+    /// able to serve.
     pub(crate) async fn check(mut self, name: &str, ensemble: &mut Ensemble) {
         self.collect_violations(ensemble).await;
         let (registers, abandoned) = self.registers.windows();
         let (stall_ms, end_ms) = self.longest_stall();
-        let done = self.writes.iter().filter(|write| matches!(write.outcome, Outcome::Done { .. })).count();
-        let unknown = self.writes.iter().filter(|write| write.outcome == Outcome::Unknown).count();
+        let done = self
+            .writes
+            .iter()
+            .filter(|write| matches!(write.outcome, Outcome::Done { .. }))
+            .count();
+        let unknown = self
+            .writes
+            .iter()
+            .filter(|write| write.outcome == Outcome::Unknown)
+            .count();
         println!(
             "{name}: {done} writes acknowledged, {unknown} of unknown outcome, {registers} registers searched ({abandoned} abandoned), \
              longest time without an acknowledgement {stall_ms} ms, until {end_ms} ms"
         );
-        let shown = self.violations.iter().take(20).cloned().collect::<Vec<_>>().join("\n");
-        assert!(self.violations.is_empty(), "{} violations:\n{shown}", self.violations.len());
-        assert!(done > 0 && registers > 0, "the load produced too few writes to check");
+        let shown = self
+            .violations
+            .iter()
+            .take(20)
+            .cloned()
+            .collect::<Vec<_>>()
+            .join("\n");
+        assert!(
+            self.violations.is_empty(),
+            "{} violations:\n{shown}",
+            self.violations.len()
+        );
+        assert!(
+            done > 0 && registers > 0,
+            "the load produced too few writes to check"
+        );
     }
 
     /// Runs all checks and appends their findings to `violations`.
@@ -124,15 +159,24 @@ impl History {
         self.check_counter();
     }
 
-    /// Returns the longest interval without an acknowledgement and the time of its end, in milliseconds.
+    /// Returns the longest interval without an acknowledgement and the time of its end, in
+    /// milliseconds.
     fn longest_stall(&self) -> (u64, u64) {
-        let done = self.writes.iter().filter(|write| matches!(write.outcome, Outcome::Done { .. }));
+        let done = self
+            .writes
+            .iter()
+            .filter(|write| matches!(write.outcome, Outcome::Done { .. }));
         let mut times: Vec<u64> = done.map(|write| write.returned / 1_000_000).collect();
         times.sort_unstable();
-        times.windows(2).map(|two| (two[1] - two[0], two[1])).max().unwrap_or_default()
+        times
+            .windows(2)
+            .map(|two| (two[1] - two[0], two[1]))
+            .max()
+            .unwrap_or_default()
     }
 
-    /// Checks that a write that completed before another started has the lower zxid, and that no two writes share a zxid.
+    /// Checks that a write that completed before another started has the lower zxid, and that no
+    /// two writes share a zxid.
     fn check_order(&mut self) {
         let mut done: Vec<(&Write, i64)> = Vec::new();
         for write in &self.writes {
@@ -144,7 +188,9 @@ impl History {
         let mut found = Vec::new();
         for (write, zxid) in &done {
             if let Some(other) = by_zxid.insert(*zxid, write) {
-                found.push(format!("zxid {zxid:x} was given to two writes: {write} and {other}"));
+                found.push(format!(
+                    "zxid {zxid:x} was given to two writes: {write} and {other}"
+                ));
             }
         }
         let mut returns = done.clone();
@@ -153,7 +199,8 @@ impl History {
         let mut returned = returns.into_iter().peekable();
         let mut latest: Option<(&Write, i64)> = None;
         for (write, zxid) in &done {
-            while let Some(before) = returned.next_if(|(before, _)| before.returned < write.called) {
+            while let Some(before) = returned.next_if(|(before, _)| before.returned < write.called)
+            {
                 if latest.is_none_or(|(_, highest)| before.1 > highest) {
                     latest = Some(before);
                 }
@@ -161,7 +208,9 @@ impl History {
             if let Some((before, highest)) = latest
                 && *zxid < highest
             {
-                found.push(format!("{before} completed before {write} started, but has the higher zxid"));
+                found.push(format!(
+                    "{before} completed before {write} started, but has the higher zxid"
+                ));
             }
         }
         self.violations.append(&mut found);
@@ -173,40 +222,60 @@ impl History {
         for Observed { version, value } in &self.counter {
             let known = *values.entry(*version).or_insert(*value);
             if known != *value {
-                self.violations.push(format!("version {version} of the counter was {known} and {value}"));
+                self.violations.push(format!(
+                    "version {version} of the counter was {known} and {value}"
+                ));
             }
         }
     }
 
     /// Checks that all servers report the same state digest.
     fn check_same_state(&mut self, ensemble: &mut Ensemble) {
-        let running: Vec<u16> = ensemble.ids().into_iter().filter(|id| ensemble.runs(*id)).collect();
+        let running: Vec<u16> = ensemble
+            .ids()
+            .into_iter()
+            .filter(|id| ensemble.runs(*id))
+            .collect();
         ensemble.wait_for("all servers have the same digest", |ensemble| {
-            let digests: Vec<String> = running.iter().map(|id| ensemble.four_letters(*id, "hash")).collect();
-            (!digests[0].is_empty() && digests.iter().all(|digest| *digest == digests[0])).then_some(())
+            let digests: Vec<String> = running
+                .iter()
+                .map(|id| ensemble.four_letters(*id, "hash"))
+                .collect();
+            (!digests[0].is_empty() && digests.iter().all(|digest| *digest == digests[0]))
+                .then_some(())
         });
     }
 
     /// Checks that server `id` has every acknowledged write and no data that was never written.
     async fn check_server(&mut self, ensemble: &Ensemble, id: u16) {
         let client = connect(&ensemble.address(id)).await;
-        despite_connection_loss(|| client.sync("/")).await.expect("all faults are healed");
+        despite_connection_loss(|| client.sync("/"))
+            .await
+            .expect("all faults are healed");
         let paths: Vec<&str> = self
             .nodes
             .iter()
             .map(|node| node.path.as_str())
-            .chain(self.pairs.iter().flat_map(|pair| pair.paths.iter().map(String::as_str)))
+            .chain(
+                self.pairs
+                    .iter()
+                    .flat_map(|pair| pair.paths.iter().map(String::as_str)),
+            )
             .collect();
         let mut found: HashMap<String, (i32, u64)> = HashMap::new();
         for some in paths.chunks(200) {
             let requests: Vec<_> = some.iter().map(|path| client.get_data(path)).collect();
             for (path, response) in some.iter().zip(requests) {
                 let response = match response.await {
-                    Err(zk::Error::ConnectionLoss | zk::Error::Custom(_)) => despite_connection_loss(|| client.get_data(path)).await,
+                    Err(zk::Error::ConnectionLoss | zk::Error::Custom(_)) => {
+                        despite_connection_loss(|| client.get_data(path)).await
+                    }
                     response => response,
                 };
                 match response {
-                    Ok((bytes, stat)) => drop(found.insert((*path).into(), (stat.version, value_of(&bytes)))),
+                    Ok((bytes, stat)) => {
+                        drop(found.insert((*path).into(), (stat.version, value_of(&bytes))))
+                    }
                     Err(zk::Error::NoNode) => {}
                     Err(error) => panic!("server {id}: {path}: {error}"),
                 }
@@ -222,7 +291,12 @@ impl History {
                 ));
             }
         }
-        for Pair { paths, value, outcome } in &self.pairs {
+        for Pair {
+            paths,
+            value,
+            outcome,
+        } in &self.pairs
+        {
             let both = paths.each_ref().map(|path| found.get(path).copied());
             let fine = match outcome {
                 Outcome::Done { .. } => both == [Some((0, *value)); 2],
@@ -230,7 +304,9 @@ impl History {
                 Outcome::Unknown => both == [None, None] || both == [Some((0, *value)); 2],
             };
             if !fine {
-                wrong.push(format!("server {id}: {paths:?} are {both:?} after a multi that was {outcome:?}"));
+                wrong.push(format!(
+                    "server {id}: {paths:?} are {both:?} after a multi that was {outcome:?}"
+                ));
             }
         }
         self.violations.append(&mut wrong);
@@ -241,18 +317,25 @@ impl History {
         let client = connect(&ensemble.hosts(0)).await;
         let kept = self.clients.pop();
         let open: Vec<String> = kept.iter().map(|(number, _)| number.to_string()).collect();
-        // A client that is dropped closes its session. If that request is lost, the session expires before the deadline.
+        // A client that is dropped closes its session. If that request is lost, the session expires
+        // before the deadline.
         self.clients.clear();
         let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
-            despite_connection_loss(|| client.sync("/eph")).await.expect("all faults are healed");
-            let left = despite_connection_loss(|| client.list_children("/eph")).await.expect("all faults are healed");
+            despite_connection_loss(|| client.sync("/eph"))
+                .await
+                .expect("all faults are healed");
+            let left = despite_connection_loss(|| client.list_children("/eph"))
+                .await
+                .expect("all faults are healed");
             if left == open {
                 return;
             }
             let missing = open.iter().any(|name| !left.contains(name));
             if missing || Instant::now() > deadline {
-                self.violations.push(format!("ephemeral nodes {left:?} exist, but those of open sessions are {open:?}"));
+                self.violations.push(format!(
+                    "ephemeral nodes {left:?} exist, but those of open sessions are {open:?}"
+                ));
                 return;
             }
             tokio::time::sleep(Duration::from_millis(20)).await;

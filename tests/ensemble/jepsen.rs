@@ -1,5 +1,6 @@
-//! Workloads for checkers that this project did not write. With `FALCONER_HISTORIES=DIR`, every load also runs them, and writes their
-//! histories to that directory in Jepsen's format, one JSON object per line. `tests/histories` checks the files.
+//! Workloads for checkers that this project did not write. With `FALCONER_HISTORIES=DIR`, every
+//! load also runs them, and writes their histories to that directory in Jepsen's format, one JSON
+//! object per line. `tests/histories` checks the files.
 
 use crate::history::Outcome;
 use crate::load::{connect, ensure, outcome, persistent};
@@ -16,7 +17,8 @@ use tokio::task::JoinHandle;
 use zookeeper_client as zk;
 
 const SESSIONS: u64 = 4;
-/// Operations after which the sessions move on to a new node. The cost of a check grows quickly with the operations on one node.
+/// Operations after which the sessions move on to a new node. The cost of a check grows quickly
+/// with the operations on one node.
 const OPERATIONS_PER_KEY: u64 = 60;
 const LISTS_IN_USE: u64 = 4;
 
@@ -25,7 +27,9 @@ fn directory() -> Option<PathBuf> {
 }
 
 pub(crate) fn missing() -> Option<String> {
-    directory().is_none().then(|| "set FALCONER_HISTORIES".into())
+    directory()
+        .is_none()
+        .then(|| "set FALCONER_HISTORIES".into())
 }
 
 /// The invocations and completions of one workload, in real-time order.
@@ -72,9 +76,16 @@ impl Recorder {
     fn save(&self, name: &str, workload: &str) {
         let directory = directory().expect("histories were requested");
         std::fs::create_dir_all(&directory).expect("the directory can be created");
-        let path = (1..).map(|number| directory.join(format!("{name}-{number}.{workload}.jsonl"))).find(|path| !path.exists());
-        let text: String = self.events().iter().map(|event| format!("{event}\n")).collect();
-        std::fs::write(path.expect("the numbers do not end"), text).expect("the history can be written");
+        let path = (1..)
+            .map(|number| directory.join(format!("{name}-{number}.{workload}.jsonl")))
+            .find(|path| !path.exists());
+        let text: String = self
+            .events()
+            .iter()
+            .map(|event| format!("{event}\n"))
+            .collect();
+        std::fs::write(path.expect("the numbers do not end"), text)
+            .expect("the history can be written");
     }
 }
 
@@ -82,7 +93,14 @@ impl Shared {
     fn new() -> Arc<Shared> {
         let (registers, lists) = Default::default();
         let root = format!("/jepsen-{:x}", rand::random::<u64>());
-        Arc::new(Shared { root, started: Instant::now(), stop: AtomicBool::new(false), next_number: AtomicU64::new(1), registers, lists })
+        Arc::new(Shared {
+            root,
+            started: Instant::now(),
+            stop: AtomicBool::new(false),
+            next_number: AtomicU64::new(1),
+            registers,
+            lists,
+        })
     }
 
     fn number(&self) -> u64 {
@@ -91,8 +109,14 @@ impl Shared {
 }
 
 impl JepsenLoad {
-    /// Starts the workloads if histories are requested. Without `sync_first`, the servers must have linearizable reads.
-    pub(crate) async fn start(hosts: &str, pause: Duration, seed: u64, sync_first: bool) -> Option<JepsenLoad> {
+    /// Starts the workloads if histories are requested. Without `sync_first`, the servers must have
+    /// linearizable reads.
+    pub(crate) async fn start(
+        hosts: &str,
+        pause: Duration,
+        seed: u64,
+        sync_first: bool,
+    ) -> Option<JepsenLoad> {
         directory()?;
         let (shared, mut sessions) = (Shared::new(), Vec::new());
         for number in 0..SESSIONS {
@@ -124,11 +148,19 @@ impl JepsenLoad {
 
 /// Decodes node data, which is JSON, or empty in a new node.
 fn decode(data: &[u8]) -> Value {
-    if data.is_empty() { Value::Null } else { serde_json::from_slice(data).expect("the workloads write JSON") }
+    if data.is_empty() {
+        Value::Null
+    } else {
+        serde_json::from_slice(data).expect("the workloads write JSON")
+    }
 }
 
 fn failure(error: &zk::Error) -> &'static str {
-    if outcome(error) == Outcome::Rejected { "fail" } else { "info" }
+    if outcome(error) == Outcome::Rejected {
+        "fail"
+    } else {
+        "info"
+    }
 }
 
 impl Session {
@@ -136,14 +168,23 @@ impl Session {
         let (client, process) = (connect(hosts).await, shared.number());
         ensure(&client, &shared.root).await;
         let client = client.chroot(&*shared.root).expect("a valid path");
-        Session { client, shared: shared.clone(), process, random: SmallRng::seed_from_u64(seed), created: BTreeSet::new() }
+        Session {
+            client,
+            shared: shared.clone(),
+            process,
+            random: SmallRng::seed_from_u64(seed),
+            created: BTreeSet::new(),
+        }
     }
 
     /// Returns the path of a node, or `None` if it is unknown whether the node exists.
     async fn node(&mut self, kind: &str, key: u64) -> Option<String> {
         let path = format!("/{kind}{key}");
         if !self.created.contains(&path)
-            && matches!(self.client.create(&path, b"", &persistent()).await, Ok(_) | Err(zk::Error::NodeExists))
+            && matches!(
+                self.client.create(&path, b"", &persistent()).await,
+                Ok(_) | Err(zk::Error::NodeExists)
+            )
         {
             self.created.insert(path.clone());
         }
@@ -152,8 +193,15 @@ impl Session {
 
     /// Records an event. `version` is the node's version after a successful register operation.
     fn record(&mut self, kind: &str, function: &str, value: &Value, version: Option<i32>) {
-        let mut events = if function == "txn" { self.shared.lists.events() } else { self.shared.registers.events() };
-        let (index, time) = (events.len(), self.shared.started.elapsed().as_nanos() as u64);
+        let mut events = if function == "txn" {
+            self.shared.lists.events()
+        } else {
+            self.shared.registers.events()
+        };
+        let (index, time) = (
+            events.len(),
+            self.shared.started.elapsed().as_nanos() as u64,
+        );
         events.push(
             json!({"index": index, "time": time, "process": self.process, "type": kind, "f": function, "value": value, "version": version}),
         );
@@ -164,53 +212,109 @@ impl Session {
 
     async fn read(&mut self, sync_first: bool) {
         let key = self.shared.registers.current_key();
-        let Some(path) = self.node("register", key).await else { return };
+        let Some(path) = self.node("register", key).await else {
+            return;
+        };
         self.record("invoke", "read", &json!([key, null]), None);
-        let synced = if sync_first { self.client.sync(&path).await } else { Ok(()) };
+        let synced = if sync_first {
+            self.client.sync(&path).await
+        } else {
+            Ok(())
+        };
         match async { synced.map(|()| self.client.get_data(&path))?.await }.await {
-            Ok((data, stat)) => self.record("ok", "read", &json!([key, decode(&data)]), Some(stat.version)),
+            Ok((data, stat)) => self.record(
+                "ok",
+                "read",
+                &json!([key, decode(&data)]),
+                Some(stat.version),
+            ),
             Err(_) => self.record("fail", "read", &json!([key, null]), None),
         }
     }
 
     async fn write(&mut self) {
         let (key, new) = (self.shared.registers.current_key(), self.shared.number());
-        let Some(path) = self.node("register", key).await else { return };
+        let Some(path) = self.node("register", key).await else {
+            return;
+        };
         self.set(&path, "write", json!([key, new]), new, None).await;
     }
 
-    /// Sets with a version. Values are unique, so the history names the value that had this version.
+    /// Sets with a version. Values are unique, so the history names the value that had this
+    /// version.
     async fn compare_and_set(&mut self) {
         let (key, new) = (self.shared.registers.current_key(), self.shared.number());
-        let Some(path) = self.node("register", key).await else { return };
-        let Ok((old, stat)) = self.client.get_data(&path).await else { return };
-        self.set(&path, "cas", json!([key, [decode(&old), new]]), new, Some(stat.version)).await;
+        let Some(path) = self.node("register", key).await else {
+            return;
+        };
+        let Ok((old, stat)) = self.client.get_data(&path).await else {
+            return;
+        };
+        self.set(
+            &path,
+            "cas",
+            json!([key, [decode(&old), new]]),
+            new,
+            Some(stat.version),
+        )
+        .await;
     }
 
-    async fn set(&mut self, path: &str, function: &str, value: Value, new: u64, version: Option<i32>) {
+    async fn set(
+        &mut self,
+        path: &str,
+        function: &str,
+        value: Value,
+        new: u64,
+        version: Option<i32>,
+    ) {
         self.record("invoke", function, &value, None);
-        match self.client.set_data(path, new.to_string().as_bytes(), version).await {
+        match self
+            .client
+            .set_data(path, new.to_string().as_bytes(), version)
+            .await
+        {
             Ok(stat) => self.record("ok", function, &value, Some(stat.version)),
             Err(error) => self.record(failure(&error), function, &value, None),
         }
     }
 
-    /// Reads some lists, and commits reads and appends in one multi that `checks_versions` of all those lists.
+    /// Reads some lists, and commits reads and appends in one multi that `checks_versions` of all
+    /// those lists.
     async fn transact(&mut self, checks_versions: bool) {
-        let (first, mut paths, mut steps) = (self.shared.lists.current_key(), BTreeMap::new(), Vec::new());
+        let (first, mut paths, mut steps) =
+            (self.shared.lists.current_key(), BTreeMap::new(), Vec::new());
         for _ in 0..self.random.random_range(1..=4) {
             let key = first + self.random.random_range(0..LISTS_IN_USE);
-            let Some(path) = self.node("list", key).await else { return };
+            let Some(path) = self.node("list", key).await else {
+                return;
+            };
             paths.insert(key, path);
-            steps.push((key, self.random.random_bool(0.5).then(|| self.shared.number())));
+            steps.push((
+                key,
+                self.random.random_bool(0.5).then(|| self.shared.number()),
+            ));
         }
-        let step = |key, appended: Option<u64>, read: Value| appended.map_or(json!(["r", key, read]), |new| json!(["append", key, new]));
-        let invoked: Value = steps.iter().map(|(key, appended)| step(*key, *appended, Value::Null)).collect();
+        let step = |key, appended: Option<u64>, read: Value| {
+            appended.map_or(json!(["r", key, read]), |new| json!(["append", key, new]))
+        };
+        let invoked: Value = steps
+            .iter()
+            .map(|(key, appended)| step(*key, *appended, Value::Null))
+            .collect();
         self.record("invoke", "txn", &invoked, None);
         let mut lists = BTreeMap::new();
         for (key, path) in &paths {
-            let Ok((data, stat)) = self.client.get_data(path).await else { return self.record("fail", "txn", &invoked, None) };
-            lists.insert(*key, (decode(&data).as_array().cloned().unwrap_or_default(), stat.version));
+            let Ok((data, stat)) = self.client.get_data(path).await else {
+                return self.record("fail", "txn", &invoked, None);
+            };
+            lists.insert(
+                *key,
+                (
+                    decode(&data).as_array().cloned().unwrap_or_default(),
+                    stat.version,
+                ),
+            );
         }
         let mut completed = Vec::new();
         for (key, appended) in &steps {
@@ -221,8 +325,15 @@ impl Session {
         let mut multi = self.client.new_multi_writer();
         for (key, (list, version)) in lists {
             let version = if checks_versions { version } else { -1 };
-            let added = match steps.iter().any(|(other, appended)| *other == key && appended.is_some()) {
-                true => multi.add_set_data(&paths[&key], json!(list).to_string().as_bytes(), Some(version)),
+            let added = match steps
+                .iter()
+                .any(|(other, appended)| *other == key && appended.is_some())
+            {
+                true => multi.add_set_data(
+                    &paths[&key],
+                    json!(list).to_string().as_bytes(),
+                    Some(version),
+                ),
                 false => multi.add_check_version(&paths[&key], version),
             };
             added.expect("a valid path");
@@ -234,22 +345,33 @@ impl Session {
     }
 }
 
-/// Records two histories that the checkers must reject: a plain read from an isolated follower, and multis without version checks.
+/// Records two histories that the checkers must reject: a plain read from an isolated follower, and
+/// multis without version checks.
 pub(crate) async fn bad_histories() {
     let (mut ensemble, shared) = (Ensemble::start(), Shared::new());
     let (leader, follower) = (ensemble.wait_for_leader(), ensemble.wait_for_follower());
     let mut writer = Session::open(&ensemble.address(leader), &shared, 1).await;
     let mut reader = Session::open(&ensemble.address(follower), &shared, 2).await;
-    tokio::join!(transact_unchecked(&mut writer), transact_unchecked(&mut reader));
+    tokio::join!(
+        transact_unchecked(&mut writer),
+        transact_unchecked(&mut reader)
+    );
     shared.lists.save("bad", "list-append");
 
     reader.read(true).await;
-    ensemble.network.isolate(follower, ensemble.others(follower));
+    ensemble
+        .network
+        .isolate(follower, ensemble.others(follower));
     writer.write().await;
     reader.read(false).await;
     shared.registers.save("bad", "register");
     assert_eq!(
-        shared.registers.events().iter().filter(|event| event["type"] == "ok").count(),
+        shared
+            .registers
+            .events()
+            .iter()
+            .filter(|event| event["type"] == "ok")
+            .count(),
         3,
         "the isolated follower still serves reads"
     );

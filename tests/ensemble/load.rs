@@ -1,5 +1,6 @@
-//! Client sessions that load an ensemble during faults and record every response for `history` to check. They write private nodes,
-//! create pairs of nodes in a multi, increment a shared counter, use shared registers and own ephemeral nodes.
+//! Client sessions that load an ensemble during faults and record every response for `history` to
+//! check. They write private nodes, create pairs of nodes in a multi, increment a shared counter,
+//! use shared registers and own ephemeral nodes.
 
 use crate::history::{History, Node, Observed, Outcome, Pair, Write};
 use crate::jepsen::JepsenLoad;
@@ -69,12 +70,19 @@ pub(crate) fn persistent() -> zk::CreateOptions<'static> {
 
 pub(crate) async fn connect(hosts: &str) -> zk::Client {
     // Tolerates servers that are partitioned or paused.
-    let connector = || zk::Client::connector().with_session_timeout(SESSION_TIMEOUT).with_connection_timeout(Duration::from_secs(3));
+    let connector = || {
+        zk::Client::connector()
+            .with_session_timeout(SESSION_TIMEOUT)
+            .with_connection_timeout(Duration::from_secs(3))
+    };
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
         match connector().connect(hosts).await {
             Ok(client) => return client,
-            Err(error) => assert!(Instant::now() < deadline, "no session with {hosts}: {error}"),
+            Err(error) => assert!(
+                Instant::now() < deadline,
+                "no session with {hosts}: {error}"
+            ),
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -98,11 +106,22 @@ impl Load {
     }
 
     /// Like `start`, but reads registers without a sync. For servers with linearizable reads.
-    pub(crate) async fn without_sync(hosts: &str, sessions: usize, pause: Duration, seed: u64) -> Load {
+    pub(crate) async fn without_sync(
+        hosts: &str,
+        sessions: usize,
+        pause: Duration,
+        seed: u64,
+    ) -> Load {
         Load::begin(hosts, sessions, pause, seed, false).await
     }
 
-    async fn begin(hosts: &str, sessions: usize, pause: Duration, seed: u64, sync_first: bool) -> Load {
+    async fn begin(
+        hosts: &str,
+        sessions: usize,
+        pause: Duration,
+        seed: u64,
+        sync_first: bool,
+    ) -> Load {
         let client = connect(hosts).await;
         for path in ["/load", "/eph", "/counter"] {
             ensure(&client, path).await;
@@ -122,11 +141,18 @@ impl Load {
         }
         let mut running = Vec::new();
         for session in opened {
-            // Each session expects the ephemeral nodes of all others, which its server may not have applied yet.
-            despite_connection_loss(|| session.client.sync("/eph")).await.expect("no fault has been injected yet");
+            // Each session expects the ephemeral nodes of all others, which its server may not have
+            // applied yet.
+            despite_connection_loss(|| session.client.sync("/eph"))
+                .await
+                .expect("no fault has been injected yet");
             running.push(tokio::spawn(session.work(pause)));
         }
-        Load { shared, sessions: running, jepsen: JepsenLoad::start(hosts, pause, seed, sync_first).await }
+        Load {
+            shared,
+            sessions: running,
+            jepsen: JepsenLoad::start(hosts, pause, seed, sync_first).await,
+        }
     }
 
     /// Returns the milliseconds since the load started.
@@ -140,7 +166,10 @@ impl Load {
 
     /// Waits until `more` additional writes are acknowledged.
     pub(crate) async fn wait_for_writes(&self, more: u64) {
-        let (target, deadline) = (self.acknowledged() + more, Instant::now() + Duration::from_secs(60));
+        let (target, deadline) = (
+            self.acknowledged() + more,
+            Instant::now() + Duration::from_secs(60),
+        );
         while self.acknowledged() < target {
             assert!(
                 Instant::now() < deadline,
@@ -151,7 +180,8 @@ impl Load {
         }
     }
 
-    /// Stops the load and waits for requests in flight, which needs a serving ensemble. Panics if a session panicked.
+    /// Stops the load and waits for requests in flight, which needs a serving ensemble. Panics if a
+    /// session panicked.
     pub(crate) async fn stop(self) -> History {
         self.shared.stop.store(true, Ordering::Relaxed);
         if let Some(jepsen) = self.jepsen {
@@ -167,7 +197,8 @@ impl Load {
             history.violations.append(&mut session.violations);
             history.clients.push((session.number, session.client));
         }
-        let registers = std::mem::take(&mut *self.shared.registers.lock().expect("no session panicked"));
+        let registers =
+            std::mem::take(&mut *self.shared.registers.lock().expect("no session panicked"));
         history.registers = registers;
         history
     }
@@ -195,7 +226,10 @@ impl Session {
         let ephemeral = zk::CreateMode::Ephemeral.with_acls(zk::Acls::anyone_all());
         let path = format!("/eph/{number}");
         let created = despite_connection_loss(|| client.create(&path, b"", &ephemeral)).await;
-        assert!(matches!(created, Ok(_) | Err(zk::Error::NodeExists)), "{path}: {created:?}");
+        assert!(
+            matches!(created, Ok(_) | Err(zk::Error::NodeExists)),
+            "{path}: {created:?}"
+        );
         shared.ephemerals[number].store(true, Ordering::SeqCst);
         Session {
             number,
@@ -224,7 +258,11 @@ impl Session {
             };
             if !alive {
                 self.shared.ephemerals[self.number].store(false, Ordering::SeqCst);
-                self.violations.push(format!("session {} was lost at {} ms", self.number, self.shared.now() / 1_000_000));
+                self.violations.push(format!(
+                    "session {} was lost at {} ms",
+                    self.number,
+                    self.shared.now() / 1_000_000
+                ));
                 break;
             }
             tokio::time::sleep(pause).await;
@@ -233,67 +271,126 @@ impl Session {
     }
 
     /// Records a response. Returns the outcome of the write, and false if the session has ended.
-    fn note(&mut self, path: &str, called: u64, response: Result<(i32, i64), zk::Error>) -> (Outcome, bool) {
+    fn note(
+        &mut self,
+        path: &str,
+        called: u64,
+        response: Result<(i32, i64), zk::Error>,
+    ) -> (Outcome, bool) {
         let returned = self.shared.now();
         let (outcome, alive) = match &response {
-            Ok((version, zxid)) => (Outcome::Done { version: *version, zxid: *zxid }, true),
+            Ok((version, zxid)) => (
+                Outcome::Done {
+                    version: *version,
+                    zxid: *zxid,
+                },
+                true,
+            ),
             Err(error) => (outcome(error), !is_session_lost(error)),
         };
         // Only the counter has competing writers. A full disk can cause any write to be rejected.
         if let Err(error) = &response
             && outcome == Outcome::Rejected
             && path != "/counter"
-            && !matches!(error, zk::Error::UnexpectedErrorCode(_) | zk::Error::Throttled)
+            && !matches!(
+                error,
+                zk::Error::UnexpectedErrorCode(_) | zk::Error::Throttled
+            )
         {
-            self.violations.push(format!("session {} alone writes {path}, and got the error: {error}", self.number));
+            self.violations.push(format!(
+                "session {} alone writes {path}, and got the error: {error}",
+                self.number
+            ));
         }
         if matches!(outcome, Outcome::Done { .. }) {
             self.shared.acknowledged.fetch_add(1, Ordering::Relaxed);
         }
-        self.writes.push(Write { session: self.number, path: path.into(), called, returned, outcome });
+        self.writes.push(Write {
+            session: self.number,
+            path: path.into(),
+            called,
+            returned,
+            outcome,
+        });
         (outcome, alive)
     }
 
     async fn create(&mut self) -> bool {
         let (value, called) = (self.shared.value(), self.shared.now());
         let path = format!("/load/{}/{value}", self.number);
-        let response = self.client.create(&path, data(value).as_bytes(), &persistent()).await;
-        let (outcome, alive) = self.note(&path, called, response.map(|(stat, _)| (stat.version, stat.czxid)));
+        let response = self
+            .client
+            .create(&path, data(value).as_bytes(), &persistent())
+            .await;
+        let (outcome, alive) = self.note(
+            &path,
+            called,
+            response.map(|(stat, _)| (stat.version, stat.czxid)),
+        );
         self.nodes.push(Node::new(path, (0, value), outcome));
         alive
     }
 
     /// Sets a private node whose version is known.
     async fn set(&mut self) -> bool {
-        let Some(index) = self.random_node() else { return true };
-        let (path, (version, _)) = (self.nodes[index].path.clone(), self.nodes[index].acknowledged.expect("an acknowledged node"));
+        let Some(index) = self.random_node() else {
+            return true;
+        };
+        let (path, (version, _)) = (
+            self.nodes[index].path.clone(),
+            self.nodes[index]
+                .acknowledged
+                .expect("an acknowledged node"),
+        );
         let (value, called) = (self.shared.value(), self.shared.now());
-        let response = self.client.set_data(&path, data(value).as_bytes(), Some(version)).await;
-        let (outcome, alive) = self.note(&path, called, response.map(|stat| (stat.version, stat.mzxid)));
+        let response = self
+            .client
+            .set_data(&path, data(value).as_bytes(), Some(version))
+            .await;
+        let (outcome, alive) = self.note(
+            &path,
+            called,
+            response.map(|stat| (stat.version, stat.mzxid)),
+        );
         self.nodes[index].changed((version + 1, value), outcome);
         alive
     }
 
     fn random_node(&mut self) -> Option<usize> {
         let from = self.nodes.len().saturating_sub(NODES_IN_USE);
-        let acknowledged: Vec<usize> =
-            (from..self.nodes.len()).filter(|i| self.nodes[*i].acknowledged.is_some() && self.nodes[*i].possible.is_none()).collect();
-        (!acknowledged.is_empty()).then(|| acknowledged[self.random.random_range(0..acknowledged.len())])
+        let acknowledged: Vec<usize> = (from..self.nodes.len())
+            .filter(|i| self.nodes[*i].acknowledged.is_some() && self.nodes[*i].possible.is_none())
+            .collect();
+        (!acknowledged.is_empty())
+            .then(|| acknowledged[self.random.random_range(0..acknowledged.len())])
     }
 
     /// Checks that the session reads its own writes on whichever server it is connected to.
     async fn read_own(&mut self) -> bool {
-        let Some(index) = self.random_node() else { return true };
-        let (path, acknowledged) = (self.nodes[index].path.clone(), self.nodes[index].acknowledged.expect("an acknowledged node"));
+        let Some(index) = self.random_node() else {
+            return true;
+        };
+        let (path, acknowledged) = (
+            self.nodes[index].path.clone(),
+            self.nodes[index]
+                .acknowledged
+                .expect("an acknowledged node"),
+        );
         match self.client.get_data(&path).await {
             Ok((bytes, stat)) if (stat.version, value_of(&bytes)) == acknowledged => true,
             Ok((bytes, stat)) => {
                 let found = (stat.version, value_of(&bytes));
-                self.violations.push(format!("session {} wrote {path} as {acknowledged:?} and read {found:?}", self.number));
+                self.violations.push(format!(
+                    "session {} wrote {path} as {acknowledged:?} and read {found:?}",
+                    self.number
+                ));
                 true
             }
             Err(zk::Error::NoNode) => {
-                self.violations.push(format!("session {} wrote {path} as {acknowledged:?} and then did not find it", self.number));
+                self.violations.push(format!(
+                    "session {} wrote {path} as {acknowledged:?} and then did not find it",
+                    self.number
+                ));
                 true
             }
             Err(error) => !is_session_lost(&error),
@@ -303,10 +400,15 @@ impl Session {
     /// Creates two nodes in one multi.
     async fn create_two(&mut self) -> bool {
         let (value, called) = (self.shared.value(), self.shared.now());
-        let paths = [format!("/load/{}/{value}a", self.number), format!("/load/{}/{value}b", self.number)];
+        let paths = [
+            format!("/load/{}/{value}a", self.number),
+            format!("/load/{}/{value}b", self.number),
+        ];
         let mut multi = self.client.new_multi_writer();
         for path in &paths {
-            multi.add_create(path, data(value).as_bytes(), &persistent()).expect("a valid path");
+            multi
+                .add_create(path, data(value).as_bytes(), &persistent())
+                .expect("a valid path");
         }
         let response = match multi.commit().await {
             Ok(results) => match results.last() {
@@ -317,7 +419,11 @@ impl Session {
             Err(zk::MultiWriteError::OperationFailed { source, .. }) => Err(source),
         };
         let (outcome, alive) = self.note(&paths[1], called, response);
-        self.pairs.push(Pair { paths, value, outcome });
+        self.pairs.push(Pair {
+            paths,
+            value,
+            outcome,
+        });
         alive
     }
 
@@ -331,11 +437,20 @@ impl Session {
             Err(error) => return !is_session_lost(&error),
         };
         let (value, called) = (self.shared.value(), self.shared.now());
-        let response = self.client.set_data("/counter", data(value).as_bytes(), Some(version)).await;
-        let (outcome, alive) = self.note("/counter", called, response.map(|stat| (stat.version, stat.mzxid)));
+        let response = self
+            .client
+            .set_data("/counter", data(value).as_bytes(), Some(version))
+            .await;
+        let (outcome, alive) = self.note(
+            "/counter",
+            called,
+            response.map(|stat| (stat.version, stat.mzxid)),
+        );
         if let Outcome::Done { version: now, .. } = outcome {
             if now != version + 1 {
-                self.violations.push(format!("the counter was set at version {version} and became {now}"));
+                self.violations.push(format!(
+                    "the counter was set at version {version} and became {now}"
+                ));
             }
             self.observe_counter(now, value);
         }
@@ -345,7 +460,10 @@ impl Session {
     fn observe_counter(&mut self, version: i32, value: u64) {
         if version < self.counter_seen {
             let seen = self.counter_seen;
-            self.violations.push(format!("session {} saw the counter at version {seen}, then at {version}", self.number));
+            self.violations.push(format!(
+                "session {} saw the counter at version {seen}, then at {version}",
+                self.number
+            ));
         }
         self.counter_seen = self.counter_seen.max(version);
         self.counter.push(Observed { version, value });
@@ -365,15 +483,29 @@ impl Session {
             (registers.path(), registers.call(call))
         };
         let response = match call {
-            RegisterCall::Create(_) => self.client.create(&path, data(value).as_bytes(), &persistent()).await.map(|_| RegisterReply::Done),
-            RegisterCall::Set(_) => self.client.set_data(&path, data(value).as_bytes(), None).await.map(|_| RegisterReply::Done),
-            RegisterCall::Delete => self.client.delete(&path, None).await.map(|()| RegisterReply::Done),
+            RegisterCall::Create(_) => self
+                .client
+                .create(&path, data(value).as_bytes(), &persistent())
+                .await
+                .map(|_| RegisterReply::Done),
+            RegisterCall::Set(_) => self
+                .client
+                .set_data(&path, data(value).as_bytes(), None)
+                .await
+                .map(|_| RegisterReply::Done),
+            RegisterCall::Delete => self
+                .client
+                .delete(&path, None)
+                .await
+                .map(|()| RegisterReply::Done),
             RegisterCall::Read => self.read_register(&path).await,
         };
         let mut registers = self.shared.registers.lock().expect("no session panicked");
         match &response {
             Ok(reply) => registers.complete(token, Some(*reply)),
-            Err(zk::Error::NoNode | zk::Error::NodeExists) => registers.complete(token, Some(RegisterReply::Failed)),
+            Err(zk::Error::NoNode | zk::Error::NodeExists) => {
+                registers.complete(token, Some(RegisterReply::Failed))
+            }
             Err(error) if outcome(error) == Outcome::Rejected => registers.complete(token, None),
             Err(_) => registers.unknown(token),
         }
@@ -402,7 +534,10 @@ impl Session {
         match self.client.check_stat(&path).await {
             Ok(Some(_)) => true,
             Ok(None) if must_be() => {
-                self.violations.push(format!("session {} saw that {path} is gone, but its session is open", self.number));
+                self.violations.push(format!(
+                    "session {} saw that {path} is gone, but its session is open",
+                    self.number
+                ));
                 true
             }
             Ok(None) => true,
@@ -412,7 +547,13 @@ impl Session {
 }
 
 fn is_session_lost(error: &zk::Error) -> bool {
-    matches!(error, zk::Error::SessionExpired | zk::Error::ClientClosed | zk::Error::NoHosts | zk::Error::AuthFailed)
+    matches!(
+        error,
+        zk::Error::SessionExpired
+            | zk::Error::ClientClosed
+            | zk::Error::NoHosts
+            | zk::Error::AuthFailed
+    )
 }
 
 /// Encodes a value as node data. Some values are padded so that batch sizes vary.
@@ -422,5 +563,8 @@ pub(crate) fn data(value: u64) -> String {
 
 pub(crate) fn value_of(data: &[u8]) -> u64 {
     let text = std::str::from_utf8(data).unwrap_or_default();
-    text.split(' ').next().and_then(|number| number.parse().ok()).unwrap_or(0)
+    text.split(' ')
+        .next()
+        .and_then(|number| number.parse().ok())
+        .unwrap_or(0)
 }

@@ -1,6 +1,7 @@
-//! Fault tests with real server processes and clients: kills, pauses, partitions, power loss and disk faults under write load.
-//! docs/internals/fault-testing.md lists them. They run one at a time because they share the machine. A test that the machine cannot
-//! run is reported as ignored, with the reason.
+//! Fault tests with real server processes and clients: kills, pauses, partitions, power loss and
+//! disk faults under write load. docs/internals/fault-testing.md lists them. They run one at a time
+//! because they share the machine. A test that the machine cannot run is reported as ignored, with
+//! the reason.
 
 #[path = "../process/mod.rs"]
 mod process;
@@ -25,25 +26,44 @@ use std::process::ExitCode;
 /// Wraps a test that runs on the calling thread, with two worker threads for its sessions.
 fn trial(name: &str, test: impl AsyncFnOnce() + Send + 'static) -> Trial {
     Trial::test(name, move || {
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(2)
+            .enable_all()
+            .build()
+            .expect("a runtime");
         runtime.block_on(test());
         Ok(())
     })
 }
 
 /// Wraps a test that is ignored if `missing` names an absent prerequisite.
-fn trial_if(missing: Option<String>, name: &str, test: impl AsyncFnOnce() + Send + 'static) -> Trial {
+fn trial_if(
+    missing: Option<String>,
+    name: &str,
+    test: impl AsyncFnOnce() + Send + 'static,
+) -> Trial {
     match missing {
         None => trial(name, test),
-        Some(why) => trial(name, test).with_kind(format!("skipped: {why}")).with_ignored_flag(true),
+        Some(why) => trial(name, test)
+            .with_kind(format!("skipped: {why}"))
+            .with_ignored_flag(true),
     }
 }
 
-/// Wraps a test that needs root. With `FALCONER_ROOT_TESTS=required`, a missing prerequisite is a failure.
-fn root_trial(missing: Option<String>, name: &str, test: impl AsyncFnOnce() + Send + 'static) -> Trial {
+/// Wraps a test that needs root. With `FALCONER_ROOT_TESTS=required`, a missing prerequisite is a
+/// failure.
+fn root_trial(
+    missing: Option<String>,
+    name: &str,
+    test: impl AsyncFnOnce() + Send + 'static,
+) -> Trial {
     match missing {
-        Some(why) if std::env::var_os("FALCONER_ROOT_TESTS").is_some_and(|value| value != "optional") => {
-            Trial::test(name, move || Err(format!("{why}; run as root, or set FALCONER_ROOT_TESTS=optional").into()))
+        Some(why)
+            if std::env::var_os("FALCONER_ROOT_TESTS").is_some_and(|value| value != "optional") =>
+        {
+            Trial::test(name, move || {
+                Err(format!("{why}; run as root, or set FALCONER_ROOT_TESTS=optional").into())
+            })
         }
         missing => trial_if(missing, name, test),
     }
@@ -51,17 +71,30 @@ fn root_trial(missing: Option<String>, name: &str, test: impl AsyncFnOnce() + Se
 
 /// Returns why the tests that write gigabytes to tmpfs do not run.
 fn missing_for_slow_test() -> Option<String> {
-    if std::env::var_os("FALCONER_FULL_DISKS").is_some() { volumes::missing_tmpfs() } else { Some("set FALCONER_FULL_DISKS".into()) }
+    if std::env::var_os("FALCONER_FULL_DISKS").is_some() {
+        volumes::missing_tmpfs()
+    } else {
+        Some("set FALCONER_FULL_DISKS".into())
+    }
 }
 
 fn main() -> ExitCode {
     let mut arguments = Arguments::from_args();
     arguments.test_threads = Some(1);
     let trials = vec![
-        trial("forged_histories_are_detected", checker_tests::forged_histories_are_detected),
-        trial("lost_data_is_detected", checker_tests::lost_data_is_detected),
+        trial(
+            "forged_histories_are_detected",
+            checker_tests::forged_histories_are_detected,
+        ),
+        trial(
+            "lost_data_is_detected",
+            checker_tests::lost_data_is_detected,
+        ),
         trial_if(jepsen::missing(), "bad_histories", jepsen::bad_histories),
-        trial("one_command_starts_and_stops_an_ensemble", command::one_command),
+        trial(
+            "one_command_starts_and_stops_an_ensemble",
+            command::one_command,
+        ),
         trial("no_server_outlives_the_command", command::no_orphans),
         trial("kill_9_of_the_leader", crashes::kill_9_of_the_leader),
         trial("kill_9_of_a_follower", crashes::kill_9_of_a_follower),
@@ -69,29 +102,90 @@ fn main() -> ExitCode {
         trial("pauses_of_the_leader", crashes::pauses_of_the_leader),
         trial("a_rolling_restart", crashes::a_rolling_restart),
         trial("a_full_restart", crashes::a_full_restart),
-        trial_if(crashes::missing_other_build(), "an_upgrade_and_back", crashes::an_upgrade_and_back),
-        trial("observers_whose_source_dies", crashes::observers_whose_source_dies),
+        trial_if(
+            crashes::missing_other_build(),
+            "an_upgrade_and_back",
+            crashes::an_upgrade_and_back,
+        ),
+        trial(
+            "observers_whose_source_dies",
+            crashes::observers_whose_source_dies,
+        ),
         trial("a_wiped_server", crashes::a_wiped_server),
-        trial("a_new_disk_with_the_longest_log", crashes::a_new_disk_with_the_longest_log),
+        trial(
+            "a_new_disk_with_the_longest_log",
+            crashes::a_new_disk_with_the_longest_log,
+        ),
         trial("every_disk_replaced", crashes::every_disk_replaced),
         trial("linearizable_reads", crashes::linearizable_reads),
         trial("an_isolated_leader", partitions::an_isolated_leader),
         trial("one_way_partitions", partitions::one_way_partitions),
-        trial("a_partition_between_two", partitions::a_partition_between_two),
-        trial("can_stop_without_a_link", partitions::can_stop_without_a_link),
+        trial(
+            "a_partition_between_two",
+            partitions::a_partition_between_two,
+        ),
+        trial(
+            "can_stop_without_a_link",
+            partitions::can_stop_without_a_link,
+        ),
         trial("resets_and_delays", partitions::resets_and_delays),
-        root_trial(namespaces::missing(), "lost_packets", partitions::lost_packets),
-        root_trial(volumes::missing_power_loss(), "power_loss", disks::power_loss),
-        trial_if(missing_for_slow_test(), "a_full_disk_under_a_follower", disks::a_full_disk_under_a_follower),
-        trial_if(missing_for_slow_test(), "a_follower_left_behind_by_large_writes", disks::a_follower_left_behind_by_large_writes),
-        root_trial(volumes::missing_tmpfs(), "a_full_disk_under_the_leader", disks::a_full_disk_under_the_leader),
-        trial_if(missing_for_slow_test(), "full_disks_under_all", disks::full_disks_under_all),
-        trial_if(missing_for_slow_test(), "full_disks_under_two", disks::full_disks_under_two),
-        root_trial(volumes::missing_freeze(), "hanging_disks_under_leaders", disks::hanging_disks_under_leaders),
-        root_trial(volumes::missing_power_loss(), "failing_disks_under_leaders", disks::failing_disks_under_leaders),
-        trial("corruption_on_one_server", corruption::corruption_on_one_server),
-        trial("different_entries_corrupt_on_all", corruption::different_entries_corrupt_on_all),
-        trial("same_entry_corrupt_on_all", corruption::same_entry_corrupt_on_all),
+        root_trial(
+            namespaces::missing(),
+            "lost_packets",
+            partitions::lost_packets,
+        ),
+        root_trial(
+            volumes::missing_power_loss(),
+            "power_loss",
+            disks::power_loss,
+        ),
+        trial_if(
+            missing_for_slow_test(),
+            "a_full_disk_under_a_follower",
+            disks::a_full_disk_under_a_follower,
+        ),
+        trial_if(
+            missing_for_slow_test(),
+            "a_follower_left_behind_by_large_writes",
+            disks::a_follower_left_behind_by_large_writes,
+        ),
+        root_trial(
+            volumes::missing_tmpfs(),
+            "a_full_disk_under_the_leader",
+            disks::a_full_disk_under_the_leader,
+        ),
+        trial_if(
+            missing_for_slow_test(),
+            "full_disks_under_all",
+            disks::full_disks_under_all,
+        ),
+        trial_if(
+            missing_for_slow_test(),
+            "full_disks_under_two",
+            disks::full_disks_under_two,
+        ),
+        root_trial(
+            volumes::missing_freeze(),
+            "hanging_disks_under_leaders",
+            disks::hanging_disks_under_leaders,
+        ),
+        root_trial(
+            volumes::missing_power_loss(),
+            "failing_disks_under_leaders",
+            disks::failing_disks_under_leaders,
+        ),
+        trial(
+            "corruption_on_one_server",
+            corruption::corruption_on_one_server,
+        ),
+        trial(
+            "different_entries_corrupt_on_all",
+            corruption::different_entries_corrupt_on_all,
+        ),
+        trial(
+            "same_entry_corrupt_on_all",
+            corruption::same_entry_corrupt_on_all,
+        ),
         trial("any_fault", campaign::any_fault),
         trial("any_disk", disk_campaign::any_disk),
     ];

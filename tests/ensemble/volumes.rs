@@ -1,5 +1,5 @@
-//! Dedicated file systems for servers: an ext4 image on a loop device that can lose power, or a small tmpfs that can fill up.
-//! A volume is unmounted on drop.
+//! Dedicated file systems for servers: an ext4 image on a loop device that can lose power, or a
+//! small tmpfs that can fill up. A volume is unmounted on drop.
 
 use std::fs::File;
 use std::io;
@@ -26,9 +26,18 @@ pub(crate) struct Volume {
 }
 
 fn run(program: &str, words: &[&str]) -> Result<(), String> {
-    let output = Command::new(program).args(words).output().map_err(|error| format!("{program}: {error}"))?;
-    let stderr = String::from_utf8_lossy(&output.stderr).trim().replace('\n', ", ");
-    if output.status.success() { Ok(()) } else { Err(format!("{program} {}: {stderr}", words.join(" "))) }
+    let output = Command::new(program)
+        .args(words)
+        .output()
+        .map_err(|error| format!("{program}: {error}"))?;
+    let stderr = String::from_utf8_lossy(&output.stderr)
+        .trim()
+        .replace('\n', ", ");
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(format!("{program} {}: {stderr}", words.join(" ")))
+    }
 }
 
 impl Volume {
@@ -47,7 +56,17 @@ impl Volume {
     /// Mounts a tmpfs of `mib` MiB.
     pub(crate) fn in_memory(mib: u64) -> Result<Volume, String> {
         let volume = Volume::prepare()?;
-        run("mount", &["-t", "tmpfs", "-o", &format!("size={mib}m"), "tmpfs", path(&volume.mount)])?;
+        run(
+            "mount",
+            &[
+                "-t",
+                "tmpfs",
+                "-o",
+                &format!("size={mib}m"),
+                "tmpfs",
+                path(&volume.mount),
+            ],
+        )?;
         Ok(volume)
     }
 
@@ -55,7 +74,11 @@ impl Volume {
         let dir = crate::process::data_dir();
         let mount = dir.path().join("mount");
         std::fs::create_dir(&mount).map_err(|error| format!("{}: {error}", mount.display()))?;
-        Ok(Volume { image: None, mount, _dir: dir })
+        Ok(Volume {
+            image: None,
+            mount,
+            _dir: dir,
+        })
     }
 
     fn mount(&self) -> Result<(), String> {
@@ -77,14 +100,16 @@ impl Volume {
         request(&File::open(&self.mount)?, EXT4_IOC_SHUTDOWN, &LOGFLUSH)
     }
 
-    /// Blocks all writes until the returned guard is dropped. Even SIGKILL cannot end a blocked process.
+    /// Blocks all writes until the returned guard is dropped. Even SIGKILL cannot end a blocked
+    /// process.
     pub(crate) fn freeze(&self) -> io::Result<Frozen> {
         let mount = File::open(&self.mount)?;
         request(&mount, FIFREEZE, &0)?;
         Ok(Frozen { mount })
     }
 
-    /// Remounts the file system, which recovers from its journal. All processes that used it must have exited.
+    /// Remounts the file system, which recovers from its journal. All processes that used it must
+    /// have exited.
     pub(crate) fn power_on(&self) {
         // The kernel may still be closing the files of a process that was killed.
         let deadline = Instant::now() + Duration::from_secs(20);
@@ -108,14 +133,20 @@ impl Volume {
 impl Drop for Volume {
     fn drop(&mut self) {
         // After a failed test, servers may still be using the volume.
-        let _ = run("umount", &[path(&self.mount)]).or_else(|_| run("umount", &["-l", path(&self.mount)]));
+        let _ = run("umount", &[path(&self.mount)])
+            .or_else(|_| run("umount", &["-l", path(&self.mount)]));
     }
 }
 
 fn request(file: &File, request: libc::Ioctl, argument: &u32) -> io::Result<()> {
-    // SAFETY: the descriptor is open, and the argument points to a u32, which these requests read or ignore.
+    // SAFETY: the descriptor is open, and the argument points to a u32, which these requests read
+    // or ignore.
     let failed = unsafe { libc::ioctl(file.as_raw_fd(), request, &raw const *argument) } != 0;
-    if failed { Err(io::Error::last_os_error()) } else { Ok(()) }
+    if failed {
+        Err(io::Error::last_os_error())
+    } else {
+        Ok(())
+    }
 }
 
 /// Guard that keeps a volume frozen.
@@ -151,10 +182,16 @@ pub(crate) fn missing_power_loss() -> Option<String> {
         let volume = Volume::on_loop_device(16)?;
         let file = volume.path().join("unsynced");
         std::fs::write(&file, b"x").map_err(|error| error.to_string())?;
-        volume.power_off().map_err(|error| format!("a file system cannot be shut down: {error}"))?;
+        volume
+            .power_off()
+            .map_err(|error| format!("a file system cannot be shut down: {error}"))?;
         volume.power_on();
         let kept = std::fs::read(&file).is_ok_and(|bytes| !bytes.is_empty());
-        if kept { Err("unsynced data survives the shutdown of a file system".into()) } else { Ok(()) }
+        if kept {
+            Err("unsynced data survives the shutdown of a file system".into())
+        } else {
+            Ok(())
+        }
     };
     WHY.get_or_init(|| probe().err()).clone()
 }
@@ -168,7 +205,10 @@ pub(crate) fn missing_tmpfs() -> Option<String> {
 pub(crate) fn missing_freeze() -> Option<String> {
     let probe = || -> Result<(), String> {
         let volume = Volume::on_loop_device(16)?;
-        volume.freeze().map(drop).map_err(|error| format!("a file system cannot be frozen: {error}"))
+        volume
+            .freeze()
+            .map(drop)
+            .map_err(|error| format!("a file system cannot be frozen: {error}"))
     };
     probe().err()
 }

@@ -1,5 +1,5 @@
-//! An ensemble of server processes with a proxy on every link. Tests can kill, pause, stop, restart and wipe each server, and cut
-//! each direction of a link. Dropping the ensemble kills its servers.
+//! An ensemble of server processes with a proxy on every link. Tests can kill, pause, stop, restart
+//! and wipe each server, and cut each direction of a link. Dropping the ensemble kills its servers.
 
 use super::network::Network;
 use super::{SERVING, Server, WAIT_TIMEOUT, free_port};
@@ -11,7 +11,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-/// A server that does not respond to a four-letter command within this time is considered dead or paused.
+/// A server that does not respond to a four-letter command within this time is considered dead or
+/// paused.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Size and configuration of an ensemble.
@@ -37,7 +38,10 @@ pub(crate) struct Host {
 }
 
 impl Host {
-    pub(crate) const LOOPBACK: Host = Host { address: Ipv4Addr::LOCALHOST, prefix: Vec::new() };
+    pub(crate) const LOOPBACK: Host = Host {
+        address: Ipv4Addr::LOCALHOST,
+        prefix: Vec::new(),
+    };
 }
 
 impl EnsembleSpec {
@@ -71,7 +75,12 @@ pub(crate) struct Member {
 
 impl Member {
     fn command(&self) -> Command {
-        let mut words = self.host.prefix.iter().map(OsString::from).chain([self.binary.clone(), "serve".into()]);
+        let mut words = self
+            .host
+            .prefix
+            .iter()
+            .map(OsString::from)
+            .chain([self.binary.clone(), "serve".into()]);
         let mut command = Command::new(words.next().expect("the command includes the binary"));
         command.args(words).arg(&self.config);
         command
@@ -90,7 +99,8 @@ impl Ensemble {
         Ensemble::of(&EnsembleSpec::voters(3))
     }
 
-    /// Starts all servers and waits until each serves clients and every voter is admitted, so that any one of them may fail.
+    /// Starts all servers and waits until each serves clients and every voter is admitted, so that
+    /// any one of them may fail.
     pub(crate) fn of(spec: &EnsembleSpec) -> Ensemble {
         let mut ensemble = Ensemble::prepare(spec);
         for id in ensemble.ids() {
@@ -108,12 +118,22 @@ impl Ensemble {
         let dir = super::data_dir();
         let ids: Vec<u16> = (1..=spec.voters + spec.observers).collect();
         let peers: Vec<(u16, u16)> = ids.iter().map(|id| (*id, free_port())).collect();
-        let network = Network::new(if spec.placement.is_some() { &[] } else { &peers });
+        let network = Network::new(if spec.placement.is_some() {
+            &[]
+        } else {
+            &peers
+        });
         let here = Host::LOOPBACK;
-        let host = |id: u16| spec.placement.as_ref().map_or(&here, |placement| &placement[usize::from(id) - 1]);
+        let host = |id: u16| {
+            spec.placement
+                .as_ref()
+                .map_or(&here, |placement| &placement[usize::from(id) - 1])
+        };
         let secret = dir.path().join("peer.secret");
-        std::fs::write(&secret, "the peer secret of servers outside loopback\n").expect("the target folder is writable");
-        std::fs::set_permissions(&secret, std::fs::Permissions::from_mode(0o600)).expect("the file is writable");
+        std::fs::write(&secret, "the peer secret of servers outside loopback\n")
+            .expect("the target folder is writable");
+        std::fs::set_permissions(&secret, std::fs::Permissions::from_mode(0o600))
+            .expect("the file is writable");
         let mut members = Vec::new();
         for &(id, own_port) in &peers {
             let home = dir.path().join(id.to_string());
@@ -141,7 +161,9 @@ impl Ensemble {
                     (false, Some(_)) => peers[usize::from(other) - 1].1,
                 };
                 let (host, observer) = (host(other).address, other > spec.voters);
-                text += &format!("[[ensemble.servers]]\nid = {other}\nhost = \"{host}\"\npeer_port = {port}\nobserver = {observer}\n");
+                text += &format!(
+                    "[[ensemble.servers]]\nid = {other}\nhost = \"{host}\"\npeer_port = {port}\nobserver = {observer}\n"
+                );
             }
             let config = home.join("falconer.toml");
             std::fs::write(&config, text).expect("the target folder is writable");
@@ -158,7 +180,11 @@ impl Ensemble {
                 log: String::new(),
             });
         }
-        Ensemble { members, network, _dir: dir }
+        Ensemble {
+            members,
+            network,
+            _dir: dir,
+        }
     }
 
     // ---- queries
@@ -210,25 +236,41 @@ impl Ensemble {
             stream.read_to_string(&mut response)?;
             Ok(response)
         };
-        if self.member(id).server.is_none() || self.member(id).paused { String::new() } else { request().unwrap_or_default() }
+        if self.member(id).server.is_none() || self.member(id).paused {
+            String::new()
+        } else {
+            request().unwrap_or_default()
+        }
     }
 
-    /// Returns `leader`, `follower` or `observer`, or an empty string while the server does not serve clients.
+    /// Returns `leader`, `follower` or `observer`, or an empty string while the server does not
+    /// serve clients.
     pub(crate) fn mode(&self, id: u16) -> String {
         let response = self.four_letters(id, "srvr");
-        response.lines().find_map(|line| line.strip_prefix("Mode: ")).unwrap_or_default().to_owned()
+        response
+            .lines()
+            .find_map(|line| line.strip_prefix("Mode: "))
+            .unwrap_or_default()
+            .to_owned()
     }
 
-    /// Returns the server that reports being leader. If two do, returns the one with the newer epoch.
+    /// Returns the server that reports being leader. If two do, returns the one with the newer
+    /// epoch.
     pub(crate) fn leader(&self) -> Option<u16> {
-        self.ids().into_iter().filter(|id| self.mode(*id) == "leader").max_by_key(|id| self.zxid(*id))
+        self.ids()
+            .into_iter()
+            .filter(|id| self.mode(*id) == "leader")
+            .max_by_key(|id| self.zxid(*id))
     }
 
     /// Returns the last zxid that the server has applied, or 0 if it does not report one.
     pub(crate) fn zxid(&self, id: u16) -> u64 {
         let response = self.four_letters(id, "srvr");
-        let hex = response.lines().find_map(|line| line.strip_prefix("Zxid: 0x"));
-        hex.and_then(|hex| u64::from_str_radix(hex, 16).ok()).unwrap_or(0)
+        let hex = response
+            .lines()
+            .find_map(|line| line.strip_prefix("Zxid: 0x"));
+        hex.and_then(|hex| u64::from_str_radix(hex, 16).ok())
+            .unwrap_or(0)
     }
 
     pub(crate) fn wait_for_leader(&mut self) -> u16 {
@@ -237,17 +279,29 @@ impl Ensemble {
 
     /// Waits until a server is a follower and returns its id.
     pub(crate) fn wait_for_follower(&mut self) -> u16 {
-        self.wait_for("a follower", |ensemble| ensemble.ids().into_iter().find(|id| ensemble.mode(*id) == "follower"))
+        self.wait_for("a follower", |ensemble| {
+            ensemble
+                .ids()
+                .into_iter()
+                .find(|id| ensemble.mode(*id) == "follower")
+        })
     }
 
     pub(crate) fn wait_until_serving(&mut self, id: u16) {
-        self.wait_for(&format!("server {id} serves"), |ensemble| (!ensemble.mode(id).is_empty()).then_some(()));
+        self.wait_for(&format!("server {id} serves"), |ensemble| {
+            (!ensemble.mode(id).is_empty()).then_some(())
+        });
     }
 
     /// Waits until there is a leader and every running server serves clients.
     pub(crate) fn wait_until_all_serve(&mut self) {
         self.wait_for_leader();
-        for id in self.ids().into_iter().filter(|id| self.runs(*id)).collect::<Vec<_>>() {
+        for id in self
+            .ids()
+            .into_iter()
+            .filter(|id| self.runs(*id))
+            .collect::<Vec<_>>()
+        {
             self.wait_until_serving(id);
         }
     }
@@ -256,21 +310,31 @@ impl Ensemble {
     pub(crate) fn wait_until_all_admitted(&mut self) {
         self.wait_for("every voter is admitted", |ensemble| {
             let metrics = ensemble.four_letters(ensemble.leader()?, "mntr");
-            let metric = |name: &str| metrics.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<u64>().ok());
+            let metric = |name: &str| {
+                metrics
+                    .lines()
+                    .find_map(|line| line.strip_prefix(name)?.trim().parse::<u64>().ok())
+            };
             (metric("zk_synced_followers\t")? + 1 == metric("zk_quorum_size\t")?).then_some(())
         });
     }
 
     /// Waits until the log of the server's current run contains `text`.
     pub(crate) fn wait_until_logged(&mut self, id: u16, text: &str) {
-        self.wait_for(&format!("server {id} logs {text:?}"), |ensemble| ensemble.log(id).contains(text).then_some(()));
+        self.wait_for(&format!("server {id} logs {text:?}"), |ensemble| {
+            ensemble.log(id).contains(text).then_some(())
+        });
     }
 
     /// Waits until every server has applied what the leader had applied at the time of the call.
     pub(crate) fn wait_until_caught_up(&mut self) {
-        let zxid = self.wait_for("the leader's zxid", |ensemble| Some(ensemble.zxid(ensemble.leader()?)).filter(|zxid| *zxid > 0));
+        let zxid = self.wait_for("the leader's zxid", |ensemble| {
+            Some(ensemble.zxid(ensemble.leader()?)).filter(|zxid| *zxid > 0)
+        });
         for id in self.ids() {
-            self.wait_for(&format!("server {id} applies {zxid:#x}"), |ensemble| (ensemble.zxid(id) >= zxid).then_some(()));
+            self.wait_for(&format!("server {id} applies {zxid:#x}"), |ensemble| {
+                (ensemble.zxid(id) >= zxid).then_some(())
+            });
         }
     }
 
@@ -281,7 +345,10 @@ impl Ensemble {
                 return found;
             }
             self.check_alive();
-            assert!(Instant::now() < deadline, "not within {WAIT_TIMEOUT:?}: {what}");
+            assert!(
+                Instant::now() < deadline,
+                "not within {WAIT_TIMEOUT:?}: {what}"
+            );
             std::thread::sleep(Duration::from_millis(20));
         }
     }
@@ -289,24 +356,43 @@ impl Ensemble {
     /// Panics if a server has exited without being stopped by the test.
     pub(crate) fn check_alive(&mut self) {
         for index in 0..self.members.len() {
-            let ended = self.members[index].server.as_mut().and_then(|server| server.exit_status());
-            assert!(ended.is_none(), "server {} exited unexpectedly ({ended:?})", self.members[index].id);
+            let ended = self.members[index]
+                .server
+                .as_mut()
+                .and_then(|server| server.exit_status());
+            assert!(
+                ended.is_none(),
+                "server {} exited unexpectedly ({ended:?})",
+                self.members[index].id
+            );
         }
     }
 
     /// Returns the log of a running server's current run.
     pub(crate) fn log(&self, id: u16) -> String {
-        self.member(id).server.as_ref().expect("the server runs").output()
+        self.member(id)
+            .server
+            .as_ref()
+            .expect("the server runs")
+            .output()
     }
 
     /// Returns the last lines of every server's log.
     pub(crate) fn logs(&self) -> String {
         let mut all = String::new();
         for member in &self.members {
-            let now = member.server.as_ref().map(|server| server.output()).unwrap_or_default();
+            let now = member
+                .server
+                .as_ref()
+                .map(|server| server.output())
+                .unwrap_or_default();
             let text = format!("{}{now}", member.log);
             let lines: Vec<&str> = text.lines().collect();
-            all += &format!("---- server {}\n{}\n", member.id, lines[lines.len().saturating_sub(40)..].join("\n"));
+            all += &format!(
+                "---- server {}\n{}\n",
+                member.id,
+                lines[lines.len().saturating_sub(40)..].join("\n")
+            );
         }
         all
     }
@@ -318,7 +404,10 @@ impl Ensemble {
         let member = self.member_mut(id);
         assert!(member.server.is_none(), "server {id} runs");
         let mut command = member.command();
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
+        command
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped());
         member.server = Some(Server::launch(command, member.client_port));
     }
 
@@ -330,7 +419,12 @@ impl Ensemble {
 
     /// Waits until a server exits by itself, and returns its exit status and log.
     pub(crate) fn wait_for_exit(&mut self, id: u16) -> (ExitStatus, String) {
-        let status = self.member_mut(id).server.as_mut().expect("the server runs").wait();
+        let status = self
+            .member_mut(id)
+            .server
+            .as_mut()
+            .expect("the server runs")
+            .wait();
         (status, self.take(id).complete_output())
     }
 
@@ -354,15 +448,23 @@ impl Ensemble {
     }
 
     pub(crate) fn signal(&self, id: u16, signal: &str) {
-        self.member(id).server.as_ref().expect("the server runs").signal(signal);
+        self.member(id)
+            .server
+            .as_ref()
+            .expect("the server runs")
+            .signal(signal);
     }
 
     /// Replaces [`EnsembleSpec::settings`] for this server's later starts.
     pub(crate) fn rewrite_settings(&mut self, id: u16, settings: &str) {
         let old = std::mem::replace(&mut self.member_mut(id).settings, settings.to_owned());
-        let text = std::fs::read_to_string(&self.member(id).config).expect("the configuration exists");
-        std::fs::write(&self.member(id).config, text.replacen(&format!("\n{old}\n"), &format!("\n{settings}\n"), 1))
-            .expect("the file is writable");
+        let text =
+            std::fs::read_to_string(&self.member(id).config).expect("the configuration exists");
+        std::fs::write(
+            &self.member(id).config,
+            text.replacen(&format!("\n{old}\n"), &format!("\n{settings}\n"), 1),
+        )
+        .expect("the file is writable");
     }
 
     /// Sets the binary for this server's later starts.
@@ -372,13 +474,21 @@ impl Ensemble {
 
     pub(crate) fn pause(&mut self, id: u16) {
         let member = self.member_mut(id);
-        member.server.as_ref().expect("the server runs").signal("-STOP");
+        member
+            .server
+            .as_ref()
+            .expect("the server runs")
+            .signal("-STOP");
         member.paused = true;
     }
 
     pub(crate) fn resume(&mut self, id: u16) {
         let member = self.member_mut(id);
-        member.server.as_ref().expect("the server runs").signal("-CONT");
+        member
+            .server
+            .as_ref()
+            .expect("the server runs")
+            .signal("-CONT");
         member.paused = false;
     }
 
@@ -391,8 +501,15 @@ impl Ensemble {
 
     /// Starts a server that is expected to fail, and returns its exit code and log.
     pub(crate) fn fails_to_start(&mut self, id: u16) -> (Option<i32>, String) {
-        let output = self.member(id).command().output().expect("the server binary starts");
-        (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
+        let output = self
+            .member(id)
+            .command()
+            .output()
+            .expect("the server binary starts");
+        (
+            output.status.code(),
+            String::from_utf8_lossy(&output.stderr).into_owned(),
+        )
     }
 }
 
@@ -407,7 +524,11 @@ impl Drop for Ensemble {
 fn remove_contents(dir: &Path) {
     for entry in std::fs::read_dir(dir).expect("a data directory").flatten() {
         let path = entry.path();
-        let removed = if path.is_dir() { std::fs::remove_dir_all(&path) } else { std::fs::remove_file(&path) };
+        let removed = if path.is_dir() {
+            std::fs::remove_dir_all(&path)
+        } else {
+            std::fs::remove_file(&path)
+        };
         removed.expect("a server's file can be removed");
     }
 }

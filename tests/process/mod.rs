@@ -1,5 +1,5 @@
-//! The process harness of all Rust integration tests: reserves ports, creates data directories, and runs servers, ensembles and other
-//! child processes. Dropping a process kills it.
+//! The process harness of all Rust integration tests: reserves ports, creates data directories, and
+//! runs servers, ensembles and other child processes. Dropping a process kills it.
 
 #![allow(dead_code)] // each test binary uses a part of it
 
@@ -34,13 +34,17 @@ pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The line that a server prints once it serves clients and, in an ensemble, is admitted.
 pub(crate) const SERVING: &str = "serving clients on";
 
-/// Claims a TCP port against other tests, in this process or another, by binding the UDP port with the same number. The claim
-/// also holds while the server is down. Returns false if the port is claimed or in use.
+/// Claims a TCP port against other tests, in this process or another, by binding the UDP port with
+/// the same number. The claim also holds while the server is down. Returns false if the port is
+/// claimed or in use.
 fn reserve(port: u16) -> bool {
-    /// Exceeds the ports that concurrent tests use. Older claims are released to save file descriptors.
+    /// Exceeds the ports that concurrent tests use. Older claims are released to save file
+    /// descriptors.
     const CLAIMS_MAX: usize = 256;
     static CLAIMS: Mutex<VecDeque<UdpSocket>> = Mutex::new(VecDeque::new());
-    let Ok(claim) = UdpSocket::bind(("127.0.0.1", port)) else { return false };
+    let Ok(claim) = UdpSocket::bind(("127.0.0.1", port)) else {
+        return false;
+    };
     if TcpListener::bind(("127.0.0.1", port)).is_err() {
         return false;
     }
@@ -50,17 +54,22 @@ fn reserve(port: u16) -> bool {
     true
 }
 
-/// Reserves the ports of `falconer ensemble --base-port`: three in a row, and those 100 and 200 above them.
+/// Reserves the ports of `falconer ensemble --base-port`: three in a row, and those 100 and 200
+/// above them.
 pub(crate) fn free_base_port() -> u16 {
     loop {
         let base = free_port();
-        if [1, 2, 100, 101, 102, 200, 201, 202].into_iter().all(|offset| reserve(base + offset)) {
+        if [1, 2, 100, 101, 102, 200, 201, 202]
+            .into_iter()
+            .all(|offset| reserve(base + offset))
+        {
             return base;
         }
     }
 }
 
-/// Reserves a port below the kernel's ephemeral range, so that a client that reconnects to a stopped server cannot connect to itself.
+/// Reserves a port below the kernel's ephemeral range, so that a client that reconnects to a
+/// stopped server cannot connect to itself.
 pub(crate) fn free_port() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let start = (std::process::id() % 10_000) as u16;
@@ -82,7 +91,10 @@ pub(crate) fn command(data_dir: &Path, port: u16) -> Command {
     let mut command = Command::new(binary());
     command.args(["serve", "--shards", "2", "--client-port", &port.to_string()]);
     command.arg("--data-dir").arg(data_dir);
-    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
+    command
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped());
     command
 }
 
@@ -100,7 +112,10 @@ impl Server {
 
     /// Starts a server without waiting for it to serve.
     pub(crate) fn launch(mut command: Command, port: u16) -> Server {
-        Server { process: Process::spawn(&mut command), address: format!("127.0.0.1:{port}") }
+        Server {
+            process: Process::spawn(&mut command),
+            address: format!("127.0.0.1:{port}"),
+        }
     }
 
     /// Kills the server with SIGKILL and waits for it to exit.
@@ -142,7 +157,8 @@ pub(crate) fn poll<T>(mut probe: impl FnMut() -> Option<T>) -> Option<T> {
     }
 }
 
-/// Repeats an idempotent request while it fails with a lost connection, which an overloaded machine can cause at any time.
+/// Repeats an idempotent request while it fails with a lost connection, which an overloaded machine
+/// can cause at any time.
 pub(crate) async fn despite_connection_loss<T, F>(request: impl Fn() -> F) -> Result<T, zk::Error>
 where
     F: Future<Output = Result<T, zk::Error>>,
@@ -158,7 +174,9 @@ where
     }
 }
 
-/// Creates a data directory under the target directory, whose file system is more likely than /tmp to support `O_DIRECT`.
+/// Creates a data directory under the target directory, whose file system is more likely than /tmp
+/// to support `O_DIRECT`.
 pub(crate) fn data_dir() -> tempfile::TempDir {
-    tempfile::tempdir_in(PathBuf::from(env!("CARGO_TARGET_TMPDIR"))).expect("the target folder is writable")
+    tempfile::tempdir_in(PathBuf::from(env!("CARGO_TARGET_TMPDIR")))
+        .expect("the target folder is writable")
 }

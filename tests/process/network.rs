@@ -1,5 +1,6 @@
-//! The network between the servers of an ensemble: one TCP proxy per ordered pair, so that each direction can be cut, delayed or
-//! reset at run time. Like TCP, it never loses, reorders or changes bytes: data waits at a cut and is delivered when the cut heals.
+//! The network between the servers of an ensemble: one TCP proxy per ordered pair, so that each
+//! direction can be cut, delayed or reset at run time. Like TCP, it never loses, reorders or
+//! changes bytes: data waits at a cut and is delivered when the cut heals.
 
 use socket2::SockRef;
 use std::collections::HashMap;
@@ -38,7 +39,11 @@ impl Direction {
     fn wait_until_open(&self, is_closed: &AtomicBool) -> bool {
         let mut condition = self.condition.lock().unwrap();
         while condition.cut && !is_closed.load(Ordering::Relaxed) {
-            condition = self.changed.wait_timeout(condition, POLL_INTERVAL).unwrap().0;
+            condition = self
+                .changed
+                .wait_timeout(condition, POLL_INTERVAL)
+                .unwrap()
+                .0;
         }
         !is_closed.load(Ordering::Relaxed)
     }
@@ -64,7 +69,12 @@ struct Shared {
 
 impl Shared {
     fn direction(&self, from: u16, to: u16) -> Arc<Direction> {
-        self.directions.lock().unwrap().entry((from, to)).or_default().clone()
+        self.directions
+            .lock()
+            .unwrap()
+            .entry((from, to))
+            .or_default()
+            .clone()
     }
 
     fn end(&self, which: impl Fn((u16, u16)) -> bool) {
@@ -75,7 +85,8 @@ impl Shared {
             if which(pair.between) {
                 pair.is_closed.store(true, Ordering::Relaxed);
                 for end in &pair.ends {
-                    // With a zero linger time, the last close resets the connection. The socket may already be closed.
+                    // With a zero linger time, the last close resets the connection. The socket may
+                    // already be closed.
                     let _ = SockRef::from(end).set_linger(Some(Duration::ZERO));
                     let _ = end.shutdown(Shutdown::Read);
                 }
@@ -99,8 +110,12 @@ impl Network {
         let mut ports = HashMap::new();
         for &(from, _) in servers {
             for &(to, target) in servers.iter().filter(|(to, _)| *to != from) {
-                let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, super::free_port())).expect("a free port");
-                ports.insert((from, to), listener.local_addr().expect("the listener is bound").port());
+                let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, super::free_port()))
+                    .expect("a free port");
+                ports.insert(
+                    (from, to),
+                    listener.local_addr().expect("the listener is bound").port(),
+                );
                 let shared = shared.clone();
                 std::thread::spawn(move || accept(&listener, (from, to), target, &shared));
             }
@@ -115,7 +130,9 @@ impl Network {
 
     /// Blocks all traffic from `from` to `to`.
     pub(crate) fn cut(&self, from: u16, to: u16) {
-        self.shared.direction(from, to).set(|condition| condition.cut = true);
+        self.shared
+            .direction(from, to)
+            .set(|condition| condition.cut = true);
     }
 
     /// Cuts both directions between `server` and each of the others.
@@ -128,17 +145,25 @@ impl Network {
 
     /// Delays all traffic from `from` to `to`.
     pub(crate) fn delay(&self, from: u16, to: u16, delay: Duration) {
-        self.shared.direction(from, to).set(|condition| condition.delay = delay);
+        self.shared
+            .direction(from, to)
+            .set(|condition| condition.delay = delay);
     }
 
     /// Resets every connection between the two servers.
     pub(crate) fn reset(&self, one: u16, other: u16) {
-        self.shared.end(|between| between == (one, other) || between == (other, one));
+        self.shared
+            .end(|between| between == (one, other) || between == (other, one));
     }
 
     /// Removes all cuts and delays.
     pub(crate) fn heal(&self) {
-        self.shared.directions.lock().unwrap().values().for_each(|direction| direction.set(|condition| *condition = Condition::default()));
+        self.shared
+            .directions
+            .lock()
+            .unwrap()
+            .values()
+            .for_each(|direction| direction.set(|condition| *condition = Condition::default()));
     }
 }
 
@@ -171,14 +196,23 @@ fn connect(dialed: TcpStream, (from, to): (u16, u16), target: u16, shared: &Shar
         return;
     }
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, target));
-    let Ok(reached) = TcpStream::connect_timeout(&address, Duration::from_secs(2)) else { return };
+    let Ok(reached) = TcpStream::connect_timeout(&address, Duration::from_secs(2)) else {
+        return;
+    };
     let clone = |stream: &TcpStream| stream.try_clone().expect("a file descriptor is available");
     for stream in [&dialed, &reached] {
         stream.set_nodelay(true).expect("a TCP option");
     }
     let is_closed = Arc::new(AtomicBool::new(false));
-    shared.pairs.lock().unwrap().push(Pair { between: (from, to), ends: [clone(&dialed), clone(&reached)], is_closed: is_closed.clone() });
-    for (source, sink, direction) in [(clone(&dialed), clone(&reached), there), (reached, dialed, back)] {
+    shared.pairs.lock().unwrap().push(Pair {
+        between: (from, to),
+        ends: [clone(&dialed), clone(&reached)],
+        is_closed: is_closed.clone(),
+    });
+    for (source, sink, direction) in [
+        (clone(&dialed), clone(&reached), there),
+        (reached, dialed, back),
+    ] {
         let (sender, chunks) = sync_channel(CHUNKS_IN_FLIGHT);
         let (reads, is_closed) = (direction.clone(), is_closed.clone());
         std::thread::spawn(move || read_chunks(source, &reads, &sender));
@@ -187,17 +221,30 @@ fn connect(dialed: TcpStream, (from, to): (u16, u16), target: u16, shared: &Shar
 }
 
 /// Reads `source` into `chunks` until it ends. An empty chunk marks the end.
-fn read_chunks(mut source: TcpStream, direction: &Direction, chunks: &SyncSender<(Instant, Vec<u8>)>) {
+fn read_chunks(
+    mut source: TcpStream,
+    direction: &Direction,
+    chunks: &SyncSender<(Instant, Vec<u8>)>,
+) {
     let mut buffer = vec![0; 65_536];
     loop {
         let read = source.read(&mut buffer).unwrap_or(0);
-        if chunks.send((Instant::now() + direction.delay(), buffer[..read].to_vec())).is_err() || read == 0 {
+        if chunks
+            .send((Instant::now() + direction.delay(), buffer[..read].to_vec()))
+            .is_err()
+            || read == 0
+        {
             return;
         }
     }
 }
 
-fn deliver(mut sink: TcpStream, direction: &Direction, chunks: &Receiver<(Instant, Vec<u8>)>, is_closed: &AtomicBool) {
+fn deliver(
+    mut sink: TcpStream,
+    direction: &Direction,
+    chunks: &Receiver<(Instant, Vec<u8>)>,
+    is_closed: &AtomicBool,
+) {
     for (due, chunk) in chunks {
         std::thread::sleep(due.saturating_duration_since(Instant::now()));
         if !direction.wait_until_open(is_closed) {

@@ -9,7 +9,8 @@
 //! }
 //! ```
 //!
-//! A missed bound does not end the attempt, so every other assertion still runs and a panic is final.
+//! A missed bound does not end the attempt, so every other assertion still runs and a panic is
+//! final.
 
 use std::io::Write;
 
@@ -31,10 +32,18 @@ impl Timing {
                 return false;
             }
             let missed = std::mem::take(&mut self.missed).join("; ");
-            assert!(self.attempts < ATTEMPTS_MAX, "all {ATTEMPTS_MAX} attempts missed a timing bound, the last with: {missed}");
+            assert!(
+                self.attempts < ATTEMPTS_MAX,
+                "all {ATTEMPTS_MAX} attempts missed a timing bound, the last with: {missed}"
+            );
             // The test harness captures `eprintln!` and would hide the retry of a test that passes.
             let place = std::panic::Location::caller();
-            writeln!(std::io::stderr(), "TIMING RETRY {place}: attempt {}: {missed}", self.attempts).expect("stderr is writable");
+            writeln!(
+                std::io::stderr(),
+                "TIMING RETRY {place}: attempt {}: {missed}",
+                self.attempts
+            )
+            .expect("stderr is writable");
         }
         self.attempts += 1;
         true

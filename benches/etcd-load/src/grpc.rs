@@ -29,10 +29,16 @@ pub(crate) fn message(fields: &[(u8, &[u8])]) -> Vec<u8> {
 fn varint(bytes: &mut &[u8]) -> Option<u64> {
     let (digits, rest) = bytes.split_at(bytes.iter().position(|byte| *byte < 0x80)? + 1);
     *bytes = rest;
-    Some(digits.iter().rev().fold(0, |value, byte| value << 7 | u64::from(byte & 0x7f)))
+    Some(
+        digits
+            .iter()
+            .rev()
+            .fold(0, |value, byte| value << 7 | u64::from(byte & 0x7f)),
+    )
 }
 
-/// Returns the length-delimited fields with this number. etcd's responses have only such fields and varints.
+/// Returns the length-delimited fields with this number. etcd's responses have only such fields and
+/// varints.
 pub(crate) fn fields(mut message: &[u8], number: u64) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         loop {
@@ -56,17 +62,28 @@ impl Channel {
         let socket = TcpStream::connect(server).await?;
         socket.set_nodelay(true)?;
         let mut builder = h2::client::Builder::new();
-        builder.initial_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES);
+        builder
+            .initial_window_size(WINDOW_BYTES)
+            .initial_connection_window_size(WINDOW_BYTES);
         let (sender, connection) = builder.handshake(socket).await?;
         tokio::spawn(connection);
         Ok(Channel(sender))
     }
 
     /// Starts a call with one request message. `is_last` closes the request stream.
-    pub(crate) async fn open(&self, method: &str, message: &[u8], is_last: bool) -> Outcome<Responses> {
+    pub(crate) async fn open(
+        &self,
+        method: &str,
+        message: &[u8],
+        is_last: bool,
+    ) -> Outcome<Responses> {
         let request = http::Request::post(format!("http://etcd/etcdserverpb.{method}"));
-        let request = request.header("content-type", "application/grpc").header("te", "trailers").body(())?;
-        let (response, mut requests) = self.0.clone().ready().await?.send_request(request, false)?;
+        let request = request
+            .header("content-type", "application/grpc")
+            .header("te", "trailers")
+            .body(())?;
+        let (response, mut requests) =
+            self.0.clone().ready().await?.send_request(request, false)?;
         let mut frame = BytesMut::with_capacity(PREFIX_BYTES + message.len());
         frame.put_u8(0);
         frame.put_u32(message.len() as u32);
@@ -75,7 +92,11 @@ impl Channel {
         let (head, body) = response.await?.into_parts();
         match head.headers.get("grpc-message") {
             Some(error) => Err(format!("{method}: {error:?}").into()),
-            None => Ok(Responses { _requests: requests, body, received: BytesMut::new() }),
+            None => Ok(Responses {
+                _requests: requests,
+                body,
+                received: BytesMut::new(),
+            }),
         }
     }
 
@@ -84,7 +105,13 @@ impl Channel {
         let mut responses = self.open(method, message, true).await?;
         let response = responses.next().await?;
         match responses.body.trailers().await? {
-            Some(trailers) if trailers.get("grpc-status").is_some_and(|status| status == "0") => Ok(response),
+            Some(trailers)
+                if trailers
+                    .get("grpc-status")
+                    .is_some_and(|status| status == "0") =>
+            {
+                Ok(response)
+            }
             trailers => Err(format!("{method}: {trailers:?}").into()),
         }
     }
@@ -106,7 +133,11 @@ impl Responses {
                     return Ok(self.received.split_to(end).freeze().slice(PREFIX_BYTES..));
                 }
             }
-            let data = self.body.data().await.ok_or("etcd ended the call without a response")??;
+            let data = self
+                .body
+                .data()
+                .await
+                .ok_or("etcd ended the call without a response")??;
             self.body.flow_control().release_capacity(data.len())?;
             self.received.extend_from_slice(&data);
         }

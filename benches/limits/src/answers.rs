@@ -1,7 +1,8 @@
 //! Builds the canned server's responses from the request alone, without a tree, sessions or a log.
 //!
-//! A get returns the load generator's data for that key at version 0, even after a set. A set returns the version encoded in its data.
-//! This is enough to pass the load generator's checks for `read`, `write` and `create`.
+//! A get returns the load generator's data for that key at version 0, even after a set. A set
+//! returns the version encoded in its data. This is enough to pass the load generator's checks for
+//! `read`, `write` and `create`.
 
 use falconer_loadgen::content::{Content, SizeDistribution};
 use falconer_wire::code::Code;
@@ -26,16 +27,26 @@ pub struct CannedResponder {
 impl CannedResponder {
     /// Gets return `size` bytes. Session ids count up from `first_session`.
     pub fn new(size: u32, first_session: i64) -> CannedResponder {
-        CannedResponder { content: Content::new(SizeDistribution::Fixed(size)), data: Vec::new(), next_session: first_session }
+        CannedResponder {
+            content: Content::new(SizeDistribution::Fixed(size)),
+            data: Vec::new(),
+            next_session: first_session,
+        }
     }
 
-    /// Responds to every complete frame at the start of `bytes` and returns the number of bytes consumed. `greeted` records whether the
-    /// connection has completed its handshake.
-    pub fn answer_all(&mut self, bytes: &[u8], greeted: &mut bool, out: &mut Vec<u8>) -> Result<usize, Malformed> {
+    /// Responds to every complete frame at the start of `bytes` and returns the number of bytes
+    /// consumed. `greeted` records whether the connection has completed its handshake.
+    pub fn answer_all(
+        &mut self,
+        bytes: &[u8],
+        greeted: &mut bool,
+        out: &mut Vec<u8>,
+    ) -> Result<usize, Malformed> {
         self.answer_frames(bytes, greeted, out, |_, _| {})
     }
 
-    /// Like [`CannedResponder::answer_all`]. Passes each write request to `on_write`, with the offset of its response in `out`.
+    /// Like [`CannedResponder::answer_all`]. Passes each write request to `on_write`, with the
+    /// offset of its response in `out`.
     pub(crate) fn answer_frames(
         &mut self,
         bytes: &[u8],
@@ -53,7 +64,10 @@ impl CannedResponder {
             let offset = out.len();
             if !std::mem::replace(greeted, true) {
                 self.greet(frame, out)?;
-            } else if matches!(self.answer(frame, out)?, opcode::SET_DATA | opcode::CREATE | opcode::DELETE) {
+            } else if matches!(
+                self.answer(frame, out)?,
+                opcode::SET_DATA | opcode::CREATE | opcode::DELETE
+            ) {
                 on_write(&rest[..4 + len], offset);
             }
             rest = &tail[len..];
@@ -64,8 +78,18 @@ impl CannedResponder {
     fn greet(&mut self, frame: &[u8], out: &mut Vec<u8>) -> Result<(), Malformed> {
         let request = ConnectRequest::decode(frame)?;
         self.next_session += 1;
-        let session = if request.session == 0 { self.next_session } else { request.session };
-        response::connect(out, request.timeout_ms, session, &[1; 16], request.read_only);
+        let session = if request.session == 0 {
+            self.next_session
+        } else {
+            request.session
+        };
+        response::connect(
+            out,
+            request.timeout_ms,
+            session,
+            &[1; 16],
+            request.read_only,
+        );
         Ok(())
     }
 
@@ -75,7 +99,12 @@ impl CannedResponder {
         let (id, op) = (request.i32()?, request.i32()?);
         let err = match op {
             _ if id == xid::PING => Code::OK,
-            opcode::GET_DATA | opcode::SET_DATA | opcode::CREATE | opcode::SYNC | opcode::DELETE | opcode::CLOSE_SESSION => Code::OK,
+            opcode::GET_DATA
+            | opcode::SET_DATA
+            | opcode::CREATE
+            | opcode::SYNC
+            | opcode::DELETE
+            | opcode::CLOSE_SESSION => Code::OK,
             // The load generator sends these during setup and cleanup, and must find no nodes.
             opcode::EXISTS | opcode::GET_CHILDREN | opcode::GET_CHILDREN2 => Code::NO_NODE,
             _ => Code::UNIMPLEMENTED,
@@ -84,7 +113,8 @@ impl CannedResponder {
         match op {
             _ if id == xid::PING || err != Code::OK => {}
             opcode::GET_DATA => {
-                self.content.write(key_of(request.utf8()?), 0, &mut self.data);
+                self.content
+                    .write(key_of(request.utf8()?), 0, &mut self.data);
                 write_buffer(out, Some(&self.data));
                 stat(0, self.data.len()).encode(out);
             }
@@ -102,12 +132,21 @@ impl CannedResponder {
 
 /// Returns the number at the end of a key's path, or 0 if there is none.
 fn key_of(path: &str) -> u32 {
-    path.rsplit_once("/k").and_then(|(_, digits)| digits.parse().ok()).unwrap_or(0)
+    path.rsplit_once("/k")
+        .and_then(|(_, digits)| digits.parse().ok())
+        .unwrap_or(0)
 }
 
 /// Builds a Stat whose mzxid increases with the version.
 fn stat(version: i32, data_bytes: usize) -> Stat {
-    Stat { czxid: 1, mzxid: 1 + i64::from(version), version, data_length: data_bytes as i32, pzxid: 1, ..Stat::default() }
+    Stat {
+        czxid: 1,
+        mzxid: 1 + i64::from(version),
+        version,
+        data_length: data_bytes as i32,
+        pzxid: 1,
+        ..Stat::default()
+    }
 }
 
 #[cfg(test)]
@@ -118,8 +157,14 @@ mod tests {
 
     fn hello() -> Vec<u8> {
         let mut frame = Vec::new();
-        let request =
-            ConnectRequest { protocol_version: 0, last_zxid_seen: 0, timeout_ms: 5000, session: 0, password: &[0; 16], read_only: None };
+        let request = ConnectRequest {
+            protocol_version: 0,
+            last_zxid_seen: 0,
+            timeout_ms: 5000,
+            session: 0,
+            password: &[0; 16],
+            read_only: None,
+        };
         request.encode(&mut frame);
         frame
     }
@@ -127,16 +172,36 @@ mod tests {
     #[test]
     fn get_data_returns_the_expected_content_however_the_input_is_split() {
         let mut bytes = hello();
-        Request::GetData { path: "/r/d0000/k0000007".into(), watch: false }.encode_frame(9, &mut bytes);
+        Request::GetData {
+            path: "/r/d0000/k0000007".into(),
+            watch: false,
+        }
+        .encode_frame(9, &mut bytes);
         for cut in 0..bytes.len() {
-            let (mut answers, mut greeted, mut out) = (CannedResponder::new(100, 0), false, Vec::new());
-            let taken = answers.answer_all(&bytes[..cut], &mut greeted, &mut out).unwrap();
-            let rest = answers.answer_all(&bytes[taken..], &mut greeted, &mut out).unwrap();
+            let (mut answers, mut greeted, mut out) =
+                (CannedResponder::new(100, 0), false, Vec::new());
+            let taken = answers
+                .answer_all(&bytes[..cut], &mut greeted, &mut out)
+                .unwrap();
+            let rest = answers
+                .answer_all(&bytes[taken..], &mut greeted, &mut out)
+                .unwrap();
             assert_eq!(taken + rest, bytes.len());
             // Skip the handshake response, which is 4 + 36 bytes without the read-only flag.
             let mut reader = JuteReader::new(&out[44..]);
-            assert_eq!(ReplyHeader::decode(&mut reader).unwrap(), ReplyHeader { xid: 9, zxid: ZXID.into(), err: Code::OK });
-            assert!(Content::new(SizeDistribution::Fixed(100)).matches(7, 0, reader.buffer().unwrap().unwrap()));
+            assert_eq!(
+                ReplyHeader::decode(&mut reader).unwrap(),
+                ReplyHeader {
+                    xid: 9,
+                    zxid: ZXID.into(),
+                    err: Code::OK
+                }
+            );
+            assert!(Content::new(SizeDistribution::Fixed(100)).matches(
+                7,
+                0,
+                reader.buffer().unwrap().unwrap()
+            ));
             assert_eq!(Stat::decode(&mut reader).unwrap().data_length, 100);
             assert!(reader.rest().is_empty());
         }
@@ -145,19 +210,41 @@ mod tests {
     #[test]
     fn only_writes_are_passed_to_the_log() {
         let (mut bytes, mut set) = (hello(), Vec::new());
-        Request::GetData { path: "/k1".into(), watch: false }.encode_frame(1, &mut bytes);
-        Request::SetData { path: "/k1".into(), data: Some(b"x"), version: -1 }.encode_frame(2, &mut set);
+        Request::GetData {
+            path: "/k1".into(),
+            watch: false,
+        }
+        .encode_frame(1, &mut bytes);
+        Request::SetData {
+            path: "/k1".into(),
+            data: Some(b"x"),
+            version: -1,
+        }
+        .encode_frame(2, &mut set);
         bytes.extend_from_slice(&set);
         let (mut out, mut logged) = (Vec::new(), Vec::new());
         let on_write = |frame: &[u8], offset| logged.push((frame.to_vec(), offset));
-        CannedResponder::new(100, 0).answer_frames(&bytes, &mut false, &mut out, on_write).unwrap();
-        let [(frame, offset)] = &logged[..] else { panic!("{logged:?}") };
+        CannedResponder::new(100, 0)
+            .answer_frames(&bytes, &mut false, &mut out, on_write)
+            .unwrap();
+        let [(frame, offset)] = &logged[..] else {
+            panic!("{logged:?}")
+        };
         assert_eq!(*frame, set);
-        assert_eq!(ReplyHeader::decode(&mut JuteReader::new(&out[offset + 4..])).unwrap().xid, 2);
+        assert_eq!(
+            ReplyHeader::decode(&mut JuteReader::new(&out[offset + 4..]))
+                .unwrap()
+                .xid,
+            2
+        );
     }
 
     #[test]
     fn an_invalid_frame_is_rejected() {
-        assert!(CannedResponder::new(1, 0).answer_all(b"srvr", &mut false, &mut Vec::new()).is_err());
+        assert!(
+            CannedResponder::new(1, 0)
+                .answer_all(b"srvr", &mut false, &mut Vec::new())
+                .is_err()
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! The log of the reference programs: one preallocated file that is written as a ring, with the flags of the server's log.
+//! The log of the reference programs: one preallocated file that is written as a ring, with the
+//! flags of the server's log.
 
 use falconer_core::log::LogWriteBuffer;
 use falconer_runtime::ring::{IoRing, WriteTarget};
@@ -19,7 +20,8 @@ const WRITE_BYTES_MAX: usize = 4 << 20;
 /// Write buffers up to this size are reused.
 const POOLED_BYTES_MAX: usize = 512 << 10;
 
-/// A file of zeros that is open for synchronous writes. It has no name, so it disappears when the process exits.
+/// A file of zeros that is open for synchronous writes. It has no name, so it disappears when the
+/// process exits.
 pub struct LogFile {
     pub file: File,
     /// True if writes bypass the page cache.
@@ -29,11 +31,30 @@ pub struct LogFile {
 impl LogFile {
     pub fn create(dir: &Path) -> io::Result<LogFile> {
         let path = dir.join(format!("reference-log-{}.tmp", std::process::id()));
-        let fresh = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
-        let fresh = fresh.map_err(|error| io::Error::new(error.kind(), format!("cannot create {}: {error}", path.display())))?;
-        let open = |flags| OpenOptions::new().write(true).custom_flags(flags).open(&path);
+        let fresh = OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&path);
+        let fresh = fresh.map_err(|error| {
+            io::Error::new(
+                error.kind(),
+                format!("cannot create {}: {error}", path.display()),
+            )
+        })?;
+        let open = |flags| {
+            OpenOptions::new()
+                .write(true)
+                .custom_flags(flags)
+                .open(&path)
+        };
         let log = match open(libc::O_DSYNC | libc::O_DIRECT) {
-            Err(error) if error.raw_os_error() == Some(libc::EINVAL) => open(libc::O_DSYNC).map(|file| LogFile { file, direct: false }),
+            Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {
+                open(libc::O_DSYNC).map(|file| LogFile {
+                    file,
+                    direct: false,
+                })
+            }
             opened => opened.map(|file| LogFile { file, direct: true }),
         };
         fs::remove_file(&path)?;
@@ -46,7 +67,8 @@ impl LogFile {
     }
 }
 
-/// Group commit: one write is in flight, and whatever is appended meanwhile forms the next write. A position counts appended bytes.
+/// Group commit: one write is in flight, and whatever is appended meanwhile forms the next write. A
+/// position counts appended bytes.
 pub struct GroupLog {
     file: LogFile,
     offset: u64,
@@ -61,7 +83,15 @@ pub struct GroupLog {
 
 impl GroupLog {
     pub fn new(file: LogFile) -> GroupLog {
-        GroupLog { file, offset: 0, unwritten: VecDeque::new(), appended: 0, durable: 0, writing: None, pool: BTreeMap::new() }
+        GroupLog {
+            file,
+            offset: 0,
+            unwritten: VecDeque::new(),
+            appended: 0,
+            durable: 0,
+            writing: None,
+            pool: BTreeMap::new(),
+        }
     }
 
     /// Appends a record and returns the position of its end.
@@ -88,8 +118,13 @@ impl GroupLog {
         }
         let bytes = self.unwritten.len().min(WRITE_BYTES_MAX);
         let size = bytes.next_multiple_of(BLOCK_BYTES);
-        let mut block = self.pool.remove(&size).unwrap_or_else(|| Arc::new(AlignedBuf::with_capacity(size)));
-        let (records, padding) = Arc::get_mut(&mut block).expect("no write is in flight").split_at_mut(bytes);
+        let mut block = self
+            .pool
+            .remove(&size)
+            .unwrap_or_else(|| Arc::new(AlignedBuf::with_capacity(size)));
+        let (records, padding) = Arc::get_mut(&mut block)
+            .expect("no write is in flight")
+            .split_at_mut(bytes);
         self.unwritten.read_exact(records)?;
         padding.fill(0);
         if size <= POOLED_BYTES_MAX {
@@ -98,7 +133,11 @@ impl GroupLog {
         if self.offset + size as u64 > FILE_BYTES {
             self.offset = 0;
         }
-        let target = WriteTarget { file: self.file.file.as_raw_fd(), offset: self.offset, dsync: false };
+        let target = WriteTarget {
+            file: self.file.file.as_raw_fd(),
+            offset: self.offset,
+            dsync: false,
+        };
         ring.write(self.durable, target, LogWriteBuffer::Block(block));
         self.offset += size as u64;
         self.writing = Some(self.durable + bytes as u64);

@@ -1,4 +1,5 @@
-//! One connection's unsent responses. A response to a write, and everything after it, waits until the write is durable.
+//! One connection's unsent responses. A response to a write, and everything after it, waits until
+//! the write is durable.
 
 use std::collections::VecDeque;
 
@@ -21,16 +22,25 @@ impl Outbox {
 
     /// Removes the responses that may be sent, in exchange for the empty buffer `spare`.
     pub(crate) fn take_ready(&mut self, durable: u64, spare: &mut Vec<u8>) -> Option<Vec<u8>> {
-        while self.holds.front().is_some_and(|(_, position)| *position <= durable) {
+        while self
+            .holds
+            .front()
+            .is_some_and(|(_, position)| *position <= durable)
+        {
             self.holds.pop_front();
         }
-        let ready = self.holds.front().map_or(self.bytes.len(), |(offset, _)| *offset);
+        let ready = self
+            .holds
+            .front()
+            .map_or(self.bytes.len(), |(offset, _)| *offset);
         if ready == 0 {
             return None;
         }
         spare.extend_from_slice(&self.bytes[ready..]);
         self.bytes.truncate(ready);
-        self.holds.iter_mut().for_each(|(offset, _)| *offset -= ready);
+        self.holds
+            .iter_mut()
+            .for_each(|(offset, _)| *offset -= ready);
         Some(std::mem::replace(&mut self.bytes, std::mem::take(spare)))
     }
 }
@@ -41,10 +51,17 @@ mod tests {
 
     #[test]
     fn a_response_leaves_only_after_its_write_is_durable() {
-        let mut outbox = Outbox { bytes: b"read,first,second".to_vec(), ..Outbox::default() };
+        let mut outbox = Outbox {
+            bytes: b"read,first,second".to_vec(),
+            ..Outbox::default()
+        };
         outbox.hold(5, 100);
         outbox.hold(11, 200);
-        let mut ready = |durable| outbox.take_ready(durable, &mut Vec::new()).map(|bytes| String::from_utf8(bytes).unwrap());
+        let mut ready = |durable| {
+            outbox
+                .take_ready(durable, &mut Vec::new())
+                .map(|bytes| String::from_utf8(bytes).unwrap())
+        };
         assert_eq!(ready(0).as_deref(), Some("read,"));
         assert_eq!(ready(99), None);
         assert_eq!(ready(199).as_deref(), Some("first,"));

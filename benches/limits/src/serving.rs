@@ -1,11 +1,14 @@
-//! The event loop of one canned server thread: accepts, receives and sends on one I/O ring. `answers` parses the frames. With a log,
-//! the response to a write waits until the request is durable.
+//! The event loop of one canned server thread: accepts, receives and sends on one I/O ring.
+//! `answers` parses the frames. With a log, the response to a write waits until the request is
+//! durable.
 
 use crate::answers::CannedResponder;
 use crate::log::GroupLog;
 use crate::outbox::Outbox;
 use falconer_runtime::Waker;
-use falconer_runtime::ring::{IoBackend, IoEvent, IoRing, RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS, ReceivedBuffer, SocketToken};
+use falconer_runtime::ring::{
+    IoBackend, IoEvent, IoRing, RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS, ReceivedBuffer, SocketToken,
+};
 use slab::Slab;
 use std::io;
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -47,13 +50,29 @@ pub struct CannedLoop {
 
 impl CannedLoop {
     pub fn new(host: IoBackend, answers: CannedResponder) -> io::Result<CannedLoop> {
-        let ring = IoRing::new(host, Arc::new(Waker::new()?), RECEIVE_BUFFERS, RECEIVE_BUFFER_BYTES)?;
-        Ok(CannedLoop { ring, answers, conns: Slab::new(), accepted: 0, dirty: Vec::new(), log: None, waiting: Vec::new() })
+        let ring = IoRing::new(
+            host,
+            Arc::new(Waker::new()?),
+            RECEIVE_BUFFERS,
+            RECEIVE_BUFFER_BYTES,
+        )?;
+        Ok(CannedLoop {
+            ring,
+            answers,
+            conns: Slab::new(),
+            accepted: 0,
+            dirty: Vec::new(),
+            log: None,
+            waiting: Vec::new(),
+        })
     }
 
     /// Makes every write durable in `log` before its response is sent.
     pub fn with_log(self, log: GroupLog) -> CannedLoop {
-        CannedLoop { log: Some(log), ..self }
+        CannedLoop {
+            log: Some(log),
+            ..self
+        }
     }
 
     /// Serves connections until the process exits.
@@ -74,7 +93,9 @@ impl CannedLoop {
     }
 
     fn advance_log(&mut self) -> io::Result<()> {
-        let Some(log) = &mut self.log else { return Ok(()) };
+        let Some(log) = &mut self.log else {
+            return Ok(());
+        };
         let durable = log.durable();
         log.advance(&mut self.ring)?;
         if log.durable() > durable {
@@ -97,23 +118,38 @@ impl CannedLoop {
                 }
             }
             IoEvent::AcceptEnded { errno, .. } => {
-                eprintln!("canned-server: cannot accept a connection: {}", io::Error::from_raw_os_error(errno));
+                eprintln!(
+                    "canned-server: cannot accept a connection: {}",
+                    io::Error::from_raw_os_error(errno)
+                );
                 std::thread::sleep(Duration::from_millis(10));
                 self.ring.accept(listener.as_raw_fd());
             }
             IoEvent::Received { token, data, more } => self.received(token, data, more),
-            IoEvent::ReceiveEnded { token, errno: NO_BUFFERS } => self.receive(token),
+            IoEvent::ReceiveEnded {
+                token,
+                errno: NO_BUFFERS,
+            } => self.receive(token),
             IoEvent::ReceiveEnded { token, .. } => self.ended(token),
-            IoEvent::Sent { token, errno, buffer } => self.sent(token, errno, buffer),
+            IoEvent::Sent {
+                token,
+                errno,
+                buffer,
+            } => self.sent(token, errno, buffer),
             IoEvent::Bell => {}
-            IoEvent::LinkSent { .. } | IoEvent::LinkReceived { .. } => unreachable!("the canned server has no peer links"),
+            IoEvent::LinkSent { .. } | IoEvent::LinkReceived { .. } => {
+                unreachable!("the canned server has no peer links")
+            }
         }
     }
 
     fn open(&mut self, socket: OwnedFd) {
         let socket = TcpStream::from(socket);
         let entry = self.conns.vacant_entry();
-        let token = SocketToken { slot: entry.key() as u32, generation: self.accepted & 0x0fff_ffff };
+        let token = SocketToken {
+            slot: entry.key() as u32,
+            generation: self.accepted & 0x0fff_ffff,
+        };
         self.accepted = self.accepted.wrapping_add(1);
         // If the socket is already closed, the first receive reports it.
         let _ = socket.set_nodelay(true);
@@ -132,7 +168,9 @@ impl CannedLoop {
     }
 
     fn conn(&mut self, token: SocketToken) -> Option<&mut CannedConn> {
-        self.conns.get_mut(token.slot as usize).filter(|conn| conn.token == token && !conn.ended)
+        self.conns
+            .get_mut(token.slot as usize)
+            .filter(|conn| conn.token == token && !conn.ended)
     }
 
     fn receive(&mut self, token: SocketToken) {
@@ -143,7 +181,11 @@ impl CannedLoop {
     }
 
     fn received(&mut self, token: SocketToken, data: ReceivedBuffer, more: bool) {
-        if let Some(conn) = self.conns.get_mut(token.slot as usize).filter(|conn| conn.token == token && !conn.ended) {
+        if let Some(conn) = self
+            .conns
+            .get_mut(token.slot as usize)
+            .filter(|conn| conn.token == token && !conn.ended)
+        {
             let fresh = self.ring.bytes(&data);
             let whole = conn.partial.is_empty();
             if !whole {
@@ -151,11 +193,16 @@ impl CannedLoop {
             }
             let bytes = if whole { fresh } else { &conn.partial };
             let mut hold = None;
-            let answered = self.answers.answer_frames(bytes, &mut conn.greeted, &mut conn.out.bytes, |frame, offset| {
-                if let Some(log) = &mut self.log {
-                    hold = Some((hold.map_or(offset, |(first, _)| first), log.append(frame)));
-                }
-            });
+            let answered = self.answers.answer_frames(
+                bytes,
+                &mut conn.greeted,
+                &mut conn.out.bytes,
+                |frame, offset| {
+                    if let Some(log) = &mut self.log {
+                        hold = Some((hold.map_or(offset, |(first, _)| first), log.append(frame)));
+                    }
+                },
+            );
             if let Some((offset, position)) = hold {
                 conn.out.hold(offset, position);
             }
@@ -174,11 +221,16 @@ impl CannedLoop {
     }
 
     fn send(&mut self, slot: usize) {
-        let Some(conn) = self.conns.get_mut(slot) else { return };
+        let Some(conn) = self.conns.get_mut(slot) else {
+            return;
+        };
         if conn.sending || conn.ended {
             return;
         }
-        if let Some(buffer) = conn.out.take_ready(self.log.as_ref().map_or(0, GroupLog::durable), &mut conn.spare) {
+        if let Some(buffer) = conn.out.take_ready(
+            self.log.as_ref().map_or(0, GroupLog::durable),
+            &mut conn.spare,
+        ) {
             conn.sending = true;
             self.ring.send(conn.socket.as_raw_fd(), conn.token, buffer);
         }

@@ -1,4 +1,5 @@
-//! The processes of the generators, and the messages to and from them. Dropping the links stops every generator.
+//! The processes of the generators, and the messages to and from them. Dropping the links stops
+//! every generator.
 
 use super::{Job, Message};
 use crate::coordinator::{RunError, RunStep};
@@ -44,25 +45,54 @@ pub(super) struct Links<'a> {
 
 fn feed(mut input: ChildStdin, job: &Job, file: Option<File>, go: &Receiver<()>) -> io::Result<()> {
     writeln!(input, "{}", serde_json::to_string(job)?)?;
-    file.map(|mut file| io::copy(&mut file, &mut input)).transpose()?;
+    file.map(|mut file| io::copy(&mut file, &mut input))
+        .transpose()?;
     go.iter().try_for_each(|()| writeln!(input, "go"))
 }
 
 impl<'a> Links<'a> {
     pub(super) fn new(silence_max: Duration, interrupted: &'a AtomicBool) -> Links<'a> {
-        Links { links: Vec::new(), messages: channel(), silence_max: silence_max.max(SILENCE_MIN), interrupted }
+        Links {
+            links: Vec::new(),
+            messages: channel(),
+            silence_max: silence_max.max(SILENCE_MIN),
+            interrupted,
+        }
     }
 
-    pub(super) fn start(&mut self, host: &str, template: &str, mut job: Job, file: Option<&Path>) -> Result<(), PlanError> {
+    pub(super) fn start(
+        &mut self,
+        host: &str,
+        template: &str,
+        mut job: Job,
+        file: Option<&Path>,
+    ) -> Result<(), PlanError> {
         let command = format!("{} worker", template.replace("{host}", host));
-        let failed = |error| PlanError::Refused(format!("generator {host}: cannot start `{command}`: {error}"));
+        let failed = |error| {
+            PlanError::Refused(format!(
+                "generator {host}: cannot start `{command}`: {error}"
+            ))
+        };
         let file = file.map(File::open).transpose().map_err(failed)?;
-        job.file_bytes = file.as_ref().map(File::metadata).transpose().map_err(failed)?.map(|metadata| metadata.len());
+        job.file_bytes = file
+            .as_ref()
+            .map(File::metadata)
+            .transpose()
+            .map_err(failed)?
+            .map(|metadata| metadata.len());
         // In a group of its own, ssh survives Ctrl-C and can still deliver the report.
         let mut shell = Command::new("sh");
-        let mut child =
-            shell.args(["-c", &command]).process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().map_err(failed)?;
-        let (stdin, stdout) = (child.stdin.take().expect("it is piped"), child.stdout.take().expect("it is piped"));
+        let mut child = shell
+            .args(["-c", &command])
+            .process_group(0)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .map_err(failed)?;
+        let (stdin, stdout) = (
+            child.stdin.take().expect("it is piped"),
+            child.stdout.take().expect("it is piped"),
+        );
         let ((input, go), index, messages) = (channel(), self.links.len(), self.messages.0.clone());
         // A generator that is gone is noticed at its output.
         thread::spawn(move || feed(stdin, &job, file, &go));
@@ -75,7 +105,15 @@ impl<'a> Links<'a> {
                 .chain([None])
                 .try_for_each(|message| messages.send((index, message)))
         });
-        self.links.push(Link { host: host.into(), command, child, input: Some(input), heard: Instant::now(), step: None, report: None });
+        self.links.push(Link {
+            host: host.into(),
+            command,
+            child,
+            input: Some(input),
+            heard: Instant::now(),
+            step: None,
+            report: None,
+        });
         Ok(())
     }
 
@@ -86,8 +124,16 @@ impl<'a> Links<'a> {
     }
 
     /// Waits until every generator has reached `step`, and calls `on_tick` meanwhile.
-    pub(super) fn wait_for(&mut self, step: RunStep, mut on_tick: impl FnMut()) -> Result<(), PlanError> {
-        while self.links.iter().any(|link| link.step < Some(step) && link.report.is_none()) {
+    pub(super) fn wait_for(
+        &mut self,
+        step: RunStep,
+        mut on_tick: impl FnMut(),
+    ) -> Result<(), PlanError> {
+        while self
+            .links
+            .iter()
+            .any(|link| link.step < Some(step) && link.report.is_none())
+        {
             on_tick();
             self.receive()?;
         }
@@ -99,17 +145,30 @@ impl<'a> Links<'a> {
         while self.links.iter().any(|link| link.report.is_none()) {
             self.receive()?;
         }
-        Ok(self.links.iter_mut().filter_map(|link| Some((link.host.clone(), link.report.take()?))).collect())
+        Ok(self
+            .links
+            .iter_mut()
+            .filter_map(|link| Some((link.host.clone(), link.report.take()?)))
+            .collect())
     }
 
     fn receive(&mut self) -> Result<(), PlanError> {
         if self.interrupted.load(Ordering::Relaxed) {
             self.links.iter_mut().for_each(|link| link.input = None);
-            if self.links.iter().any(|link| link.step < Some(RunStep::Measuring)) {
+            if self
+                .links
+                .iter()
+                .any(|link| link.step < Some(RunStep::Measuring))
+            {
                 return Err(RunError::Interrupted.into());
             }
         }
-        let failed = |link: &Link, why: String| Err(PlanError::Refused(format!("generator {}: {why}", link.host)));
+        let failed = |link: &Link, why: String| {
+            Err(PlanError::Refused(format!(
+                "generator {}: {why}",
+                link.host
+            )))
+        };
         if let Ok((index, message)) = self.messages.1.recv_timeout(POLL_INTERVAL) {
             let link = &mut self.links[index];
             link.heard = Instant::now();
@@ -117,14 +176,24 @@ impl<'a> Links<'a> {
                 Some(Message::Step(step)) => link.step = Some(step),
                 Some(Message::Report(report)) => link.report = Some(*report),
                 Some(Message::Failed(why)) => return failed(link, why),
-                None if link.report.is_none() => return failed(link, format!("`{}` ended without a report", link.command)),
+                None if link.report.is_none() => {
+                    return failed(link, format!("`{}` ended without a report", link.command));
+                }
                 Some(Message::Alive) | None => {}
             }
             // Other messages may be waiting.
             return Ok(());
         }
-        let silent = self.links.iter().find(|link| link.report.is_none() && link.heard.elapsed() > self.silence_max);
-        silent.map_or(Ok(()), |link| failed(link, format!("`{}` sent nothing for {:?}", link.command, self.silence_max)))
+        let silent = self
+            .links
+            .iter()
+            .find(|link| link.report.is_none() && link.heard.elapsed() > self.silence_max);
+        silent.map_or(Ok(()), |link| {
+            failed(
+                link,
+                format!("`{}` sent nothing for {:?}", link.command, self.silence_max),
+            )
+        })
     }
 }
 

@@ -1,6 +1,8 @@
-//! Runs one measurement on several generators, each started by a command such as ssh, and merges their reports.
+//! Runs one measurement on several generators, each started by a command such as ssh, and merges
+//! their reports.
 //!
-//! The only channel is the command's standard input and output, so no port is opened and no clock must agree:
+//! The only channel is the command's standard input and output, so no port is opened and no clock
+//! must agree:
 //!
 //! ```text
 //! to a generator     the job, the workload's file     "go"                         the end of the input stops it
@@ -53,13 +55,26 @@ fn job(name: &str, plan: &RunPlan<'_>, index: usize) -> Job {
     let (load, count) = (plan.load, plan.load.generators.len());
     Job {
         version: VERSION.into(),
-        arguments: std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect(),
+        arguments: std::env::args_os()
+            .map(|word| word.to_string_lossy().into_owned())
+            .collect(),
         sasl: std::env::var(SASL_VARIABLE).ok(),
         workload: name.into(),
         file_bytes: None,
-        servers: plan.target.servers.iter().map(|server| server.name()).collect(),
+        servers: plan
+            .target
+            .servers
+            .iter()
+            .map(|server| server.name())
+            .collect(),
         root: format!("{}/generator-{}", plan.target.root, index + 1),
-        rates: plan.schedule.as_ref().map(|schedule| schedule.steps.iter().map(|step| (step.rate / count as f64, step.length)).collect()),
+        rates: plan.schedule.as_ref().map(|schedule| {
+            schedule
+                .steps
+                .iter()
+                .map(|step| (step.rate / count as f64, step.length))
+                .collect()
+        }),
         speed: load.speed,
         ops: load.ops.map(|ops| ops.div_ceil(count as u64)),
         seed: load.seed.wrapping_add(index as u64),
@@ -67,19 +82,41 @@ fn job(name: &str, plan: &RunPlan<'_>, index: usize) -> Job {
 }
 
 /// Performs one run on the generators of `--generators`.
-pub(crate) fn run(name: &str, plan: &RunPlan<'_>, header: RunEnvironment, interrupted: &AtomicBool) -> Result<Report, PlanError> {
+pub(crate) fn run(
+    name: &str,
+    plan: &RunPlan<'_>,
+    header: RunEnvironment,
+    interrupted: &AtomicBool,
+) -> Result<Report, PlanError> {
     prepare(plan.target, &[])?;
     let result = measure(name, plan, header, interrupted);
-    let cleanup = if plan.load.keep { Ok(0) } else { remove_root(plan.target) };
+    let cleanup = if plan.load.keep {
+        Ok(0)
+    } else {
+        remove_root(plan.target)
+    };
     result.and_then(|report| cleanup.map(|_| report))
 }
 
-fn measure(name: &str, plan: &RunPlan<'_>, header: RunEnvironment, interrupted: &AtomicBool) -> Result<Report, PlanError> {
+fn measure(
+    name: &str,
+    plan: &RunPlan<'_>,
+    header: RunEnvironment,
+    interrupted: &AtomicBool,
+) -> Result<Report, PlanError> {
     let (monitor, hosts) = (plan.monitor(), &plan.load.generators);
     let before = monitor.sample().map_err(RunError::from)?;
-    let mut links = Links::new(Duration::from_millis(plan.target.reply_timeout_ms), interrupted);
+    let mut links = Links::new(
+        Duration::from_millis(plan.target.reply_timeout_ms),
+        interrupted,
+    );
     for (index, host) in hosts.iter().enumerate() {
-        links.start(host, &plan.load.launch, job(name, plan, index), plan.spec.file.as_deref())?;
+        links.start(
+            host,
+            &plan.load.launch,
+            job(name, plan, index),
+            plan.spec.file.as_deref(),
+        )?;
     }
     links.wait_for(RunStep::Opened, || {})?;
     links.go();
@@ -87,7 +124,10 @@ fn measure(name: &str, plan: &RunPlan<'_>, header: RunEnvironment, interrupted: 
     let (began, mut schedule) = (Instant::now(), ActionSchedule::new(plan.actions));
     let start = monitor.sample_with_metrics().map_err(RunError::from)?;
     links.wait_for(RunStep::Measured, || schedule.start_due(began.elapsed()))?;
-    let (after, mut actions) = (monitor.sample_with_metrics().map_err(RunError::from)?, schedule.finish());
+    let (after, mut actions) = (
+        monitor.sample_with_metrics().map_err(RunError::from)?,
+        schedule.finish(),
+    );
     let reports = links.reports()?;
 
     let mut merged = report::combine(&reports);

@@ -1,4 +1,5 @@
-//! Reads ClickHouse's `system.zookeeper_log`, exported with all columns as JSONEachRow in the order of `event_time`.
+//! Reads ClickHouse's `system.zookeeper_log`, exported with all columns as JSONEachRow in the order
+//! of `event_time`.
 //!
 //! A request and its response have a row each, and a multi has a further row per operation in both.
 
@@ -48,7 +49,10 @@ struct Row {
 /// ClickHouse quotes 64-bit integers or not, depending on its version.
 fn integer<'de, D: Deserializer<'de>>(deserializer: D) -> Result<i64, D::Error> {
     let value = Value::deserialize(deserializer)?;
-    value.as_i64().or_else(|| value.as_str()?.parse().ok()).ok_or_else(|| de::Error::custom("expected an integer"))
+    value
+        .as_i64()
+        .or_else(|| value.as_str()?.parse().ok())
+        .ok_or_else(|| de::Error::custom("expected an integer"))
 }
 
 /// The rows of one request so far, by `request_idx`.
@@ -72,25 +76,58 @@ impl Rows {
             "Close" => Form::Close,
             _ => Form::Single,
         };
-        let (session, sent_us, replied_us, zxid) = (request.session_id, request.us, response.us, response.zxid);
-        let rows = self.requests.into_values().zip(self.responses.into_values()).skip(usize::from(form != Form::Single));
-        Exchange { session, sent_us, replied_us, zxid, form, ops: rows.map(|(request, response)| operation(&request, response)).collect() }
+        let (session, sent_us, replied_us, zxid) =
+            (request.session_id, request.us, response.us, response.zxid);
+        let rows = self
+            .requests
+            .into_values()
+            .zip(self.responses.into_values())
+            .skip(usize::from(form != Form::Single));
+        Exchange {
+            session,
+            sent_us,
+            replied_us,
+            zxid,
+            form,
+            ops: rows
+                .map(|(request, response)| operation(&request, response))
+                .collect(),
+        }
     }
 }
 
 /// Passes on each request with its response. Returns the number of requests that lack rows.
-pub(super) fn read(input: impl BufRead, mut add: impl FnMut(Exchange) -> Result<(), String>) -> Result<u64, String> {
+pub(super) fn read(
+    input: impl BufRead,
+    mut add: impl FnMut(Exchange) -> Result<(), String>,
+) -> Result<u64, String> {
     let (mut open, mut latest_us) = (HashMap::<(i64, i64), Rows>::new(), 0);
     for (line, number) in input.split(b'\n').zip(1u64..) {
-        let invalid = |why: &dyn std::fmt::Display| format!("line {number} is not a complete row of system.zookeeper_log: {why}");
+        let invalid = |why: &dyn std::fmt::Display| {
+            format!("line {number} is not a complete row of system.zookeeper_log: {why}")
+        };
         let line = line.map_err(|error| error.to_string())?;
         // Values need not be UTF-8. Replacing their bytes one for one keeps their sizes.
-        let text: String = line.utf8_chunks().flat_map(|chunk| chunk.valid().chars().chain(chunk.invalid().iter().map(|_| '?'))).collect();
+        let text: String = line
+            .utf8_chunks()
+            .flat_map(|chunk| {
+                chunk
+                    .valid()
+                    .chars()
+                    .chain(chunk.invalid().iter().map(|_| '?'))
+            })
+            .collect();
         let mut row: Row = serde_json::from_str(&text).map_err(|error| invalid(&error))?;
-        let time = humantime::parse_rfc3339_weak(&row.event_time).map_err(|error| invalid(&format_args!("event_time: {error}")))?;
-        row.us = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_micros() as u64;
+        let time = humantime::parse_rfc3339_weak(&row.event_time)
+            .map_err(|error| invalid(&format_args!("event_time: {error}")))?;
+        row.us = time
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default()
+            .as_micros() as u64;
         if row.us + DISORDER_US_MAX < latest_us {
-            return Err(format!("line {number} is out of order; export the table with ORDER BY event_time"));
+            return Err(format!(
+                "line {number} is out of order; export the table with ORDER BY event_time"
+            ));
         }
         latest_us = latest_us.max(row.us);
         // Watch events, pings and credentials have negative xids.
@@ -99,7 +136,12 @@ pub(super) fn read(input: impl BufRead, mut add: impl FnMut(Exchange) -> Result<
         }
         let key = (row.session_id, row.xid);
         let rows = open.entry(key).or_default();
-        if row.kind == "Request" { &mut rows.requests } else { &mut rows.responses }.insert(row.request_idx, row);
+        if row.kind == "Request" {
+            &mut rows.requests
+        } else {
+            &mut rows.responses
+        }
+        .insert(row.request_idx, row);
         if rows.is_complete() {
             add(open.remove(&key).expect("it was just used").into_exchange())?;
         }
@@ -119,7 +161,11 @@ fn operation(request: &Row, response: Row) -> Option<ObservedOp> {
         "SimpleList" => OpKind::List,
         "List" => OpKind::List2,
         // The log does not name the filter, but shows whether it removed any name.
-        "FilteredList" | "FilteredListWithStatsAndData" if response.children.len() == response.stat_num_children => OpKind::List2,
+        "FilteredList" | "FilteredListWithStatsAndData"
+            if response.children.len() == response.stat_num_children =>
+        {
+            OpKind::List2
+        }
         "GetACL" => OpKind::GetAcl,
         "SetACL" => OpKind::SetAcl,
         "Sync" => OpKind::Sync,
@@ -136,7 +182,11 @@ fn operation(request: &Row, response: Row) -> Option<ObservedOp> {
         _ => Code::SYSTEM_ERROR,
     };
     let mut seen = ObservedOp::from(TraceOp {
-        size: if matches!(kind, OpKind::Get | OpKind::Exists) { response.stat_data_length } else { request.data.len() as u32 },
+        size: if matches!(kind, OpKind::Get | OpKind::Exists) {
+            response.stat_data_length
+        } else {
+            request.data.len() as u32
+        },
         watch: request.has_watch != 0,
         ephemeral: request.is_ephemeral != 0,
         sequential: request.is_sequential != 0,
@@ -148,7 +198,9 @@ fn operation(request: &Row, response: Row) -> Option<ObservedOp> {
         _ if code != Code::OK => {}
         OpKind::Get | OpKind::Exists | OpKind::Set => seen.version = Some(response.stat_version),
         OpKind::List | OpKind::List2 => seen.names = Some(response.children),
-        _ if seen.op.sequential && !response.path_created.is_empty() => seen.set_created_path(&response.path_created),
+        _ if seen.op.sequential && !response.path_created.is_empty() => {
+            seen.set_created_path(&response.path_created)
+        }
         _ => {}
     }
     Some(seen)

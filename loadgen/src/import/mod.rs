@@ -23,7 +23,13 @@ pub(crate) fn import(options: &ImportArgs, interrupted: &AtomicBool) -> Result<(
     files.sort_by_key(|path| first_zxid(path));
     let (mut last_zxid, mut left_out) = (0, 0);
     for path in files {
-        let mut add = |exchange| if interrupted.load(Ordering::Relaxed) { Err("interrupted".into()) } else { writer.add(exchange) };
+        let mut add = |exchange| {
+            if interrupted.load(Ordering::Relaxed) {
+                Err("interrupted".into())
+            } else {
+                writer.add(exchange)
+            }
+        };
         let mut read = || {
             let mut input = BufReader::new(File::open(path).map_err(|error| error.to_string())?);
             match input.fill_buf().map_err(|error| error.to_string())? {

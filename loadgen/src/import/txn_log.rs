@@ -1,4 +1,5 @@
-//! Reads the sessions and writes in a transaction log of ZooKeeper. The log has no reads, and no paths of failed requests.
+//! Reads the sessions and writes in a transaction log of ZooKeeper. The log has no reads, and no
+//! paths of failed requests.
 //!
 //! ```text
 //! header   "ZKLG"   version i32   0 i64
@@ -19,27 +20,48 @@ const CREATE_SESSION: i32 = -10;
 const DELETE_CONTAINER: i32 = 20;
 
 /// Passes on the transactions after `last_zxid`, and advances it. Logs may overlap.
-pub(super) fn read(mut input: impl Read, last_zxid: &mut i64, mut add: impl FnMut(Exchange) -> Result<(), String>) -> Result<(), String> {
+pub(super) fn read(
+    mut input: impl Read,
+    last_zxid: &mut i64,
+    mut add: impl FnMut(Exchange) -> Result<(), String>,
+) -> Result<(), String> {
     let mut take = |count: usize| {
         let mut bytes = Vec::new();
-        input.by_ref().take(count as u64).read_to_end(&mut bytes).map(|_| bytes).map_err(|error| error.to_string())
+        input
+            .by_ref()
+            .take(count as u64)
+            .read_to_end(&mut bytes)
+            .map(|_| bytes)
+            .map_err(|error| error.to_string())
     };
     let mut offset = take(HEADER_BYTES)?.len();
     loop {
-        let (truncated, damaged) =
-            (|| format!("the file is truncated at byte {offset}"), || format!("the entry at byte {offset} is damaged"));
+        let (truncated, damaged) = (
+            || format!("the file is truncated at byte {offset}"),
+            || format!("the entry at byte {offset} is damaged"),
+        );
         let head = take(ENTRY_HEADER_BYTES)?;
         if head.iter().all(|byte| *byte == 0) {
-            return if offset < HEADER_BYTES { Err(truncated()) } else { Ok(()) };
+            return if offset < HEADER_BYTES {
+                Err(truncated())
+            } else {
+                Ok(())
+            };
         }
         let mut fields = JuteReader::new(&head);
-        let (Ok(checksum), Ok(length)) = (fields.i64(), fields.i32()) else { return Err(truncated()) };
+        let (Ok(checksum), Ok(length)) = (fields.i64(), fields.i32()) else {
+            return Err(truncated());
+        };
         let length = usize::try_from(length).map_err(|_| damaged())?;
         let entry = take(length + 1)?;
         let exchange = match entry.split_at_checked(length) {
-            Some((payload, b"B")) if i64::from(simd_adler32::adler32(&payload)) == checksum => decode(payload).map_err(|_| damaged())?,
+            Some((payload, b"B")) if i64::from(simd_adler32::adler32(&payload)) == checksum => {
+                decode(payload).map_err(|_| damaged())?
+            }
             // The server was still writing this entry.
-            Some((_, [0])) if take(ENTRY_HEADER_BYTES)?.iter().all(|byte| *byte == 0) => return Ok(()),
+            Some((_, [0])) if take(ENTRY_HEADER_BYTES)?.iter().all(|byte| *byte == 0) => {
+                return Ok(());
+            }
             Some((_, [_])) => return Err(damaged()),
             _ => return Err(truncated()),
         };
@@ -53,13 +75,24 @@ pub(super) fn read(mut input: impl Read, last_zxid: &mut i64, mut add: impl FnMu
 
 fn decode(payload: &[u8]) -> Result<Exchange, Malformed> {
     let mut reader = JuteReader::new(payload);
-    let (session, _cxid, zxid, time_ms, kind) = (reader.i64()?, reader.i32()?, reader.i64()?, reader.i64()?, reader.i32()?);
+    let (session, _cxid, zxid, time_ms, kind) = (
+        reader.i64()?,
+        reader.i32()?,
+        reader.i64()?,
+        reader.i64()?,
+        reader.i32()?,
+    );
     let (form, mut ops) = match kind {
         CREATE_SESSION => (Form::Single, Vec::new()),
         opcode::CLOSE_SESSION => (Form::Close, Vec::new()),
         opcode::MULTI => {
             let count = reader.vector(8)?.unwrap_or(0);
-            let op = |_| operation(reader.i32()?, &mut JuteReader::new(reader.buffer()?.unwrap_or_default()));
+            let op = |_| {
+                operation(
+                    reader.i32()?,
+                    &mut JuteReader::new(reader.buffer()?.unwrap_or_default()),
+                )
+            };
             (Form::Multi, (0..count).map(op).collect::<Result<_, _>>()?)
         }
         _ => (Form::Single, vec![operation(kind, &mut reader)?]),
@@ -68,8 +101,18 @@ fn decode(payload: &[u8]) -> Result<Exchange, Malformed> {
     if ops.iter().any(Option::is_none) {
         ops.fill_with(|| None);
     }
-    let us = u64::try_from(time_ms).ok().and_then(|ms| ms.checked_mul(1000)).ok_or(Malformed)?;
-    Ok(Exchange { session, sent_us: us, replied_us: us, zxid, form, ops })
+    let us = u64::try_from(time_ms)
+        .ok()
+        .and_then(|ms| ms.checked_mul(1000))
+        .ok_or(Malformed)?;
+    Ok(Exchange {
+        session,
+        sent_us: us,
+        replied_us: us,
+        zxid,
+        form,
+        ops,
+    })
 }
 
 fn operation(kind: i32, reader: &mut JuteReader<'_>) -> Result<Option<ObservedOp>, Malformed> {
@@ -92,9 +135,11 @@ fn operation(kind: i32, reader: &mut JuteReader<'_>) -> Result<Option<ObservedOp
             let _acl_entry = (reader.i32()?, reader.buffer()?, reader.buffer()?);
         }
         op.ephemeral = matches!(kind, opcode::CREATE | opcode::CREATE2) && reader.bool()?;
-        // The log has no flag for a sequential node, but its number is the parent's count of creates before it.
+        // The log has no flag for a sequential node, but its number is the parent's count of
+        // creates before it.
         let parent_creates = i64::from(reader.i32()?);
-        op.sequential = split_sequence(&op.path).is_some_and(|(_, digits)| digits.parse() == Ok(parent_creates - 1));
+        op.sequential = split_sequence(&op.path)
+            .is_some_and(|(_, digits)| digits.parse() == Ok(parent_creates - 1));
     } else if op.kind == OpKind::Check {
         op.if_version = Some(reader.i32()?);
     }

@@ -11,7 +11,9 @@ use crate::arrivals::Schedule;
 use crate::clock::StartTime;
 use crate::content::{Directories, NodePaths, SizeDistribution};
 use crate::control::{ControlClient, ControlError};
-use crate::coordinator::{PhaseEnd, Phases, RunError, RunHooks, RunMeasurements, RunStep, SecondStats, run};
+use crate::coordinator::{
+    PhaseEnd, Phases, RunError, RunHooks, RunMeasurements, RunStep, SecondStats, run,
+};
 use crate::description::starting_tree;
 use crate::pace::Pace;
 use crate::process::ProcessMonitor;
@@ -23,8 +25,9 @@ use crate::stats::{Violation, ViolationKind};
 use crate::trace::StartNode;
 use crate::worker::WorkerSettings;
 use crate::workload::{
-    BLOCK_BYTES, Described, Discovery, DiscoveryShared, FILLED_LEAVES, Feed, FeedShared, Fill, Filler, FinalCheck, Holders, Idle,
-    IdleWatchers, Insert, Lock, Mix, MixPlan, Queue, Registry, Storm, TablePaths, Workload,
+    BLOCK_BYTES, Described, Discovery, DiscoveryShared, FILLED_LEAVES, Feed, FeedShared, Fill,
+    Filler, FinalCheck, Holders, Idle, IdleWatchers, Insert, Lock, Mix, MixPlan, Queue, Registry,
+    Storm, TablePaths, Workload,
 };
 use falconer_client::Password;
 use falconer_host::process::raise_open_files;
@@ -101,7 +104,11 @@ pub struct RunResult {
 }
 
 fn connect(target: &TargetArgs) -> Result<ControlClient, ControlError> {
-    ControlClient::connect(&target.servers[0], &target.security, target.reply_timeout_ms)
+    ControlClient::connect(
+        &target.servers[0],
+        &target.security,
+        target.reply_timeout_ms,
+    )
 }
 
 /// Ensures that the root exists and is empty, then creates `directories`.
@@ -110,12 +117,18 @@ pub(crate) fn prepare(target: &TargetArgs, directories: &[String]) -> Result<(),
     let root = target.root.as_str();
     match control.children(root)? {
         Some(children) if !children.is_empty() && !target.force => {
-            return Err(PlanError::NotEmpty { root: root.into(), children: children.len() });
+            return Err(PlanError::NotEmpty {
+                root: root.into(),
+                children: children.len(),
+            });
         }
         Some(_) => drop(control.remove_tree(root)?),
         None => {}
     }
-    let parents = root.match_indices('/').skip(1).map(|(at, _)| root[..at].to_string());
+    let parents = root
+        .match_indices('/')
+        .skip(1)
+        .map(|(at, _)| root[..at].to_string());
     control.create_all(&parents.chain([root.to_string()]).collect::<Vec<_>>())?;
     control.create_all(directories)?;
     Ok(control.close()?)
@@ -144,8 +157,14 @@ fn partition(total: u32, part: u32, parts: u32) -> Range<u32> {
     cut(part)..cut(part + 1)
 }
 
-/// Returns the base worker settings for thread `part` of `parts`, with `connections` in total: a closed loop without reconnects.
-fn worker_settings(target: &TargetArgs, (part, parts): (u32, u32), connections: u32, outstanding: u32) -> WorkerSettings {
+/// Returns the base worker settings for thread `part` of `parts`, with `connections` in total: a
+/// closed loop without reconnects.
+fn worker_settings(
+    target: &TargetArgs,
+    (part, parts): (u32, u32),
+    connections: u32,
+    outstanding: u32,
+) -> WorkerSettings {
     let numbers = partition(connections, part, parts);
     WorkerSettings {
         servers: target.servers.clone(),
@@ -169,7 +188,8 @@ fn worker_settings(target: &TargetArgs, (part, parts): (u32, u32), connections: 
     }
 }
 
-/// File descriptors reserved for uses other than connections: standard streams, polls and reads of `/proc`.
+/// File descriptors reserved for uses other than connections: standard streams, polls and reads of
+/// `/proc`.
 const OTHER_FILES: u64 = 30;
 
 /// Raises the open file limit to its maximum. Fails if `connections` would exceed it.
@@ -192,14 +212,33 @@ fn run_unmeasured<W: Workload>(
     on_row: &mut dyn FnMut(&SecondStats),
     interrupted: &AtomicBool,
 ) -> Result<RunMeasurements, RunError> {
-    let phases = Phases { warm_up: Duration::ZERO, start_at: None, until, limit: target.limit };
+    let phases = Phases {
+        warm_up: Duration::ZERO,
+        start_at: None,
+        until,
+        limit: target.limit,
+    };
     let monitor = ProcessMonitor::default();
-    run(workers, phases, &mut RunHooks { monitor: &monitor, actions: &[], on_row, on_step: &|_| {}, interrupted })
+    run(
+        workers,
+        phases,
+        &mut RunHooks {
+            monitor: &monitor,
+            actions: &[],
+            on_row,
+            on_step: &|_| {},
+            interrupted,
+        },
+    )
 }
 
 impl<'a> RunPlan<'a> {
     /// Returns the plan of a single generator at the rate of `--rate`, without commands.
-    pub(crate) fn new(target: &'a TargetArgs, spec: &'a WorkloadSpec, load: &'a LoadArgs) -> RunPlan<'a> {
+    pub(crate) fn new(
+        target: &'a TargetArgs,
+        spec: &'a WorkloadSpec,
+        load: &'a LoadArgs,
+    ) -> RunPlan<'a> {
         RunPlan {
             target,
             spec,
@@ -214,7 +253,14 @@ impl<'a> RunPlan<'a> {
 
     fn paths(&self) -> NodePaths {
         let directories = Directories::new(&self.spec.keys_per_directory, self.spec.keys);
-        NodePaths { root: self.levels().last().unwrap_or_else(|| self.target.root.clone()), directories, names: self.spec.name.clone() }
+        NodePaths {
+            root: self
+                .levels()
+                .last()
+                .unwrap_or_else(|| self.target.root.clone()),
+            directories,
+            names: self.spec.name.clone(),
+        }
     }
 
     /// Returns the directories between the root and the test nodes, from the top down.
@@ -230,8 +276,16 @@ impl<'a> RunPlan<'a> {
     }
 
     /// Like [`worker_settings`], with the workload's credentials.
-    fn worker_settings(&self, part: (u32, u32), connections: u32, outstanding: u32) -> WorkerSettings {
-        WorkerSettings { auth: self.spec.auth.clone().map(Password), ..worker_settings(self.target, part, connections, outstanding) }
+    fn worker_settings(
+        &self,
+        part: (u32, u32),
+        connections: u32,
+        outstanding: u32,
+    ) -> WorkerSettings {
+        WorkerSettings {
+            auth: self.spec.auth.clone().map(Password),
+            ..worker_settings(self.target, part, connections, outstanding)
+        }
     }
 
     fn reconnects(&self) -> bool {
@@ -240,16 +294,23 @@ impl<'a> RunPlan<'a> {
 
     /// Performs the run, including setup and cleanup.
     pub fn execute(&self, observer: &mut RunObserver<'_>) -> Result<RunResult, PlanError> {
-        if self.reconnects() && !matches!(self.spec.recipe, Recipe::Mix | Recipe::Idle | Recipe::Feed) {
+        if self.reconnects()
+            && !matches!(self.spec.recipe, Recipe::Mix | Recipe::Idle | Recipe::Feed)
+        {
             let text = "--reconnect and --at require a mix, idle or feed workload: the other recipes cannot recover from a connection loss";
             return Err(PlanError::Refused(text.into()));
         }
         if let Some(start_at) = self.start_at {
-            start_at.check(self.target.limit).map_err(PlanError::Refused)?;
+            start_at
+                .check(self.target.limit)
+                .map_err(PlanError::Refused)?;
         }
         // Each copy of a trace reads the file.
         let copies = self.spec.trace.as_ref().map_or(0, |_| self.load.copies);
-        ensure_file_limit(self.spec.connections + self.spec.consumers + self.spec.idle_watchers + copies, self.load.threads)?;
+        ensure_file_limit(
+            self.spec.connections + self.spec.consumers + self.spec.idle_watchers + copies,
+            self.load.threads,
+        )?;
         prepare(self.target, &self.directories())?;
         let result = self.run_load(observer);
         if !self.load.keep {
@@ -265,14 +326,22 @@ impl<'a> RunPlan<'a> {
     fn directories(&self) -> Vec<String> {
         let (names, spec) = (self.paths(), self.spec);
         let mut all: Vec<String> = self.levels().collect();
-        all.extend(paths(0..names.directories.count(spec.keys), |out, number| names.dir(out, number)));
+        all.extend(paths(
+            0..names.directories.count(spec.keys),
+            |out, number| names.dir(out, number),
+        ));
         if spec.has_own_nodes() {
-            all.extend(paths(0..spec.connections, |out, number| names.own_dir(out, number)));
+            all.extend(paths(0..spec.connections, |out, number| {
+                names.own_dir(out, number)
+            }));
         }
-        all.extend(paths(0..spec.line_count(), |out, number| names.line(out, number)));
+        all.extend(paths(0..spec.line_count(), |out, number| {
+            names.line(out, number)
+        }));
         if spec.recipe == Recipe::Insert {
             all.push(format!("{}/tables", names.root));
-            (0..spec.connections * spec.outstanding).for_each(|table| all.extend(TablePaths::new(&names.root, table).initial_nodes()));
+            (0..spec.connections * spec.outstanding)
+                .for_each(|table| all.extend(TablePaths::new(&names.root, table).initial_nodes()));
         }
         all
     }
@@ -282,26 +351,52 @@ impl<'a> RunPlan<'a> {
             return self.replay(trace, observer);
         }
         self.prefill(observer)?;
-        let mut measured = if self.spec.idle_watchers == 0 { self.run_recipe(observer)? } else { self.run_with_idle_watchers(observer)? };
+        let mut measured = if self.spec.idle_watchers == 0 {
+            self.run_recipe(observer)?
+        } else {
+            self.run_with_idle_watchers(observer)?
+        };
         compute_recovery_times(&mut measured.actions, &measured.tally.ticks);
-        let checked_at_end = if self.load.skip_final_check { None } else { self.final_check(&mut measured)? };
-        Ok(RunResult { measured, checked_at_end, pace: None })
+        let checked_at_end = if self.load.skip_final_check {
+            None
+        } else {
+            self.final_check(&mut measured)?
+        };
+        Ok(RunResult {
+            measured,
+            checked_at_end,
+            pace: None,
+        })
     }
 
-    /// Runs the recipe once every idle watcher has set its watch. The watchers have their own thread, and are not measured.
-    fn run_with_idle_watchers(&self, observer: &mut RunObserver<'_>) -> Result<RunMeasurements, RunError> {
-        let (count, is_over, (responses, watching)) = (self.spec.idle_watchers, AtomicBool::new(false), mpsc::channel());
-        let settings = WorkerSettings { reconnect: self.reconnects(), ..self.worker_settings((0, 1), count, 1) };
+    /// Runs the recipe once every idle watcher has set its watch. The watchers have their own
+    /// thread, and are not measured.
+    fn run_with_idle_watchers(
+        &self,
+        observer: &mut RunObserver<'_>,
+    ) -> Result<RunMeasurements, RunError> {
+        let (count, is_over, (responses, watching)) = (
+            self.spec.idle_watchers,
+            AtomicBool::new(false),
+            mpsc::channel(),
+        );
+        let settings = WorkerSettings {
+            reconnect: self.reconnects(),
+            ..self.worker_settings((0, 1), count, 1)
+        };
         let workers = vec![(settings, IdleWatchers::new(self.paths().root, responses))];
         std::thread::scope(|scope| {
             let until = PhaseEnd::Elapsed(Duration::from_secs(u32::MAX.into()));
             let (target, is_over) = (self.target, &is_over);
-            let watchers = scope.spawn(move || run_unmeasured(target, workers, until, &mut |_| {}, is_over));
+            let watchers =
+                scope.spawn(move || run_unmeasured(target, workers, until, &mut |_| {}, is_over));
             // The channel closes if the watchers fail, and their result says why.
             let has_started = watching.iter().take(count as usize).count() == count as usize;
             let measured = has_started.then(|| self.run_recipe(observer));
             is_over.store(true, Ordering::Relaxed);
-            let watched = watchers.join().expect("the watchers' thread does not panic");
+            let watched = watchers
+                .join()
+                .expect("the watchers' thread does not panic");
             let mut measured = match measured {
                 Some(measured) => measured?,
                 None => return watched,
@@ -321,13 +416,29 @@ impl<'a> RunPlan<'a> {
             Recipe::Idle => self.measure(|_, _| Idle, observer)?,
             Recipe::Storm => self.measure(|_, _| Storm, observer)?,
             Recipe::Lock => {
-                let holders: Holders = Arc::new((0..self.spec.lines).map(|_| AtomicU32::new(0)).collect());
-                self.measure(|plan, part| Lock::new(plan.paths(), plan.numbers(part), holders.clone(), plan.load.seed), observer)?
+                let holders: Holders =
+                    Arc::new((0..self.spec.lines).map(|_| AtomicU32::new(0)).collect());
+                self.measure(
+                    |plan, part| {
+                        Lock::new(
+                            plan.paths(),
+                            plan.numbers(part),
+                            holders.clone(),
+                            plan.load.seed,
+                        )
+                    },
+                    observer,
+                )?
             }
             Recipe::Queue => self.measure(RunPlan::queue, observer)?,
             Recipe::Discovery => {
                 let directory = DiscoveryShared::new(self.spec.connections);
-                self.measure(|plan, part| Discovery::new(plan.paths(), plan.numbers(part), directory.clone()), observer)?
+                self.measure(
+                    |plan, part| {
+                        Discovery::new(plan.paths(), plan.numbers(part), directory.clone())
+                    },
+                    observer,
+                )?
             }
             Recipe::Registry => self.measure(RunPlan::registry, observer)?,
             Recipe::Feed => {
@@ -338,7 +449,15 @@ impl<'a> RunPlan<'a> {
             Recipe::Described => {
                 let (root, filler) = (self.paths().root, Filler::new(self.spec.data_bytes_max()));
                 self.measure(
-                    |plan, part| Described::new(root.clone(), plan.spec, plan.numbers(part), filler.clone(), plan.load.seed),
+                    |plan, part| {
+                        Described::new(
+                            root.clone(),
+                            plan.spec,
+                            plan.numbers(part),
+                            filler.clone(),
+                            plan.load.seed,
+                        )
+                    },
                     observer,
                 )?
             }
@@ -346,7 +465,8 @@ impl<'a> RunPlan<'a> {
         })
     }
 
-    /// Creates the nodes of a trace or a description, in their order. `write_path` appends a node's path on the server.
+    /// Creates the nodes of a trace or a description, in their order. `write_path` appends a node's
+    /// path on the server.
     fn create_tree(
         &self,
         mut nodes: impl Iterator<Item = Result<StartNode, String>>,
@@ -356,9 +476,17 @@ impl<'a> RunPlan<'a> {
     ) -> Result<(), PlanError> {
         let mut control = connect(self.target)?;
         loop {
-            let chunk: Vec<StartNode> = nodes.by_ref().take(TREE_CHUNK_NODES).collect::<Result<_, _>>().map_err(PlanError::Refused)?;
-            let paths: Vec<String> = paths(0..chunk.len() as u32, |out, at| write_path(&chunk[at as usize].0, out)).collect();
-            control.create_with_data(&paths, |at| filler.data(&chunk[at].0, chunk[at].1 as usize))?;
+            let chunk: Vec<StartNode> = nodes
+                .by_ref()
+                .take(TREE_CHUNK_NODES)
+                .collect::<Result<_, _>>()
+                .map_err(PlanError::Refused)?;
+            let paths: Vec<String> = paths(0..chunk.len() as u32, |out, at| {
+                write_path(&chunk[at as usize].0, out)
+            })
+            .collect();
+            control
+                .create_with_data(&paths, |at| filler.data(&chunk[at].0, chunk[at].1 as usize))?;
             if observer.interrupted.load(Ordering::Relaxed) {
                 return Err(RunError::Interrupted.into());
             }
@@ -371,8 +499,16 @@ impl<'a> RunPlan<'a> {
     fn prefill(&self, observer: &mut RunObserver<'_>) -> Result<(), PlanError> {
         let spec = self.spec;
         if spec.recipe == Recipe::Described {
-            let (root, nodes) = (self.paths().root, starting_tree(&spec.node, spec.actors(), &spec.size).map(Ok));
-            return self.create_tree(nodes, |path, out| out.extend([&root, path]), &Filler::new(spec.data_bytes_max()), observer);
+            let (root, nodes) = (
+                self.paths().root,
+                starting_tree(&spec.node, spec.actors(), &spec.size).map(Ok),
+            );
+            return self.create_tree(
+                nodes,
+                |path, out| out.extend([&root, path]),
+                &Filler::new(spec.data_bytes_max()),
+                observer,
+            );
         }
         if spec.keys == 0 && spec.population == 0 {
             return Ok(());
@@ -380,8 +516,21 @@ impl<'a> RunPlan<'a> {
         let parts = self.load.threads;
         let worker = |part| {
             let settings = self.worker_settings((part, parts), PIPELINED.0.max(parts), PIPELINED.1);
-            let (keys, numbers) = (partition(spec.keys, part, parts), partition(spec.connections, part, parts));
-            (settings, Fill::new(self.paths(), spec.size.clone(), keys, numbers, spec.population).with_access(self.access()))
+            let (keys, numbers) = (
+                partition(spec.keys, part, parts),
+                partition(spec.connections, part, parts),
+            );
+            (
+                settings,
+                Fill::new(
+                    self.paths(),
+                    spec.size.clone(),
+                    keys,
+                    numbers,
+                    spec.population,
+                )
+                .with_access(self.access()),
+            )
         };
         let nodes = u64::from(spec.keys) + u64::from(spec.population) * u64::from(spec.connections);
         let filled = observer.display.with_bar("setup", nodes, |display| {
@@ -400,9 +549,13 @@ impl<'a> RunPlan<'a> {
         }
     }
 
-    /// Returns the keys that the connections `numbers` write. Keys are divided in proportion to the connections.
+    /// Returns the keys that the connections `numbers` write. Keys are divided in proportion to the
+    /// connections.
     fn keys_of(&self, numbers: &Range<u32>) -> Range<u32> {
-        let at = |number: u32| (u64::from(self.spec.keys) * u64::from(number) / u64::from(self.spec.connections)) as u32;
+        let at = |number: u32| {
+            (u64::from(self.spec.keys) * u64::from(number) / u64::from(self.spec.connections))
+                as u32
+        };
         at(numbers.start)..at(numbers.end)
     }
 
@@ -418,21 +571,43 @@ impl<'a> RunPlan<'a> {
 
     fn feed(&self, shared: Arc<FeedShared>, part: u32) -> Feed {
         let numbers = self.numbers(part);
-        Feed::new(shared, self.keys_of(&numbers), numbers.len(), self.consumers(part))
+        Feed::new(
+            shared,
+            self.keys_of(&numbers),
+            numbers.len(),
+            self.consumers(part),
+        )
     }
 
     fn queue(&self, part: u32) -> Queue {
-        Queue::new(self.paths(), self.spec.size.clone(), self.numbers(part), self.spec.lines, self.load.seed)
+        Queue::new(
+            self.paths(),
+            self.spec.size.clone(),
+            self.numbers(part),
+            self.spec.lines,
+            self.load.seed,
+        )
     }
 
     fn insert(&self, part: u32) -> Insert {
-        Insert::new(&self.paths().root, self.spec.size.clone(), self.numbers(part), self.spec.outstanding)
+        Insert::new(
+            &self.paths().root,
+            self.spec.size.clone(),
+            self.numbers(part),
+            self.spec.outstanding,
+        )
     }
 
     fn registry(&self, part: u32) -> Registry {
         let numbers = self.numbers(part);
         let keys = self.keys_of(&numbers);
-        Registry::new(self.paths(), self.spec.size.clone(), keys, numbers.len(), self.spec.watches)
+        Registry::new(
+            self.paths(),
+            self.spec.size.clone(),
+            keys,
+            numbers.len(),
+            self.spec.watches,
+        )
     }
 
     fn mix(&self, part: u32) -> MixPlan {
@@ -461,13 +636,17 @@ impl<'a> RunPlan<'a> {
         let (load, parts) = (self.load, self.load.threads);
         let connections = self.spec.connections;
         let worker = |part| {
-            let worker_settings = self.worker_settings((part, parts), connections, self.spec.outstanding);
+            let worker_settings =
+                self.worker_settings((part, parts), connections, self.spec.outstanding);
             let count = worker_settings.connections as u64;
             let settings = WorkerSettings {
-                first_number: worker_settings.first_number + partition(self.spec.consumers, part, parts).start,
+                first_number: worker_settings.first_number
+                    + partition(self.spec.consumers, part, parts).start,
                 connections: worker_settings.connections + self.consumers(part),
                 passive: self.consumers(part),
-                ops_max: load.ops.map(|ops| (ops * count).div_ceil(u64::from(connections))),
+                ops_max: load
+                    .ops
+                    .map(|ops| (ops * count).div_ceil(u64::from(connections))),
                 reconnect: self.reconnects(),
                 storm: self.spec.recipe == Recipe::Storm,
                 herd_ns: u64::from(self.spec.herd_ms) * 1_000_000,
@@ -478,8 +657,17 @@ impl<'a> RunPlan<'a> {
             };
             (settings, workload(self, part))
         };
-        let until = if load.ops.is_some() { PhaseEnd::Finished } else { PhaseEnd::Elapsed(load.duration()) };
-        let phases = Phases { warm_up: load.warmup, start_at: self.start_at, until, limit: self.target.limit };
+        let until = if load.ops.is_some() {
+            PhaseEnd::Finished
+        } else {
+            PhaseEnd::Elapsed(load.duration())
+        };
+        let phases = Phases {
+            warm_up: load.warmup,
+            start_at: self.start_at,
+            until,
+            limit: self.target.limit,
+        };
         self.run_measured((0..parts).map(worker).collect(), phases, observer)
     }
 
@@ -489,7 +677,11 @@ impl<'a> RunPlan<'a> {
             servers: self.target.server_pids.clone(),
             mntr: self.responsive_servers.clone(),
             pages: match self.target.metrics.is_empty() {
-                true => self.responsive_servers.iter().filter_map(|server| find_metrics_page(server, &self.target.security)).collect(),
+                true => self
+                    .responsive_servers
+                    .iter()
+                    .filter_map(|server| find_metrics_page(server, &self.target.security))
+                    .collect(),
                 false => self.target.metrics.clone(),
             },
             security: self.target.security.clone(),
@@ -502,21 +694,35 @@ impl<'a> RunPlan<'a> {
         phases: Phases,
         observer: &mut RunObserver<'_>,
     ) -> Result<RunMeasurements, RunError> {
-        let (RunObserver { display, interrupted }, on_step) = (observer, self.on_step.unwrap_or(&|_| {}));
+        let (
+            RunObserver {
+                display,
+                interrupted,
+            },
+            on_step,
+        ) = (observer, self.on_step.unwrap_or(&|_| {}));
         run(
             workers,
             phases,
-            &mut RunHooks { monitor: &self.monitor(), actions: self.actions, on_row: &mut |row| display.row(row), on_step, interrupted },
+            &mut RunHooks {
+                monitor: &self.monitor(),
+                actions: self.actions,
+                on_row: &mut |row| display.row(row),
+                on_step,
+                interrupted,
+            },
         )
     }
 
-    /// Verifies that the server has every acknowledged write, and returns the number of nodes checked. This runs even after an interrupt; a
-    /// second signal ends the process.
+    /// Verifies that the server has every acknowledged write, and returns the number of nodes
+    /// checked. This runs even after an interrupt; a second signal ends the process.
     fn final_check(&self, measured: &mut RunMeasurements) -> Result<Option<u64>, PlanError> {
         let mut ledger = std::mem::take(&mut measured.ledger);
         for (path, number) in ledger.repeated_sequences() {
             let text = format!("{path}: sequence number {number} was assigned twice");
-            measured.tally.violation(Violation::new(ViolationKind::Sequence, text));
+            measured
+                .tally
+                .violation(Violation::new(ViolationKind::Sequence, text));
         }
         if ledger.is_empty() {
             return Ok(None);
@@ -527,44 +733,99 @@ impl<'a> RunPlan<'a> {
         let ledgers = ledger.split(parts as usize).into_iter().enumerate();
         let worker = |(part, ledger)| {
             let settings = self.worker_settings((part as u32, parts), connections, PIPELINED.1);
-            (settings, FinalCheck::new(self.paths(), self.spec.size.clone(), ledger))
+            (
+                settings,
+                FinalCheck::new(self.paths(), self.spec.size.clone(), ledger),
+            )
         };
-        let swept = run_unmeasured(self.target, ledgers.map(worker).collect(), PhaseEnd::Finished, &mut |_| {}, &AtomicBool::new(false))?;
+        let swept = run_unmeasured(
+            self.target,
+            ledgers.map(worker).collect(),
+            PhaseEnd::Finished,
+            &mut |_| {},
+            &AtomicBool::new(false),
+        )?;
         measured.tally.add_violations(&swept.tally);
         Ok(Some(swept.tally.count()))
     }
 }
 
 /// Runs the `fill` command: creates many nodes and keeps them.
-pub fn fill(options: &FillArgs, observer: &mut RunObserver<'_>) -> Result<RunMeasurements, PlanError> {
+pub fn fill(
+    options: &FillArgs,
+    observer: &mut RunObserver<'_>,
+) -> Result<RunMeasurements, PlanError> {
     let directories = Directories::Even(FILL_PER_DIR);
-    let names = NodePaths { root: options.target.root.clone(), directories, names: SizeDistribution::Fixed(0) };
+    let names = NodePaths {
+        root: options.target.root.clone(),
+        directories,
+        names: SizeDistribution::Fixed(0),
+    };
     let mut parents = Vec::new();
     if options.clickhouse {
         parents.push(format!("{}/tables", names.root));
-        (0..options.nodes.div_ceil(FILLED_LEAVES)).for_each(|table| parents.extend(TablePaths::new(&names.root, table).filled_parents()));
+        (0..options.nodes.div_ceil(FILLED_LEAVES))
+            .for_each(|table| parents.extend(TablePaths::new(&names.root, table).filled_parents()));
     } else {
-        parents.extend(paths(0..options.nodes.div_ceil(FILL_PER_DIR), |out, number| names.dir(out, number)));
+        parents.extend(paths(
+            0..options.nodes.div_ceil(FILL_PER_DIR),
+            |out, number| names.dir(out, number),
+        ));
     }
     prepare(&options.target, &parents)?;
     let worker = |part| {
-        let settings = worker_settings(&options.target, (part, options.threads), options.connections, options.outstanding);
+        let settings = worker_settings(
+            &options.target,
+            (part, options.threads),
+            options.connections,
+            options.outstanding,
+        );
         let keys = partition(options.nodes, part, options.threads);
         let fill = |size| Fill::new(names.clone(), SizeDistribution::Fixed(size), keys, 0..0, 0);
-        (settings, if options.clickhouse { fill(BLOCK_BYTES).in_tables() } else { fill(options.size) })
+        (
+            settings,
+            if options.clickhouse {
+                fill(BLOCK_BYTES).in_tables()
+            } else {
+                fill(options.size)
+            },
+        )
     };
-    let phases = Phases { warm_up: Duration::ZERO, start_at: None, until: PhaseEnd::Finished, limit: options.target.limit };
-    let (servers, pages) = (options.target.server_pids.clone(), options.target.metrics.clone());
-    let monitor = ProcessMonitor { servers, pages, ..ProcessMonitor::default() };
-    observer.display.with_bar("nodes", options.nodes.into(), |display| {
-        let mut on_row = |row: &SecondStats| {
-            display.row(row);
-            display.advance(row.ops);
-        };
-        let mut hooks =
-            RunHooks { monitor: &monitor, actions: &[], on_row: &mut on_row, on_step: &|_| {}, interrupted: observer.interrupted };
-        Ok(run((0..options.threads).map(worker).collect(), phases, &mut hooks)?)
-    })
+    let phases = Phases {
+        warm_up: Duration::ZERO,
+        start_at: None,
+        until: PhaseEnd::Finished,
+        limit: options.target.limit,
+    };
+    let (servers, pages) = (
+        options.target.server_pids.clone(),
+        options.target.metrics.clone(),
+    );
+    let monitor = ProcessMonitor {
+        servers,
+        pages,
+        ..ProcessMonitor::default()
+    };
+    observer
+        .display
+        .with_bar("nodes", options.nodes.into(), |display| {
+            let mut on_row = |row: &SecondStats| {
+                display.row(row);
+                display.advance(row.ops);
+            };
+            let mut hooks = RunHooks {
+                monitor: &monitor,
+                actions: &[],
+                on_row: &mut on_row,
+                on_step: &|_| {},
+                interrupted: observer.interrupted,
+            };
+            Ok(run(
+                (0..options.threads).map(worker).collect(),
+                phases,
+                &mut hooks,
+            )?)
+        })
 }
 
 #[cfg(test)]
@@ -575,7 +836,9 @@ mod tests {
     fn connections_above_the_file_descriptor_limit_are_rejected() {
         assert!(ensure_file_limit(1, 1).is_ok());
         // This exceeds any finite limit.
-        let refused = ensure_file_limit(u32::MAX, 1).err().map(|error| error.to_string());
+        let refused = ensure_file_limit(u32::MAX, 1)
+            .err()
+            .map(|error| error.to_string());
         assert!(refused.is_none_or(|text| text.contains("allows") && text.contains("ulimit")));
     }
 

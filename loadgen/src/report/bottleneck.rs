@@ -1,5 +1,5 @@
-//! Infers what limited a run's throughput: the generator, the offered rate, a server thread, the machine's CPUs, the disk or the
-//! concurrency.
+//! Infers what limited a run's throughput: the generator, the offered rate, a server thread, the
+//! machine's CPUs, the disk or the concurrency.
 
 use super::{Report, si, us_text};
 
@@ -17,10 +17,13 @@ const BUSY: f64 = 0.9;
 pub const SATURATED_PERCENT: f64 = 85.0;
 
 impl Report {
-    /// Returns whether an open loop completed too few operations for `offered_per_s`. Arrivals are random, so the measure is the number that
-    /// were really due, as long as that is plausible.
+    /// Returns whether an open loop completed too few operations for `offered_per_s`. Arrivals are
+    /// random, so the measure is the number that were really due, as long as that is plausible.
     pub fn fell_behind(&self, offered_per_s: f64) -> bool {
-        let (due, expected) = (self.all.as_ref().map_or(0, |all| all.ops) as f64, offered_per_s * self.seconds);
+        let (due, expected) = (
+            self.all.as_ref().map_or(0, |all| all.ops) as f64,
+            offered_per_s * self.seconds,
+        );
         self.ops as f64 + IN_FLIGHT < COMPLETED * due.max(expected - DEVIATIONS * expected.sqrt())
     }
 
@@ -31,24 +34,42 @@ impl Report {
             return Some(format!("the load generator, not by the server: {why}"));
         }
         // A replay can lag for most of the run and still catch up by its end.
-        if self.replay.is_some() && self.service.as_ref().is_none_or(|service| all.p90_us > QUEUED * service.p90_us) {
+        if self.replay.is_some()
+            && self
+                .service
+                .as_ref()
+                .is_none_or(|service| all.p90_us > QUEUED * service.p90_us)
+        {
             let text = "the trace's dependencies: requests waited for each other (for more load, raise --copies rather than the speed)";
             return self.saturated().or(Some(text.into()));
         }
         if let Some(offered) = self.offered_per_s {
             if self.unsent == 0 && !self.fell_behind(offered) {
-                return Some("the offered rate: the server kept up and may sustain more (see --find-max)".into());
+                return Some(
+                    "the offered rate: the server kept up and may sustain more (see --find-max)"
+                        .into(),
+                );
             }
             let offered = format!("{} operations per second were offered", si(offered));
-            return Some(self.saturated().map_or_else(|| format!("the server: {offered}"), |resource| format!("{resource}; {offered}")));
+            return Some(self.saturated().map_or_else(
+                || format!("the server: {offered}"),
+                |resource| format!("{resource}; {offered}"),
+            ));
         }
         let (under_way, p50) = (self.under_way, us_text(all.p50_us));
         let threads = match self.request_threads().first() {
-            Some(thread) => format!("the busiest server thread, {}, was at {:.0} %", self.thread_label(thread), thread.percent()),
+            Some(thread) => format!(
+                "the busiest server thread, {}, was at {:.0} %",
+                self.thread_label(thread),
+                thread.percent()
+            ),
             None => "to check the server's threads, give --server-pid".into(),
         };
         let (limit, threads) = match self.server_figures.is_empty() && self.server_log.is_none() {
-            true => ("concurrency or the disk", "to check the disk and the server's threads, allow mntr or give --metrics".into()),
+            true => (
+                "concurrency or the disk",
+                "to check the disk and the server's threads, allow mntr or give --metrics".into(),
+            ),
             false => ("concurrency", threads),
         };
         self.saturated().or_else(|| {
@@ -59,13 +80,22 @@ impl Report {
     /// Describes the saturated resource of the server, if there is one.
     fn saturated(&self) -> Option<String> {
         let threads = self.request_threads();
-        if let Some(thread) = threads.iter().find(|thread| thread.busy_percent >= SATURATED_PERCENT) {
+        if let Some(thread) = threads
+            .iter()
+            .find(|thread| thread.busy_percent >= SATURATED_PERCENT)
+        {
             let is_shard = |name: &str| name.starts_with("shard-");
-            let has_idle_shard = threads.iter().any(|other| is_shard(&other.name) && other.percent() < SATURATED_PERCENT / 2.0);
+            let has_idle_shard = threads
+                .iter()
+                .any(|other| is_shard(&other.name) && other.percent() < SATURATED_PERCENT / 2.0);
             let advice = match thread.name.as_str() {
-                name if is_shard(name) && has_idle_shard => " (other shards have time: spread the load over more connections)",
+                name if is_shard(name) && has_idle_shard => {
+                    " (other shards have time: spread the load over more connections)"
+                }
                 name if is_shard(name) => " (raise threads.shards if there are free cores)",
-                "pipeline" | "apply" => " (all writes pass through it, so more shards or clients do not help)",
+                "pipeline" | "apply" => {
+                    " (all writes pass through it, so more shards or clients do not help)"
+                }
                 _ => "",
             };
             return Some(format!(
@@ -82,13 +112,23 @@ impl Report {
                 ));
             }
         }
-        if let Some(thread) = threads.first().filter(|thread| thread.percent() >= SATURATED_PERCENT) {
-            let (label, busy, waiting) = (self.thread_label(thread), thread.busy_percent, thread.waiting_percent);
+        if let Some(thread) = threads
+            .first()
+            .filter(|thread| thread.percent() >= SATURATED_PERCENT)
+        {
+            let (label, busy, waiting) = (
+                self.thread_label(thread),
+                thread.busy_percent,
+                thread.waiting_percent,
+            );
             return Some(format!(
                 "the server's thread {label}, which was busy {busy:.0} % and waited for a core {waiting:.0} % of the time"
             ));
         }
-        let log = self.server_log.as_ref().filter(|log| log.busy_percent >= SATURATED_PERCENT)?;
+        let log = self
+            .server_log
+            .as_ref()
+            .filter(|log| log.busy_percent >= SATURATED_PERCENT)?;
         let (server, percent, each) = (&log.server, log.busy_percent, us_text(log.write_us));
         Some(format!(
             "the disk of {server}: log writes of {each} took {percent:.0} % of the time (more operations in flight share each write)"
@@ -107,45 +147,143 @@ mod tests {
         let run = Report {
             ops: 9000,
             seconds: 10.0,
-            all: Some(LatencySummary { p50_us: 2000.0, ..LatencySummary::default() }),
+            all: Some(LatencySummary {
+                p50_us: 2000.0,
+                ..LatencySummary::default()
+            }),
             under_way: 32,
             ..Report::default()
         };
-        let says = |report: &Report, text: &str| assert!(report.limited_by().unwrap().contains(text), "{:?}", report.limited_by());
+        let says = |report: &Report, text: &str| {
+            assert!(
+                report.limited_by().unwrap().contains(text),
+                "{:?}",
+                report.limited_by()
+            )
+        };
         assert_eq!(Report::default().limited_by(), None);
-        says(&run, "concurrency or the disk: 32 operations in flight at a p50 latency of 2.00 ms");
-        says(&Report { offered_per_s: Some(1000.0), ..run.clone() }, "the server: 1000 operations per second were offered");
-        says(&Report { offered_per_s: Some(900.0), ..run.clone() }, "kept up");
-        let header = RunEnvironment { cores: 2, ..RunEnvironment::default() };
-        let generator = GeneratorStats { cpu_percent: 80.0, ..GeneratorStats::default() };
-        says(&Report { server_cpu_percent: Some(110.0), header, generator, ..run.clone() }, "the 2 cores of this machine");
-        let generator = GeneratorStats { invalid: vec!["it was late".into()], ..GeneratorStats::default() };
-        says(&Report { offered_per_s: Some(900.0), generator, ..run }, "the load generator, not by the server: it was late");
+        says(
+            &run,
+            "concurrency or the disk: 32 operations in flight at a p50 latency of 2.00 ms",
+        );
+        says(
+            &Report {
+                offered_per_s: Some(1000.0),
+                ..run.clone()
+            },
+            "the server: 1000 operations per second were offered",
+        );
+        says(
+            &Report {
+                offered_per_s: Some(900.0),
+                ..run.clone()
+            },
+            "kept up",
+        );
+        let header = RunEnvironment {
+            cores: 2,
+            ..RunEnvironment::default()
+        };
+        let generator = GeneratorStats {
+            cpu_percent: 80.0,
+            ..GeneratorStats::default()
+        };
+        says(
+            &Report {
+                server_cpu_percent: Some(110.0),
+                header,
+                generator,
+                ..run.clone()
+            },
+            "the 2 cores of this machine",
+        );
+        let generator = GeneratorStats {
+            invalid: vec!["it was late".into()],
+            ..GeneratorStats::default()
+        };
+        says(
+            &Report {
+                offered_per_s: Some(900.0),
+                generator,
+                ..run
+            },
+            "the load generator, not by the server: it was late",
+        );
     }
 
     #[test]
     fn a_saturated_thread_or_disk_is_named_on_a_mostly_idle_machine() {
-        let header = RunEnvironment { cores: 64, ..RunEnvironment::default() };
-        let run = Report { all: Some(LatencySummary::default()), header, server_cpu_percent: Some(130.0), ..Report::default() };
+        let header = RunEnvironment {
+            cores: 64,
+            ..RunEnvironment::default()
+        };
+        let run = Report {
+            all: Some(LatencySummary::default()),
+            header,
+            server_cpu_percent: Some(130.0),
+            ..Report::default()
+        };
         let limit = |loads: [f64; 3], log_percent| {
-            let thread = |(name, busy_percent): (&str, f64)| ThreadUtilization { name: name.into(), busy_percent, ..Default::default() };
-            let server_utilization = ["pipeline", "shard-0", "shard-1"].into_iter().zip(loads).map(thread).collect();
-            let server_log = Some(LogUtilization { busy_percent: log_percent, ..Default::default() });
-            Report { server_utilization, server_log, ..run.clone() }.limited_by().unwrap()
+            let thread = |(name, busy_percent): (&str, f64)| ThreadUtilization {
+                name: name.into(),
+                busy_percent,
+                ..Default::default()
+            };
+            let server_utilization = ["pipeline", "shard-0", "shard-1"]
+                .into_iter()
+                .zip(loads)
+                .map(thread)
+                .collect();
+            let server_log = Some(LogUtilization {
+                busy_percent: log_percent,
+                ..Default::default()
+            });
+            Report {
+                server_utilization,
+                server_log,
+                ..run.clone()
+            }
+            .limited_by()
+            .unwrap()
         };
         assert!(limit([99.0, 20.0, 20.0], 95.0).starts_with("the server's thread pipeline"));
-        assert!(limit([1.0, 2.0, 99.0], 0.0).contains("shard-1, which was busy 99 % of the time (other shards have time"));
+        assert!(
+            limit([1.0, 2.0, 99.0], 0.0)
+                .contains("shard-1, which was busy 99 % of the time (other shards have time")
+        );
         assert!(limit([20.0, 10.0, 10.0], 95.0).starts_with("the disk"));
         assert!(limit([20.0, 10.0, 10.0], 40.0).starts_with("concurrency"));
-        let thread = |(name, cpu_percent): (&str, f64)| ThreadCpu { name: name.into(), cpu_percent, ..ThreadCpu::default() };
+        let thread = |(name, cpu_percent): (&str, f64)| ThreadCpu {
+            name: name.into(),
+            cpu_percent,
+            ..ThreadCpu::default()
+        };
         let server_threads = [("snapshots", 100.0), ("apply", 97.0)].map(thread).to_vec();
-        assert!(Report { server_threads, ..run }.limited_by().unwrap().starts_with("the server's thread apply"));
+        assert!(
+            Report {
+                server_threads,
+                ..run
+            }
+            .limited_by()
+            .unwrap()
+            .starts_with("the server's thread apply")
+        );
     }
 
     #[test]
     fn random_arrivals_are_not_blamed_on_the_server() {
-        let run =
-            |due, ops| Report { ops, seconds: 2.0, all: Some(LatencySummary { ops: due, ..Default::default() }), ..Report::default() };
-        assert_eq!([(170, 169), (230, 200), (50, 50)].map(|(due, ops)| run(due, ops).fell_behind(100.0)), [false, true, true]);
+        let run = |due, ops| Report {
+            ops,
+            seconds: 2.0,
+            all: Some(LatencySummary {
+                ops: due,
+                ..Default::default()
+            }),
+            ..Report::default()
+        };
+        assert_eq!(
+            [(170, 169), (230, 200), (50, 50)].map(|(due, ops)| run(due, ops).fell_behind(100.0)),
+            [false, true, true]
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Line and bar charts as inline SVG, coloured by the page's stylesheet. A chart with fewer than two points is omitted.
+//! Line and bar charts as inline SVG, coloured by the page's stylesheet. A chart with fewer than
+//! two points is omitted.
 
 use std::fmt::Write;
 
@@ -54,9 +55,14 @@ impl Scale {
             Scale::Linear => {
                 let step = nice_step(high - low);
                 let (first, last) = ((low / step).ceil() as i32, (high / step).floor() as i32);
-                (first..=last).map(|mark| step * f64::from(mark)).map(|at| (at, text(at))).collect()
+                (first..=last)
+                    .map(|mark| step * f64::from(mark))
+                    .map(|at| (at, text(at)))
+                    .collect()
             }
-            Scale::Log => (low.ceil() as i32..=high.floor() as i32).map(|at| (f64::from(at), text(10f64.powi(at)))).collect(),
+            Scale::Log => (low.ceil() as i32..=high.floor() as i32)
+                .map(|at| (f64::from(at), text(10f64.powi(at))))
+                .collect(),
             Scale::Nines => (0..=high.floor() as i32)
                 .map(|nines| {
                     let text = match nines {
@@ -76,11 +82,18 @@ impl Scale {
 fn nice_step(range: f64) -> f64 {
     let raw = (range / 5.0).max(1e-9);
     let power = 10f64.powf(raw.log10().floor());
-    [1.0, 2.0, 5.0, 10.0].map(|factor| factor * power).into_iter().find(|step| *step >= raw).unwrap_or(raw)
+    [1.0, 2.0, 5.0, 10.0]
+        .map(|factor| factor * power)
+        .into_iter()
+        .find(|step| *step >= raw)
+        .unwrap_or(raw)
 }
 
 pub fn escape(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
+    text.replace('&', "&amp;")
+        .replace('<', "&lt;")
+        .replace('>', "&gt;")
+        .replace('"', "&quot;")
 }
 
 /// Maps scaled values to SVG coordinates.
@@ -103,8 +116,16 @@ impl Chart<'_> {
     /// Renders the chart, or an empty string if it has fewer than two points.
     pub fn svg(&self) -> String {
         let (x, y) = (self.x.0, self.y.0);
-        let placed: Vec<Vec<(f64, f64)>> =
-            self.lines.iter().map(|line| line.points.iter().map(|(at, value)| (x.place(*at), y.place(*value))).collect()).collect();
+        let placed: Vec<Vec<(f64, f64)>> = self
+            .lines
+            .iter()
+            .map(|line| {
+                line.points
+                    .iter()
+                    .map(|(at, value)| (x.place(*at), y.place(*value)))
+                    .collect()
+            })
+            .collect();
         if placed.iter().flatten().count() < 2 {
             return String::new();
         }
@@ -112,17 +133,30 @@ impl Chart<'_> {
         let mut out = format!("<svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=\"img\">");
         self.grid(&mut out, &frame);
         for (number, points) in placed.iter().enumerate() {
-            let path: Vec<String> = points.iter().map(|(at, value)| format!("{:.1},{:.1}", frame.px(*at), frame.py(*value))).collect();
-            let _ = write!(out, "<polyline class=\"s{}\" points=\"{}\"/>", number % COLOURS, path.join(" "));
+            let path: Vec<String> = points
+                .iter()
+                .map(|(at, value)| format!("{:.1},{:.1}", frame.px(*at), frame.py(*value)))
+                .collect();
+            let _ = write!(
+                out,
+                "<polyline class=\"s{}\" points=\"{}\"/>",
+                number % COLOURS,
+                path.join(" ")
+            );
         }
         self.marked(&mut out, &frame);
-        legend(&mut out, &self.lines.iter().map(|line| line.name).collect::<Vec<_>>());
+        legend(
+            &mut out,
+            &self.lines.iter().map(|line| line.name).collect::<Vec<_>>(),
+        );
         out + "</svg>"
     }
 
     fn frame(&self, placed: &[Vec<(f64, f64)>]) -> PlotArea {
         let edge = |values: &mut dyn Iterator<Item = f64>| {
-            values.fold((f64::INFINITY, f64::NEG_INFINITY), |(low, high), value| (low.min(value), high.max(value)))
+            values.fold((f64::INFINITY, f64::NEG_INFINITY), |(low, high), value| {
+                (low.min(value), high.max(value))
+            })
         };
         let limits = self.limits.iter().map(|(_, limit)| self.y.0.place(*limit));
         let x = edge(&mut placed.iter().flatten().map(|point| point.0));
@@ -137,11 +171,24 @@ impl Chart<'_> {
     fn grid(&self, out: &mut String, frame: &PlotArea) {
         for (at, text) in self.y.0.marks(frame.y.0, frame.y.1, self.y.1) {
             let (at, right) = (frame.py(at), WIDTH - RIGHT);
-            let _ = write!(out, "<line class=\"grid\" x1=\"{LEFT}\" x2=\"{right}\" y1=\"{at:.1}\" y2=\"{at:.1}\"/>");
-            let _ = write!(out, "<text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{text}</text>", LEFT - 8.0, at + 4.0);
+            let _ = write!(
+                out,
+                "<line class=\"grid\" x1=\"{LEFT}\" x2=\"{right}\" y1=\"{at:.1}\" y2=\"{at:.1}\"/>"
+            );
+            let _ = write!(
+                out,
+                "<text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{text}</text>",
+                LEFT - 8.0,
+                at + 4.0
+            );
         }
         for (at, text) in self.x.0.marks(frame.x.0, frame.x.1, self.x.1) {
-            let _ = write!(out, "<text x=\"{:.1}\" y=\"{}\" text-anchor=\"middle\">{text}</text>", frame.px(at), HEIGHT - 6.0);
+            let _ = write!(
+                out,
+                "<text x=\"{:.1}\" y=\"{}\" text-anchor=\"middle\">{text}</text>",
+                frame.px(at),
+                HEIGHT - 6.0
+            );
         }
     }
 
@@ -149,10 +196,18 @@ impl Chart<'_> {
     fn marked(&self, out: &mut String, frame: &PlotArea) {
         for (at, text) in &self.events {
             let at = frame.px(self.x.0.place(*at));
-            let _ = write!(out, "<line class=\"event\" x1=\"{at:.1}\" x2=\"{at:.1}\" y1=\"{TOP}\" y2=\"{}\">", HEIGHT - BOTTOM);
+            let _ = write!(
+                out,
+                "<line class=\"event\" x1=\"{at:.1}\" x2=\"{at:.1}\" y1=\"{TOP}\" y2=\"{}\">",
+                HEIGHT - BOTTOM
+            );
             let _ = write!(out, "<title>{}</title></line>", escape(text));
             // Put the label on the side with more space.
-            let (label_x, anchor) = if at > WIDTH * 0.6 { (at - 6.0, "end") } else { (at + 6.0, "start") };
+            let (label_x, anchor) = if at > WIDTH * 0.6 {
+                (at - 6.0, "end")
+            } else {
+                (at + 6.0, "start")
+            };
             let short: String = text.chars().take(60).collect();
             let _ = write!(
                 out,
@@ -163,25 +218,52 @@ impl Chart<'_> {
         }
         for (text, limit) in &self.limits {
             let (at, right) = (frame.py(self.y.0.place(*limit)), WIDTH - RIGHT);
-            let _ = write!(out, "<line class=\"limit\" x1=\"{LEFT}\" x2=\"{right}\" y1=\"{at:.1}\" y2=\"{at:.1}\"/>");
-            let _ = write!(out, "<text class=\"limit\" x=\"{}\" y=\"{:.1}\">{}</text>", LEFT + 6.0, at - 6.0, escape(text));
+            let _ = write!(
+                out,
+                "<line class=\"limit\" x1=\"{LEFT}\" x2=\"{right}\" y1=\"{at:.1}\" y2=\"{at:.1}\"/>"
+            );
+            let _ = write!(
+                out,
+                "<text class=\"limit\" x=\"{}\" y=\"{:.1}\">{}</text>",
+                LEFT + 6.0,
+                at - 6.0,
+                escape(text)
+            );
         }
     }
 }
 
 /// Renders grouped bars. Each group has a label and one percentage per name.
 pub fn bars(names: &[&str], groups: &[(String, Vec<f64>)]) -> String {
-    let most = groups.iter().flat_map(|(_, values)| values).copied().fold(0.0, f64::max);
+    let most = groups
+        .iter()
+        .flat_map(|(_, values)| values)
+        .copied()
+        .fold(0.0, f64::max);
     if groups.len() < 2 || most <= 0.0 {
         return String::new();
     }
     let mut out = format!("<svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=\"img\">");
-    let (room, top) = ((WIDTH - LEFT - RIGHT) / groups.len() as f64, nice_step(most * 5.0));
-    let frame = PlotArea { x: (0.0, 1.0), y: (0.0, top) };
+    let (room, top) = (
+        (WIDTH - LEFT - RIGHT) / groups.len() as f64,
+        nice_step(most * 5.0),
+    );
+    let frame = PlotArea {
+        x: (0.0, 1.0),
+        y: (0.0, top),
+    };
     for (at, text) in Scale::Linear.marks(0.0, top, |percent| format!("{percent:.0} %")) {
         let (at, right) = (frame.py(at), WIDTH - RIGHT);
-        let _ = write!(out, "<line class=\"grid\" x1=\"{LEFT}\" x2=\"{right}\" y1=\"{at:.1}\" y2=\"{at:.1}\"/>");
-        let _ = write!(out, "<text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{text}</text>", LEFT - 8.0, at + 4.0);
+        let _ = write!(
+            out,
+            "<line class=\"grid\" x1=\"{LEFT}\" x2=\"{right}\" y1=\"{at:.1}\" y2=\"{at:.1}\"/>"
+        );
+        let _ = write!(
+            out,
+            "<text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{text}</text>",
+            LEFT - 8.0,
+            at + 4.0
+        );
     }
     let width = (room * 0.8 / names.len() as f64).min(60.0);
     // Skip labels so that they do not overlap.
@@ -189,7 +271,10 @@ pub fn bars(names: &[&str], groups: &[(String, Vec<f64>)]) -> String {
     for (number, (text, values)) in groups.iter().enumerate() {
         let middle = LEFT + room * (number as f64 + 0.5);
         for (side, value) in values.iter().enumerate() {
-            let (x, y) = (middle + width * (side as f64 - values.len() as f64 / 2.0), frame.py(*value));
+            let (x, y) = (
+                middle + width * (side as f64 - values.len() as f64 / 2.0),
+                frame.py(*value),
+            );
             let _ = write!(
                 out,
                 "<rect class=\"s{}\" x=\"{x:.1}\" y=\"{y:.1}\" width=\"{:.1}\" height=\"{:.1}\" rx=\"2\">",
@@ -200,7 +285,11 @@ pub fn bars(names: &[&str], groups: &[(String, Vec<f64>)]) -> String {
             let _ = write!(out, "<title>up to {text}: {value:.2} %</title></rect>");
         }
         if number % every == 0 {
-            let _ = write!(out, "<text x=\"{middle:.1}\" y=\"{}\" text-anchor=\"middle\">{text}</text>", HEIGHT - 6.0);
+            let _ = write!(
+                out,
+                "<text x=\"{middle:.1}\" y=\"{}\" text-anchor=\"middle\">{text}</text>",
+                HEIGHT - 6.0
+            );
         }
     }
     legend(&mut out, if names.len() > 1 { names } else { &[] });
@@ -210,8 +299,17 @@ pub fn bars(names: &[&str], groups: &[(String, Vec<f64>)]) -> String {
 fn legend(out: &mut String, names: &[&str]) {
     let mut at = LEFT;
     for (number, name) in names.iter().enumerate() {
-        let _ = write!(out, "<rect class=\"s{}\" x=\"{at:.0}\" y=\"8\" width=\"12\" height=\"4\" rx=\"2\"/>", number % COLOURS);
-        let _ = write!(out, "<text x=\"{:.0}\" y=\"14\">{}</text>", at + 18.0, escape(name));
+        let _ = write!(
+            out,
+            "<rect class=\"s{}\" x=\"{at:.0}\" y=\"8\" width=\"12\" height=\"4\" rx=\"2\"/>",
+            number % COLOURS
+        );
+        let _ = write!(
+            out,
+            "<text x=\"{:.0}\" y=\"14\">{}</text>",
+            at + 18.0,
+            escape(name)
+        );
         at += 42.0 + 7.0 * name.chars().count() as f64;
     }
 }
@@ -226,18 +324,39 @@ mod tests {
 
     #[test]
     fn axis_ticks_are_round_numbers() {
-        let marks: Vec<f64> = Scale::Linear.marks(0.0, 47.0, number).into_iter().map(|(at, _)| at).collect();
+        let marks: Vec<f64> = Scale::Linear
+            .marks(0.0, 47.0, number)
+            .into_iter()
+            .map(|(at, _)| at)
+            .collect();
         assert_eq!(marks, [0.0, 10.0, 20.0, 30.0, 40.0]);
-        let nines: Vec<String> = Scale::Nines.marks(0.0, 3.2, number).into_iter().map(|(_, text)| text).collect();
+        let nines: Vec<String> = Scale::Nines
+            .marks(0.0, 3.2, number)
+            .into_iter()
+            .map(|(_, text)| text)
+            .collect();
         assert_eq!(nines, ["0 %", "90 %", "99 %", "99.9 %"]);
         assert_eq!(Scale::Nines.marks(0.0, 5.0, number)[5].1, "99.999 %");
     }
 
     #[test]
     fn a_limit_above_all_series_is_still_drawn() {
-        let lines = vec![ChartSeries { name: "p99", points: vec![(1.0, 100.0), (2.0, 200.0)] }];
+        let lines = vec![ChartSeries {
+            name: "p99",
+            points: vec![(1.0, 100.0), (2.0, 200.0)],
+        }];
         let axis = (Scale::Linear, number as fn(f64) -> String);
-        let svg = Chart { lines, x: axis, y: axis, events: Vec::new(), limits: vec![("p99<1ms".into(), 1000.0)] }.svg();
-        assert!(svg.contains("p99&lt;1ms") && !svg.contains("y1=\"-"), "{svg}");
+        let svg = Chart {
+            lines,
+            x: axis,
+            y: axis,
+            events: Vec::new(),
+            limits: vec![("p99<1ms".into(), 1000.0)],
+        }
+        .svg();
+        assert!(
+            svg.contains("p99&lt;1ms") && !svg.contains("y1=\"-"),
+            "{svg}"
+        );
     }
 }

@@ -1,5 +1,5 @@
-//! Compares services under the same load. Rounds alternate their order (A B, B A), so that drift on the machine affects all of them
-//! equally. Every ratio is printed with its confidence interval.
+//! Compares services under the same load. Rounds alternate their order (A B, B A), so that drift on
+//! the machine affects all of them equally. Every ratio is printed with its confidence interval.
 
 use super::{Report, si, us_text};
 use crate::significance::Ratio;
@@ -21,7 +21,11 @@ pub struct SideReports {
 fn spread(mut values: Vec<f64>) -> Option<(f64, f64, f64)> {
     values.sort_by(f64::total_cmp);
     let (min, max) = (*values.first()?, *values.last()?);
-    Some((values[(values.len() - 1) / 2].midpoint(values[values.len() / 2]), min, max))
+    Some((
+        values[(values.len() - 1) / 2].midpoint(values[values.len() / 2]),
+        min,
+        max,
+    ))
 }
 
 /// A compared quantity: its name, accessor and formatter.
@@ -29,32 +33,83 @@ type Measure = (&'static str, fn(&Report) -> Option<f64>, fn(f64) -> String);
 
 const MEASURES: [Measure; 8] = [
     ("ops/s", |report| Some(report.ops_per_s), si),
-    ("p50", |report| report.all.as_ref().map(|all| all.p50_us), us_text),
-    ("p99", |report| report.all.as_ref().map(|all| all.p99_us), us_text),
-    ("p99.9", |report| report.all.as_ref().map(|all| all.p999_us), us_text),
-    ("longest stall", |report| Some(report.longest_stall_ms * 1000.0), us_text),
-    ("recovery", |report| longest_recovery_s(report).map(|seconds| seconds * 1e6), us_text),
-    ("server CPU us/op", |report| report.server_cpu_us_per_op, |us| format!("{us:.2}")),
-    ("server RSS MB", |report| report.server_rss_after_bytes.map(|bytes| bytes as f64 / 1e6), |mb| format!("{mb:.0}")),
+    (
+        "p50",
+        |report| report.all.as_ref().map(|all| all.p50_us),
+        us_text,
+    ),
+    (
+        "p99",
+        |report| report.all.as_ref().map(|all| all.p99_us),
+        us_text,
+    ),
+    (
+        "p99.9",
+        |report| report.all.as_ref().map(|all| all.p999_us),
+        us_text,
+    ),
+    (
+        "longest stall",
+        |report| Some(report.longest_stall_ms * 1000.0),
+        us_text,
+    ),
+    (
+        "recovery",
+        |report| longest_recovery_s(report).map(|seconds| seconds * 1e6),
+        us_text,
+    ),
+    (
+        "server CPU us/op",
+        |report| report.server_cpu_us_per_op,
+        |us| format!("{us:.2}"),
+    ),
+    (
+        "server RSS MB",
+        |report| {
+            report
+                .server_rss_after_bytes
+                .map(|bytes| bytes as f64 / 1e6)
+        },
+        |mb| format!("{mb:.0}"),
+    ),
 ];
 
-/// Returns the longest recovery from a command of `--at`. Without a recovery, the rest of the run counts.
+/// Returns the longest recovery from a command of `--at`. Without a recovery, the rest of the run
+/// counts.
 fn longest_recovery_s(report: &Report) -> Option<f64> {
-    report.actions.iter().map(|action| action.recovery_s.unwrap_or(report.seconds - action.at_s)).reduce(f64::max)
+    report
+        .actions
+        .iter()
+        .map(|action| action.recovery_s.unwrap_or(report.seconds - action.at_s))
+        .reduce(f64::max)
 }
 
-/// Returns the ratio of `other` to `first` for each measure that both have. `compared` is the total number of ratios, for the Bonferroni
-/// correction.
-fn ratios(first: &SideReports, other: &SideReports, compared: usize) -> Vec<(&'static str, Option<Ratio>)> {
+/// Returns the ratio of `other` to `first` for each measure that both have. `compared` is the total
+/// number of ratios, for the Bonferroni correction.
+fn ratios(
+    first: &SideReports,
+    other: &SideReports,
+    compared: usize,
+) -> Vec<(&'static str, Option<Ratio>)> {
     let ratio = |(name, value, _): &Measure| {
-        let pairs: Vec<(f64, f64)> = first.reports.iter().zip(&other.reports).filter_map(|(a, b)| Some((value(a)?, value(b)?))).collect();
+        let pairs: Vec<(f64, f64)> = first
+            .reports
+            .iter()
+            .zip(&other.reports)
+            .filter_map(|(a, b)| Some((value(a)?, value(b)?)))
+            .collect();
         (*name, Ratio::of(&pairs, compared))
     };
     MEASURES.iter().map(ratio).collect()
 }
 
 fn compared(sides: &[SideReports]) -> usize {
-    let has = |(_, value, _): &&Measure| sides[0].reports.iter().any(|report| value(report).is_some());
+    let has = |(_, value, _): &&Measure| {
+        sides[0]
+            .reports
+            .iter()
+            .any(|report| value(report).is_some())
+    };
     (MEASURES.iter().filter(has).count() * (sides.len() - 1)).max(1)
 }
 
@@ -64,43 +119,80 @@ pub fn verdicts(sides: &[SideReports]) -> Vec<String> {
     let verdict = |other: &SideReports| {
         let rounds = first.reports.len().min(other.reports.len());
         if rounds < 2 {
-            return format!("{} and {}: one round is not enough to detect a difference", other.name, first.name);
+            return format!(
+                "{} and {}: one round is not enough to detect a difference",
+                other.name, first.name
+            );
         }
-        let different = ratios(first, other, compared).into_iter().filter_map(|(name, ratio)| Some((name, ratio?)));
+        let different = ratios(first, other, compared)
+            .into_iter()
+            .filter_map(|(name, ratio)| Some((name, ratio?)));
         let different: Vec<String> = different
             .filter(|(_, ratio)| ratio.is_significant())
-            .map(|(name, ratio)| format!("{name} {:.2} times ({:.2} to {:.2})", ratio.middle, ratio.low, ratio.high))
+            .map(|(name, ratio)| {
+                format!(
+                    "{name} {:.2} times ({:.2} to {:.2})",
+                    ratio.middle, ratio.low, ratio.high
+                )
+            })
             .collect();
         match different.is_empty() {
-            true => format!("{} and {}: no significant difference in {rounds} rounds", other.name, first.name),
-            false => format!("{} relative to {}: {}", other.name, first.name, different.join(", ")),
+            true => format!(
+                "{} and {}: no significant difference in {rounds} rounds",
+                other.name, first.name
+            ),
+            false => format!(
+                "{} relative to {}: {}",
+                other.name,
+                first.name,
+                different.join(", ")
+            ),
         }
     };
     sides[1..].iter().map(verdict).collect()
 }
 
-/// Returns a table of medians with their ranges, and each side's ratio to the first. Significant differences are bold in Markdown.
+/// Returns a table of medians with their ranges, and each side's ratio to the first. Significant
+/// differences are bold in Markdown.
 pub fn rows(sides: &[SideReports]) -> Vec<Vec<String>> {
     let mut rows = vec![vec![String::new()]];
     rows[0].push(sides[0].name.clone());
-    rows[0].extend(sides[1..].iter().flat_map(|side| [side.name.clone(), format!("{} / {}", side.name, sides[0].name)]));
+    rows[0].extend(sides[1..].iter().flat_map(|side| {
+        [
+            side.name.clone(),
+            format!("{} / {}", side.name, sides[0].name),
+        ]
+    }));
     let compared = compared(sides);
-    let ratios: Vec<_> = sides[1..].iter().map(|side| ratios(&sides[0], side, compared)).collect();
+    let ratios: Vec<_> = sides[1..]
+        .iter()
+        .map(|side| ratios(&sides[0], side, compared))
+        .collect();
     for (number, (name, value, shown)) in MEASURES.into_iter().enumerate() {
         let mut row = vec![name.to_string()];
         for (at, side) in sides.iter().enumerate() {
-            row.push(match spread(side.reports.iter().filter_map(value).collect()) {
-                Some((median, min, max)) => format!("{} ({} to {})", shown(median), shown(min), shown(max)),
-                None => "-".into(),
-            });
+            row.push(
+                match spread(side.reports.iter().filter_map(value).collect()) {
+                    Some((median, min, max)) => {
+                        format!("{} ({} to {})", shown(median), shown(min), shown(max))
+                    }
+                    None => "-".into(),
+                },
+            );
             if at > 0 {
                 row.push(match ratios[at - 1][number].1 {
-                    Some(ratio) if !ratio.is_significant() && ratio.high > INTERVAL_SPAN_MAX * ratio.low => {
+                    Some(ratio)
+                        if !ratio.is_significant()
+                            && ratio.high > INTERVAL_SPAN_MAX * ratio.low =>
+                    {
                         format!("{:.2}x (too few rounds)", ratio.middle)
                     }
                     Some(ratio) => {
                         let mark = if ratio.is_significant() { "**" } else { "" };
-                        format!("{mark}{:.2}x{mark} ({:.2} to {:.2})", ratio.middle, ratio.low, ratio.high)
+                        format!(
+                            "{mark}{:.2}x{mark} ({:.2} to {:.2})",
+                            ratio.middle, ratio.low, ratio.high
+                        )
                     }
                     None => "-".into(),
                 });
@@ -113,45 +205,83 @@ pub fn rows(sides: &[SideReports]) -> Vec<Vec<String>> {
     rows
 }
 
-/// Returns the latency histogram over all rounds: each bucket's upper bound in microseconds, and each side's percentage in it.
+/// Returns the latency histogram over all rounds: each bucket's upper bound in microseconds, and
+/// each side's percentage in it.
 pub fn distribution(sides: &[SideReports]) -> Vec<(f64, Vec<f64>)> {
     let of_side = |side: &SideReports| {
         let mut bars: BTreeMap<u64, u64> = BTreeMap::new();
-        // Bounds are powers of two in microseconds and can be below 1, so the key is in nanoseconds.
+        // Bounds are powers of two in microseconds and can be below 1, so the key is in
+        // nanoseconds.
         let all = side.reports.iter().flat_map(|report| &report.bars);
-        all.for_each(|(upper_us, count)| *bars.entry((upper_us * 1000.0) as u64).or_default() += count);
+        all.for_each(|(upper_us, count)| {
+            *bars.entry((upper_us * 1000.0) as u64).or_default() += count
+        });
         bars
     };
     let bars: Vec<BTreeMap<u64, u64>> = sides.iter().map(of_side).collect();
     let share = |bars: &BTreeMap<u64, u64>, upper_ns: &u64| {
-        let (count, total) = (bars.get(upper_ns).copied().unwrap_or(0), bars.values().sum::<u64>());
+        let (count, total) = (
+            bars.get(upper_ns).copied().unwrap_or(0),
+            bars.values().sum::<u64>(),
+        );
         100.0 * count as f64 / total.max(1) as f64
     };
-    let bounds = bars.iter().flat_map(BTreeMap::keys).collect::<BTreeSet<_>>();
-    bounds.into_iter().map(|upper_ns| (*upper_ns as f64 / 1000.0, bars.iter().map(|bars| share(bars, upper_ns)).collect())).collect()
+    let bounds = bars
+        .iter()
+        .flat_map(BTreeMap::keys)
+        .collect::<BTreeSet<_>>();
+    bounds
+        .into_iter()
+        .map(|upper_ns| {
+            (
+                *upper_ns as f64 / 1000.0,
+                bars.iter().map(|bars| share(bars, upper_ns)).collect(),
+            )
+        })
+        .collect()
 }
 
 /// Returns a warning if the generator was the bottleneck in any run.
 pub fn generator_warning(sides: &[SideReports]) -> Option<String> {
     let runs = sides.iter().map(|side| side.reports.len()).sum::<usize>();
-    let invalid = sides.iter().flat_map(|side| &side.reports).filter(|report| !report.generator.invalid.is_empty()).count();
+    let invalid = sides
+        .iter()
+        .flat_map(|side| &side.reports)
+        .filter(|report| !report.generator.invalid.is_empty())
+        .count();
     (invalid > 0).then(|| format!("In {invalid} of {runs} runs the generator was the bottleneck: only the CPU time is reliable."))
 }
 
 /// Formats the comparison as Markdown, starting with the result.
 pub fn text(sides: &[SideReports]) -> String {
-    let mut spread = vec![[vec!["latency".to_string()], sides.iter().map(|side| side.name.clone()).collect()].concat()];
+    let mut spread = vec![
+        [
+            vec!["latency".to_string()],
+            sides.iter().map(|side| side.name.clone()).collect(),
+        ]
+        .concat(),
+    ];
     for (upper_us, shares) in distribution(sides) {
-        let shares = shares.iter().map(|percent| format!("{percent:6.2} %")).collect();
+        let shares = shares
+            .iter()
+            .map(|percent| format!("{percent:6.2} %"))
+            .collect();
         spread.push([vec![format!("up to {}", us_text(upper_us))], shares].concat());
     }
-    format!("{}\n\n{}\n{}", verdicts(sides).join("\n"), markdown_table(&rows(sides)), markdown_table(&spread))
+    format!(
+        "{}\n\n{}\n{}",
+        verdicts(sides).join("\n"),
+        markdown_table(&rows(sides)),
+        markdown_table(&spread)
+    )
 }
 
 /// Formats the comparison as one line of JSON.
 pub fn json(sides: &[SideReports]) -> String {
     let of_side = |side: &SideReports| {
-        let ratios = ratios(&sides[0], side, compared(sides)).into_iter().filter_map(|(measure, ratio)| Some((measure, ratio?)));
+        let ratios = ratios(&sides[0], side, compared(sides))
+            .into_iter()
+            .filter_map(|(measure, ratio)| Some((measure, ratio?)));
         let entry = |(measure, ratio): (&str, Ratio)| {
             let significant = ratio.is_significant();
             json!({"side": side.name, "measure": measure, "ratio": ratio, "significant": significant})
@@ -166,31 +296,72 @@ mod tests {
     use super::*;
 
     fn side(name: &str, rates: &[f64]) -> SideReports {
-        SideReports { name: name.into(), reports: rates.iter().map(|rate| Report { ops_per_s: *rate, ..Report::default() }).collect() }
+        SideReports {
+            name: name.into(),
+            reports: rates
+                .iter()
+                .map(|rate| Report {
+                    ops_per_s: *rate,
+                    ..Report::default()
+                })
+                .collect(),
+        }
     }
 
     #[test]
     fn the_verdict_comes_first_and_uses_paired_rounds() {
         // The machine slows down every round, and B is twice as fast as A.
-        let sides = [side("A", &[400.0, 200.0, 100.0, 50.0]), side("B", &[800.0, 404.0, 199.0, 100.0])];
+        let sides = [
+            side("A", &[400.0, 200.0, 100.0, 50.0]),
+            side("B", &[800.0, 404.0, 199.0, 100.0]),
+        ];
         let text = text(&sides);
-        assert!(text.starts_with("B relative to A: ops/s 2.00 times"), "{text}");
-        assert!(text.contains("B / A") && text.contains("150 (50 to 400)") && text.contains("**2.00x**"), "{text}");
-        let equal = [side("A", &[400.0, 200.0, 100.0]), side("B", &[390.0, 210.0, 99.0])];
-        assert_eq!(verdicts(&equal), ["B and A: no significant difference in 3 rounds"]);
+        assert!(
+            text.starts_with("B relative to A: ops/s 2.00 times"),
+            "{text}"
+        );
+        assert!(
+            text.contains("B / A")
+                && text.contains("150 (50 to 400)")
+                && text.contains("**2.00x**"),
+            "{text}"
+        );
+        let equal = [
+            side("A", &[400.0, 200.0, 100.0]),
+            side("B", &[390.0, 210.0, 99.0]),
+        ];
+        assert_eq!(
+            verdicts(&equal),
+            ["B and A: no significant difference in 3 rounds"]
+        );
         assert!(verdicts(&[side("A", &[1.0]), side("B", &[9.0])])[0].contains("one round"));
     }
 
     #[test]
     fn two_noisy_rounds_give_no_interval() {
-        assert!(text(&[side("A", &[100.0, 200.0]), side("B", &[200.0, 100.0])]).contains("1.00x (too few rounds)"));
+        assert!(
+            text(&[side("A", &[100.0, 200.0]), side("B", &[200.0, 100.0])])
+                .contains("1.00x (too few rounds)")
+        );
     }
 
     #[test]
     fn the_latency_distribution_sums_all_rounds() {
-        let report = |bars: &[(f64, u64)]| Report { bars: bars.to_vec(), ..Report::default() };
-        let side = |name: &str, reports| SideReports { name: name.into(), reports };
-        let a = side("A", vec![report(&[(0.5, 1), (64.0, 2)]), report(&[(64.0, 1)])]);
-        assert_eq!(distribution(&[a, side("B", vec![report(&[(64.0, 5)])])]), [(0.5, vec![25.0, 0.0]), (64.0, vec![75.0, 100.0])]);
+        let report = |bars: &[(f64, u64)]| Report {
+            bars: bars.to_vec(),
+            ..Report::default()
+        };
+        let side = |name: &str, reports| SideReports {
+            name: name.into(),
+            reports,
+        };
+        let a = side(
+            "A",
+            vec![report(&[(0.5, 1), (64.0, 2)]), report(&[(64.0, 1)])],
+        );
+        assert_eq!(
+            distribution(&[a, side("B", vec![report(&[(64.0, 5)])])]),
+            [(0.5, vec![25.0, 0.0]), (64.0, vec![75.0, 100.0])]
+        );
     }
 }

@@ -1,5 +1,5 @@
-//! Report files for other tools: per-second CSV, a Markdown table, and the latency distribution as `.hgrm`. All derive from the same values
-//! as the JSON report.
+//! Report files for other tools: per-second CSV, a Markdown table, and the latency distribution as
+//! `.hgrm`. All derive from the same values as the JSON report.
 
 use super::{Report, us_text};
 use falconer_host::table::markdown_table;
@@ -20,15 +20,41 @@ pub fn csv(report: &Report) -> String {
 
 /// Formats the title and a Markdown table with one row per operation type.
 pub fn md(report: &Report) -> String {
-    let mut rows = vec![["operation", "count", "p50", "p90", "p99", "p99.9", "p99.99", "max"].map(str::to_string).to_vec()];
-    let all = report.all.iter().map(|latency| ("all".to_string(), latency));
-    let each = report.operations.iter().map(|(name, op)| (name.clone(), &op.response));
+    let mut rows = vec![
+        [
+            "operation",
+            "count",
+            "p50",
+            "p90",
+            "p99",
+            "p99.9",
+            "p99.99",
+            "max",
+        ]
+        .map(str::to_string)
+        .to_vec(),
+    ];
+    let all = report
+        .all
+        .iter()
+        .map(|latency| ("all".to_string(), latency));
+    let each = report
+        .operations
+        .iter()
+        .map(|(name, op)| (name.clone(), &op.response));
     for (name, l) in all.chain(each) {
-        let times = [l.p50_us, l.p90_us, l.p99_us, l.p999_us, l.p9999_us, l.max_us].map(us_text);
+        let times = [
+            l.p50_us, l.p90_us, l.p99_us, l.p999_us, l.p9999_us, l.max_us,
+        ]
+        .map(us_text);
         rows.push([vec![name, l.ops.to_string()], times.to_vec()].concat());
     }
     let mut out = format!("{}\n\n    {}\n\n", report.title, report.header.command);
-    let _ = writeln!(out, "{:.0} ops/s over {:.1} s, {} errors.\n", report.ops_per_s, report.seconds, report.errors);
+    let _ = writeln!(
+        out,
+        "{:.0} ops/s over {:.1} s, {} errors.\n",
+        report.ops_per_s, report.seconds, report.errors
+    );
     if let Some(replay) = &report.replay {
         let _ = writeln!(out, "{replay}. The trace has {}.\n", replay.trace);
     }
@@ -45,9 +71,17 @@ pub fn md(report: &Report) -> String {
 
 /// Returns the load-latency curve as table rows.
 pub fn curve_rows(report: &Report) -> Vec<Vec<String>> {
-    let mut rows = vec![["offered/s", "answered/s", "p50", "p99", "p99.9", "held"].map(str::to_string).to_vec()];
+    let mut rows = vec![
+        ["offered/s", "answered/s", "p50", "p99", "p99.9", "held"]
+            .map(str::to_string)
+            .to_vec(),
+    ];
     for point in &report.curve {
-        let held = if point.why.is_empty() { "yes".to_string() } else { format!("no: {}", point.why) };
+        let held = if point.why.is_empty() {
+            "yes".to_string()
+        } else {
+            format!("no: {}", point.why)
+        };
         let times = [point.p50_us, point.p99_us, point.p999_us].map(us_text);
         let rates = [point.offered_per_s, point.ops_per_s].map(|rate| format!("{rate:.0}"));
         rows.push([rates.to_vec(), times.to_vec(), vec![held]].concat());
@@ -58,14 +92,28 @@ pub fn curve_rows(report: &Report) -> Vec<Vec<String>> {
 /// Formats the latency distribution in milliseconds for HdrHistogram's plotters.
 pub fn hgrm(report: &Report) -> String {
     let mut out = String::from("       Value     Percentile TotalCount 1/(1-Percentile)\n\n");
-    let (Some(all), count) = (&report.all, report.all.as_ref().map_or(0, |all| all.ops)) else { return out };
+    let (Some(all), count) = (&report.all, report.all.as_ref().map_or(0, |all| all.ops)) else {
+        return out;
+    };
     for (quantile, us) in &report.spectrum {
         let total = (quantile * count as f64).round();
-        let inverse = if *quantile < 1.0 { format!("{:.2}", 1.0 / (1.0 - quantile)) } else { "inf".into() };
-        let _ = writeln!(out, "{:12.3} {quantile:14.12} {total:10.0} {inverse:>14}", us / 1000.0);
+        let inverse = if *quantile < 1.0 {
+            format!("{:.2}", 1.0 / (1.0 - quantile))
+        } else {
+            "inf".into()
+        };
+        let _ = writeln!(
+            out,
+            "{:12.3} {quantile:14.12} {total:10.0} {inverse:>14}",
+            us / 1000.0
+        );
     }
     let _ = writeln!(out, "#[Mean    = {:12.3}]", all.mean_us / 1000.0);
-    let _ = writeln!(out, "#[Max     = {:12.3}, Total count    = {count:12}]", all.max_us / 1000.0);
+    let _ = writeln!(
+        out,
+        "#[Max     = {:12.3}, Total count    = {count:12}]",
+        all.max_us / 1000.0
+    );
     out
 }
 
@@ -76,12 +124,30 @@ mod tests {
     use crate::report::LatencySummary;
 
     fn report() -> Report {
-        let all = LatencySummary { ops: 1000, p99_us: 1500.0, max_us: 9000.0, ..LatencySummary::default() };
+        let all = LatencySummary {
+            ops: 1000,
+            p99_us: 1500.0,
+            max_us: 9000.0,
+            ..LatencySummary::default()
+        };
         let rows = vec![
-            SecondStats { second: 0, ops: 500, ..SecondStats::default() },
-            SecondStats { second: 1, ops: 480, ..SecondStats::default() },
+            SecondStats {
+                second: 0,
+                ops: 500,
+                ..SecondStats::default()
+            },
+            SecondStats {
+                second: 1,
+                ops: 480,
+                ..SecondStats::default()
+            },
         ];
-        Report { all: Some(all), rows, spectrum: vec![(0.5, 800.0), (1.0, 9000.0)], ..Report::default() }
+        Report {
+            all: Some(all),
+            rows,
+            spectrum: vec![(0.5, 800.0), (1.0, 9000.0)],
+            ..Report::default()
+        }
     }
 
     #[test]
@@ -93,7 +159,12 @@ mod tests {
     #[test]
     fn hgrm_ends_with_the_total_count() {
         let text = hgrm(&report());
-        let last: Vec<&str> = text.lines().rfind(|line| !line.starts_with('#')).unwrap().split_whitespace().collect();
+        let last: Vec<&str> = text
+            .lines()
+            .rfind(|line| !line.starts_with('#'))
+            .unwrap()
+            .split_whitespace()
+            .collect();
         assert_eq!(last, ["9.000", "1.000000000000", "1000", "inf"]);
     }
 

@@ -1,4 +1,5 @@
-//! The context needed to reproduce a run: command line, versions, machine and server configuration. Unavailable values are left empty.
+//! The context needed to reproduce a run: command line, versions, machine and server configuration.
+//! Unavailable values are left empty.
 
 use crate::clock::now_ns;
 use crate::control::ControlClient;
@@ -32,7 +33,8 @@ pub struct DiskProbe {
 
 impl DiskProbe {
     fn of(dir: &Path) -> Result<DiskProbe, String> {
-        let (direct, times) = durable_writes(dir, DISK_PROBE).map_err(|error| format!("--disk {}: {error}", dir.display()))?;
+        let (direct, times) = durable_writes(dir, DISK_PROBE)
+            .map_err(|error| format!("--disk {}: {error}", dir.display()))?;
         let us = |quantile| times.value_at_quantile(quantile) as f64 / 1000.0;
         Ok(DiskProbe {
             directory: dir.display().to_string(),
@@ -71,13 +73,20 @@ pub struct RunEnvironment {
 
 impl RunEnvironment {
     /// Collects the header. Fails only if the `--disk` directory is not writable.
-    pub fn collect(servers: &[Server], security: &Security, disk: Option<&Path>, seed: u64) -> Result<RunEnvironment, String> {
+    pub fn collect(
+        servers: &[Server],
+        security: &Security,
+        disk: Option<&Path>,
+        seed: u64,
+    ) -> Result<RunEnvironment, String> {
         let query = |server, word| four_letters(server, security, word).unwrap_or_default();
         let responses: Vec<String> = servers.iter().map(|server| query(server, "srvr")).collect();
         let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
         let line = |text: &str, name: &str| {
             let found = text.lines().find_map(|line| line.strip_prefix(name));
-            found.map_or(String::new(), |rest| rest.trim_start_matches([' ', '\t', ':']).to_string())
+            found.map_or(String::new(), |rest| {
+                rest.trim_start_matches([' ', '\t', ':']).to_string()
+            })
         };
         let memory = line(&read("/proc/meminfo"), "MemTotal");
         Ok(RunEnvironment {
@@ -85,11 +94,17 @@ impl RunEnvironment {
             generator: format!("falconer-loadgen {}", env!("CARGO_PKG_VERSION")),
             seed,
             servers: servers.iter().map(Server::to_string).collect(),
-            server_versions: responses.iter().map(|response| version_and_mode(response)).collect(),
+            server_versions: responses
+                .iter()
+                .map(|response| version_and_mode(response))
+                .collect(),
             // Avoid a second timeout if the server did not respond to `srvr`.
             server_configuration: match responses[0].is_empty() {
                 true => Vec::new(),
-                false => query(&servers[0], "conf").lines().map(str::to_string).collect(),
+                false => query(&servers[0], "conf")
+                    .lines()
+                    .map(str::to_string)
+                    .collect(),
             },
             round_trip_us: round_trip_us(&servers[0], security),
             disk: disk.map(DiskProbe::of).transpose()?,
@@ -97,15 +112,29 @@ impl RunEnvironment {
             kernel: read("/proc/sys/kernel/osrelease").trim().to_string(),
             cpu: line(&read("/proc/cpuinfo"), "model name"),
             cores: std::thread::available_parallelism().map_or(0, usize::from),
-            memory_mb: memory.split(' ').next().and_then(|kb| kb.parse::<u64>().ok()).unwrap_or(0) / 1024,
-            load_average: read("/proc/loadavg").split(' ').take(3).collect::<Vec<_>>().join(" "),
+            memory_mb: memory
+                .split(' ')
+                .next()
+                .and_then(|kb| kb.parse::<u64>().ok())
+                .unwrap_or(0)
+                / 1024,
+            load_average: read("/proc/loadavg")
+                .split(' ')
+                .take(3)
+                .collect::<Vec<_>>()
+                .join(" "),
         })
     }
 
     /// Returns the servers that responded to `srvr`.
     pub fn responsive_servers(&self, servers: &[Server]) -> Vec<Server> {
-        let answered = |(server, version): (&Server, &String)| (!version.is_empty()).then(|| server.clone());
-        servers.iter().zip(&self.server_versions).filter_map(answered).collect()
+        let answered =
+            |(server, version): (&Server, &String)| (!version.is_empty()).then(|| server.clone());
+        servers
+            .iter()
+            .zip(&self.server_versions)
+            .filter_map(answered)
+            .collect()
     }
 }
 
@@ -115,7 +144,10 @@ fn without_passwords(words: impl Iterator<Item = String>) -> String {
     for word in words {
         let option = word.split('=').next().unwrap_or_default();
         let is_secret = matches!(option, "--sasl" | "--tls-password");
-        match (std::mem::replace(&mut hides_next, is_secret && option == word), is_secret && option != word) {
+        match (
+            std::mem::replace(&mut hides_next, is_secret && option == word),
+            is_secret && option != word,
+        ) {
             (true, _) => shown.push("***".to_owned()),
             (_, true) => shown.push(format!("{option}=***")),
             _ => shown.push(word),
@@ -139,9 +171,18 @@ fn round_trip_us(server: &Server, security: &Security) -> Option<f64> {
 
 /// Extracts a string such as "3.9.3-… standalone" from the response to `srvr`.
 fn version_and_mode(response: &str) -> String {
-    let after = |name: &str| response.lines().find_map(|line| Some(line.split_once(name)?.1.trim().to_string()));
-    let version = after("version:").map(|text| text.split(',').next().unwrap_or_default().to_string());
-    [version, after("Mode:")].into_iter().flatten().collect::<Vec<_>>().join(" ")
+    let after = |name: &str| {
+        response
+            .lines()
+            .find_map(|line| Some(line.split_once(name)?.1.trim().to_string()))
+    };
+    let version =
+        after("version:").map(|text| text.split(',').next().unwrap_or_default().to_string());
+    [version, after("Mode:")]
+        .into_iter()
+        .flatten()
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 #[cfg(test)]
@@ -152,13 +193,19 @@ mod tests {
     fn passwords_stay_out_of_reports() {
         let line = "x read --sasl bob:secret --tls-password=secret --tls-password secret -c 5";
         let shown = without_passwords(line.split(' ').map(Into::into));
-        assert_eq!(shown, "x read --sasl *** --tls-password=*** --tls-password *** -c 5");
+        assert_eq!(
+            shown,
+            "x read --sasl *** --tls-password=*** --tls-password *** -c 5"
+        );
     }
 
     #[test]
     fn version_and_mode_are_found() {
         let response = "Zookeeper version: 3.9.3-c26634f34490bb0ea7a09cc51e05ede3b4e320ee, built on 2024\nLatency: 0\nMode: standalone\n";
-        assert_eq!(version_and_mode(response), "3.9.3-c26634f34490bb0ea7a09cc51e05ede3b4e320ee standalone");
+        assert_eq!(
+            version_and_mode(response),
+            "3.9.3-c26634f34490bb0ea7a09cc51e05ede3b4e320ee standalone"
+        );
         assert_eq!(version_and_mode(""), "");
     }
 }

@@ -1,6 +1,7 @@
 //! The report of one run, for printing, saving and comparing.
 //!
-//! Errors are always reported, and a run is marked invalid if the load generator was the bottleneck.
+//! Errors are always reported, and a run is marked invalid if the load generator was the
+//! bottleneck.
 
 mod bottleneck;
 mod chart;
@@ -30,9 +31,11 @@ use server_load::{LogUtilization, ThreadUtilization};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A worker thread that is running or runnable for more than this fraction of the time is saturated.
+/// A worker thread that is running or runnable for more than this fraction of the time is
+/// saturated.
 const THREAD_BUSY_MAX: f64 = 0.9;
-/// Generator lag invalidates the latencies if its p99 exceeds both this and a tenth of the p99 latency.
+/// Generator lag invalidates the latencies if its p99 exceeds both this and a tenth of the p99
+/// latency.
 const LAG_US_MAX: f64 = 1000.0;
 
 /// The unit for which a run reports memory use, if any.
@@ -135,7 +138,14 @@ impl CurvePoint {
     pub fn of(offered_per_s: f64, why: String, report: &Report) -> CurvePoint {
         let all = report.all.clone().unwrap_or_default();
         let (p50_us, p99_us, p999_us) = (all.p50_us, all.p99_us, all.p999_us);
-        CurvePoint { offered_per_s, ops_per_s: report.ops_per_s, p50_us, p99_us, p999_us, why }
+        CurvePoint {
+            offered_per_s,
+            ops_per_s: report.ops_per_s,
+            p50_us,
+            p99_us,
+            p999_us,
+            why,
+        }
     }
 }
 
@@ -149,11 +159,16 @@ pub struct ReplaySummary {
 
 impl std::fmt::Display for ReplaySummary {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} of {} results differ from the recording", self.results.different, self.results.compared)
+        write!(
+            f,
+            "{} of {} results differ from the recording",
+            self.results.different, self.results.compared
+        )
     }
 }
 
-/// The results of one run. Optional fields are empty if they do not apply or no server process was given.
+/// The results of one run. Optional fields are empty if they do not apply or no server process was
+/// given.
 #[derive(Clone, Serialize, Deserialize, Debug, Default)]
 #[serde(default)]
 pub struct Report {
@@ -205,7 +220,8 @@ pub struct Report {
     pub server_cpu_percent: Option<f64>,
     /// The server threads that ran, busiest first.
     pub server_threads: Vec<ThreadCpu>,
-    /// The load of the threads that requests wait for, busiest first, and of the busiest log. Both come from the servers' metrics.
+    /// The load of the threads that requests wait for, busiest first, and of the busiest log. Both
+    /// come from the servers' metrics.
     pub server_utilization: Vec<ThreadUtilization>,
     pub server_log: Option<LogUtilization>,
     /// Bytes that the servers wrote to disk, per operation and per second.
@@ -222,7 +238,8 @@ pub struct Report {
     /// Pairs of quantile and latency in microseconds, for response time and for service time.
     pub spectrum: Vec<(f64, f64)>,
     pub service_spectrum: Vec<(f64, f64)>,
-    /// Response time histogram: each bucket's upper bound in microseconds (a power of two) and its count.
+    /// Response time histogram: each bucket's upper bound in microseconds (a power of two) and its
+    /// count.
     pub bars: Vec<(f64, u64)>,
     /// For `--find-max`: latency by offered rate, and the latency limits as label and microseconds.
     pub curve: Vec<CurvePoint>,
@@ -239,7 +256,10 @@ fn spectrum(histogram: &Latencies) -> Vec<(f64, f64)> {
     while !histogram.is_empty() && rest * histogram.len() as f64 >= 1.0 {
         for step in [1.0, 0.75, 0.6, 0.5, 0.4, 0.3, 0.2, 0.15] {
             let quantile: f64 = 1.0 - rest * step;
-            points.push((quantile, histogram.value_at_quantile(quantile) as f64 / 1000.0));
+            points.push((
+                quantile,
+                histogram.value_at_quantile(quantile) as f64 / 1000.0,
+            ));
         }
         rest /= 10.0;
     }
@@ -253,7 +273,10 @@ fn spectrum(histogram: &Latencies) -> Vec<(f64, f64)> {
 fn bars(histogram: &Latencies) -> Vec<(f64, u64)> {
     let mut bars: Vec<(f64, u64)> = Vec::new();
     for value in histogram.iter_recorded() {
-        let upper_us = (value.value_iterated_to().max(1) as f64 / 1000.0).log2().ceil().exp2();
+        let upper_us = (value.value_iterated_to().max(1) as f64 / 1000.0)
+            .log2()
+            .ceil()
+            .exp2();
         while bars.last().is_some_and(|(last, _)| *last < upper_us / 2.0) {
             bars.push((bars[bars.len() - 1].0 * 2.0, 0));
         }
@@ -266,31 +289,55 @@ fn bars(histogram: &Latencies) -> Vec<(f64, u64)> {
 }
 
 /// Returns the start and end value of every metric present in both samples.
-fn metric_pairs(start: &MonitorSample, end: &MonitorSample) -> BTreeMap<String, BTreeMap<String, (f64, f64)>> {
+fn metric_pairs(
+    start: &MonitorSample,
+    end: &MonitorSample,
+) -> BTreeMap<String, BTreeMap<String, (f64, f64)>> {
     let of = |(server, last): (&String, &ServerMetrics)| {
         let first = start.metrics.get(server)?;
-        let pairs = last.iter().filter_map(|(name, value)| Some((name.clone(), (*first.get(name)?, *value))));
+        let pairs = last
+            .iter()
+            .filter_map(|(name, value)| Some((name.clone(), (*first.get(name)?, *value))));
         Some((server.clone(), pairs.collect()))
     };
     end.metrics.iter().filter_map(of).collect()
 }
 
 impl Report {
-    pub fn new(scenario: &str, title: String, header: RunEnvironment, measured: &RunMeasurements, extra: MemoryUnit) -> Report {
+    pub fn new(
+        scenario: &str,
+        title: String,
+        header: RunEnvironment,
+        measured: &RunMeasurements,
+        extra: MemoryUnit,
+    ) -> Report {
         let (tally, seconds) = (&measured.tally, measured.elapsed.as_secs_f64());
-        // In an open loop, throughput counts operations completed within the phase, while latency covers those due within it.
+        // In an open loop, throughput counts operations completed within the phase, while latency
+        // covers those due within it.
         let in_rows: u64 = tally.ticks.iter().map(|&ops| u64::from(ops)).sum();
-        let ops = if tally.ops.values().all(|times| times.service.is_empty()) { tally.count() } else { in_rows };
+        let ops = if tally.ops.values().all(|times| times.service.is_empty()) {
+            tally.count()
+        } else {
+            in_rows
+        };
         let per_op = |cpu_ns: u64| (ops > 0).then(|| cpu_ns as f64 / 1000.0 / ops as f64);
         let mut report = Report {
             scenario: scenario.into(),
             title,
             ops,
             seconds,
-            ops_per_s: if seconds > 0.0 { ops as f64 / seconds } else { 0.0 },
+            ops_per_s: if seconds > 0.0 {
+                ops as f64 / seconds
+            } else {
+                0.0
+            },
             unsent: tally.unsent,
             errors: tally.wrong(),
-            misses: tally.misses.iter().map(|(kind, count)| (kebab(kind), *count)).collect(),
+            misses: tally
+                .misses
+                .iter()
+                .map(|(kind, count)| (kebab(kind), *count))
+                .collect(),
             codes: tally.codes.clone(),
             examples: tally.examples.clone(),
             ended_early: measured.ended_early.clone(),
@@ -314,20 +361,42 @@ impl Report {
         report
     }
 
-    /// Sets the servers' figures from samples before the run, and at the start and the end of the measured phase.
-    pub(crate) fn set_server_costs(&mut self, before: &MonitorSample, start: &MonitorSample, after: &MonitorSample) {
+    /// Sets the servers' figures from samples before the run, and at the start and the end of the
+    /// measured phase.
+    pub(crate) fn set_server_costs(
+        &mut self,
+        before: &MonitorSample,
+        start: &MonitorSample,
+        after: &MonitorSample,
+    ) {
         let (ops, seconds) = (self.ops, self.seconds);
-        let (cpu_ns, disk_bytes) = (after.server_cpu_ns_since(start), after.server_disk_bytes_since(start));
+        let (cpu_ns, disk_bytes) = (
+            after.server_cpu_ns_since(start),
+            after.server_disk_bytes_since(start),
+        );
         let per_op = |cpu_ns: u64| (ops > 0).then(|| cpu_ns as f64 / 1000.0 / ops as f64);
         let thread = |(name, cpu_ns): (&str, u64)| {
-            Some(ThreadCpu { name: name.into(), cpu_us_per_op: per_op(cpu_ns)?, cpu_percent: cpu_ns as f64 / seconds / 1e7 })
+            Some(ThreadCpu {
+                name: name.into(),
+                cpu_us_per_op: per_op(cpu_ns)?,
+                cpu_percent: cpu_ns as f64 / seconds / 1e7,
+            })
         };
         self.server_cpu_us_per_op = cpu_ns.and_then(per_op);
         self.server_cpu_percent = cpu_ns.map(|cpu_ns| cpu_ns as f64 / seconds / 1e7);
-        self.server_disk_bytes_per_op = disk_bytes.filter(|_| ops > 0).map(|bytes| bytes as f64 / ops as f64);
-        self.server_disk_bytes_per_s = disk_bytes.filter(|_| seconds > 0.0).map(|bytes| bytes as f64 / seconds);
-        (self.server_rss_before_bytes, self.server_rss_after_bytes) = (before.server_rss_bytes(), after.server_rss_bytes());
-        self.server_threads = after.server_thread_ns_since(start).into_iter().filter_map(thread).collect();
+        self.server_disk_bytes_per_op = disk_bytes
+            .filter(|_| ops > 0)
+            .map(|bytes| bytes as f64 / ops as f64);
+        self.server_disk_bytes_per_s = disk_bytes
+            .filter(|_| seconds > 0.0)
+            .map(|bytes| bytes as f64 / seconds);
+        (self.server_rss_before_bytes, self.server_rss_after_bytes) =
+            (before.server_rss_bytes(), after.server_rss_bytes());
+        self.server_threads = after
+            .server_thread_ns_since(start)
+            .into_iter()
+            .filter_map(thread)
+            .collect();
         self.server_figures = metric_pairs(start, after);
         self.server_utilization = server_load::threads(&self.server_figures);
         self.server_log = server_load::busiest_log(&self.server_figures);
@@ -340,22 +409,34 @@ impl Report {
         self.service = LatencySummary::of(&all.service);
         self.read = LatencySummary::of(&tally.times(Op::is_read).response);
         self.write = LatencySummary::of(&tally.times(|op| !op.is_read()).response);
-        self.operations = tally.ops.iter().filter_map(|(op, times)| Some((op.name().to_string(), op_report(times)?))).collect();
+        self.operations = tally
+            .ops
+            .iter()
+            .filter_map(|(op, times)| Some((op.name().to_string(), op_report(times)?)))
+            .collect();
         self.spectrum = spectrum(&all.response);
         self.service_spectrum = spectrum(&all.service);
         self.bars = bars(&all.response);
         let by_server = servers.iter().zip(&tally.servers);
-        self.servers = by_server.filter_map(|(name, latencies)| Some((name.clone(), LatencySummary::of(latencies)?))).collect();
+        self.servers = by_server
+            .filter_map(|(name, latencies)| Some((name.clone(), LatencySummary::of(latencies)?)))
+            .collect();
     }
 
     fn add_stability(&mut self) {
         self.worst_second_ops = self.rows.iter().map(|row| row.ops).min();
         let half = self.ops_per_s / 2.0;
-        self.slow_seconds = self.rows.iter().filter(|row| (row.ops as f64) < half).count() as u32;
+        self.slow_seconds = self
+            .rows
+            .iter()
+            .filter(|row| (row.ops as f64) < half)
+            .count() as u32;
     }
 
     fn add_generator(&mut self, measured: &RunMeasurements) {
-        let (tally, percent) = (&measured.tally, |part: u64, whole: u64| 100.0 * part as f64 / whole.max(1) as f64);
+        let (tally, percent) = (&measured.tally, |part: u64, whole: u64| {
+            100.0 * part as f64 / whole.max(1) as f64
+        });
         let thread = tally.thread;
         let own_ns = measured.after.own_cpu_ns_since(&measured.start);
         let generator = &mut self.generator;
@@ -363,7 +444,10 @@ impl Report {
         generator.thread_running_percent = percent(thread.running, thread.elapsed);
         generator.thread_waiting_percent = percent(thread.waiting, thread.elapsed);
         if thread.wanted() > THREAD_BUSY_MAX {
-            let (running, waiting) = (generator.thread_running_percent, generator.thread_waiting_percent);
+            let (running, waiting) = (
+                generator.thread_running_percent,
+                generator.thread_waiting_percent,
+            );
             let text = format!(
                 "a generator thread ran {running:.0} % and waited for a core {waiting:.0} % of the time (raise -t, or use a separate machine)"
             );
@@ -373,16 +457,23 @@ impl Report {
             (generator.lag_p99_us, generator.lag_max_us) = (Some(lag.p99_us), Some(lag.max_us));
             let p99_us = self.all.as_ref().map_or(0.0, |all| all.p99_us);
             if lag.p99_us > LAG_US_MAX && lag.p99_us > p99_us / 10.0 {
-                generator.invalid.push(format!("the generator lagged: p99 {} (raise -t, use --spin, or free a core)", us_text(lag.p99_us)));
+                generator.invalid.push(format!(
+                    "the generator lagged: p99 {} (raise -t, use --spin, or free a core)",
+                    us_text(lag.p99_us)
+                ));
             }
         }
     }
 
     fn add_extra(&mut self, measured: &RunMeasurements, extra: MemoryUnit) {
-        let grown = |to: Option<u64>, count: u32| Some((to? as f64 - measured.before.server_rss_bytes()? as f64) / f64::from(count));
+        let grown = |to: Option<u64>, count: u32| {
+            Some((to? as f64 - measured.before.server_rss_bytes()? as f64) / f64::from(count))
+        };
         match extra {
             MemoryUnit::None => {}
-            MemoryUnit::Nodes(count) => self.bytes_per_node = grown(self.server_rss_after_bytes, count),
+            MemoryUnit::Nodes(count) => {
+                self.bytes_per_node = grown(self.server_rss_after_bytes, count)
+            }
             MemoryUnit::Sessions(count) => {
                 self.bytes_per_session = grown(measured.opened.server_rss_bytes(), count);
                 self.sessions_per_s = Some(f64::from(count) / measured.opening.as_secs_f64());
@@ -393,7 +484,14 @@ impl Report {
     /// Returns the report of the `clean` command.
     pub fn cleaned(title: String, gone: u64, elapsed: Duration) -> Report {
         let seconds = elapsed.as_secs_f64();
-        Report { scenario: "clean".into(), title, ops: gone, seconds, ops_per_s: gone as f64 / seconds, ..Report::default() }
+        Report {
+            scenario: "clean".into(),
+            title,
+            ops: gone,
+            seconds,
+            ops_per_s: gone as f64 / seconds,
+            ..Report::default()
+        }
     }
 
     /// Returns true if every response was correct.
@@ -405,7 +503,8 @@ impl Report {
         serde_json::to_string(self).expect("numbers and strings only")
     }
 
-    /// Returns the run with the median throughput, annotated with the range of all runs. Of two middle runs it is the slower.
+    /// Returns the run with the median throughput, annotated with the range of all runs. Of two
+    /// middle runs it is the slower.
     pub fn median(mut reports: Vec<Report>) -> Report {
         reports.sort_by(|a, b| a.ops_per_s.total_cmp(&b.ops_per_s));
         let p99 = |report: &Report| report.all.as_ref().map_or(0.0, |all| all.p99_us);
@@ -417,11 +516,19 @@ impl Report {
             p99_us_max: reports.iter().map(p99).fold(0.0, f64::max),
         };
         // Keep the errors of all runs, not only those of the median.
-        let wrong: Vec<Report> = reports.iter().filter(|report| !report.is_clean()).cloned().collect();
+        let wrong: Vec<Report> = reports
+            .iter()
+            .filter(|report| !report.is_clean())
+            .cloned()
+            .collect();
         let mut median = reports.swap_remove((reports.len() - 1) / 2);
         median.spread = (spread.runs > 1).then_some(spread);
         median.errors = wrong.iter().map(|report| report.errors).sum();
-        median.examples = wrong.iter().flat_map(|report| report.examples.clone()).take(5).collect();
+        median.examples = wrong
+            .iter()
+            .flat_map(|report| report.examples.clone())
+            .take(5)
+            .collect();
         median.misses.clear();
         for (kind, count) in wrong.iter().flat_map(|report| &report.misses) {
             *median.misses.entry(kind.clone()).or_default() += count;
@@ -431,7 +538,10 @@ impl Report {
 }
 
 fn op_report(times: &OpLatencies) -> Option<OpReport> {
-    Some(OpReport { response: LatencySummary::of(&times.response)?, service: LatencySummary::of(&times.service) })
+    Some(OpReport {
+        response: LatencySummary::of(&times.response)?,
+        service: LatencySummary::of(&times.service),
+    })
 }
 
 /// Returns the JSON name of a unit variant.
@@ -452,7 +562,11 @@ mod tests {
         let mut histogram = latencies();
         (1..=1000).for_each(|us| histogram.record(us * 1000).unwrap());
         let points = spectrum(&histogram);
-        assert!(points.windows(2).all(|pair| pair[0].0 <= pair[1].0 && pair[0].1 <= pair[1].1));
+        assert!(
+            points
+                .windows(2)
+                .all(|pair| pair[0].0 <= pair[1].0 && pair[0].1 <= pair[1].1)
+        );
         assert!((points.last().unwrap().1 - 1000.0).abs() < 2.0);
         assert!(spectrum(&latencies()).is_empty());
     }
@@ -460,8 +574,13 @@ mod tests {
     #[test]
     fn histogram_bars_count_every_operation_once() {
         let mut histogram = latencies();
-        [3_000, 3_500, 5_000, 60_000].iter().for_each(|ns| histogram.record(*ns).unwrap());
-        assert_eq!(bars(&histogram), [(4.0, 2), (8.0, 1), (16.0, 0), (32.0, 0), (64.0, 1)]);
+        [3_000, 3_500, 5_000, 60_000]
+            .iter()
+            .for_each(|ns| histogram.record(*ns).unwrap());
+        assert_eq!(
+            bars(&histogram),
+            [(4.0, 2), (8.0, 1), (16.0, 0), (32.0, 0), (64.0, 1)]
+        );
     }
 
     #[test]
@@ -469,12 +588,21 @@ mod tests {
         let report = |ops_per_s: f64, errors: u64| Report {
             ops_per_s,
             errors,
-            misses: [("data".to_string(), errors)].into_iter().filter(|(_, count)| *count > 0).collect(),
+            misses: [("data".to_string(), errors)]
+                .into_iter()
+                .filter(|(_, count)| *count > 0)
+                .collect(),
             ..Report::default()
         };
         let median = Report::median(vec![report(300.0, 0), report(100.0, 2), report(200.0, 0)]);
-        assert_eq!((median.ops_per_s, median.errors, median.misses["data"]), (200.0, 2, 2));
+        assert_eq!(
+            (median.ops_per_s, median.errors, median.misses["data"]),
+            (200.0, 2, 2)
+        );
         let spread = median.spread.unwrap();
-        assert_eq!((spread.runs, spread.ops_per_s_min, spread.ops_per_s_max), (3, 100.0, 300.0));
+        assert_eq!(
+            (spread.runs, spread.ops_per_s_min, spread.ops_per_s_max),
+            (3, 100.0, 300.0)
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! The load of each server thread and of the log during a run, computed from the servers' own metrics, so that it works across hosts.
+//! The load of each server thread and of the log during a run, computed from the servers' own
+//! metrics, so that it works across hosts.
 
 use super::Report;
 use crate::stage::serves_requests;
@@ -33,9 +34,14 @@ pub struct LogUtilization {
     pub write_us: f64,
 }
 
-/// Returns the growth of the first of these metrics that exists. Names differ between `mntr` and `/metrics`.
+/// Returns the growth of the first of these metrics that exists. Names differ between `mntr` and
+/// `/metrics`.
 fn growth(metrics: &MetricPairs, names: [&str; 2]) -> Option<f64> {
-    names.into_iter().find_map(|name| metrics.get(name)).map(|(start, end)| end - start).filter(|growth| *growth >= 0.0)
+    names
+        .into_iter()
+        .find_map(|name| metrics.get(name))
+        .map(|(start, end)| end - start)
+        .filter(|growth| *growth >= 0.0)
 }
 
 fn address_of(endpoint: &str) -> String {
@@ -50,15 +56,33 @@ fn elapsed_ms(metrics: &MetricPairs) -> Option<f64> {
 pub fn threads(endpoints: &BTreeMap<String, MetricPairs>) -> Vec<ThreadUtilization> {
     let mut all = Vec::new();
     for (server, metrics) in endpoints {
-        let in_mntr = metrics.keys().filter_map(|key| key.strip_prefix("zk_falconer_thread_")?.strip_suffix("_thread_busy_us"));
-        let in_page = metrics.keys().filter_map(|key| key.strip_prefix("falconer_thread_busy_us{thread=\"")?.strip_suffix("\"}"));
+        let in_mntr = metrics.keys().filter_map(|key| {
+            key.strip_prefix("zk_falconer_thread_")?
+                .strip_suffix("_thread_busy_us")
+        });
+        let in_page = metrics.keys().filter_map(|key| {
+            key.strip_prefix("falconer_thread_busy_us{thread=\"")?
+                .strip_suffix("\"}")
+        });
         all.extend(in_mntr.chain(in_page).filter_map(|name| {
             let percent = |metric| {
-                let names = [format!("zk_falconer_thread_{name}_{metric}"), format!("falconer_{metric}{{thread=\"{name}\"}}")];
-                Some((growth(metrics, [&names[0], &names[1]])? / elapsed_ms(metrics)? / 10.0).min(100.0))
+                let names = [
+                    format!("zk_falconer_thread_{name}_{metric}"),
+                    format!("falconer_{metric}{{thread=\"{name}\"}}"),
+                ];
+                Some(
+                    (growth(metrics, [&names[0], &names[1]])? / elapsed_ms(metrics)? / 10.0)
+                        .min(100.0),
+                )
             };
-            let (busy_percent, waiting_percent) = (percent("thread_busy_us")?, percent("thread_cpu_wait_us")?);
-            Some(ThreadUtilization { server: address_of(server), name: name.into(), busy_percent, waiting_percent })
+            let (busy_percent, waiting_percent) =
+                (percent("thread_busy_us")?, percent("thread_cpu_wait_us")?);
+            Some(ThreadUtilization {
+                server: address_of(server),
+                name: name.into(),
+                busy_percent,
+                waiting_percent,
+            })
         }));
     }
     all.sort_by(|a, b| b.percent().total_cmp(&a.percent()));
@@ -69,30 +93,57 @@ pub fn threads(endpoints: &BTreeMap<String, MetricPairs>) -> Vec<ThreadUtilizati
 pub fn busiest_log(endpoints: &BTreeMap<String, MetricPairs>) -> Option<LogUtilization> {
     let log = |(server, metrics): (&String, &MetricPairs)| {
         let busy_ms = growth(metrics, ["zk_sum_fsynctime", "fsynctime_sum"])?;
-        let writes = growth(metrics, ["zk_cnt_fsynctime", "fsynctime_count"]).filter(|writes| *writes > 0.0)?;
+        let writes = growth(metrics, ["zk_cnt_fsynctime", "fsynctime_count"])
+            .filter(|writes| *writes > 0.0)?;
         let busy_percent = (100.0 * busy_ms / elapsed_ms(metrics)?).min(100.0);
-        Some(LogUtilization { server: address_of(server), busy_percent, write_us: 1000.0 * busy_ms / writes })
+        Some(LogUtilization {
+            server: address_of(server),
+            busy_percent,
+            write_us: 1000.0 * busy_ms / writes,
+        })
     };
-    endpoints.iter().filter_map(log).max_by(|a, b| a.busy_percent.total_cmp(&b.busy_percent))
+    endpoints
+        .iter()
+        .filter_map(log)
+        .max_by(|a, b| a.busy_percent.total_cmp(&b.busy_percent))
 }
 
 impl Report {
-    /// Returns the threads that requests wait for, busiest first. Without the server's metrics, they come from `--server-pid`.
+    /// Returns the threads that requests wait for, busiest first. Without the server's metrics,
+    /// they come from `--server-pid`.
     pub fn request_threads(&self) -> Vec<ThreadUtilization> {
         if !self.server_utilization.is_empty() {
             return self.server_utilization.clone();
         }
-        let is_falconer = self.server_threads.iter().any(|thread| serves_requests(&thread.name));
-        let threads = self.server_threads.iter().filter(|thread| !is_falconer || serves_requests(&thread.name));
+        let is_falconer = self
+            .server_threads
+            .iter()
+            .any(|thread| serves_requests(&thread.name));
+        let threads = self
+            .server_threads
+            .iter()
+            .filter(|thread| !is_falconer || serves_requests(&thread.name));
         threads
-            .map(|thread| ThreadUtilization { name: thread.name.clone(), busy_percent: thread.cpu_percent, ..Default::default() })
+            .map(|thread| ThreadUtilization {
+                name: thread.name.clone(),
+                busy_percent: thread.cpu_percent,
+                ..Default::default()
+            })
             .collect()
     }
 
     /// Names a thread, and its server if several were measured.
     pub fn thread_label(&self, thread: &ThreadUtilization) -> String {
-        let servers: BTreeSet<&String> = self.server_utilization.iter().map(|thread| &thread.server).collect();
-        if servers.len() > 1 { format!("{} of {}", thread.name, thread.server) } else { thread.name.clone() }
+        let servers: BTreeSet<&String> = self
+            .server_utilization
+            .iter()
+            .map(|thread| &thread.server)
+            .collect();
+        if servers.len() > 1 {
+            format!("{} of {}", thread.name, thread.server)
+        } else {
+            thread.name.clone()
+        }
     }
 }
 
@@ -102,7 +153,11 @@ mod tests {
 
     #[test]
     fn both_metric_formats_give_the_load_of_threads_and_log() {
-        let pairs = |all: &[(&str, f64)]| all.iter().map(|(name, growth)| (name.to_string(), (500.0, 500.0 + growth))).collect();
+        let pairs = |all: &[(&str, f64)]| {
+            all.iter()
+                .map(|(name, growth)| (name.to_string(), (500.0, 500.0 + growth)))
+                .collect()
+        };
         let mntr = [
             ("zk_uptime", 2000.0),
             ("zk_falconer_thread_shard-3_thread_busy_us", 1e6),
@@ -116,10 +171,34 @@ mod tests {
             ("fsynctime_count", 400.0),
         ];
         let restarted = [("zk_uptime", -400.0), mntr[1], mntr[2]];
-        let endpoints = BTreeMap::from([("a".into(), pairs(&mntr)), ("b".into(), pairs(&page)), ("c".into(), pairs(&restarted))]);
-        let report = Report { server_utilization: threads(&endpoints), ..Report::default() };
-        let loads: Vec<_> = report.request_threads().iter().map(|thread| (report.thread_label(thread), thread.percent())).collect();
-        assert_eq!(loads, [("apply of b".to_string(), 90.0), ("shard-3 of a".to_string(), 60.0)]);
-        assert_eq!(busiest_log(&endpoints), Some(LogUtilization { server: "b".into(), busy_percent: 80.0, write_us: 2000.0 }));
+        let endpoints = BTreeMap::from([
+            ("a".into(), pairs(&mntr)),
+            ("b".into(), pairs(&page)),
+            ("c".into(), pairs(&restarted)),
+        ]);
+        let report = Report {
+            server_utilization: threads(&endpoints),
+            ..Report::default()
+        };
+        let loads: Vec<_> = report
+            .request_threads()
+            .iter()
+            .map(|thread| (report.thread_label(thread), thread.percent()))
+            .collect();
+        assert_eq!(
+            loads,
+            [
+                ("apply of b".to_string(), 90.0),
+                ("shard-3 of a".to_string(), 60.0)
+            ]
+        );
+        assert_eq!(
+            busiest_log(&endpoints),
+            Some(LogUtilization {
+                server: "b".into(),
+                busy_percent: 80.0,
+                write_us: 2000.0
+            })
+        );
     }
 }

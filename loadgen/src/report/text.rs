@@ -30,7 +30,8 @@ pub fn us_text(us: f64) -> String {
 }
 
 fn quantiles(l: &LatencySummary) -> String {
-    let [p50, p90, p99, p999, max] = [l.p50_us, l.p90_us, l.p99_us, l.p999_us, l.max_us].map(us_text);
+    let [p50, p90, p99, p999, max] =
+        [l.p50_us, l.p90_us, l.p99_us, l.p999_us, l.max_us].map(us_text);
     format!("p50 {p50:>8}  p90 {p90:>8}  p99 {p99:>8}  p99.9 {p999:>8}  max {max:>8}")
 }
 
@@ -58,15 +59,24 @@ pub fn screen(report: &Report) -> String {
     let _ = writeln!(f, "{}", report.title);
     header_lines(f, report);
     if report.ops > 0 {
-        let offered = report.offered_per_s.map_or(String::new(), |rate| format!(", {} offered", si(rate)));
-        let _ = writeln!(f, "  throughput   {:.0} ops/s ({} in {:.2} s{offered})", report.ops_per_s, report.ops, report.seconds);
+        let offered = report
+            .offered_per_s
+            .map_or(String::new(), |rate| format!(", {} offered", si(rate)));
+        let _ = writeln!(
+            f,
+            "  throughput   {:.0} ops/s ({} in {:.2} s{offered})",
+            report.ops_per_s, report.ops, report.seconds
+        );
     }
     if let Some(limit) = report.limited_by().filter(|_| report.curve.is_empty()) {
         let _ = writeln!(f, "  limited by   {limit}");
     }
     latency_lines(f, report);
     stability_lines(f, report);
-    for line in markdown_table(&curve_rows(report)).lines().filter(|_| !report.curve.is_empty()) {
+    for line in markdown_table(&curve_rows(report))
+        .lines()
+        .filter(|_| !report.curve.is_empty())
+    {
         let _ = writeln!(f, "    {line}");
     }
     resource_lines(f, report);
@@ -85,12 +95,22 @@ fn header_lines(f: &mut String, report: &Report) {
     }
     if let Some(disk) = &header.disk {
         let [p50, p99, max] = [disk.p50_us, disk.p99_us, disk.max_us].map(us_text);
-        let _ =
-            writeln!(f, "  disk         {}: {:.0} durable writes/s, p50 {p50}, p99 {p99}, max {max}", disk.directory, disk.writes_per_s);
+        let _ = writeln!(
+            f,
+            "  disk         {}: {:.0} durable writes/s, p50 {p50}, p99 {p99}, max {max}",
+            disk.directory, disk.writes_per_s
+        );
     }
-    let versions: Vec<&str> = header.server_versions.iter().map(String::as_str).filter(|text| !text.is_empty()).collect();
+    let versions: Vec<&str> = header
+        .server_versions
+        .iter()
+        .map(String::as_str)
+        .filter(|text| !text.is_empty())
+        .collect();
     if !versions.is_empty() {
-        let round_trip = header.round_trip_us.map_or(String::new(), |us| format!(", round trip {}", us_text(us)));
+        let round_trip = header
+            .round_trip_us
+            .map_or(String::new(), |us| format!(", round trip {}", us_text(us)));
         let _ = writeln!(f, "  server       {}{round_trip}", versions.join(", "));
     }
 }
@@ -106,7 +126,9 @@ const SHOWN_METRICS: [(&str, &str); 5] = [
 
 fn metric_lines(f: &mut String, report: &Report) {
     for (server, metrics) in &report.server_figures {
-        let known = SHOWN_METRICS.iter().filter_map(|(name, text)| Some(format!("{text} {}", metrics.get(*name)?.1)));
+        let known = SHOWN_METRICS
+            .iter()
+            .filter_map(|(name, text)| Some(format!("{text} {}", metrics.get(*name)?.1)));
         let known: Vec<String> = known.collect();
         if !known.is_empty() {
             let _ = writeln!(f, "  {server:12} reports: {}", known.join(", "));
@@ -116,19 +138,33 @@ fn metric_lines(f: &mut String, report: &Report) {
 
 fn latency_lines(f: &mut String, report: &Report) {
     let Some(all) = &report.all else { return };
-    let name = if report.service.is_some() { "response" } else { "latency" };
+    let name = if report.service.is_some() {
+        "response"
+    } else {
+        "latency"
+    };
     let _ = writeln!(f, "  {name:12} {}", quantiles(all));
     if let Some(service) = &report.service {
         let _ = writeln!(f, "  service      {}", quantiles(service));
     }
     if report.operations.len() > 1 {
         for (name, op) in &report.operations {
-            let _ = writeln!(f, "    {name:10} {}  ({})", quantiles(&op.response), si(op.response.ops as f64));
+            let _ = writeln!(
+                f,
+                "    {name:10} {}  ({})",
+                quantiles(&op.response),
+                si(op.response.ops as f64)
+            );
         }
     }
     if report.servers.len() > 1 {
         for (name, latency) in &report.servers {
-            let _ = writeln!(f, "  {name:21} {}  ({})", quantiles(latency), si(latency.ops as f64));
+            let _ = writeln!(
+                f,
+                "  {name:21} {}  ({})",
+                quantiles(latency),
+                si(latency.ops as f64)
+            );
         }
     }
     bars(f, &report.bars);
@@ -143,15 +179,33 @@ fn bars(f: &mut String, bars: &[(f64, u64)]) {
     for group in bars.chunks(bars.len().div_ceil(BARS_MAX)) {
         let share = group.iter().map(|(_, count)| *count as f64).sum::<f64>() / total as f64;
         let bar = "█".repeat((share * BAR as f64).round() as usize);
-        let _ = writeln!(f, "    up to {:>8} {bar:BAR$} {:6.2} %", us_text(group[group.len() - 1].0), share * 100.0);
+        let _ = writeln!(
+            f,
+            "    up to {:>8} {bar:BAR$} {:6.2} %",
+            us_text(group[group.len() - 1].0),
+            share * 100.0
+        );
     }
 }
 
 fn stability_lines(f: &mut String, report: &Report) {
     if let Some(worst) = report.worst_second_ops {
-        let share = if report.ops_per_s > 0.0 { 100.0 * worst as f64 / report.ops_per_s } else { 0.0 };
-        let _ = write!(f, "  worst second {} ops ({share:.0} % of the mean)", si(worst as f64));
-        let _ = writeln!(f, ", {} of {} seconds below half", report.slow_seconds, report.rows.len());
+        let share = if report.ops_per_s > 0.0 {
+            100.0 * worst as f64 / report.ops_per_s
+        } else {
+            0.0
+        };
+        let _ = write!(
+            f,
+            "  worst second {} ops ({share:.0} % of the mean)",
+            si(worst as f64)
+        );
+        let _ = writeln!(
+            f,
+            ", {} of {} seconds below half",
+            report.slow_seconds,
+            report.rows.len()
+        );
     }
     if report.ops > 0 {
         let (ms, at) = (report.longest_stall_ms, report.longest_stall_at_s);
@@ -162,17 +216,36 @@ fn stability_lines(f: &mut String, report: &Report) {
     } else if report.events > 0 {
         let wrong = |kind: &str| report.misses.get(kind).copied().unwrap_or(0);
         let (lost, twice) = (wrong("lost-event"), wrong("duplicate-event"));
-        let _ = writeln!(f, "  events       {} delivered, {lost} lost, {twice} duplicated", report.events);
+        let _ = writeln!(
+            f,
+            "  events       {} delivered, {lost} lost, {twice} duplicated",
+            report.events
+        );
     }
     if let Some(seconds) = report.catch_up_s {
-        let _ = writeln!(f, "  catch-up     {}, {} events/s", us_text(seconds * 1e6), si(report.events as f64 / seconds));
+        let _ = writeln!(
+            f,
+            "  catch-up     {}, {} events/s",
+            us_text(seconds * 1e6),
+            si(report.events as f64 / seconds)
+        );
     }
     if report.disconnects + report.expiries > 0 {
-        let _ = writeln!(f, "  connections  {} lost, {} sessions expired", report.disconnects, report.expiries);
+        let _ = writeln!(
+            f,
+            "  connections  {} lost, {} sessions expired",
+            report.disconnects, report.expiries
+        );
     }
     for action in &report.actions {
-        let recovery = action.recovery_s.map_or("never back to 90 %".into(), |s| format!("back to 90 % after {s:.1} s"));
-        let _ = writeln!(f, "  at {:5.1} s   {}: {recovery}", action.at_s, action.command);
+        let recovery = action.recovery_s.map_or("never back to 90 %".into(), |s| {
+            format!("back to 90 % after {s:.1} s")
+        });
+        let _ = writeln!(
+            f,
+            "  at {:5.1} s   {}: {recovery}",
+            action.at_s, action.command
+        );
     }
     if let Some(spread) = &report.spread {
         let _ = writeln!(
@@ -190,8 +263,16 @@ fn stability_lines(f: &mut String, report: &Report) {
 fn resource_lines(f: &mut String, report: &Report) {
     let generator = &report.generator;
     if let Some(us) = report.client_cpu_us_per_op {
-        let _ = write!(f, "  generator    {us:.2} us CPU/op, busiest thread {:.0} %", generator.thread_running_percent);
-        let _ = write!(f, " (waiting for a core {:.0} %)", generator.thread_waiting_percent);
+        let _ = write!(
+            f,
+            "  generator    {us:.2} us CPU/op, busiest thread {:.0} %",
+            generator.thread_running_percent
+        );
+        let _ = write!(
+            f,
+            " (waiting for a core {:.0} %)",
+            generator.thread_waiting_percent
+        );
         let _ = match generator.lag_p99_us {
             Some(lag) => writeln!(f, ", lag p99 {}", us_text(lag)),
             None => writeln!(f),
@@ -205,22 +286,49 @@ fn resource_lines(f: &mut String, report: &Report) {
     }
     if !report.server_threads.is_empty() {
         let busiest = report.server_threads.iter().take(THREADS_MAX);
-        let busiest: Vec<String> = busiest.map(|thread| format!("{} {:.2}", thread.name, thread.cpu_us_per_op)).collect();
+        let busiest: Vec<String> = busiest
+            .map(|thread| format!("{} {:.2}", thread.name, thread.cpu_us_per_op))
+            .collect();
         let _ = writeln!(f, "  by thread    {} us/op", busiest.join(", "));
     }
     let threads = report.request_threads();
-    let loads = threads.iter().take(THREADS_MAX).map(|thread| format!("{} {:.0} %", report.thread_label(thread), thread.percent()));
-    let loads: Vec<String> = loads.chain(report.server_log.iter().map(|log| format!("log writes {:.0} %", log.busy_percent))).collect();
+    let loads = threads
+        .iter()
+        .take(THREADS_MAX)
+        .map(|thread| format!("{} {:.0} %", report.thread_label(thread), thread.percent()));
+    let loads: Vec<String> = loads
+        .chain(
+            report
+                .server_log
+                .iter()
+                .map(|log| format!("log writes {:.0} %", log.busy_percent)),
+        )
+        .collect();
     if !loads.is_empty() {
         let _ = writeln!(f, "  utilization  {}", loads.join(", "));
     }
-    if let (Some(per_op), Some(per_s)) = (report.server_disk_bytes_per_op, report.server_disk_bytes_per_s) {
-        let _ = writeln!(f, "  server disk  {per_op:.0} B written per operation, {:.1} MB/s", per_s / 1e6);
+    if let (Some(per_op), Some(per_s)) = (
+        report.server_disk_bytes_per_op,
+        report.server_disk_bytes_per_s,
+    ) {
+        let _ = writeln!(
+            f,
+            "  server disk  {per_op:.0} B written per operation, {:.1} MB/s",
+            per_s / 1e6
+        );
     }
     metric_lines(f, report);
     let mb = |bytes: u64| bytes as f64 / 1e6;
-    if let (Some(before), Some(after)) = (report.server_rss_before_bytes, report.server_rss_after_bytes) {
-        let _ = writeln!(f, "  server RSS   {:.1} MB before, {:.1} MB after", mb(before), mb(after));
+    if let (Some(before), Some(after)) = (
+        report.server_rss_before_bytes,
+        report.server_rss_after_bytes,
+    ) {
+        let _ = writeln!(
+            f,
+            "  server RSS   {:.1} MB before, {:.1} MB after",
+            mb(before),
+            mb(after)
+        );
     }
     if let Some(bytes) = report.bytes_per_node {
         let _ = writeln!(f, "  memory       {bytes:.0} B per node");
@@ -235,10 +343,18 @@ fn resource_lines(f: &mut String, report: &Report) {
 
 fn verdict_lines(f: &mut String, report: &Report) {
     if report.unsent > 0 {
-        let _ = writeln!(f, "  UNSENT       {} operations were due but never sent: the server could not keep up", report.unsent);
+        let _ = writeln!(
+            f,
+            "  UNSENT       {} operations were due but never sent: the server could not keep up",
+            report.unsent
+        );
     }
     if let Some(replay) = &report.replay {
-        let _ = writeln!(f, "  trace        {}\n  results      {replay}", replay.trace);
+        let _ = writeln!(
+            f,
+            "  trace        {}\n  results      {replay}",
+            replay.trace
+        );
         for example in &replay.results.examples {
             let _ = writeln!(f, "    {example}");
         }
@@ -273,15 +389,28 @@ mod tests {
         assert_eq!(si(1234.0), "1234");
         assert_eq!(si(123_456.0), "123.5k");
         assert_eq!(si(12_345_678.0), "12.3M");
-        for (us, text) in [(4.0, "4 us"), (1234.0, "1.23 ms"), (12_345.0, "12.3 ms"), (123_456.0, "123 ms"), (2_500_000.0, "2.50 s")] {
+        for (us, text) in [
+            (4.0, "4 us"),
+            (1234.0, "1.23 ms"),
+            (12_345.0, "12.3 ms"),
+            (123_456.0, "123 ms"),
+            (2_500_000.0, "2.50 s"),
+        ] {
             assert_eq!(us_text(us), text);
         }
     }
 
     #[test]
     fn errors_appear_in_both_report_forms() {
-        let report = Report { errors: 3, examples: vec!["key 7 is wrong".into()], ..Report::default() };
-        assert!(screen(&report).contains("errors       3") && screen(&report).contains("key 7 is wrong"));
+        let report = Report {
+            errors: 3,
+            examples: vec!["key 7 is wrong".into()],
+            ..Report::default()
+        };
+        assert!(
+            screen(&report).contains("errors       3")
+                && screen(&report).contains("key 7 is wrong")
+        );
         assert!(one_line(&report).contains("errors 3"));
     }
 }

@@ -1,8 +1,10 @@
-//! Traces: recorded traffic without values or credentials, which `record` and `import` write and `replay` reads.
+//! Traces: recorded traffic without values or credentials, which `record` and `import` write and
+//! `replay` reads.
 //!
-//! A trace is gzip-compressed JSON, one record per line: the header, the nodes of the starting tree with parents first, and the requests
-//! in the order in which the server executed them. It is self-contained: executed in that order on the starting tree, every request has
-//! its recorded result.
+//! A trace is gzip-compressed JSON, one record per line: the header, the nodes of the starting tree
+//! with parents first, and the requests in the order in which the server executed them. It is
+//! self-contained: executed in that order on the starting tree, every request has its recorded
+//! result.
 
 mod dependencies;
 mod names;
@@ -48,13 +50,24 @@ pub(crate) struct TraceHeader {
 
 impl std::fmt::Display for TraceHeader {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let TraceHeader { requests, sessions, nodes, inferred, left_out, .. } = self;
+        let TraceHeader {
+            requests,
+            sessions,
+            nodes,
+            inferred,
+            left_out,
+            ..
+        } = self;
         let seconds = self.duration_us as f64 / 1e6;
         write!(
             f,
             "{requests} requests in {seconds:.1} s (sessions {sessions}, starting nodes {nodes}, inferred {inferred}, left out {left_out})"
         )?;
-        f.write_str(if self.fell_behind { ", INCOMPLETE: the recorder fell behind" } else { "" })
+        f.write_str(if self.fell_behind {
+            ", INCOMPLETE: the recorder fell behind"
+        } else {
+            ""
+        })
     }
 }
 
@@ -117,7 +130,9 @@ impl OpKind {
     pub(crate) fn is_allowed_in(self, form: Form) -> bool {
         match form {
             Form::Single => self != OpKind::Check,
-            Form::Multi => self.is_create() || matches!(self, OpKind::Delete | OpKind::Set | OpKind::Check),
+            Form::Multi => {
+                self.is_create() || matches!(self, OpKind::Delete | OpKind::Set | OpKind::Check)
+            }
             Form::MultiRead => matches!(self, OpKind::Get | OpKind::List),
             Form::Close => self == OpKind::Delete,
         }
@@ -157,13 +172,22 @@ pub(crate) struct TraceOp {
 
 impl std::fmt::Display for TraceOp {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} {}", format!("{:?}", self.kind).to_lowercase(), self.path)
+        write!(
+            f,
+            "{} {}",
+            format!("{:?}", self.kind).to_lowercase(),
+            self.path
+        )
     }
 }
 
 impl TraceOp {
     pub(crate) fn new(kind: OpKind, path: &str) -> TraceOp {
-        TraceOp { kind, path: path.into(), ..TraceOp::default() }
+        TraceOp {
+            kind,
+            path: path.into(),
+            ..TraceOp::default()
+        }
     }
 
     pub(crate) fn is_ok(&self) -> bool {
@@ -182,12 +206,15 @@ fn is_valid_node(path: &str, size: u32) -> bool {
 
 /// Splits a name or a path that ends in what may be a sequence number.
 pub(crate) fn split_sequence(name: &str) -> Option<(&str, &str)> {
-    name.split_at_checked(name.len().checked_sub(SEQUENCE_DIGITS)?).filter(|(_, digits)| digits.bytes().all(|byte| byte.is_ascii_digit()))
+    name.split_at_checked(name.len().checked_sub(SEQUENCE_DIGITS)?)
+        .filter(|(_, digits)| digits.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
 /// Splits a path into its parent and its name. The root has neither.
 fn split_path(path: &str) -> Option<(&str, &str)> {
-    path.rsplit_once('/').filter(|(_, name)| !name.is_empty()).map(|(parent, name)| (if parent.is_empty() { "/" } else { parent }, name))
+    path.rsplit_once('/')
+        .filter(|(_, name)| !name.is_empty())
+        .map(|(parent, name)| (if parent.is_empty() { "/" } else { parent }, name))
 }
 
 /// Returns the slot of `key` in a table of fixed size.

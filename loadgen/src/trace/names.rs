@@ -1,7 +1,8 @@
-//! Replaces node names by keyed hashes. The key is random and never stored, so a guessed name cannot be confirmed.
+//! Replaces node names by keyed hashes. The key is random and never stored, so a guessed name
+//! cannot be confirmed.
 //!
-//! Equal names stay equal, and keep their length if that is at least [`NAME_BYTES_MIN`]. Low sequence numbers stay, because their order
-//! affects a server's cost.
+//! Equal names stay equal, and keep their length if that is at least [`NAME_BYTES_MIN`]. Low
+//! sequence numbers stay, because their order affects a server's cost.
 
 use super::split_sequence;
 use ring::hmac;
@@ -16,23 +17,46 @@ pub(super) struct Anonymiser(hmac::Key);
 impl Anonymiser {
     pub(super) fn new() -> Result<Anonymiser, String> {
         let key = hmac::Key::generate(hmac::HMAC_SHA256, &ring::rand::SystemRandom::new());
-        key.map(Anonymiser).map_err(|_| "cannot get random numbers for --anonymise".into())
+        key.map(Anonymiser)
+            .map_err(|_| "cannot get random numbers for --anonymise".into())
     }
 
     pub(super) fn path(&self, path: &str) -> String {
-        path.split('/').map(|name| self.name(name)).collect::<Vec<_>>().join("/")
+        path.split('/')
+            .map(|name| self.name(name))
+            .collect::<Vec<_>>()
+            .join("/")
     }
 
     fn name(&self, name: &str) -> String {
         let (stem, digits) = split_sequence(name).unwrap_or((name, ""));
-        let stem = self.hash(stem, if stem.is_empty() { 0 } else { stem.len().max(NAME_BYTES_MIN) }, LETTERS);
+        let stem = self.hash(
+            stem,
+            if stem.is_empty() {
+                0
+            } else {
+                stem.len().max(NAME_BYTES_MIN)
+            },
+            LETTERS,
+        );
         // Other numbers, such as times or account numbers, are as private as any name.
-        if digits.starts_with("00") { stem + digits } else { stem + &self.hash(name, digits.len(), DIGITS) }
+        if digits.starts_with("00") {
+            stem + digits
+        } else {
+            stem + &self.hash(name, digits.len(), DIGITS)
+        }
     }
 
     fn hash(&self, text: &str, length: usize, alphabet: &[u8]) -> String {
-        let blocks = (0u32..).flat_map(|block| hmac::sign(&self.0, &[&block.to_be_bytes(), text.as_bytes()].concat()).as_ref().to_vec());
-        blocks.take(length).map(|byte| char::from(alphabet[usize::from(byte) % alphabet.len()])).collect()
+        let blocks = (0u32..).flat_map(|block| {
+            hmac::sign(&self.0, &[&block.to_be_bytes(), text.as_bytes()].concat())
+                .as_ref()
+                .to_vec()
+        });
+        blocks
+            .take(length)
+            .map(|byte| char::from(alphabet[usize::from(byte) % alphabet.len()]))
+            .collect()
     }
 }
 
@@ -45,9 +69,20 @@ mod tests {
         let names = Anonymiser::new().unwrap();
         let path = names.path("/customers/é/customers/log-0000000007/4915112345");
         let parts: Vec<&str> = path.split('/').collect();
-        assert_eq!(parts.iter().map(|part| part.len()).collect::<Vec<_>>(), [0, 9, 8, 9, 18, 10]);
-        assert!(parts[1] == parts[3] && parts[4].ends_with("0000000007") && !path.contains("customers") && !path.contains("4915112345"));
+        assert_eq!(
+            parts.iter().map(|part| part.len()).collect::<Vec<_>>(),
+            [0, 9, 8, 9, 18, 10]
+        );
+        assert!(
+            parts[1] == parts[3]
+                && parts[4].ends_with("0000000007")
+                && !path.contains("customers")
+                && !path.contains("4915112345")
+        );
         assert_eq!(names.path("/"), "/");
-        assert_ne!(names.path("/customers"), Anonymiser::new().unwrap().path("/customers"));
+        assert_ne!(
+            names.path("/customers"),
+            Anonymiser::new().unwrap().path("/customers")
+        );
     }
 }

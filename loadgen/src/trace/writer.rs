@@ -1,7 +1,8 @@
 //! Turns the requests and responses of any source into a trace.
 //!
-//! Responses of different sessions arrive out of order, so they wait briefly and are sorted by zxid. The starting tree is known only at the
-//! end, so the requests go to a temporary file first. Memory depends on the size of the tree, not on the number of requests.
+//! Responses of different sessions arrive out of order, so they wait briefly and are sorted by
+//! zxid. The starting tree is known only at the end, so the requests go to a temporary file first.
+//! Memory depends on the size of the tree, not on the number of requests.
 
 use super::dependencies::Dependencies;
 use super::names::Anonymiser;
@@ -20,7 +21,8 @@ use tempfile::NamedTempFile;
 /// How long a response waits for others with lower zxids, and how many may wait.
 const REORDER_US: u64 = 2_000_000;
 const REORDER_MAX: usize = 50_000;
-/// The results that follow from the tree and the watches. A replay cannot reproduce others, such as NoAuth.
+/// The results that follow from the tree and the watches. A replay cannot reproduce others, such as
+/// NoAuth.
 const REPRODUCIBLE: [Code; 8] = [
     Code::OK,
     Code::RUNTIME_INCONSISTENCY,
@@ -44,7 +46,12 @@ pub(crate) struct ObservedOp {
 
 impl From<TraceOp> for ObservedOp {
     fn from(op: TraceOp) -> ObservedOp {
-        ObservedOp { is_named: !op.sequential, op, version: None, names: None }
+        ObservedOp {
+            is_named: !op.sequential,
+            op,
+            version: None,
+            names: None,
+        }
     }
 }
 
@@ -107,15 +114,26 @@ impl TraceWriter {
     /// The file appears only when it is complete.
     pub(crate) fn create(path: &Path, anonymise: bool) -> Result<TraceWriter, String> {
         if path.symlink_metadata().is_ok() {
-            return Err(format!("{} exists; delete it or choose another name", path.display()));
+            return Err(format!(
+                "{} exists; delete it or choose another name",
+                path.display()
+            ));
         }
-        let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let directory = path
+            .parent()
+            .filter(|parent| !parent.as_os_str().is_empty())
+            .unwrap_or(Path::new("."));
         let failed = |error| unwritable(path, error);
         Ok(TraceWriter {
             path: path.into(),
             requests: compressed(tempfile::tempfile_in(directory).map_err(failed)?),
             file: NamedTempFile::new_in(directory).map_err(failed)?,
-            header: TraceHeader { format: FORMAT.into(), version: FORMAT_VERSION, anonymised: anonymise, ..TraceHeader::default() },
+            header: TraceHeader {
+                format: FORMAT.into(),
+                version: FORMAT_VERSION,
+                anonymised: anonymise,
+                ..TraceHeader::default()
+            },
             names: anonymise.then(Anonymiser::new).transpose()?,
             waiting: BTreeMap::new(),
             arrivals: 0,
@@ -133,10 +151,17 @@ impl TraceWriter {
     /// Adds an exchange. Those of one session must be added in their order.
     pub(crate) fn add(&mut self, exchange: Exchange) -> Result<(), String> {
         let ops = || exchange.ops.iter().flatten().map(|seen| &seen.op);
-        let writes = |op: &TraceOp| op.kind.is_create() || matches!(op.kind, OpKind::Delete | OpKind::Set | OpKind::SetAcl);
-        let is_write = exchange.form == Form::Close || (ops().any(writes) && ops().all(TraceOp::is_ok));
+        let writes = |op: &TraceOp| {
+            op.kind.is_create() || matches!(op.kind, OpKind::Delete | OpKind::Set | OpKind::SetAcl)
+        };
+        let is_write =
+            exchange.form == Form::Close || (ops().any(writes) && ops().all(TraceOp::is_ok));
         self.zxid_max = self.zxid_max.max(exchange.zxid);
-        let own = if exchange.zxid > 0 { (exchange.zxid, !is_write) } else { (self.zxid_max, true) };
+        let own = if exchange.zxid > 0 {
+            (exchange.zxid, !is_write)
+        } else {
+            (self.zxid_max, true)
+        };
         let position = own.max(self.positions.remove(&exchange.session).unwrap_or_default());
         if exchange.form != Form::Close {
             self.positions.insert(exchange.session, position);
@@ -144,14 +169,32 @@ impl TraceWriter {
         let now_us = exchange.replied_us;
         self.arrivals += 1;
         self.waiting.insert((position, self.arrivals), exchange);
-        while self.waiting.len() > REORDER_MAX || self.waiting.values().next().is_some_and(|first| first.replied_us + REORDER_US < now_us) {
+        while self.waiting.len() > REORDER_MAX
+            || self
+                .waiting
+                .values()
+                .next()
+                .is_some_and(|first| first.replied_us + REORDER_US < now_us)
+        {
             self.write_first()?;
         }
         Ok(())
     }
 
     fn write_first(&mut self) -> Result<(), String> {
-        let Some((_, Exchange { session, sent_us, mut form, ops, .. })) = self.waiting.pop_first() else { return Ok(()) };
+        let Some((
+            _,
+            Exchange {
+                session,
+                sent_us,
+                mut form,
+                ops,
+                ..
+            },
+        )) = self.waiting.pop_first()
+        else {
+            return Ok(());
+        };
         let lane = self.lane_of(session);
         let ops = self.replayable(&mut form, ops);
         if form == Form::Close {
@@ -163,12 +206,24 @@ impl TraceWriter {
         let ops = self.tree.add(lane, form, ops);
         for op in std::mem::take(&mut self.tree.inferred) {
             self.header.inferred += 1;
-            self.write(TraceRequest { us, lane, ops: vec![op], ..TraceRequest::default() })?;
+            self.write(TraceRequest {
+                us,
+                lane,
+                ops: vec![op],
+                ..TraceRequest::default()
+            })?;
         }
-        self.write(TraceRequest { us, lane, form, ops, after: Vec::new() })
+        self.write(TraceRequest {
+            us,
+            lane,
+            form,
+            ops,
+            after: Vec::new(),
+        })
     }
 
-    /// Returns the operations that can be replayed, in the form that every server accepts. Counts the others.
+    /// Returns the operations that can be replayed, in the form that every server accepts. Counts
+    /// the others.
     fn replayable(&mut self, form: &mut Form, ops: Vec<Option<ObservedOp>>) -> Vec<ObservedOp> {
         let count = ops.len();
         let mut ops: Vec<ObservedOp> = ops.into_iter().flatten().collect();
@@ -186,10 +241,16 @@ impl TraceWriter {
                 (_, kind) => kind,
             };
         }
-        let is_valid = |op: &TraceOp| REPRODUCIBLE.contains(&Code(op.code)) && op.is_well_formed(*form);
+        let is_valid =
+            |op: &TraceOp| REPRODUCIBLE.contains(&Code(op.code)) && op.is_well_formed(*form);
         // Without the operation that failed, the others of a multi would succeed.
-        let first_error = ops.iter().map(|seen| Code(seen.op.code)).find(|code| *code != Code::OK);
-        if !ops.iter().all(|seen| is_valid(&seen.op)) || first_error == Some(Code::RUNTIME_INCONSISTENCY) || !self.tree.can_reproduce(&ops)
+        let first_error = ops
+            .iter()
+            .map(|seen| Code(seen.op.code))
+            .find(|code| *code != Code::OK);
+        if !ops.iter().all(|seen| is_valid(&seen.op))
+            || first_error == Some(Code::RUNTIME_INCONSISTENCY)
+            || !self.tree.can_reproduce(&ops)
         {
             ops.clear();
         }
@@ -210,9 +271,14 @@ impl TraceWriter {
     fn write(&mut self, mut request: TraceRequest) -> Result<(), String> {
         let length = &mut self.lane_lengths[request.lane as usize];
         *length += 1;
-        request.after = self.dependencies.add(request.lane, *length, request.form, &request.ops);
+        request.after = self
+            .dependencies
+            .add(request.lane, *length, request.form, &request.ops);
         if let Some(names) = &self.names {
-            request.ops.iter_mut().for_each(|op| op.path = names.path(&op.path));
+            request
+                .ops
+                .iter_mut()
+                .for_each(|op| op.path = names.path(&op.path));
         }
         self.header.requests += 1;
         self.header.duration_us = self.header.duration_us.max(request.us);
@@ -226,18 +292,32 @@ impl TraceWriter {
         }
         let path = self.path.clone();
         if self.header.requests == 0 {
-            return Err(format!("there were no requests to replay, so {} was not written", path.display()));
+            return Err(format!(
+                "there were no requests to replay, so {} was not written",
+                path.display()
+            ));
         }
-        (self.header.lanes, self.header.nodes) = (self.lane_lengths.len() as u32, self.tree.start.len() as u64);
+        (self.header.lanes, self.header.nodes) =
+            (self.lane_lengths.len() as u32, self.tree.start.len() as u64);
         let summary = format!("{}: {}", path.display(), self.header);
-        self.assemble().map(|()| summary).map_err(|error| unwritable(&path, error))
+        self.assemble()
+            .map(|()| summary)
+            .map_err(|error| unwritable(&path, error))
     }
 
     fn assemble(mut self) -> io::Result<()> {
         let mut head = compressed(self.file.as_file_mut());
         write_line(&mut head, &self.header)?;
         for (path, size) in &self.tree.start {
-            write_line(&mut head, &(self.names.as_ref().map_or(path.clone(), |names| names.path(path)), size))?;
+            write_line(
+                &mut head,
+                &(
+                    self.names
+                        .as_ref()
+                        .map_or(path.clone(), |names| names.path(path)),
+                    size,
+                ),
+            )?;
         }
         head.into_inner()?.finish()?;
         let mut requests = self.requests.into_inner()?.finish()?;

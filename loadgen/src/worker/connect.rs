@@ -1,5 +1,5 @@
-//! A worker's connection management: opening in small groups, resuming on the next server, dropping all at once, and replacing closed
-//! sessions.
+//! A worker's connection management: opening in small groups, resuming on the next server, dropping
+//! all at once, and replacing closed sessions.
 //!
 //! Every connection loss is either counted or ends the run.
 
@@ -31,11 +31,15 @@ impl WorkerSettings {
 impl<W: Workload> Worker<W> {
     /// Starts more connections, up to `OPENING_MAX` at a time, and retries lost ones.
     pub(super) fn open_more(&mut self) -> Result<(), WorkerError> {
-        while self.links.len() < self.settings.connections && self.links.len() - self.open < OPENING_MAX {
+        while self.links.len() < self.settings.connections
+            && self.links.len() - self.open < OPENING_MAX
+        {
             let index = self.links.len();
-            let server = (self.number(index) / self.settings.connections_per_server) as usize % self.settings.servers.len();
+            let server = (self.number(index) / self.settings.connections_per_server) as usize
+                % self.settings.servers.len();
             let session = self.settings.new_session(now_ns());
-            self.links.push(WorkerConnection::new(server, session, now_ns()));
+            self.links
+                .push(WorkerConnection::new(server, session, now_ns()));
             self.connect(index)?;
         }
         if self.open < self.links.len() && self.settings.reconnect {
@@ -60,7 +64,11 @@ impl<W: Workload> Worker<W> {
     }
 
     /// Handles a lost connection: schedules a reconnect to the next server, or fails the worker.
-    pub(super) fn on_disconnect(&mut self, index: usize, cause: DisconnectCause) -> Result<(), WorkerError> {
+    pub(super) fn on_disconnect(
+        &mut self,
+        index: usize,
+        cause: DisconnectCause,
+    ) -> Result<(), WorkerError> {
         if !self.settings.reconnect || !cause.is_lost_connection() {
             return Err(self.error(index, cause));
         }
@@ -78,7 +86,11 @@ impl<W: Workload> Worker<W> {
             self.meter.tally.expiries += 1;
             self.workload.expired(index);
         }
-        let session = if expired { self.settings.new_session(now_ns()) } else { link.session.successor(now_ns()) };
+        let session = if expired {
+            self.settings.new_session(now_ns())
+        } else {
+            link.session.successor(now_ns())
+        };
         link.schedule_reconnect(session, self.settings.servers.len(), now_ns());
         Ok(())
     }

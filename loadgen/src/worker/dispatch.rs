@@ -1,4 +1,5 @@
-//! Starts a worker's operations: on each completion in a closed loop, and on schedule in an open loop.
+//! Starts a worker's operations: on each completion in a closed loop, and on schedule in an open
+//! loop.
 //!
 //! A due operation is never dropped; it waits in the backlog until a connection has capacity.
 
@@ -25,7 +26,14 @@ impl<W: Workload> Worker<W> {
         while self.run_phase == RunPhase::Measure && !self.finished {
             match self.workload.next_operation(now_ns) {
                 NextOperation::At { due_ns, index } if due_ns <= now_ns => {
-                    self.begin(index, OpTiming { due_ns, begun_ns: now_ns }, now_ns);
+                    self.begin(
+                        index,
+                        OpTiming {
+                            due_ns,
+                            begun_ns: now_ns,
+                        },
+                        now_ns,
+                    );
                     self.dirty.push(index);
                 }
                 NextOperation::At { due_ns, .. } => return self.own_due_ns = Some(due_ns),
@@ -47,14 +55,23 @@ impl<W: Workload> Worker<W> {
             }
             full = 0;
             let due_ns = self.backlog.pop_front().expect("the backlog is not empty");
-            self.begin(index, OpTiming { due_ns, begun_ns: now_ns }, now_ns);
+            self.begin(
+                index,
+                OpTiming {
+                    due_ns,
+                    begun_ns: now_ns,
+                },
+                now_ns,
+            );
             self.dirty.push(index);
         }
     }
 
     pub(super) fn has_capacity(&self, index: usize) -> bool {
         let link = &self.links[index];
-        index < self.active() && link.session.is_open() && (link.running as usize) < self.settings.outstanding
+        index < self.active()
+            && link.session.is_open()
+            && (link.running as usize) < self.settings.outstanding
     }
 
     pub(super) fn begin(&mut self, index: usize, timing: OpTiming, now_ns: u64) {
@@ -72,13 +89,29 @@ impl<W: Workload> Worker<W> {
     pub(super) fn refill(&mut self, index: usize, now_ns: u64) {
         if self.settings.schedule.is_none() && !W::HAS_OWN_SCHEDULE {
             while !self.finished && self.has_capacity(index) {
-                self.begin(index, OpTiming { due_ns: now_ns, begun_ns: now_ns }, now_ns);
+                self.begin(
+                    index,
+                    OpTiming {
+                        due_ns: now_ns,
+                        begun_ns: now_ns,
+                    },
+                    now_ns,
+                );
             }
             return;
         }
         while !self.finished && self.has_capacity(index) {
-            let Some(due_ns) = self.backlog.pop_front() else { break };
-            self.begin(index, OpTiming { due_ns, begun_ns: now_ns }, now_ns);
+            let Some(due_ns) = self.backlog.pop_front() else {
+                break;
+            };
+            self.begin(
+                index,
+                OpTiming {
+                    due_ns,
+                    begun_ns: now_ns,
+                },
+                now_ns,
+            );
         }
     }
 

@@ -1,4 +1,5 @@
-//! A worker's socket I/O: passes input to the sessions and the workload, and flushes output. The workload verifies the responses.
+//! A worker's socket I/O: passes input to the sessions and the workload, and flushes output. The
+//! workload verifies the responses.
 
 use super::Worker;
 use crate::clock::now_ns;
@@ -15,11 +16,18 @@ pub(super) const READ_BYTES: usize = 256 << 10;
 
 impl<W: Workload> Worker<W> {
     /// Handles a readiness event: reads input, starts new operations and flushes output.
-    pub(super) fn on_ready(&mut self, index: usize, readable: bool, read_closed: bool) -> Result<(), WorkerError> {
+    pub(super) fn on_ready(
+        &mut self,
+        index: usize,
+        readable: bool,
+        read_closed: bool,
+    ) -> Result<(), WorkerError> {
         if readable {
             // Stop if the socket is replaced; the new one gets its own events.
             let socket = self.links[index].sockets;
-            while self.read_once(index)? == READ_BYTES || (read_closed && self.links[index].expects_more()) {
+            while self.read_once(index)? == READ_BYTES
+                || (read_closed && self.links[index].expects_more())
+            {
                 if self.links[index].sockets != socket {
                     break;
                 }
@@ -28,17 +36,26 @@ impl<W: Workload> Worker<W> {
         self.flush(index)
     }
 
-    /// Performs one read and processes its input. Returns the number of bytes read, or 0 if none were available.
+    /// Performs one read and processes its input. Returns the number of bytes read, or 0 if none
+    /// were available.
     pub(super) fn read_once(&mut self, index: usize) -> Result<usize, WorkerError> {
         let link = &mut self.links[index];
-        let Some(stream) = &mut link.stream else { return Ok(0) };
+        let Some(stream) = &mut link.stream else {
+            return Ok(0);
+        };
         let count = match stream.read_available(&mut self.scratch) {
             Ok(0) => {
                 let result = link.session.on_end_of_input();
-                return result.or_else(|broken| self.on_disconnect(index, broken.into())).map(|()| 0);
+                return result
+                    .or_else(|broken| self.on_disconnect(index, broken.into()))
+                    .map(|()| 0);
             }
             Ok(count) => count,
-            Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => return Ok(0),
+            Err(error)
+                if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) =>
+            {
+                return Ok(0);
+            }
             Err(_) if link.session.is_closed() => return Ok(0),
             Err(error) => return self.on_disconnect(index, error.into()).map(|()| 0),
         };
@@ -59,31 +76,60 @@ impl<W: Workload> Worker<W> {
     }
 
     /// Passes the input to the session, and its messages to the workload.
-    pub(super) fn on_input(&mut self, index: usize, count: usize, now_ns: u64) -> Result<(), SessionError> {
+    pub(super) fn on_input(
+        &mut self,
+        index: usize,
+        count: usize,
+        now_ns: u64,
+    ) -> Result<(), SessionError> {
         let link = &mut self.links[index];
         let was_closed = link.session.is_closed();
-        let (workload, meter, running, server) = (&mut self.workload, &mut self.meter, &mut link.running, link.server);
+        let (workload, meter, running, server) = (
+            &mut self.workload,
+            &mut self.meter,
+            &mut link.running,
+            link.server,
+        );
         let (opening, was_open) = (link.opening, &mut link.was_open);
         let mut opened = 0;
-        let result = link.session.receive(&self.scratch[..count], |session, incoming| {
-            let mut handle = ConnectionHandle { index, server, now_ns, session, meter: &mut *meter, running: &mut *running };
-            match incoming {
-                Incoming::Opened { .. } => {
-                    opened += 1;
-                    let op = if std::mem::replace(was_open, true) { Op::Reattach } else { Op::Connect };
-                    handle.meter.done(op, server, opening, now_ns);
-                    workload.opened(&mut handle);
+        let result = link
+            .session
+            .receive(&self.scratch[..count], |session, incoming| {
+                let mut handle = ConnectionHandle {
+                    index,
+                    server,
+                    now_ns,
+                    session,
+                    meter: &mut *meter,
+                    running: &mut *running,
+                };
+                match incoming {
+                    Incoming::Opened { .. } => {
+                        opened += 1;
+                        let op = if std::mem::replace(was_open, true) {
+                            Op::Reattach
+                        } else {
+                            Op::Connect
+                        };
+                        handle.meter.done(op, server, opening, now_ns);
+                        workload.opened(&mut handle);
+                    }
+                    Incoming::Reply(reply, (context, timing)) => workload.reply(
+                        &mut handle,
+                        &Reply {
+                            context,
+                            timing,
+                            err: reply.err,
+                            body: reply.body,
+                        },
+                    ),
+                    Incoming::Watch { event, .. } => {
+                        handle.meter.tally.events += 1;
+                        workload.event(&mut handle, &event);
+                    }
+                    Incoming::Feed { message, .. } => workload.feed(&mut handle, &message),
                 }
-                Incoming::Reply(reply, (context, timing)) => {
-                    workload.reply(&mut handle, &Reply { context, timing, err: reply.err, body: reply.body })
-                }
-                Incoming::Watch { event, .. } => {
-                    handle.meter.tally.events += 1;
-                    workload.event(&mut handle, &event);
-                }
-                Incoming::Feed { message, .. } => workload.feed(&mut handle, &message),
-            }
-        });
+            });
         self.open += opened;
         link.just_closed = !was_closed && link.session.is_closed();
         result

@@ -1,7 +1,8 @@
-//! Falconer's change feed. Writers set their keys, and every consumer follows the whole root. `feed_check` verifies the changes.
+//! Falconer's change feed. Writers set their keys, and every consumer follows the whole root.
+//! `feed_check` verifies the changes.
 //!
-//! The load starts once every consumer has a position. A consumer resumes from its position on each new connection, and closes only after
-//! it has passed the last acknowledged write of all workers.
+//! The load starts once every consumer has a position. A consumer resumes from its position on each
+//! new connection, and closes only after it has passed the last acknowledged write of all workers.
 
 use super::feed_check::{CHILD, FeedChecker, KeyHistory, Undelivered, WriteHistory};
 use super::{ConnectionHandle, KeyEntry, Ledger, Workload};
@@ -44,9 +45,16 @@ pub struct FeedShared {
 
 impl FeedShared {
     pub fn new(paths: NodePaths, spec: &WorkloadSpec) -> Arc<FeedShared> {
-        let keys = (0..spec.keys).map(|_| Mutex::new(KeyHistory::default())).collect();
+        let keys = (0..spec.keys)
+            .map(|_| Mutex::new(KeyHistory::default()))
+            .collect();
         Arc::new(FeedShared {
-            history: WriteHistory { paths, content: Content::new(spec.size.clone()), multi_percent: spec.multi_percent, keys },
+            history: WriteHistory {
+                paths,
+                content: Content::new(spec.size.clone()),
+                multi_percent: spec.multi_percent,
+                keys,
+            },
             consumers: spec.consumers,
             catches_up: spec.catch_up,
             writers: AtomicU32::new(spec.connections),
@@ -88,24 +96,54 @@ pub struct Feed {
 type Handle<'a> = ConnectionHandle<'a, FeedSent>;
 
 impl Feed {
-    pub fn new(shared: Arc<FeedShared>, keys: Range<u32>, writers: usize, consumers: usize) -> Feed {
+    pub fn new(
+        shared: Arc<FeedShared>,
+        keys: Range<u32>,
+        writers: usize,
+        consumers: usize,
+    ) -> Feed {
         let checker = || FeedChecker::new(shared.history.keys.len());
-        let consumers =
-            (0..consumers).map(|_| Consumer { checker: checker(), start: FeedStart::Now, catching_up_ns: None, is_done: false });
+        let consumers = (0..consumers).map(|_| Consumer {
+            checker: checker(),
+            start: FeedStart::Now,
+            catching_up_ns: None,
+            is_done: false,
+        });
         let consumers = consumers.collect();
-        Feed { shared, keys, writers: vec![Writer::default(); writers], consumers, path: String::new(), data: Vec::new() }
+        Feed {
+            shared,
+            keys,
+            writers: vec![Writer::default(); writers],
+            consumers,
+            path: String::new(),
+            data: Vec::new(),
+        }
     }
 
     fn consumer(&mut self, index: usize) -> Option<&mut Consumer> {
-        self.consumers.get_mut(index.checked_sub(self.writers.len())?)
+        self.consumers
+            .get_mut(index.checked_sub(self.writers.len())?)
     }
 
     /// Starts or resumes the feed of a consumer.
     fn start_feed(&self, handle: &mut Handle<'_>) {
         let start = self.consumers[handle.index - self.writers.len()].start;
-        let params = FeedParams { path: &self.shared.history.paths.root, recursive: true, start, credit_bytes: 0, progress_ms: 0 };
-        let timing = OpTiming { due_ns: handle.now_ns, begun_ns: handle.now_ns };
-        handle.session.send_feed(&FeedRequest::Start(params), Some((FeedSent::Start, timing)), handle.now_ns);
+        let params = FeedParams {
+            path: &self.shared.history.paths.root,
+            recursive: true,
+            start,
+            credit_bytes: 0,
+            progress_ms: 0,
+        };
+        let timing = OpTiming {
+            due_ns: handle.now_ns,
+            begun_ns: handle.now_ns,
+        };
+        handle.session.send_feed(
+            &FeedRequest::Start(params),
+            Some((FeedSent::Start, timing)),
+            handle.now_ns,
+        );
     }
 
     fn fail_consumer(&mut self, handle: &mut Handle<'_>, violation: Violation) {
@@ -117,22 +155,42 @@ impl Feed {
 
     fn on_written(&self, key: u32, label: i32, body: &[u8]) -> Result<(), Violation> {
         let history = &self.shared.history;
-        let op = if history.is_multi(key) { opcode::MULTI } else { opcode::SET_DATA };
+        let op = if history.is_multi(key) {
+            opcode::MULTI
+        } else {
+            opcode::SET_DATA
+        };
         let stat = match Response::decode(op, &mut JuteReader::new(body)) {
             Ok(Response::Stat(stat)) => stat,
             Ok(Response::Multi(results)) => match results.first().map(|first| &first.result) {
                 Some(Ok(Response::Stat(stat))) => *stat,
-                _ => return Err(Violation::new(ViolationKind::Code, format!("key {key}: the multi failed"))),
+                _ => {
+                    return Err(Violation::new(
+                        ViolationKind::Code,
+                        format!("key {key}: the multi failed"),
+                    ));
+                }
             },
-            _ => return Err(Violation::new(ViolationKind::Malformed, format!("key {key}: malformed response"))),
+            _ => {
+                return Err(Violation::new(
+                    ViolationKind::Malformed,
+                    format!("key {key}: malformed response"),
+                ));
+            }
         };
-        self.shared.last_acked_zxid.fetch_max(stat.mzxid, Ordering::SeqCst);
-        let (last_label, last_version) = std::mem::replace(&mut history.key(key).acked, (label, stat.version));
+        self.shared
+            .last_acked_zxid
+            .fetch_max(stat.mzxid, Ordering::SeqCst);
+        let (last_label, last_version) =
+            std::mem::replace(&mut history.key(key).acked, (label, stat.version));
         // The writes in between were lost with their connection, and may have been applied.
         match (last_version + 1..=last_version + label - last_label).contains(&stat.version) {
             true => Ok(()),
             false => {
-                let text = format!("key {key}: set produced version {} after {last_version}: a write was lost or duplicated", stat.version);
+                let text = format!(
+                    "key {key}: set produced version {} after {last_version}: a write was lost or duplicated",
+                    stat.version
+                );
                 Err(Violation::new(ViolationKind::Version, text))
             }
         }
@@ -144,43 +202,88 @@ impl Workload for Feed {
 
     fn opened(&mut self, handle: &mut Handle<'_>) {
         let catches_up = self.shared.catches_up;
-        let Some(consumer) = self.consumer(handle.index).filter(|consumer| !consumer.is_done) else { return };
+        let Some(consumer) = self
+            .consumer(handle.index)
+            .filter(|consumer| !consumer.is_done)
+        else {
+            return;
+        };
         if !catches_up || consumer.catching_up_ns.is_some() {
             self.start_feed(handle);
         } else if consumer.start == FeedStart::Now {
             // A feed would make the server buffer the changes in memory.
-            let timing = OpTiming { due_ns: handle.now_ns, begun_ns: handle.now_ns };
-            handle.send(&Request::Sync { path: self.shared.history.paths.root.as_str().into() }, FeedSent::Sync, timing);
+            let timing = OpTiming {
+                due_ns: handle.now_ns,
+                begun_ns: handle.now_ns,
+            };
+            handle.send(
+                &Request::Sync {
+                    path: self.shared.history.paths.root.as_str().into(),
+                },
+                FeedSent::Sync,
+                timing,
+            );
         }
     }
 
     fn is_ready(&self) -> bool {
-        self.consumers.iter().all(|consumer| consumer.start != FeedStart::Now || consumer.is_done)
+        self.consumers
+            .iter()
+            .all(|consumer| consumer.start != FeedStart::Now || consumer.is_done)
     }
 
-    /// Writes the connection's next key. Key n of the worker belongs to writer n modulo the number of writers.
+    /// Writes the connection's next key. Key n of the worker belongs to writer n modulo the number
+    /// of writers.
     fn issue(&mut self, handle: &mut Handle<'_>, timing: OpTiming) -> bool {
         let (index, writers) = (handle.index as u32, self.writers.len() as u32);
         let writer = &mut self.writers[handle.index];
         writer.writes = writer.writes.wrapping_add(1);
-        let key = self.keys.start + index + writers * (writer.writes % (self.keys.len() as u32 - index).div_ceil(writers));
+        let key = self.keys.start
+            + index
+            + writers * (writer.writes % (self.keys.len() as u32 - index).div_ceil(writers));
         let history = &self.shared.history;
         let mut known = history.key(key);
         known.sent += 1;
         let label = known.sent;
         if !self.shared.catches_up {
-            known.undelivered.push_back(Undelivered { label, timing, consumers: self.shared.consumers });
+            known.undelivered.push_back(Undelivered {
+                label,
+                timing,
+                consumers: self.shared.consumers,
+            });
         }
         drop(known);
         history.paths.key(&mut self.path, key);
         history.content.write(key, label, &mut self.data);
-        let (set, sent) =
-            (Request::SetData { path: self.path.as_str().into(), data: Some(&self.data), version: -1 }, FeedSent::Write { key, label });
+        let (set, sent) = (
+            Request::SetData {
+                path: self.path.as_str().into(),
+                data: Some(&self.data),
+                version: -1,
+            },
+            FeedSent::Write { key, label },
+        );
         if history.is_multi(key) {
             let child = format!("{}{CHILD}", self.path);
-            let create = CreateRequest { path: child.as_str().into(), data: Some(&self.data), acl: OPEN_ACL, mode: CreateMode::Persistent };
-            let raw = MultiOps::encode_ops(&[set, Request::Create(create), Request::Delete { path: child.as_str().into(), version: -1 }]);
-            handle.send(&Request::Multi(MultiOps::from_encoded(&raw).expect("just encoded")), sent, timing);
+            let create = CreateRequest {
+                path: child.as_str().into(),
+                data: Some(&self.data),
+                acl: OPEN_ACL,
+                mode: CreateMode::Persistent,
+            };
+            let raw = MultiOps::encode_ops(&[
+                set,
+                Request::Create(create),
+                Request::Delete {
+                    path: child.as_str().into(),
+                    version: -1,
+                },
+            ]);
+            handle.send(
+                &Request::Multi(MultiOps::from_encoded(&raw).expect("just encoded")),
+                sent,
+                timing,
+            );
         } else {
             handle.send(&set, sent, timing);
         }
@@ -190,7 +293,11 @@ impl Workload for Feed {
     fn reply(&mut self, handle: &mut Handle<'_>, reply: &Reply<'_, FeedSent>) {
         match (reply.context, reply.err) {
             (FeedSent::Write { key, label }, Code::OK) => {
-                let op = if self.shared.history.is_multi(key) { Op::Multi } else { Op::Set };
+                let op = if self.shared.history.is_multi(key) {
+                    Op::Multi
+                } else {
+                    Op::Set
+                };
                 handle.ended(op, reply.timing, self.on_written(key, label, reply.body));
             }
             (FeedSent::Write { key, .. }, code) => {
@@ -199,7 +306,9 @@ impl Workload for Feed {
             }
             (FeedSent::Sync, Code::OK) => {
                 let zxid = handle.session.ticket().last_zxid.into();
-                self.consumer(handle.index).expect("only consumers send a sync").start = FeedStart::Zxid(zxid);
+                self.consumer(handle.index)
+                    .expect("only consumers send a sync")
+                    .start = FeedStart::Zxid(zxid);
             }
             (FeedSent::Start, Code::OK) => {}
             (FeedSent::Sync | FeedSent::Start, code) => {
@@ -210,29 +319,51 @@ impl Workload for Feed {
     }
 
     fn feed(&mut self, handle: &mut Handle<'_>, message: &FeedMessage<'_>) {
-        let consumer = handle.index.checked_sub(self.writers.len()).map(|at| &mut self.consumers[at]);
+        let consumer = handle
+            .index
+            .checked_sub(self.writers.len())
+            .map(|at| &mut self.consumers[at]);
         match (message, consumer) {
             (FeedMessage::Changes { position, groups }, Some(consumer)) => {
                 for group in groups {
                     handle.meter.tally.events += group.changes.len() as u64;
                     match consumer.checker.check(&self.shared.history, group) {
-                        Ok(Some(timing)) => handle.meter.done(Op::Notify, handle.server, timing, handle.now_ns),
+                        Ok(Some(timing)) => {
+                            handle
+                                .meter
+                                .done(Op::Notify, handle.server, timing, handle.now_ns)
+                        }
                         Ok(None) => {}
                         Err(violation) => handle.meter.violation(violation),
                     }
                 }
                 if position.zxid < consumer.checker.zxid {
-                    let text = format!("feed: position {} arrived after zxid {}", position.zxid, consumer.checker.zxid);
-                    handle.meter.violation(Violation::new(ViolationKind::EventOrder, text));
+                    let text = format!(
+                        "feed: position {} arrived after zxid {}",
+                        position.zxid, consumer.checker.zxid
+                    );
+                    handle
+                        .meter
+                        .violation(Violation::new(ViolationKind::EventOrder, text));
                 }
-                (consumer.checker.zxid, consumer.start) = (position.zxid, FeedStart::Position(*position));
+                (consumer.checker.zxid, consumer.start) =
+                    (position.zxid, FeedStart::Position(*position));
             }
-            (FeedMessage::Error(FeedError::Unavailable), Some(_)) if handle.session.is_open() => self.start_feed(handle),
+            (FeedMessage::Error(FeedError::Unavailable), Some(_)) if handle.session.is_open() => {
+                self.start_feed(handle)
+            }
             (FeedMessage::Error(FeedError::Unavailable), Some(_)) => {}
-            (FeedMessage::Error(error), _) => {
-                self.fail_consumer(handle, Violation::new(ViolationKind::LostEvent, format!("feed: {error}")))
-            }
-            _ => self.fail_consumer(handle, Violation::new(ViolationKind::DuplicateEvent, "feed: a message that was not requested")),
+            (FeedMessage::Error(error), _) => self.fail_consumer(
+                handle,
+                Violation::new(ViolationKind::LostEvent, format!("feed: {error}")),
+            ),
+            _ => self.fail_consumer(
+                handle,
+                Violation::new(
+                    ViolationKind::DuplicateEvent,
+                    "feed: a message that was not requested",
+                ),
+            ),
         }
     }
 
@@ -263,7 +394,8 @@ impl Workload for Feed {
         }
         consumer.is_done = true;
         if let Some(since_ns) = consumer.catching_up_ns {
-            handle.meter.tally.catch_up_ns = handle.meter.tally.catch_up_ns.max(handle.now_ns - since_ns);
+            handle.meter.tally.catch_up_ns =
+                handle.meter.tally.catch_up_ns.max(handle.now_ns - since_ns);
         }
         if let Err(violation) = consumer.checker.check_complete(&self.shared.history) {
             handle.meter.violation(violation);
@@ -272,8 +404,14 @@ impl Workload for Feed {
     }
 
     fn unfinished(&self) -> Option<Violation> {
-        let behind = self.consumers.iter().filter(|consumer| !consumer.is_done).count();
-        let text = format!("feed: {behind} consumers did not reach the last write within --reply-timeout-ms");
+        let behind = self
+            .consumers
+            .iter()
+            .filter(|consumer| !consumer.is_done)
+            .count();
+        let text = format!(
+            "feed: {behind} consumers did not reach the last write within --reply-timeout-ms"
+        );
         (behind > 0).then(|| Violation::new(ViolationKind::LostEvent, text))
     }
 
@@ -281,13 +419,22 @@ impl Workload for Feed {
         Op::Set
     }
 
-    /// A version that a feed has shown must exist, or the server has delivered an uncommitted change.
+    /// A version that a feed has shown must exist, or the server has delivered an uncommitted
+    /// change.
     fn ledger(self) -> Ledger {
         let entry = |key| {
             let known = self.shared.history.key(key);
             let (label, version) = known.acked;
-            KeyEntry { key, version_min: version.max(known.delivered), version_max: version + known.sent - label, label: known.sent }
+            KeyEntry {
+                key,
+                version_min: version.max(known.delivered),
+                version_max: version + known.sent - label,
+                label: known.sent,
+            }
         };
-        Ledger { keys: self.keys.clone().map(entry).collect(), ..Ledger::default() }
+        Ledger {
+            keys: self.keys.clone().map(entry).collect(),
+            ..Ledger::default()
+        }
     }
 }

@@ -1,4 +1,5 @@
-//! Prefills the tree, creating each node once: first a range of keys, then each connection's initial nodes.
+//! Prefills the tree, creating each node once: first a range of keys, then each connection's
+//! initial nodes.
 
 use super::table::{FILLED_LEAVES, TablePaths};
 use super::{ConnectionHandle, Ledger, Workload};
@@ -37,10 +38,27 @@ pub struct Fill {
 }
 
 impl Fill {
-    pub fn new(paths: NodePaths, sizes: SizeDistribution, keys: Range<u32>, numbers: Range<u32>, population: u32) -> Fill {
+    pub fn new(
+        paths: NodePaths,
+        sizes: SizeDistribution,
+        keys: Range<u32>,
+        numbers: Range<u32>,
+        population: u32,
+    ) -> Fill {
         let content = Content::new(sizes);
         let access = EncodedAcl::new(&[]).expect("open to all");
-        Fill { paths, content, access, keys, population, numbers, next_own: 0, table: None, path: String::new(), data: Vec::new() }
+        Fill {
+            paths,
+            content,
+            access,
+            keys,
+            population,
+            numbers,
+            next_own: 0,
+            table: None,
+            path: String::new(),
+            data: Vec::new(),
+        }
     }
 
     /// Uses `access` instead of the open ACL.
@@ -50,7 +68,10 @@ impl Fill {
 
     /// Creates the keys as leaves of ClickHouse tables.
     pub fn in_tables(self) -> Fill {
-        Fill { table: Some((0, TablePaths::new(&self.paths.root, 0))), ..self }
+        Fill {
+            table: Some((0, TablePaths::new(&self.paths.root, 0))),
+            ..self
+        }
     }
 
     fn next(&mut self) -> Option<FillNode> {
@@ -60,9 +81,15 @@ impl Fill {
         if self.next_own >= u64::from(self.population) * self.numbers.len() as u64 {
             return None;
         }
-        let (number, sequence) = (self.next_own / u64::from(self.population), self.next_own % u64::from(self.population));
+        let (number, sequence) = (
+            self.next_own / u64::from(self.population),
+            self.next_own % u64::from(self.population),
+        );
         self.next_own += 1;
-        Some(FillNode::Own { number: self.numbers.start + number as u32, sequence: sequence as u32 })
+        Some(FillNode::Own {
+            number: self.numbers.start + number as u32,
+            sequence: sequence as u32,
+        })
     }
 
     /// Returns whether the node has data.
@@ -76,7 +103,9 @@ impl Fill {
                 (self.path, has_data) = table.filled_leaf(key % FILLED_LEAVES);
             }
             (FillNode::Key(key), None) => self.paths.key(&mut self.path, key),
-            (FillNode::Own { number, sequence }, _) => self.paths.own(&mut self.path, number, sequence),
+            (FillNode::Own { number, sequence }, _) => {
+                self.paths.own(&mut self.path, number, sequence)
+            }
         }
         has_data
     }
@@ -86,7 +115,9 @@ impl Workload for Fill {
     type Sent = FillNode;
 
     fn issue(&mut self, handle: &mut ConnectionHandle<'_, FillNode>, timing: OpTiming) -> bool {
-        let Some(node) = self.next() else { return false };
+        let Some(node) = self.next() else {
+            return false;
+        };
         let has_data = self.write_path(node);
         let key = match node {
             FillNode::Key(key) => key,
@@ -108,8 +139,14 @@ impl Workload for Fill {
         let result = match reply.err {
             Code::OK => match JuteReader::new(reply.body).required() {
                 Ok(path) if path == self.path => Ok(()),
-                Ok(path) => Err(Violation::new(ViolationKind::Path, format!("created {path:?} instead of {:?}", self.path))),
-                Err(_) => Err(Violation::new(ViolationKind::Malformed, format!("create {}: malformed response", self.path))),
+                Ok(path) => Err(Violation::new(
+                    ViolationKind::Path,
+                    format!("created {path:?} instead of {:?}", self.path),
+                )),
+                Err(_) => Err(Violation::new(
+                    ViolationKind::Malformed,
+                    format!("create {}: malformed response", self.path),
+                )),
             },
             code => Err(handle.bad_code(&format!("create {}", self.path), code)),
         };
@@ -132,21 +169,51 @@ mod tests {
 
     #[test]
     fn every_node_is_created_once() {
-        let paths = NodePaths { root: "/r".into(), directories: Directories::Even(10), names: SizeDistribution::Fixed(0) };
+        let paths = NodePaths {
+            root: "/r".into(),
+            directories: Directories::Even(10),
+            names: SizeDistribution::Fixed(0),
+        };
         let mut fill = Fill::new(paths, SizeDistribution::Fixed(3), 5..7, 2..4, 2);
         let all: Vec<FillNode> = std::iter::from_fn(|| fill.next()).collect();
         let own = |number, sequence| FillNode::Own { number, sequence };
-        assert_eq!(all, [FillNode::Key(5), FillNode::Key(6), own(2, 0), own(2, 1), own(3, 0), own(3, 1)]);
+        assert_eq!(
+            all,
+            [
+                FillNode::Key(5),
+                FillNode::Key(6),
+                own(2, 0),
+                own(2, 1),
+                own(3, 0),
+                own(3, 1)
+            ]
+        );
     }
 
     #[test]
     fn the_leaves_of_tables_are_distinct_and_three_of_seven_are_empty() {
-        let paths = NodePaths { root: "/r".into(), directories: Directories::Even(10), names: SizeDistribution::Fixed(0) };
+        let paths = NodePaths {
+            root: "/r".into(),
+            directories: Directories::Even(10),
+            names: SizeDistribution::Fixed(0),
+        };
         let mut fill = Fill::new(paths, SizeDistribution::Fixed(3), 0..0, 0..0, 0).in_tables();
         let leaf = |key| (fill.write_path(FillNode::Key(key)), fill.path.clone());
         let leaves: std::collections::BTreeSet<_> = (0..2 * FILLED_LEAVES).map(leaf).collect();
-        assert_eq!((leaves.len(), leaves.iter().filter(|(has_data, _)| !has_data).count()), (4000, 1716));
-        let parents: Vec<String> = (0..2).flat_map(|table| Vec::from_iter(TablePaths::new("/r", table).filled_parents())).collect();
-        assert!(leaves.iter().all(|(_, path)| parents.iter().any(|parent| parent == path.rsplit_once('/').unwrap().0)));
+        assert_eq!(
+            (
+                leaves.len(),
+                leaves.iter().filter(|(has_data, _)| !has_data).count()
+            ),
+            (4000, 1716)
+        );
+        let parents: Vec<String> = (0..2)
+            .flat_map(|table| Vec::from_iter(TablePaths::new("/r", table).filled_parents()))
+            .collect();
+        assert!(leaves.iter().all(|(_, path)| {
+            parents
+                .iter()
+                .any(|parent| parent == path.rsplit_once('/').unwrap().0)
+        }));
     }
 }

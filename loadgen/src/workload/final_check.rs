@@ -1,5 +1,6 @@
-//! The read-only final check: every key has its acknowledged version and data, every created node exists, and no deleted node remains. Each
-//! session starts with a sync, so that a lagging server catches up first.
+//! The read-only final check: every key has its acknowledged version and data, every created node
+//! exists, and no deleted node remains. Each session starts with a sync, so that a lagging server
+//! catches up first.
 
 use super::{ConnectionHandle, KeyEntry, Ledger, OwnEntry, Workload};
 use crate::content::{Content, NodePaths, SizeDistribution};
@@ -45,7 +46,11 @@ impl FinalCheck {
             content: Content::new(sizes),
             keys: ledger.keys,
             own: ledger.own,
-            children: ledger.children.into_iter().map(|(path, (min, max))| (path, min, max)).collect(),
+            children: ledger
+                .children
+                .into_iter()
+                .map(|(path, (min, max))| (path, min, max))
+                .collect(),
             next_key: 0,
             next_own: (0, first),
             next_children: 0,
@@ -64,31 +69,56 @@ impl FinalCheck {
                 self.next_own.1 += 1;
                 return Some(FinalCheckRequest::Own { entry, sequence });
             }
-            self.next_own = (entry + 1, self.own.get(entry + 1).map_or(0, |own| own.sequences.start));
+            self.next_own = (
+                entry + 1,
+                self.own.get(entry + 1).map_or(0, |own| own.sequences.start),
+            );
         }
         self.next_children += 1;
-        (self.next_children <= self.children.len()).then(|| FinalCheckRequest::Children(self.next_children - 1))
+        (self.next_children <= self.children.len())
+            .then(|| FinalCheckRequest::Children(self.next_children - 1))
     }
 
     fn write_path(&mut self, target: FinalCheckRequest) {
         match target {
             FinalCheckRequest::Sync => self.path.clone_from(&self.paths.root),
             FinalCheckRequest::Key(at) => self.paths.key(&mut self.path, self.keys[at].key),
-            FinalCheckRequest::Own { entry, sequence } => self.paths.own(&mut self.path, self.own[entry].number, sequence),
+            FinalCheckRequest::Own { entry, sequence } => {
+                self.paths
+                    .own(&mut self.path, self.own[entry].number, sequence)
+            }
             FinalCheckRequest::Children(at) => self.path.clone_from(&self.children[at].0),
         }
     }
 
-    fn check(&mut self, target: FinalCheckRequest, err: Code, body: &[u8]) -> Result<(), Violation> {
-        let lost = |text: String| Err(Violation::new(ViolationKind::LostWrite, format!("final check: {text}")));
+    fn check(
+        &mut self,
+        target: FinalCheckRequest,
+        err: Code,
+        body: &[u8],
+    ) -> Result<(), Violation> {
+        let lost = |text: String| {
+            Err(Violation::new(
+                ViolationKind::LostWrite,
+                format!("final check: {text}"),
+            ))
+        };
         self.write_path(target);
         let path = &self.path;
-        let malformed = |_: Malformed| Violation::new(ViolationKind::Malformed, format!("final check: {path}: malformed response"));
+        let malformed = |_: Malformed| {
+            Violation::new(
+                ViolationKind::Malformed,
+                format!("final check: {path}: malformed response"),
+            )
+        };
         let mut reader = JuteReader::new(body);
         match target {
             FinalCheckRequest::Sync => Ok(()),
             FinalCheckRequest::Key(at) => {
-                let (data, stat) = (reader.buffer().map_err(malformed)?, Stat::decode(&mut reader).map_err(malformed)?);
+                let (data, stat) = (
+                    reader.buffer().map_err(malformed)?,
+                    Stat::decode(&mut reader).map_err(malformed)?,
+                );
                 self.check_key(self.keys[at], data.unwrap_or(&[]), &stat)
             }
             FinalCheckRequest::Own { entry, sequence } => {
@@ -100,7 +130,9 @@ impl FinalCheck {
                         let data = reader.buffer().map_err(malformed)?.unwrap_or(&[]);
                         match self.content.matches(own.number ^ sequence, 0, data) {
                             true => Ok(()),
-                            false => lost(format!("{path} does not have the data it was created with")),
+                            false => {
+                                lost(format!("{path} does not have the data it was created with"))
+                            }
                         }
                     }
                 }
@@ -109,9 +141,13 @@ impl FinalCheck {
                 let got = Stat::decode(&mut reader).map_err(malformed)?.num_children;
                 let (_, min, max) = self.children[at];
                 match i64::from(got) {
-                    got if got < min => lost(format!("{path} has {got} children, at least {min} were acknowledged")),
+                    got if got < min => lost(format!(
+                        "{path} has {got} children, at least {min} were acknowledged"
+                    )),
                     got if got > max => {
-                        let text = format!("final check: {path} has {got} children, at most {max} should be left");
+                        let text = format!(
+                            "final check: {path} has {got} children, at most {max} should be left"
+                        );
                         Err(Violation::new(ViolationKind::LeftBehind, text))
                     }
                     _ => Ok(()),
@@ -121,18 +157,37 @@ impl FinalCheck {
     }
 
     fn check_key(&self, entry: KeyEntry, data: &[u8], stat: &Stat) -> Result<(), Violation> {
-        let KeyEntry { key, version_min, version_max, label } = entry;
+        let KeyEntry {
+            key,
+            version_min,
+            version_max,
+            label,
+        } = entry;
         if !(version_min..=version_max).contains(&stat.version) {
-            let expected = if version_min == version_max { version_min.to_string() } else { format!("{version_min} to {version_max}") };
-            let text = format!("final check: key {key} has version {}, expected {expected}", stat.version);
+            let expected = if version_min == version_max {
+                version_min.to_string()
+            } else {
+                format!("{version_min} to {version_max}")
+            };
+            let text = format!(
+                "final check: key {key} has version {}, expected {expected}",
+                stat.version
+            );
             return Err(Violation::new(ViolationKind::LostWrite, text));
         }
         // After a connection loss, the last write applied may not be the last one sent.
-        let written = if version_min == version_max { label } else { Content::version_in(data).unwrap_or(label) };
+        let written = if version_min == version_max {
+            label
+        } else {
+            Content::version_in(data).unwrap_or(label)
+        };
         match self.content.matches(key, written, data) {
             true => Ok(()),
             false => {
-                let text = format!("final check: key {key}: the data of version {} is not what was written", stat.version);
+                let text = format!(
+                    "final check: key {key}: the data of version {} is not what was written",
+                    stat.version
+                );
                 Err(Violation::new(ViolationKind::LostWrite, text))
             }
         }
@@ -143,33 +198,67 @@ impl Workload for FinalCheck {
     type Sent = FinalCheckRequest;
 
     fn opened(&mut self, handle: &mut ConnectionHandle<'_, FinalCheckRequest>) {
-        let timing = OpTiming { due_ns: handle.now_ns, begun_ns: handle.now_ns };
+        let timing = OpTiming {
+            due_ns: handle.now_ns,
+            begun_ns: handle.now_ns,
+        };
         *handle.running += 1;
-        handle.send(&Request::Sync { path: self.paths.root.as_str().into() }, FinalCheckRequest::Sync, timing);
+        handle.send(
+            &Request::Sync {
+                path: self.paths.root.as_str().into(),
+            },
+            FinalCheckRequest::Sync,
+            timing,
+        );
     }
 
-    fn issue(&mut self, handle: &mut ConnectionHandle<'_, FinalCheckRequest>, timing: OpTiming) -> bool {
-        let Some(target) = self.next() else { return false };
+    fn issue(
+        &mut self,
+        handle: &mut ConnectionHandle<'_, FinalCheckRequest>,
+        timing: OpTiming,
+    ) -> bool {
+        let Some(target) = self.next() else {
+            return false;
+        };
         self.write_path(target);
         let path = self.path.as_str().into();
         match target {
-            FinalCheckRequest::Children(_) => handle.send(&Request::Exists { path, watch: false }, target, timing),
+            FinalCheckRequest::Children(_) => {
+                handle.send(&Request::Exists { path, watch: false }, target, timing)
+            }
             _ => handle.send(&Request::GetData { path, watch: false }, target, timing),
         }
         true
     }
 
-    fn reply(&mut self, handle: &mut ConnectionHandle<'_, FinalCheckRequest>, reply: &Reply<'_, FinalCheckRequest>) {
+    fn reply(
+        &mut self,
+        handle: &mut ConnectionHandle<'_, FinalCheckRequest>,
+        reply: &Reply<'_, FinalCheckRequest>,
+    ) {
         let (target, err) = (reply.context, reply.err);
         self.write_path(target);
         let result = match (target, err) {
             (FinalCheckRequest::Key(_) | FinalCheckRequest::Children(_), Code::NO_NODE) => {
-                Err(Violation::new(ViolationKind::LostWrite, format!("final check: {} is missing", self.path)))
+                Err(Violation::new(
+                    ViolationKind::LostWrite,
+                    format!("final check: {} is missing", self.path),
+                ))
             }
-            (FinalCheckRequest::Own { .. }, Code::NO_NODE) | (_, Code::OK) => self.check(target, err, reply.body),
+            (FinalCheckRequest::Own { .. }, Code::NO_NODE) | (_, Code::OK) => {
+                self.check(target, err, reply.body)
+            }
             _ => Err(handle.bad_code(&format!("final check: {}", self.path), err)),
         };
-        handle.ended(if target == FinalCheckRequest::Sync { Op::Sync } else { Op::Get }, reply.timing, result);
+        handle.ended(
+            if target == FinalCheckRequest::Sync {
+                Op::Sync
+            } else {
+                Op::Get
+            },
+            reply.timing,
+            result,
+        );
     }
 
     fn default_op(&self) -> Op {

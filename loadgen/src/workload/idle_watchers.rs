@@ -1,4 +1,5 @@
-//! Sessions that each watch a node that never exists, beside another workload. Any event is a violation.
+//! Sessions that each watch a node that never exists, beside another workload. Any event is a
+//! violation.
 
 use super::{ConnectionHandle, Ledger, Workload};
 use crate::operation::{OpTiming, Reply};
@@ -24,7 +25,14 @@ impl Workload for IdleWatchers {
 
     fn opened(&mut self, handle: &mut ConnectionHandle<'_, ()>) {
         let path = format!("{}/watched/w{:04}", self.root, handle.index).into();
-        handle.send(&Request::Exists { path, watch: true }, (), OpTiming { due_ns: handle.now_ns, begun_ns: handle.now_ns });
+        handle.send(
+            &Request::Exists { path, watch: true },
+            (),
+            OpTiming {
+                due_ns: handle.now_ns,
+                begun_ns: handle.now_ns,
+            },
+        );
     }
 
     fn issue(&mut self, _handle: &mut ConnectionHandle<'_, ()>, _timing: OpTiming) -> bool {

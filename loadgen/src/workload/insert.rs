@@ -1,8 +1,9 @@
-//! Inserts into replicated ClickHouse tables with two replicas. An insert is nine requests, and each request is one operation. A connection
-//! has as many tables as it may have requests in flight, and each table has one request in flight at a time.
+//! Inserts into replicated ClickHouse tables with two replicas. An insert is nine requests, and
+//! each request is one operation. A connection has as many tables as it may have requests in
+//! flight, and each table has one request in flight at a time.
 //!
-//! A table has a single writer, so every response is known in advance: created paths, sequence numbers, versions, data, the child list of
-//! the log, and the one watch event per insert.
+//! A table has a single writer, so every response is known in advance: created paths, sequence
+//! numbers, versions, data, the child list of the log, and the one watch event per insert.
 
 use super::table::{KEPT, TablePaths};
 use super::{ConnectionHandle, Ledger, Workload};
@@ -10,7 +11,9 @@ use crate::content::{Content, SizeDistribution};
 use crate::operation::{OpTiming, Reply};
 use crate::stats::{Op, Violation, ViolationKind};
 use falconer_wire::code::Code;
-use falconer_wire::create_mode::CreateMode::{self, EphemeralSequential, Persistent, PersistentSequential};
+use falconer_wire::create_mode::CreateMode::{
+    self, EphemeralSequential, Persistent, PersistentSequential,
+};
 use falconer_wire::jute::JuteReader;
 use falconer_wire::record::event;
 use falconer_wire::request::{CreateRequest, MultiOps, OPEN_ACL, Request, opcode};
@@ -35,7 +38,11 @@ enum InsertStep {
 impl InsertStep {
     fn next(self) -> Option<InsertStep> {
         use InsertStep::*;
-        [Commit, ListLog, GetEntry, Enqueue, CheckPart, FetchPart, Dequeue, CleanUp].get(self as usize).copied()
+        [
+            Commit, ListLog, GetEntry, Enqueue, CheckPart, FetchPart, Dequeue, CleanUp,
+        ]
+        .get(self as usize)
+        .copied()
     }
 
     /// Returns the operation type and the opcode.
@@ -62,11 +69,19 @@ struct Table {
 }
 
 fn create<'a>(path: String, data: &'a [u8], mode: CreateMode) -> Request<'a> {
-    Request::Create(CreateRequest { path: path.into(), data: Some(data), acl: OPEN_ACL, mode })
+    Request::Create(CreateRequest {
+        path: path.into(),
+        data: Some(data),
+        acl: OPEN_ACL,
+        mode,
+    })
 }
 
 fn delete(path: String) -> Request<'static> {
-    Request::Delete { path: path.into(), version: -1 }
+    Request::Delete {
+        path: path.into(),
+        version: -1,
+    }
 }
 
 impl Table {
@@ -86,7 +101,14 @@ impl Table {
             InsertStep::AllocateBlock => {
                 let (block, prefix) = (paths.block(insert), paths.block_number_prefix());
                 let created = vec![block.clone(), self.sequential(&prefix)];
-                (vec![create(block.clone(), b"", Persistent), delete(block), create(prefix, b"", EphemeralSequential)], created)
+                (
+                    vec![
+                        create(block.clone(), b"", Persistent),
+                        delete(block),
+                        create(prefix, b"", EphemeralSequential),
+                    ],
+                    created,
+                )
             }
             InsertStep::Commit => {
                 let [logged, block, part, _] = paths.kept_nodes(insert);
@@ -98,15 +120,49 @@ impl Table {
                 ];
                 (operations, vec![logged, block, part])
             }
-            InsertStep::ListLog => (vec![Request::GetChildren { path: paths.node("log").into(), watch: true }], vec![]),
-            InsertStep::GetEntry => (vec![Request::GetData { path: paths.entry(insert).into(), watch: false }], vec![]),
+            InsertStep::ListLog => (
+                vec![Request::GetChildren {
+                    path: paths.node("log").into(),
+                    watch: true,
+                }],
+                vec![],
+            ),
+            InsertStep::GetEntry => (
+                vec![Request::GetData {
+                    path: paths.entry(insert).into(),
+                    watch: false,
+                }],
+                vec![],
+            ),
             InsertStep::Enqueue => {
-                let (path, data) = (paths.node("replicas/r2/log_pointer").into(), Some(&entry[..entry.len().min(12)]));
-                let set = Request::SetData { path, data, version: (insert - KEPT) as i32 };
-                (vec![create(self.queue_prefix(), entry, PersistentSequential), set], vec![self.sequential(&self.queue_prefix())])
+                let (path, data) = (
+                    paths.node("replicas/r2/log_pointer").into(),
+                    Some(&entry[..entry.len().min(12)]),
+                );
+                let set = Request::SetData {
+                    path,
+                    data,
+                    version: (insert - KEPT) as i32,
+                };
+                (
+                    vec![
+                        create(self.queue_prefix(), entry, PersistentSequential),
+                        set,
+                    ],
+                    vec![self.sequential(&self.queue_prefix())],
+                )
             }
-            InsertStep::CheckPart => (vec![Request::Exists { path: paths.part("r1", insert).into(), watch: false }], vec![]),
-            InsertStep::FetchPart => (vec![create(paths.part("r2", insert), b"", Persistent)], vec![paths.part("r2", insert)]),
+            InsertStep::CheckPart => (
+                vec![Request::Exists {
+                    path: paths.part("r1", insert).into(),
+                    watch: false,
+                }],
+                vec![],
+            ),
+            InsertStep::FetchPart => (
+                vec![create(paths.part("r2", insert), b"", Persistent)],
+                vec![paths.part("r2", insert)],
+            ),
             InsertStep::Dequeue => (vec![delete(self.sequential(&self.queue_prefix()))], vec![]),
             InsertStep::CleanUp => (paths.kept_nodes(insert - KEPT).map(delete).into(), vec![]),
         };
@@ -115,36 +171,73 @@ impl Table {
     }
 
     fn violation(&self, kind: ViolationKind, text: impl std::fmt::Display) -> Violation {
-        Violation::new(kind, format!("table {}, insert {}, {:?}: {text}", self.number, self.insert, self.step))
+        Violation::new(
+            kind,
+            format!(
+                "table {}, insert {}, {:?}: {text}",
+                self.number, self.insert, self.step
+            ),
+        )
     }
 
-    fn check(&self, handle: &mut ConnectionHandle<'_, u32>, reply: &Reply<'_, u32>, content: &Content) -> Result<(), Violation> {
-        let mut failed = |code| handle.bad_code(&format!("table {}, {:?}", self.number, self.step), code);
+    fn check(
+        &self,
+        handle: &mut ConnectionHandle<'_, u32>,
+        reply: &Reply<'_, u32>,
+        content: &Content,
+    ) -> Result<(), Violation> {
+        let mut failed =
+            |code| handle.bad_code(&format!("table {}, {:?}", self.number, self.step), code);
         if reply.err != Code::OK {
             return Err(failed(reply.err));
         }
         let response = Response::decode(self.step.kind().1, &mut JuteReader::new(reply.body));
         match response.map_err(|malformed| self.violation(ViolationKind::Malformed, malformed))? {
             Response::Multi(results) => {
-                if let Some(code) = results.iter().filter_map(|op| op.result.as_ref().err()).find(|code| **code != Code::OK) {
+                if let Some(code) = results
+                    .iter()
+                    .filter_map(|op| op.result.as_ref().err())
+                    .find(|code| **code != Code::OK)
+                {
                     return Err(failed(*code));
                 }
-                let paths = results.iter().filter_map(|op| if let Ok(Response::Path(path)) = &op.result { Some(&**path) } else { None });
+                let paths = results.iter().filter_map(|op| {
+                    if let Ok(Response::Path(path)) = &op.result {
+                        Some(&**path)
+                    } else {
+                        None
+                    }
+                });
                 if !paths.clone().eq(&self.created) {
-                    let text = format!("created {:?}, expected {:?}", paths.collect::<Vec<_>>(), self.created);
+                    let text = format!(
+                        "created {:?}, expected {:?}",
+                        paths.collect::<Vec<_>>(),
+                        self.created
+                    );
                     return Err(self.violation(ViolationKind::Path, text));
                 }
             }
             Response::Names(names) if !self.is_log(names.iter()) => {
-                return Err(self.violation(ViolationKind::List, format_args!("expected the last {} entries", KEPT + 1)));
+                return Err(self.violation(
+                    ViolationKind::List,
+                    format_args!("expected the last {} entries", KEPT + 1),
+                ));
             }
-            Response::Data(data, _) if !content.matches(self.number, self.insert as i32, data.unwrap_or_default()) => {
-                return Err(self.violation(ViolationKind::Data, "the entry has other data than was written"));
+            Response::Data(data, _)
+                if !content.matches(self.number, self.insert as i32, data.unwrap_or_default()) =>
+            {
+                return Err(self.violation(
+                    ViolationKind::Data,
+                    "the entry has other data than was written",
+                ));
             }
             _ => {}
         }
         match self.step == InsertStep::CleanUp && self.awaits_event {
-            true => Err(self.violation(ViolationKind::LostEvent, "no watch event for the log preceded the response")),
+            true => Err(self.violation(
+                ViolationKind::LostEvent,
+                "no watch event for the log preceded the response",
+            )),
             false => Ok(()),
         }
     }
@@ -153,8 +246,13 @@ impl Table {
     fn is_log(&self, names: impl Iterator<Item = impl AsRef<str>>) -> bool {
         let mut is_listed = [false; KEPT as usize + 1];
         for name in names {
-            let number = name.as_ref().strip_prefix("log-").and_then(|digits| digits.parse().ok());
-            match number.and_then(|number| is_listed.get_mut(self.insert.checked_sub(number)? as usize)) {
+            let number = name
+                .as_ref()
+                .strip_prefix("log-")
+                .and_then(|digits| digits.parse().ok());
+            match number
+                .and_then(|number| is_listed.get_mut(self.insert.checked_sub(number)? as usize))
+            {
                 Some(listed @ false) => *listed = true,
                 _ => return false,
             }
@@ -174,7 +272,12 @@ pub struct Insert {
 
 impl Insert {
     /// `connections` are the numbers of this worker's connections.
-    pub fn new(root: &str, sizes: SizeDistribution, connections: Range<u32>, tables_each: u32) -> Insert {
+    pub fn new(
+        root: &str,
+        sizes: SizeDistribution,
+        connections: Range<u32>,
+        tables_each: u32,
+    ) -> Insert {
         let table = |number| Table {
             number,
             paths: TablePaths::new(root, number),
@@ -184,8 +287,12 @@ impl Insert {
             awaits_event: false,
         };
         Insert {
-            tables: (connections.start * tables_each..connections.end * tables_each).map(table).collect(),
-            idle: (0..connections.len() as u32).map(|index| (index * tables_each..(index + 1) * tables_each).collect()).collect(),
+            tables: (connections.start * tables_each..connections.end * tables_each)
+                .map(table)
+                .collect(),
+            idle: (0..connections.len() as u32)
+                .map(|index| (index * tables_each..(index + 1) * tables_each).collect())
+                .collect(),
             content: Content::new(sizes),
             entry: Vec::new(),
         }
@@ -197,13 +304,22 @@ impl Workload for Insert {
 
     fn issue(&mut self, handle: &mut ConnectionHandle<'_, u32>, timing: OpTiming) -> bool {
         // A table with a violation is not used again, because its state is unknown.
-        let Some(index) = self.idle[handle.index].pop_front() else { return false };
+        let Some(index) = self.idle[handle.index].pop_front() else {
+            return false;
+        };
         let table = &mut self.tables[index as usize];
-        self.content.write(table.number, table.insert as i32, &mut self.entry);
+        self.content
+            .write(table.number, table.insert as i32, &mut self.entry);
         let operations = table.operations(&self.entry);
         if table.step.kind().0 == Op::Multi {
             let encoded = MultiOps::encode_ops(&operations);
-            handle.send(&Request::Multi(MultiOps::from_encoded(&encoded).expect("the operations are writes")), index, timing);
+            handle.send(
+                &Request::Multi(
+                    MultiOps::from_encoded(&encoded).expect("the operations are writes"),
+                ),
+                index,
+                timing,
+            );
         } else {
             handle.send(&operations[0], index, timing);
         }
@@ -217,19 +333,30 @@ impl Workload for Insert {
         }
         handle.done(table.step.kind().0, reply.timing);
         table.awaits_event |= table.step == InsertStep::ListLog;
-        (table.step, table.insert) = table.step.next().map_or((InsertStep::AllocateBlock, table.insert + 1), |step| (step, table.insert));
+        (table.step, table.insert) = table
+            .step
+            .next()
+            .map_or((InsertStep::AllocateBlock, table.insert + 1), |step| {
+                (step, table.insert)
+            });
         self.idle[handle.index].push_back(reply.context);
     }
 
     fn event(&mut self, handle: &mut ConnectionHandle<'_, u32>, watched: &WatchEvent<'_>) {
-        let index = TablePaths::number_of_log(&watched.path).and_then(|number| number.checked_sub(self.tables[0].number));
+        let index = TablePaths::number_of_log(&watched.path)
+            .and_then(|number| number.checked_sub(self.tables[0].number));
         match index.and_then(|index| self.tables.get_mut(index as usize)) {
-            Some(table) if table.awaits_event && table.step == InsertStep::CleanUp && watched.kind == event::NODE_CHILDREN_CHANGED => {
+            Some(table)
+                if table.awaits_event
+                    && table.step == InsertStep::CleanUp
+                    && watched.kind == event::NODE_CHILDREN_CHANGED =>
+            {
                 table.awaits_event = false;
             }
-            _ => handle
-                .meter
-                .violation(Violation::new(ViolationKind::DuplicateEvent, format!("unexpected watch event for {}", watched.path))),
+            _ => handle.meter.violation(Violation::new(
+                ViolationKind::DuplicateEvent,
+                format!("unexpected watch event for {}", watched.path),
+            )),
         }
     }
 
@@ -241,11 +368,25 @@ impl Workload for Insert {
         let mut ledger = Ledger::default();
         for table in &self.tables {
             let past = |step| i64::from(table.step > step);
-            let (committed, fetched) = (i64::from(KEPT) + past(InsertStep::Commit), i64::from(KEPT) + past(InsertStep::FetchPart));
+            let (committed, fetched) = (
+                i64::from(KEPT) + past(InsertStep::Commit),
+                i64::from(KEPT) + past(InsertStep::FetchPart),
+            );
             let queued = past(InsertStep::Enqueue) - past(InsertStep::Dequeue);
-            let names = ["log", "blocks", "replicas/r1/parts", "replicas/r2/parts", "replicas/r2/queue"];
-            for (name, count) in names.into_iter().zip([committed, committed, committed, fetched, queued]) {
-                ledger.children.insert(table.paths.node(name), (count, count));
+            let names = [
+                "log",
+                "blocks",
+                "replicas/r1/parts",
+                "replicas/r2/parts",
+                "replicas/r2/queue",
+            ];
+            for (name, count) in names
+                .into_iter()
+                .zip([committed, committed, committed, fetched, queued])
+            {
+                ledger
+                    .children
+                    .insert(table.paths.node(name), (count, count));
             }
         }
         ledger

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// The expected state of a pre-created key. The version is a range because writes lost with their connection may or may not have been
-/// applied.
+/// The expected state of a pre-created key. The version is a range because writes lost with their
+/// connection may or may not have been applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct KeyEntry {
     pub key: u32,
@@ -94,6 +94,13 @@ mod tests {
         ledger.add(with(&[2, 4], -1));
         assert_eq!(ledger.children["/q"], (2, 4));
         assert_eq!(ledger.repeated_sequences(), [("/q".to_string(), 4)]);
-        assert_eq!(ledger.split(3).iter().filter(|part| !part.is_empty()).count(), 1);
+        assert_eq!(
+            ledger
+                .split(3)
+                .iter()
+                .filter(|part| !part.is_empty())
+                .count(),
+            1
+        );
     }
 }

@@ -1,7 +1,9 @@
-//! The lock recipe. Each contender creates an ephemeral sequential node; the lowest number holds the lock, and every other contender
-//! watches its predecessor. One operation acquires a lock and releases it after a single read.
+//! The lock recipe. Each contender creates an ephemeral sequential node; the lowest number holds
+//! the lock, and every other contender watches its predecessor. One operation acquires a lock and
+//! releases it after a single read.
 //!
-//! Verifies mutual exclusion, that only expected watch events arrive, and that no node remains at the end.
+//! Verifies mutual exclusion, that only expected watch events arrive, and that no node remains at
+//! the end.
 
 use super::{ConnectionHandle, Ledger, Workload, sequence_numbers};
 use crate::content::{NodePaths, XorShiftRng};
@@ -18,7 +20,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 const NAME: &str = "/lock-";
 
-/// The holder of each lock, shared by all workers: the connection number plus one, or 0 if the lock is free.
+/// The holder of each lock, shared by all workers: the connection number plus one, or 0 if the lock
+/// is free.
 pub type Holders = Arc<Vec<AtomicU32>>;
 
 /// The request that a response belongs to.
@@ -62,7 +65,14 @@ pub struct Lock {
 impl Lock {
     pub fn new(paths: NodePaths, numbers: Range<u32>, holders: Holders, seed: u64) -> Lock {
         let rng = XorShiftRng::new(seed ^ u64::from(numbers.start) << 32);
-        Lock { paths, claims: vec![Vec::new(); numbers.len()], numbers, holders, rng, path: String::new() }
+        Lock {
+            paths,
+            claims: vec![Vec::new(); numbers.len()],
+            numbers,
+            holders,
+            rng,
+            path: String::new(),
+        }
     }
 
     fn write_node(&mut self, lock: u32, counter: u32) {
@@ -72,34 +82,77 @@ impl Lock {
 
     fn list(&mut self, handle: &mut ConnectionHandle<'_, ClaimStep>, claim: Claim) {
         self.paths.line(&mut self.path, claim.lock);
-        handle.send(&Request::GetChildren { path: self.path.as_str().into(), watch: false }, (LockStep::List, claim.slot), claim.timing);
+        handle.send(
+            &Request::GetChildren {
+                path: self.path.as_str().into(),
+                watch: false,
+            },
+            (LockStep::List, claim.slot),
+            claim.timing,
+        );
     }
 
     /// Handles the child list: takes the lock, or watches the predecessor.
-    fn on_list(&mut self, handle: &mut ConnectionHandle<'_, ClaimStep>, claim: Claim, body: &[u8]) -> Result<(), Violation> {
-        let numbers = sequence_numbers(body).map_err(|_| Violation::new(ViolationKind::Malformed, "lock: malformed child list"))?;
+    fn on_list(
+        &mut self,
+        handle: &mut ConnectionHandle<'_, ClaimStep>,
+        claim: Claim,
+        body: &[u8],
+    ) -> Result<(), Violation> {
+        let numbers = sequence_numbers(body)
+            .map_err(|_| Violation::new(ViolationKind::Malformed, "lock: malformed child list"))?;
         if !numbers.contains(&claim.counter) {
-            let text = format!("lock {}: this connection's node {} is missing from the child list", claim.lock, claim.counter);
+            let text = format!(
+                "lock {}: this connection's node {} is missing from the child list",
+                claim.lock, claim.counter
+            );
             return Err(Violation::new(ViolationKind::LostWrite, text));
         }
-        match numbers.iter().filter(|number| **number < claim.counter).max() {
+        match numbers
+            .iter()
+            .filter(|number| **number < claim.counter)
+            .max()
+        {
             None => self.hold(handle, claim),
             Some(&before) => {
                 self.write_node(claim.lock, before);
-                self.claims[handle.index][claim.slot] = Some(Claim { watched: Some(before), ..claim });
-                handle.send(&Request::Exists { path: self.path.as_str().into(), watch: true }, (LockStep::Watch, claim.slot), claim.timing);
+                self.claims[handle.index][claim.slot] = Some(Claim {
+                    watched: Some(before),
+                    ..claim
+                });
+                handle.send(
+                    &Request::Exists {
+                        path: self.path.as_str().into(),
+                        watch: true,
+                    },
+                    (LockStep::Watch, claim.slot),
+                    claim.timing,
+                );
                 Ok(())
             }
         }
     }
 
     /// Takes the lock, checks that it had no other holder, and sends the read.
-    fn hold(&mut self, handle: &mut ConnectionHandle<'_, ClaimStep>, claim: Claim) -> Result<(), Violation> {
+    fn hold(
+        &mut self,
+        handle: &mut ConnectionHandle<'_, ClaimStep>,
+        claim: Claim,
+    ) -> Result<(), Violation> {
         let me = self.numbers.start + handle.index as u32 + 1;
         let other = self.holders[claim.lock as usize].swap(me, Ordering::SeqCst);
-        handle.meter.done(Op::Acquire, handle.server, claim.timing, handle.now_ns);
+        handle
+            .meter
+            .done(Op::Acquire, handle.server, claim.timing, handle.now_ns);
         self.paths.line(&mut self.path, claim.lock);
-        handle.send(&Request::Exists { path: self.path.as_str().into(), watch: false }, (LockStep::Work, claim.slot), claim.timing);
+        handle.send(
+            &Request::Exists {
+                path: self.path.as_str().into(),
+                watch: false,
+            },
+            (LockStep::Work, claim.slot),
+            claim.timing,
+        );
         match other {
             0 => Ok(()),
             other => Err(two_holders(claim.lock, other, me)),
@@ -107,25 +160,52 @@ impl Lock {
     }
 
     /// Releases the lock, and checks that this connection still held it.
-    fn release(&mut self, handle: &mut ConnectionHandle<'_, ClaimStep>, claim: Claim) -> Result<(), Violation> {
+    fn release(
+        &mut self,
+        handle: &mut ConnectionHandle<'_, ClaimStep>,
+        claim: Claim,
+    ) -> Result<(), Violation> {
         let me = self.numbers.start + handle.index as u32 + 1;
         let holder = self.holders[claim.lock as usize].swap(0, Ordering::SeqCst);
         self.write_node(claim.lock, claim.counter);
-        let timing = OpTiming { due_ns: handle.now_ns, begun_ns: handle.now_ns };
-        handle.send(&Request::Delete { path: self.path.as_str().into(), version: -1 }, (LockStep::Delete, claim.slot), timing);
-        if holder == me { Ok(()) } else { Err(two_holders(claim.lock, holder, me)) }
+        let timing = OpTiming {
+            due_ns: handle.now_ns,
+            begun_ns: handle.now_ns,
+        };
+        handle.send(
+            &Request::Delete {
+                path: self.path.as_str().into(),
+                version: -1,
+            },
+            (LockStep::Delete, claim.slot),
+            timing,
+        );
+        if holder == me {
+            Ok(())
+        } else {
+            Err(two_holders(claim.lock, holder, me))
+        }
     }
 
-    fn step(&mut self, handle: &mut ConnectionHandle<'_, ClaimStep>, reply: &Reply<'_, ClaimStep>) -> Result<(), Violation> {
+    fn step(
+        &mut self,
+        handle: &mut ConnectionHandle<'_, ClaimStep>,
+        reply: &Reply<'_, ClaimStep>,
+    ) -> Result<(), Violation> {
         let claim = self.claims[handle.index][reply.context.1].expect("a reply belongs to a claim");
         match (reply.context.0, reply.err) {
             (LockStep::Create, Code::OK) => {
-                let path = JuteReader::new(reply.body)
-                    .required()
-                    .map_err(|_| Violation::new(ViolationKind::Malformed, "lock: malformed create response"))?;
-                let counter = path.rsplit_once(NAME).and_then(|(_, digits)| digits.parse().ok());
+                let path = JuteReader::new(reply.body).required().map_err(|_| {
+                    Violation::new(ViolationKind::Malformed, "lock: malformed create response")
+                })?;
+                let counter = path
+                    .rsplit_once(NAME)
+                    .and_then(|(_, digits)| digits.parse().ok());
                 let Some(counter) = counter else {
-                    return Err(Violation::new(ViolationKind::Path, format!("lock: created {path:?}, expected {NAME} and ten digits")));
+                    return Err(Violation::new(
+                        ViolationKind::Path,
+                        format!("lock: created {path:?}, expected {NAME} and ten digits"),
+                    ));
                 };
                 let claim = Claim { counter, ..claim };
                 self.claims[handle.index][claim.slot] = Some(claim);
@@ -136,9 +216,13 @@ impl Lock {
             (LockStep::Work, Code::OK) => self.release(handle, claim),
             // The predecessor exists; wait for its deletion event.
             (LockStep::Watch, Code::OK) => Ok(()),
-            // The predecessor is already gone. The watch now waits for its creation and never fires.
+            // The predecessor is already gone. The watch now waits for its creation and never
+            // fires.
             (LockStep::Watch, Code::NO_NODE) => {
-                let claim = Claim { watched: None, ..claim };
+                let claim = Claim {
+                    watched: None,
+                    ..claim
+                };
                 self.claims[handle.index][claim.slot] = Some(claim);
                 self.list(handle, claim);
                 Ok(())
@@ -154,7 +238,11 @@ impl Lock {
 }
 
 fn two_holders(lock: u32, one: u32, two: u32) -> Violation {
-    let text = format!("lock {lock}: held by connection {} and by connection {}", one.saturating_sub(1), two - 1);
+    let text = format!(
+        "lock {lock}: held by connection {} and by connection {}",
+        one.saturating_sub(1),
+        two - 1
+    );
     Violation::new(ViolationKind::Exclusion, text)
 }
 
@@ -164,18 +252,36 @@ impl Workload for Lock {
     fn issue(&mut self, handle: &mut ConnectionHandle<'_, ClaimStep>, timing: OpTiming) -> bool {
         let lock = self.rng.below(self.holders.len() as u32);
         let claims = &mut self.claims[handle.index];
-        let slot = claims.iter().position(Option::is_none).unwrap_or(claims.len());
+        let slot = claims
+            .iter()
+            .position(Option::is_none)
+            .unwrap_or(claims.len());
         claims.resize(claims.len().max(slot + 1), None);
-        claims[slot] = Some(Claim { slot, lock, counter: 0, timing, watched: None });
+        claims[slot] = Some(Claim {
+            slot,
+            lock,
+            counter: 0,
+            timing,
+            watched: None,
+        });
         self.paths.line(&mut self.path, lock);
         self.path += NAME;
         let path = self.path.as_str().into();
-        let create = CreateRequest { path, data: Some(&[]), acl: OPEN_ACL, mode: CreateMode::EphemeralSequential };
+        let create = CreateRequest {
+            path,
+            data: Some(&[]),
+            acl: OPEN_ACL,
+            mode: CreateMode::EphemeralSequential,
+        };
         handle.send(&Request::Create(create), (LockStep::Create, slot), timing);
         true
     }
 
-    fn reply(&mut self, handle: &mut ConnectionHandle<'_, ClaimStep>, reply: &Reply<'_, ClaimStep>) {
+    fn reply(
+        &mut self,
+        handle: &mut ConnectionHandle<'_, ClaimStep>,
+        reply: &Reply<'_, ClaimStep>,
+    ) {
         if let Err(violation) = self.step(handle, reply) {
             // Any other violation abandons the claim; its node is deleted with the session.
             if violation.kind == ViolationKind::Exclusion {
@@ -190,20 +296,29 @@ impl Workload for Lock {
     fn event(&mut self, handle: &mut ConnectionHandle<'_, ClaimStep>, event: &WatchEvent<'_>) {
         let (lock, digits) = event.path.rsplit_once(NAME).unwrap_or_default();
         let counter = digits.parse().ok();
-        let mut waiting = self.claims[handle.index].iter().flatten().copied().filter(|claim| counter.is_some() && claim.watched == counter);
+        let mut waiting = self.claims[handle.index]
+            .iter()
+            .flatten()
+            .copied()
+            .filter(|claim| counter.is_some() && claim.watched == counter);
         let has_path = |claim: &Claim| {
             self.paths.line(&mut self.path, claim.lock);
             self.path == lock
         };
         match waiting.find(has_path) {
             Some(claim) => {
-                let claim = Claim { watched: None, ..claim };
+                let claim = Claim {
+                    watched: None,
+                    ..claim
+                };
                 self.claims[handle.index][claim.slot] = Some(claim);
                 self.list(handle, claim);
             }
             None => {
                 let text = format!("lock: unexpected event for {}", event.path);
-                handle.meter.violation(Violation::new(ViolationKind::DuplicateEvent, text));
+                handle
+                    .meter
+                    .violation(Violation::new(ViolationKind::DuplicateEvent, text));
             }
         }
     }
@@ -232,7 +347,10 @@ mod tests {
     use falconer_wire::jute::{write_i32, write_string};
     use falconer_wire::response;
 
-    const SPAN: OpTiming = OpTiming { due_ns: 0, begun_ns: 0 };
+    const SPAN: OpTiming = OpTiming {
+        due_ns: 0,
+        begun_ns: 0,
+    };
 
     fn session() -> Session<ClaimStep> {
         let (mut session, mut bytes) = (Session::new(9000, 0), Vec::new());
@@ -241,10 +359,14 @@ mod tests {
         session
     }
 
-    /// Replays responses (connection, step, error, body) for two connections and one lock. Returns the violations and the number of
-    /// operations still in flight.
+    /// Replays responses (connection, step, error, body) for two connections and one lock. Returns
+    /// the violations and the number of operations still in flight.
     fn play(replies: &[(usize, LockStep, Code, Vec<u8>)]) -> (Vec<ViolationKind>, u32) {
-        let paths = NodePaths { root: "/r".into(), directories: Directories::Even(10), names: SizeDistribution::Fixed(0) };
+        let paths = NodePaths {
+            root: "/r".into(),
+            directories: Directories::Even(10),
+            names: SizeDistribution::Fixed(0),
+        };
         let holders: Holders = Arc::new(vec![AtomicU32::new(0)]);
         let mut lock = Lock::new(paths, 0..2, holders, 1);
         let mut meter = Meter::new(1, false, None, Arc::new(SharedRunState::default()));
@@ -270,9 +392,20 @@ mod tests {
                 meter: &mut meter,
                 running: &mut running[index],
             };
-            lock.reply(handle, &Reply { context: (*context, 0), timing: SPAN, err: *err, body });
+            lock.reply(
+                handle,
+                &Reply {
+                    context: (*context, 0),
+                    timing: SPAN,
+                    err: *err,
+                    body,
+                },
+            );
         }
-        (meter.tally.misses.keys().copied().collect(), running[0] + running[1])
+        (
+            meter.tally.misses.keys().copied().collect(),
+            running[0] + running[1],
+        )
     }
 
     fn created(number: u32) -> Vec<u8> {
@@ -284,7 +417,9 @@ mod tests {
     fn listed(numbers: &[u32]) -> Vec<u8> {
         let mut body = Vec::new();
         write_i32(&mut body, numbers.len() as i32);
-        numbers.iter().for_each(|number| write_string(&mut body, &format!("lock-{number:010}")));
+        numbers
+            .iter()
+            .for_each(|number| write_string(&mut body, &format!("lock-{number:010}")));
         body
     }
 
@@ -298,14 +433,25 @@ mod tests {
             list(0, &[3, 4]),
             list(1, &[4, 3]),
         ];
-        replies.extend([plain(0, LockStep::Work), plain(0, LockStep::Delete), (1, LockStep::Watch, Code::NO_NODE, Vec::new())]);
-        replies.extend([list(1, &[4]), plain(1, LockStep::Work), plain(1, LockStep::Delete)]);
+        replies.extend([
+            plain(0, LockStep::Work),
+            plain(0, LockStep::Delete),
+            (1, LockStep::Watch, Code::NO_NODE, Vec::new()),
+        ]);
+        replies.extend([
+            list(1, &[4]),
+            plain(1, LockStep::Work),
+            plain(1, LockStep::Delete),
+        ]);
         assert_eq!(play(&replies), (vec![], 0));
     }
 
     #[test]
     fn two_holders_and_a_vanished_node_are_reported() {
-        let creates = [(0, LockStep::Create, Code::OK, created(3)), (1, LockStep::Create, Code::OK, created(4))];
+        let creates = [
+            (0, LockStep::Create, Code::OK, created(3)),
+            (1, LockStep::Create, Code::OK, created(4)),
+        ];
         let list = |index, numbers: &[u32]| (index, LockStep::List, Code::OK, listed(numbers));
         let both = [&creates[..], &[list(0, &[3, 4]), list(1, &[4])]].concat();
         assert_eq!(play(&both).0, [ViolationKind::Exclusion]);

@@ -1,7 +1,8 @@
-//! A weighted mix of reads and writes on pre-created keys and on nodes that each connection creates. `mix_check` verifies the responses.
+//! A weighted mix of reads and writes on pre-created keys and on nodes that each connection
+//! creates. `mix_check` verifies the responses.
 //!
-//! Every node has a single writer, so each write's version is known in advance and stale reads are detectable. A mix with both creates and
-//! deletes keeps the node count steady.
+//! Every node has a single writer, so each write's version is known in advance and stale reads are
+//! detectable. A mix with both creates and deletes keeps the node count steady.
 
 use super::watch_tracker::{MixWatchKind, WatchFollowUp, WatchRequest, WatchTracker};
 use super::{ConnectionHandle, KeyEntry, Ledger, OwnEntry, Workload};
@@ -25,7 +26,8 @@ pub enum MixSent {
         key: u32,
         floor: i32,
     },
-    /// Reads the `sequence`-th node of connection `number`. With several servers, it need not be visible yet.
+    /// Reads the `sequence`-th node of connection `number`. With several servers, it need not be
+    /// visible yet.
     GetCreated {
         number: u32,
         sequence: u32,
@@ -86,7 +88,9 @@ impl MixSent {
             MixSent::Set { .. } => Op::Set,
             MixSent::Create { .. } | MixSent::CreateSequential => Op::Create,
             MixSent::Delete { .. } | MixSent::DeleteSequential { .. } => Op::Delete,
-            MixSent::MultiSet { .. } | MixSent::MultiCreate { .. } | MixSent::MultiDelete { .. } => Op::Multi,
+            MixSent::MultiSet { .. }
+            | MixSent::MultiCreate { .. }
+            | MixSent::MultiDelete { .. } => Op::Multi,
             MixSent::MultiGet { .. } => Op::MultiRead,
             MixSent::Watch(_) => Op::Watch,
         }
@@ -101,7 +105,8 @@ pub(super) struct MixKey {
     /// The highest version seen in a response, and its mzxid (0 if unknown).
     pub seen: i32,
     pub mzxid: i64,
-    /// Sets lost with their connection: those known not to have been applied, and those with an unknown outcome.
+    /// Sets lost with their connection: those known not to have been applied, and those with an
+    /// unknown outcome.
     pub skew: i32,
     pub uncertain: i32,
 }
@@ -109,11 +114,15 @@ pub(super) struct MixKey {
 impl MixKey {
     /// Returns the range of versions possible once all sent writes have completed.
     pub fn version_range(&self) -> (i32, i32) {
-        (self.sent - self.skew - self.uncertain, self.sent - self.skew)
+        (
+            self.sent - self.skew - self.uncertain,
+            self.sent - self.skew,
+        )
     }
 }
 
-/// The nodes that one connection has created. They are numbered consecutively and deleted oldest first.
+/// The nodes that one connection has created. They are numbered consecutively and deleted oldest
+/// first.
 #[derive(Default)]
 pub(super) struct OwnedNodes {
     pub oldest: u32,
@@ -185,19 +194,36 @@ pub struct Mix {
 }
 
 impl Mix {
-    /// Expects the keys to exist at version 0, and each connection's nodes `0..population` to exist.
+    /// Expects the keys to exist at version 0, and each connection's nodes `0..population` to
+    /// exist.
     pub fn new(plan: MixPlan) -> Mix {
-        let has = |wanted: fn(OperationKind) -> bool| plan.operations.iter().any(|operation| wanted(operation.kind));
+        let has = |wanted: fn(OperationKind) -> bool| {
+            plan.operations
+                .iter()
+                .any(|operation| wanted(operation.kind))
+        };
         let grows = has(|kind| matches!(kind, OperationKind::Create | OperationKind::MultiCreate));
-        let shrinks = has(|kind| matches!(kind, OperationKind::Delete | OperationKind::MultiDelete));
+        let shrinks =
+            has(|kind| matches!(kind, OperationKind::Delete | OperationKind::MultiDelete));
         Mix {
             content: Content::new(plan.sizes.clone()),
             keys: vec![MixKey::default(); plan.keys.len()],
-            own: plan.numbers.clone().map(|_| OwnedNodes { next: plan.population, ..OwnedNodes::default() }).collect(),
+            own: plan
+                .numbers
+                .clone()
+                .map(|_| OwnedNodes {
+                    next: plan.population,
+                    ..OwnedNodes::default()
+                })
+                .collect(),
             given: Vec::new(),
             created: Vec::new(),
             tracker: tracker(&plan),
-            weights: plan.operations.iter().map(|operation| operation.weight).sum(),
+            weights: plan
+                .operations
+                .iter()
+                .map(|operation| operation.weight)
+                .sum(),
             balanced: grows && shrinks,
             ephemeral: plan.operations.iter().any(|operation| operation.ephemeral),
             rng: XorShiftRng::new(plan.seed ^ u64::from(plan.numbers.start) << 32),
@@ -218,7 +244,8 @@ impl Mix {
         unreachable!("the weights add up")
     }
 
-    /// Turns a create into a delete if the connection has too many nodes, and a delete into a create if it has too few.
+    /// Turns a create into a delete if the connection has too many nodes, and a delete into a
+    /// create if it has too few.
     fn keep_balance(&self, operation: MixEntry, index: usize) -> OperationKind {
         let (live, population) = (self.own[index].live(), self.plan.population);
         let slack = (population / 10).max(4 * operation.ops[1]).max(8);
@@ -265,24 +292,56 @@ impl Mix {
         }
     }
 
-    fn send_read(&mut self, handle: &mut ConnectionHandle<'_, MixSent>, timing: OpTiming, data: bool) {
+    fn send_read(
+        &mut self,
+        handle: &mut ConnectionHandle<'_, MixSent>,
+        timing: OpTiming,
+        data: bool,
+    ) {
         let count = self.keys.len() + self.created.len();
         let rank = self.pick(count as u32) as usize;
-        let offset = if matches!(self.plan.pick, KeyDistribution::Latest(_)) { count - 1 - rank } else { rank };
+        let offset = if matches!(self.plan.pick, KeyDistribution::Latest(_)) {
+            count - 1 - rank
+        } else {
+            rank
+        };
         if let Some(at) = offset.checked_sub(self.keys.len()) {
-            let CreatedNode { number, sequence, zxid } = self.created[at];
+            let CreatedNode {
+                number,
+                sequence,
+                zxid,
+            } = self.created[at];
             let must_exist = self.plan.one_server || zxid <= handle.session.ticket().last_zxid;
             self.plan.paths.own(&mut self.path, number, sequence);
-            let request = Request::GetData { path: self.path.as_str().into(), watch: false };
-            return handle.send(&request, MixSent::GetCreated { number, sequence, must_exist }, timing);
+            let request = Request::GetData {
+                path: self.path.as_str().into(),
+                watch: false,
+            };
+            return handle.send(
+                &request,
+                MixSent::GetCreated {
+                    number,
+                    sequence,
+                    must_exist,
+                },
+                timing,
+            );
         }
         let key = self.plan.keys.start + offset as u32;
         let floor = self.floor(offset, handle.index, handle.session.ticket().last_zxid);
         self.plan.paths.key(&mut self.path, key);
         let path = self.path.as_str().into();
         match data {
-            true => handle.send(&Request::GetData { path, watch: false }, MixSent::Get { key, floor }, timing),
-            false => handle.send(&Request::Exists { path, watch: false }, MixSent::Exists { key, floor }, timing),
+            true => handle.send(
+                &Request::GetData { path, watch: false },
+                MixSent::Get { key, floor },
+                timing,
+            ),
+            false => handle.send(
+                &Request::Exists { path, watch: false },
+                MixSent::Exists { key, floor },
+                timing,
+            ),
         }
     }
 
@@ -301,7 +360,8 @@ impl Mix {
         let (key, known) = (self.plan.keys.start + offset as u32, &mut self.keys[offset]);
         known.sent = known.sent.wrapping_add(1);
         let label = known.sent;
-        self.tracker.expect_change(offset, known.version_range().1, timing.due_ns);
+        self.tracker
+            .expect_change(offset, known.version_range().1, timing.due_ns);
         self.plan.paths.key(&mut self.path, key);
         self.content.write(key, label, &mut self.data);
         (key, label)
@@ -309,13 +369,23 @@ impl Mix {
 
     fn send_set(&mut self, handle: &mut ConnectionHandle<'_, MixSent>, timing: OpTiming) {
         let owned = self.owned(handle.index);
-        let offset = self.owned_offset(handle.index, 0) + self.own.len() * self.pick(owned) as usize;
+        let offset =
+            self.owned_offset(handle.index, 0) + self.own.len() * self.pick(owned) as usize;
         let (key, label) = self.next_data(offset, timing);
-        let request = Request::SetData { path: self.path.as_str().into(), data: Some(&self.data), version: -1 };
+        let request = Request::SetData {
+            path: self.path.as_str().into(),
+            data: Some(&self.data),
+            version: -1,
+        };
         handle.send(&request, MixSent::Set { key, label }, timing);
     }
 
-    fn send_create(&mut self, handle: &mut ConnectionHandle<'_, MixSent>, timing: OpTiming, operation: MixEntry) {
+    fn send_create(
+        &mut self,
+        handle: &mut ConnectionHandle<'_, MixSent>,
+        timing: OpTiming,
+        operation: MixEntry,
+    ) {
         let number = self.plan.numbers.start + handle.index as u32;
         let mode = match (operation.ephemeral, operation.sequential) {
             (false, false) => CreateMode::Persistent,
@@ -337,11 +407,21 @@ impl Mix {
             self.content.write(number ^ sequence, 0, &mut self.data);
             MixSent::Create { sequence }
         };
-        let create = CreateRequest { path: self.path.as_str().into(), data: Some(&self.data), acl: self.plan.access.list(), mode };
+        let create = CreateRequest {
+            path: self.path.as_str().into(),
+            data: Some(&self.data),
+            acl: self.plan.access.list(),
+            mode,
+        };
         handle.send(&Request::Create(create), sent, timing);
     }
 
-    fn send_delete(&mut self, handle: &mut ConnectionHandle<'_, MixSent>, timing: OpTiming, operation: MixEntry) {
+    fn send_delete(
+        &mut self,
+        handle: &mut ConnectionHandle<'_, MixSent>,
+        timing: OpTiming,
+        operation: MixEntry,
+    ) {
         let own = &mut self.own[handle.index];
         let sent = if let Some(counter) = own.counters.pop_front() {
             self.plan.paths.line(&mut self.path, 0);
@@ -350,17 +430,34 @@ impl Mix {
         } else if own.oldest < own.next {
             let sequence = own.oldest;
             own.oldest += 1;
-            self.plan.paths.own(&mut self.path, self.plan.numbers.start + handle.index as u32, sequence);
+            self.plan.paths.own(
+                &mut self.path,
+                self.plan.numbers.start + handle.index as u32,
+                sequence,
+            );
             MixSent::Delete { sequence }
         } else {
-            // The only nodes are sequential creates still in flight, so there is nothing to delete yet.
+            // The only nodes are sequential creates still in flight, so there is nothing to delete
+            // yet.
             return self.send_create(handle, timing, operation);
         };
-        handle.send(&Request::Delete { path: self.path.as_str().into(), version: -1 }, sent, timing);
+        handle.send(
+            &Request::Delete {
+                path: self.path.as_str().into(),
+                version: -1,
+            },
+            sent,
+            timing,
+        );
     }
 
-    /// Sends a watch request. An exists watch first moves to the node that its neighbour will create next.
-    fn send_watch_request(&mut self, handle: &mut ConnectionHandle<'_, MixSent>, watch_request: WatchRequest) {
+    /// Sends a watch request. An exists watch first moves to the node that its neighbour will
+    /// create next.
+    fn send_watch_request(
+        &mut self,
+        handle: &mut ConnectionHandle<'_, MixSent>,
+        watch_request: WatchRequest,
+    ) {
         if let WatchRequest::Set(slot) = watch_request {
             let (paths, first, own) = (&self.plan.paths, self.plan.numbers.start, &self.own);
             let watch = self.tracker.watch(handle.index, slot);
@@ -368,10 +465,17 @@ impl Mix {
                 paths.own(&mut watch.path, first + watch.at as u32, own[watch.at].next);
             }
         }
-        self.tracker.send_request(handle, watch_request, MixSent::Watch(watch_request));
+        self.tracker
+            .send_request(handle, watch_request, MixSent::Watch(watch_request));
     }
 
-    fn send_multi(&mut self, handle: &mut ConnectionHandle<'_, MixSent>, timing: OpTiming, kind: OperationKind, count: u32) {
+    fn send_multi(
+        &mut self,
+        handle: &mut ConnectionHandle<'_, MixSent>,
+        timing: OpTiming,
+        kind: OperationKind,
+        count: u32,
+    ) {
         let (index, number) = (handle.index, self.plan.numbers.start + handle.index as u32);
         let mut parts: Vec<(String, Vec<u8>)> = Vec::new();
         let sent = match kind {
@@ -390,7 +494,9 @@ impl Mix {
                 let count = count.min(total);
                 let first = self.rng.below(total - count + 1);
                 for offset in first..first + count {
-                    self.plan.paths.key(&mut self.path, self.plan.keys.start + offset);
+                    self.plan
+                        .paths
+                        .key(&mut self.path, self.plan.keys.start + offset);
                     parts.push((self.path.clone(), Vec::new()));
                 }
                 MixSent::MultiGet { first, count }
@@ -398,7 +504,11 @@ impl Mix {
             _ => {
                 let own = &mut self.own[index];
                 let creates = kind == OperationKind::MultiCreate;
-                let at = if creates { &mut own.next } else { &mut own.oldest };
+                let at = if creates {
+                    &mut own.next
+                } else {
+                    &mut own.oldest
+                };
                 let sequence = *at;
                 *at += count;
                 for sequence in sequence..sequence + count {
@@ -406,49 +516,105 @@ impl Mix {
                     self.content.write(number ^ sequence, 0, &mut self.data);
                     parts.push((self.path.clone(), self.data.clone()));
                 }
-                if creates { MixSent::MultiCreate { sequence, count } } else { MixSent::MultiDelete { sequence, count } }
+                if creates {
+                    MixSent::MultiCreate { sequence, count }
+                } else {
+                    MixSent::MultiDelete { sequence, count }
+                }
             }
         };
-        let ops: Vec<Request<'_>> = parts.iter().map(|(path, data)| part_of_multi(sent, path, data, self.plan.access.list())).collect();
+        let ops: Vec<Request<'_>> = parts
+            .iter()
+            .map(|(path, data)| part_of_multi(sent, path, data, self.plan.access.list()))
+            .collect();
         let raw = MultiOps::encode_ops(&ops);
         let ops = MultiOps::from_encoded(&raw).expect("just encoded");
-        let request = if kind == OperationKind::MultiGet { Request::MultiRead(ops) } else { Request::Multi(ops) };
+        let request = if kind == OperationKind::MultiGet {
+            Request::MultiRead(ops)
+        } else {
+            Request::Multi(ops)
+        };
         handle.send(&request, sent, timing);
     }
 }
 
-/// Assigns watches on consecutive keys and neighbours, so that no connection watches the same target twice.
+/// Assigns watches on consecutive keys and neighbours, so that no connection watches the same
+/// target twice.
 fn tracker(plan: &MixPlan) -> WatchTracker {
-    let WatchCounts { data, persistent, child, exist, recursive } = plan.watch;
-    let kinds = |list: &[(MixWatchKind, u32)]| list.iter().flat_map(|&(kind, count)| (0..count).map(move |_| kind)).collect::<Vec<_>>();
-    let of_keys = kinds(&[(MixWatchKind::Data, data), (MixWatchKind::Persistent, persistent)]);
-    let of_neighbours = kinds(&[(MixWatchKind::Child, child), (MixWatchKind::Exist, exist), (MixWatchKind::Recursive, recursive)]);
+    let WatchCounts {
+        data,
+        persistent,
+        child,
+        exist,
+        recursive,
+    } = plan.watch;
+    let kinds = |list: &[(MixWatchKind, u32)]| {
+        list.iter()
+            .flat_map(|&(kind, count)| (0..count).map(move |_| kind))
+            .collect::<Vec<_>>()
+    };
+    let of_keys = kinds(&[
+        (MixWatchKind::Data, data),
+        (MixWatchKind::Persistent, persistent),
+    ]);
+    let of_neighbours = kinds(&[
+        (MixWatchKind::Child, child),
+        (MixWatchKind::Exist, exist),
+        (MixWatchKind::Recursive, recursive),
+    ]);
     let connections = plan.numbers.len();
     let watches_of = |index: usize| {
         let key = |(nth, kind): (usize, &MixWatchKind)| {
-            let (at, mut path) = ((index * of_keys.len() + nth) % plan.keys.len(), String::new());
+            let (at, mut path) = (
+                (index * of_keys.len() + nth) % plan.keys.len(),
+                String::new(),
+            );
             plan.paths.key(&mut path, plan.keys.start + at as u32);
             (*kind, at, path)
         };
         let neighbour = |(nth, kind): (usize, &MixWatchKind)| {
             let (at, mut path) = ((index + 1 + nth) % connections, String::new());
             match kind {
-                MixWatchKind::Exist => plan.paths.own(&mut path, plan.numbers.start + at as u32, plan.population),
-                _ => plan.paths.own_dir(&mut path, plan.numbers.start + at as u32),
+                MixWatchKind::Exist => {
+                    plan.paths
+                        .own(&mut path, plan.numbers.start + at as u32, plan.population)
+                }
+                _ => plan
+                    .paths
+                    .own_dir(&mut path, plan.numbers.start + at as u32),
             }
             (*kind, at, path)
         };
-        of_keys.iter().enumerate().map(key).chain(of_neighbours.iter().enumerate().map(neighbour)).collect()
+        of_keys
+            .iter()
+            .enumerate()
+            .map(key)
+            .chain(of_neighbours.iter().enumerate().map(neighbour))
+            .collect()
     };
     WatchTracker::new((0..connections).map(watches_of).collect())
 }
 
 /// Builds one operation of a multi.
-fn part_of_multi<'a>(sent: MixSent, path: &'a str, data: &'a [u8], acl: AclList<'a>) -> Request<'a> {
+fn part_of_multi<'a>(
+    sent: MixSent,
+    path: &'a str,
+    data: &'a [u8],
+    acl: AclList<'a>,
+) -> Request<'a> {
     let path = Cow::Borrowed(path);
     match sent {
-        MixSent::MultiSet { .. } => Request::SetData { path, data: Some(data), version: -1 },
-        MixSent::MultiCreate { .. } => Request::Create(CreateRequest { path, data: Some(data), acl, mode: CreateMode::Persistent }),
+        MixSent::MultiSet { .. } => Request::SetData {
+            path,
+            data: Some(data),
+            version: -1,
+        },
+        MixSent::MultiCreate { .. } => Request::Create(CreateRequest {
+            path,
+            data: Some(data),
+            acl,
+            mode: CreateMode::Persistent,
+        }),
         MixSent::MultiDelete { .. } => Request::Delete { path, version: -1 },
         _ => Request::GetData { path, watch: false },
     }
@@ -467,12 +633,23 @@ impl Workload for Mix {
                 let dirs = self.plan.paths.directories.count(self.plan.keys_total);
                 let dir = self.pick(dirs);
                 self.plan.paths.dir(&mut self.path, dir);
-                let request = Request::GetChildren2 { path: self.path.as_str().into(), watch: false };
+                let request = Request::GetChildren2 {
+                    path: self.path.as_str().into(),
+                    watch: false,
+                };
                 handle.send(&request, MixSent::List { dir }, timing);
             }
-            OperationKind::Sync => handle.send(&Request::Sync { path: self.plan.paths.root.as_str().into() }, MixSent::Sync, timing),
+            OperationKind::Sync => handle.send(
+                &Request::Sync {
+                    path: self.plan.paths.root.as_str().into(),
+                },
+                MixSent::Sync,
+                timing,
+            ),
             OperationKind::Set => self.send_set(handle, timing),
-            OperationKind::Create | OperationKind::Churn => self.send_create(handle, timing, operation),
+            OperationKind::Create | OperationKind::Churn => {
+                self.send_create(handle, timing, operation)
+            }
             OperationKind::Delete => self.send_delete(handle, timing, operation),
             kind => self.send_multi(handle, timing, kind, count),
         }
@@ -485,7 +662,10 @@ impl Workload for Mix {
     }
 
     fn opened(&mut self, handle: &mut ConnectionHandle<'_, MixSent>) {
-        for watch_request in self.tracker.opened(handle.index, handle.session.is_resumed()) {
+        for watch_request in self
+            .tracker
+            .opened(handle.index, handle.session.is_resumed())
+        {
             self.send_watch_request(handle, watch_request);
         }
     }
@@ -495,7 +675,15 @@ impl Workload for Mix {
             Ok((on_event, due_ns)) => {
                 // There is no due time for a change made while the connection was down.
                 if let Some(due_ns) = due_ns.filter(|due_ns| *due_ns > 0) {
-                    handle.meter.done(Op::Notify, handle.server, OpTiming { due_ns, begun_ns: due_ns }, handle.now_ns);
+                    handle.meter.done(
+                        Op::Notify,
+                        handle.server,
+                        OpTiming {
+                            due_ns,
+                            begun_ns: due_ns,
+                        },
+                        handle.now_ns,
+                    );
                 }
                 // A closing session sends no more requests.
                 if let WatchFollowUp::SetAgain(slot) = on_event
@@ -510,20 +698,26 @@ impl Workload for Mix {
 
     fn drain_checks(&mut self, handle: &mut ConnectionHandle<'_, MixSent>) -> bool {
         let watch_request = self.tracker.drain_checks(handle.index);
-        watch_request.iter().for_each(|watch_request| self.send_watch_request(handle, *watch_request));
+        watch_request
+            .iter()
+            .for_each(|watch_request| self.send_watch_request(handle, *watch_request));
         watch_request.is_empty()
     }
 
     fn lost(&mut self, index: usize, context: MixSent) {
         match context {
-            MixSent::Set { key, .. } => self.keys[(key - self.plan.keys.start) as usize].uncertain += 1,
+            MixSent::Set { key, .. } => {
+                self.keys[(key - self.plan.keys.start) as usize].uncertain += 1
+            }
             MixSent::MultiSet { first, count } => {
                 for nth in first..first + count {
                     let offset = self.owned_offset(index, nth);
                     self.keys[offset].uncertain += 1;
                 }
             }
-            MixSent::Create { sequence } | MixSent::Delete { sequence } => drop(self.own[index].uncertain.insert(sequence)),
+            MixSent::Create { sequence } | MixSent::Delete { sequence } => {
+                drop(self.own[index].uncertain.insert(sequence))
+            }
             MixSent::MultiCreate { sequence, count } | MixSent::MultiDelete { sequence, count } => {
                 self.own[index].uncertain.extend(sequence..sequence + count);
             }
@@ -532,7 +726,8 @@ impl Workload for Mix {
                 self.own[index].counters_uncertain += 1;
             }
             MixSent::DeleteSequential { .. } => self.own[index].counters_uncertain += 1,
-            MixSent::Get { .. } | MixSent::Exists { .. } | MixSent::List { .. } | MixSent::Sync => {}
+            MixSent::Get { .. } | MixSent::Exists { .. } | MixSent::List { .. } | MixSent::Sync => {
+            }
             MixSent::GetCreated { .. } | MixSent::MultiGet { .. } | MixSent::Watch(_) => {}
         }
     }
@@ -546,19 +741,32 @@ impl Workload for Mix {
     }
 
     fn default_op(&self) -> Op {
-        self.plan.operations.iter().max_by_key(|operation| operation.weight).map_or(Op::Get, |operation| operation.kind.op())
+        self.plan
+            .operations
+            .iter()
+            .max_by_key(|operation| operation.weight)
+            .map_or(Op::Get, |operation| operation.kind.op())
     }
 
     fn ledger(self) -> Ledger {
         let mut ledger = Ledger::default();
         for (at, known) in self.keys.iter().enumerate() {
             let (version_min, version_max) = known.version_range();
-            ledger.keys.push(KeyEntry { key: self.plan.keys.start + at as u32, version_min, version_max, label: known.sent });
+            ledger.keys.push(KeyEntry {
+                key: self.plan.keys.start + at as u32,
+                version_min,
+                version_max,
+                label: known.sent,
+            });
         }
         let mut path = String::new();
         let (mut counted, mut uncertain) = (0, 0);
         for (own, number) in self.own.into_iter().zip(self.plan.numbers) {
-            let live = if self.ephemeral { 0 } else { i64::from(own.next - own.oldest) };
+            let live = if self.ephemeral {
+                0
+            } else {
+                i64::from(own.next - own.oldest)
+            };
             if own.next == 0 && own.uncertain.is_empty() {
                 // The connection never had its own nodes, so its directory may not exist.
                 counted += own.counters.len() as i64 * i64::from(!self.ephemeral);
@@ -567,17 +775,30 @@ impl Workload for Mix {
             }
             let doubtful = own.uncertain.len() as i64;
             self.plan.paths.own_dir(&mut path, number);
-            // A node with an unknown outcome may be missing although created, or present although deleted.
-            ledger.children.insert(path.clone(), ((live - doubtful).max(0), live + doubtful));
-            counted += if self.ephemeral { 0 } else { own.counters.len() as i64 };
+            // A node with an unknown outcome may be missing although created, or present although
+            // deleted.
+            ledger
+                .children
+                .insert(path.clone(), ((live - doubtful).max(0), live + doubtful));
+            counted += if self.ephemeral {
+                0
+            } else {
+                own.counters.len() as i64
+            };
             uncertain += own.counters_uncertain;
             if !self.ephemeral {
-                ledger.own.push(OwnEntry { number, sequences: own.oldest..own.next, uncertain: own.uncertain });
+                ledger.own.push(OwnEntry {
+                    number,
+                    sequences: own.oldest..own.next,
+                    uncertain: own.uncertain,
+                });
             }
         }
         if !self.given.is_empty() {
             self.plan.paths.line(&mut path, 0);
-            ledger.children.insert(path.clone(), (counted - uncertain, counted + uncertain));
+            ledger
+                .children
+                .insert(path.clone(), (counted - uncertain, counted + uncertain));
             ledger.sequences.insert(path, self.given);
         }
         ledger

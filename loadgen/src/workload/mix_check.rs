@@ -17,20 +17,40 @@ type Checked = Result<(), Violation>;
 
 impl Mix {
     /// Checks a response against its request and the known state.
-    pub(super) fn check(&mut self, handle: &mut ConnectionHandle<'_, MixSent>, reply: &Reply<'_, MixSent>) -> Checked {
+    pub(super) fn check(
+        &mut self,
+        handle: &mut ConnectionHandle<'_, MixSent>,
+        reply: &Reply<'_, MixSent>,
+    ) -> Checked {
         let sent = reply.context;
         if let MixSent::CreateSequential = sent {
             self.own[handle.index].in_flight -= 1;
         }
         match (sent, reply.err) {
-            (MixSent::Watch(watch_request), err) => return self.check_watch(handle, watch_request, err, reply.body),
+            (MixSent::Watch(watch_request), err) => {
+                return self.check_watch(handle, watch_request, err, reply.body);
+            }
             (_, Code::OK) => {}
-            (MixSent::GetCreated { must_exist: false, .. }, Code::NO_NODE) => return Ok(()),
-            (MixSent::Delete { sequence }, Code::NO_NODE) if self.own[handle.index].uncertain.remove(&sequence) => return Ok(()),
+            (
+                MixSent::GetCreated {
+                    must_exist: false, ..
+                },
+                Code::NO_NODE,
+            ) => return Ok(()),
+            (MixSent::Delete { sequence }, Code::NO_NODE)
+                if self.own[handle.index].uncertain.remove(&sequence) =>
+            {
+                return Ok(());
+            }
             (_, code) => return Err(handle.bad_code(&format!("{sent:?}"), code)),
         }
         let mut reader = JuteReader::new(reply.body);
-        let malformed = |_: Malformed| Violation::new(ViolationKind::Malformed, format!("{sent:?}: malformed response"));
+        let malformed = |_: Malformed| {
+            Violation::new(
+                ViolationKind::Malformed,
+                format!("{sent:?}: malformed response"),
+            )
+        };
         match sent {
             MixSent::Watch(_) => unreachable!("checked above"),
             MixSent::Get { key, floor } => {
@@ -39,11 +59,15 @@ impl Mix {
                 self.check_read(key, floor, Some(data), &stat)?;
                 self.check_event_order(handle.index, key, &stat)?;
             }
-            MixSent::GetCreated { number, sequence, .. } => {
+            MixSent::GetCreated {
+                number, sequence, ..
+            } => {
                 let data = reader.buffer().map_err(malformed)?.unwrap_or(&[]);
                 let stat = Stat::decode(&mut reader).map_err(malformed)?;
                 if stat.version != 0 || !self.content.matches(number ^ sequence, 0, data) {
-                    let text = format!("node {sequence} of connection {number}: the data is not what was written");
+                    let text = format!(
+                        "node {sequence} of connection {number}: the data is not what was written"
+                    );
                     return Err(Violation::new(ViolationKind::Data, text));
                 }
             }
@@ -52,7 +76,9 @@ impl Mix {
                 self.check_read(key, floor, None, &stat)?;
                 self.check_event_order(handle.index, key, &stat)?;
             }
-            MixSent::List { dir } => self.check_list(dir, &mut reader).unwrap_or_else(|bad| Err(malformed(bad)))?,
+            MixSent::List { dir } => self
+                .check_list(dir, &mut reader)
+                .unwrap_or_else(|bad| Err(malformed(bad)))?,
             MixSent::Sync => drop(reader.required().map_err(malformed)?),
             MixSent::Set { key, label } => {
                 let stat = Stat::decode(&mut reader).map_err(malformed)?;
@@ -64,12 +90,21 @@ impl Mix {
                 self.plan.paths.own(&mut self.path, number, sequence);
                 self.check_path(&reader.required().map_err(malformed)?)?;
                 if matches!(self.plan.pick, KeyDistribution::Latest(_)) {
-                    self.created.push(CreatedNode { number, sequence, zxid: handle.session.ticket().last_zxid });
+                    self.created.push(CreatedNode {
+                        number,
+                        sequence,
+                        zxid: handle.session.ticket().last_zxid,
+                    });
                 }
             }
-            MixSent::CreateSequential => self.check_sequential(handle.index, &reader.required().map_err(malformed)?)?,
+            MixSent::CreateSequential => {
+                self.check_sequential(handle.index, &reader.required().map_err(malformed)?)?
+            }
             MixSent::Delete { .. } | MixSent::DeleteSequential { .. } => {}
-            MixSent::MultiSet { .. } | MixSent::MultiCreate { .. } | MixSent::MultiDelete { .. } | MixSent::MultiGet { .. } => {
+            MixSent::MultiSet { .. }
+            | MixSent::MultiCreate { .. }
+            | MixSent::MultiDelete { .. }
+            | MixSent::MultiGet { .. } => {
                 let response = Response::decode(opcode::MULTI, &mut reader).map_err(malformed)?;
                 self.check_multi(handle, sent, &response)?;
             }
@@ -81,15 +116,31 @@ impl Mix {
     }
 
     fn check_event_order(&self, index: usize, key: u32, stat: &Stat) -> Checked {
-        self.tracker.shown(index, (key - self.plan.keys.start) as usize, stat.version)
+        self.tracker
+            .shown(index, (key - self.plan.keys.start) as usize, stat.version)
     }
 
     /// Checks the response to a watch request.
-    fn check_watch(&mut self, handle: &mut ConnectionHandle<'_, MixSent>, watch_request: WatchRequest, err: Code, body: &[u8]) -> Checked {
+    fn check_watch(
+        &mut self,
+        handle: &mut ConnectionHandle<'_, MixSent>,
+        watch_request: WatchRequest,
+        err: Code,
+        body: &[u8],
+    ) -> Checked {
         let mut reader = JuteReader::new(body);
-        let malformed = |_: Malformed| Violation::new(ViolationKind::Malformed, format!("{watch_request:?}: malformed response"));
+        let malformed = |_: Malformed| {
+            Violation::new(
+                ViolationKind::Malformed,
+                format!("{watch_request:?}: malformed response"),
+            )
+        };
         let (WatchRequest::Set(slot) | WatchRequest::Read(slot)) = watch_request else {
-            return if err == Code::OK { Ok(()) } else { Err(handle.bad_code("setWatches", err)) };
+            return if err == Code::OK {
+                Ok(())
+            } else {
+                Err(handle.bad_code("setWatches", err))
+            };
         };
         let watch = self.tracker.watch(handle.index, slot);
         let (kind, at) = (watch.kind, watch.at);
@@ -97,9 +148,21 @@ impl Mix {
             (MixWatchKind::Exist, Code::NO_NODE) => Some(0),
             (MixWatchKind::Exist, Code::OK) => Some(1),
             (_, Code::OK) => {
-                let is_persistent =
-                    matches!((watch_request, kind), (WatchRequest::Set(_), MixWatchKind::Persistent | MixWatchKind::Recursive));
-                if is_persistent { None } else { Some(self.check_watched(watch_request, kind, at, &mut reader).map_err(malformed)??) }
+                let is_persistent = matches!(
+                    (watch_request, kind),
+                    (
+                        WatchRequest::Set(_),
+                        MixWatchKind::Persistent | MixWatchKind::Recursive
+                    )
+                );
+                if is_persistent {
+                    None
+                } else {
+                    Some(
+                        self.check_watched(watch_request, kind, at, &mut reader)
+                            .map_err(malformed)??,
+                    )
+                }
             }
             _ => return Err(handle.bad_code(&format!("{kind:?} watch: {watch_request:?}"), err)),
         };
@@ -107,13 +170,17 @@ impl Mix {
             (WatchRequest::Read(_), Some(shown)) => self.tracker.on_read(handle.index, slot, shown),
             _ => {
                 let next = self.tracker.was_set(handle.index, slot, shown);
-                next.into_iter().for_each(|next| self.tracker.send_request(handle, next, MixSent::Watch(next)));
+                next.into_iter().for_each(|next| {
+                    self.tracker
+                        .send_request(handle, next, MixSent::Watch(next))
+                });
                 Ok(())
             }
         }
     }
 
-    /// Decodes a get, list or exists response for a watched node, and returns its version or `cversion`.
+    /// Decodes a get, list or exists response for a watched node, and returns its version or
+    /// `cversion`.
     fn check_watched(
         &mut self,
         watch_request: WatchRequest,
@@ -123,7 +190,9 @@ impl Mix {
     ) -> Result<Result<i64, Violation>, Malformed> {
         let mut data = None;
         match (watch_request, kind) {
-            (WatchRequest::Set(_), MixWatchKind::Data) => data = Some(reader.buffer()?.unwrap_or(&[])),
+            (WatchRequest::Set(_), MixWatchKind::Data) => {
+                data = Some(reader.buffer()?.unwrap_or(&[]))
+            }
             (WatchRequest::Set(_), MixWatchKind::Child) => {
                 for _ in 0..reader.vector(4)?.unwrap_or(0) {
                     reader.utf8()?;
@@ -133,7 +202,9 @@ impl Mix {
         }
         let stat = Stat::decode(reader)?;
         Ok(match kind.is_of_key() {
-            true => self.check_read(self.plan.keys.start + at as u32, 0, data, &stat).map(|()| i64::from(stat.version)),
+            true => self
+                .check_read(self.plan.keys.start + at as u32, 0, data, &stat)
+                .map(|()| i64::from(stat.version)),
             false => Ok(i64::from(stat.cversion)),
         })
     }
@@ -141,7 +212,10 @@ impl Mix {
     fn check_path(&self, got: &str) -> Checked {
         match got == self.path {
             true => Ok(()),
-            false => Err(Violation::new(ViolationKind::Path, format!("created {got:?} instead of {:?}", self.path))),
+            false => Err(Violation::new(
+                ViolationKind::Path,
+                format!("created {got:?} instead of {:?}", self.path),
+            )),
         }
     }
 
@@ -149,7 +223,9 @@ impl Mix {
         let known = self.keys[(key - self.plan.keys.start) as usize];
         let (got, newest) = (stat.version, known.sent - known.skew);
         if got < floor {
-            let text = format!("key {key}: stale read: version {got}, but version {floor} was already known");
+            let text = format!(
+                "key {key}: stale read: version {got}, but version {floor} was already known"
+            );
             return Err(Violation::new(ViolationKind::StaleRead, text));
         }
         if got > newest {
@@ -163,13 +239,17 @@ impl Mix {
             _ => got,
         };
         let right = match data {
-            Some(data) => (0..=lost).contains(&(label - got)) && self.content.matches(key, label, data),
+            Some(data) => {
+                (0..=lost).contains(&(label - got)) && self.content.matches(key, label, data)
+            }
             None => lost > 0 || stat.data_length as usize == self.content.size(key, label),
         };
         if !right || data.is_some_and(|data| stat.data_length as usize != data.len()) {
             let bytes = data.map_or(stat.data_length as usize, <[u8]>::len);
             let expected = self.content.size(key, label);
-            let text = format!("key {key}: the data of version {got} is not what was written ({bytes} bytes, {expected} expected)");
+            let text = format!(
+                "key {key}: the data of version {got} is not what was written ({bytes} bytes, {expected} expected)"
+            );
             return Err(Violation::new(ViolationKind::Data, text));
         }
         self.record_version(key, stat)
@@ -179,19 +259,26 @@ impl Mix {
         let known = &mut self.keys[(key - self.plan.keys.start) as usize];
         let (last, first) = (label - known.skew, label - known.skew - known.uncertain);
         if !(first..=last).contains(&stat.version) {
-            let text = format!("key {key}: set produced version {} instead of {last}: a write was lost or duplicated", stat.version);
+            let text = format!(
+                "key {key}: set produced version {} instead of {last}: a write was lost or duplicated",
+                stat.version
+            );
             return Err(Violation::new(ViolationKind::Version, text));
         }
         (known.skew, known.uncertain) = (label - stat.version, 0);
         let (got, expected) = (stat.data_length as usize, self.content.size(key, label));
         if got != expected {
-            let text = format!("key {key}: version {} is {got} bytes long, {expected} were written", stat.version);
+            let text = format!(
+                "key {key}: version {} is {got} bytes long, {expected} were written",
+                stat.version
+            );
             return Err(Violation::new(ViolationKind::Data, text));
         }
         self.record_version(key, stat)
     }
 
-    /// Records a key's version. A newer version must have a higher mzxid, and the same version the same mzxid.
+    /// Records a key's version. A newer version must have a higher mzxid, and the same version the
+    /// same mzxid.
     fn record_version(&mut self, key: u32, stat: &Stat) -> Checked {
         let known = &mut self.keys[(key - self.plan.keys.start) as usize];
         let right = match stat.version.cmp(&known.seen) {
@@ -202,7 +289,10 @@ impl Mix {
         };
         if !right {
             let (version, mzxid) = (stat.version, stat.mzxid);
-            let text = format!("key {key}: version {version} with mzxid {mzxid:#x}, but version {} had {:#x}", known.seen, known.mzxid);
+            let text = format!(
+                "key {key}: version {version} with mzxid {mzxid:#x}, but version {} had {:#x}",
+                known.seen, known.mzxid
+            );
             return Err(Violation::new(ViolationKind::Mzxid, text));
         }
         if stat.version >= known.seen {
@@ -211,7 +301,8 @@ impl Mix {
         Ok(())
     }
 
-    /// Checks that the directory's children are exactly its keys, by count and by the sum of their numbers.
+    /// Checks that the directory's children are exactly its keys, by count and by the sum of their
+    /// numbers.
     fn check_list(&self, dir: u32, reader: &mut JuteReader<'_>) -> Result<Checked, Malformed> {
         let keys = self.plan.paths.directories.keys(dir, self.plan.keys_total);
         let expected = keys.len();
@@ -219,26 +310,42 @@ impl Mix {
         let mut sum = 0;
         for _ in 0..count {
             let name = reader.utf8()?;
-            sum += name.get(1..).and_then(|digits| digits.parse::<u64>().ok()).unwrap_or(0);
+            sum += name
+                .get(1..)
+                .and_then(|digits| digits.parse::<u64>().ok())
+                .unwrap_or(0);
         }
         let stat = Stat::decode(reader)?;
         let expected_sum: u64 = keys.map(u64::from).sum();
-        let right = count == expected && stat.num_children == expected as i32 && sum == expected_sum;
+        let right =
+            count == expected && stat.num_children == expected as i32 && sum == expected_sum;
         Ok(match right {
             true => Ok(()),
             false => {
-                let text = format!("directory {dir}: {count} names, numChildren {}, {expected} keys were created", stat.num_children);
+                let text = format!(
+                    "directory {dir}: {count} names, numChildren {}, {expected} keys were created",
+                    stat.num_children
+                );
                 Err(Violation::new(ViolationKind::List, text))
             }
         })
     }
 
-    /// Checks that a connection's sequence numbers increase. The final check verifies uniqueness across connections.
+    /// Checks that a connection's sequence numbers increase. The final check verifies uniqueness
+    /// across connections.
     fn check_sequential(&mut self, index: usize, path: &str) -> Checked {
         self.plan.paths.line(&mut self.path, 0);
-        let name = path.strip_prefix(self.path.as_str()).and_then(|rest| rest.strip_prefix("/s-"));
-        let Some(counter) = name.filter(|name| name.len() == 10).and_then(|name| name.parse::<u32>().ok()) else {
-            return Err(Violation::new(ViolationKind::Path, format!("created {path:?}, expected {}/s- and ten digits", self.path)));
+        let name = path
+            .strip_prefix(self.path.as_str())
+            .and_then(|rest| rest.strip_prefix("/s-"));
+        let Some(counter) = name
+            .filter(|name| name.len() == 10)
+            .and_then(|name| name.parse::<u32>().ok())
+        else {
+            return Err(Violation::new(
+                ViolationKind::Path,
+                format!("created {path:?}, expected {}/s- and ten digits", self.path),
+            ));
         };
         let own = &mut self.own[index];
         let before = own.last_counter.replace(counter);
@@ -253,8 +360,15 @@ impl Mix {
         }
     }
 
-    fn check_multi(&mut self, handle: &mut ConnectionHandle<'_, MixSent>, sent: MixSent, response: &Response<'_>) -> Checked {
-        let Response::Multi(results) = response else { unreachable!("decoded as a multi") };
+    fn check_multi(
+        &mut self,
+        handle: &mut ConnectionHandle<'_, MixSent>,
+        sent: MixSent,
+        response: &Response<'_>,
+    ) -> Checked {
+        let Response::Multi(results) = response else {
+            unreachable!("decoded as a multi")
+        };
         let (MixSent::MultiSet { count, .. }
         | MixSent::MultiCreate { count, .. }
         | MixSent::MultiDelete { count, .. }
@@ -270,7 +384,9 @@ impl Mix {
             let at = at as u32;
             let response = match &result.result {
                 Ok(response) => response,
-                Err(code) => return Err(handle.bad_code(&format!("{sent:?}, operation {at}"), *code)),
+                Err(code) => {
+                    return Err(handle.bad_code(&format!("{sent:?}, operation {at}"), *code));
+                }
             };
             match (sent, response) {
                 (MixSent::MultiSet { first, .. }, Response::Stat(stat)) => {
@@ -284,21 +400,35 @@ impl Mix {
                 }
                 (MixSent::MultiDelete { .. }, Response::Done) => {}
                 (MixSent::MultiGet { first, .. }, Response::Data(data, stat)) => {
-                    self.check_read(self.plan.keys.start + first + at, 0, Some(data.unwrap_or(&[])), stat)?;
+                    self.check_read(
+                        self.plan.keys.start + first + at,
+                        0,
+                        Some(data.unwrap_or(&[])),
+                        stat,
+                    )?;
                 }
-                _ => return Err(Violation::new(ViolationKind::Malformed, format!("{sent:?}: unexpected result type"))),
+                _ => {
+                    return Err(Violation::new(
+                        ViolationKind::Malformed,
+                        format!("{sent:?}: unexpected result type"),
+                    ));
+                }
             }
         }
         Ok(())
     }
 
-    /// Checks a set within a multi. Later sets may be in flight, so only the version's bounds are known.
+    /// Checks a set within a multi. Later sets may be in flight, so only the version's bounds are
+    /// known.
     fn check_part(&mut self, offset: usize, stat: &Stat) -> Checked {
         let known = self.keys[offset];
         let key = self.plan.keys.start + offset as u32;
         let newest = known.sent - known.skew;
         if stat.version <= 0 || stat.version > newest {
-            let text = format!("key {key}: set produced version {}, but only {newest} were sent", stat.version);
+            let text = format!(
+                "key {key}: set produced version {}, but only {newest} were sent",
+                stat.version
+            );
             return Err(Violation::new(ViolationKind::Version, text));
         }
         self.record_version(key, stat)

@@ -1,7 +1,7 @@
 //! Workloads: state machines without sockets or clocks that generate requests and verify responses.
 //!
-//! The worker controls concurrency: it asks for each next operation and delivers every response and event. At the end, a workload returns a
-//! ledger of the server's expected state.
+//! The worker controls concurrency: it asks for each next operation and delivers every response and
+//! event. At the end, a workload returns a ledger of the server's expected state.
 
 mod described;
 mod discovery;
@@ -95,7 +95,10 @@ impl<S> ConnectionHandle<'_, S> {
     /// Counts an unexpected error code and returns it as a violation.
     pub fn bad_code(&mut self, operation: &str, code: Code) -> Violation {
         *self.meter.tally.codes.entry(code.0).or_default() += 1;
-        Violation::new(ViolationKind::Code, format!("{operation}: error {code} ({})", code.name()))
+        Violation::new(
+            ViolationKind::Code,
+            format!("{operation}: error {code} ({})", code.name()),
+        )
     }
 }
 
@@ -115,10 +118,12 @@ pub trait Workload: Send + 'static {
     /// The context of a request, used to verify its response.
     type Sent: Copy + Send;
 
-    /// Whether [`Workload::next_operation`] chooses the time and the connection of each operation, instead of the worker.
+    /// Whether [`Workload::next_operation`] chooses the time and the connection of each operation,
+    /// instead of the worker.
     const HAS_OWN_SCHEDULE: bool = false;
 
-    /// Called in the measured phase. If the operation is due, the worker then calls [`Workload::issue`] for it.
+    /// Called in the measured phase. If the operation is due, the worker then calls
+    /// [`Workload::issue`] for it.
     fn next_operation(&mut self, _now_ns: u64) -> NextOperation {
         NextOperation::Finished
     }
@@ -131,35 +136,51 @@ pub trait Workload: Send + 'static {
         true
     }
 
-    /// Starts the connection's next operation, which the worker counts as in flight. Returns false if there are none left.
+    /// Starts the connection's next operation, which the worker counts as in flight. Returns false
+    /// if there are none left.
     fn issue(&mut self, handle: &mut ConnectionHandle<'_, Self::Sent>, timing: OpTiming) -> bool;
 
     /// Handles a response, completing or continuing its operation.
-    fn reply(&mut self, handle: &mut ConnectionHandle<'_, Self::Sent>, reply: &Reply<'_, Self::Sent>);
+    fn reply(
+        &mut self,
+        handle: &mut ConnectionHandle<'_, Self::Sent>,
+        reply: &Reply<'_, Self::Sent>,
+    );
 
     /// Handles a watch event.
     fn event(&mut self, handle: &mut ConnectionHandle<'_, Self::Sent>, event: &WatchEvent<'_>) {
-        let text = format!("unexpected watch event for {}: no watch was set", event.path);
-        handle.meter.violation(Violation::new(ViolationKind::DuplicateEvent, text));
+        let text = format!(
+            "unexpected watch event for {}: no watch was set",
+            event.path
+        );
+        handle
+            .meter
+            .violation(Violation::new(ViolationKind::DuplicateEvent, text));
     }
 
     /// Handles a message of the change feed.
     fn feed(&mut self, handle: &mut ConnectionHandle<'_, Self::Sent>, _message: &FeedMessage<'_>) {
-        handle.meter.violation(Violation::new(ViolationKind::DuplicateEvent, "unexpected feed message: no feed was started"));
+        handle.meter.violation(Violation::new(
+            ViolationKind::DuplicateEvent,
+            "unexpected feed message: no feed was started",
+        ));
     }
 
-    /// Called for each request lost with its connection. The request may or may not have been applied.
+    /// Called for each request lost with its connection. The request may or may not have been
+    /// applied.
     fn lost(&mut self, _index: usize, _what: Self::Sent) {}
 
     /// Called when a connection's session has expired, which deletes its ephemeral nodes.
     fn expired(&mut self, _index: usize) {}
 
-    /// Called on an idle connection at the end of the run, to send final checks. Returns true when none remain.
+    /// Called on an idle connection at the end of the run, to send final checks. Returns true when
+    /// none remain.
     fn drain_checks(&mut self, _port: &mut ConnectionHandle<'_, Self::Sent>) -> bool {
         true
     }
 
-    /// Returns a violation if the run ends before the checks of [`Workload::drain_checks`] are complete.
+    /// Returns a violation if the run ends before the checks of [`Workload::drain_checks`] are
+    /// complete.
     fn unfinished(&self) -> Option<Violation> {
         None
     }
@@ -178,7 +199,9 @@ fn sequence_numbers(body: &[u8]) -> Result<Vec<u32>, Malformed> {
     (0..count)
         .map(|_| {
             let name = reader.utf8()?;
-            name.rsplit_once('-').and_then(|(_, digits)| digits.parse().ok()).ok_or(Malformed)
+            name.rsplit_once('-')
+                .and_then(|(_, digits)| digits.parse().ok())
+                .ok_or(Malformed)
         })
         .collect()
 }

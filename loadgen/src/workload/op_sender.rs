@@ -1,4 +1,5 @@
-//! Sends operations on arbitrary paths as requests, and makes their data. Replays and described workloads share this.
+//! Sends operations on arbitrary paths as requests, and makes their data. Replays and described
+//! workloads share this.
 
 use super::ConnectionHandle;
 use crate::content::XorShiftRng;
@@ -27,7 +28,12 @@ impl Filler {
 
     /// Trailing digits do not count, because a sequential node is written before its name is known.
     pub(crate) fn data(&self, path: &str, size: usize) -> &[u8] {
-        let start = path.trim_end_matches(|c: char| c.is_ascii_digit()).bytes().map(usize::from).sum::<usize>() % STARTS;
+        let start = path
+            .trim_end_matches(|c: char| c.is_ascii_digit())
+            .bytes()
+            .map(usize::from)
+            .sum::<usize>()
+            % STARTS;
         &self.0[start..self.0.len().min(start + size)]
     }
 }
@@ -43,7 +49,11 @@ pub(super) struct OpSender {
 
 impl OpSender {
     pub(super) fn new(filler: Filler) -> OpSender {
-        OpSender { filler, path: String::new(), multi: Vec::new() }
+        OpSender {
+            filler,
+            path: String::new(),
+            multi: Vec::new(),
+        }
     }
 
     /// `write_path` appends the path on the server of an operation.
@@ -66,8 +76,13 @@ impl OpSender {
             request.encode(&mut self.multi);
         }
         multi_end(&mut self.multi);
-        let ops = MultiOps::from_encoded(&self.multi).expect("the operations and their number were validated");
-        let request = if form == Form::Multi { Request::Multi(ops) } else { Request::MultiRead(ops) };
+        let ops = MultiOps::from_encoded(&self.multi)
+            .expect("the operations and their number were validated");
+        let request = if form == Form::Multi {
+            Request::Multi(ops)
+        } else {
+            Request::MultiRead(ops)
+        };
         handle.send(&request, (request.opcode(), number), timing);
     }
 }
@@ -82,27 +97,62 @@ fn request<'a>(op: &TraceOp, path: &'a str, filler: &'a Filler) -> Request<'a> {
         (true, true) => CreateMode::EphemeralSequential,
     };
     match op.kind {
-        OpKind::Create => Request::Create(CreateRequest { path, data: data(), acl: OPEN_ACL, mode }),
-        OpKind::Create2 => Request::Create2(CreateRequest { path, data: data(), acl: OPEN_ACL, mode }),
+        OpKind::Create => Request::Create(CreateRequest {
+            path,
+            data: data(),
+            acl: OPEN_ACL,
+            mode,
+        }),
+        OpKind::Create2 => Request::Create2(CreateRequest {
+            path,
+            data: data(),
+            acl: OPEN_ACL,
+            mode,
+        }),
         OpKind::Delete => Request::Delete { path, version },
-        OpKind::Set => Request::SetData { path, data: data(), version },
+        OpKind::Set => Request::SetData {
+            path,
+            data: data(),
+            version,
+        },
         OpKind::Check => Request::Check { path, version },
         OpKind::Exists => Request::Exists { path, watch },
         OpKind::Get => Request::GetData { path, watch },
         OpKind::List => Request::GetChildren { path, watch },
         OpKind::List2 => Request::GetChildren2 { path, watch },
         OpKind::GetAcl => Request::GetAcl { path },
-        OpKind::SetAcl => Request::SetAcl { path, acl: OPEN_ACL, version: -1 },
+        OpKind::SetAcl => Request::SetAcl {
+            path,
+            acl: OPEN_ACL,
+            version: -1,
+        },
         OpKind::Sync => Request::Sync { path },
-        OpKind::AddWatch => Request::AddWatch { path, mode: op.watch_type },
-        OpKind::CheckWatches => Request::CheckWatches { path, kind: op.watch_type },
-        OpKind::RemoveWatches => Request::RemoveWatches { path, kind: op.watch_type },
+        OpKind::AddWatch => Request::AddWatch {
+            path,
+            mode: op.watch_type,
+        },
+        OpKind::CheckWatches => Request::CheckWatches {
+            path,
+            kind: op.watch_type,
+        },
+        OpKind::RemoveWatches => Request::RemoveWatches {
+            path,
+            kind: op.watch_type,
+        },
     }
 }
 
 /// Returns the result of each operation.
-pub(super) fn results<'a>(reply: &Reply<'a, SentOps>, ops: &[TraceOp]) -> Result<Vec<(Code, Response<'a>)>, Violation> {
-    let malformed = |_| Violation::new(ViolationKind::Malformed, format!("malformed response for {}", ops[0].path));
+pub(super) fn results<'a>(
+    reply: &Reply<'a, SentOps>,
+    ops: &[TraceOp],
+) -> Result<Vec<(Code, Response<'a>)>, Violation> {
+    let malformed = |_| {
+        Violation::new(
+            ViolationKind::Malformed,
+            format!("malformed response for {}", ops[0].path),
+        )
+    };
     op_results(reply.context.0, ops.len(), reply.err, reply.body).map_err(malformed)
 }
 

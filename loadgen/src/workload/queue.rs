@@ -1,5 +1,6 @@
-//! The queue recipe. Even connections enqueue sequential nodes; odd ones list the queue and delete one of the first items. A producer also
-//! consumes when its queue is long, which bounds the length.
+//! The queue recipe. Even connections enqueue sequential nodes; odd ones list the queue and delete
+//! one of the first items. A producer also consumes when its queue is long, which bounds the
+//! length.
 //!
 //! Verifies that no item is dequeued twice and that the right number of items remains at the end.
 
@@ -44,7 +45,13 @@ pub struct Queue {
 }
 
 impl Queue {
-    pub fn new(paths: NodePaths, sizes: SizeDistribution, numbers: Range<u32>, queues: u32, seed: u64) -> Queue {
+    pub fn new(
+        paths: NodePaths,
+        sizes: SizeDistribution,
+        numbers: Range<u32>,
+        queues: u32,
+        seed: u64,
+    ) -> Queue {
         Queue {
             paths,
             queues,
@@ -68,19 +75,36 @@ impl Queue {
         let queue = self.queue_of(handle.index);
         self.paths.line(&mut self.path, queue);
         self.path += NAME;
-        self.content.write(self.numbers.start + handle.index as u32, 0, &mut self.data);
+        self.content
+            .write(self.numbers.start + handle.index as u32, 0, &mut self.data);
         let path = self.path.as_str().into();
-        let create = CreateRequest { path, data: Some(&self.data), acl: OPEN_ACL, mode: CreateMode::PersistentSequential };
+        let create = CreateRequest {
+            path,
+            data: Some(&self.data),
+            acl: OPEN_ACL,
+            mode: CreateMode::PersistentSequential,
+        };
         handle.send(&Request::Create(create), QueueStep::Put, timing);
     }
 
     fn list(&mut self, handle: &mut ConnectionHandle<'_, QueueStep>, timing: OpTiming) {
         let queue = self.queue_of(handle.index);
         self.paths.line(&mut self.path, queue);
-        handle.send(&Request::GetChildren { path: self.path.as_str().into(), watch: false }, QueueStep::List, timing);
+        handle.send(
+            &Request::GetChildren {
+                path: self.path.as_str().into(),
+                watch: false,
+            },
+            QueueStep::List,
+            timing,
+        );
     }
 
-    fn step(&mut self, handle: &mut ConnectionHandle<'_, QueueStep>, reply: &Reply<'_, QueueStep>) -> Result<(), Violation> {
+    fn step(
+        &mut self,
+        handle: &mut ConnectionHandle<'_, QueueStep>,
+        reply: &Reply<'_, QueueStep>,
+    ) -> Result<(), Violation> {
         let queue = self.queue_of(handle.index) as usize;
         match (reply.context, reply.err) {
             (QueueStep::Put, Code::OK) => {
@@ -89,7 +113,8 @@ impl Queue {
                 handle.done(Op::Enqueue, reply.timing);
             }
             (QueueStep::List, Code::OK) => {
-                let malformed = |_| Violation::new(ViolationKind::Malformed, "queue: malformed child list");
+                let malformed =
+                    |_| Violation::new(ViolationKind::Malformed, "queue: malformed child list");
                 let mut items = sequence_numbers(reply.body).map_err(malformed)?;
                 self.seen_length[handle.index] = items.len();
                 if items.is_empty() {
@@ -101,7 +126,14 @@ impl Queue {
                 let item = items[self.rng.below(AMONG_FIRST.min(items.len() as u32)) as usize];
                 self.paths.line(&mut self.path, queue as u32);
                 self.path += &format!("{NAME}{item:010}");
-                handle.send(&Request::Delete { path: self.path.as_str().into(), version: -1 }, QueueStep::Take(item), reply.timing);
+                handle.send(
+                    &Request::Delete {
+                        path: self.path.as_str().into(),
+                        version: -1,
+                    },
+                    QueueStep::Take(item),
+                    reply.timing,
+                );
             }
             (QueueStep::Take(item), Code::OK) => {
                 self.balance[queue] -= 1;
@@ -129,7 +161,11 @@ impl Workload for Queue {
         true
     }
 
-    fn reply(&mut self, handle: &mut ConnectionHandle<'_, QueueStep>, reply: &Reply<'_, QueueStep>) {
+    fn reply(
+        &mut self,
+        handle: &mut ConnectionHandle<'_, QueueStep>,
+        reply: &Reply<'_, QueueStep>,
+    ) {
         if let Err(violation) = self.step(handle, reply) {
             handle.failed(violation);
         }

@@ -1,7 +1,8 @@
-//! Watch fan-out. Every connection watches some keys and writes its own, and each write notifies all watchers. Only one-shot watches are
-//! used, because every server supports them.
+//! Watch fan-out. Every connection watches some keys and writes its own, and each write notifies
+//! all watchers. Only one-shot watches are used, because every server supports them.
 //!
-//! Verifies that each event is expected, arrives once and precedes any response that shows the change, and that none is missing at the end.
+//! Verifies that each event is expected, arrives once and precedes any response that shows the
+//! change, and that none is missing at the end.
 
 use super::{ConnectionHandle, KeyEntry, Ledger, Workload};
 use crate::content::{Content, NodePaths, SizeDistribution};
@@ -66,17 +67,32 @@ pub struct Registry {
 
 impl Registry {
     /// Each connection watches `watches` keys, chosen by its index.
-    pub fn new(paths: NodePaths, sizes: SizeDistribution, keys: Range<u32>, connections: usize, watches: u32) -> Registry {
+    pub fn new(
+        paths: NodePaths,
+        sizes: SizeDistribution,
+        keys: Range<u32>,
+        connections: usize,
+        watches: u32,
+    ) -> Registry {
         let count = keys.len() as u32;
         let spread = |connection: u32| {
-            let slot = move |slot: u32| WatchedKey { offset: (connection * watches + slot) % count, armed_at: None };
+            let slot = move |slot: u32| WatchedKey {
+                offset: (connection * watches + slot) % count,
+                armed_at: None,
+            };
             (0..watches.min(count)).map(slot).collect()
         };
         Registry {
             paths,
             content: Content::new(sizes),
             first_key: keys.start,
-            keys: vec![RegistryKey { sent: 0, due_ns: vec![0; REMEMBERED] }; keys.len()],
+            keys: vec![
+                RegistryKey {
+                    sent: 0,
+                    due_ns: vec![0; REMEMBERED]
+                };
+                keys.len()
+            ],
             watched: (0..connections as u32).map(spread).collect(),
             next: 0,
             drained: vec![false; connections],
@@ -88,10 +104,24 @@ impl Registry {
     fn read(&mut self, handle: &mut ConnectionHandle<'_, RegistryRequest>, slot: u32, watch: bool) {
         let offset = self.watched[handle.index][slot as usize].offset;
         self.paths.key(&mut self.path, self.first_key + offset);
-        let timing = OpTiming { due_ns: handle.now_ns, begun_ns: handle.now_ns };
-        let context = if watch { RegistryRequest::Watch { slot } } else { RegistryRequest::Last { slot } };
+        let timing = OpTiming {
+            due_ns: handle.now_ns,
+            begun_ns: handle.now_ns,
+        };
+        let context = if watch {
+            RegistryRequest::Watch { slot }
+        } else {
+            RegistryRequest::Last { slot }
+        };
         *handle.running += 1;
-        handle.send(&Request::GetData { path: self.path.as_str().into(), watch }, context, timing);
+        handle.send(
+            &Request::GetData {
+                path: self.path.as_str().into(),
+                watch,
+            },
+            context,
+            timing,
+        );
     }
 
     fn on_read(
@@ -103,19 +133,32 @@ impl Registry {
     ) -> Result<(), Violation> {
         let watched = self.watched[handle.index][slot as usize];
         let key = self.first_key + watched.offset;
-        let malformed = |_: Malformed| Violation::new(ViolationKind::Malformed, format!("key {key}: malformed response"));
+        let malformed = |_: Malformed| {
+            Violation::new(
+                ViolationKind::Malformed,
+                format!("key {key}: malformed response"),
+            )
+        };
         let mut reader = JuteReader::new(body);
         let data = reader.buffer().map_err(malformed)?.unwrap_or(&[]);
         let stat = Stat::decode(&mut reader).map_err(malformed)?;
-        if stat.version > self.keys[watched.offset as usize].sent || !self.content.matches(key, stat.version, data) {
-            let text = format!("key {key}: the data of version {} is not what was written", stat.version);
+        if stat.version > self.keys[watched.offset as usize].sent
+            || !self.content.matches(key, stat.version, data)
+        {
+            let text = format!(
+                "key {key}: the data of version {} is not what was written",
+                stat.version
+            );
             return Err(Violation::new(ViolationKind::Data, text));
         }
         // An event must arrive before any response that shows its change.
         if let Some(armed_at) = watched.armed_at
             && stat.version > armed_at
         {
-            let text = format!("key {key}: watched at version {armed_at}, now {}, and no event", stat.version);
+            let text = format!(
+                "key {key}: watched at version {armed_at}, now {}, and no event",
+                stat.version
+            );
             return Err(Violation::new(ViolationKind::LostEvent, text));
         }
         if watch {
@@ -126,13 +169,21 @@ impl Registry {
 
     fn on_set(&mut self, offset: u32, version: i32, body: &[u8]) -> Result<(), Violation> {
         let key = self.first_key + offset;
-        let malformed = |_: Malformed| Violation::new(ViolationKind::Malformed, format!("key {key}: malformed response"));
+        let malformed = |_: Malformed| {
+            Violation::new(
+                ViolationKind::Malformed,
+                format!("key {key}: malformed response"),
+            )
+        };
         let stat = Stat::decode(&mut JuteReader::new(body)).map_err(malformed)?;
         match stat.version == version {
             true => Ok(()),
             false => Err(Violation::new(
                 ViolationKind::Version,
-                format!("key {key}: set produced version {} instead of {version}", stat.version),
+                format!(
+                    "key {key}: set produced version {} instead of {version}",
+                    stat.version
+                ),
             )),
         }
     }
@@ -147,8 +198,13 @@ impl Workload for Registry {
         }
     }
 
-    /// Writes the connection's next key. Key n belongs to connection n modulo the number of connections.
-    fn issue(&mut self, handle: &mut ConnectionHandle<'_, RegistryRequest>, timing: OpTiming) -> bool {
+    /// Writes the connection's next key. Key n belongs to connection n modulo the number of
+    /// connections.
+    fn issue(
+        &mut self,
+        handle: &mut ConnectionHandle<'_, RegistryRequest>,
+        timing: OpTiming,
+    ) -> bool {
         let (connections, count) = (self.watched.len() as u32, self.keys.len() as u32);
         let own = (count - handle.index as u32).div_ceil(connections);
         let offset = handle.index as u32 + connections * (self.next % own);
@@ -159,36 +215,66 @@ impl Workload for Registry {
         key.due_ns[version as usize % REMEMBERED] = timing.due_ns;
         self.paths.key(&mut self.path, number);
         self.content.write(number, version, &mut self.data);
-        let request = Request::SetData { path: self.path.as_str().into(), data: Some(&self.data), version: -1 };
+        let request = Request::SetData {
+            path: self.path.as_str().into(),
+            data: Some(&self.data),
+            version: -1,
+        };
         handle.send(&request, RegistryRequest::Set { offset, version }, timing);
         true
     }
 
-    fn reply(&mut self, handle: &mut ConnectionHandle<'_, RegistryRequest>, reply: &Reply<'_, RegistryRequest>) {
+    fn reply(
+        &mut self,
+        handle: &mut ConnectionHandle<'_, RegistryRequest>,
+        reply: &Reply<'_, RegistryRequest>,
+    ) {
         let (op, result) = match (reply.context, reply.err) {
-            (RegistryRequest::Watch { slot }, Code::OK) => (Op::Get, self.on_read(handle, slot, true, reply.body)),
-            (RegistryRequest::Last { slot }, Code::OK) => (Op::Get, self.on_read(handle, slot, false, reply.body)),
-            (RegistryRequest::Set { offset, version }, Code::OK) => (Op::Set, self.on_set(offset, version, reply.body)),
+            (RegistryRequest::Watch { slot }, Code::OK) => {
+                (Op::Get, self.on_read(handle, slot, true, reply.body))
+            }
+            (RegistryRequest::Last { slot }, Code::OK) => {
+                (Op::Get, self.on_read(handle, slot, false, reply.body))
+            }
+            (RegistryRequest::Set { offset, version }, Code::OK) => {
+                (Op::Set, self.on_set(offset, version, reply.body))
+            }
             (context, code) => (Op::Set, Err(handle.bad_code(&format!("{context:?}"), code))),
         };
         handle.ended(op, reply.timing, result);
     }
 
-    fn event(&mut self, handle: &mut ConnectionHandle<'_, RegistryRequest>, event: &WatchEvent<'_>) {
-        let key = event.path.rsplit_once("/k").and_then(|(_, digits)| digits.parse::<u32>().ok());
+    fn event(
+        &mut self,
+        handle: &mut ConnectionHandle<'_, RegistryRequest>,
+        event: &WatchEvent<'_>,
+    ) {
+        let key = event
+            .path
+            .rsplit_once("/k")
+            .and_then(|(_, digits)| digits.parse::<u32>().ok());
         let offset = key.and_then(|key| key.checked_sub(self.first_key));
-        let slot = self.watched[handle.index].iter().position(|watched| Some(watched.offset) == offset);
+        let slot = self.watched[handle.index]
+            .iter()
+            .position(|watched| Some(watched.offset) == offset);
         let armed_at = slot.and_then(|slot| self.watched[handle.index][slot].armed_at.take());
         let (Some(slot), Some(offset), Some(armed_at)) = (slot, offset, armed_at) else {
             let text = format!("unexpected or duplicate event for {}", event.path);
-            return handle.meter.violation(Violation::new(ViolationKind::DuplicateEvent, text));
+            return handle
+                .meter
+                .violation(Violation::new(ViolationKind::DuplicateEvent, text));
         };
         // The event is for the first change after the watch was set.
         let key = &self.keys[offset as usize];
         if ((key.sent - armed_at) as usize) < REMEMBERED {
             let due_ns = key.due_ns[(armed_at + 1) as usize % REMEMBERED];
-            let timing = OpTiming { due_ns, begun_ns: due_ns };
-            handle.meter.done(Op::Notify, handle.server, timing, handle.now_ns);
+            let timing = OpTiming {
+                due_ns,
+                begun_ns: due_ns,
+            };
+            handle
+                .meter
+                .done(Op::Notify, handle.server, timing, handle.now_ns);
         }
         // A closing session sends no more requests.
         if handle.session.is_open() {
@@ -217,6 +303,9 @@ impl Workload for Registry {
             version_max: key.sent,
             label: key.sent,
         };
-        Ledger { keys: self.keys.iter().enumerate().map(entry).collect(), ..Ledger::default() }
+        Ledger {
+            keys: self.keys.iter().enumerate().map(entry).collect(),
+            ..Ledger::default()
+        }
     }
 }

@@ -1,6 +1,8 @@
-//! Maps the paths of a trace to those of one copy on the server, whose sequential nodes get other numbers than in the recording.
+//! Maps the paths of a trace to those of one copy on the server, whose sequential nodes get other
+//! numbers than in the recording.
 //!
-//! Any other name that ends in ten digits gets a letter for the first of them, so that it never equals a name that the server assigns.
+//! Any other name that ends in ten digits gets a letter for the first of them, so that it never
+//! equals a name that the server assigns.
 
 use crate::trace::split_sequence;
 use std::collections::HashMap;
@@ -13,11 +15,15 @@ pub(crate) struct SequenceNames {
 
 impl SequenceNames {
     pub(crate) fn new(root: String) -> SequenceNames {
-        SequenceNames { root, assigned: HashMap::new() }
+        SequenceNames {
+            root,
+            assigned: HashMap::new(),
+        }
     }
 
     pub(super) fn insert(&mut self, recorded: &str, created: &str) {
-        self.assigned.extend(split_sequence(created).map(|(_, digits)| (recorded.into(), digits.into())));
+        self.assigned
+            .extend(split_sequence(created).map(|(_, digits)| (recorded.into(), digits.into())));
     }
 
     pub(super) fn remove(&mut self, recorded: &str) {

@@ -1,4 +1,5 @@
-//! Session churn. Each operation closes a session; the worker then opens a new one and times its handshake.
+//! Session churn. Each operation closes a session; the worker then opens a new one and times its
+//! handshake.
 
 use super::{ConnectionHandle, Ledger, Workload};
 use crate::operation::{OpTiming, Reply};

@@ -1,8 +1,9 @@
-//! The watches of a mix. Each connection re-registers one-shot watches after they fire, and restores all watches with `setWatches` when its
-//! session resumes, as client libraries do. No change triggers two watches of one connection, so each event maps to exactly one watch.
+//! The watches of a mix. Each connection re-registers one-shot watches after they fire, and
+//! restores all watches with `setWatches` when its session resumes, as client libraries do. No
+//! change triggers two watches of one connection, so each event maps to exactly one watch.
 //!
-//! Verifies that no event is unexpected or duplicated, that an event precedes any response that shows its change, and that none is missing
-//! at the end.
+//! Verifies that no event is unexpected or duplicated, that an event precedes any response that
+//! shows its change, and that none is missing at the end.
 
 use crate::operation::OpTiming;
 use crate::stats::{Violation, ViolationKind};
@@ -17,7 +18,8 @@ const REMEMBERED: usize = 64;
 const PERSISTENT: i32 = 0;
 const PERSISTENT_RECURSIVE: i32 = 1;
 
-/// The kind of a watch. A watch's `at` is a key offset for key watches, and a neighbour's connection index otherwise.
+/// The kind of a watch. A watch's `at` is a key offset for key watches, and a neighbour's
+/// connection index otherwise.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MixWatchKind {
     /// One-shot watch on a key, set with `getData`.
@@ -34,7 +36,10 @@ pub enum MixWatchKind {
 
 impl MixWatchKind {
     fn is_one_shot(self) -> bool {
-        matches!(self, MixWatchKind::Data | MixWatchKind::Child | MixWatchKind::Exist)
+        matches!(
+            self,
+            MixWatchKind::Data | MixWatchKind::Child | MixWatchKind::Exist
+        )
     }
 
     /// Returns true if the watch is on a key.
@@ -54,7 +59,8 @@ pub enum WatchRequest {
     Restore,
 }
 
-/// A node's change counter: a key's version, a directory's `cversion`, or 1 if the node exists and 0 if not.
+/// A node's change counter: a key's version, a directory's `cversion`, or 1 if the node exists and
+/// 0 if not.
 pub type ChangeCounter = i64;
 
 /// One watch of one connection.
@@ -65,7 +71,8 @@ pub struct Watch {
     pub path: String,
     /// True while the watch is registered on the server.
     set: bool,
-    /// For a one-shot watch, the change counter when it was set. For a persistent watch, the counter minus the events received by then.
+    /// For a one-shot watch, the change counter when it was set. For a persistent watch, the
+    /// counter minus the events received by then.
     seen: Option<ChangeCounter>,
     /// Events received since the watch was set or restored.
     events: i64,
@@ -90,12 +97,26 @@ pub enum WatchFollowUp {
 impl WatchTracker {
     /// `wanted` lists the kind, target index and path of each connection's watches.
     pub fn new(wanted: Vec<Vec<(MixWatchKind, usize, String)>>) -> WatchTracker {
-        let watch = |(kind, at, path)| Watch { kind, at, path, set: false, seen: None, events: 0 };
+        let watch = |(kind, at, path)| Watch {
+            kind,
+            at,
+            path,
+            set: false,
+            seen: None,
+            events: 0,
+        };
         let drained = vec![false; wanted.len()];
-        let of: Vec<Vec<Watch>> = wanted.into_iter().map(|list| list.into_iter().map(watch).collect()).collect();
+        let of: Vec<Vec<Watch>> = wanted
+            .into_iter()
+            .map(|list| list.into_iter().map(watch).collect())
+            .collect();
         let keys = of.iter().flatten().filter(|watch| watch.kind.is_of_key());
         let due_ns = keys.map(|watch| (watch.at, [0; REMEMBERED])).collect();
-        WatchTracker { of, due_ns, drained }
+        WatchTracker {
+            of,
+            due_ns,
+            drained,
+        }
     }
 
     pub fn watch(&mut self, index: usize, slot: u32) -> &mut Watch {
@@ -124,8 +145,16 @@ impl WatchTracker {
     }
 
     /// Sends the request for `asked`.
-    pub fn send_request<S>(&self, handle: &mut ConnectionHandle<'_, S>, watch_request: WatchRequest, context: S) {
-        let timing = OpTiming { due_ns: handle.now_ns, begun_ns: handle.now_ns };
+    pub fn send_request<S>(
+        &self,
+        handle: &mut ConnectionHandle<'_, S>,
+        watch_request: WatchRequest,
+        context: S,
+    ) {
+        let timing = OpTiming {
+            due_ns: handle.now_ns,
+            begun_ns: handle.now_ns,
+        };
         let request = match watch_request {
             WatchRequest::Restore => return self.restore(handle, context, timing),
             WatchRequest::Read(slot) => {
@@ -139,8 +168,14 @@ impl WatchTracker {
                     MixWatchKind::Data => Request::GetData { path, watch: true },
                     MixWatchKind::Child => Request::GetChildren2 { path, watch: true },
                     MixWatchKind::Exist => Request::Exists { path, watch: true },
-                    MixWatchKind::Persistent => Request::AddWatch { path, mode: PERSISTENT },
-                    MixWatchKind::Recursive => Request::AddWatch { path, mode: PERSISTENT_RECURSIVE },
+                    MixWatchKind::Persistent => Request::AddWatch {
+                        path,
+                        mode: PERSISTENT,
+                    },
+                    MixWatchKind::Recursive => Request::AddWatch {
+                        path,
+                        mode: PERSISTENT_RECURSIVE,
+                    },
                 }
             }
         };
@@ -150,7 +185,11 @@ impl WatchTracker {
 
     fn restore<S>(&self, handle: &mut ConnectionHandle<'_, S>, context: S, timing: OpTiming) {
         let list = |wanted: &dyn Fn(&Watch) -> bool| {
-            let paths = || self.of[handle.index].iter().filter(|watch| watch.set && wanted(watch));
+            let paths = || {
+                self.of[handle.index]
+                    .iter()
+                    .filter(|watch| watch.set && wanted(watch))
+            };
             let mut raw = Vec::new();
             write_i32(&mut raw, paths().count() as i32);
             paths().for_each(|watch| write_string(&mut raw, &watch.path));
@@ -158,10 +197,18 @@ impl WatchTracker {
         };
         // An exists watch on an existing node is a data watch, as if set with `getData`.
         let exists = |watch: &Watch| watch.kind == MixWatchKind::Exist && watch.seen != Some(1);
-        let data = list(&|watch| watch.kind == MixWatchKind::Data || (watch.kind == MixWatchKind::Exist && !exists(watch)));
-        let (exist, child) = (list(&exists), list(&|watch| watch.kind == MixWatchKind::Child));
-        let (persistent, recursive) =
-            (list(&|watch| watch.kind == MixWatchKind::Persistent), list(&|watch| watch.kind == MixWatchKind::Recursive));
+        let data = list(&|watch| {
+            watch.kind == MixWatchKind::Data
+                || (watch.kind == MixWatchKind::Exist && !exists(watch))
+        });
+        let (exist, child) = (
+            list(&exists),
+            list(&|watch| watch.kind == MixWatchKind::Child),
+        );
+        let (persistent, recursive) = (
+            list(&|watch| watch.kind == MixWatchKind::Persistent),
+            list(&|watch| watch.kind == MixWatchKind::Recursive),
+        );
         let read = |raw| StringList::from_encoded(raw).expect("just encoded");
         let set = SetWatches {
             relative_zxid: handle.session.ticket().last_zxid,
@@ -173,13 +220,23 @@ impl WatchTracker {
         };
         // Servers without persistent watches support only `setWatches`.
         let newer = !set.persistent.is_empty() || !set.persistent_recursive.is_empty();
-        let request = if newer { Request::SetWatches2(set) } else { Request::SetWatches(set) };
+        let request = if newer {
+            Request::SetWatches2(set)
+        } else {
+            Request::SetWatches(set)
+        };
         *handle.running += 1;
         handle.send(&request, context, timing);
     }
 
-    /// Handles the response to [`WatchRequest::Set`]. `shown` is the change counter, if the response has one. Returns a follow-up request.
-    pub fn was_set(&mut self, index: usize, slot: u32, shown: Option<ChangeCounter>) -> Option<WatchRequest> {
+    /// Handles the response to [`WatchRequest::Set`]. `shown` is the change counter, if the
+    /// response has one. Returns a follow-up request.
+    pub fn was_set(
+        &mut self,
+        index: usize,
+        slot: u32,
+        shown: Option<ChangeCounter>,
+    ) -> Option<WatchRequest> {
         let watch = self.watch(index, slot);
         watch.set = true;
         match watch.kind.is_one_shot() {
@@ -191,20 +248,46 @@ impl WatchTracker {
     }
 
     /// Handles the response to [`WatchRequest::Read`].
-    pub fn on_read(&mut self, index: usize, slot: u32, shown: ChangeCounter) -> Result<(), Violation> {
+    pub fn on_read(
+        &mut self,
+        index: usize,
+        slot: u32,
+        shown: ChangeCounter,
+    ) -> Result<(), Violation> {
         let watch = self.watch(index, slot);
-        let Watch { kind, ref path, set, seen, events, .. } = *watch;
-        let fail = |violation, text: String| Err(Violation::new(violation, format!("{kind:?} watch of {path}: {text}")));
+        let Watch {
+            kind,
+            ref path,
+            set,
+            seen,
+            events,
+            ..
+        } = *watch;
+        let fail = |violation, text: String| {
+            Err(Violation::new(
+                violation,
+                format!("{kind:?} watch of {path}: {text}"),
+            ))
+        };
         match seen {
             _ if !set => {}
             Some(seen) if kind.is_one_shot() && seen != shown => {
-                return fail(ViolationKind::LostEvent, format!("set at {seen}, now {shown}, and no event"));
+                return fail(
+                    ViolationKind::LostEvent,
+                    format!("set at {seen}, now {shown}, and no event"),
+                );
             }
             Some(seen) if !kind.is_one_shot() && shown - seen > events => {
-                return fail(ViolationKind::LostEvent, format!("{} changes and {events} events", shown - seen));
+                return fail(
+                    ViolationKind::LostEvent,
+                    format!("{} changes and {events} events", shown - seen),
+                );
             }
             Some(seen) if !kind.is_one_shot() && shown - seen < events => {
-                return fail(ViolationKind::DuplicateEvent, format!("{} changes and {events} events", shown - seen));
+                return fail(
+                    ViolationKind::DuplicateEvent,
+                    format!("{} changes and {events} events", shown - seen),
+                );
             }
             None if !kind.is_one_shot() => watch.seen = Some(shown - events),
             _ => {}
@@ -212,12 +295,18 @@ impl WatchTracker {
         Ok(())
     }
 
-    /// Checks a response that shows `key` at `version`: if this connection watches the key, the event must already have arrived.
+    /// Checks a response that shows `key` at `version`: if this connection watches the key, the
+    /// event must already have arrived.
     pub fn shown(&self, index: usize, key: usize, version: i32) -> Result<(), Violation> {
-        let watch = self.of[index].iter().find(|watch| watch.kind == MixWatchKind::Data && watch.at == key && watch.set);
+        let watch = self.of[index]
+            .iter()
+            .find(|watch| watch.kind == MixWatchKind::Data && watch.at == key && watch.set);
         match watch.and_then(|watch| Some((watch, watch.seen?))) {
             Some((watch, seen)) if i64::from(version) > seen => {
-                let text = format!("{}: watched at version {seen}, now {version}, and no event", watch.path);
+                let text = format!(
+                    "{}: watched at version {seen}, now {version}, and no event",
+                    watch.path
+                );
                 Err(Violation::new(ViolationKind::LostEvent, text))
             }
             _ => Ok(()),
@@ -232,18 +321,37 @@ impl WatchTracker {
     }
 
     /// Handles an event. Returns the required action and, for a key, the change's due time.
-    pub fn on_event(&mut self, index: usize, path: &str) -> Result<(WatchFollowUp, Option<u64>), Violation> {
+    pub fn on_event(
+        &mut self,
+        index: usize,
+        path: &str,
+    ) -> Result<(WatchFollowUp, Option<u64>), Violation> {
         let parent = path.rsplit_once('/').map_or("", |(parent, _)| parent);
-        let fits = |watch: &Watch| watch.path == path || (watch.kind == MixWatchKind::Recursive && watch.path == parent);
+        let fits = |watch: &Watch| {
+            watch.path == path || (watch.kind == MixWatchKind::Recursive && watch.path == parent)
+        };
         let watches = self.of.get_mut(index).into_iter().flatten();
-        let Some((slot, watch)) = watches.enumerate().find(|(_, watch)| watch.set && fits(watch)) else {
+        let Some((slot, watch)) = watches
+            .enumerate()
+            .find(|(_, watch)| watch.set && fits(watch))
+        else {
             let text = format!("unexpected or duplicate event for {path}");
             return Err(Violation::new(ViolationKind::DuplicateEvent, text));
         };
         watch.events += 1;
-        let version = watch.seen.map(|seen| if watch.kind.is_one_shot() { seen + 1 } else { seen + watch.events });
+        let version = watch.seen.map(|seen| {
+            if watch.kind.is_one_shot() {
+                seen + 1
+            } else {
+                seen + watch.events
+            }
+        });
         let due = |due: &[u64; REMEMBERED]| due[version? as usize % REMEMBERED].into();
-        let due_ns = if watch.kind.is_of_key() { self.due_ns.get(&watch.at).and_then(due) } else { None };
+        let due_ns = if watch.kind.is_of_key() {
+            self.due_ns.get(&watch.at).and_then(due)
+        } else {
+            None
+        };
         let on_event = if watch.kind.is_one_shot() {
             (watch.set, watch.seen) = (false, None);
             WatchFollowUp::SetAgain(slot as u32)
@@ -258,7 +366,9 @@ impl WatchTracker {
         if std::mem::replace(&mut self.drained[index], true) {
             return Vec::new();
         }
-        (0..self.of[index].len() as u32).map(WatchRequest::Read).collect()
+        (0..self.of[index].len() as u32)
+            .map(WatchRequest::Read)
+            .collect()
     }
 }
 
@@ -277,11 +387,17 @@ mod tests {
         assert!(tracker.was_set(0, 0, Some(5)).is_none());
         tracker.expect_change(3, 6, 77);
         assert!(tracker.shown(0, 3, 5).is_ok());
-        assert_eq!(tracker.shown(0, 3, 6).unwrap_err().kind, ViolationKind::LostEvent);
+        assert_eq!(
+            tracker.shown(0, 3, 6).unwrap_err().kind,
+            ViolationKind::LostEvent
+        );
         let (on_event, due_ns) = tracker.on_event(0, "/r/d/k").unwrap();
         assert!(matches!(on_event, WatchFollowUp::SetAgain(0)) && due_ns == Some(77));
         assert!(tracker.shown(0, 3, 6).is_ok());
-        assert_eq!(tracker.on_event(0, "/r/d/k").err().unwrap().kind, ViolationKind::DuplicateEvent);
+        assert_eq!(
+            tracker.on_event(0, "/r/d/k").err().unwrap().kind,
+            ViolationKind::DuplicateEvent
+        );
     }
 
     #[test]
@@ -291,7 +407,10 @@ mod tests {
             tracker.was_set(0, 0, Some(0));
             assert_eq!(tracker.drain_checks(0), [WatchRequest::Read(0)]);
             assert!(tracker.on_read(0, 0, 0).is_ok());
-            assert_eq!(tracker.on_read(0, 0, 1).unwrap_err().kind, ViolationKind::LostEvent);
+            assert_eq!(
+                tracker.on_read(0, 0, 1).unwrap_err().kind,
+                ViolationKind::LostEvent
+            );
             assert!(tracker.drain_checks(0).is_empty());
         }
     }
@@ -304,20 +423,39 @@ mod tests {
         assert!(tracker.on_event(0, "/r/d/k/n1").is_ok());
         tracker.on_read(0, 0, 10).unwrap();
         assert!(tracker.on_event(0, "/r/d/k/n2").is_ok() && tracker.on_read(0, 0, 11).is_ok());
-        assert_eq!(tracker.on_read(0, 0, 12).unwrap_err().kind, ViolationKind::LostEvent);
+        assert_eq!(
+            tracker.on_read(0, 0, 12).unwrap_err().kind,
+            ViolationKind::LostEvent
+        );
         assert!(tracker.on_event(0, "/r/d/k/n2").is_ok());
-        assert_eq!(tracker.on_read(0, 0, 11).unwrap_err().kind, ViolationKind::DuplicateEvent);
+        assert_eq!(
+            tracker.on_read(0, 0, 11).unwrap_err().kind,
+            ViolationKind::DuplicateEvent
+        );
         assert!(tracker.on_event(0, "/r/d/other").is_err());
     }
 
     #[test]
     fn watches_survive_a_resume_but_not_an_expiry() {
-        let mut tracker = WatchTracker::new(vec![vec![(MixWatchKind::Data, 3, "/k".into()), (MixWatchKind::Persistent, 4, "/l".into())]]);
-        assert_eq!(tracker.opened(0, true), [WatchRequest::Set(0), WatchRequest::Set(1)], "none was set yet");
+        let mut tracker = WatchTracker::new(vec![vec![
+            (MixWatchKind::Data, 3, "/k".into()),
+            (MixWatchKind::Persistent, 4, "/l".into()),
+        ]]);
+        assert_eq!(
+            tracker.opened(0, true),
+            [WatchRequest::Set(0), WatchRequest::Set(1)],
+            "none was set yet"
+        );
         tracker.was_set(0, 0, Some(1));
         tracker.was_set(0, 1, None);
-        assert_eq!(tracker.opened(0, true), [WatchRequest::Restore, WatchRequest::Read(1)]);
-        assert_eq!(tracker.opened(0, false), [WatchRequest::Set(0), WatchRequest::Set(1)]);
+        assert_eq!(
+            tracker.opened(0, true),
+            [WatchRequest::Restore, WatchRequest::Read(1)]
+        );
+        assert_eq!(
+            tracker.opened(0, false),
+            [WatchRequest::Set(0), WatchRequest::Set(1)]
+        );
         assert!(tracker.on_event(0, "/k").is_err());
     }
 }

@@ -1,5 +1,6 @@
-//! Server-side TLS configuration shared by all sessions: certificate, key, trust store, protocol versions and cipher suites.
-//! Rebuilt when the certificates change. Construction fails if no handshake could succeed with the result.
+//! Server-side TLS configuration shared by all sessions: certificate, key, trust store, protocol
+//! versions and cipher suites. Rebuilt when the certificates change. Construction fails if no
+//! handshake could succeed with the result.
 
 use super::certificate::Certificate;
 use super::crypto::{FAST_GROUPS, PROVIDER, java_name};
@@ -35,16 +36,23 @@ pub struct TlsPolicy {
     pub clients: ClientAuth,
     /// `TLSv1.2` and `TLSv1.3`; other entries are ignored. Empty means both.
     pub versions: Vec<String>,
-    /// Java names of cipher suites, in order of preference; unsupported entries are ignored. Empty means all supported suites.
+    /// Java names of cipher suites, in order of preference; unsupported entries are ignored. Empty
+    /// means all supported suites.
     pub ciphers: Vec<String>,
 }
 
 impl TlsPolicy {
     /// Returns the configured versions and cipher suites that are not supported.
     pub fn left_out(&self) -> Vec<&str> {
-        let known: Vec<String> = ring::ALL_CIPHER_SUITES.iter().map(java_name).chain(["TLSv1.2".into(), "TLSv1.3".into()]).collect();
+        let known: Vec<String> = ring::ALL_CIPHER_SUITES
+            .iter()
+            .map(java_name)
+            .chain(["TLSv1.2".into(), "TLSv1.3".into()])
+            .collect();
         let all = self.versions.iter().chain(&self.ciphers);
-        all.filter(|name| !known.iter().any(|known| known.eq_ignore_ascii_case(name))).map(String::as_str).collect()
+        all.filter(|name| !known.iter().any(|known| known.eq_ignore_ascii_case(name)))
+            .map(String::as_str)
+            .collect()
     }
 }
 
@@ -58,7 +66,14 @@ pub(super) struct ServerConfigs {
 impl ServerConfigs {
     pub(super) fn select(&self, hello: &ClientHello<'_>) -> &Arc<ServerConfig> {
         let offered = hello.named_groups().unwrap_or_default();
-        if FAST_GROUPS.iter().any(|group| offered.contains(&group.name())) { &self.fast_groups } else { &self.all_groups }
+        if FAST_GROUPS
+            .iter()
+            .any(|group| offered.contains(&group.name()))
+        {
+            &self.fast_groups
+        } else {
+            &self.all_groups
+        }
     }
 }
 
@@ -75,48 +90,102 @@ pub struct TlsAcceptor {
     lists_due_unix_s: Option<i64>,
 }
 
-/// Returns a suite's rank: its position in `listed`, or else by cost. AES-128 is as secure in practice as AES-256, and its hash,
-/// SHA-256, is hardware accelerated.
+/// Returns a suite's rank: its position in `listed`, or else by cost. AES-128 is as secure in
+/// practice as AES-256, and its hash, SHA-256, is hardware accelerated.
 fn rank(listed: &[String], name: &str) -> usize {
-    match listed.iter().position(|listed| listed.eq_ignore_ascii_case(name)) {
+    match listed
+        .iter()
+        .position(|listed| listed.eq_ignore_ascii_case(name))
+    {
         Some(position) => position,
-        None => ["AES_128", "AES_256"].iter().position(|cipher| name.contains(cipher)).unwrap_or(2),
+        None => ["AES_128", "AES_256"]
+            .iter()
+            .position(|cipher| name.contains(cipher))
+            .unwrap_or(2),
     }
 }
 
-/// Returns a provider with the allowed cipher suites, and the allowed versions that have at least one suite.
-pub(super) fn provider(policy: &TlsPolicy) -> Result<(CryptoProvider, Vec<&'static SupportedProtocolVersion>), TlsConfigError> {
+/// Returns a provider with the allowed cipher suites, and the allowed versions that have at least
+/// one suite.
+pub(super) fn provider(
+    policy: &TlsPolicy,
+) -> Result<(CryptoProvider, Vec<&'static SupportedProtocolVersion>), TlsConfigError> {
     let mut provider = PROVIDER.clone();
-    let allowed = |names: &[String], name: &str| names.is_empty() || names.iter().any(|allowed| allowed.eq_ignore_ascii_case(name));
-    provider.cipher_suites.retain(|suite| allowed(&policy.ciphers, &java_name(suite)));
-    provider.cipher_suites.sort_by_key(|suite| rank(&policy.ciphers, &java_name(suite)));
+    let allowed = |names: &[String], name: &str| {
+        names.is_empty()
+            || names
+                .iter()
+                .any(|allowed| allowed.eq_ignore_ascii_case(name))
+    };
+    provider
+        .cipher_suites
+        .retain(|suite| allowed(&policy.ciphers, &java_name(suite)));
+    provider
+        .cipher_suites
+        .sort_by_key(|suite| rank(&policy.ciphers, &java_name(suite)));
     let mut versions = vec![&TLS12, &TLS13];
-    versions.retain(|version| allowed(&policy.versions, if **version == TLS13 { "TLSv1.3" } else { "TLSv1.2" }));
+    versions.retain(|version| {
+        allowed(
+            &policy.versions,
+            if **version == TLS13 {
+                "TLSv1.3"
+            } else {
+                "TLSv1.2"
+            },
+        )
+    });
     if versions.is_empty() {
         return Err(TlsConfigError::Versions);
     }
-    versions.retain(|version| provider.cipher_suites.iter().any(|suite| suite.version() == *version));
-    if versions.is_empty() { Err(TlsConfigError::Ciphers) } else { Ok((provider, versions)) }
+    versions.retain(|version| {
+        provider
+            .cipher_suites
+            .iter()
+            .any(|suite| suite.version() == *version)
+    });
+    if versions.is_empty() {
+        Err(TlsConfigError::Ciphers)
+    } else {
+        Ok((provider, versions))
+    }
 }
 
 impl TlsAcceptor {
-    /// Builds the configuration from the server's key store `own` and the trust store `trusted` for client certificates.
-    pub fn new(policy: &TlsPolicy, own: &KeyStore, trusted: &KeyStore) -> Result<TlsAcceptor, TlsConfigError> {
+    /// Builds the configuration from the server's key store `own` and the trust store `trusted` for
+    /// client certificates.
+    pub fn new(
+        policy: &TlsPolicy,
+        own: &KeyStore,
+        trusted: &KeyStore,
+    ) -> Result<TlsAcceptor, TlsConfigError> {
         let (provider, versions) = provider(policy)?;
         let key = Arc::new(certified_key(own, TlsRole::Server)?);
         let own = key.cert[0].clone();
-        let expires_unix_s = Certificate::read(&own).ok_or(TlsConfigError::NoCertificate)?.valid.1;
-        let lists_due_unix_s = trusted.revocations.iter().filter_map(|list| Some(parse_list(list).ok()?.next_update()?.timestamp())).min();
+        let expires_unix_s = Certificate::read(&own)
+            .ok_or(TlsConfigError::NoCertificate)?
+            .valid
+            .1;
+        let lists_due_unix_s = trusted
+            .revocations
+            .iter()
+            .filter_map(|list| Some(parse_list(list).ok()?.next_update()?.timestamp()))
+            .min();
         let clients: Arc<dyn ClientCertVerifier> = match policy.clients {
             ClientAuth::None => WebPkiClientVerifier::no_client_auth(),
-            ClientAuth::Need | ClientAuth::Want => Arc::new(ClientVerifier::new(trusted, policy.clients == ClientAuth::Need)?),
+            ClientAuth::Need | ClientAuth::Want => Arc::new(ClientVerifier::new(
+                trusted,
+                policy.clients == ClientAuth::Need,
+            )?),
         };
         let config = |kx_groups| {
-            let mut config = ServerConfig::builder_with_provider(Arc::new(CryptoProvider { kx_groups, ..provider.clone() }))
-                .with_protocol_versions(&versions)
-                .map_err(|_| TlsConfigError::Ciphers)?
-                .with_client_cert_verifier(clients.clone())
-                .with_cert_resolver(Arc::new(SingleCertAndKey::from(key.clone())));
+            let mut config = ServerConfig::builder_with_provider(Arc::new(CryptoProvider {
+                kx_groups,
+                ..provider.clone()
+            }))
+            .with_protocol_versions(&versions)
+            .map_err(|_| TlsConfigError::Ciphers)?
+            .with_client_cert_verifier(clients.clone())
+            .with_cert_resolver(Arc::new(SingleCertAndKey::from(key.clone())));
             // Java and OpenSSL clients list the most expensive suite first.
             config.ignore_client_order = true;
             config.max_fragment_size = Some(FRAGMENT_BYTES);
@@ -125,16 +194,28 @@ impl TlsAcceptor {
             config.session_storage = Arc::new(NoServerSessionStorage {});
             Ok(Arc::new(config))
         };
-        let configs = ServerConfigs { fast_groups: config(FAST_GROUPS.to_vec())?, all_groups: config(provider.kx_groups.clone())? };
-        Ok(TlsAcceptor { configs, clients, expires_unix_s, own, lists_due_unix_s })
+        let configs = ServerConfigs {
+            fast_groups: config(FAST_GROUPS.to_vec())?,
+            all_groups: config(provider.kx_groups.clone())?,
+        };
+        Ok(TlsAcceptor {
+            configs,
+            clients,
+            expires_unix_s,
+            own,
+            lists_due_unix_s,
+        })
     }
 
     /// See [`Certificate::server_use_problem`].
     pub fn validity_problem(&self, unix_s: i64) -> Option<&'static str> {
-        Certificate::read(&self.own).expect("parsed in `new`").server_use_problem(unix_s)
+        Certificate::read(&self.own)
+            .expect("parsed in `new`")
+            .server_use_problem(unix_s)
     }
 
-    /// Returns true if a revocation list is past its `nextUpdate`. Certificates revoked since it was issued are still accepted.
+    /// Returns true if a revocation list is past its `nextUpdate`. Certificates revoked since it
+    /// was issued are still accepted.
     pub fn has_old_lists(&self, unix_s: i64) -> bool {
         self.lists_due_unix_s.is_some_and(|due_s| due_s < unix_s)
     }
@@ -153,6 +234,8 @@ impl TlsAcceptor {
 
 impl std::fmt::Debug for TlsAcceptor {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Acceptor").field("expires_unix_s", &self.expires_unix_s).finish_non_exhaustive()
+        f.debug_struct("Acceptor")
+            .field("expires_unix_s", &self.expires_unix_s)
+            .finish_non_exhaustive()
     }
 }

@@ -1,11 +1,14 @@
-//! The certificate fields that the server uses directly, parsed by x509-parser. Chain verification is in `trust`.
+//! The certificate fields that the server uses directly, parsed by x509-parser. Chain verification
+//! is in `trust`.
 
 use super::crypto::PROVIDER;
 use super::der::{DerReader, tag};
 use super::name;
 use std::net::IpAddr;
 use x509_parser::oid_registry::OID_X509_EXT_SUBJECT_ALT_NAME;
-use x509_parser::prelude::{FromDer, GeneralName, KeyUsage, ParsedExtension, X509Certificate, X509Version};
+use x509_parser::prelude::{
+    FromDer, GeneralName, KeyUsage, ParsedExtension, X509Certificate, X509Version,
+};
 
 /// Unverified fields of an X.509 certificate.
 pub struct Certificate<'a> {
@@ -28,12 +31,21 @@ impl<'a> Certificate<'a> {
     /// Parses a DER certificate.
     pub fn read(der: &'a [u8]) -> Option<Certificate<'a>> {
         let (_, parsed) = X509Certificate::from_der(der).ok()?;
-        let names = parsed.get_extension_unique(&OID_X509_EXT_SUBJECT_ALT_NAME).ok()?;
-        let usage = parsed.extended_key_usage().ok()?.map(|usage| usage.value).filter(|usage| !usage.any);
+        let names = parsed
+            .get_extension_unique(&OID_X509_EXT_SUBJECT_ALT_NAME)
+            .ok()?;
+        let usage = parsed
+            .extended_key_usage()
+            .ok()?
+            .map(|usage| usage.value)
+            .filter(|usage| !usage.any);
         Some(Certificate {
             issuer: parsed.tbs_certificate.issuer.as_raw(),
             subject: parsed.tbs_certificate.subject.as_raw(),
-            valid: (parsed.validity.not_before.timestamp(), parsed.validity.not_after.timestamp()),
+            valid: (
+                parsed.validity.not_before.timestamp(),
+                parsed.validity.not_after.timestamp(),
+            ),
             key: parsed.subject_pki.raw,
             alternative_names: names.and_then(|names| DerReader(names.value).open(tag::SEQUENCE)),
             is_for_servers: usage.is_none_or(|usage| usage.server_auth),
@@ -44,7 +56,11 @@ impl<'a> Certificate<'a> {
 
     /// Returns the subject's last common name, which is the most specific one.
     pub fn common_name(&self) -> Option<String> {
-        self.parsed.subject.iter_common_name().last().map(|name| String::from_utf8_lossy(name.as_slice()).into_owned())
+        self.parsed
+            .subject
+            .iter_common_name()
+            .last()
+            .map(|name| String::from_utf8_lossy(name.as_slice()).into_owned())
     }
 
     /// Returns the subject in the format of ZooKeeper's `x509` ACLs.
@@ -62,19 +78,28 @@ impl<'a> Certificate<'a> {
         let text = |name: &GeneralName<'_>| match *name {
             GeneralName::DNSName(host) => Some(host.to_owned()),
             GeneralName::IPAddress(bytes) => {
-                let address = <[u8; 4]>::try_from(bytes).map(IpAddr::from).or(<[u8; 16]>::try_from(bytes).map(IpAddr::from));
+                let address = <[u8; 4]>::try_from(bytes)
+                    .map(IpAddr::from)
+                    .or(<[u8; 16]>::try_from(bytes).map(IpAddr::from));
                 address.ok().map(|address| address.to_string())
             }
             _ => None,
         };
-        self.parsed.subject_alternative_name().iter().flatten().flat_map(|names| &names.value.general_names).filter_map(text).collect()
+        self.parsed
+            .subject_alternative_name()
+            .iter()
+            .flatten()
+            .flat_map(|names| &names.value.general_names)
+            .filter_map(text)
+            .collect()
     }
 
     pub fn is_valid_at(&self, unix_s: i64) -> bool {
         (self.valid.0..=self.valid.1).contains(&unix_s)
     }
 
-    /// Returns the reason, if any, why clients would reject this certificate from a server. Checks only validity period and usage.
+    /// Returns the reason, if any, why clients would reject this certificate from a server. Checks
+    /// only validity period and usage.
     pub fn server_use_problem(&self, unix_s: i64) -> Option<&'static str> {
         match () {
             () if unix_s < self.valid.0 => Some("is not valid yet"),
@@ -88,10 +113,13 @@ impl<'a> Certificate<'a> {
         self.parsed.as_raw()
     }
 
-    /// Returns true if the key may sign certificates. Versions 1 and 2 have no extensions, and count if self-issued.
+    /// Returns true if the key may sign certificates. Versions 1 and 2 have no extensions, and
+    /// count if self-issued.
     pub(super) fn is_ca(&self) -> bool {
         match self.parsed.version {
-            X509Version::V3 => self.parsed.is_ca() && self.key_usage_allows(KeyUsage::key_cert_sign),
+            X509Version::V3 => {
+                self.parsed.is_ca() && self.key_usage_allows(KeyUsage::key_cert_sign)
+            }
             _ => self.subject == self.issuer,
         }
     }
@@ -101,21 +129,35 @@ impl<'a> Certificate<'a> {
     }
 
     pub(super) fn netscape_type_allows_clients(&self) -> bool {
-        let mut extensions = self.parsed.extensions().iter().map(|extension| extension.parsed_extension());
+        let mut extensions = self
+            .parsed
+            .extensions()
+            .iter()
+            .map(|extension| extension.parsed_extension());
         !extensions.any(|extension| matches!(extension, ParsedExtension::NSCertType(uses) if !uses.ssl_client()))
     }
 
     fn key_usage_allows(&self, purpose: fn(&KeyUsage) -> bool) -> bool {
-        self.parsed.key_usage().is_ok_and(|usage| usage.is_none_or(|usage| purpose(usage.value)))
+        self.parsed
+            .key_usage()
+            .is_ok_and(|usage| usage.is_none_or(|usage| purpose(usage.value)))
     }
 
     pub(super) fn has_issued(&self, other: &Certificate<'_>) -> bool {
-        self.subject == other.issuer && self.has_signed(other.parsed.tbs_certificate.as_ref(), &other.parsed.signature_value.data)
+        self.subject == other.issuer
+            && self.has_signed(
+                other.parsed.tbs_certificate.as_ref(),
+                &other.parsed.signature_value.data,
+            )
     }
 
     /// Returns true if this certificate's key made `signature`, with any supported algorithm.
     pub(super) fn has_signed(&self, message: &[u8], signature: &[u8]) -> bool {
         let key = &self.parsed.subject_pki.subject_public_key.data;
-        PROVIDER.signature_verification_algorithms.all.iter().any(|algorithm| algorithm.verify_signature(key, message, signature).is_ok())
+        PROVIDER
+            .signature_verification_algorithms
+            .all
+            .iter()
+            .any(|algorithm| algorithm.verify_signature(key, message, signature).is_ok())
     }
 }

@@ -1,41 +1,66 @@
-//! The cryptography behind rustls: ring, and RustCrypto's curves for what ring lacks. That is P-521, ECDSA with SHA-512, and EC private
-//! keys without their public point, which is how Java stores them.
+//! The cryptography behind rustls: ring, and RustCrypto's curves for what ring lacks. That is
+//! P-521, ECDSA with SHA-512, and EC private keys without their public point, which is how Java
+//! stores them.
 
 use p521::ecdsa::signature::hazmat::PrehashVerifier;
 use p521::ecdsa::signature::{self, Signer as _};
 use p521::elliptic_curve::Generate;
 use p521::pkcs8::EncodePrivateKey;
-use rustls::crypto::{ActiveKeyExchange, CryptoProvider, SharedSecret, SupportedKxGroup, WebPkiSupportedAlgorithms, ring};
+use rustls::crypto::{
+    ActiveKeyExchange, CryptoProvider, SharedSecret, SupportedKxGroup, WebPkiSupportedAlgorithms,
+    ring,
+};
 use rustls::pki_types::{
-    AlgorithmIdentifier, InvalidSignature, PrivateKeyDer, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, alg_id,
+    AlgorithmIdentifier, InvalidSignature, PrivateKeyDer, SignatureVerificationAlgorithm,
+    SubjectPublicKeyInfoDer, alg_id,
 };
 use rustls::sign::{Signer, SigningKey, public_key_to_spki};
 use rustls::{Error, NamedGroup, PeerMisbehaved, SignatureAlgorithm, SignatureScheme};
 use sha2::{Digest, Sha256, Sha384, Sha512};
 use std::sync::{Arc, LazyLock};
 
-/// The key exchange groups that almost every client offers. A rustls server prefers P-384 and P-521 to them, which cost more than the rest
-/// of the handshake and an extra round trip. So a server enables those two only for a client that offers neither of these.
-pub(super) static FAST_GROUPS: [&dyn SupportedKxGroup; 2] = [ring::kx_group::X25519, ring::kx_group::SECP256R1];
+/// The key exchange groups that almost every client offers. A rustls server prefers P-384 and P-521
+/// to them, which cost more than the rest of the handshake and an extra round trip. So a server
+/// enables those two only for a client that offers neither of these.
+pub(super) static FAST_GROUPS: [&dyn SupportedKxGroup; 2] =
+    [ring::kx_group::X25519, ring::kx_group::SECP256R1];
 
 /// Every supported algorithm.
 pub(super) static PROVIDER: LazyLock<CryptoProvider> = LazyLock::new(|| {
-    #[expect(deprecated, reason = "ring has no post-quantum key exchange; aws-lc-rs has, but takes minutes to build")]
+    #[expect(
+        deprecated,
+        reason = "ring has no post-quantum key exchange; aws-lc-rs has, but takes minutes to build"
+    )]
     let base = ring::default_provider();
     let WebPkiSupportedAlgorithms { all, mapping } = base.signature_verification_algorithms;
-    // TLS 1.3 uses the first algorithm of a scheme. In TLS 1.2 the scheme does not fix the curve, and all of them are tried.
+    // TLS 1.3 uses the first algorithm of a scheme. In TLS 1.2 the scheme does not fix the curve,
+    // and all of them are tried.
     let extend = |&(scheme, algorithms): &(SignatureScheme, &[Algorithm])| match scheme {
-        SignatureScheme::ECDSA_NISTP256_SHA256 => (scheme, &*[algorithms, &[P521_SHA256]].concat().leak()),
-        SignatureScheme::ECDSA_NISTP384_SHA384 => (scheme, &*[algorithms, &[P521_SHA384]].concat().leak()),
+        SignatureScheme::ECDSA_NISTP256_SHA256 => {
+            (scheme, &*[algorithms, &[P521_SHA256]].concat().leak())
+        }
+        SignatureScheme::ECDSA_NISTP384_SHA384 => {
+            (scheme, &*[algorithms, &[P521_SHA384]].concat().leak())
+        }
         _ => (scheme, &*algorithms.to_vec().leak()),
     };
     let sha512 = (SignatureScheme::ECDSA_NISTP521_SHA512, &WITH_SHA512[..]);
-    let pss: Vec<_> = super::pss::algorithms().iter().map(|algorithm| algorithm as Algorithm).collect();
+    let pss: Vec<_> = super::pss::algorithms()
+        .iter()
+        .map(|algorithm| algorithm as Algorithm)
+        .collect();
     CryptoProvider {
         kx_groups: [&FAST_GROUPS[..], &[ring::kx_group::SECP384R1, &P521Group]].concat(),
         signature_verification_algorithms: WebPkiSupportedAlgorithms {
-            all: [all, &WITH_SHA512, &[P521_SHA256, P521_SHA384], &pss].concat().leak(),
-            mapping: mapping.iter().map(extend).chain([sha512]).collect::<Vec<_>>().leak(),
+            all: [all, &WITH_SHA512, &[P521_SHA256, P521_SHA384], &pss]
+                .concat()
+                .leak(),
+            mapping: mapping
+                .iter()
+                .map(extend)
+                .chain([sha512])
+                .collect::<Vec<_>>()
+                .leak(),
         },
         ..base
     }
@@ -59,7 +84,8 @@ macro_rules! ecdsa {
             signature_id: alg_id::$signature_id,
             verify: |key, message, signature| {
                 let signature = $curve::ecdsa::Signature::from_der(signature)?;
-                $curve::ecdsa::VerifyingKey::from_sec1_bytes(key)?.verify_prehash(&$hash::digest(message), &signature)
+                $curve::ecdsa::VerifyingKey::from_sec1_bytes(key)?
+                    .verify_prehash(&$hash::digest(message), &signature)
             },
         }
     };
@@ -74,7 +100,12 @@ static WITH_SHA512: [Algorithm; 3] = [
 ];
 
 impl SignatureVerificationAlgorithm for Ecdsa {
-    fn verify_signature(&self, public_key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
+    fn verify_signature(
+        &self,
+        public_key: &[u8],
+        message: &[u8],
+        signature: &[u8],
+    ) -> Result<(), InvalidSignature> {
         (self.verify)(public_key, message, signature).map_err(|_| InvalidSignature)
     }
 
@@ -87,13 +118,21 @@ impl SignatureVerificationAlgorithm for Ecdsa {
     }
 }
 
-/// Loads an EC key that ring rejects. P-256 and P-384 keys gain their public point, so that ring can sign with them.
+/// Loads an EC key that ring rejects. P-256 and P-384 keys gain their public point, so that ring
+/// can sign with them.
 pub(super) fn load_ec_key(key: &PrivateKeyDer<'_>) -> Option<Arc<dyn SigningKey>> {
     let der = key.secret_der();
-    let completed = match (p256::SecretKey::from_der(der), p384::SecretKey::from_der(der)) {
+    let completed = match (
+        p256::SecretKey::from_der(der),
+        p384::SecretKey::from_der(der),
+    ) {
         (Ok(key), _) => key.to_pkcs8_der(),
         (_, Ok(key)) => key.to_pkcs8_der(),
-        _ => return Some(Arc::new(P521Key(p521::SecretKey::from_der(der).ok()?.into()))),
+        _ => {
+            return Some(Arc::new(P521Key(
+                p521::SecretKey::from_der(der).ok()?.into(),
+            )));
+        }
     };
     ring::sign::any_ecdsa_type(&PrivateKeyDer::Pkcs8(completed.ok()?.as_bytes().into())).ok()
 }
@@ -103,11 +142,16 @@ struct P521Key(p521::ecdsa::SigningKey);
 
 impl SigningKey for P521Key {
     fn choose_scheme(&self, offered: &[SignatureScheme]) -> Option<Box<dyn Signer>> {
-        offered.contains(&self.scheme()).then(|| Box::new(self.clone()) as _)
+        offered
+            .contains(&self.scheme())
+            .then(|| Box::new(self.clone()) as _)
     }
 
     fn public_key(&self) -> Option<SubjectPublicKeyInfoDer<'_>> {
-        Some(public_key_to_spki(&alg_id::ECDSA_P521, self.0.verifying_key().to_sec1_bytes()))
+        Some(public_key_to_spki(
+            &alg_id::ECDSA_P521,
+            self.0.verifying_key().to_sec1_bytes(),
+        ))
     }
 
     fn algorithm(&self) -> SignatureAlgorithm {
@@ -117,7 +161,10 @@ impl SigningKey for P521Key {
 
 impl Signer for P521Key {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
-        let signature: p521::ecdsa::DerSignature = self.0.try_sign(message).map_err(|error| Error::General(error.to_string()))?;
+        let signature: p521::ecdsa::DerSignature = self
+            .0
+            .try_sign(message)
+            .map_err(|error| Error::General(error.to_string()))?;
         Ok(signature.as_bytes().to_vec())
     }
 
@@ -137,8 +184,12 @@ struct P521Exchange {
 
 impl SupportedKxGroup for P521Group {
     fn start(&self) -> Result<Box<dyn ActiveKeyExchange>, Error> {
-        let secret = p521::ecdh::EphemeralSecret::try_generate().map_err(|_| Error::FailedToGetRandomBytes)?;
-        Ok(Box::new(P521Exchange { public: secret.public_key().to_sec1_bytes(), secret }))
+        let secret = p521::ecdh::EphemeralSecret::try_generate()
+            .map_err(|_| Error::FailedToGetRandomBytes)?;
+        Ok(Box::new(P521Exchange {
+            public: secret.public_key().to_sec1_bytes(),
+            secret,
+        }))
     }
 
     fn name(&self) -> NamedGroup {
@@ -149,8 +200,14 @@ impl SupportedKxGroup for P521Group {
 impl ActiveKeyExchange for P521Exchange {
     fn complete(self: Box<Self>, peer: &[u8]) -> Result<SharedSecret, Error> {
         // TLS allows only uncompressed points, such as our own.
-        let peer = p521::PublicKey::from_sec1_bytes(peer).ok().filter(|_| peer.len() == self.public.len());
-        Ok(self.secret.diffie_hellman(&peer.ok_or(PeerMisbehaved::InvalidKeyShare)?).raw_secret_bytes()[..].into())
+        let peer = p521::PublicKey::from_sec1_bytes(peer)
+            .ok()
+            .filter(|_| peer.len() == self.public.len());
+        Ok(self
+            .secret
+            .diffie_hellman(&peer.ok_or(PeerMisbehaved::InvalidKeyShare)?)
+            .raw_secret_bytes()[..]
+            .into())
     }
 
     fn pub_key(&self) -> &[u8] {
@@ -164,5 +221,9 @@ impl ActiveKeyExchange for P521Exchange {
 
 /// Returns the Java name of a cipher suite. rustls uses a different prefix for TLS 1.3 suites.
 pub(super) fn java_name(suite: &rustls::SupportedCipherSuite) -> String {
-    suite.suite().as_str().unwrap_or_default().replace("TLS13_", "TLS_")
+    suite
+        .suite()
+        .as_str()
+        .unwrap_or_default()
+        .replace("TLS13_", "TLS_")
 }

@@ -1,4 +1,5 @@
-//! A cursor over DER values that keeps their exact encoding, which Java's format of distinguished names needs. asn1-rs does the parsing.
+//! A cursor over DER values that keeps their exact encoding, which Java's format of distinguished
+//! names needs. asn1-rs does the parsing.
 
 use der::{Encode, Length};
 use x509_parser::asn1_rs::{FromBer, Header};
@@ -28,7 +29,14 @@ pub mod tag {
 
 /// Encodes one value.
 pub(super) fn encode(tag: u8, content: &[u8]) -> Option<Vec<u8>> {
-    Some([&[tag], &Length::try_from(content.len()).ok()?.to_der().ok()?[..], content].concat())
+    Some(
+        [
+            &[tag],
+            &Length::try_from(content.len()).ok()?.to_der().ok()?[..],
+            content,
+        ]
+        .concat(),
+    )
 }
 
 /// A DER value.
@@ -56,11 +64,17 @@ impl<'a> DerReader<'a> {
     pub fn value(&mut self) -> Option<DerValue<'a>> {
         let (after, header) = Header::from_ber(self.0).ok()?;
         // Tag numbers of 31 and above do not fit in one byte, and certificates do not use them.
-        let &[tag] = header.raw_tag()? else { return None };
+        let &[tag] = header.raw_tag()? else {
+            return None;
+        };
         let (content, rest) = after.split_at_checked(header.length().definite().ok()?)?;
         let whole = &self.0[..self.0.len() - rest.len()];
         self.0 = rest;
-        Some(DerValue { tag, content, whole })
+        Some(DerValue {
+            tag,
+            content,
+            whole,
+        })
     }
 
     /// Reads the next value if it has this tag.
@@ -78,7 +92,9 @@ impl<'a> DerReader<'a> {
 
     /// Reads an INTEGER that fits in a `u32`.
     pub fn number(&mut self) -> Option<u32> {
-        u32::from_ber(self.take(tag::INTEGER)?.whole).ok().map(|(_, number)| number)
+        u32::from_ber(self.take(tag::INTEGER)?.whole)
+            .ok()
+            .map(|(_, number)| number)
     }
 
     pub fn is_empty(&self) -> bool {
@@ -102,11 +118,21 @@ mod tests {
 
     #[test]
     fn malformed_values_are_rejected() {
-        for bytes in [&[0x30][..], &[0x30, 2, 1], &[0x30, 0x80, 0, 0], &[0x30, 0x84, 255, 255, 255, 255], &[0x3f, 1, 0], &[0x30, 0x82, 1]] {
+        for bytes in [
+            &[0x30][..],
+            &[0x30, 2, 1],
+            &[0x30, 0x80, 0, 0],
+            &[0x30, 0x84, 255, 255, 255, 255],
+            &[0x3f, 1, 0],
+            &[0x30, 0x82, 1],
+        ] {
             assert_eq!(DerReader(bytes).value(), None, "{bytes:x?}");
         }
         assert_eq!(DerReader(&[2, 1, 0x80]).number(), None);
-        assert_eq!(DerReader(&[2, 5, 0, 255, 255, 255, 255]).number(), Some(u32::MAX));
+        assert_eq!(
+            DerReader(&[2, 5, 0, 255, 255, 255, 255]).number(),
+            Some(u32::MAX)
+        );
         assert_eq!(DerReader(&[2, 5, 1, 255, 255, 255, 255]).number(), None);
     }
 }

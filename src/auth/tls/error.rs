@@ -6,7 +6,9 @@ use rustls::crypto::ring;
 /// An unusable store. Displays as a predicate that follows the file name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum KeyStoreError {
-    #[error("is not PEM, PKCS#12 or JKS; convert BCFKS, JCEKS and others with `keytool -importkeystore -deststoretype pkcs12`")]
+    #[error(
+        "is not PEM, PKCS#12 or JKS; convert BCFKS, JCEKS and others with `keytool -importkeystore -deststoretype pkcs12`"
+    )]
     Unknown,
     #[error("is corrupt")]
     Damaged,
@@ -23,10 +25,13 @@ impl From<der::Error> for KeyStoreError {
     }
 }
 
-/// An unusable TLS configuration. Displays as a predicate that follows the name of a file or setting.
+/// An unusable TLS configuration. Displays as a predicate that follows the name of a file or
+/// setting.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsConfigError {
-    #[error("contains no supported private key (RSA of 2048 to 4096 bits, P-256, P-384, P-521, Ed25519)")]
+    #[error(
+        "contains no supported private key (RSA of 2048 to 4096 bits, P-256, P-384, P-521, Ed25519)"
+    )]
     NoKey,
     #[error("contains no certificate for its private key")]
     NoCertificate,
@@ -36,10 +41,17 @@ pub enum TlsConfigError {
     Revocations(String),
     #[error("lists no supported version; use TLSv1.2 or TLSv1.3")]
     Versions,
-    #[error("lists no cipher suite that is supported with these versions; supported suites: {}", cipher_names())]
+    #[error(
+        "lists no cipher suite that is supported with these versions; supported suites: {}",
+        cipher_names()
+    )]
     Ciphers,
 }
 
 fn cipher_names() -> String {
-    ring::ALL_CIPHER_SUITES.iter().map(java_name).collect::<Vec<_>>().join(", ")
+    ring::ALL_CIPHER_SUITES
+        .iter()
+        .map(java_name)
+        .collect::<Vec<_>>()
+        .join(", ")
 }

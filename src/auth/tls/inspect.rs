@@ -1,5 +1,6 @@
-//! TLS diagnostics for `falconer tls check`. The handshake accepts any certificate, so that each property can be checked and reported
-//! separately afterwards. These sessions are not authenticated and must not carry user data.
+//! TLS diagnostics for `falconer tls check`. The handshake accepts any certificate, so that each
+//! property can be checked and reported separately afterwards. These sessions are not authenticated
+//! and must not carry user data.
 
 use super::acceptor::provider;
 use super::certificate::Certificate;
@@ -33,7 +34,12 @@ impl CertificateSummary {
     pub fn of(certificate: &CertificateDer<'_>) -> Option<CertificateSummary> {
         let fields = Certificate::read(certificate)?;
         let (subject, issuer) = (fields.subject_text()?, fields.issuer_text()?);
-        Some(CertificateSummary { subject, issuer, names: fields.names(), valid_unix_s: fields.valid })
+        Some(CertificateSummary {
+            subject,
+            issuer,
+            names: fields.names(),
+            valid_unix_s: fields.valid,
+        })
     }
 }
 
@@ -42,14 +48,25 @@ pub fn is_for(certificate: &CertificateDer<'_>, host: &str) -> bool {
     matches_host(certificate, host)
 }
 
-/// Verifies a server's chain, leaf first, against `trusted` as of `at_unix_s`. Ignores the host name.
-pub fn check_chain(chain: &[CertificateDer<'_>], trusted: &KeyStore, at_unix_s: u64) -> Result<(), BadCertificate> {
+/// Verifies a server's chain, leaf first, against `trusted` as of `at_unix_s`. Ignores the host
+/// name.
+pub fn check_chain(
+    chain: &[CertificateDer<'_>],
+    trusted: &KeyStore,
+    at_unix_s: u64,
+) -> Result<(), BadCertificate> {
     let (own, others) = chain.split_first().ok_or(BadCertificate::Unusable)?;
     let trust = TrustStore::new(trusted).map_err(|_| BadCertificate::Foreign)?;
-    Ok(trust.verify(own, others, TlsRole::Server, UnixTime::since_unix_epoch(Duration::from_secs(at_unix_s)))?)
+    Ok(trust.verify(
+        own,
+        others,
+        TlsRole::Server,
+        UnixTime::since_unix_epoch(Duration::from_secs(at_unix_s)),
+    )?)
 }
 
-/// A client that accepts any certificate. Records the server's chain and whether the server requested a client certificate.
+/// A client that accepts any certificate. Records the server's chain and whether the server
+/// requested a client certificate.
 #[derive(Debug)]
 pub struct HandshakeProbe {
     own: Option<Arc<CertifiedKey>>,
@@ -59,18 +76,36 @@ pub struct HandshakeProbe {
 
 impl HandshakeProbe {
     /// Prepares one session of `version` (`TLSv1.2` or `TLSv1.3`) that presents `own` on request.
-    pub fn new(version: &str, own: Option<&KeyStore>) -> Result<(Arc<HandshakeProbe>, Arc<ClientConfig>), TlsConfigError> {
-        let (provider, versions) = provider(&TlsPolicy { clients: ClientAuth::None, versions: vec![version.into()], ciphers: Vec::new() })?;
-        let own = own.map(|own| certified_key(own, TlsRole::Client).map(Arc::new)).transpose()?;
-        let probe = Arc::new(HandshakeProbe { own, shown: OnceLock::new(), was_asked: AtomicBool::new(false) });
-        let builder = ClientConfig::builder_with_provider(Arc::new(provider)).with_protocol_versions(&versions);
-        let builder = builder.map_err(|_| TlsConfigError::Versions)?.dangerous().with_custom_certificate_verifier(probe.clone());
+    pub fn new(
+        version: &str,
+        own: Option<&KeyStore>,
+    ) -> Result<(Arc<HandshakeProbe>, Arc<ClientConfig>), TlsConfigError> {
+        let (provider, versions) = provider(&TlsPolicy {
+            clients: ClientAuth::None,
+            versions: vec![version.into()],
+            ciphers: Vec::new(),
+        })?;
+        let own = own
+            .map(|own| certified_key(own, TlsRole::Client).map(Arc::new))
+            .transpose()?;
+        let probe = Arc::new(HandshakeProbe {
+            own,
+            shown: OnceLock::new(),
+            was_asked: AtomicBool::new(false),
+        });
+        let builder = ClientConfig::builder_with_provider(Arc::new(provider))
+            .with_protocol_versions(&versions);
+        let builder = builder
+            .map_err(|_| TlsConfigError::Versions)?
+            .dangerous()
+            .with_custom_certificate_verifier(probe.clone());
         let mut config = builder.with_client_cert_resolver(probe.clone());
         config.resumption = Resumption::disabled();
         Ok((probe, Arc::new(config)))
     }
 
-    /// Returns the server's chain, leaf first. Empty if the handshake failed before the server sent it.
+    /// Returns the server's chain, leaf first. Empty if the handshake failed before the server sent
+    /// it.
     pub fn shown(&self) -> &[CertificateDer<'static>] {
         self.shown.get().map_or(&[], Vec::as_slice)
     }
@@ -106,7 +141,12 @@ impl ServerCertVerifier for HandshakeProbe {
         _: &[u8],
         _: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.shown.get_or_init(|| std::iter::once(own).chain(others).map(|der| der.clone().into_owned()).collect());
+        self.shown.get_or_init(|| {
+            std::iter::once(own)
+                .chain(others)
+                .map(|der| der.clone().into_owned())
+                .collect()
+        });
         Ok(ServerCertVerified::assertion())
     }
 

@@ -1,8 +1,10 @@
 //! TLS without file or socket access: callers pass bytes in and out.
 //!
-//! [`TlsSession`] encrypts and decrypts one client connection, and [`TlsAcceptor`] is the configuration that these sessions share. [`PeerTlsSession`]
-//! and [`PeerTlsConfig`] are their counterparts for peer links. The cryptography is rustls with ring and RustCrypto, which use their own
-//! random numbers. The system clock is read to choose certificates and to check their validity.
+//! [`TlsSession`] encrypts and decrypts one client connection, and [`TlsAcceptor`] is the
+//! configuration that these sessions share. [`PeerTlsSession`] and [`PeerTlsConfig`] are their
+//! counterparts for peer links. The cryptography is rustls with ring and RustCrypto, which use
+//! their own random numbers. The system clock is read to choose certificates and to check their
+//! validity.
 
 mod acceptor;
 mod certificate;

@@ -1,21 +1,25 @@
-//! The server side of one TLS session with a client. Buffers only an incomplete record and unsent handshake messages.
-//! Renegotiation and early data are rejected.
+//! The server side of one TLS session with a client. Buffers only an incomplete record and unsent
+//! handshake messages. Renegotiation and early data are rejected.
 //!
-//! rustls keeps offsets into input that it has not finished with, such as a handshake message that spans records, and panics if that
-//! input is missing from the next call. So every call receives the unconsumed bytes, and no call follows an error.
+//! rustls keeps offsets into input that it has not finished with, such as a handshake message that
+//! spans records, and panics if that input is missing from the next call. So every call receives
+//! the unconsumed bytes, and no call follows an error.
 
 use super::acceptor::{ServerConfigs, TlsAcceptor};
 use super::certificate::Certificate;
 use rustls::ServerConfig;
 use rustls::pki_types::UnixTime;
 use rustls::server::{Acceptor, ServerConnectionData, UnbufferedServerConnection};
-use rustls::unbuffered::{ConnectionState, EncodeError, EncodeTlsData, EncryptError, UnbufferedStatus, WriteTraffic};
+use rustls::unbuffered::{
+    ConnectionState, EncodeError, EncodeTlsData, EncryptError, UnbufferedStatus, WriteTraffic,
+};
 use std::sync::Arc;
 
 /// Upper bound on a record's header, content type and authentication tag. TLS 1.2 needs 29.
 const RECORD_OVERHEAD_BYTES: usize = 32;
-/// Maximum plaintext per outgoing record. TLS allows 16 KiB, but rustls builds each record in its own buffer and copies it out. From 2 KiB
-/// on, libc copies with `rep movsb`, which is six times slower on some processors if source and destination are unfavourably aligned.
+/// Maximum plaintext per outgoing record. TLS allows 16 KiB, but rustls builds each record in its
+/// own buffer and copies it out. From 2 KiB on, libc copies with `rep movsb`, which is six times
+/// slower on some processors if source and destination are unfavourably aligned.
 const RECORD_BYTES: usize = 2000;
 /// `RECORD_BYTES` plus the record header, which rustls includes in its limit.
 pub(super) const FRAGMENT_BYTES: usize = RECORD_BYTES + 5;
@@ -41,12 +45,18 @@ struct HelloReader {
 }
 
 impl HelloReader {
-    /// Takes all input so far, and returns `None` until the ClientHello is complete. The session itself reports malformed input.
+    /// Takes all input so far, and returns `None` until the ClientHello is complete. The session
+    /// itself reports malformed input.
     fn select_config(&mut self, input: &[u8]) -> Option<&Arc<ServerConfig>> {
         while self.consumed < input.len() {
-            match (self.reader.read_tls(&mut &input[self.consumed..]), self.reader.accept()) {
+            match (
+                self.reader.read_tls(&mut &input[self.consumed..]),
+                self.reader.accept(),
+            ) {
                 (Ok(len @ 1..), Ok(None)) => self.consumed += len,
-                (_, Ok(Some(accepted))) => return Some(self.configs.select(&accepted.client_hello())),
+                (_, Ok(Some(accepted))) => {
+                    return Some(self.configs.select(&accepted.client_hello()));
+                }
                 _ => return Some(&self.configs.fast_groups),
             }
         }
@@ -74,7 +84,11 @@ impl TlsSession {
     pub fn new(acceptor: &TlsAcceptor) -> TlsSession {
         TlsSession {
             tls: connection(&acceptor.configs.fast_groups),
-            hello: Some(Box::new(HelloReader { configs: acceptor.configs.clone(), reader: Acceptor::default(), consumed: 0 })),
+            hello: Some(Box::new(HelloReader {
+                configs: acceptor.configs.clone(),
+                reader: Acceptor::default(),
+                consumed: 0,
+            })),
             received: Vec::new(),
             outgoing: Vec::new(),
             sent_close_notify: false,
@@ -92,21 +106,34 @@ impl TlsSession {
         !self.outgoing.is_empty()
     }
 
-    /// Returns the subject of the client's certificate in ZooKeeper's format, or `None` without a certificate.
+    /// Returns the subject of the client's certificate in ZooKeeper's format, or `None` without a
+    /// certificate.
     pub fn client_name(&self) -> Option<String> {
         Certificate::read(self.tls.peer_certificates()?.first()?)?.subject_text()
     }
 
-    /// Verifies the client's certificate again, against `acceptor`. A client without a certificate passes.
+    /// Verifies the client's certificate again, against `acceptor`. A client without a certificate
+    /// passes.
     pub fn reverify(&self, acceptor: &TlsAcceptor) -> Result<(), TlsSessionError> {
-        let Some((own, others)) = self.tls.peer_certificates().and_then(<[_]>::split_first) else { return Ok(()) };
-        acceptor.clients.verify_client_cert(own, others, UnixTime::now()).map(|_| ()).map_err(TlsSessionError::Distrusted)
+        let Some((own, others)) = self.tls.peer_certificates().and_then(<[_]>::split_first) else {
+            return Ok(());
+        };
+        acceptor
+            .clients
+            .verify_client_cert(own, others, UnixTime::now())
+            .map(|_| ())
+            .map_err(TlsSessionError::Distrusted)
     }
 
-    /// Buffers input without processing it. A handshake costs as much as a thousand requests, so the caller schedules it.
+    /// Buffers input without processing it. A handshake costs as much as a thousand requests, so
+    /// the caller schedules it.
     pub fn keep(&mut self, bytes: &[u8]) -> Result<(), TlsSessionError> {
         self.received.extend_from_slice(bytes);
-        if self.received.len() > HANDSHAKE_BYTES_MAX { Err(TlsSessionError::TooMuch) } else { Ok(()) }
+        if self.received.len() > HANDSHAKE_BYTES_MAX {
+            Err(TlsSessionError::TooMuch)
+        } else {
+            Ok(())
+        }
     }
 
     /// Processes the buffered input and appends any plaintext to `plain`.
@@ -114,14 +141,24 @@ impl TlsSession {
         self.receive(&mut [], plain)
     }
 
-    /// Decrypts the complete records in `bytes` in place, appends the plaintext to `plain` and buffers the rest.
-    pub fn receive(&mut self, bytes: &mut [u8], plain: &mut Vec<u8>) -> Result<(), TlsSessionError> {
+    /// Decrypts the complete records in `bytes` in place, appends the plaintext to `plain` and
+    /// buffers the rest.
+    pub fn receive(
+        &mut self,
+        bytes: &mut [u8],
+        plain: &mut Vec<u8>,
+    ) -> Result<(), TlsSessionError> {
         if self.has_failed {
-            return self.unreported.take().map_or(Ok(()), |error| Err(error.into()));
+            return self
+                .unreported
+                .take()
+                .map_or(Ok(()), |error| Err(error.into()));
         }
         if let Some(hello) = &mut self.hello {
             self.received.extend_from_slice(bytes);
-            let Some(config) = hello.select_config(&self.received) else { return Ok(()) };
+            let Some(config) = hello.select_config(&self.received) else {
+                return Ok(());
+            };
             (self.tls, self.hello) = (connection(config), None);
             return self.go_on(plain);
         }
@@ -140,7 +177,8 @@ impl TlsSession {
         Ok(())
     }
 
-    /// Processes the complete records at the start of `bytes` and returns the number of bytes consumed.
+    /// Processes the complete records at the start of `bytes` and returns the number of bytes
+    /// consumed.
     fn process(&mut self, bytes: &mut [u8], plain: &mut Vec<u8>) -> Result<usize, TlsSessionError> {
         let mut used = 0;
         loop {
@@ -148,14 +186,22 @@ impl TlsSession {
             used += discard;
             match is_idle {
                 Ok(true) if discard == 0 => return Ok(used),
-                // All input was application data and is consumed. Skip the final call, which would cost as much as this one.
-                Ok(false) if used == bytes.len() && !self.tls.wants_write() && !self.tls.is_handshaking() => return Ok(used),
+                // All input was application data and is consumed. Skip the final call, which would
+                // cost as much as this one.
+                Ok(false)
+                    if used == bytes.len()
+                        && !self.tls.wants_write()
+                        && !self.tls.is_handshaking() =>
+                {
+                    return Ok(used);
+                }
                 Ok(_) => {}
                 Err(error) => {
                     self.has_failed = true;
                     // Collect the alert. Without pending output, this call would continue reading.
                     while self.tls.wants_write()
-                        && let Ok(ConnectionState::EncodeTlsData(data)) = self.tls.process_tls_records(&mut bytes[used..]).state
+                        && let Ok(ConnectionState::EncodeTlsData(data)) =
+                            self.tls.process_tls_records(&mut bytes[used..]).state
                     {
                         write_message(&mut self.outgoing, data);
                     }
@@ -166,7 +212,11 @@ impl TlsSession {
     }
 
     /// Returns the number of bytes consumed, and true if more input is needed to make progress.
-    fn step(&mut self, bytes: &mut [u8], plain: &mut Vec<u8>) -> (usize, Result<bool, rustls::Error>) {
+    fn step(
+        &mut self,
+        bytes: &mut [u8],
+        plain: &mut Vec<u8>,
+    ) -> (usize, Result<bool, rustls::Error>) {
         let UnbufferedStatus { mut discard, state } = self.tls.process_tls_records(bytes);
         let is_idle = match state {
             Ok(ConnectionState::ReadTraffic(mut traffic)) => {
@@ -197,9 +247,11 @@ impl TlsSession {
         (discard, is_idle)
     }
 
-    /// Appends pending protocol records and then the encrypted `plain` to `out`. With `last`, also closes the session.
+    /// Appends pending protocol records and then the encrypted `plain` to `out`. With `last`, also
+    /// closes the session.
     ///
-    /// If `plain` cannot be encrypted, the session is closed instead. The client sees that at once, and the next `receive` fails.
+    /// If `plain` cannot be encrypted, the session is closed instead. The client sees that at once,
+    /// and the next `receive` fails.
     pub fn seal(&mut self, plain: &[u8], last: bool, out: &mut Vec<u8>) {
         out.append(&mut self.outgoing);
         let close = last && !self.sent_close_notify;
@@ -212,7 +264,9 @@ impl TlsSession {
                 Ok(ConnectionState::EncodeTlsData(data)) => write_message(out, data),
                 Ok(ConnectionState::TransmitTlsData(data)) => data.done(),
                 Ok(ConnectionState::PeerClosed) => {}
-                Ok(ConnectionState::WriteTraffic(traffic)) => break write_plaintext(out, traffic, plain, close),
+                Ok(ConnectionState::WriteTraffic(traffic)) => {
+                    break write_plaintext(out, traffic, plain, close);
+                }
                 Ok(_) => break Err(rustls::Error::EncryptError),
                 Err(error) => break Err(error),
             }
@@ -244,12 +298,15 @@ fn write_plaintext(
     let capacity = plain.len() + (plain.len() / RECORD_BYTES + 1) * RECORD_OVERHEAD_BYTES;
     let outcome = append(out, capacity, |space| traffic.encrypt(plain, space));
     if close || outcome.is_err() {
-        append(out, RECORD_OVERHEAD_BYTES, |space| traffic.queue_close_notify(space))?;
+        append(out, RECORD_OVERHEAD_BYTES, |space| {
+            traffic.queue_close_notify(space)
+        })?;
     }
     outcome
 }
 
-/// Lets `write` append to `out`, and retries if it needs more than `capacity` bytes. Appends nothing on failure.
+/// Lets `write` append to `out`, and retries if it needs more than `capacity` bytes. Appends
+/// nothing on failure.
 fn append(
     out: &mut Vec<u8>,
     mut capacity: usize,
@@ -264,7 +321,10 @@ fn append(
             Ok(_) => return Ok(()),
             Err(EncryptError::InsufficientSize(size)) => capacity = size.required_size,
             Err(EncryptError::EncryptExhausted) => {
-                return Err(rustls::Error::General("the session key has reached its record limit; TLS 1.3 has no such limit".into()));
+                return Err(rustls::Error::General(
+                    "the session key has reached its record limit; TLS 1.3 has no such limit"
+                        .into(),
+                ));
             }
         }
     }

@@ -1,5 +1,5 @@
-//! Parses the key stores and trust stores that ZooKeeper installations use: PEM, PKCS#12 and JKS. The format is detected from the
-//! content. Errors never contain a password.
+//! Parses the key stores and trust stores that ZooKeeper installations use: PEM, PKCS#12 and JKS.
+//! The format is detected from the content. Errors never contain a password.
 
 use super::error::KeyStoreError;
 use super::password::{self, utf16};
@@ -14,7 +14,9 @@ use pkcs12::cms::encrypted_data::EncryptedData;
 use pkcs12::pbe_params::EncryptedPrivateKeyInfo;
 use pkcs12::safe_bag::SafeContents;
 use pkcs12::{AuthenticatedSafe, CertBag, Pfx, SafeBag};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs1KeyDer, PrivatePkcs8KeyDer, PrivateSec1KeyDer};
+use rustls::pki_types::{
+    CertificateDer, PrivateKeyDer, PrivatePkcs1KeyDer, PrivatePkcs8KeyDer, PrivateSec1KeyDer,
+};
 use sha1::{Digest, Sha1};
 
 /// The contents of a key store or trust store.
@@ -51,7 +53,9 @@ pub(super) fn read_pem(bytes: &[u8], password: &str) -> Result<KeyStore, KeyStor
     let (mut store, mut rest) = (KeyStore::default(), &*text);
     while let Some((_, after)) = rest.split_once("-----BEGIN ") {
         let (label, body) = after.split_once("-----").ok_or(KeyStoreError::Damaged)?;
-        let (body, after) = body.split_once(&format!("-----END {label}-----")).ok_or(KeyStoreError::Damaged)?;
+        let (body, after) = body
+            .split_once(&format!("-----END {label}-----"))
+            .ok_or(KeyStoreError::Damaged)?;
         rest = after;
         let der = || -> Result<Vec<u8>, KeyStoreError> {
             // OpenSSL's traditional key format declares its encryption in headers.
@@ -62,9 +66,13 @@ pub(super) fn read_pem(bytes: &[u8], password: &str) -> Result<KeyStore, KeyStor
             STANDARD.decode(digits).map_err(|_| KeyStoreError::Damaged)
         };
         match label {
-            "CERTIFICATE" | "TRUSTED CERTIFICATE" | "X509 CERTIFICATE" => store.certificates.push(der()?.into()),
+            "CERTIFICATE" | "TRUSTED CERTIFICATE" | "X509 CERTIFICATE" => {
+                store.certificates.push(der()?.into())
+            }
             "PRIVATE KEY" => store.keys.push(PrivatePkcs8KeyDer::from(der()?).into()),
-            "ENCRYPTED PRIVATE KEY" => store.keys.push(PrivatePkcs8KeyDer::from(password::decrypt_key(&der()?, password)?).into()),
+            "ENCRYPTED PRIVATE KEY" => store
+                .keys
+                .push(PrivatePkcs8KeyDer::from(password::decrypt_key(&der()?, password)?).into()),
             "RSA PRIVATE KEY" => store.keys.push(PrivatePkcs1KeyDer::from(der()?).into()),
             "EC PRIVATE KEY" => store.keys.push(PrivateSec1KeyDer::from(der()?).into()),
             "X509 CRL" => store.revocations.push(der()?),
@@ -75,7 +83,8 @@ pub(super) fn read_pem(bytes: &[u8], password: &str) -> Result<KeyStore, KeyStor
     Ok(store)
 }
 
-// ---- JKS: big endian, ends with a SHA-1 checksum of the file. The `jks` crate would add second versions of three dependencies.
+// ---- JKS: big endian, ends with a SHA-1 checksum of the file. The `jks` crate would add second
+// versions of three dependencies.
 
 /// A cursor over a JKS file.
 struct JksReader<'a>(&'a [u8]);
@@ -88,7 +97,10 @@ impl<'a> JksReader<'a> {
     }
 
     fn number(&mut self, bytes: usize) -> Result<usize, KeyStoreError> {
-        Ok(self.take(bytes)?.iter().fold(0, |number, byte| number << 8 | usize::from(*byte)))
+        Ok(self
+            .take(bytes)?
+            .iter()
+            .fold(0, |number, byte| number << 8 | usize::from(*byte)))
     }
 
     fn certificate(&mut self) -> Result<CertificateDer<'static>, KeyStoreError> {
@@ -100,9 +112,15 @@ impl<'a> JksReader<'a> {
 }
 
 fn read_jks(bytes: &[u8], password: &str) -> Result<KeyStore, KeyStoreError> {
-    let (content, sum) = bytes.split_last_chunk::<20>().ok_or(KeyStoreError::Damaged)?;
+    let (content, sum) = bytes
+        .split_last_chunk::<20>()
+        .ok_or(KeyStoreError::Damaged)?;
     let password = utf16(password);
-    let expected = Sha1::new().chain_update(&password).chain_update("Mighty Aphrodite").chain_update(content).finalize();
+    let expected = Sha1::new()
+        .chain_update(&password)
+        .chain_update("Mighty Aphrodite")
+        .chain_update(content)
+        .finalize();
     // Like Java, read a trust store without its password. The checksum cannot be verified then.
     if !password.is_empty() && expected[..] != sum[..] {
         return Err(KeyStoreError::WrongPassword);
@@ -137,17 +155,32 @@ fn read_jks(bytes: &[u8], password: &str) -> Result<KeyStore, KeyStoreError> {
     Ok(store)
 }
 
-/// Decrypts Sun's proprietary `EncryptedPrivateKeyInfo`: a salt, the key XORed with a SHA-1 keystream, and a checksum of the key.
-fn open_jks_key(encrypted: &[u8], password: &[u8]) -> Result<PrivateKeyDer<'static>, KeyStoreError> {
+/// Decrypts Sun's proprietary `EncryptedPrivateKeyInfo`: a salt, the key XORed with a SHA-1
+/// keystream, and a checksum of the key.
+fn open_jks_key(
+    encrypted: &[u8],
+    password: &[u8],
+) -> Result<PrivateKeyDer<'static>, KeyStoreError> {
     let encrypted = EncryptedPrivateKeyInfo::from_der(encrypted)?.encrypted_data;
     let mut data = JksReader(encrypted.as_bytes());
     let salt = data.take(20)?;
-    let (hidden, check) = data.0.split_last_chunk::<20>().ok_or(KeyStoreError::Damaged)?;
-    let sum = |of: &[u8]| Sha1::new().chain_update(password).chain_update(of).finalize();
+    let (hidden, check) = data
+        .0
+        .split_last_chunk::<20>()
+        .ok_or(KeyStoreError::Damaged)?;
+    let sum = |of: &[u8]| {
+        Sha1::new()
+            .chain_update(password)
+            .chain_update(of)
+            .finalize()
+    };
     let mut key = hidden.to_vec();
     let mut stream = sum(salt);
     for chunk in key.chunks_mut(20) {
-        chunk.iter_mut().zip(&stream).for_each(|(byte, mask)| *byte ^= mask);
+        chunk
+            .iter_mut()
+            .zip(&stream)
+            .for_each(|(byte, mask)| *byte ^= mask);
         stream = sum(&stream);
     }
     if sum(&key)[..] != check[..] {
@@ -169,7 +202,9 @@ fn read_pkcs12(bytes: &[u8], password: &str) -> Result<KeyStore, KeyStoreError> 
     }
     let mut store = KeyStore::default();
     for safe in AuthenticatedSafe::from_der(&content)? {
-        let Some(bags) = plaintext(&safe, password)? else { continue };
+        let Some(bags) = plaintext(&safe, password)? else {
+            continue;
+        };
         for bag in SafeContents::from_der(&bags)? {
             read_bag(&bag, password, &mut store)?;
         }
@@ -181,13 +216,18 @@ fn read_pkcs12(bytes: &[u8], password: &str) -> Result<KeyStore, KeyStoreError> 
     Ok(store)
 }
 
-/// Returns the content of `info` if it is plain or password-encrypted data, or `None` for other content types.
+/// Returns the content of `info` if it is plain or password-encrypted data, or `None` for other
+/// content types.
 fn plaintext(info: &ContentInfo, password: &str) -> Result<Option<Vec<u8>>, KeyStoreError> {
     match info.content_type {
-        rfc5911::ID_DATA => Ok(Some(info.content.decode_as::<OctetString>()?.as_bytes().to_vec())),
+        rfc5911::ID_DATA => Ok(Some(
+            info.content.decode_as::<OctetString>()?.as_bytes().to_vec(),
+        )),
         rfc5911::ID_ENCRYPTED_DATA => {
             let info = info.content.decode_as::<EncryptedData>()?.enc_content_info;
-            info.encrypted_content.map(|data| password::decrypt(&info.content_enc_alg, data.as_bytes(), password)).transpose()
+            info.encrypted_content
+                .map(|data| password::decrypt(&info.content_enc_alg, data.as_bytes(), password))
+                .transpose()
         }
         _ => Ok(None),
     }
@@ -196,13 +236,23 @@ fn plaintext(info: &ContentInfo, password: &str) -> Result<Option<Vec<u8>>, KeyS
 fn read_bag(bag: &SafeBag, password: &str, store: &mut KeyStore) -> Result<(), KeyStoreError> {
     let value = AnyRef::from_der(&bag.bag_value)?.value();
     match bag.bag_id {
-        pkcs12::PKCS_12_KEY_BAG_OID => store.keys.push(PrivatePkcs8KeyDer::from(value.to_vec()).into()),
-        pkcs12::PKCS_12_PKCS8_KEY_BAG_OID => store.keys.push(PrivatePkcs8KeyDer::from(password::decrypt_key(value, password)?).into()),
+        pkcs12::PKCS_12_KEY_BAG_OID => store
+            .keys
+            .push(PrivatePkcs8KeyDer::from(value.to_vec()).into()),
+        pkcs12::PKCS_12_PKCS8_KEY_BAG_OID => store
+            .keys
+            .push(PrivatePkcs8KeyDer::from(password::decrypt_key(value, password)?).into()),
         pkcs12::PKCS_12_CERT_BAG_OID => {
-            let certificate = CertificateDer::from(CertBag::from_der(value)?.cert_value.as_bytes().to_vec());
+            let certificate =
+                CertificateDer::from(CertBag::from_der(value)?.cert_value.as_bytes().to_vec());
             // The local key id pairs a certificate with its key.
             let mut attributes = bag.bag_attributes.iter().flat_map(|set| set.iter());
-            if attributes.any(|attribute| matches!(attribute.oid, rfc2985::PKCS_9_AT_LOCAL_KEY_ID | JAVA_TRUSTED)) {
+            if attributes.any(|attribute| {
+                matches!(
+                    attribute.oid,
+                    rfc2985::PKCS_9_AT_LOCAL_KEY_ID | JAVA_TRUSTED
+                )
+            }) {
                 store.trusted.push(certificate.clone());
             }
             store.certificates.push(certificate);

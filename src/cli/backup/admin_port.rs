@@ -1,7 +1,8 @@
-//! Selects the admin port that a command uses, from flags, the environment, the client configuration file and the defaults.
+//! Selects the admin port that a command uses, from flags, the environment, the client
+//! configuration file and the defaults.
 //!
-//! A default is used only if none of the other sources names a target. If both a client port and an admin port are named, they must
-//! belong to one ensemble.
+//! A default is used only if none of the other sources names a target. If both a client port and an
+//! admin port are named, they must belong to one ensemble.
 
 use super::discovery::ClientPorts;
 use super::endpoint::AdminEndpoint;
@@ -22,15 +23,24 @@ const DEFAULT_URL: &str = "http://127.0.0.1:8080";
 /// Timeout of connecting and of discovery, for commands without `--timeout`.
 pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Ids of the options that only affect how a command connects.
-pub(super) const CREDENTIAL_FLAGS: &[&str] =
-    &["auth", "sasl", "token_file", "timeout", "tls_ca", "tls_cert", "tls_key", "tls_password", "client_config"];
+pub(super) const CREDENTIAL_FLAGS: &[&str] = &[
+    "auth",
+    "sasl",
+    "token_file",
+    "timeout",
+    "tls_ca",
+    "tls_cert",
+    "tls_key",
+    "tls_password",
+    "client_config",
+];
 
 /// Target and credentials of a command that only reads from the admin port.
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Server")]
 pub(super) struct HttpArguments {
-    /// Client ports of the ensemble; the admin port is discovered from the first that responds. Default: $FALCONER_SERVER, or
-    /// 127.0.0.1:2181.
+    /// Client ports of the ensemble; the admin port is discovered from the first that responds.
+    /// Default: $FALCONER_SERVER, or 127.0.0.1:2181.
     #[arg(long, value_name = "HOST:PORT,...")]
     server: Option<String>,
     #[command(flatten)]
@@ -45,21 +55,24 @@ pub(super) struct HttpArguments {
 /// Options for the admin port.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct AdminPort {
-    /// Use these admin ports instead of discovering one. They must belong to the ensemble of --server, if that is given. Default:
-    /// $FALCONER_HTTP.
+    /// Use these admin ports instead of discovering one. They must belong to the ensemble of
+    /// --server, if that is given. Default: $FALCONER_HTTP.
     #[arg(long, value_name = "URL,...")]
     http: Option<String>,
-    /// File with the server's admin token. On the server's host it is found in the data directory, if readable.
+    /// File with the server's admin token. On the server's host it is found in the data directory,
+    /// if readable.
     #[arg(long, value_name = "FILE", env = "FALCONER_TOKEN_FILE")]
     token_file: Option<PathBuf>,
 }
 
-/// Reads a variable that clap does not read for us, because precedence depends on whether a value came from a flag.
+/// Reads a variable that clap does not read for us, because precedence depends on whether a value
+/// came from a flag.
 fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// A request carries one credential. `--token-file` on the command line overrides a password from the environment or a file.
+/// A request carries one credential. `--token-file` on the command line overrides a password from
+/// the environment or a file.
 pub(super) fn choose_credentials(typed: &TypedFlags, access: &mut ClientSettings) {
     if typed.contains("token_file") && typed.contains("auth") {
         typed.warn(&["token_file"], "with --auth");
@@ -74,14 +87,22 @@ impl HttpArguments {
         self.tls.access().ok()?.tls.read().ok()
     }
 
-    pub(super) fn open(&self, typed: &TypedFlags, timeout: Duration) -> Result<HttpClient, CliError> {
+    pub(super) fn open(
+        &self,
+        typed: &TypedFlags,
+        timeout: Duration,
+    ) -> Result<HttpClient, CliError> {
         let mut access = self.tls.access()?;
         if let Some(auth) = &self.auth {
             access.auth = vec![auth.0.clone()];
         }
         choose_credentials(typed, &mut access);
-        // These commands change nothing, so `--http` may override the environment without a conflict.
-        let server = self.server.clone().or_else(|| variable("FALCONER_SERVER").filter(|_| self.port.http.is_none()));
+        // These commands change nothing, so `--http` may override the environment without a
+        // conflict.
+        let server = self
+            .server
+            .clone()
+            .or_else(|| variable("FALCONER_SERVER").filter(|_| self.port.http.is_none()));
         self.port.open(server.as_deref(), &access, timeout)
     }
 }
@@ -91,16 +112,24 @@ impl AdminPort {
         self.http.clone().or_else(|| variable("FALCONER_HTTP"))
     }
 
-    /// Returns true if any source names a target. `server` is the value of `--server` or its variable, here and below.
+    /// Returns true if any source names a target. `server` is the value of `--server` or its
+    /// variable, here and below.
     pub(super) fn names_target(&self, server: Option<&str>, access: &ClientSettings) -> bool {
         server.is_some() || self.urls().is_some() || access.names_server || access.http.is_some()
     }
 
-    pub(crate) fn open(&self, server: Option<&str>, access: &ClientSettings, timeout: Duration) -> Result<HttpClient, CliError> {
+    pub(crate) fn open(
+        &self,
+        server: Option<&str>,
+        access: &ClientSettings,
+        timeout: Duration,
+    ) -> Result<HttpClient, CliError> {
         let tls = access.tls_config()?;
         let ports = |list: &str| ClientPorts::new(list, tls.clone(), timeout);
         let named = |urls: &str| -> Result<Vec<AdminRoute>, CliError> {
-            urls.split(',').map(|url| AdminEndpoint::parse(url.trim(), tls.as_ref()).map(AdminRoute::Named)).collect()
+            urls.split(',')
+                .map(|url| AdminEndpoint::parse(url.trim(), tls.as_ref()).map(AdminRoute::Named))
+                .collect()
         };
         let (ports, routes) = match (server, self.urls(), &access.http) {
             (server, Some(urls), _) => (server.map(ports).transpose()?, named(&urls)?),
@@ -109,11 +138,20 @@ impl AdminPort {
                 let mut routes = discovered(&ports);
                 // The file may describe another ensemble, which the option overrides.
                 for url in configured.iter().flat_map(|urls| urls.split(',')) {
-                    routes.push(AdminRoute::Fallback(AdminEndpoint::parse(url.trim(), tls.as_ref())?));
+                    routes.push(AdminRoute::Fallback(AdminEndpoint::parse(
+                        url.trim(),
+                        tls.as_ref(),
+                    )?));
                 }
                 (Some(ports), routes)
             }
-            (None, None, Some(urls)) => (access.names_server.then(|| ports(&access.server)).transpose()?, named(urls)?),
+            (None, None, Some(urls)) => (
+                access
+                    .names_server
+                    .then(|| ports(&access.server))
+                    .transpose()?,
+                named(urls)?,
+            ),
             (None, None, None) => {
                 let ports = ports(&access.server)?;
                 let routes = discovered(&ports);
@@ -121,7 +159,10 @@ impl AdminPort {
                     (Some(ports), routes)
                 } else if !ports.reaches_falconer() {
                     (None, named(DEFAULT_URL)?)
-                } else if AdminEndpoint::parse(DEFAULT_URL, None)?.connect(timeout).is_ok() {
+                } else if AdminEndpoint::parse(DEFAULT_URL, None)?
+                    .connect(timeout)
+                    .is_ok()
+                {
                     // If the two defaults are different ensembles, the user has to choose.
                     (Some(ports), named(DEFAULT_URL)?)
                 } else {
@@ -132,40 +173,87 @@ impl AdminPort {
         HttpClient::new(routes, ports, self.credentials(&access.auth)?, timeout)
     }
 
-    /// For a command that uses only the client port: fails if the user named an admin port of another ensemble.
-    pub(super) fn check_agrees(&self, server: Option<&str>, access: &ClientSettings, timeout: Duration) -> Result<(), CliError> {
+    /// For a command that uses only the client port: fails if the user named an admin port of
+    /// another ensemble.
+    pub(super) fn check_agrees(
+        &self,
+        server: Option<&str>,
+        access: &ClientSettings,
+        timeout: Duration,
+    ) -> Result<(), CliError> {
         let configured = access.http.clone().filter(|_| !access.names_server);
-        let http = if server.is_some() { self.http.clone() } else { self.urls().or(configured) };
+        let http = if server.is_some() {
+            self.http.clone()
+        } else {
+            self.urls().or(configured)
+        };
         if http.is_none() {
             return Ok(());
         }
-        AdminPort { http, token_file: None }
-            .open(Some(&access.server), &ClientSettings { auth: Vec::new(), ..access.clone() }, timeout)?
-            .pin()
-            .map(drop)
+        AdminPort {
+            http,
+            token_file: None,
+        }
+        .open(
+            Some(&access.server),
+            &ClientSettings {
+                auth: Vec::new(),
+                ..access.clone()
+            },
+            timeout,
+        )?
+        .pin()
+        .map(drop)
     }
 
     fn credentials(&self, auth: &[String]) -> Result<AdminCredentials, CliError> {
         match auth.iter().find_map(|auth| auth.strip_prefix("digest:")) {
-            Some(digest) => Ok(AdminCredentials::Given(Password(format!("digest {digest}")))),
-            None if !auth.is_empty() => Err(CliError::Usage("--auth: the admin port accepts only digest:USER:PASSWORD".into())),
-            None => Ok(self.token_file.clone().map_or_else(|| AdminCredentials::Local(Default::default()), AdminCredentials::TokenFile)),
+            Some(digest) => Ok(AdminCredentials::Given(Password(format!(
+                "digest {digest}"
+            )))),
+            None if !auth.is_empty() => Err(CliError::Usage(
+                "--auth: the admin port accepts only digest:USER:PASSWORD".into(),
+            )),
+            None => Ok(self.token_file.clone().map_or_else(
+                || AdminCredentials::Local(Default::default()),
+                AdminCredentials::TokenFile,
+            )),
         }
     }
 }
 
-/// Returns the progress of a starting server, whose client port is still closed and cannot name the admin port. That must be the only one
-/// on the host in `$FALCONER_HTTP`, or else both ports must have their defaults.
-pub(crate) fn startup_progress(address: &str, tls: Option<&Arc<ClientConfig>>, timeout: Duration) -> Option<String> {
-    let urls = variable("FALCONER_HTTP").or_else(|| (port_of(address) == CLIENT_PORT).then(|| DEFAULT_URL.into()))?;
-    let endpoints = urls.split(',').filter_map(|url| AdminEndpoint::parse(url.trim(), tls).ok());
+/// Returns the progress of a starting server, whose client port is still closed and cannot name the
+/// admin port. That must be the only one on the host in `$FALCONER_HTTP`, or else both ports must
+/// have their defaults.
+pub(crate) fn startup_progress(
+    address: &str,
+    tls: Option<&Arc<ClientConfig>>,
+    timeout: Duration,
+) -> Option<String> {
+    let urls = variable("FALCONER_HTTP")
+        .or_else(|| (port_of(address) == CLIENT_PORT).then(|| DEFAULT_URL.into()))?;
+    let endpoints = urls
+        .split(',')
+        .filter_map(|url| AdminEndpoint::parse(url.trim(), tls).ok());
     let host_of = |address: &str| host(address).replace("localhost", "127.0.0.1");
-    let on_host: Vec<_> = endpoints.filter(|endpoint| host_of(&endpoint.address) == host_of(address)).collect();
+    let on_host: Vec<_> = endpoints
+        .filter(|endpoint| host_of(&endpoint.address) == host_of(address))
+        .collect();
     let [endpoint] = on_host.try_into().ok()?;
-    let http = HttpClient::new(vec![AdminRoute::Named(endpoint)], None, AdminCredentials::Local(Default::default()), timeout);
+    let http = HttpClient::new(
+        vec![AdminRoute::Named(endpoint)],
+        None,
+        AdminCredentials::Local(Default::default()),
+        timeout,
+    );
     http.ok()?.startup_progress()
 }
 
 fn discovered(ports: &ClientPorts) -> Vec<AdminRoute> {
-    ports.addresses().iter().cloned().map(AdminRoute::Discovered).collect()
+    ports
+        .addresses()
+        .iter()
+        .cloned()
+        .map(AdminRoute::Discovered)
+        .collect()
 }

@@ -5,9 +5,11 @@
 //! <zxid>.changes   the batches after that transaction in wire format, up to the start of the next file
 //! coverage.json    the periods during which the backup was complete
 //! ```
-//! Each batch carries the hash of its predecessor, which exposes missing, corrupt and foreign batches. The state at a point in time is
-//! returned only if the backup proves it: a point before the start, in a gap or after the end is [`CliError::Gone`]. A corrupt base is
-//! replaced by an older one and the changes since. Transactions that were saved but are no longer there are [`CliError::Damaged`].
+//! Each batch carries the hash of its predecessor, which exposes missing, corrupt and foreign
+//! batches. The state at a point in time is returned only if the backup proves it: a point before
+//! the start, in a gap or after the end is [`CliError::Gone`]. A corrupt base is replaced by an
+//! older one and the changes since. Transactions that were saved but are no longer there are
+//! [`CliError::Damaged`].
 
 use super::base::BaseSnapshot;
 use super::coverage::Coverage;
@@ -46,8 +48,14 @@ fn numbered(dir: &Path, ending: &str) -> io::Result<Vec<(Zxid, PathBuf)>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(dir)? {
         let path = entry?.path();
-        let name = path.file_name().and_then(|name| name.to_str()).and_then(|name| name.strip_suffix(ending));
-        if let Some(zxid) = name.filter(|name| name.len() == 16).and_then(|name| Zxid::from_hex(name).ok()) {
+        let name = path
+            .file_name()
+            .and_then(|name| name.to_str())
+            .and_then(|name| name.strip_suffix(ending));
+        if let Some(zxid) = name
+            .filter(|name| name.len() == 16)
+            .and_then(|name| Zxid::from_hex(name).ok())
+        {
             found.push((zxid, path));
         }
     }
@@ -67,7 +75,13 @@ impl BackupArchive {
     pub(super) fn open(path: &Path) -> Result<BackupArchive, CliError> {
         if std::fs::metadata(path).map_err(file_error(path))?.is_file() {
             let (bases, coverage) = (vec![BaseSnapshot::open(path)?], Some(Coverage::default()));
-            return Ok(BackupArchive { path: path.into(), bases, unreadable: Vec::new(), changes: Vec::new(), coverage });
+            return Ok(BackupArchive {
+                path: path.into(),
+                bases,
+                unreadable: Vec::new(),
+                changes: Vec::new(),
+                coverage,
+            });
         }
         // A running backup updates the coverage last, so it must be read first.
         let coverage = Some(Coverage::read(path));
@@ -79,15 +93,21 @@ impl BackupArchive {
                     bases.push(base);
                     files.push(path);
                 }
-                Err(CliError::Damaged(error)) => unreadable.push(UnreadableBase { zxid, path, error }),
+                Err(CliError::Damaged(error)) => {
+                    unreadable.push(UnreadableBase { zxid, path, error })
+                }
                 Err(error) => return Err(error),
             }
         }
-        if let Some(other) = bases.iter().position(|base| base.cluster != bases[0].cluster) {
+        if let Some(other) = bases
+            .iter()
+            .position(|base| base.cluster != bases[0].cluster)
+        {
             let (one, other) = (files[0].display(), files[other].display());
-            let remedy =
-                "move the .base and .changes files of one ensemble to another directory; `falconer inspect` shows a file's cluster";
-            return Err(CliError::Failed(format!("{one} and {other} are backups of different ensembles; {remedy}")));
+            let remedy = "move the .base and .changes files of one ensemble to another directory; `falconer inspect` shows a file's cluster";
+            return Err(CliError::Failed(format!(
+                "{one} and {other} are backups of different ensembles; {remedy}"
+            )));
         }
         if changes.first().is_some_and(|(zxid, _)| *zxid == Zxid::ZERO) {
             bases.insert(0, BaseSnapshot::default());
@@ -95,14 +115,26 @@ impl BackupArchive {
         if bases.is_empty() {
             return Err(match unreadable.pop() {
                 Some(base) => CliError::Damaged(format!("{}. {NOTHING_RESTORABLE}", base.error)),
-                None if changes.is_empty() => CliError::Failed(format!("{}: no backup found", path.display())),
-                None => damaged(path, &format!("no .base file is left. {NOTHING_RESTORABLE}")),
+                None if changes.is_empty() => {
+                    CliError::Failed(format!("{}: no backup found", path.display()))
+                }
+                None => damaged(
+                    path,
+                    &format!("no .base file is left. {NOTHING_RESTORABLE}"),
+                ),
             });
         }
-        Ok(BackupArchive { path: path.into(), bases, unreadable, changes, coverage })
+        Ok(BackupArchive {
+            path: path.into(),
+            bases,
+            unreadable,
+            changes,
+            coverage,
+        })
     }
 
-    /// Wraps the log that was downloaded from a running server, and the snapshot at which it starts.
+    /// Wraps the log that was downloaded from a running server, and the snapshot at which it
+    /// starts.
     pub(super) fn of_server(base: BaseSnapshot, log: PathBuf) -> BackupArchive {
         BackupArchive {
             path: PathBuf::new(),
@@ -123,8 +155,14 @@ impl BackupArchive {
 
     /// Returns the batches that follow `base`.
     pub(super) fn after(&self, base: &BaseSnapshot) -> BatchReader {
-        let first = self.changes.iter().rposition(|(zxid, _)| *zxid <= base.position.zxid);
-        BatchReader::new(&self.changes[first.unwrap_or(self.changes.len())..], base.position)
+        let first = self
+            .changes
+            .iter()
+            .rposition(|(zxid, _)| *zxid <= base.position.zxid);
+        BatchReader::new(
+            &self.changes[first.unwrap_or(self.changes.len())..],
+            base.position,
+        )
     }
 
     /// Loads `base` as the start of a replay.
@@ -136,16 +174,22 @@ impl BackupArchive {
     pub(super) fn state_at(&self, moment: Option<PointInTime>) -> Result<BackupReplay, CliError> {
         let base = match moment {
             None => self.newest(),
-            Some(moment) => {
-                self.base_before(moment)?.ok_or_else(|| self.missing(moment, format!("starts at {}", self.start_text(&self.bases[0]))))?
-            }
+            Some(moment) => self.base_before(moment)?.ok_or_else(|| {
+                self.missing(
+                    moment,
+                    format!("starts at {}", self.start_text(&self.bases[0])),
+                )
+            })?,
         };
         self.advance(self.start_at_or_before(base)?, moment)
     }
 
     /// Loads `newest` or, if it is corrupt, the last intact base before it.
     fn start_at_or_before(&self, newest: &BaseSnapshot) -> Result<BackupReplay, CliError> {
-        let older = self.bases.iter().rfind(|base| base.position.zxid < newest.position.zxid);
+        let older = self
+            .bases
+            .iter()
+            .rfind(|base| base.position.zxid < newest.position.zxid);
         match (self.start(newest), older) {
             (Err(CliError::Damaged(why)), Some(older)) => {
                 stderr_line!("{why}; using an older full backup");
@@ -156,8 +200,14 @@ impl BackupArchive {
     }
 
     /// Continues `replay` like [`BackupArchive::state_at`]. It skips gaps that end before `moment`.
-    pub(super) fn advance(&self, mut replay: BackupReplay, moment: Option<PointInTime>) -> Result<BackupReplay, CliError> {
-        while !replay.forward(moment.unwrap_or(PointInTime::END), |_, _, _| Ok(()))? && !self.ends_after(&replay, moment) {
+    pub(super) fn advance(
+        &self,
+        mut replay: BackupReplay,
+        moment: Option<PointInTime>,
+    ) -> Result<BackupReplay, CliError> {
+        while !replay.forward(moment.unwrap_or(PointInTime::END), |_, _, _| Ok(()))?
+            && !self.ends_after(&replay, moment)
+        {
             match (self.base_after(&replay), moment) {
                 (Some(next), Some(moment)) if !self.starts_by(next, moment)? => {
                     self.check_gap(&replay, next)?;
@@ -170,7 +220,8 @@ impl BackupArchive {
         Ok(replay)
     }
 
-    /// For a replay that has run out of batches: returns true if its state was still current at `moment`.
+    /// For a replay that has run out of batches: returns true if its state was still current at
+    /// `moment`.
     pub(super) fn ends_after(&self, replay: &BackupReplay, moment: Option<PointInTime>) -> bool {
         match moment {
             Some(PointInTime::Zxid(zxid)) => zxid <= replay.state.applied(),
@@ -180,47 +231,95 @@ impl BackupArchive {
         }
     }
 
-    /// For a replay that has run out of batches: returns the base at which the backup continues after the gap.
+    /// For a replay that has run out of batches: returns the base at which the backup continues
+    /// after the gap.
     pub(super) fn base_after(&self, replay: &BackupReplay) -> Option<&BaseSnapshot> {
-        self.bases.iter().find(|base| base.position.zxid > replay.state.applied())
+        self.bases
+            .iter()
+            .find(|base| base.position.zxid > replay.state.applied())
     }
 
-    /// For a replay that has run out of batches and bases: fails if it was to reach a `moment`, or if a file is missing.
-    pub(super) fn check_end(&self, replay: &BackupReplay, moment: Option<PointInTime>) -> Result<(), CliError> {
+    /// For a replay that has run out of batches and bases: fails if it was to reach a `moment`, or
+    /// if a file is missing.
+    pub(super) fn check_end(
+        &self,
+        replay: &BackupReplay,
+        moment: Option<PointInTime>,
+    ) -> Result<(), CliError> {
         let end = replay.state.applied();
         if let Some((start, path)) = self.changes.iter().find(|(start, _)| *start > end) {
-            return Err(damaged(path, &format!("the transactions between zxid {end} and the start of this file, {start}, are missing")));
+            return Err(damaged(
+                path,
+                &format!(
+                    "the transactions between zxid {end} and the start of this file, {start}, are missing"
+                ),
+            ));
         }
         if let Some(base) = self.unreadable.iter().find(|base| base.zxid > end) {
             return Err(CliError::Damaged(base.error.clone()));
         }
-        if let Some(latest) = self.coverage.as_ref().and_then(Coverage::latest).filter(|latest| latest.zxid > end) {
+        if let Some(latest) = self
+            .coverage
+            .as_ref()
+            .and_then(Coverage::latest)
+            .filter(|latest| latest.zxid > end)
+        {
             return Err(self.lost(end, latest.zxid));
         }
-        moment.map_or(Ok(()), |moment| Err(self.missing(moment, format!("ends at {}", point_text(end, self.end_ms(replay))))))
+        moment.map_or(Ok(()), |moment| {
+            Err(self.missing(
+                moment,
+                format!("ends at {}", point_text(end, self.end_ms(replay))),
+            ))
+        })
     }
 
-    /// For a replay that has run out of batches: fails if the gap before `next` is due to a missing or truncated file.
-    pub(super) fn check_gap(&self, replay: &BackupReplay, next: &BaseSnapshot) -> Result<(), CliError> {
+    /// For a replay that has run out of batches: fails if the gap before `next` is due to a missing
+    /// or truncated file.
+    pub(super) fn check_gap(
+        &self,
+        replay: &BackupReplay,
+        next: &BaseSnapshot,
+    ) -> Result<(), CliError> {
         let end = replay.state.applied();
-        let recorded = self.coverage.as_ref().and_then(|coverage| coverage.continued_after(end));
-        let later_file = self.changes.iter().map(|(start, _)| *start).find(|start| *start > end && *start < next.position.zxid);
-        recorded.or(later_file).map_or(Ok(()), |saved| Err(self.lost(end, saved.min(next.position.zxid))))
+        let recorded = self
+            .coverage
+            .as_ref()
+            .and_then(|coverage| coverage.continued_after(end));
+        let later_file = self
+            .changes
+            .iter()
+            .map(|(start, _)| *start)
+            .find(|start| *start > end && *start < next.position.zxid);
+        recorded.or(later_file).map_or(Ok(()), |saved| {
+            Err(self.lost(end, saved.min(next.position.zxid)))
+        })
     }
 
     fn lost(&self, end: Zxid, saved: Zxid) -> CliError {
         let cause = "a file was deleted or truncated, or this is an incomplete copy";
-        damaged(&self.path, &format!("the transactions after zxid {end} up to {saved} were saved but are missing: {cause}"))
+        damaged(
+            &self.path,
+            &format!(
+                "the transactions after zxid {end} up to {saved} were saved but are missing: {cause}"
+            ),
+        )
     }
 
     /// Returns true if `base` is the state at `moment` or an earlier one.
-    pub(super) fn starts_by(&self, base: &BaseSnapshot, moment: PointInTime) -> Result<bool, CliError> {
+    pub(super) fn starts_by(
+        &self,
+        base: &BaseSnapshot,
+        moment: PointInTime,
+    ) -> Result<bool, CliError> {
         Ok(match moment {
             PointInTime::Zxid(zxid) => base.position.zxid <= zxid,
             PointInTime::Time(ms) => {
                 base.path.is_none()
                     || self.start_ms(base).is_some_and(|start_ms| start_ms <= ms)
-                    || self.last_before(ms)?.is_some_and(|last| base.position.zxid <= last)
+                    || self
+                        .last_before(ms)?
+                        .is_some_and(|last| base.position.zxid <= last)
             }
         })
     }
@@ -231,8 +330,14 @@ impl BackupArchive {
             PointInTime::Zxid(zxid) => Some(zxid),
             PointInTime::Time(ms) => self.last_before(ms)?,
         };
-        match self.bases.iter().rfind(|base| Some(base.position.zxid) <= last) {
-            None => Ok(self.starts_by(&self.bases[0], moment)?.then_some(&self.bases[0])),
+        match self
+            .bases
+            .iter()
+            .rfind(|base| Some(base.position.zxid) <= last)
+        {
+            None => Ok(self
+                .starts_by(&self.bases[0], moment)?
+                .then_some(&self.bases[0])),
             found => Ok(found),
         }
     }
@@ -242,10 +347,15 @@ impl BackupArchive {
         for (_, path) in self.changes.iter().rev() {
             let mut file = ChangesFile::open(path)?;
             let mut last = None;
-            // An earlier result is safe here, and the replay reports the corruption if it has to pass it.
-            'file: while let Some(batch) =
-                file.next().or_else(|error| if matches!(error, CliError::Damaged(_)) { Ok(None) } else { Err(error) })?
-            {
+            // An earlier result is safe here, and the replay reports the corruption if it has to
+            // pass it.
+            'file: while let Some(batch) = file.next().or_else(|error| {
+                if matches!(error, CliError::Damaged(_)) {
+                    Ok(None)
+                } else {
+                    Err(error)
+                }
+            })? {
                 for txn in batch.txns() {
                     match txn.known_time_ms() {
                         Some(time_ms) if time_ms > ms => break 'file,
@@ -263,12 +373,18 @@ impl BackupArchive {
 
     /// Returns the earliest time at which `base` is known to have been the current state.
     pub(super) fn start_ms(&self, base: &BaseSnapshot) -> Option<i64> {
-        self.coverage.as_ref()?.start_ms(base.position.zxid).or_else(|| base.written_ms())
+        self.coverage
+            .as_ref()?
+            .start_ms(base.position.zxid)
+            .or_else(|| base.written_ms())
     }
 
     /// Returns the latest time at which the state of `replay` is known to have been current.
     pub(super) fn end_ms(&self, replay: &BackupReplay) -> Option<i64> {
-        self.coverage.as_ref().and_then(|coverage| coverage.end_ms(replay.state.applied())).max(replay.time_ms)
+        self.coverage
+            .as_ref()
+            .and_then(|coverage| coverage.end_ms(replay.state.applied()))
+            .max(replay.time_ms)
     }
 
     fn start_text(&self, base: &BaseSnapshot) -> String {
@@ -277,20 +393,31 @@ impl BackupArchive {
 
     /// Describes the gap between the end of `replay` and `next`.
     pub(super) fn gap_text(&self, replay: &BackupReplay, next: &BaseSnapshot) -> String {
-        format!("has a gap from {} to {}", point_text(replay.state.applied(), self.end_ms(replay)), self.start_text(next))
+        format!(
+            "has a gap from {} to {}",
+            point_text(replay.state.applied(), self.end_ms(replay)),
+            self.start_text(next)
+        )
     }
 
     fn missing(&self, moment: PointInTime, reason: String) -> CliError {
         let path = self.path.display();
         CliError::Gone(match self.coverage {
             Some(_) => {
-                format!("the state at {moment} is not available: the backup {reason}. `falconer verify {path}` lists what it covers")
+                format!(
+                    "the state at {moment} is not available: the backup {reason}. `falconer verify {path}` lists what it covers"
+                )
             }
-            None => format!("the state at {moment} is not available: the server's log {reason}. Use --from with a continuous backup"),
+            None => format!(
+                "the state at {moment} is not available: the server's log {reason}. Use --from with a continuous backup"
+            ),
         })
     }
 }
 
 fn point_text(zxid: Zxid, time_ms: Option<i64>) -> String {
-    time_ms.map_or_else(|| format!("zxid {zxid}"), |ms| format!("{} UTC (zxid {zxid})", utc(ms)))
+    time_ms.map_or_else(
+        || format!("zxid {zxid}"),
+        |ms| format!("{} UTC (zxid {zxid})", utc(ms)),
+    )
 }

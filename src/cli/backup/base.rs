@@ -1,4 +1,5 @@
-//! A full backup: a snapshot in Falconer's or ZooKeeper's format, from which changes can be replayed.
+//! A full backup: a snapshot in Falconer's or ZooKeeper's format, from which changes can be
+//! replayed.
 
 use super::format::FileFormat;
 use super::moment::now_ms;
@@ -26,7 +27,8 @@ pub(super) struct BaseSnapshot {
     /// 0 for the empty tree and for ZooKeeper's format.
     pub cluster: u128,
     pub position: LogPosition,
-    /// The records of a snapshot in ZooKeeper's format, which must be parsed completely to learn its zxid.
+    /// The records of a snapshot in ZooKeeper's format, which must be parsed completely to learn
+    /// its zxid.
     converted: Option<Vec<Vec<u8>>>,
 }
 
@@ -41,15 +43,26 @@ pub(super) struct VerifiedBase {
 impl BaseSnapshot {
     pub(super) fn open(path: &Path) -> Result<BaseSnapshot, CliError> {
         match FileFormat::of_file(path)? {
-            Some(FileFormat::ZooKeeperSnapshot(compression)) => BaseSnapshot::convert(path, compression),
+            Some(FileFormat::ZooKeeperSnapshot(compression)) => {
+                BaseSnapshot::convert(path, compression)
+            }
             Some(FileFormat::Batches | FileFormat::JsonDump) => {
                 let remedy = "`falconer load` reads the output of `dump`; for a continuous backup, name its directory";
-                Err(CliError::Failed(format!("{}: not a full backup. {remedy}", path.display())))
+                Err(CliError::Failed(format!(
+                    "{}: not a full backup. {remedy}",
+                    path.display()
+                )))
             }
             Some(FileFormat::Snapshot) | None => {
                 let (disk, name) = ReadOnlyDisk::beside(path);
-                let (cluster, position) = snapshot::describe(&disk, &name).map_err(|error| damaged(path, &error))?;
-                Ok(BaseSnapshot { path: Some(path.into()), cluster, position, converted: None })
+                let (cluster, position) =
+                    snapshot::describe(&disk, &name).map_err(|error| damaged(path, &error))?;
+                Ok(BaseSnapshot {
+                    path: Some(path.into()),
+                    cluster,
+                    position,
+                    converted: None,
+                })
             }
         }
     }
@@ -58,14 +71,28 @@ impl BaseSnapshot {
         let source = compression.open(BufReader::new(File::open(path).map_err(file_error(path))?));
         let snapshot = zookeeper::read_snapshot(source).map_err(|error| damaged(path, &error))?;
         let history = zookeeper::alone(snapshot).map_err(|error| damaged(path, &error))?;
-        // The file states its zxid only if it has a digest. The last change to a node is the best substitute.
-        let zxid = history.tree.nodes().map(|(_, node)| node.stat.mzxid.max(node.stat.pzxid)).fold(history.last, Zxid::max);
+        // The file states its zxid only if it has a digest. The last change to a node is the best
+        // substitute.
+        let zxid = history
+            .tree
+            .nodes()
+            .map(|(_, node)| node.stat.mzxid.max(node.stat.pzxid))
+            .fold(history.last, Zxid::max);
         let mut records = Vec::new();
-        let Ok(_) = ZkTreeRecords { tree: &history.tree, zxid }.write(|chunk| {
+        let Ok(_) = ZkTreeRecords {
+            tree: &history.tree,
+            zxid,
+        }
+        .write(|chunk| {
             records.push(chunk.to_vec());
             Ok::<_, Infallible>(())
         });
-        Ok(BaseSnapshot { path: Some(path.into()), cluster: 0, position: LogPosition { zxid, chain: 0 }, converted: Some(records) })
+        Ok(BaseSnapshot {
+            path: Some(path.into()),
+            cluster: 0,
+            position: LogPosition { zxid, chain: 0 },
+            converted: Some(records),
+        })
     }
 
     /// Whether `mirror --to-backup` wrote the file.
@@ -75,40 +102,76 @@ impl BaseSnapshot {
 
     /// Loads the tree and verifies all checksums. `progress` receives the number of bytes read.
     pub(super) fn load(&self, progress: impl FnMut(u64)) -> Result<TreeState, CliError> {
-        let Some(path) = &self.path else { return Ok(TreeState::with_seed(true, hash_seed())) };
+        let Some(path) = &self.path else {
+            return Ok(TreeState::with_seed(true, hash_seed()));
+        };
         let mut loader = SnapshotLoader::with_seed(true, hash_seed());
         if let Some(records) = &self.converted {
             records.iter().for_each(|chunk| loader.push(chunk));
         } else {
             let (disk, name) = ReadOnlyDisk::beside(path);
-            snapshot::read(&disk, &name, self.cluster, |chunk| loader.push(chunk), progress).map_err(|error| damaged(path, &error))?;
+            snapshot::read(
+                &disk,
+                &name,
+                self.cluster,
+                |chunk| loader.push(chunk),
+                progress,
+            )
+            .map_err(|error| damaged(path, &error))?;
         }
         let state = loader.finish().map_err(|error| damaged(path, &error))?;
-        if state.applied() == self.position.zxid { Ok(state) } else { Err(damaged(path, &SnapshotFileError::Header)) }
+        if state.applied() == self.position.zxid {
+            Ok(state)
+        } else {
+            Err(damaged(path, &SnapshotFileError::Header))
+        }
     }
 
     /// Verifies the base by loading it.
     pub(super) fn verify(&self, progress: impl FnMut(u64)) -> Result<VerifiedBase, CliError> {
-        let (state, file) = (self.load(progress)?, self.path.as_ref().map(std::fs::metadata).transpose()?);
+        let (state, file) = (
+            self.load(progress)?,
+            self.path.as_ref().map(std::fs::metadata).transpose()?,
+        );
         let bytes = file.map_or(0, |file| file.len());
-        Ok(VerifiedBase { bytes, nodes: state.node_count(), sessions: state.session_count(), zxid: state.applied() })
+        Ok(VerifiedBase {
+            bytes,
+            nodes: state.node_count(),
+            sessions: state.session_count(),
+            zxid: state.applied(),
+        })
     }
 
     pub(super) fn age(&self) -> Duration {
-        self.written_ms().map_or(Duration::MAX, |written_ms| Duration::from_millis((now_ms() - written_ms).max(0) as u64))
+        self.written_ms().map_or(Duration::MAX, |written_ms| {
+            Duration::from_millis((now_ms() - written_ms).max(0) as u64)
+        })
     }
 
     /// Returns the modification time of the file, in milliseconds since 1970.
     pub(super) fn written_ms(&self) -> Option<i64> {
-        let written = std::fs::metadata(self.path.as_ref()?).ok()?.modified().ok()?;
-        Some(written.duration_since(std::time::UNIX_EPOCH).ok()?.as_millis() as i64)
+        let written = std::fs::metadata(self.path.as_ref()?)
+            .ok()?
+            .modified()
+            .ok()?;
+        Some(
+            written
+                .duration_since(std::time::UNIX_EPOCH)
+                .ok()?
+                .as_millis() as i64,
+        )
     }
 }
 
 impl VerifiedBase {
     /// Returns the summary for `--json`.
     pub(super) fn record(&self, file: &Path) -> Value {
-        let VerifiedBase { bytes, nodes, sessions, zxid } = self;
+        let VerifiedBase {
+            bytes,
+            nodes,
+            sessions,
+            zxid,
+        } = self;
         json!({ "file": file.display().to_string(), "bytes": bytes, "nodes": nodes, "sessions": sessions, "zxid": zxid.to_string() })
     }
 }

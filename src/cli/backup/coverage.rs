@@ -1,7 +1,9 @@
-//! The file `coverage.json` of a continuous backup: the periods during which the backup is known to be complete.
+//! The file `coverage.json` of a continuous backup: the periods during which the backup is known to
+//! be complete.
 //!
-//! Transactions alone do not show whether the ensemble was idle after the last one, or the backup was not running. The file is not
-//! fsynced: without it, the times between a transaction and a gap cannot be named in a restore, but their zxids can.
+//! Transactions alone do not show whether the ensemble was idle after the last one, or the backup
+//! was not running. The file is not fsynced: without it, the times between a transaction and a gap
+//! cannot be named in a restore, but their zxids can.
 
 use super::file_error;
 use crate::error::CliError;
@@ -52,29 +54,57 @@ fn checksum(ranges: &[CoveredRange]) -> u32 {
 }
 
 impl Coverage {
-    /// Release 0.1.0 does not write the file, and a crash can leave it empty. Both give no ranges, as does a corrupt file.
+    /// Release 0.1.0 does not write the file, and a crash can leave it empty. Both give no ranges,
+    /// as does a corrupt file.
     pub(super) fn read(dir: &Path) -> Coverage {
         let problem = match fs::read(dir.join(FILE)) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Coverage::default(),
             Err(error) => error.to_string(),
             Ok(json) if json.is_empty() => return Coverage::default(),
             Ok(json) => match serde_json::from_slice::<CoverageFile>(&json) {
-                Ok(CoverageFile { ranges, checksum: stored }) if stored.is_none_or(|stored| stored == checksum(&ranges)) => {
-                    return Coverage { ranges, fault: None };
+                Ok(CoverageFile {
+                    ranges,
+                    checksum: stored,
+                }) if stored.is_none_or(|stored| stored == checksum(&ranges)) => {
+                    return Coverage {
+                        ranges,
+                        fault: None,
+                    };
                 }
                 _ => "corrupt".into(),
             },
         };
         let file = dir.join(FILE);
-        stderr_line!("{}: {problem} and ignored; each range now ends at its last transaction", file.display());
-        Coverage { ranges: Vec::new(), fault: Some(format!("{}: {problem}, so lost transactions would go unnoticed", file.display())) }
+        stderr_line!(
+            "{}: {problem} and ignored; each range now ends at its last transaction",
+            file.display()
+        );
+        Coverage {
+            ranges: Vec::new(),
+            fault: Some(format!(
+                "{}: {problem}, so lost transactions would go unnoticed",
+                file.display()
+            )),
+        }
     }
 
     pub(super) fn write(&self, dir: &Path) -> Result<(), CliError> {
-        let file = CoverageFile { ranges: self.ranges.clone(), checksum: Some(checksum(&self.ranges)) };
-        let (next, json) = (dir.join(NEXT_FILE), serde_json::to_vec(&file).expect("plain values always serialize"));
-        let written = private_files::options().create(true).truncate(true).open(&next).and_then(|mut file| file.write_all(&json));
-        written.and_then(|()| fs::rename(&next, dir.join(FILE))).map_err(file_error(&next))
+        let file = CoverageFile {
+            ranges: self.ranges.clone(),
+            checksum: Some(checksum(&self.ranges)),
+        };
+        let (next, json) = (
+            dir.join(NEXT_FILE),
+            serde_json::to_vec(&file).expect("plain values always serialize"),
+        );
+        let written = private_files::options()
+            .create(true)
+            .truncate(true)
+            .open(&next)
+            .and_then(|mut file| file.write_all(&json));
+        written
+            .and_then(|()| fs::rename(&next, dir.join(FILE)))
+            .map_err(file_error(&next))
     }
 
     pub(super) fn start_range(&mut self, range: CoveredRange) {
@@ -96,18 +126,28 @@ impl Coverage {
         self.ranges.last().map(|range| range.last)
     }
 
-    /// Returns the last zxid that the backup had saved without a gap after `zxid`, if that is a later one.
+    /// Returns the last zxid that the backup had saved without a gap after `zxid`, if that is a
+    /// later one.
     pub(super) fn continued_after(&self, zxid: Zxid) -> Option<Zxid> {
-        self.ranges.iter().find(|range| (range.first.zxid..range.last.zxid).contains(&zxid)).map(|range| range.last.zxid)
+        self.ranges
+            .iter()
+            .find(|range| (range.first.zxid..range.last.zxid).contains(&zxid))
+            .map(|range| range.last.zxid)
     }
 
     /// Returns the start of the range that starts at `zxid`.
     pub(super) fn start_ms(&self, zxid: Zxid) -> Option<i64> {
-        self.ranges.iter().find(|range| range.first.zxid == zxid).map(|range| range.first.time_ms)
+        self.ranges
+            .iter()
+            .find(|range| range.first.zxid == zxid)
+            .map(|range| range.first.time_ms)
     }
 
     /// Returns the end of the range that ends at `zxid`.
     pub(super) fn end_ms(&self, zxid: Zxid) -> Option<i64> {
-        self.ranges.iter().rfind(|range| range.last.zxid == zxid).map(|range| range.last.time_ms)
+        self.ranges
+            .iter()
+            .rfind(|range| range.last.zxid == zxid)
+            .map(|range| range.last.time_ms)
     }
 }

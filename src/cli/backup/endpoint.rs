@@ -19,29 +19,63 @@ pub(super) struct AdminEndpoint {
 }
 
 impl AdminEndpoint {
-    /// `certified_name` may differ from the host in `address`: a server reports its admin port by IP address.
-    pub(super) fn new(address: String, tls: Option<&Arc<ClientConfig>>, certified_name: &str) -> AdminEndpoint {
+    /// `certified_name` may differ from the host in `address`: a server reports its admin port by
+    /// IP address.
+    pub(super) fn new(
+        address: String,
+        tls: Option<&Arc<ClientConfig>>,
+        certified_name: &str,
+    ) -> AdminEndpoint {
         let scheme = if tls.is_some() { "https" } else { "http" };
-        AdminEndpoint { url: format!("{scheme}://{address}"), address, tls: tls.map(|config| (config.clone(), certified_name.to_owned())) }
+        AdminEndpoint {
+            url: format!("{scheme}://{address}"),
+            address,
+            tls: tls.map(|config| (config.clone(), certified_name.to_owned())),
+        }
     }
 
-    /// Parses one URL of `--http`. Without a scheme it is HTTPS if TLS is configured, so that no password is sent in plain text.
-    pub(super) fn parse(url: &str, tls: Option<&Arc<ClientConfig>>) -> Result<AdminEndpoint, CliError> {
-        let (scheme, rest) = url.split_once("://").unwrap_or((if tls.is_some() { "https" } else { "http" }, url));
+    /// Parses one URL of `--http`. Without a scheme it is HTTPS if TLS is configured, so that no
+    /// password is sent in plain text.
+    pub(super) fn parse(
+        url: &str,
+        tls: Option<&Arc<ClientConfig>>,
+    ) -> Result<AdminEndpoint, CliError> {
+        let (scheme, rest) = url
+            .split_once("://")
+            .unwrap_or((if tls.is_some() { "https" } else { "http" }, url));
         let address = rest.trim_end_matches('/');
         if address.contains('@') {
-            return Err(CliError::Usage("--http: a URL cannot contain credentials; use --auth digest:USER:PASSWORD".into()));
+            return Err(CliError::Usage(
+                "--http: a URL cannot contain credentials; use --auth digest:USER:PASSWORD".into(),
+            ));
         }
         if address.is_empty() {
             return Err(CliError::Usage("--http: HOST:PORT is missing".into()));
         }
         let (tls, default_port) = match scheme {
             "http" => (None, 80),
-            "https" => (Some(tls.ok_or_else(|| CliError::Usage("https needs --tls-ca to verify the server's certificate".into()))?), 443),
-            _ => return Err(CliError::Usage(format!("{url}: the scheme must be http:// or https://"))),
+            "https" => (
+                Some(tls.ok_or_else(|| {
+                    CliError::Usage(
+                        "https needs --tls-ca to verify the server's certificate".into(),
+                    )
+                })?),
+                443,
+            ),
+            _ => {
+                return Err(CliError::Usage(format!(
+                    "{url}: the scheme must be http:// or https://"
+                )));
+            }
         };
-        let has_port = address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-        let address = if has_port { address.to_owned() } else { format!("{address}:{default_port}") };
+        let has_port = address
+            .rsplit_once(':')
+            .is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+        let address = if has_port {
+            address.to_owned()
+        } else {
+            format!("{address}:{default_port}")
+        };
         Ok(AdminEndpoint::new(address.clone(), tls, host(&address)))
     }
 
@@ -50,6 +84,9 @@ impl AdminEndpoint {
     }
 
     pub(super) fn unreachable(&self, error: &dyn std::fmt::Display) -> CliError {
-        CliError::NoServer(format!("{}: {error} (--server or --http selects the server)", self.url))
+        CliError::NoServer(format!(
+            "{}: {error} (--server or --http selects the server)",
+            self.url
+        ))
     }
 }

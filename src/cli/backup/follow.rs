@@ -1,4 +1,5 @@
-//! `falconer backup --follow`: keeps a directory of snapshots and transactions up to date. See `archive` for its layout.
+//! `falconer backup --follow`: keeps a directory of snapshots and transactions up to date. See
+//! `archive` for its layout.
 
 use super::archive::{BackupArchive, base_name, changes_name};
 use super::coverage::{Coverage, CoveredRange, Observation};
@@ -41,7 +42,8 @@ pub(super) struct FollowOptions {
     /// With --follow: how far back a restore must be able to go.
     #[arg(long, value_name = "TIME", default_value = "7d", value_parser = humantime::parse_duration, conflicts_with = "file")]
     keep: Duration,
-    /// With --follow: interval between full snapshots. A restore replays the transactions since the last one.
+    /// With --follow: interval between full snapshots. A restore replays the transactions since the
+    /// last one.
     #[arg(long, value_name = "TIME", default_value = "1d", value_parser = humantime::parse_duration, conflicts_with = "file")]
     every: Duration,
     /// With --follow: serve the backup's lag to Prometheus at /metrics on this address.
@@ -49,7 +51,8 @@ pub(super) struct FollowOptions {
     metrics_address: Option<String>,
 }
 
-/// Runs the backup until a signal arrives. `reopen` returns a new client if the TLS files have changed.
+/// Runs the backup until a signal arrives. `reopen` returns a new client if the TLS files have
+/// changed.
 pub(super) fn run(
     dir: &Path,
     http: HttpClient,
@@ -60,23 +63,50 @@ pub(super) fn run(
     let stop = private_files::stop_flag()?;
     let _lock = lock(dir)?;
     let mut coverage = Coverage::read(dir);
-    let metrics = BackupMetrics::new(coverage.latest().map_or_else(now_ms, |latest| latest.time_ms));
-    options.metrics_address.iter().try_for_each(|address| metrics.clone().serve(address))?;
+    let metrics = BackupMetrics::new(
+        coverage
+            .latest()
+            .map_or_else(now_ms, |latest| latest.time_ms),
+    );
+    options
+        .metrics_address
+        .iter()
+        .try_for_each(|address| metrics.clone().serve(address))?;
     if !clean_up(dir)? {
         coverage = Coverage::default();
-        coverage.start_range(http.on_any_server(|server| save_base(dir, server, &server.status()?, None, &mut out))?.1);
+        coverage.start_range(
+            http.on_any_server(|server| save_base(dir, server, &server.status()?, None, &mut out))?
+                .1,
+        );
     }
     // Comes before any write, because the disk may be full.
     let mut retention = Retention::new(options.keep);
     retention.prune(&BackupArchive::open(dir)?, &mut coverage, &mut out)?;
     let archive = BackupArchive::open(dir)?;
-    let (source, changes) = (BackupSource::new(http, archive.newest().cluster), ChangesWriter::resume(&archive)?);
+    let (source, changes) = (
+        BackupSource::new(http, archive.newest().cluster),
+        ChangesWriter::resume(&archive)?,
+    );
     let (shown, zxid) = (dir.display(), changes.end.zxid);
     out.result(
         &json!({ "directory": shown.to_string(), "followed_from_zxid": zxid.to_string() }),
-        format_args!("{shown}: following from zxid {zxid}; stop with Ctrl-C, the next start resumes"),
+        format_args!(
+            "{shown}: following from zxid {zxid}; stop with Ctrl-C, the next start resumes"
+        ),
     )?;
-    let (mut backup, mut failure) = (ContinuousBackup { dir, source, changes, coverage, retention, metrics, out, has_warned: false }, None);
+    let (mut backup, mut failure) = (
+        ContinuousBackup {
+            dir,
+            source,
+            changes,
+            coverage,
+            retention,
+            metrics,
+            out,
+            has_warned: false,
+        },
+        None,
+    );
     while !stop.load(Ordering::Relaxed) {
         match reopen() {
             None => {}
@@ -84,15 +114,22 @@ pub(super) fn run(
                 backup.source.http = http;
                 stderr_line!("reloaded the TLS files");
             }
-            Some(Err(error)) => stderr_line!("cannot use the changed TLS files; keeping the previous ones: {error}"),
+            Some(Err(error)) => {
+                stderr_line!("cannot use the changed TLS files; keeping the previous ones: {error}")
+            }
         }
         match backup.step(options) {
             Ok(()) if failure.take().is_some() => {
-                stderr_line!("reconnected; the backup is complete up to zxid {}", backup.changes.end.zxid)
+                stderr_line!(
+                    "reconnected; the backup is complete up to zxid {}",
+                    backup.changes.end.zxid
+                )
             }
             Ok(()) => {}
             Err(CliError::NoServer(why)) => {
-                if failure.is_none_or(|reported: Instant| reported.elapsed() >= FAILURE_REPORT_INTERVAL) {
+                if failure
+                    .is_none_or(|reported: Instant| reported.elapsed() >= FAILURE_REPORT_INTERVAL)
+                {
                     failure = Some(Instant::now());
                     stderr_line!("no server can continue the backup: {why}; retrying");
                 }
@@ -113,21 +150,38 @@ pub(super) fn run(
 
 /// Returns whether a running backup has recently extended `dir`.
 pub(super) fn is_growing(dir: &Path) -> bool {
-    let is_locked = File::open(dir.join(LOCK)).is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)));
+    let is_locked = File::open(dir.join(LOCK))
+        .is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)));
     // The coverage is not written during a long download.
     let is_active = |file: fs::DirEntry| {
-        let age = file.metadata().and_then(|file| file.modified()).map(|time| time.elapsed().unwrap_or_default());
-        age.is_ok_and(|age| age < GROWING_AGE_MAX) || file.path().extension().is_some_and(|extension| extension == UNFINISHED)
+        let age = file
+            .metadata()
+            .and_then(|file| file.modified())
+            .map(|time| time.elapsed().unwrap_or_default());
+        age.is_ok_and(|age| age < GROWING_AGE_MAX)
+            || file
+                .path()
+                .extension()
+                .is_some_and(|extension| extension == UNFINISHED)
     };
     is_locked && fs::read_dir(dir).is_ok_and(|files| files.flatten().any(is_active))
 }
 
 fn lock(dir: &Path) -> Result<File, CliError> {
-    private_files::directory().recursive(true).create(dir).map_err(file_error(dir))?;
-    let lock = private_files::options().create(true).open(dir.join(LOCK)).map_err(file_error(dir))?;
+    private_files::directory()
+        .recursive(true)
+        .create(dir)
+        .map_err(file_error(dir))?;
+    let lock = private_files::options()
+        .create(true)
+        .open(dir.join(LOCK))
+        .map_err(file_error(dir))?;
     match lock.try_lock() {
         Ok(()) => Ok(lock),
-        Err(TryLockError::WouldBlock) => Err(CliError::Failed(format!("{}: another process is writing to this backup", dir.display()))),
+        Err(TryLockError::WouldBlock) => Err(CliError::Failed(format!(
+            "{}: another process is writing to this backup",
+            dir.display()
+        ))),
         Err(TryLockError::Error(error)) => Err(file_error(dir)(error)),
     }
 }
@@ -160,7 +214,11 @@ struct ContinuousBackup<'a> {
 
 impl ContinuousBackup<'_> {
     fn step(&mut self, options: &FollowOptions) -> Result<(), CliError> {
-        self.retention.prune(&BackupArchive::open(self.dir)?, &mut self.coverage, &mut self.out)?;
+        self.retention.prune(
+            &BackupArchive::open(self.dir)?,
+            &mut self.coverage,
+            &mut self.out,
+        )?;
         match self.poll() {
             Err(CliError::Gone(_)) => self.continue_after_gap()?,
             done => done?,
@@ -170,7 +228,10 @@ impl ContinuousBackup<'_> {
             // The batches up to the new snapshot go to the old file, so that there is no gap.
             match self.poll() {
                 Err(CliError::Gone(_)) => self.continue_after_gap()?,
-                done => done.and_then(|()| ChangesWriter::create(self.dir, self.changes.end).map(|next| self.changes = next))?,
+                done => done.and_then(|()| {
+                    ChangesWriter::create(self.dir, self.changes.end)
+                        .map(|next| self.changes = next)
+                })?,
             }
         }
         self.source.reset_timeout();
@@ -191,7 +252,10 @@ impl ContinuousBackup<'_> {
             }
             Ok((local_ms, status.now_ms))
         })?;
-        self.coverage.extend_to(Observation { zxid: self.changes.end.zxid, time_ms });
+        self.coverage.extend_to(Observation {
+            zxid: self.changes.end.zxid,
+            time_ms,
+        });
         self.coverage.write(self.dir)?;
         self.metrics.set_complete(local_ms);
         Ok(())
@@ -212,11 +276,14 @@ impl ContinuousBackup<'_> {
 
     fn save_base(&mut self) -> Result<(LogPosition, CoveredRange), CliError> {
         let cluster = Some(self.source.cluster());
-        self.source.download(self.changes.end, |server, status| save_base(self.dir, server, status, cluster, &mut self.out))
+        self.source.download(self.changes.end, |server, status| {
+            save_base(self.dir, server, status, cluster, &mut self.out)
+        })
     }
 }
 
-/// Waits until the server has every transaction that was committed before this call. Returns false if its release cannot do that.
+/// Waits until the server has every transaction that was committed before this call. Returns false
+/// if its release cannot do that.
 fn confirm_current(server: &AdminServer<'_>) -> Result<bool, CliError> {
     match server.get("/backup/changes?sync=true") {
         Ok(_) => Ok(true),
@@ -237,15 +304,39 @@ fn save_base(
     confirm_current(server)?;
     let (file, base, verified) = download(server, &dir.join("new"), false)?;
     if cluster.is_some_and(|cluster| cluster != base.cluster) {
-        return Err(CliError::NoServer(format!("{} sent a snapshot of another ensemble", server.url())));
+        return Err(CliError::NoServer(format!(
+            "{} sent a snapshot of another ensemble",
+            server.url()
+        )));
     }
     let (path, after_ms) = (dir.join(base_name(verified.zxid)), server.status()?.now_ms);
     publish(file, &path, true)?;
-    out.result(&verified.record(&path), format_args!("{}: {} nodes as of zxid {}", path.display(), verified.nodes, verified.zxid))?;
-    // The server took the snapshot at an unknown time in between. It has every earlier write, and no later one.
-    let before = Observation { zxid: verified.zxid, time_ms: status.now_ms };
-    let after = Observation { time_ms: after_ms, ..before };
-    Ok((base.position, CoveredRange { first: after, last: before }))
+    out.result(
+        &verified.record(&path),
+        format_args!(
+            "{}: {} nodes as of zxid {}",
+            path.display(),
+            verified.nodes,
+            verified.zxid
+        ),
+    )?;
+    // The server took the snapshot at an unknown time in between. It has every earlier write, and
+    // no later one.
+    let before = Observation {
+        zxid: verified.zxid,
+        time_ms: status.now_ms,
+    };
+    let after = Observation {
+        time_ms: after_ms,
+        ..before
+    };
+    Ok((
+        base.position,
+        CoveredRange {
+            first: after,
+            last: before,
+        },
+    ))
 }
 
 /// The `.changes` file that batches are appended to.
@@ -262,12 +353,17 @@ impl ChangesWriter {
     }
 
     fn open(path: PathBuf, end: LogPosition) -> Result<ChangesWriter, CliError> {
-        let file = private_files::options().append(true).create(true).open(&path).map_err(file_error(&path))?;
+        let file = private_files::options()
+            .append(true)
+            .create(true)
+            .open(&path)
+            .map_err(file_error(&path))?;
         sync_parent(&path)?;
         Ok(ChangesWriter { file, path, end })
     }
 
-    /// Continues after the last valid batch, even if a snapshot is newer: the servers may still have the batches in between.
+    /// Continues after the last valid batch, even if a snapshot is newer: the servers may still
+    /// have the batches in between.
     fn resume(archive: &BackupArchive) -> Result<ChangesWriter, CliError> {
         if let Some((_, path)) = archive.changes.last()
             && let Some(end) = truncate_partial_write(path)?
@@ -275,7 +371,11 @@ impl ChangesWriter {
             return ChangesWriter::open(path.clone(), end);
         }
         let last_start = archive.changes.last().map(|(start, _)| *start);
-        let base = archive.bases.iter().rfind(|base| Some(base.position.zxid) <= last_start).unwrap_or(archive.newest());
+        let base = archive
+            .bases
+            .iter()
+            .rfind(|base| Some(base.position.zxid) <= last_start)
+            .unwrap_or(archive.newest());
         let mut batches = archive.after(base);
         while batches.next()?.is_some() {}
         ChangesWriter::create(&archive.path, batches.at())
@@ -284,7 +384,10 @@ impl ChangesWriter {
     /// Downloads the new batches and fsyncs them.
     fn append_from(&mut self, server: &AdminServer<'_>) -> Result<(), CliError> {
         let (start, url) = (self.end, server.url());
-        let download = server.get(&format!("/backup/changes?after={:x}-{:x}", start.zxid, start.chain))?;
+        let download = server.get(&format!(
+            "/backup/changes?after={:x}-{:x}",
+            start.zxid, start.chain
+        ))?;
         let mut source = BufReader::with_capacity(BUFFER_BYTES, download);
         let done = loop {
             match read_batch(&mut source) {
@@ -295,7 +398,9 @@ impl ChangesWriter {
                     )));
                 }
                 Ok(Some(batch)) => {
-                    self.file.write_all(batch.bytes()).map_err(file_error(&self.path))?;
+                    self.file
+                        .write_all(batch.bytes())
+                        .map_err(file_error(&self.path))?;
                     self.end = batch.position();
                 }
                 Ok(None) => break Ok(()),
@@ -309,7 +414,8 @@ impl ChangesWriter {
     }
 }
 
-/// Truncates the file after its last valid batch, and returns the position of that batch. The rest is downloaded again.
+/// Truncates the file after its last valid batch, and returns the position of that batch. The rest
+/// is downloaded again.
 fn truncate_partial_write(path: &Path) -> Result<Option<LogPosition>, CliError> {
     let (mut file, mut end) = (ChangesFile::open(path)?, None);
     loop {
@@ -323,7 +429,12 @@ fn truncate_partial_write(path: &Path) -> Result<Option<LogPosition>, CliError> 
             Err(error) => return Err(error),
         }
     }
-    let whole = private_files::options().open(path).map_err(file_error(path))?;
-    whole.set_len(file.offset).and_then(|()| whole.sync_all()).map_err(file_error(path))?;
+    let whole = private_files::options()
+        .open(path)
+        .map_err(file_error(path))?;
+    whole
+        .set_len(file.offset)
+        .and_then(|()| whole.sync_all())
+        .map_err(file_error(path))?;
     Ok(end)
 }

@@ -22,14 +22,18 @@ impl FileFormat {
         Some(match start {
             [b'F', b'S', b'N', b'P', ..] => FileFormat::Snapshot,
             [b'F', b'B', b'A', b'T', ..] => FileFormat::Batches,
-            [b'{', ..] | [0xef, 0xbb, 0xbf, b'{', ..] | [0xff, 0xfe, b'{', 0, ..] => FileFormat::JsonDump,
+            [b'{', ..] | [0xef, 0xbb, 0xbf, b'{', ..] | [0xff, 0xfe, b'{', 0, ..] => {
+                FileFormat::JsonDump
+            }
             _ => FileFormat::ZooKeeperSnapshot(Compression::of_snapshot(start)?),
         })
     }
 
     pub(crate) fn of_file(path: &Path) -> Result<Option<FileFormat>, CliError> {
         let mut start = Vec::new();
-        File::open(path).and_then(|file| file.take(4).read_to_end(&mut start)).map_err(super::file_error(path))?;
+        File::open(path)
+            .and_then(|file| file.take(4).read_to_end(&mut start))
+            .map_err(super::file_error(path))?;
         Ok(FileFormat::of(&start))
     }
 }

@@ -1,7 +1,9 @@
-//! `falconer history` and `falconer diff`: changes below a path, with their authors and old values. Both replay a backup or the log
-//! that a running server retains, so an old value is exactly what the tree held at that transaction.
+//! `falconer history` and `falconer diff`: changes below a path, with their authors and old values.
+//! Both replay a backup or the log that a running server retains, so an old value is exactly what
+//! the tree held at that transaction.
 //!
-//! Neither succeeds if a part of the requested period is missing. Neither shows the nodes in which a restore uploads its backup.
+//! Neither succeeds if a part of the requested period is missing. Neither shows the nodes in which
+//! a restore uploads its backup.
 
 use super::admin_port::{CREDENTIAL_FLAGS, DEFAULT_TIMEOUT, HttpArguments};
 use super::archive::BackupArchive;
@@ -85,41 +87,82 @@ struct HistorySource {
 impl HistorySourceArgs {
     fn open(&self, path: &str) -> Result<HistorySource, CliError> {
         if let Some(backup) = &self.from {
-            self.typed.reject(&["http"], "with --from, which reads a backup instead of a server")?;
+            self.typed.reject(
+                &["http"],
+                "with --from, which reads a backup instead of a server",
+            )?;
             self.typed.warn(CREDENTIAL_FLAGS, "with --from");
-            return Ok(HistorySource { archive: BackupArchive::open(backup)?, root: path.into(), _downloads: Vec::new() });
+            return Ok(HistorySource {
+                archive: BackupArchive::open(backup)?,
+                root: path.into(),
+                _downloads: Vec::new(),
+            });
         }
         let http = self.server.open(&self.typed, DEFAULT_TIMEOUT)?;
-        let root = if http.chroot().is_empty() { path.to_owned() } else { path::join(http.chroot(), path) };
+        let root = if http.chroot().is_empty() {
+            path.to_owned()
+        } else {
+            path::join(http.chroot(), path)
+        };
         if root != path {
-            stderr_line!("showing {root}, because --server has the chroot {}", http.chroot());
+            stderr_line!(
+                "showing {root}, because --server has the chroot {}",
+                http.chroot()
+            );
         }
         let (archive, _downloads) = match http.on_any_server(download_log) {
             // The server purged its log between the two requests.
             Err(CliError::Gone(_)) => http.on_any_server(download_log)?,
             done => done?,
         };
-        Ok(HistorySource { archive, root, _downloads })
+        Ok(HistorySource {
+            archive,
+            root,
+            _downloads,
+        })
     }
 }
 
 /// Downloads the oldest snapshot that the server's log continues, and that log.
 fn download_log(server: &AdminServer<'_>) -> Result<(BackupArchive, Vec<File>), CliError> {
     let download = |route: &str| -> Result<(File, PathBuf), CliError> {
-        let (mut file, path) = private_files::anonymous().map_err(super::file_error(&std::env::temp_dir()))?;
-        server.get(route)?.save(&mut file, &std::env::temp_dir(), |_| ()).map(|()| (file, path))
+        let (mut file, path) =
+            private_files::anonymous().map_err(super::file_error(&std::env::temp_dir()))?;
+        server
+            .get(route)?
+            .save(&mut file, &std::env::temp_dir(), |_| ())
+            .map(|()| (file, path))
     };
     let (snapshot, path) = download("/backup/past")?;
-    let base = if snapshot.metadata()?.len() > 0 { BaseSnapshot::open(&path)? } else { BaseSnapshot::default() };
-    let (log, path) = download(&format!("/backup/changes?after={:x}-{:x}", base.position.zxid, base.position.chain))?;
+    let base = if snapshot.metadata()?.len() > 0 {
+        BaseSnapshot::open(&path)?
+    } else {
+        BaseSnapshot::default()
+    };
+    let (log, path) = download(&format!(
+        "/backup/changes?after={:x}-{:x}",
+        base.position.zxid, base.position.chain
+    ))?;
     Ok((BackupArchive::of_server(base, path), vec![snapshot, log]))
 }
 
 /// Fails if `until` is earlier than `since`, or than `start`, the state at `since`.
-fn check_order(since: Option<PointInTime>, start: Option<&BackupReplay>, until: Option<PointInTime>) -> Result<(), CliError> {
-    let (Some(since), Some(until)) = (since, until) else { return Ok(()) };
-    if until.comes_before(since) || start.is_some_and(|start| until.is_before(start.state.applied(), start.time_ms.unwrap_or(i64::MIN))) {
-        return Err(CliError::Usage(format!("--until is earlier than the start, {since}")));
+fn check_order(
+    since: Option<PointInTime>,
+    start: Option<&BackupReplay>,
+    until: Option<PointInTime>,
+) -> Result<(), CliError> {
+    let (Some(since), Some(until)) = (since, until) else {
+        return Ok(());
+    };
+    if until.comes_before(since)
+        || start.is_some_and(|start| {
+            until.is_before(start.state.applied(), start.time_ms.unwrap_or(i64::MIN))
+        })
+    {
+        return Err(CliError::Usage(format!(
+            "--until is earlier than the start, {since}"
+        )));
     }
     Ok(())
 }
@@ -127,15 +170,35 @@ fn check_order(since: Option<PointInTime>, start: Option<&BackupReplay>, until: 
 impl HistoryCommand {
     pub fn run(&self) -> Result<(), CliError> {
         check_order(self.since, None, self.until)?;
-        let HistorySource { archive, root, _downloads } = self.past.open(&self.path)?;
+        let HistorySource {
+            archive,
+            root,
+            _downloads,
+        } = self.past.open(&self.path)?;
         let (mut replay, mut is_complete) = self.start(&archive)?;
         let mut printer = ChangePrinter::new(self.past.json, self.past.full);
         loop {
-            let reached = replay.forward(self.until.unwrap_or(PointInTime::END), |state, txn, client| {
-                let origin = ChangeOrigin::of(txn.zxid.to_native(), txn.time_ms.to_native(), txn.session.to_native());
-                let origin = ChangeOrigin { client: client.cloned(), ..origin };
-                TxnReporter { root: &root, state, origin, to: &mut printer }.report(txn)
-            })?;
+            let reached = replay.forward(
+                self.until.unwrap_or(PointInTime::END),
+                |state, txn, client| {
+                    let origin = ChangeOrigin::of(
+                        txn.zxid.to_native(),
+                        txn.time_ms.to_native(),
+                        txn.session.to_native(),
+                    );
+                    let origin = ChangeOrigin {
+                        client: client.cloned(),
+                        ..origin
+                    };
+                    TxnReporter {
+                        root: &root,
+                        state,
+                        origin,
+                        to: &mut printer,
+                    }
+                    .report(txn)
+                },
+            )?;
             printer.out.flush()?;
             if reached || archive.ends_after(&replay, self.until) {
                 break;
@@ -147,25 +210,41 @@ impl HistoryCommand {
             stderr_line!("the backup {}", archive.gap_text(&replay, next));
             (replay, is_complete) = (archive.start(next)?, false);
         }
-        if is_complete { Ok(()) } else { Err(CliError::Gone("the history is incomplete: changes may be missing from the output".into())) }
+        if is_complete {
+            Ok(())
+        } else {
+            Err(CliError::Gone(
+                "the history is incomplete: changes may be missing from the output".into(),
+            ))
+        }
     }
 
     /// Returns the state at `--since` and true, or else the next available state and false.
     fn start(&self, archive: &BackupArchive) -> Result<(BackupReplay, bool), CliError> {
         let Some(since) = self.since else {
             let first = &archive.bases[0];
-            if let Some(until) = self.until.filter(|until| matches!(archive.starts_by(first, *until), Ok(false))) {
+            if let Some(until) = self
+                .until
+                .filter(|until| matches!(archive.starts_by(first, *until), Ok(false)))
+            {
                 return archive.state_at(Some(until)).map(|state| (state, true));
             }
             if first.path.is_some() {
-                stderr_line!("the available history starts after zxid {}", first.position.zxid);
+                stderr_line!(
+                    "the available history starts after zxid {}",
+                    first.position.zxid
+                );
             }
             return Ok((archive.start(first)?, true));
         };
         match archive.state_at(Some(since)) {
             Ok(start) => check_order(self.since, Some(&start), self.until).map(|()| (start, true)),
             Err(missing @ CliError::Gone(_)) => {
-                let Some(next) = archive.bases.iter().find(|base| matches!(archive.starts_by(base, since), Ok(false))) else {
+                let Some(next) = archive
+                    .bases
+                    .iter()
+                    .find(|base| matches!(archive.starts_by(base, since), Ok(false)))
+                else {
                     return Err(missing);
                 };
                 stderr_line!("{missing}");
@@ -177,7 +256,10 @@ impl HistoryCommand {
 }
 
 fn is_below(root: &str, path: &str) -> bool {
-    root == path::ROOT || path.strip_prefix(root).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    root == path::ROOT
+        || path
+            .strip_prefix(root)
+            .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 /// Prints the changes that one transaction is about to make below `root`.
@@ -193,31 +275,55 @@ impl TxnReporter<'_> {
         let state = self.state;
         if let ArchivedOp::CloseSession = txn.op {
             let paths = state.ephemerals(txn.session.to_native());
-            return paths.iter().rev().try_for_each(|path| self.report_change("session ended", path, None));
+            return paths
+                .iter()
+                .rev()
+                .try_for_each(|path| self.report_change("session ended", path, None));
         }
         if let ArchivedOp::Replace = txn.op {
             // A restore with an invalid snapshot changed nothing.
-            let Ok(after) = state.replacement(txn.session.to_native(), txn.zxid.to_native(), txn.time_ms.to_native()) else {
+            let Ok(after) = state.replacement(
+                txn.session.to_native(),
+                txn.zxid.to_native(),
+                txn.time_ms.to_native(),
+            ) else {
                 return Ok(());
             };
             return differences(state, &after, self.root, |change, path, old, new| {
                 let change = format!("{change} by a backup");
-                self.to.print(&ChangeEvent { origin: Some(self.origin.clone()), change: &change, path, old, new })
+                self.to.print(&ChangeEvent {
+                    origin: Some(self.origin.clone()),
+                    change: &change,
+                    path,
+                    old,
+                    new,
+                })
             });
         }
-        for step in steps(&txn.op).into_iter().filter(|step| !step.path.is_empty()) {
+        for step in steps(&txn.op)
+            .into_iter()
+            .filter(|step| !step.path.is_empty())
+        {
             if !step.is_subtree {
                 self.report_change(&step.what, step.path, step.data)?;
                 continue;
             }
             let mut paths = Vec::new();
             below(state, step.path, |node| paths.push(node.path()));
-            paths.iter().rev().try_for_each(|path| self.report_change(&step.what, path, None))?;
+            paths
+                .iter()
+                .rev()
+                .try_for_each(|path| self.report_change(&step.what, path, None))?;
         }
         Ok(())
     }
 
-    fn report_change(&mut self, change: &str, path: &str, new: Option<NodeValue<'_>>) -> Result<(), CliError> {
+    fn report_change(
+        &mut self,
+        change: &str,
+        path: &str,
+        new: Option<NodeValue<'_>>,
+    ) -> Result<(), CliError> {
         if !is_below(self.root, path) || is_below(PARTS, path) {
             return Ok(());
         }
@@ -226,7 +332,13 @@ impl TxnReporter<'_> {
             Some(NodeValue::Acl { .. }) => acl_of(self.state, &node),
             _ => NodeValue::of(node.data()),
         });
-        self.to.print(&ChangeEvent { origin: Some(self.origin.clone()), change, path, old, new })
+        self.to.print(&ChangeEvent {
+            origin: Some(self.origin.clone()),
+            change,
+            path,
+            old,
+            new,
+        })
     }
 }
 
@@ -248,19 +360,36 @@ impl Diff {
         let before = start.state.publish();
         let past = source.archive.advance(start, self.until)?;
         let mut printer = ChangePrinter::new(self.past.json, self.past.full);
-        differences(&before, &past.state, &source.root, |change, path, old, new| {
-            printer.print(&ChangeEvent { origin: None, change, path, old, new })
-        })?;
+        differences(
+            &before,
+            &past.state,
+            &source.root,
+            |change, path, old, new| {
+                printer.print(&ChangeEvent {
+                    origin: None,
+                    change,
+                    path,
+                    old,
+                    new,
+                })
+            },
+        )?;
         Ok(printer.out.flush()?)
     }
 }
 
-/// Reports each node at or below `root` that differs, with the kind of change, the path, and the old and new values.
+/// Reports each node at or below `root` that differs, with the kind of change, the path, and the
+/// old and new values.
 fn differences<'v>(
     before: &'v TreeView,
     after: &'v TreeView,
     root: &str,
-    mut report: impl FnMut(&str, &str, Option<NodeValue<'v>>, Option<NodeValue<'v>>) -> Result<(), CliError>,
+    mut report: impl FnMut(
+        &str,
+        &str,
+        Option<NodeValue<'v>>,
+        Option<NodeValue<'v>>,
+    ) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
     let mut paths = BTreeSet::new();
     for view in [before, after] {
@@ -280,13 +409,25 @@ fn differences<'v>(
             let data = |node: Option<NodeRef<'v>>| node.map(|node| NodeValue::of(node.data()));
             report(change, path, data(old), data(new))?;
         }
-        if let Some((old, new)) = old.zip(new).filter(|(old, new)| before.acl(old.acl_id()) != after.acl(new.acl_id())) {
-            report("access control list set", path, Some(acl_of(before, &old)), Some(acl_of(after, &new)))?;
+        if let Some((old, new)) = old
+            .zip(new)
+            .filter(|(old, new)| before.acl(old.acl_id()) != after.acl(new.acl_id()))
+        {
+            report(
+                "access control list set",
+                path,
+                Some(acl_of(before, &old)),
+                Some(acl_of(after, &new)),
+            )?;
         }
     }
     Ok(())
 }
 
 fn acl_of<'v>(view: &TreeView, node: &NodeRef<'_>) -> NodeValue<'v> {
-    NodeValue::acl(view.acl(node.acl_id()).iter().map(|acl| (acl.perms as u32, &*acl.scheme, &*acl.id)))
+    NodeValue::acl(
+        view.acl(node.acl_id())
+            .iter()
+            .map(|acl| (acl.perms as u32, &*acl.scheme, &*acl.id)),
+    )
 }

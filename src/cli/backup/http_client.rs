@@ -1,7 +1,8 @@
 //! HTTP client for the admin port: downloads, and the upload of a snapshot.
 //!
-//! If client ports were named, each request is preceded by a check that the admin port belongs to their ensemble; credentials are sent
-//! only after it. A truncated response is an error, never a short file.
+//! If client ports were named, each request is preceded by a check that the admin port belongs to
+//! their ensemble; credentials are sent only after it. A truncated response is an error, never a
+//! short file.
 
 use super::discovery::{AdminPortStatus, ClientPorts, are_peers};
 use super::endpoint::AdminEndpoint;
@@ -62,7 +63,10 @@ impl Body for SnapshotBody {
     type Data = Bytes;
     type Error = Infallible;
 
-    fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         let mut chunk = Vec::new();
         if let Some(walk) = &mut self.0
             && !walk.write(CHUNK_BYTES, &mut chunk)
@@ -87,7 +91,8 @@ pub(super) enum AdminRoute {
     Fallback(AdminEndpoint),
 }
 
-/// Source of the `Authorization` header. Tokens are read for each request, because a server writes a new one at every start.
+/// Source of the `Authorization` header. Tokens are read for each request, because a server writes
+/// a new one at every start.
 pub(super) enum AdminCredentials {
     Given(Password),
     TokenFile(PathBuf),
@@ -95,7 +100,8 @@ pub(super) enum AdminCredentials {
     Local(LocalToken),
 }
 
-/// Client of one ensemble. All members hold the same history, so a download can continue on any of them.
+/// Client of one ensemble. All members hold the same history, so a download can continue on any of
+/// them.
 pub(crate) struct HttpClient {
     runtime: Runtime,
     routes: Vec<AdminRoute>,
@@ -138,7 +144,9 @@ impl HttpClient {
         credentials: AdminCredentials,
         timeout: Duration,
     ) -> Result<HttpClient, CliError> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
         Ok(HttpClient {
             runtime,
             routes,
@@ -161,7 +169,10 @@ impl HttpClient {
     }
 
     /// Runs `requests` on each server in turn, until one is reachable and has the data.
-    pub(super) fn on_any_server<T>(&self, mut requests: impl FnMut(&AdminServer<'_>) -> Result<T, CliError>) -> Result<T, CliError> {
+    pub(super) fn on_any_server<T>(
+        &self,
+        mut requests: impl FnMut(&AdminServer<'_>) -> Result<T, CliError>,
+    ) -> Result<T, CliError> {
         let (first, mut failure) = (self.current.get(), None);
         for index in (first..self.routes.len()).chain(0..first) {
             let route = &self.routes[index];
@@ -185,87 +196,146 @@ impl HttpClient {
     /// Fetches a JSON document from the first server that has it.
     pub(crate) fn get_json<T: DeserializeOwned>(&self, path: &str) -> Result<T, CliError> {
         self.on_any_server(|server| {
-            serde_json::from_reader(io::BufReader::new(server.get(path)?))
-                .map_err(|error| CliError::Failed(format!("{}{path}: invalid response: {error}", server.url())))
+            serde_json::from_reader(io::BufReader::new(server.get(path)?)).map_err(|error| {
+                CliError::Failed(format!("{}{path}: invalid response: {error}", server.url()))
+            })
         })
     }
 
     /// Returns the progress that a starting server gives as the reason why it is not ready.
     pub(super) fn startup_progress(&self) -> Option<String> {
         let port = self.resolve(self.routes.first()?).ok()?;
-        let request = AdminRequest { method: Method::GET, path: "/readyz", view: None, authorization: None, timeout: self.timeout };
+        let request = AdminRequest {
+            method: Method::GET,
+            path: "/readyz",
+            view: None,
+            authorization: None,
+            timeout: self.timeout,
+        };
         let text = read_text(self.reader(self.send(&port, &request).ok()?), &port).ok()?;
-        text.lines().next().filter(|line| line.starts_with("loading data")).map(Into::into)
+        text.lines()
+            .next()
+            .filter(|line| line.starts_with("loading data"))
+            .map(Into::into)
     }
 
     /// Sends a DELETE to one server, and never repeats it.
     pub(crate) fn delete(&self, path: &str) -> Result<(), CliError> {
-        self.authorized(&self.pin()?.port, Method::DELETE, path, None).map(drop)
+        self.authorized(&self.pin()?.port, Method::DELETE, path, None)
+            .map(drop)
     }
 
-    /// Selects the first server that serves clients. Fails if the routes lead to more than one ensemble.
+    /// Selects the first server that serves clients. Fails if the routes lead to more than one
+    /// ensemble.
     pub(super) fn pin(&self) -> Result<PinnedServer, CliError> {
         let (mut pinned, mut failure) = (None::<PinnedServer>, None);
         for route in &self.routes {
             match (self.describe(route), &pinned) {
                 (Ok(next), None) => pinned = Some(next),
-                (Ok(next), Some(first)) if next.is_same_server(first) || are_peers(&first.admin.status, &next.admin.status) => {}
-                (Ok(next), Some(first)) => return Err(conflict(&first.port.endpoint.url, &next.port.endpoint.url)),
+                (Ok(next), Some(first))
+                    if next.is_same_server(first)
+                        || are_peers(&first.admin.status, &next.admin.status) => {}
+                (Ok(next), Some(first)) => {
+                    return Err(conflict(&first.port.endpoint.url, &next.port.endpoint.url));
+                }
                 (Err(error @ CliError::Usage(_)), _) => return Err(error),
                 (Err(error), _) => failure = Some(most_useful(failure, error)),
             }
         }
         let pinned = pinned.ok_or_else(|| failure.expect("there is at least one route"))?;
         // Also covers the servers whose own admin port is closed.
-        let servers = self.client_ports.iter().flat_map(|ports| ports.addresses().iter().flat_map(move |address| ports.status(address)));
-        match servers.filter(|server| server.status.serving).find(|server| !server.is_same_ensemble(&pinned.admin)) {
+        let servers = self.client_ports.iter().flat_map(|ports| {
+            ports
+                .addresses()
+                .iter()
+                .flat_map(move |address| ports.status(address))
+        });
+        match servers
+            .filter(|server| server.status.serving)
+            .find(|server| !server.is_same_ensemble(&pinned.admin))
+        {
             Some(other) => Err(conflict(&other.address, &pinned.port.endpoint.url)),
             None => Ok(pinned),
         }
     }
 
     /// Uploads `view` to `server`, and to no other, to replace its tree. Returns the response body.
-    pub(super) fn restore(&self, server: &PinnedServer, view: Arc<TreeView>) -> Result<ResponseBody<'_>, CliError> {
+    pub(super) fn restore(
+        &self,
+        server: &PinnedServer,
+        view: Arc<TreeView>,
+    ) -> Result<ResponseBody<'_>, CliError> {
         // Another process may have taken the port while the user read the prompt.
         let (before, now) = (&server.admin.status, self.status(&server.port)?.status);
         if now.instance_id != before.instance_id || now.uptime_ms < before.uptime_ms {
-            return Err(CliError::Failed(format!("the server at {} has restarted; nothing was changed", server.address)));
+            return Err(CliError::Failed(format!(
+                "the server at {} has restarted; nothing was changed",
+                server.address
+            )));
         }
         // Checks the credentials before the upload starts.
         self.authorized(&server.port, Method::GET, "/api/identity", None)?;
-        self.authorized(&server.port, Method::POST, &self.command_path(&server.port, "restore")?, Some(view))
+        self.authorized(
+            &server.port,
+            Method::POST,
+            &self.command_path(&server.port, "restore")?,
+            Some(view),
+        )
     }
 
-    /// Returns the path of an AdminServer command, which depends on the server's `admin.commandURL`.
+    /// Returns the path of an AdminServer command, which depends on the server's
+    /// `admin.commandURL`.
     fn command_path(&self, port: &ResolvedEndpoint, command: &str) -> Result<String, CliError> {
         let status = self.document(port, "/statusz")?.unwrap_or_default();
-        Ok(format!("{}/{command}", status["command_url"].as_str().unwrap_or(DEFAULT_COMMAND_URL).trim_end_matches('/')))
+        Ok(format!(
+            "{}/{command}",
+            status["command_url"]
+                .as_str()
+                .unwrap_or(DEFAULT_COMMAND_URL)
+                .trim_end_matches('/')
+        ))
     }
 
     fn describe(&self, route: &AdminRoute) -> Result<PinnedServer, CliError> {
         let port = self.resolve(route)?;
         let (admin, url) = (self.status(&port)?, &port.endpoint.url);
         if !admin.status.serving {
-            return Err(CliError::NoServer(format!("{url}: the server is not serving clients")));
+            return Err(CliError::NoServer(format!(
+                "{url}: the server is not serving clients"
+            )));
         }
         let address = match &self.client_ports {
             Some(ports) => format!("{} (admin port {url})", ports.addresses().join(",")),
             None => url.clone(),
         };
-        Ok(PinnedServer { port, address, admin })
+        Ok(PinnedServer {
+            port,
+            address,
+            admin,
+        })
     }
 
-    /// Returns the admin port that `route` leads to, provided it belongs to the ensemble of the client ports.
+    /// Returns the admin port that `route` leads to, provided it belongs to the ensemble of the
+    /// client ports.
     fn resolve(&self, route: &AdminRoute) -> Result<ResolvedEndpoint, CliError> {
         let endpoint = match route {
             AdminRoute::Named(endpoint) | AdminRoute::Fallback(endpoint) => endpoint,
             AdminRoute::Discovered(address) => return self.discover(address),
         };
         let port = self.locate(endpoint)?;
-        let Some(client_ports) = &self.client_ports else { return Ok(port) };
+        let Some(client_ports) = &self.client_ports else {
+            return Ok(port);
+        };
         let admin = self.status(&port)?;
-        let verified = self.verified.borrow().as_ref().map(|status| status.instance_id.clone());
-        if verified.as_ref().is_some_and(|id| id.is_some() && *id == admin.status.instance_id) {
+        let verified = self
+            .verified
+            .borrow()
+            .as_ref()
+            .map(|status| status.instance_id.clone());
+        if verified
+            .as_ref()
+            .is_some_and(|id| id.is_some() && *id == admin.status.instance_id)
+        {
             return Ok(port);
         }
         let (mut other, mut failure) = (None, None);
@@ -275,61 +345,127 @@ impl HttpClient {
                     self.verified.replace(Some(admin.status));
                     return Ok(port);
                 }
-                Ok(server) if server.status.serving && admin.status.serving => other = Some(address),
-                Ok(_) => failure = Some(CliError::NoServer(format!("{address} or {} is not serving clients", endpoint.url))),
+                Ok(server) if server.status.serving && admin.status.serving => {
+                    other = Some(address)
+                }
+                Ok(_) => {
+                    failure = Some(CliError::NoServer(format!(
+                        "{address} or {} is not serving clients",
+                        endpoint.url
+                    )))
+                }
                 Err(error) => failure = Some(most_useful(failure, error)),
             }
         }
         match (other, route) {
-            // After a success, a mismatch can be an election or a reconfiguration, which `backup --follow` must outlast.
-            (Some(address), AdminRoute::Named(_)) if verified.is_none() => Err(conflict(address, &endpoint.url)),
-            (Some(address), _) => Err(CliError::NoServer(format!("{} is not in the ensemble of {address}", endpoint.url))),
+            // After a success, a mismatch can be an election or a reconfiguration, which
+            // `backup --follow` must outlast.
+            (Some(address), AdminRoute::Named(_)) if verified.is_none() => {
+                Err(conflict(address, &endpoint.url))
+            }
+            (Some(address), _) => Err(CliError::NoServer(format!(
+                "{} is not in the ensemble of {address}",
+                endpoint.url
+            ))),
             (None, _) => Err(failure.expect("there is at least one client port")),
         }
     }
 
     fn discover(&self, address: &str) -> Result<ResolvedEndpoint, CliError> {
-        let client_ports = self.client_ports.as_ref().expect("a discovered route starts at a client port");
+        let client_ports = self
+            .client_ports
+            .as_ref()
+            .expect("a discovered route starts at a client port");
         let server = client_ports.status(address)?;
         let is_reported = server.status.admin.is_some();
         let mut reasons = Vec::new();
         for endpoint in client_ports.admin_ports(&server)? {
-            match self.locate(&endpoint).and_then(|port| Ok((self.status(&port)?, port))) {
+            match self
+                .locate(&endpoint)
+                .and_then(|port| Ok((self.status(&port)?, port)))
+            {
                 // A name with several addresses can lead to another member.
-                Ok((admin, port)) if server.is_same_process(&admin) || is_reported && server.is_same_ensemble(&admin) => return Ok(port),
+                Ok((admin, port))
+                    if server.is_same_process(&admin)
+                        || is_reported && server.is_same_ensemble(&admin) =>
+                {
+                    return Ok(port);
+                }
                 Ok(_) => reasons.push(format!("{} belongs to another server", endpoint.url)),
                 Err(CliError::NoServer(reason)) => reasons.push(reason),
                 Err(error) => reasons.push(error.to_string()),
             }
         }
-        let release = if is_reported { "" } else { ", which release 0.1.0 does not report" };
-        Err(CliError::NoServer(format!("cannot reach the admin port of {address}{release}: {}; name it with --http", reasons.join("; "))))
+        let release = if is_reported {
+            ""
+        } else {
+            ", which release 0.1.0 does not report"
+        };
+        Err(CliError::NoServer(format!(
+            "cannot reach the admin port of {address}{release}: {}; name it with --http",
+            reasons.join("; ")
+        )))
     }
 
     fn locate(&self, endpoint: &AdminEndpoint) -> Result<ResolvedEndpoint, CliError> {
-        let socket = endpoint.connect(self.timeout)?.peer_addr().map_err(|error| endpoint.unreachable(&error))?;
-        Ok(ResolvedEndpoint { endpoint: endpoint.clone(), socket })
+        let socket = endpoint
+            .connect(self.timeout)?
+            .peer_addr()
+            .map_err(|error| endpoint.unreachable(&error))?;
+        Ok(ResolvedEndpoint {
+            endpoint: endpoint.clone(),
+            socket,
+        })
     }
 
     fn status(&self, port: &ResolvedEndpoint) -> Result<AdminPortStatus, CliError> {
-        let not_falconer = || CliError::Failed(format!("{} is not the admin port of a Falconer server", port.endpoint.url));
+        let not_falconer = || {
+            CliError::Failed(format!(
+                "{} is not the admin port of a Falconer server",
+                port.endpoint.url
+            ))
+        };
         let (status, client_port) = match self.document(port, "/statusz")? {
             Some(status) => (status, None),
             // Release 0.1.0 reports its own status only among those of all members.
             None => {
-                let settings = self.document(port, "/commands/configuration")?.ok_or_else(not_falconer)?;
-                let ensemble = self.document(port, "/api/ensemble")?.ok_or_else(not_falconer)?;
-                let own = ensemble["servers"].as_array().into_iter().flatten().find(|server| server["id"] == settings["server_id"]);
-                (own.ok_or_else(not_falconer)?["status"].clone(), settings["client_port"].as_u64().and_then(|port| port.try_into().ok()))
+                let settings = self
+                    .document(port, "/commands/configuration")?
+                    .ok_or_else(not_falconer)?;
+                let ensemble = self
+                    .document(port, "/api/ensemble")?
+                    .ok_or_else(not_falconer)?;
+                let own = ensemble["servers"]
+                    .as_array()
+                    .into_iter()
+                    .flatten()
+                    .find(|server| server["id"] == settings["server_id"]);
+                (
+                    own.ok_or_else(not_falconer)?["status"].clone(),
+                    settings["client_port"]
+                        .as_u64()
+                        .and_then(|port| port.try_into().ok()),
+                )
             }
         };
-        Ok(AdminPortStatus { status: serde_json::from_value(status).map_err(|_| not_falconer())?, client_port })
+        Ok(AdminPortStatus {
+            status: serde_json::from_value(status).map_err(|_| not_falconer())?,
+            client_port,
+        })
     }
 
     /// Fetches JSON without credentials. Returns `None` if the route does not exist or is not JSON.
     fn document(&self, port: &ResolvedEndpoint, path: &str) -> Result<Option<Value>, CliError> {
-        let response =
-            self.send(port, &AdminRequest { method: Method::GET, path, view: None, authorization: None, timeout: self.timeout })?;
+        let response = self.send(
+            port,
+            &AdminRequest {
+                method: Method::GET,
+                path,
+                view: None,
+                authorization: None,
+                timeout: self.timeout,
+            },
+        )?;
         if response.status() == StatusCode::NOT_FOUND {
             return Ok(None);
         }
@@ -347,29 +483,59 @@ impl HttpClient {
         let authorization = match &self.credentials {
             AdminCredentials::Given(value) => Some(value.0.clone()),
             AdminCredentials::TokenFile(file) => {
-                Some(bearer(token::read(file).map_err(|error| CliError::Usage(format!("cannot read {}: {error}", file.display())))?))
+                Some(bearer(token::read(file).map_err(|error| {
+                    CliError::Usage(format!("cannot read {}: {error}", file.display()))
+                })?))
             }
             AdminCredentials::Local(local) => self.local_token(port, local)?.map(bearer),
         };
-        let timeout = if view.is_some() { POST_TIMEOUT } else { self.stall_timeout.get() };
-        let response = self.send(port, &AdminRequest { method, path, view, authorization: authorization.as_deref(), timeout })?;
+        let timeout = if view.is_some() {
+            POST_TIMEOUT
+        } else {
+            self.stall_timeout.get()
+        };
+        let response = self.send(
+            port,
+            &AdminRequest {
+                method,
+                path,
+                view,
+                authorization: authorization.as_deref(),
+                timeout,
+            },
+        )?;
         self.body(port, response, authorization.is_some())
     }
 
-    /// A user who can read the data directory needs no other credentials. With `None`, the server's response says what is missing.
-    fn local_token(&self, port: &ResolvedEndpoint, local: &LocalToken) -> Result<Option<String>, CliError> {
+    /// A user who can read the data directory needs no other credentials. With `None`, the server's
+    /// response says what is missing.
+    fn local_token(
+        &self,
+        port: &ResolvedEndpoint,
+        local: &LocalToken,
+    ) -> Result<Option<String>, CliError> {
         if !port.socket.ip().to_canonical().is_loopback() {
             return Ok(None);
         }
-        let settings = match self.command_path(port, "configuration").and_then(|path| self.document(port, &path)) {
+        let settings = match self
+            .command_path(port, "configuration")
+            .and_then(|path| self.document(port, &path))
+        {
             Err(unreachable @ CliError::NoServer(_)) => return Err(unreachable),
             settings => settings.ok().flatten().unwrap_or_default(),
         };
-        Ok(settings["data_dir"].as_str().and_then(|dir| local.find(port.socket, Path::new(dir))))
+        Ok(settings["data_dir"]
+            .as_str()
+            .and_then(|dir| local.find(port.socket, Path::new(dir))))
     }
 
     /// Returns the body of a successful response, and turns any other into an error.
-    fn body(&self, port: &ResolvedEndpoint, response: Response<Incoming>, sent_credentials: bool) -> Result<ResponseBody<'_>, CliError> {
+    fn body(
+        &self,
+        port: &ResolvedEndpoint,
+        response: Response<Incoming>,
+        sent_credentials: bool,
+    ) -> Result<ResponseBody<'_>, CliError> {
         let (status, body) = (response.status(), self.reader(response));
         if status == StatusCode::OK {
             return Ok(body);
@@ -377,39 +543,70 @@ impl HttpClient {
         let text = read_text(body, port)?;
         let json: Option<Value> = serde_json::from_str(&text).ok();
         let error = json.as_ref().and_then(|fields| fields["error"].as_str());
-        let why = format!("{}: {}", port.endpoint.url, Escaped(error.unwrap_or(text.trim())));
+        let why = format!(
+            "{}: {}",
+            port.endpoint.url,
+            Escaped(error.unwrap_or(text.trim()))
+        );
         Err(match status {
-            StatusCode::UNAUTHORIZED if !sent_credentials => CliError::Failed(format!("{why} Authenticate with --auth or --token-file")),
+            StatusCode::UNAUTHORIZED if !sent_credentials => {
+                CliError::Failed(format!("{why} Authenticate with --auth or --token-file"))
+            }
             StatusCode::GONE => CliError::Gone(why),
-            StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => CliError::NoServer(why),
+            StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => {
+                CliError::NoServer(why)
+            }
             _ => CliError::Failed(why),
         })
     }
 
     fn reader(&self, response: Response<Incoming>) -> ResponseBody<'_> {
-        ResponseBody { runtime: &self.runtime, body: response.into_body(), chunk: Bytes::new(), stall_timeout: self.stall_timeout.get() }
+        ResponseBody {
+            runtime: &self.runtime,
+            body: response.into_body(),
+            chunk: Bytes::new(),
+            stall_timeout: self.stall_timeout.get(),
+        }
     }
 
-    fn send(&self, port: &ResolvedEndpoint, request: &AdminRequest<'_>) -> Result<Response<Incoming>, CliError> {
+    fn send(
+        &self,
+        port: &ResolvedEndpoint,
+        request: &AdminRequest<'_>,
+    ) -> Result<Response<Incoming>, CliError> {
         let unreachable = |error: &dyn std::fmt::Display| port.endpoint.unreachable(error);
-        let mut head = Request::builder().method(request.method.clone()).uri(request.path).header(HOST, &port.endpoint.address);
+        let mut head = Request::builder()
+            .method(request.method.clone())
+            .uri(request.path)
+            .header(HOST, &port.endpoint.address);
         if let Some(value) = request.authorization {
             head = head.header(AUTHORIZATION, value);
         }
-        let message =
-            head.body(SnapshotBody(request.view.clone().map(SnapshotEncoder::new))).map_err(|error| CliError::Usage(error.to_string()))?;
-        let stream = TcpStream::connect_timeout(&port.socket, self.timeout).map_err(|error| unreachable(&error))?;
+        let message = head
+            .body(SnapshotBody(request.view.clone().map(SnapshotEncoder::new)))
+            .map_err(|error| CliError::Usage(error.to_string()))?;
+        let stream = TcpStream::connect_timeout(&port.socket, self.timeout)
+            .map_err(|error| unreachable(&error))?;
         stream.set_nonblocking(true)?;
         let response = async {
             let stream = tokio::net::TcpStream::from_std(stream)?;
             let Some((config, name)) = &port.endpoint.tls else {
-                return exchange(stream, message).await.map_err(|error| unreachable(&error));
+                return exchange(stream, message)
+                    .await
+                    .map_err(|error| unreachable(&error));
             };
             let name = ServerName::try_from(name.clone()).map_err(|error| unreachable(&error))?;
-            let stream = TlsConnector::from(config.clone()).connect(name, stream).await.map_err(|error| unreachable(&error))?;
-            exchange(stream, message).await.map_err(|error| unreachable(&error))
+            let stream = TlsConnector::from(config.clone())
+                .connect(name, stream)
+                .await
+                .map_err(|error| unreachable(&error))?;
+            exchange(stream, message)
+                .await
+                .map_err(|error| unreachable(&error))
         };
-        self.runtime.block_on(async { timeout(request.timeout, response).await }).unwrap_or_else(|_| Err(unreachable(&"request timed out")))
+        self.runtime
+            .block_on(async { timeout(request.timeout, response).await })
+            .unwrap_or_else(|_| Err(unreachable(&"request timed out")))
     }
 }
 
@@ -430,7 +627,8 @@ impl<'h> AdminServer<'h> {
 impl PinnedServer {
     fn is_same_server(&self, other: &PinnedServer) -> bool {
         let id = &self.admin.status.instance_id;
-        self.port.socket == other.port.socket || id.is_some() && *id == other.admin.status.instance_id
+        self.port.socket == other.port.socket
+            || id.is_some() && *id == other.admin.status.instance_id
     }
 }
 
@@ -443,12 +641,16 @@ fn conflict(one: &str, other: &str) -> CliError {
 
 /// Keeps the first error, except that a purged log matters more than an unreachable server.
 fn most_useful(first: Option<CliError>, next: CliError) -> CliError {
-    first.filter(|_| !matches!(next, CliError::Gone(_))).unwrap_or(next)
+    first
+        .filter(|_| !matches!(next, CliError::Gone(_)))
+        .unwrap_or(next)
 }
 
 fn read_text(body: ResponseBody<'_>, port: &ResolvedEndpoint) -> Result<String, CliError> {
     let mut text = String::new();
-    body.take(DOCUMENT_BYTES_MAX).read_to_string(&mut text).map_err(|error| port.endpoint.unreachable(&error))?;
+    body.take(DOCUMENT_BYTES_MAX)
+        .read_to_string(&mut text)
+        .map_err(|error| port.endpoint.unreachable(&error))?;
     Ok(text)
 }
 
@@ -471,13 +673,25 @@ pub(super) struct ResponseBody<'o> {
 }
 
 impl ResponseBody<'_> {
-    /// Writes the body to `file`, which errors call `name`. `progress` receives the size of each chunk.
-    pub(super) fn save(mut self, file: &mut File, name: &Path, mut progress: impl FnMut(u64)) -> Result<(), CliError> {
+    /// Writes the body to `file`, which errors call `name`. `progress` receives the size of each
+    /// chunk.
+    pub(super) fn save(
+        mut self,
+        file: &mut File,
+        name: &Path,
+        mut progress: impl FnMut(u64),
+    ) -> Result<(), CliError> {
         let mut chunk = vec![0; CHUNK_BYTES];
         loop {
-            match self.read(&mut chunk).map_err(|error| CliError::NoServer(error.to_string()))? {
+            match self
+                .read(&mut chunk)
+                .map_err(|error| CliError::NoServer(error.to_string()))?
+            {
                 0 => return Ok(()),
-                len => file.write_all(&chunk[..len]).map(|()| progress(len as u64)).map_err(super::file_error(name))?,
+                len => file
+                    .write_all(&chunk[..len])
+                    .map(|()| progress(len as u64))
+                    .map_err(super::file_error(name))?,
             }
         }
     }
@@ -486,11 +700,17 @@ impl ResponseBody<'_> {
 impl Read for ResponseBody<'_> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         while self.chunk.is_empty() {
-            let next = self.runtime.block_on(async { timeout(self.stall_timeout, self.body.frame()).await });
+            let next = self
+                .runtime
+                .block_on(async { timeout(self.stall_timeout, self.body.frame()).await });
             match next.map_err(|_| io::Error::other("the download timed out"))? {
                 None => return Ok(0),
                 Some(Ok(frame)) => self.chunk = frame.into_data().unwrap_or_default(),
-                Some(Err(_)) => return Err(io::Error::other("the server closed the connection during the download")),
+                Some(Err(_)) => {
+                    return Err(io::Error::other(
+                        "the server closed the connection during the download",
+                    ));
+                }
             }
         }
         let len = into.len().min(self.chunk.len());

@@ -1,5 +1,5 @@
-//! `falconer inspect`: prints a data file of Falconer or ZooKeeper, recognised by its magic number. It only reads and takes no lock, so
-//! a running server may be using the file.
+//! `falconer inspect`: prints a data file of Falconer or ZooKeeper, recognised by its magic number.
+//! It only reads and takes no lock, so a running server may be using the file.
 
 use super::damaged;
 use super::moment::utc;
@@ -34,7 +34,8 @@ pub struct Inspect {
     /// Files to decode.
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
-    /// Print only the transactions after this zxid, such as 0x100000005. The files must be log segments.
+    /// Print only the transactions after this zxid, such as 0x100000005. The files must be log
+    /// segments.
     #[arg(long, value_name = "ZXID", value_parser = parse_zxid)]
     after: Option<Zxid>,
     /// Print data in full, however long.
@@ -60,42 +61,67 @@ impl Inspect {
 }
 
 fn parse_zxid(text: &str) -> Result<Zxid, &'static str> {
-    text.strip_prefix("0x").and_then(|digits| Zxid::from_hex(digits).ok()).ok_or("expected a zxid such as 0x100000005")
+    text.strip_prefix("0x")
+        .and_then(|digits| Zxid::from_hex(digits).ok())
+        .ok_or("expected a zxid such as 0x100000005")
 }
 
 fn inspect(file: &Path, after: Option<Zxid>, to: &mut ChangePrinter) -> Result<(), CliError> {
     if file.is_dir() {
-        return Err(CliError::Usage(format!("{0} is a directory: name the files in it, as in {0}/log.*", file.display())));
+        return Err(CliError::Usage(format!(
+            "{0} is a directory: name the files in it, as in {0}/log.*",
+            file.display()
+        )));
     }
-    let unreadable = |error: std::io::Error| CliError::Failed(format!("{}: {error}", file.display()));
+    let unreadable =
+        |error: std::io::Error| CliError::Failed(format!("{}: {error}", file.display()));
     let mut source = BufReader::new(File::open(file).map_err(unreadable)?);
     let mut magic = Vec::new();
-    source.by_ref().take(8).read_to_end(&mut magic).map_err(unreadable)?;
-    // A log file exists before its first record. Any other file that is empty or starts with zeros has lost its contents.
-    let is_log = file.file_name().is_some_and(|name| name.to_string_lossy().starts_with("log."))
+    source
+        .by_ref()
+        .take(8)
+        .read_to_end(&mut magic)
+        .map_err(unreadable)?;
+    // A log file exists before its first record. Any other file that is empty or starts with zeros
+    // has lost its contents.
+    let is_log = file
+        .file_name()
+        .is_some_and(|name| name.to_string_lossy().starts_with("log."))
         || file.extension().is_some_and(|end| end == "changes");
     let is_unused = is_log && magic.iter().all(|byte| *byte == 0);
     match magic.get(..4) {
         Some(b"FSEG") => segment(file, after, to),
         _ if after.is_some() && is_unused => Ok(()),
-        _ if after.is_some() => Err(CliError::Usage(format!("{}: --after needs log segments, named log.NNNN", file.display()))),
+        _ if after.is_some() => Err(CliError::Usage(format!(
+            "{}: --after needs log segments, named log.NNNN",
+            file.display()
+        ))),
         _ if magic == *b"FALCONER" => superblock(file, to),
         Some(b"FSNP") => snapshot(file, to),
         Some(b"FBAT") => changes(file, to),
         Some(b"ZKLG") => zookeeper_log(file, to),
-        _ if let Some(compression) = Compression::of_snapshot(&magic) => zookeeper_snapshot(file, compression, to),
+        _ if let Some(compression) = Compression::of_snapshot(&magic) => {
+            zookeeper_snapshot(file, compression, to)
+        }
         _ if is_unused => fields(to, &[("holds", "nothing yet".into())]),
-        _ => Err(damaged(file, &"not a Falconer or ZooKeeper data file, or its header is corrupt")),
+        _ => Err(damaged(
+            file,
+            &"not a Falconer or ZooKeeper data file, or its header is corrupt",
+        )),
     }
 }
 
 /// Prints named values, one per line or as one JSON object.
 fn fields(to: &mut ChangePrinter, record: &[(&str, Value)]) -> Result<(), CliError> {
     if to.out.json {
-        return to.out.record(&record.iter().cloned().collect::<BTreeMap<_, _>>());
+        return to
+            .out
+            .record(&record.iter().cloned().collect::<BTreeMap<_, _>>());
     }
     for (name, value) in record {
-        let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        let text = value
+            .as_str()
+            .map_or_else(|| value.to_string(), str::to_owned);
         writeln!(to.out, "{:16} {text}", name.replace('_', " "))?;
     }
     Ok(())
@@ -108,11 +134,17 @@ fn hex(number: impl std::fmt::LowerHex) -> String {
 fn superblock(file: &Path, to: &mut ChangePrinter) -> Result<(), CliError> {
     let (disk, name) = ReadOnlyDisk::beside(file);
     if !superblock::FILES.contains(&name.as_str()) {
-        return Err(CliError::Usage(format!("{}: a superblock file must have its original name, superblock", file.display())));
+        return Err(CliError::Usage(format!(
+            "{}: a superblock file must have its original name, superblock",
+            file.display()
+        )));
     }
-    let (found, _) =
-        Superblock::read(&disk).map_err(|bad| damaged(file, &bad))?.ok_or_else(|| damaged(file, &"the file has disappeared"))?;
-    let snapshot = found.snapshot.map_or(Value::Null, |snapshot| snapshot.file_name().into());
+    let (found, _) = Superblock::read(&disk)
+        .map_err(|bad| damaged(file, &bad))?
+        .ok_or_else(|| damaged(file, &"the file has disappeared"))?;
+    let snapshot = found
+        .snapshot
+        .map_or(Value::Null, |snapshot| snapshot.file_name().into());
     fields(
         to,
         &[
@@ -135,8 +167,12 @@ fn superblock(file: &Path, to: &mut ChangePrinter) -> Result<(), CliError> {
 
 fn segment(file: &Path, after: Option<Zxid>, to: &mut ChangePrinter) -> Result<(), CliError> {
     let (disk, name) = ReadOnlyDisk::beside(file);
-    let slot = segment::slot_of(&name)
-        .ok_or_else(|| CliError::Usage(format!("{}: a log segment must have its original name, log.NNNN", file.display())))?;
+    let slot = segment::slot_of(&name).ok_or_else(|| {
+        CliError::Usage(format!(
+            "{}: a log segment must have its original name, log.NNNN",
+            file.display()
+        ))
+    })?;
     let mut done = Ok(());
     let seen = inspect::segment(&disk, slot, |item| {
         if done.is_ok() {
@@ -153,7 +189,9 @@ fn segment(file: &Path, after: Option<Zxid>, to: &mut ChangePrinter) -> Result<(
                         ("follows_zxid", hex(header.base.zxid).into()),
                     ],
                 ),
-                SegmentItem::End { offset, why } => fields(to, &[("ends_at", offset.into()), ("because", why.into())]),
+                SegmentItem::End { offset, why } => {
+                    fields(to, &[("ends_at", offset.into()), ("because", why.into())])
+                }
             };
         }
     });
@@ -174,19 +212,41 @@ fn changes(file: &Path, to: &mut ChangePrinter) -> Result<(), CliError> {
 }
 
 fn show(batch: &Batch, after: Option<Zxid>, to: &mut ChangePrinter) -> Result<(), CliError> {
-    for txn in batch.txns().filter(|txn| Some(txn.zxid.to_native()) > after) {
+    for txn in batch
+        .txns()
+        .filter(|txn| Some(txn.zxid.to_native()) > after)
+    {
         for step in steps(&txn.op) {
-            let origin = ChangeOrigin::of(txn.zxid.to_native(), txn.time_ms.to_native(), txn.session.to_native());
-            to.print(&ChangeEvent { origin: Some(origin), change: &step.what, path: step.path, old: None, new: step.data })?;
+            let origin = ChangeOrigin::of(
+                txn.zxid.to_native(),
+                txn.time_ms.to_native(),
+                txn.session.to_native(),
+            );
+            to.print(&ChangeEvent {
+                origin: Some(origin),
+                change: &step.what,
+                path: step.path,
+                old: None,
+                new: step.data,
+            })?;
         }
     }
     Ok(())
 }
 
 /// Prints one node of a snapshot.
-fn node(to: &mut ChangePrinter, path: &str, data: Option<&[u8]>, stat: &Stat) -> Result<(), CliError> {
+fn node(
+    to: &mut ChangePrinter,
+    path: &str,
+    data: Option<&[u8]>,
+    stat: &Stat,
+) -> Result<(), CliError> {
     if to.out.json {
-        return to.out.record(&NodeJson { path, data: Some(NodeDataJson::of(data)), stat: Some(stat.into()) });
+        return to.out.record(&NodeJson {
+            path,
+            data: Some(NodeDataJson::of(data)),
+            stat: Some(stat.into()),
+        });
     }
     let change = format!(
         "{}, version {}, {} bytes, set at {} by zxid {:#x}",
@@ -196,14 +256,22 @@ fn node(to: &mut ChangePrinter, path: &str, data: Option<&[u8]>, stat: &Stat) ->
         utc(stat.mtime),
         stat.mzxid
     );
-    to.print(&ChangeEvent { origin: None, change: &change, path, old: None, new: None })
+    to.print(&ChangeEvent {
+        origin: None,
+        change: &change,
+        path,
+        old: None,
+        new: None,
+    })
 }
 
 fn snapshot(file: &Path, to: &mut ChangePrinter) -> Result<(), CliError> {
     let (disk, name) = ReadOnlyDisk::beside(file);
-    let (cluster, position) = snapshot::describe(&disk, &name).map_err(|bad| damaged(file, &bad))?;
+    let (cluster, position) =
+        snapshot::describe(&disk, &name).map_err(|bad| damaged(file, &bad))?;
     let mut loader = SnapshotLoader::with_seed(true, hash_seed());
-    snapshot::read(&disk, &name, cluster, |chunk| loader.push(chunk), |_| ()).map_err(|bad| damaged(file, &bad))?;
+    snapshot::read(&disk, &name, cluster, |chunk| loader.push(chunk), |_| ())
+        .map_err(|bad| damaged(file, &bad))?;
     let state = loader.finish().map_err(|bad| damaged(file, &bad))?;
     fields(
         to,
@@ -216,11 +284,20 @@ fn snapshot(file: &Path, to: &mut ChangePrinter) -> Result<(), CliError> {
     )?;
     for (id, session) in state.sessions() {
         let change = format!("session {}, timeout {} ms", hex(id), session.timeout_ms);
-        to.print(&ChangeEvent { origin: None, change: &change, path: "", old: None, new: None })?;
+        to.print(&ChangeEvent {
+            origin: None,
+            change: &change,
+            path: "",
+            old: None,
+            new: None,
+        })?;
     }
     let mut waiting: Vec<_> = state.find(path::ROOT).into_iter().collect();
     while let Some(next) = waiting.pop() {
-        let stat = Stat { ephemeral_owner: next.owner(), ..next.stat() };
+        let stat = Stat {
+            ephemeral_owner: next.owner(),
+            ..next.stat()
+        };
         node(to, &next.path(), next.data(), &stat)?;
         let children: Vec<_> = next.child_nodes().collect();
         waiting.extend(children.into_iter().rev());
@@ -232,10 +309,17 @@ fn snapshot(file: &Path, to: &mut ChangePrinter) -> Result<(), CliError> {
 
 fn zookeeper_log(file: &Path, to: &mut ChangePrinter) -> Result<(), CliError> {
     let bad = |damage: zookeeper::ZkReadError| damaged(file, &damage);
-    let Some(mut log) = zookeeper::ZkTxnLogReader::open(File::open(file)?).map_err(bad)? else { return Ok(()) };
+    let Some(mut log) = zookeeper::ZkTxnLogReader::open(File::open(file)?).map_err(bad)? else {
+        return Ok(());
+    };
     while let Some(entry) = log.next_entry().map_err(bad)? {
-        let txn = zookeeper::ZkTxn::decode(entry).map_err(|_| damaged(file, &"malformed transaction"))?;
-        let ops = if let FileOp::Multi(ops) = &txn.op { ops.as_slice() } else { std::slice::from_ref(&txn.op) };
+        let txn =
+            zookeeper::ZkTxn::decode(entry).map_err(|_| damaged(file, &"malformed transaction"))?;
+        let ops = if let FileOp::Multi(ops) = &txn.op {
+            ops.as_slice()
+        } else {
+            std::slice::from_ref(&txn.op)
+        };
         for op in ops {
             let text;
             let (change, path, data) = match op {
@@ -262,12 +346,30 @@ fn zookeeper_log(file: &Path, to: &mut ChangePrinter) -> Result<(), CliError> {
     Ok(())
 }
 
-fn zookeeper_snapshot(file: &Path, compression: Compression, to: &mut ChangePrinter) -> Result<(), CliError> {
-    let tree = zookeeper::read_snapshot(compression.open(BufReader::new(File::open(file)?))).map_err(|damage| damaged(file, &damage))?.tree;
-    fields(to, &[("nodes", tree.nodes().len().into()), ("sessions", tree.sessions().len().into())])?;
+fn zookeeper_snapshot(
+    file: &Path,
+    compression: Compression,
+    to: &mut ChangePrinter,
+) -> Result<(), CliError> {
+    let tree = zookeeper::read_snapshot(compression.open(BufReader::new(File::open(file)?)))
+        .map_err(|damage| damaged(file, &damage))?
+        .tree;
+    fields(
+        to,
+        &[
+            ("nodes", tree.nodes().len().into()),
+            ("sessions", tree.sessions().len().into()),
+        ],
+    )?;
     for (id, timeout_ms) in tree.sessions() {
         let change = format!("session {}, timeout {timeout_ms} ms", hex(id));
-        to.print(&ChangeEvent { origin: None, change: &change, path: "", old: None, new: None })?;
+        to.print(&ChangeEvent {
+            origin: None,
+            change: &change,
+            path: "",
+            old: None,
+            new: None,
+        })?;
     }
     for (path, found) in tree.nodes() {
         let stat = found.stat;

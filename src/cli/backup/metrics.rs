@@ -1,4 +1,5 @@
-//! The Prometheus endpoint of `backup --follow`. It runs on its own thread, so that it responds while the backup is blocked.
+//! The Prometheus endpoint of `backup --follow`. It runs on its own thread, so that it responds
+//! while the backup is blocked.
 
 use super::moment::now_ms;
 use crate::error::CliError;
@@ -17,7 +18,8 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-/// Above this number of connections, the oldest is closed. Idle connections can thus neither block a scrape nor use up descriptors.
+/// Above this number of connections, the oldest is closed. Idle connections can thus neither block
+/// a scrape nor use up descriptors.
 const CONNECTIONS_MAX: usize = 64;
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -30,7 +32,10 @@ pub(super) struct BackupMetrics {
 
 impl BackupMetrics {
     pub(super) fn new(complete_ms: i64) -> Arc<BackupMetrics> {
-        Arc::new(BackupMetrics { complete_ms: complete_ms.into(), gaps: AtomicU64::new(0) })
+        Arc::new(BackupMetrics {
+            complete_ms: complete_ms.into(),
+            gaps: AtomicU64::new(0),
+        })
     }
 
     pub(super) fn set_complete(&self, time_ms: i64) {
@@ -56,11 +61,16 @@ impl BackupMetrics {
 
     /// Serves `/metrics` on `address` until the process ends.
     pub(super) fn serve(self: Arc<Self>, address: &str) -> Result<(), CliError> {
-        let listener = TcpListener::bind(address).map_err(|error| CliError::Failed(format!("--metrics-address {address}: {error}")))?;
+        let listener = TcpListener::bind(address)
+            .map_err(|error| CliError::Failed(format!("--metrics-address {address}: {error}")))?;
         listener.set_nonblocking(true)?;
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
         let listener = runtime.block_on(async { tokio::net::TcpListener::from_std(listener) })?;
-        std::thread::Builder::new().name("metrics".into()).spawn(move || runtime.block_on(self.accept(listener)))?;
+        std::thread::Builder::new()
+            .name("metrics".into())
+            .spawn(move || runtime.block_on(self.accept(listener)))?;
         Ok(())
     }
 
@@ -72,17 +82,26 @@ impl BackupMetrics {
                 continue;
             };
             connections.retain(|connection| !connection.is_finished());
-            connections.drain(..(connections.len() + 1).saturating_sub(CONNECTIONS_MAX)).for_each(|oldest| oldest.abort());
+            connections
+                .drain(..(connections.len() + 1).saturating_sub(CONNECTIONS_MAX))
+                .for_each(|oldest| oldest.abort());
             let metrics = self.clone();
             let service = service_fn(move |request| {
                 let (status, body) = match request.uri().path() {
                     "/metrics" => (StatusCode::OK, metrics.text()),
-                    _ => (StatusCode::NOT_FOUND, "the metrics are at /metrics\n".into()),
+                    _ => (
+                        StatusCode::NOT_FOUND,
+                        "the metrics are at /metrics\n".into(),
+                    ),
                 };
-                let response = Response::builder().status(status).header(CONTENT_TYPE, "text/plain; version=0.0.4");
+                let response = Response::builder()
+                    .status(status)
+                    .header(CONTENT_TYPE, "text/plain; version=0.0.4");
                 std::future::ready(response.body(Full::new(Bytes::from(body))))
             });
-            let connection = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service);
+            let connection = http1::Builder::new()
+                .keep_alive(false)
+                .serve_connection(TokioIo::new(stream), service);
             connections.push_back(tokio::spawn(timeout(CONNECTION_TIMEOUT, connection)));
         }
     }

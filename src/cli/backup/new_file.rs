@@ -25,19 +25,40 @@ impl<'a> NewBackupFile<'a> {
     pub(crate) fn create(path: &'a Path, overwrite: bool) -> Result<NewBackupFile<'a>, CliError> {
         check_vacant(path, overwrite)?;
         let (unfinished, file) = create_beside(path)?;
-        Ok(NewBackupFile { path, overwrite, unfinished, file })
+        Ok(NewBackupFile {
+            path,
+            overwrite,
+            unfinished,
+            file,
+        })
     }
 
     /// Gives the file its name once it has been fsynced and verified.
-    pub(crate) fn write(mut self, records: &ZkTreeRecords<'_>, child_sets: &BTreeMap<Box<str>, u32>) -> Result<(), CliError> {
-        self.encode(records, child_sets).map_err(file_error(self.path))?;
+    pub(crate) fn write(
+        mut self,
+        records: &ZkTreeRecords<'_>,
+        child_sets: &BTreeMap<Box<str>, u32>,
+    ) -> Result<(), CliError> {
+        self.encode(records, child_sets)
+            .map_err(file_error(self.path))?;
         BaseSnapshot::open(self.unfinished.path())?.verify(|_| ())?;
         publish(self.unfinished, self.path, self.overwrite)
     }
 
-    fn encode(&mut self, records: &ZkTreeRecords<'_>, child_sets: &BTreeMap<Box<str>, u32>) -> io::Result<()> {
+    fn encode(
+        &mut self,
+        records: &ZkTreeRecords<'_>,
+        child_sets: &BTreeMap<Box<str>, u32>,
+    ) -> io::Result<()> {
         let mut bytes = Vec::new();
-        let mut encoder = SnapshotFileEncoder::new(0, LogPosition { zxid: records.zxid, chain: 0 }, &mut bytes);
+        let mut encoder = SnapshotFileEncoder::new(
+            0,
+            LogPosition {
+                zxid: records.zxid,
+                chain: 0,
+            },
+            &mut bytes,
+        );
         records.write_with(child_sets, |chunk| {
             encoder.chunk(chunk, &mut bytes);
             self.file.write_all(&bytes).map(|()| bytes.clear())

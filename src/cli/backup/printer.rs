@@ -31,8 +31,17 @@ pub(super) struct ChangeOrigin {
 
 impl ChangeOrigin {
     pub(super) fn of(zxid: Zxid, time_ms: i64, session: i64) -> ChangeOrigin {
-        let session = if session == 0 { "server".into() } else { format!("{session:#x}") };
-        ChangeOrigin { time: utc(time_ms), zxid: format!("{zxid:#x}"), session, client: None }
+        let session = if session == 0 {
+            "server".into()
+        } else {
+            format!("{session:#x}")
+        };
+        ChangeOrigin {
+            time: utc(time_ms),
+            zxid: format!("{zxid:#x}"),
+            session,
+            client: None,
+        }
     }
 }
 
@@ -50,9 +59,15 @@ impl<'a> NodeValue<'a> {
     }
 
     /// Formats an ACL from entries of permissions, scheme and id.
-    pub(super) fn acl<'e>(entries: impl IntoIterator<Item = (u32, &'e str, &'e str)>) -> NodeValue<'a> {
-        let entries = entries.into_iter().map(|(permissions, scheme, id)| entry_text(permissions, scheme, id));
-        NodeValue::Acl { acl: entries.collect::<Vec<_>>().join(",") }
+    pub(super) fn acl<'e>(
+        entries: impl IntoIterator<Item = (u32, &'e str, &'e str)>,
+    ) -> NodeValue<'a> {
+        let entries = entries
+            .into_iter()
+            .map(|(permissions, scheme, id)| entry_text(permissions, scheme, id));
+        NodeValue::Acl {
+            acl: entries.collect::<Vec<_>>().join(","),
+        }
     }
 }
 
@@ -79,47 +94,89 @@ pub(super) struct ChangePrinter {
 
 impl ChangePrinter {
     pub(super) fn new(json: bool, full: bool) -> ChangePrinter {
-        ChangePrinter { out: CommandOutput::new(json, false), full }
+        ChangePrinter {
+            out: CommandOutput::new(json, false),
+            full,
+        }
     }
 
     fn paint(&self, style: &str, text: &str) -> String {
-        if self.out.terminal { format!("{style}{}{PLAIN}", Escaped(text)) } else { Escaped(text).to_string() }
+        if self.out.terminal {
+            format!("{style}{}{PLAIN}", Escaped(text))
+        } else {
+            Escaped(text).to_string()
+        }
     }
 
     pub(super) fn print(&mut self, event: &ChangeEvent<'_>) -> Result<(), CliError> {
         if self.out.json {
             return self.out.record(event);
         }
-        let ChangeEvent { origin, change, path, old, new } = event;
+        let ChangeEvent {
+            origin,
+            change,
+            path,
+            old,
+            new,
+        } = event;
         let change = Escaped(change);
-        let begin = |ChangeOrigin { time, zxid, session, client }: &ChangeOrigin| {
-            let client = client.as_ref().map_or(String::new(), |client| format!("  {client}"));
+        let begin = |ChangeOrigin {
+                         time,
+                         zxid,
+                         session,
+                         client,
+                     }: &ChangeOrigin| {
+            let client = client
+                .as_ref()
+                .map_or(String::new(), |client| format!("  {client}"));
             self.paint(FAINT, &format!("{time}  {zxid}  {session}{client}")) + "  "
         };
         let mut line = origin.as_ref().map_or(String::new(), begin);
-        line += &if path.is_empty() { format!("{change}\n") } else { format!("{}  {change}\n", self.paint(BOLD, path)) };
+        line += &if path.is_empty() {
+            format!("{change}\n")
+        } else {
+            format!("{}  {change}\n", self.paint(BOLD, path))
+        };
         for (mark, colour, data) in [('-', RED, old), ('+', GREEN, new)] {
-            let text = data.as_ref().map(|data| self.shown(data)).unwrap_or_default();
-            line += &text.lines().map(|text| self.paint(colour, &format!("  {mark} {text}")) + "\n").collect::<String>();
+            let text = data
+                .as_ref()
+                .map(|data| self.shown(data))
+                .unwrap_or_default();
+            line += &text
+                .lines()
+                .map(|text| self.paint(colour, &format!("  {mark} {text}")) + "\n")
+                .collect::<String>();
         }
         Ok(self.out.write_all(line.as_bytes())?)
     }
 
-    /// Formats a value: as hex if it has control characters, otherwise abbreviated to one line unless `full` is set.
+    /// Formats a value: as hex if it has control characters, otherwise abbreviated to one line
+    /// unless `full` is set.
     fn shown(&self, held: &NodeValue<'_>) -> String {
         let (text, what) = match held {
             NodeValue::Data(NodeDataJson::Text(text)) => (text.unwrap_or_default(), ""),
             NodeValue::Data(NodeDataJson::Binary(text)) => (text.as_str(), "base64 "),
             NodeValue::Acl { acl } => (acl.as_str(), ""),
         };
-        let is_plain = text.chars().all(|c| !c.is_control() || matches!(c, '\n' | '\t'));
+        let is_plain = text
+            .chars()
+            .all(|c| !c.is_control() || matches!(c, '\n' | '\t'));
         if !is_plain {
             return hex_lines(text.as_bytes());
         }
         if self.full || text.chars().count() <= SHOWN_CHARS && !text.contains('\n') {
             return format!("{what}{text}");
         }
-        let first: String = text.lines().next().unwrap_or_default().chars().take(SHOWN_CHARS).collect();
-        format!("{what}{first} ... ({} bytes, --full shows them)", text.len())
+        let first: String = text
+            .lines()
+            .next()
+            .unwrap_or_default()
+            .chars()
+            .take(SHOWN_CHARS)
+            .collect();
+        format!(
+            "{what}{first} ... ({} bytes, --full shows them)",
+            text.len()
+        )
     }
 }

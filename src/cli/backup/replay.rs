@@ -28,11 +28,18 @@ pub(super) struct BackupReplay {
 
 impl BackupReplay {
     pub(super) fn new(state: TreeState, changes: BatchReader) -> BackupReplay {
-        BackupReplay { state, changes, next: None, time_ms: None, clients: HashMap::new() }
+        BackupReplay {
+            state,
+            changes,
+            next: None,
+            time_ms: None,
+            clients: HashMap::new(),
+        }
     }
 
-    /// Replays up to `until`. Calls `before` ahead of each transaction, with the tree, the transaction and its client. Returns
-    /// false if the batches ended first, at a gap or at the end of the backup.
+    /// Replays up to `until`. Calls `before` ahead of each transaction, with the tree, the
+    /// transaction and its client. Returns false if the batches ended first, at a gap or at the end
+    /// of the backup.
     pub(super) fn forward(
         &mut self,
         until: PointInTime,
@@ -59,11 +66,14 @@ impl BackupReplay {
                 let session = txn.session.to_native();
                 before(&self.state, txn, self.clients.get(&session))?;
                 match &txn.op {
-                    ArchivedOp::Identify { address, user } => drop(self.clients.insert(session, client_name(address, user))),
+                    ArchivedOp::Identify { address, user } => {
+                        drop(self.clients.insert(session, client_name(address, user)))
+                    }
                     ArchivedOp::CloseSession => drop(self.clients.remove(&session)),
                     _ => {}
                 }
-                self.state.apply(txn, &mut ApplyOutput::default(), ApplyOptions::default());
+                self.state
+                    .apply(txn, &mut ApplyOutput::default(), ApplyOptions::default());
                 self.time_ms = txn.known_time_ms().or(self.time_ms);
             }
             if reached {
@@ -83,16 +93,27 @@ pub(super) struct BatchReader {
 }
 
 impl BatchReader {
-    /// `files` are listed with the zxid after which they start, and the first must include the batch after `start`.
+    /// `files` are listed with the zxid after which they start, and the first must include the
+    /// batch after `start`.
     pub(super) fn new(files: &[(Zxid, PathBuf)], start: LogPosition) -> BatchReader {
-        BatchReader { files: files.iter().cloned().collect(), file: None, at: start }
+        BatchReader {
+            files: files.iter().cloned().collect(),
+            file: None,
+            at: start,
+        }
     }
 
     pub(super) fn next(&mut self) -> Result<Option<Batch>, CliError> {
         loop {
             let Some(file) = &mut self.file else {
                 // After a gap, the history continues only from a later base.
-                let Some((_, path)) = self.files.pop_front().filter(|(begins, _)| *begins <= self.at.zxid) else { return Ok(None) };
+                let Some((_, path)) = self
+                    .files
+                    .pop_front()
+                    .filter(|(begins, _)| *begins <= self.at.zxid)
+                else {
+                    return Ok(None);
+                };
                 self.file = Some(ChangesFile::open(&path)?);
                 continue;
             };
@@ -101,8 +122,13 @@ impl BatchReader {
                 continue;
             };
             let (at, here) = (self.at, batch.position());
-            if here.zxid == at.zxid && here != at || here.zxid > at.zxid && batch.header().prev_chain != at.chain {
-                return Err(damaged(&file.path, &format!("the hash chain breaks after zxid {}", at.zxid)));
+            if here.zxid == at.zxid && here != at
+                || here.zxid > at.zxid && batch.header().prev_chain != at.chain
+            {
+                return Err(damaged(
+                    &file.path,
+                    &format!("the hash chain breaks after zxid {}", at.zxid),
+                ));
             }
             if here.zxid > at.zxid {
                 self.at = here;
@@ -128,7 +154,11 @@ pub(super) struct ChangesFile {
 impl ChangesFile {
     pub(super) fn open(path: &Path) -> Result<ChangesFile, CliError> {
         let file = File::open(path).map_err(file_error(path))?;
-        Ok(ChangesFile { path: path.into(), source: BufReader::with_capacity(1 << 20, file), offset: 0 })
+        Ok(ChangesFile {
+            path: path.into(),
+            source: BufReader::with_capacity(1 << 20, file),
+            offset: 0,
+        })
     }
 
     /// Returns `None` at the end of the file and at a torn write, which `backup --follow` repeats.
@@ -140,7 +170,10 @@ impl ChangesFile {
             }
             Err(ReadBatchError::Io(error)) if error.kind() == ErrorKind::UnexpectedEof => Ok(None),
             Err(ReadBatchError::Io(error)) => Err(file_error(&self.path)(error)),
-            Err(ReadBatchError::Batch(bad)) => Err(damaged(&self.path, &format!("corrupt at byte {}: {bad}", self.offset))),
+            Err(ReadBatchError::Batch(bad)) => Err(damaged(
+                &self.path,
+                &format!("corrupt at byte {}: {bad}", self.offset),
+            )),
         }
     }
 }

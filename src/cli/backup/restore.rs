@@ -1,4 +1,5 @@
-//! `falconer restore`: restores a backup into a new data directory, into a subtree of a running ensemble, or over its whole tree.
+//! `falconer restore`: restores a backup into a new data directory, into a subtree of a running
+//! ensemble, or over its whole tree.
 
 use super::admin_port::{AdminPort, CREDENTIAL_FLAGS, choose_credentials};
 use super::archive::BackupArchive;
@@ -38,9 +39,11 @@ pub struct Restore {
     typed: TypedFlags,
     /// A file written by `backup` or the console, or a directory written by `backup --follow`.
     backup: PathBuf,
-    /// Configuration file of the server whose data directory to create. Run the command once for each server of an ensemble.
+    /// Configuration file of the server whose data directory to create. Run the command once for
+    /// each server of an ensemble.
     config: Option<PathBuf>,
-    /// Restore to this point: a zxid, a duration ago such as 15m, or a time in UTC. Default: the end of the backup.
+    /// Restore to this point: a zxid, a duration ago such as 15m, or a time in UTC. Default: the
+    /// end of the backup.
     #[arg(long, value_name = "MOMENT", value_parser = RestorePoint::parse)]
     at: Option<RestorePoint>,
     /// Data directory to create.
@@ -74,32 +77,52 @@ struct RestorePoint {
 
 impl RestorePoint {
     fn parse(text: &str) -> Result<RestorePoint, String> {
-        Ok(RestorePoint { point: PointInTime::parse(text)?, is_relative: humantime::parse_duration(text).is_ok() })
+        Ok(RestorePoint {
+            point: PointInTime::parse(text)?,
+            is_relative: humantime::parse_duration(text).is_ok(),
+        })
     }
 }
 
 impl Restore {
     pub fn run(&self) -> Result<(), CliError> {
-        if self.config.is_none() && self.data_dir.is_none() && self.path.is_none() && !self.everything {
+        if self.config.is_none()
+            && self.data_dir.is_none()
+            && self.path.is_none()
+            && !self.everything
+        {
             let why = "no restore target: give CONFIG or --data-dir for a new server, or --path or --everything for a running ensemble";
             return Err(CliError::Usage(why.into()));
         }
         if self.path.is_some() {
-            self.typed.warn(&["token_file"], "with --path, which uses the client port");
+            self.typed
+                .warn(&["token_file"], "with --path, which uses the client port");
         } else if self.everything {
-            self.typed.warn(&["sasl"], "with --everything, which uses the admin port");
-            self.typed.warn(&["in_steps"], "with --everything, which is always atomic");
-            self.typed.reject(&["large_counters"], "with --everything, which restores every counter")?;
+            self.typed
+                .warn(&["sasl"], "with --everything, which uses the admin port");
+            self.typed
+                .warn(&["in_steps"], "with --everything, which is always atomic");
+            self.typed.reject(
+                &["large_counters"],
+                "with --everything, which restores every counter",
+            )?;
         } else {
             let reason = "when restoring into a data directory; to restore a running ensemble, use --everything or --path instead";
-            self.typed.reject(&["server", "http", "large_counters"], reason)?;
-            self.typed.warn(&[CREDENTIAL_FLAGS, &["in_steps"]].concat(), "when restoring into a data directory");
+            self.typed
+                .reject(&["server", "http", "large_counters"], reason)?;
+            self.typed.warn(
+                &[CREDENTIAL_FLAGS, &["in_steps"]].concat(),
+                "when restoring into a data directory",
+            );
         }
         let archive = BackupArchive::open(&self.backup)?;
-        let past = archive.state_at(self.at.map(|at| at.point)).map_err(|error| with_restorable_ranges(&archive, error))?;
+        let past = archive
+            .state_at(self.at.map(|at| at.point))
+            .map_err(|error| with_restorable_ranges(&archive, error))?;
         let mut out = CommandOutput::new(self.format.json, false);
         if let Some(path) = &self.path {
-            self.admin.check_agrees(self.to.server(), &self.to.access()?, self.timeout())?;
+            self.admin
+                .check_agrees(self.to.server(), &self.to.access()?, self.timeout())?;
             let mut to = self.to.open()?;
             let done = subtree::run(&mut to, &mut out, &past.state, path, &self.live);
             to.close();
@@ -116,33 +139,65 @@ impl Restore {
         Duration::from_secs(self.to.timeout_s().into())
     }
 
-    fn make_data_dir(&self, past: BackupReplay, is_migration: bool, out: &mut CommandOutput) -> Result<(), CliError> {
-        let settings = ServeFlags { data_dir: self.data_dir.clone(), id: self.id, ..ServeFlags::default() };
-        let serve = Serve { config: self.config.clone(), settings };
-        let loaded = config::load_full(&serve.sources(), &Default::default()).map_err(|error| CliError::Usage(error.to_string()))?;
+    fn make_data_dir(
+        &self,
+        past: BackupReplay,
+        is_migration: bool,
+        out: &mut CommandOutput,
+    ) -> Result<(), CliError> {
+        let settings = ServeFlags {
+            data_dir: self.data_dir.clone(),
+            id: self.id,
+            ..ServeFlags::default()
+        };
+        let serve = Serve {
+            config: self.config.clone(),
+            settings,
+        };
+        let loaded = config::load_full(&serve.sources(), &Default::default())
+            .map_err(|error| CliError::Usage(error.to_string()))?;
         let config = &loaded.config;
-        if config.ensemble.as_ref().map_or(self.id.is_some() && self.config.is_none(), |ensemble| ensemble.servers.len() > 1) {
+        if config
+            .ensemble
+            .as_ref()
+            .map_or(self.id.is_some() && self.config.is_none(), |ensemble| {
+                ensemble.servers.len() > 1
+            })
+        {
             self.check_repeatable(&past)?;
         }
         destination::check_directories(config, self.config.is_some(), is_migration)?;
-        // A recovery from a backup must not be held up, and without a configuration file the settings are only a guess.
+        // A recovery from a backup must not be held up, and without a configuration file the
+        // settings are only a guess.
         let misfits = destination::misfits(&past.state, &loaded);
         if is_migration && self.config.is_some() && !misfits.is_empty() {
-            return Err(CliError::Usage(format!("clients could not write to this tree: {}. Nothing was changed", misfits.join("; "))));
+            return Err(CliError::Usage(format!(
+                "clients could not write to this tree: {}. Nothing was changed",
+                misfits.join("; ")
+            )));
         }
         for misfit in misfits {
             stderr_line!("warning: the server's settings may not allow writes: {misfit}");
         }
-        let disk = FileDisk::open(&config.data.dir, &config.data.log_dir).map_err(|error| CliError::Failed(error.to_string()))?;
+        let disk = FileDisk::open(&config.data.dir, &config.data.log_dir)
+            .map_err(|error| CliError::Failed(error.to_string()))?;
         let (zxid, mut state) = (past.state.applied(), past.state);
         let new_dir = new_identity(&mut state, u64::from(config.server.id));
-        new_data_dir::create(&disk, &new_dir, &mut state).map_err(|error| CliError::Failed(error.to_string()))?;
+        new_data_dir::create(&disk, &new_dir, &mut state)
+            .map_err(|error| CliError::Failed(error.to_string()))?;
         let myid = config.data.dir.join("myid");
         if let Some(id) = self.id.filter(|_| !myid.exists()) {
             std::fs::write(&myid, format!("{id}\n")).map_err(super::file_error(&myid))?;
         }
-        let when = past.time_ms.map_or(String::new(), |ms| format!(", {} UTC", utc(ms)));
-        let (dir, nodes, sessions, id) = (config.data.dir.display(), state.node_count(), state.session_count(), config.server.id);
+        let when = past
+            .time_ms
+            .map_or(String::new(), |ms| format!(", {} UTC", utc(ms)));
+        let (dir, nodes, sessions, id) = (
+            config.data.dir.display(),
+            state.node_count(),
+            state.session_count(),
+            config.server.id,
+        );
         out.result(
             &json!({ "data_dir": dir.to_string(), "nodes": nodes, "sessions": sessions, "zxid": zxid.to_string(), "server": id }),
             format_args!("{dir}: {nodes} nodes and {sessions} sessions as of zxid {zxid}{when}, for server {id}"),
@@ -153,16 +208,29 @@ impl Restore {
     fn check_repeatable(&self, past: &BackupReplay) -> Result<(), CliError> {
         let why = match self.at {
             Some(at) if at.is_relative => "a duration selects another point on each server",
-            None if follow::is_growing(&self.backup) => "the backup is still growing, so its end differs for each server",
+            None if follow::is_growing(&self.backup) => {
+                "the backup is still growing, so its end differs for each server"
+            }
             _ => return Ok(()),
         };
         let zxid = past.state.applied();
-        Err(CliError::Usage(format!("{why}, and they would not form an ensemble. Nothing was changed; use --at {zxid} on every server")))
+        Err(CliError::Usage(format!(
+            "{why}, and they would not form an ensemble. Nothing was changed; use --at {zxid} on every server"
+        )))
     }
 
-    fn replace_everything(&self, mut past: BackupReplay, out: &mut CommandOutput) -> Result<(), CliError> {
-        let (nodes, zxid) = (past.state.node_count() - past.state.ephemeral_count(), past.state.applied());
-        let when = past.time_ms.map_or(String::new(), |ms| format!(", {} UTC", utc(ms)));
+    fn replace_everything(
+        &self,
+        mut past: BackupReplay,
+        out: &mut CommandOutput,
+    ) -> Result<(), CliError> {
+        let (nodes, zxid) = (
+            past.state.node_count() - past.state.ephemeral_count(),
+            past.state.applied(),
+        );
+        let when = past
+            .time_ms
+            .map_or(String::new(), |ms| format!(", {} UTC", utc(ms)));
         let mut access = self.to.access()?;
         choose_credentials(&self.typed, &mut access);
         let http = self.admin.open(self.to.server(), &access, self.timeout())?;
@@ -177,21 +245,30 @@ impl Restore {
         let is_preview = self.live.dry_run || !self.live.yes && !std::io::stdin().is_terminal();
         let target = match &server {
             Ok(server) => describe_ensemble(&server.address, &server.admin.status),
-            Err(CliError::NoServer(_)) if is_preview && !self.admin.names_target(self.to.server(), &access) => {
+            Err(CliError::NoServer(_))
+                if is_preview && !self.admin.names_target(self.to.server(), &access) =>
+            {
                 "the ensemble at the default address, which does not respond".into()
             }
             Err(_) => return server.map(drop),
         };
-        let summary = format!("{target}: all data is replaced with {nodes} nodes as of zxid {zxid}{when}, and every session ends");
+        let summary = format!(
+            "{target}: all data is replaced with {nodes} nodes as of zxid {zxid}{when}, and every session ends"
+        );
         if self.live.dry_run {
-            return out.result(&json!({ "nodes": nodes, "zxid": zxid.to_string() }), summary);
+            return out.result(
+                &json!({ "nodes": nodes, "zxid": zxid.to_string() }),
+                summary,
+            );
         }
         if !self.live.yes {
             out.confirm(&summary)?;
         }
         let response = http.restore(&server?, past.state.publish())?;
         let response: serde_json::Value = serde_json::from_reader(response).map_err(|error| {
-            CliError::NoServer(format!("cannot read the response; the restore may or may not have been applied: {error}"))
+            CliError::NoServer(format!(
+                "cannot read the response; the restore may or may not have been applied: {error}"
+            ))
         })?;
         let done_at = response["last_zxid"].as_str().unwrap_or("unknown");
         out.result(
@@ -201,18 +278,43 @@ impl Restore {
     }
 }
 
-/// Derives the cluster id from the restored state, so that only servers restored to the same point form an ensemble.
+/// Derives the cluster id from the restored state, so that only servers restored to the same point
+/// form an ensemble.
 fn new_identity(state: &mut TreeState, server: u64) -> NewDataDir {
     // Clears the stored membership, so that the configuration file defines it.
     if state.members().is_some() {
-        let change = Change::SetData { path: CONFIG, path_hash: hash(CONFIG), data: Some(b""), version: 0 };
+        let change = Change::SetData {
+            path: CONFIG,
+            path_hash: hash(CONFIG),
+            data: Some(b""),
+            version: 0,
+        };
         apply(state, 0, Op::Change(change));
     }
     let digest = state.digest().expect("backups are loaded with a digest");
-    let chain = xxh3_128(&[digest.to_le_bytes().as_slice(), &state.applied().0.to_le_bytes()].concat());
-    // The epoch grows with the clock: after a second restore of the same backup, clients have seen the epochs of the first.
-    let minutes = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() / 60;
+    let chain = xxh3_128(
+        &[
+            digest.to_le_bytes().as_slice(),
+            &state.applied().0.to_le_bytes(),
+        ]
+        .concat(),
+    );
+    // The epoch grows with the clock: after a second restore of the same backup, clients have seen
+    // the epochs of the first.
+    let minutes = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default()
+        .as_secs()
+        / 60;
     let epoch = state.applied().epoch() + EPOCH_JUMP + minutes.saturating_sub(FIRST_MINUTE) as u32;
-    let position = LogPosition { zxid: state.applied(), chain };
-    NewDataDir { server, cluster: xxh3_128(&chain.to_le_bytes()), position, epoch }
+    let position = LogPosition {
+        zxid: state.applied(),
+        chain,
+    };
+    NewDataDir {
+        server,
+        cluster: xxh3_128(&chain.to_le_bytes()),
+        position,
+        epoch,
+    }
 }

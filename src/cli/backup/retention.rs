@@ -19,14 +19,28 @@ pub(super) struct Retention {
 
 impl Retention {
     pub(super) fn new(keep: Duration) -> Retention {
-        Retention { keep, corrupt: Vec::new() }
+        Retention {
+            keep,
+            corrupt: Vec::new(),
+        }
     }
 
     /// Writes nothing, so it also works on a full disk.
-    pub(super) fn prune(&mut self, archive: &BackupArchive, coverage: &mut Coverage, out: &mut CommandOutput) -> Result<(), CliError> {
-        let needed = archive.bases.iter().rfind(|base| base.age() >= self.keep && !self.corrupt.contains(&base.position.zxid));
+    pub(super) fn prune(
+        &mut self,
+        archive: &BackupArchive,
+        coverage: &mut Coverage,
+        out: &mut CommandOutput,
+    ) -> Result<(), CliError> {
+        let needed = archive
+            .bases
+            .iter()
+            .rfind(|base| base.age() >= self.keep && !self.corrupt.contains(&base.position.zxid));
         let Some(needed) = needed else { return Ok(()) };
-        let (zxid, obsolete) = (needed.position.zxid, files_before(archive, needed.position.zxid));
+        let (zxid, obsolete) = (
+            needed.position.zxid,
+            files_before(archive, needed.position.zxid),
+        );
         if obsolete.is_empty() {
             return Ok(());
         }
@@ -38,7 +52,10 @@ impl Retention {
         for path in obsolete {
             std::fs::remove_file(path).map_err(file_error(path))?;
             let file = path.display();
-            out.result(&json!({ "deleted": file.to_string() }), format_args!("{file}: deleted, older than --keep"))?;
+            out.result(
+                &json!({ "deleted": file.to_string() }),
+                format_args!("{file}: deleted, older than --keep"),
+            )?;
         }
         coverage.forget_before(zxid);
         Ok(())
@@ -47,8 +64,23 @@ impl Retention {
 
 /// Returns the files that a replay from the base at `zxid` does not read.
 fn files_before(archive: &BackupArchive, zxid: Zxid) -> Vec<&PathBuf> {
-    let bases = archive.bases.iter().filter(|base| base.position.zxid < zxid).filter_map(|base| base.path.as_ref());
-    let unreadable = archive.unreadable.iter().filter(|base| base.zxid < zxid).map(|base| &base.path);
-    let first = archive.changes.iter().rposition(|(start, _)| *start <= zxid).unwrap_or(0);
-    bases.chain(unreadable).chain(archive.changes[..first].iter().map(|(_, path)| path)).collect()
+    let bases = archive
+        .bases
+        .iter()
+        .filter(|base| base.position.zxid < zxid)
+        .filter_map(|base| base.path.as_ref());
+    let unreadable = archive
+        .unreadable
+        .iter()
+        .filter(|base| base.zxid < zxid)
+        .map(|base| &base.path);
+    let first = archive
+        .changes
+        .iter()
+        .rposition(|(start, _)| *start <= zxid)
+        .unwrap_or(0);
+    bases
+        .chain(unreadable)
+        .chain(archive.changes[..first].iter().map(|(_, path)| path))
+        .collect()
 }

@@ -1,4 +1,5 @@
-//! Selects a server from which a continuous backup can continue: one that serves the backup's ensemble and is not behind the backup.
+//! Selects a server from which a continuous backup can continue: one that serves the backup's
+//! ensemble and is not behind the backup.
 
 use super::http_client::{AdminServer, HttpClient};
 use crate::error::CliError;
@@ -11,10 +12,12 @@ use std::time::Duration;
 
 /// Timeout of connecting and of status requests. A hung server delays the backup by this long.
 pub(super) const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
-/// Bounds of the time that a download may stall. A server sends it from an idle-priority thread, so the timeout doubles after each failure.
+/// Bounds of the time that a download may stall. A server sends it from an idle-priority thread, so
+/// the timeout doubles after each failure.
 const STALL_TIMEOUT_MIN: Duration = Duration::from_secs(4);
 const STALL_TIMEOUT_MAX: Duration = Duration::from_secs(64);
-/// The backup stops after this many consecutive attempts that reached only servers with another history.
+/// The backup stops after this many consecutive attempts that reached only servers with another
+/// history.
 const FOREIGN_ATTEMPTS_MAX: u32 = 3;
 
 pub(super) struct BackupSource {
@@ -29,11 +32,17 @@ pub(super) struct BackupSource {
 
 impl BackupSource {
     pub(super) fn new(http: HttpClient, cluster: u128) -> BackupSource {
-        BackupSource { http, cluster, url: None, stall_timeout: STALL_TIMEOUT_MIN, foreign_attempts: 0 }
+        BackupSource {
+            http,
+            cluster,
+            url: None,
+            stall_timeout: STALL_TIMEOUT_MIN,
+            foreign_attempts: 0,
+        }
     }
 
-    /// Runs `download` on the first server that can continue a backup that ends at `end`. Fails with [`CliError::Gone`] if the servers
-    /// have purged that position.
+    /// Runs `download` on the first server that can continue a backup that ends at `end`. Fails
+    /// with [`CliError::Gone`] if the servers have purged that position.
     pub(super) fn download<T>(
         &mut self,
         end: LogPosition,
@@ -43,24 +52,40 @@ impl BackupSource {
         self.http.set_stall_timeout(self.stall_timeout);
         let result = self.http.on_any_server(|server| {
             let status = server.status()?;
-            let mut reject = |why: String| Err(CliError::NoServer(foreign.insert(format!("{} {why}", server.url())).clone()));
+            let mut reject = |why: String| {
+                Err(CliError::NoServer(
+                    foreign.insert(format!("{} {why}", server.url())).clone(),
+                ))
+            };
             if !status.serving {
-                return Err(CliError::NoServer(format!("{} is not serving clients", server.url())));
+                return Err(CliError::NoServer(format!(
+                    "{} is not serving clients",
+                    server.url()
+                )));
             }
             let is_behind = status.zxid < end.zxid;
             if let Some(why) = other_ensemble(server, &status, cluster, is_behind)? {
                 return reject(why);
             }
             if is_behind {
-                return Err(CliError::NoServer(format!("{} is at zxid {}, behind the backup at {}", server.url(), status.zxid, end.zxid)));
+                return Err(CliError::NoServer(format!(
+                    "{} is at zxid {}, behind the backup at {}",
+                    server.url(),
+                    status.zxid,
+                    end.zxid
+                )));
             }
             match download(server, &status) {
                 Ok(value) => Ok((value, server.url().to_owned())),
-                Err(gone @ CliError::Gone(_)) => match other_ensemble(server, &status, cluster, true)? {
-                    Some(why) => reject(why),
-                    None if log_reaches(server, end) => reject(format!("diverges from this backup at zxid {}", end.zxid)),
-                    None => Err(gone),
-                },
+                Err(gone @ CliError::Gone(_)) => {
+                    match other_ensemble(server, &status, cluster, true)? {
+                        Some(why) => reject(why),
+                        None if log_reaches(server, end) => {
+                            reject(format!("diverges from this backup at zxid {}", end.zxid))
+                        }
+                        None => Err(gone),
+                    }
+                }
                 Err(error) => {
                     has_stalled = true;
                     Err(error)
@@ -68,16 +93,26 @@ impl BackupSource {
             }
         });
         let foreign = foreign.filter(|_| matches!(result, Err(CliError::NoServer(_))));
-        self.foreign_attempts = if foreign.is_some() { self.foreign_attempts + 1 } else { 0 };
+        self.foreign_attempts = if foreign.is_some() {
+            self.foreign_attempts + 1
+        } else {
+            0
+        };
         if let Some(why) = foreign.filter(|_| self.foreign_attempts == FOREIGN_ATTEMPTS_MAX) {
             let remedy = "correct the address, or use a new directory if the ensemble was rebuilt or restored";
-            return Err(CliError::Usage(format!("{why}. Nothing from it was saved; {remedy}")));
+            return Err(CliError::Usage(format!(
+                "{why}. Nothing from it was saved; {remedy}"
+            )));
         }
         if has_stalled && result.is_err() {
             self.stall_timeout = STALL_TIMEOUT_MAX.min(2 * self.stall_timeout);
         }
         let (value, url) = result?;
-        if let Some(previous) = self.url.replace(url.clone()).filter(|previous| *previous != url) {
+        if let Some(previous) = self
+            .url
+            .replace(url.clone())
+            .filter(|previous| *previous != url)
+        {
             stderr_line!("switched from {previous} to {url}");
         }
         Ok(value)
@@ -93,24 +128,41 @@ impl BackupSource {
     }
 }
 
-/// Describes the server's ensemble if it is not `cluster`. Release 0.1.0 states its id only in a snapshot's header, which is requested
-/// if `is_suspect` is true. Otherwise the hash chain guarantees that its transactions continue the backup.
-fn other_ensemble(server: &AdminServer<'_>, status: &ServerStatus, cluster: u128, is_suspect: bool) -> Result<Option<String>, CliError> {
+/// Describes the server's ensemble if it is not `cluster`. Release 0.1.0 states its id only in a
+/// snapshot's header, which is requested if `is_suspect` is true. Otherwise the hash chain
+/// guarantees that its transactions continue the backup.
+fn other_ensemble(
+    server: &AdminServer<'_>,
+    status: &ServerStatus,
+    cluster: u128,
+    is_suspect: bool,
+) -> Result<Option<String>, CliError> {
     let theirs = match &status.cluster_id {
         Some(id) => id.clone(),
         None if is_suspect => {
             let header = stream::describe(server.get("/backup")?);
-            format!("{:032x}", header.map_err(|error| CliError::NoServer(format!("{}: {error}", server.url())))?.0)
+            format!(
+                "{:032x}",
+                header
+                    .map_err(|error| CliError::NoServer(format!("{}: {error}", server.url())))?
+                    .0
+            )
         }
         None => return Ok(None),
     };
     let ours = format!("{cluster:032x}");
-    Ok((theirs != ours).then(|| format!("belongs to ensemble {theirs:.8}, but this is a backup of ensemble {ours:.8}")))
+    Ok((theirs != ours).then(|| {
+        format!("belongs to ensemble {theirs:.8}, but this is a backup of ensemble {ours:.8}")
+    }))
 }
 
-/// Returns true if the server's log is known to start at or before `position`. If it lacks that position all the same, its history has
-/// diverged, as between two ensembles that were restored from one backup.
+/// Returns true if the server's log is known to start at or before `position`. If it lacks that
+/// position all the same, its history has diverged, as between two ensembles that were restored
+/// from one backup.
 fn log_reaches(server: &AdminServer<'_>, position: LogPosition) -> bool {
-    let Ok(mut oldest) = server.get("/backup/past").map(BufReader::new) else { return false };
-    oldest.fill_buf().is_ok_and(<[u8]>::is_empty) || stream::describe(oldest).is_ok_and(|(_, start)| start.zxid <= position.zxid)
+    let Ok(mut oldest) = server.get("/backup/past").map(BufReader::new) else {
+        return false;
+    };
+    oldest.fill_buf().is_ok_and(<[u8]>::is_empty)
+        || stream::describe(oldest).is_ok_and(|(_, start)| start.zxid <= position.zxid)
 }

@@ -1,4 +1,5 @@
-//! Describes the changes of a logged transaction. The descriptions are values of the JSON field `change` and must stay stable.
+//! Describes the changes of a logged transaction. The descriptions are values of the JSON field
+//! `change` and must stay stable.
 
 use super::printer::NodeValue;
 use falconer_core::tree::PERMS_ALL;
@@ -19,11 +20,19 @@ pub(super) struct TxnEffect<'t> {
 
 impl<'t> TxnEffect<'t> {
     fn new(what: impl Into<Cow<'static, str>>, path: &'t str) -> TxnEffect<'t> {
-        TxnEffect { what: what.into(), path, data: None, is_subtree: false }
+        TxnEffect {
+            what: what.into(),
+            path,
+            data: None,
+            is_subtree: false,
+        }
     }
 
     fn with_data(self, data: Option<&'t [u8]>) -> TxnEffect<'t> {
-        TxnEffect { data: Some(NodeValue::of(data)), ..self }
+        TxnEffect {
+            data: Some(NodeValue::of(data)),
+            ..self
+        }
     }
 }
 
@@ -32,28 +41,49 @@ pub(super) fn steps<'t>(op: &'t ArchivedOp<'_>) -> Vec<TxnEffect<'t>> {
     match op {
         ArchivedOp::Change(change) => step(change).into_iter().collect(),
         ArchivedOp::Multi(changes) => changes.iter().filter_map(step).collect(),
-        ArchivedOp::Error { code } => vec![TxnEffect::new(format!("refused ({})", code.to_native()), "")],
+        ArchivedOp::Error { code } => vec![TxnEffect::new(
+            format!("refused ({})", code.to_native()),
+            "",
+        )],
         ArchivedOp::MultiError { .. } => vec![TxnEffect::new("transaction refused", "")],
-        ArchivedOp::CreateSession { timeout_ms, .. } => vec![TxnEffect::new(format!("session begun, timeout {timeout_ms} ms"), "")],
+        ArchivedOp::CreateSession { timeout_ms, .. } => vec![TxnEffect::new(
+            format!("session begun, timeout {timeout_ms} ms"),
+            "",
+        )],
         ArchivedOp::AttachSession { .. } => vec![TxnEffect::new("session taken up again", "")],
         ArchivedOp::CloseSession => vec![TxnEffect::new("session ended", "")],
-        ArchivedOp::NewEpoch { leader } => vec![TxnEffect::new(format!("server {leader} leads"), "")],
-        ArchivedOp::Admit { server, .. } => vec![TxnEffect::new(format!("server {server} counts again"), "")],
-        ArchivedOp::Members { text } => vec![TxnEffect::new("members set", "/zookeeper/config").with_data(Some(text.as_bytes()))],
+        ArchivedOp::NewEpoch { leader } => {
+            vec![TxnEffect::new(format!("server {leader} leads"), "")]
+        }
+        ArchivedOp::Admit { server, .. } => {
+            vec![TxnEffect::new(format!("server {server} counts again"), "")]
+        }
+        ArchivedOp::Members { text } => vec![
+            TxnEffect::new("members set", "/zookeeper/config").with_data(Some(text.as_bytes())),
+        ],
         ArchivedOp::MembersSettled => vec![TxnEffect::new("members settled", "")],
-        ArchivedOp::Identify { address, user } => vec![TxnEffect::new(format!("session of {}", client_name(address, user)), "")],
+        ArchivedOp::Identify { address, user } => vec![TxnEffect::new(
+            format!("session of {}", client_name(address, user)),
+            "",
+        )],
         ArchivedOp::Replace => vec![TxnEffect::new("everything replaced by a backup", "")],
     }
 }
 
 /// Formats a client as `digest:ann@10.0.0.5`, or as its address if it has no user.
 pub(super) fn client_name(address: &str, user: &str) -> String {
-    if user.is_empty() { address.into() } else { format!("{user}@{address}") }
+    if user.is_empty() {
+        address.into()
+    } else {
+        format!("{user}@{address}")
+    }
 }
 
 fn step<'t>(change: &'t ArchivedChange<'_>) -> Option<TxnEffect<'t>> {
     Some(match change {
-        ArchivedChange::Create { path, data, owner, .. } => {
+        ArchivedChange::Create {
+            path, data, owner, ..
+        } => {
             let what = match NodeOwner::of(owner.to_native()) {
                 NodeOwner::None => "created",
                 NodeOwner::Session(_) => "created, ephemeral",
@@ -62,16 +92,29 @@ fn step<'t>(change: &'t ArchivedChange<'_>) -> Option<TxnEffect<'t>> {
             };
             TxnEffect::new(what, path).with_data(data.as_ref().map(|data| &**data))
         }
-        ArchivedChange::SetData { path, data, .. } => TxnEffect::new("set", path).with_data(data.as_ref().map(|data| &**data)),
+        ArchivedChange::SetData { path, data, .. } => {
+            TxnEffect::new("set", path).with_data(data.as_ref().map(|data| &**data))
+        }
         ArchivedChange::SetAcl { path, acl, .. } => {
             let held = match acl.as_ref() {
-                Some(acl) => NodeValue::acl(acl.iter().map(|entry| (entry.perms.to_native(), &*entry.scheme, &*entry.id))),
+                Some(acl) => NodeValue::acl(
+                    acl.iter()
+                        .map(|entry| (entry.perms.to_native(), &*entry.scheme, &*entry.id)),
+                ),
                 None => NodeValue::acl([(PERMS_ALL as u32, "world", "anyone")]),
             };
-            TxnEffect { data: Some(held), ..TxnEffect::new("access control list set", path) }
+            TxnEffect {
+                data: Some(held),
+                ..TxnEffect::new("access control list set", path)
+            }
         }
         ArchivedChange::Delete { path, .. } => TxnEffect::new("deleted", path),
-        ArchivedChange::DeleteTree { path, .. } => TxnEffect { is_subtree: true, ..TxnEffect::new("deleted", path) },
-        ArchivedChange::Check | ArchivedChange::CreateSkipped { .. } | ArchivedChange::DeleteSkipped => return None,
+        ArchivedChange::DeleteTree { path, .. } => TxnEffect {
+            is_subtree: true,
+            ..TxnEffect::new("deleted", path)
+        },
+        ArchivedChange::Check
+        | ArchivedChange::CreateSkipped { .. }
+        | ArchivedChange::DeleteSkipped => return None,
     })
 }

@@ -1,7 +1,8 @@
 //! Restores a subtree of a running ensemble.
 //!
-//! Only nodes that differ are changed, in one transaction if it fits, and each write is conditional on the version that was read.
-//! Ephemeral nodes, their ancestors and `/zookeeper` are never deleted.
+//! Only nodes that differ are changed, in one transaction if it fits, and each write is conditional
+//! on the version that was read. Ephemeral nodes, their ancestors and `/zookeeper` are never
+//! deleted.
 
 use crate::connection::ClientConnection;
 use crate::ensemble_prompt::confirm_on;
@@ -31,8 +32,8 @@ pub(super) struct LiveRestoreOptions {
     /// Do not ask for confirmation.
     #[arg(long, requires = "running")]
     pub yes: bool,
-    /// Use several transactions if the changes do not fit in one. Clients see the intermediate states, and an error leaves the restore
-    /// incomplete.
+    /// Use several transactions if the changes do not fit in one. Clients see the intermediate
+    /// states, and an error leaves the restore incomplete.
     #[arg(long, requires = "path")]
     in_steps: bool,
     #[command(flatten)]
@@ -64,8 +65,9 @@ pub(super) fn run(
     root: &str,
     options: &LiveRestoreOptions,
 ) -> Result<(), CliError> {
-    let top =
-        past.find(&to.full_path(root)).ok_or_else(|| CliError::Failed(format!("{root} does not exist in the backup at that point")))?;
+    let top = past.find(&to.full_path(root)).ok_or_else(|| {
+        CliError::Failed(format!("{root} does not exist in the backup at that point"))
+    })?;
     if must_change_above_chroot(to, past)? {
         let mut whole_tree = to.without_chroot()?;
         let done = run(&mut whole_tree, out, past, &to.full_path(root), options);
@@ -74,7 +76,9 @@ pub(super) fn run(
     }
     let wanted = gather(past, top, root);
     if wanted.is_empty() {
-        return Err(CliError::Failed(format!("cannot restore {root}: it is ephemeral in the backup, or reserved for the server")));
+        return Err(CliError::Failed(format!(
+            "cannot restore {root}: it is ephemeral in the backup, or reserved for the server"
+        )));
     }
     let (mut plan, mut counter_gaps) = compare(wanted, LiveSubtree::read(to, root)?)?;
     let ancestors = AncestorChanges::read(to, past, root)?;
@@ -82,7 +86,10 @@ pub(super) fn run(
     counter_gaps.extend(ancestors.counter_gaps);
     plan.plan_counters(counter_gaps, &options.counters)?;
     let tally = plan.tally();
-    let (summary, record) = (format!("{root}: {tally}"), SubtreeSummary { path: root, tally });
+    let (summary, record) = (
+        format!("{root}: {tally}"),
+        SubtreeSummary { path: root, tally },
+    );
     if plan.is_empty() {
         return out.result(&record, format_args!("{root} already matches the backup"));
     }
@@ -109,7 +116,10 @@ fn gather(past: &TreeView, top: NodeRef<'_>, root: &str) -> BTreeMap<String, Sub
         if node.path() == SYSTEM || NodeOwner::of(node.owner()).is_session() {
             continue;
         }
-        waiting.extend(node.child_nodes().map(|node| (child(&path, node.name()), node)));
+        waiting.extend(
+            node.child_nodes()
+                .map(|node| (child(&path, node.name()), node)),
+        );
         found.insert(path.clone(), entry_of(past, node, path));
     }
     found
@@ -117,23 +127,44 @@ fn gather(past: &TreeView, top: NodeRef<'_>, root: &str) -> BTreeMap<String, Sub
 
 fn entry_of(past: &TreeView, node: NodeRef<'_>, path: String) -> SubtreeEntry {
     let acl = (node.acl_id() != AclId::OPEN).then(|| {
-        let entries: Vec<_> = past.acl(node.acl_id()).iter().map(|acl| (acl.perms as u32, &*acl.scheme, &*acl.id)).collect();
+        let entries: Vec<_> = past
+            .acl(node.acl_id())
+            .iter()
+            .map(|acl| (acl.perms as u32, &*acl.scheme, &*acl.id))
+            .collect();
         EncodedAcl::write(&entries)
     });
-    let (data, owner, next_sequence) = (node.data().map(Into::into), NodeOwner::of(node.owner()), Some(node.creates()));
-    SubtreeEntry { data, acl, owner, next_sequence, ..SubtreeEntry::at(path) }
+    let (data, owner, next_sequence) = (
+        node.data().map(Into::into),
+        NodeOwner::of(node.owner()),
+        Some(node.creates()),
+    );
+    SubtreeEntry {
+        data,
+        acl,
+        owner,
+        next_sequence,
+        ..SubtreeEntry::at(path)
+    }
 }
 
 /// Returns whether the parent of the chroot is missing, or would issue the chroot's name again.
 fn must_change_above_chroot(to: &mut ClientConnection, past: &TreeView) -> Result<bool, CliError> {
     let chroot = to.chroot().to_owned();
-    let Some((path, node)) = parent(&chroot).and_then(|path| Some((path, past.find(path)?))) else { return Ok(false) };
-    Ok(live_counter(to, path, node.creates())?.is_none_or(|live| would_reissue(&chroot, live, node.creates())))
+    let Some((path, node)) = parent(&chroot).and_then(|path| Some((path, past.find(path)?))) else {
+        return Ok(false);
+    };
+    Ok(live_counter(to, path, node.creates())?
+        .is_none_or(|live| would_reissue(&chroot, live, node.creates())))
 }
 
-/// Returns the counter of an ancestor, or `None` if it is missing. A user needs no permission on the ancestors of a subtree, so one that
-/// cannot be read is taken to have `past_counter`.
-fn live_counter(to: &mut ClientConnection, full_path: &str, past_counter: u32) -> Result<Option<u32>, CliError> {
+/// Returns the counter of an ancestor, or `None` if it is missing. A user needs no permission on
+/// the ancestors of a subtree, so one that cannot be read is taken to have `past_counter`.
+fn live_counter(
+    to: &mut ClientConnection,
+    full_path: &str,
+    past_counter: u32,
+) -> Result<Option<u32>, CliError> {
     let with_types = reports_types(to)?;
     match stats(to, &[full_path.into()], with_types) {
         Err(error) if error.is(Code::NO_AUTH) => Ok(Some(past_counter)),
@@ -141,7 +172,8 @@ fn live_counter(to: &mut ClientConnection, full_path: &str, past_counter: u32) -
     }
 }
 
-/// Returns whether `path` got its name from its parent's counter, and the live counter has yet to reach that name.
+/// Returns whether `path` got its name from its parent's counter, and the live counter has yet to
+/// reach that name.
 fn would_reissue(path: &str, live_counter: u32, past_counter: u32) -> bool {
     suffix(path).is_some_and(|number| (live_counter..past_counter).contains(&number))
 }
@@ -155,19 +187,32 @@ struct AncestorChanges {
 }
 
 impl AncestorChanges {
-    fn read(to: &mut ClientConnection, past: &TreeView, root: &str) -> Result<AncestorChanges, CliError> {
+    fn read(
+        to: &mut ClientConnection,
+        past: &TreeView,
+        root: &str,
+    ) -> Result<AncestorChanges, CliError> {
         let (mut changes, mut below) = (AncestorChanges::default(), root);
         while let Some(path) = parent(below) {
             let full_path = to.full_path(path);
-            let entry = entry_of(past, past.find(&full_path).expect("the backup has the subtree's root"), path.into());
+            let entry = entry_of(
+                past,
+                past.find(&full_path)
+                    .expect("the backup has the subtree's root"),
+                path.into(),
+            );
             let past_counter = entry.next_sequence.unwrap_or(0);
             match live_counter(to, &full_path, past_counter)? {
                 Some(live) if would_reissue(below, live, past_counter) => {
-                    changes.counter_gaps.extend(CounterAdvance::toward(&entry, live));
+                    changes
+                        .counter_gaps
+                        .extend(CounterAdvance::toward(&entry, live));
                 }
                 Some(_) => {}
                 None => {
-                    changes.counter_gaps.extend(CounterAdvance::toward(&entry, 0));
+                    changes
+                        .counter_gaps
+                        .extend(CounterAdvance::toward(&entry, 0));
                     changes.missing.insert(0, entry);
                 }
             }
@@ -181,50 +226,89 @@ impl LiveSubtree {
     /// The result is empty if `root` does not exist.
     fn read(to: &mut ClientConnection, root: &str) -> Result<LiveSubtree, CliError> {
         let (mut subtree, has_types) = (Subtree::default(), reports_types(to)?);
-        match subtree.read(to, root, true, NodeParts { acl: true, types: has_types }) {
+        match subtree.read(
+            to,
+            root,
+            true,
+            NodeParts {
+                acl: true,
+                types: has_types,
+            },
+        ) {
             Err(error) if error.is(Code::NO_NODE) && subtree.entries.is_empty() => {}
             read => read?,
         }
-        let entries = subtree.entries.into_iter().map(|entry| SubtreeEntry { path: join(root, &entry.path), ..entry });
+        let entries = subtree.entries.into_iter().map(|entry| SubtreeEntry {
+            path: join(root, &entry.path),
+            ..entry
+        });
         let ephemerals = subtree.ephemerals.iter().map(|path| join(root, path));
         Ok(LiveSubtree::new(entries, ephemerals, has_types))
     }
 
-    fn new(entries: impl Iterator<Item = SubtreeEntry>, ephemerals: impl Iterator<Item = String>, has_types: bool) -> LiveSubtree {
+    fn new(
+        entries: impl Iterator<Item = SubtreeEntry>,
+        ephemerals: impl Iterator<Item = String>,
+        has_types: bool,
+    ) -> LiveSubtree {
         let mut pinned = HashMap::new();
         for ephemeral in ephemerals {
             let ancestors = std::iter::successors(Some(ephemeral.as_str()), |path| parent(path));
             pinned.extend(ancestors.map(|path| (path.to_owned(), ephemeral.clone())));
         }
-        LiveSubtree { nodes: entries.map(|entry| (entry.path.clone(), entry)).collect(), pinned, has_types }
+        LiveSubtree {
+            nodes: entries.map(|entry| (entry.path.clone(), entry)).collect(),
+            pinned,
+            has_types,
+        }
     }
 }
 
-/// Returns the changes that turn `live` into `wanted`, and the sequence counters that are behind. Reports what it has to leave as it is.
-fn compare(wanted: BTreeMap<String, SubtreeEntry>, mut live: LiveSubtree) -> Result<(ChangePlan, Vec<CounterAdvance>), CliError> {
-    let (mut plan, mut counter_gaps, mut replaced, mut unknown_types) = (ChangePlan::default(), Vec::new(), HashSet::new(), 0);
+/// Returns the changes that turn `live` into `wanted`, and the sequence counters that are behind.
+/// Reports what it has to leave as it is.
+fn compare(
+    wanted: BTreeMap<String, SubtreeEntry>,
+    mut live: LiveSubtree,
+) -> Result<(ChangePlan, Vec<CounterAdvance>), CliError> {
+    let (mut plan, mut counter_gaps, mut replaced, mut unknown_types) =
+        (ChangePlan::default(), Vec::new(), HashSet::new(), 0);
     for (path, entry) in wanted {
         let current = live.nodes.remove(&path);
         // The type of a node is immutable, so the node and its descendants are recreated.
         let is_replaced = |current: &SubtreeEntry| {
-            live.has_types && current.owner != entry.owner || parent(&path).is_some_and(|parent| replaced.contains(parent))
+            live.has_types && current.owner != entry.owner
+                || parent(&path).is_some_and(|parent| replaced.contains(parent))
         };
         match current {
             Some(current) if !is_replaced(&current) => {
                 unknown_types += usize::from(!live.has_types && entry.owner != NodeOwner::None);
-                counter_gaps.extend(CounterAdvance::toward(&entry, current.next_sequence.unwrap_or(0)));
+                counter_gaps.extend(CounterAdvance::toward(
+                    &entry,
+                    current.next_sequence.unwrap_or(0),
+                ));
                 if current.data != entry.data {
-                    plan.set.push(SubtreeEntry { data: entry.data, version: current.version, ..SubtreeEntry::at(path.clone()) });
+                    plan.set.push(SubtreeEntry {
+                        data: entry.data,
+                        version: current.version,
+                        ..SubtreeEntry::at(path.clone())
+                    });
                 }
                 if current.acl != entry.acl {
-                    plan.protect.push(SubtreeEntry { acl: entry.acl, aversion: current.aversion, ..SubtreeEntry::at(path) });
+                    plan.protect.push(SubtreeEntry {
+                        acl: entry.acl,
+                        aversion: current.aversion,
+                        ..SubtreeEntry::at(path)
+                    });
                 }
             }
             current => {
                 if let Some(ephemeral) = live.pinned.get(&path) {
-                    let why =
-                        format!("its type differs from that in the backup, and recreating it would delete the ephemeral node {ephemeral}");
-                    return Err(CliError::Failed(format!("cannot restore {path}: {why}; nothing was changed")));
+                    let why = format!(
+                        "its type differs from that in the backup, and recreating it would delete the ephemeral node {ephemeral}"
+                    );
+                    return Err(CliError::Failed(format!(
+                        "cannot restore {path}: {why}; nothing was changed"
+                    )));
                 }
                 counter_gaps.extend(CounterAdvance::toward(&entry, 0));
                 replaced.extend(current.is_some().then_some(path));
@@ -235,7 +319,9 @@ fn compare(wanted: BTreeMap<String, SubtreeEntry>, mut live: LiveSubtree) -> Res
     }
     for (path, entry) in live.nodes {
         match live.pinned.get(&path) {
-            Some(ephemeral) => stderr_line!("keeping {path}, which is not in the backup, because of the ephemeral node {ephemeral}"),
+            Some(ephemeral) => stderr_line!(
+                "keeping {path}, which is not in the backup, because of the ephemeral node {ephemeral}"
+            ),
             None => plan.delete.push(entry),
         }
     }
@@ -249,9 +335,16 @@ fn compare(wanted: BTreeMap<String, SubtreeEntry>, mut live: LiveSubtree) -> Res
 }
 
 fn explain(rejected: &RejectedChange, changed: u64) -> CliError {
-    let outcome = if changed == 0 { "nothing was changed".to_owned() } else { format!("{changed} nodes were already changed") };
+    let outcome = if changed == 0 {
+        "nothing was changed".to_owned()
+    } else {
+        format!("{changed} nodes were already changed")
+    };
     CliError::Failed(match rejected.is_overtaken() {
-        true => format!("another client changed {} during the restore; {outcome}. Run the command again", rejected.path),
+        true => format!(
+            "another client changed {} during the restore; {outcome}. Run the command again",
+            rejected.path
+        ),
         false => format!("{}; {outcome}", rejected.error()),
     })
 }
@@ -263,32 +356,87 @@ mod tests {
     /// Each node is a path and its data. The data "container" also makes it a container.
     fn entries(nodes: &[(&str, &str)]) -> impl Iterator<Item = SubtreeEntry> {
         nodes.iter().map(|&(path, data)| {
-            let owner = if data == "container" { NodeOwner::Container } else { NodeOwner::None };
-            SubtreeEntry { data: Some(data.into()), owner, version: 3, ..SubtreeEntry::at(path.into()) }
+            let owner = if data == "container" {
+                NodeOwner::Container
+            } else {
+                NodeOwner::None
+            };
+            SubtreeEntry {
+                data: Some(data.into()),
+                owner,
+                version: 3,
+                ..SubtreeEntry::at(path.into())
+            }
         })
     }
 
     /// Returns the deleted, created and set paths.
-    fn plan(wanted: &[(&str, &str)], live: &[(&str, &str)], ephemerals: &[&str]) -> Result<[String; 3], CliError> {
-        let live = LiveSubtree::new(entries(live), ephemerals.iter().map(|path| path.to_string()), true);
-        let (plan, _) = compare(entries(wanted).map(|entry| (entry.path.clone(), entry)).collect(), live)?;
-        assert!(plan.set.iter().chain(&plan.delete).all(|entry| entry.version == 3));
-        Ok([plan.delete, plan.create, plan.set].map(|part| part.into_iter().map(|entry| entry.path).collect::<Vec<_>>().join(" ")))
+    fn plan(
+        wanted: &[(&str, &str)],
+        live: &[(&str, &str)],
+        ephemerals: &[&str],
+    ) -> Result<[String; 3], CliError> {
+        let live = LiveSubtree::new(
+            entries(live),
+            ephemerals.iter().map(|path| path.to_string()),
+            true,
+        );
+        let (plan, _) = compare(
+            entries(wanted)
+                .map(|entry| (entry.path.clone(), entry))
+                .collect(),
+            live,
+        )?;
+        assert!(
+            plan.set
+                .iter()
+                .chain(&plan.delete)
+                .all(|entry| entry.version == 3)
+        );
+        Ok([plan.delete, plan.create, plan.set].map(|part| {
+            part.into_iter()
+                .map(|entry| entry.path)
+                .collect::<Vec<_>>()
+                .join(" ")
+        }))
     }
 
     #[test]
     fn only_what_differs_is_changed() {
-        let wanted = [("/a", "container"), ("/a/new", ""), ("/a/other", "x"), ("/a/same", "x")];
-        let live = [("/a", "container"), ("/a/old", ""), ("/a/old/x", ""), ("/a/other", "y"), ("/a/same", "x")];
-        assert_eq!(plan(&wanted, &live, &[]).unwrap(), ["/a/old/x /a/old", "/a/new", "/a/other"]);
-        assert_eq!(plan(&wanted, &live, &["/a/old/lock"]).unwrap(), ["/a/old/x", "/a/new", "/a/other"]);
+        let wanted = [
+            ("/a", "container"),
+            ("/a/new", ""),
+            ("/a/other", "x"),
+            ("/a/same", "x"),
+        ];
+        let live = [
+            ("/a", "container"),
+            ("/a/old", ""),
+            ("/a/old/x", ""),
+            ("/a/other", "y"),
+            ("/a/same", "x"),
+        ];
+        assert_eq!(
+            plan(&wanted, &live, &[]).unwrap(),
+            ["/a/old/x /a/old", "/a/new", "/a/other"]
+        );
+        assert_eq!(
+            plan(&wanted, &live, &["/a/old/lock"]).unwrap(),
+            ["/a/old/x", "/a/new", "/a/other"]
+        );
         assert!(plan(&wanted, &live, &["/a/new"]).is_err());
     }
 
     #[test]
     fn a_node_of_another_type_is_recreated_with_its_descendants() {
-        let (wanted, live) = ([("/a", "container"), ("/a-b", ""), ("/a/b", "")], [("/a", ""), ("/a-b", ""), ("/a/b", "")]);
-        assert_eq!(plan(&wanted, &live, &[]).unwrap(), ["/a/b /a", "/a /a/b", ""]);
+        let (wanted, live) = (
+            [("/a", "container"), ("/a-b", ""), ("/a/b", "")],
+            [("/a", ""), ("/a-b", ""), ("/a/b", "")],
+        );
+        assert_eq!(
+            plan(&wanted, &live, &[]).unwrap(),
+            ["/a/b /a", "/a /a/b", ""]
+        );
         assert!(plan(&wanted, &live, &["/a/b/lock"]).is_err());
     }
 }

@@ -46,26 +46,52 @@ pub struct Backup {
 
 impl Backup {
     pub fn run(&self) -> Result<(), CliError> {
-        let open = || self.server.open(&self.typed, if self.follow.is_some() { STATUS_TIMEOUT } else { DEFAULT_TIMEOUT });
+        let open = || {
+            self.server.open(
+                &self.typed,
+                if self.follow.is_some() {
+                    STATUS_TIMEOUT
+                } else {
+                    DEFAULT_TIMEOUT
+                },
+            )
+        };
         let (mut tls_files, http) = (self.server.tls_files(), open()?);
-        let reopen = || (std::mem::replace(&mut tls_files, self.server.tls_files()) != tls_files).then(open);
+        let reopen =
+            || (std::mem::replace(&mut tls_files, self.server.tls_files()) != tls_files).then(open);
         let mut out = CommandOutput::new(self.format.json, false);
         if !http.chroot().is_empty() {
-            stderr_line!("a backup contains the whole tree, not only the chroot {}", http.chroot());
+            stderr_line!(
+                "a backup contains the whole tree, not only the chroot {}",
+                http.chroot()
+            );
         }
         match &self.follow {
             Some(dir) => follow::run(dir, http, reopen, &self.follow_options, out),
-            None => take(&http, self.file.as_ref().expect("clap requires FILE or --follow"), self.overwrite, &mut out),
+            None => take(
+                &http,
+                self.file.as_ref().expect("clap requires FILE or --follow"),
+                self.overwrite,
+                &mut out,
+            ),
         }
     }
 }
 
-fn take(http: &HttpClient, file: &Path, overwrite: bool, out: &mut CommandOutput) -> Result<(), CliError> {
+fn take(
+    http: &HttpClient,
+    file: &Path,
+    overwrite: bool,
+    out: &mut CommandOutput,
+) -> Result<(), CliError> {
     check_vacant(file, overwrite)?;
     let start = Instant::now();
     let (downloaded, _, verified) = http.on_any_server(|server| download(server, file, true))?;
     publish(downloaded, file, overwrite)?;
-    let (mib, seconds) = (verified.bytes as f64 / f64::from(1 << 20), start.elapsed().as_secs_f64());
+    let (mib, seconds) = (
+        verified.bytes as f64 / f64::from(1 << 20),
+        start.elapsed().as_secs_f64(),
+    );
     let (nodes, sessions, zxid) = (verified.nodes, verified.sessions, verified.zxid);
     out.result(
         &verified.record(file),
@@ -78,8 +104,14 @@ fn take(http: &HttpClient, file: &Path, overwrite: bool, out: &mut CommandOutput
 
 pub(super) fn check_vacant(file: &Path, overwrite: bool) -> Result<(), CliError> {
     match () {
-        () if file.is_dir() => Err(CliError::Failed(format!("{} already exists as a directory; name a file", file.display()))),
-        () if !overwrite && file.exists() => Err(CliError::Failed(format!("{} already exists; --overwrite replaces it", file.display()))),
+        () if file.is_dir() => Err(CliError::Failed(format!(
+            "{} already exists as a directory; name a file",
+            file.display()
+        ))),
+        () if !overwrite && file.exists() => Err(CliError::Failed(format!(
+            "{} already exists; --overwrite replaces it",
+            file.display()
+        ))),
         () => Ok(()),
     }
 }
@@ -87,20 +119,33 @@ pub(super) fn check_vacant(file: &Path, overwrite: bool) -> Result<(), CliError>
 /// Creates a file under a unique name that starts with `target`.
 pub(super) fn create_beside(target: &Path) -> Result<(Unfinished, File), CliError> {
     let mut path = target.as_os_str().to_owned();
-    path.push(format!(".{:08x}.{UNFINISHED}", getrandom::u32().map_err(|error| CliError::Failed(error.to_string()))?));
-    Unfinished::create(path.into(), |path| private_files::options().create_new(true).open(path)).map_err(file_error(target))
+    path.push(format!(
+        ".{:08x}.{UNFINISHED}",
+        getrandom::u32().map_err(|error| CliError::Failed(error.to_string()))?
+    ));
+    Unfinished::create(path.into(), |path| {
+        private_files::options().create_new(true).open(path)
+    })
+    .map_err(file_error(target))
 }
 
 /// Gives a verified snapshot its final name.
 pub(super) fn publish(snapshot: Unfinished, file: &Path, overwrite: bool) -> Result<(), CliError> {
     check_vacant(file, overwrite)?;
-    snapshot.finish(|snapshot| fs::rename(snapshot, file)).map_err(file_error(file))?;
+    snapshot
+        .finish(|snapshot| fs::rename(snapshot, file))
+        .map_err(file_error(file))?;
     sync_parent(file)
 }
 
 pub(super) fn sync_parent(path: &Path) -> Result<(), CliError> {
-    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    File::open(dir).and_then(|dir| dir.sync_all()).map_err(file_error(dir))
+    let dir = path
+        .parent()
+        .filter(|dir| !dir.as_os_str().is_empty())
+        .unwrap_or(Path::new("."));
+    File::open(dir)
+        .and_then(|dir| dir.sync_all())
+        .map_err(file_error(dir))
 }
 
 /// Downloads, fsyncs and verifies a snapshot, under a unique name that starts with `target`.

@@ -35,11 +35,21 @@ struct AclJson<'a> {
 
 impl RunCommand for GetAcl {
     fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
-        let reply = to.call(&Request::GetAcl { path: to.full_path(&self.path).into() }, &self.path)?;
-        let Response::Acl(list, stat) = reply.response()? else { unreachable!("the reply to getACL") };
+        let reply = to.call(
+            &Request::GetAcl {
+                path: to.full_path(&self.path).into(),
+            },
+            &self.path,
+        )?;
+        let Response::Acl(list, stat) = reply.response()? else {
+            unreachable!("the reply to getACL")
+        };
         let acl = acl::text(&list);
         if out.json {
-            out.record(&AclJson { path: &self.path, acl })?;
+            out.record(&AclJson {
+                path: &self.path,
+                acl,
+            })?;
         } else {
             acl.iter().try_for_each(|entry| writeln!(out, "{entry}"))?;
         }
@@ -57,7 +67,8 @@ pub struct SetAcl {
     /// Path of the node.
     #[arg(value_parser = path::node)]
     path: String,
-    /// The new ACL, such as world:anyone:r,digest:ann:HASH:cdrwa. The permissions are create, delete, read, write and admin.
+    /// The new ACL, such as world:anyone:r,digest:ann:HASH:cdrwa. The permissions are create,
+    /// delete, read, write and admin.
     #[arg(value_parser = acl::encoded)]
     acl: acl::EncodedAcl,
     /// Fail unless the ACL has this version.
@@ -82,13 +93,19 @@ struct AclChangeJson<'a> {
 impl RunCommand for SetAcl {
     fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
         let levels = if self.recursive { usize::MAX } else { 0 };
-        let walk = SubtreeWalk::from(&self.path).without_system().down_to(levels);
+        let walk = SubtreeWalk::from(&self.path)
+            .without_system()
+            .down_to(levels);
         match (self.confirmation.dry_run, self.recursive) {
             (true, _) => walk.print(to, out),
             (false, true) => self.set_subtree(walk, to, out),
             (false, false) => {
                 let reply = to.call(&self.request(&self.path, to), &self.path)?;
-                if self.stat { out.stat(&self.path, &reply.reply().stat()?) } else { Ok(()) }
+                if self.stat {
+                    out.stat(&self.path, &reply.reply().stat()?)
+                } else {
+                    Ok(())
+                }
             }
         }
     }
@@ -96,17 +113,39 @@ impl RunCommand for SetAcl {
 
 impl SetAcl {
     fn request(&self, path: &str, to: &ClientConnection) -> Request<'_> {
-        Request::SetAcl { path: to.full_path(path).into(), acl: self.acl.list(), version: self.version }
+        Request::SetAcl {
+            path: to.full_path(path).into(),
+            acl: self.acl.list(),
+            version: self.version,
+        }
     }
 
-    fn set_subtree(&self, walk: SubtreeWalk, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
+    fn set_subtree(
+        &self,
+        walk: SubtreeWalk,
+        to: &mut ClientConnection,
+        out: &mut CommandOutput,
+    ) -> Result<(), CliError> {
         let path = &self.path;
         let total = walk::count(to, path)?;
-        self.confirmation.confirm_nodes(to, std::slice::from_ref(path), total, "get the new ACL", out)?;
+        self.confirmation.confirm_nodes(
+            to,
+            std::slice::from_ref(path),
+            total,
+            "get the new ACL",
+            out,
+        )?;
         let mut progress = NodeProgress::new("changed", total);
-        self.set_all(walk, to, out, &mut progress).map_err(|error| progress.stopped(error))?;
+        self.set_all(walk, to, out, &mut progress)
+            .map_err(|error| progress.stopped(error))?;
         let nodes_changed = progress.done();
-        out.result(&AclChangeJson { path, nodes_changed }, format_args!("{path}: {nodes_changed} nodes changed"))
+        out.result(
+            &AclChangeJson {
+                path,
+                nodes_changed,
+            },
+            format_args!("{path}: {nodes_changed} nodes changed"),
+        )
     }
 
     fn set_all(
@@ -116,7 +155,8 @@ impl SetAcl {
         out: &mut CommandOutput,
         progress: &mut NodeProgress,
     ) -> Result<(), CliError> {
-        // List the whole subtree first, so that an unreadable node fails the command before anything changes.
+        // List the whole subtree first, so that an unreadable node fails the command before
+        // anything changes.
         let mut paths = Vec::new();
         while let Some(step) = walk.next(to)? {
             if let WalkStep::Node(node) = step {
@@ -125,7 +165,8 @@ impl SetAcl {
             progress.add(0)?;
         }
         for paths in paths.chunks(WINDOW) {
-            let requests: Vec<Request<'_>> = paths.iter().map(|path| self.request(path, to)).collect();
+            let requests: Vec<Request<'_>> =
+                paths.iter().map(|path| self.request(path, to)).collect();
             let (mut changed, mut rejection) = (0, Ok(()));
             for (path, reply) in paths.iter().zip(to.call_all(&requests)?) {
                 match reply.checked(path) {

@@ -20,7 +20,8 @@ pub(super) struct ConfirmOptions {
 }
 
 impl ConfirmOptions {
-    /// Succeeds if `nodes` nodes below `paths` may be changed. `effect` completes "nodes will", as in "be deleted".
+    /// Succeeds if `nodes` nodes below `paths` may be changed. `effect` completes "nodes will", as
+    /// in "be deleted".
     pub(super) fn confirm_nodes(
         &self,
         to: &ClientConnection,
@@ -33,12 +34,25 @@ impl ConfirmOptions {
         if nodes <= UNCONFIRMED_NODES_MAX && !is_everything {
             return Ok(());
         }
-        let what = if is_everything { "Everything" } else { &paths.join(" ") };
+        let what = if is_everything {
+            "Everything"
+        } else {
+            &paths.join(" ")
+        };
         self.confirm(to, &format!("{what}: {nodes} nodes will {effect}"), out)
     }
 
     /// Succeeds if the user agrees to `change`.
-    pub(super) fn confirm(&self, to: &ClientConnection, change: &str, out: &mut CommandOutput) -> Result<(), CliError> {
-        if self.yes { Ok(()) } else { confirm_on(to, change, out) }
+    pub(super) fn confirm(
+        &self,
+        to: &ClientConnection,
+        change: &str,
+        out: &mut CommandOutput,
+    ) -> Result<(), CliError> {
+        if self.yes {
+            Ok(())
+        } else {
+            confirm_on(to, change, out)
+        }
     }
 }

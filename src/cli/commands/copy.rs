@@ -7,7 +7,9 @@ use crate::error::CliError;
 use crate::path::{self, ServerPath};
 use crate::subtree_archive::{ArchiveWriter, read_archive};
 use crate::transfer::sequence::CounterOptions;
-use crate::transfer::{NodeParts, Subtree, SubtreeEntry, dump, reports_types, warn_about_types, write_subtree};
+use crate::transfer::{
+    NodeParts, Subtree, SubtreeEntry, dump, reports_types, warn_about_types, write_subtree,
+};
 use clap::Args;
 use falconer_runtime::logging::stderr_line;
 use std::io::{Read, Write};
@@ -36,12 +38,20 @@ pub struct Cp {
 
 impl RunCommand for Cp {
     fn run(&self, to: &mut ClientConnection, _: &mut CommandOutput) -> Result<(), CliError> {
-        let mut elsewhere = self.target.server.as_deref().map(|server| to.another(Some(server))).transpose()?;
+        let mut elsewhere = self
+            .target
+            .server
+            .as_deref()
+            .map(|server| to.another(Some(server)))
+            .transpose()?;
         let entries = match self.source.server.as_deref() {
             None => self.read(to),
-            server => to.another(server).and_then(|from| closing(from, |from| self.read(from))),
+            server => to
+                .another(server)
+                .and_then(|from| closing(from, |from| self.read(from))),
         };
-        let done = entries.and_then(|entries| self.write(elsewhere.as_mut().unwrap_or(to), entries));
+        let done =
+            entries.and_then(|entries| self.write(elsewhere.as_mut().unwrap_or(to), entries));
         elsewhere.into_iter().for_each(ClientConnection::close);
         done
     }
@@ -54,42 +64,88 @@ impl Cp {
     }
 
     /// Runs a command that names both servers.
-    pub(crate) fn run_between(&self, access: &ClientSettings, timeout_s: u32) -> Result<(), CliError> {
+    pub(crate) fn run_between(
+        &self,
+        access: &ClientSettings,
+        timeout_s: u32,
+    ) -> Result<(), CliError> {
         let open = |place: &ServerPath| {
             let server = place.server.clone().expect("both paths name a server");
-            ClientConnection::open(&ClientSettings { server, ..access.clone() }, timeout_s)
+            ClientConnection::open(
+                &ClientSettings {
+                    server,
+                    ..access.clone()
+                },
+                timeout_s,
+            )
         };
-        closing(open(&self.target)?, |to| self.write(to, closing(open(&self.source)?, |from| self.read(from))?))
+        closing(open(&self.target)?, |to| {
+            self.write(to, closing(open(&self.source)?, |from| self.read(from))?)
+        })
     }
 
     fn read(&self, from: &mut ClientConnection) -> Result<Vec<SubtreeEntry>, CliError> {
         let (source, target) = (&self.source, &self.target);
-        let is_part = path::below(&source.path, &target.path).is_some_and(|below| self.recursive || below == path::ROOT);
+        let is_part = path::below(&source.path, &target.path)
+            .is_some_and(|below| self.recursive || below == path::ROOT);
         if source.server == target.server && is_part {
-            return Err(CliError::Usage("cannot copy a node or subtree into itself".into()));
+            return Err(CliError::Usage(
+                "cannot copy a node or subtree into itself".into(),
+            ));
         }
         let mut subtree = Subtree::default();
-        read_source(&mut subtree, from, &source.path, self.recursive, self.no_acl)?;
+        read_source(
+            &mut subtree,
+            from,
+            &source.path,
+            self.recursive,
+            self.no_acl,
+        )?;
         Ok(subtree.entries)
     }
 
     fn write(&self, to: &mut ClientConnection, entries: Vec<SubtreeEntry>) -> Result<(), CliError> {
-        write_subtree(to, &self.target.path, entries, self.overwrite, &self.counters)
+        write_subtree(
+            to,
+            &self.target.path,
+            entries,
+            self.overwrite,
+            &self.counters,
+        )
     }
 }
 
-fn closing<T>(mut session: ClientConnection, work: impl FnOnce(&mut ClientConnection) -> Result<T, CliError>) -> Result<T, CliError> {
+fn closing<T>(
+    mut session: ClientConnection,
+    work: impl FnOnce(&mut ClientConnection) -> Result<T, CliError>,
+) -> Result<T, CliError> {
     let done = work(&mut session);
     session.close();
     done
 }
 
 /// Reads the subtree at `root`, and reports what a copy of it will lack.
-fn read_source(subtree: &mut Subtree, from: &mut ClientConnection, root: &str, recursive: bool, no_acl: bool) -> Result<(), CliError> {
+fn read_source(
+    subtree: &mut Subtree,
+    from: &mut ClientConnection,
+    root: &str,
+    recursive: bool,
+    no_acl: bool,
+) -> Result<(), CliError> {
     let types = reports_types(from)?;
-    subtree.read(from, root, recursive, NodeParts { acl: !no_acl, types })?;
+    subtree.read(
+        from,
+        root,
+        recursive,
+        NodeParts {
+            acl: !no_acl,
+            types,
+        },
+    )?;
     if subtree.entries.is_empty() {
-        return Err(CliError::Failed(format!("cannot copy ephemeral node {root}")));
+        return Err(CliError::Failed(format!(
+            "cannot copy ephemeral node {root}"
+        )));
     }
     if !subtree.ephemerals.is_empty() {
         stderr_line!("skipped {} ephemeral nodes", subtree.ephemerals.len());
@@ -117,20 +173,28 @@ pub struct Dump {
 impl RunCommand for Dump {
     fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
         if self.archive && out.terminal {
-            return Err(CliError::Usage("cannot write a binary archive to a terminal: use dump --archive > FILE".into()));
+            return Err(CliError::Usage(
+                "cannot write a binary archive to a terminal: use dump --archive > FILE".into(),
+            ));
         }
         let mut subtree = Subtree::default();
         let read = read_source(&mut subtree, to, &self.path, true, self.no_acl);
         if self.archive {
             read?;
             let mut archive = ArchiveWriter::new();
-            subtree.entries.iter().try_for_each(|entry| archive.add(entry, out))?;
+            subtree
+                .entries
+                .iter()
+                .try_for_each(|entry| archive.add(entry, out))?;
             return archive.finish(out);
         }
         // Like the other listings, a dump shows the readable nodes and then fails.
         if matches!(read, Ok(()) | Err(CliError::Unreadable(_))) {
             dump::omit_implied_counters(&mut subtree.entries);
-            subtree.entries.iter().try_for_each(|entry| writeln!(out, "{}", dump::to_json(entry)))?;
+            subtree
+                .entries
+                .iter()
+                .try_for_each(|entry| writeln!(out, "{}", dump::to_json(entry)))?;
         }
         read
     }
@@ -165,7 +229,9 @@ fn read_input() -> Result<Vec<SubtreeEntry>, CliError> {
     let (mut input, mut entries) = (Vec::new(), Vec::new());
     std::io::stdin().lock().read_to_end(&mut input)?;
     match FileFormat::of(&input) {
-        Some(FileFormat::Batches) => read_archive(&mut input.as_slice(), |entry| entries.push(entry)).map(|()| entries),
+        Some(FileFormat::Batches) => {
+            read_archive(&mut input.as_slice(), |entry| entries.push(entry)).map(|()| entries)
+        }
         Some(FileFormat::Snapshot | FileFormat::ZooKeeperSnapshot(_)) => {
             let why = "the input is a backup or is compressed; restore a backup with `falconer restore FILE --path PATH`";
             Err(CliError::Failed(why.into()))

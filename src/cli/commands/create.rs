@@ -62,7 +62,11 @@ impl RunCommand for CreateArgs {
                 "an ephemeral node would be deleted as soon as this command exits: use `falconer member` or `falconer shell`".into(),
             ));
         }
-        let path = if self.sequential { &self.path } else { self.path.trim_end_matches('/') };
+        let path = if self.sequential {
+            &self.path
+        } else {
+            self.path.trim_end_matches('/')
+        };
         let path = if path.is_empty() { "/" } else { path };
         let data = self.input.bytes()?;
         let acl = self.acl.as_ref().map_or(OPEN_ACL, acl::EncodedAcl::list);
@@ -72,9 +76,16 @@ impl RunCommand for CreateArgs {
         match create(to, path, data.as_deref(), acl, self.mode(), self.ttl) {
             Err(error) if error.is(Code::NO_NODE) => {
                 let parent = path.rsplit_once('/').map_or("", |(parent, _)| parent);
-                Err(CliError::NoParent { parent: parent.into(), path: path.into() })
+                Err(CliError::NoParent {
+                    parent: parent.into(),
+                    path: path.into(),
+                })
             }
-            Ok(created) if out.zkcli && !out.json => Ok(writeln!(std::io::stderr(), "Created {}", Escaped(&created))?),
+            Ok(created) if out.zkcli && !out.json => Ok(writeln!(
+                std::io::stderr(),
+                "Created {}",
+                Escaped(&created)
+            )?),
             created => out.path(&created?),
         }
     }
@@ -89,7 +100,12 @@ pub(crate) fn create(
     mode: CreateMode,
     ttl_ms: Option<i64>,
 ) -> Result<String, CliError> {
-    let record = request::CreateRequest { path: to.full_path(path).into(), data, acl, mode };
+    let record = request::CreateRequest {
+        path: to.full_path(path).into(),
+        data,
+        acl,
+        mode,
+    };
     let request = match (ttl_ms, mode) {
         (Some(ttl_ms), _) => Request::CreateTtl(record, ttl_ms),
         (None, CreateMode::Container) => Request::CreateContainer(record),

@@ -1,4 +1,5 @@
-//! `delete`: deletes nodes or subtrees. A subtree is deleted in one transaction if the server supports it.
+//! `delete`: deletes nodes or subtrees. A subtree is deleted in one transaction if the server
+//! supports it.
 
 use super::confirm::ConfirmOptions;
 use super::{ClientConnection, CommandOutput, RunCommand, each};
@@ -59,8 +60,24 @@ impl RunCommand for DeleteArgs {
             return delete_subtrees(to, &self.paths, &self.confirmation, out);
         }
         each(&self.paths, |path| match self.confirmation.dry_run {
-            true => to.call(&Request::Exists { path: to.full_path(path).into(), watch: false }, path).and_then(|_| out.path(path)),
-            false => to.call(&Request::Delete { path: to.full_path(path).into(), version: self.version }, path).map(drop),
+            true => to
+                .call(
+                    &Request::Exists {
+                        path: to.full_path(path).into(),
+                        watch: false,
+                    },
+                    path,
+                )
+                .and_then(|_| out.path(path)),
+            false => to
+                .call(
+                    &Request::Delete {
+                        path: to.full_path(path).into(),
+                        version: self.version,
+                    },
+                    path,
+                )
+                .map(drop),
         })
     }
 }
@@ -74,13 +91,18 @@ fn delete_subtrees(
     if confirmation.dry_run {
         return each(paths, |path| show(to, path, out));
     }
-    let total = paths.iter().map(|path| count(to, path)).sum::<Result<u64, _>>()?;
+    let total = paths
+        .iter()
+        .map(|path| count(to, path))
+        .sum::<Result<u64, _>>()?;
     confirmation.confirm_nodes(to, paths, total, "be deleted", out)?;
     let atomic = removes_subtrees(to)?;
     let mut progress = NodeProgress::new("deleted", total);
     let done = each(paths, |path| match path.as_str() {
         // Keep the root and the `/zookeeper` subtree.
-        path::ROOT => children_of_root(to)?.iter().try_for_each(|path| delete_subtree(to, path, atomic, &mut progress)),
+        path::ROOT => children_of_root(to)?
+            .iter()
+            .try_for_each(|path| delete_subtree(to, path, atomic, &mut progress)),
         path => delete_subtree(to, path, atomic, &mut progress),
     });
     done.map_err(|error| progress.stopped(error))
@@ -106,33 +128,69 @@ fn count(to: &mut ClientConnection, path: &str) -> Result<u64, CliError> {
 
 fn children_of_root(to: &mut ClientConnection) -> Result<Vec<String>, CliError> {
     let root = to.full_path(path::ROOT);
-    let reply = to.call(&Request::GetChildren { path: root.into(), watch: false }, path::ROOT)?;
-    let paths = reply.reply().children()?.iter().map(|name| path::child(path::ROOT, name)).collect::<Vec<_>>();
-    Ok(paths.into_iter().filter(|path| to.full_path(path) != SYSTEM).collect())
+    let reply = to.call(
+        &Request::GetChildren {
+            path: root.into(),
+            watch: false,
+        },
+        path::ROOT,
+    )?;
+    let paths = reply
+        .reply()
+        .children()?
+        .iter()
+        .map(|name| path::child(path::ROOT, name))
+        .collect::<Vec<_>>();
+    Ok(paths
+        .into_iter()
+        .filter(|path| to.full_path(path) != SYSTEM)
+        .collect())
 }
 
-/// Returns true if the server can delete a subtree in one transaction, as Falconer and ClickHouse Keeper can.
+/// Returns true if the server can delete a subtree in one transaction, as Falconer and ClickHouse
+/// Keeper can.
 fn removes_subtrees(to: &mut ClientConnection) -> Result<bool, CliError> {
     let (path, bit) = FEATURES;
-    match to.call(&Request::GetData { path: path.into(), watch: false }, path) {
+    match to.call(
+        &Request::GetData {
+            path: path.into(),
+            watch: false,
+        },
+        path,
+    ) {
         Ok(reply) => {
             let (flags, _) = reply.reply().data_and_stat()?;
-            Ok(flags.and_then(|flags| flags.get(bit / 8)).is_some_and(|byte| byte & (0x80 >> (bit % 8)) != 0))
+            Ok(flags
+                .and_then(|flags| flags.get(bit / 8))
+                .is_some_and(|byte| byte & (0x80 >> (bit % 8)) != 0))
         }
         Err(CliError::Refused { .. }) => Ok(false),
         Err(error) => Err(error),
     }
 }
 
-fn delete_subtree(to: &mut ClientConnection, path: &str, atomic: bool, progress: &mut NodeProgress) -> Result<(), CliError> {
+fn delete_subtree(
+    to: &mut ClientConnection,
+    path: &str,
+    atomic: bool,
+    progress: &mut NodeProgress,
+) -> Result<(), CliError> {
     if atomic {
         // A recursive removal succeeds for a missing node, which this command reports.
-        if let Err(error) = to.call(&Request::Exists { path: to.full_path(path).into(), watch: false }, path)
-            && !error.is(Code::NO_AUTH)
+        if let Err(error) = to.call(
+            &Request::Exists {
+                path: to.full_path(path).into(),
+                watch: false,
+            },
+            path,
+        ) && !error.is(Code::NO_AUTH)
         {
             return Err(error);
         }
-        let remove = ExtensionRequest::RemoveRecursive { path: to.full_path(path).into(), nodes_max: REMOVE_NODES_MAX as u32 };
+        let remove = ExtensionRequest::RemoveRecursive {
+            path: to.full_path(path).into(),
+            nodes_max: REMOVE_NODES_MAX as u32,
+        };
         match to.call(&Request::Extension(remove), path) {
             // The subtree is too large for one transaction.
             Err(error) if error.is(Code::NOT_EMPTY) => {}
@@ -149,8 +207,13 @@ fn delete_subtree(to: &mut ClientConnection, path: &str, atomic: bool, progress:
 }
 
 /// Deletes a subtree in batches, children before parents.
-fn delete_by_batch(to: &mut ClientConnection, root: &str, progress: &mut NodeProgress) -> Result<(), CliError> {
-    // List the whole subtree first, so that an unreadable node fails the command before anything is deleted.
+fn delete_by_batch(
+    to: &mut ClientConnection,
+    root: &str,
+    progress: &mut NodeProgress,
+) -> Result<(), CliError> {
+    // List the whole subtree first, so that an unreadable node fails the command before anything is
+    // deleted.
     let (mut walk, mut paths) = (SubtreeWalk::from(root), Vec::new());
     while let Some(step) = walk.next(to)? {
         if let WalkStep::Left(path) = step {
@@ -158,12 +221,21 @@ fn delete_by_batch(to: &mut ClientConnection, root: &str, progress: &mut NodePro
         }
         progress.add(0)?;
     }
-    paths.chunks(BATCH).try_for_each(|batch| delete_all(to, batch).and_then(|()| progress.add(batch.len())))
+    paths
+        .chunks(BATCH)
+        .try_for_each(|batch| delete_all(to, batch).and_then(|()| progress.add(batch.len())))
 }
 
-/// Deletes the nodes in one transaction. If that fails, for example because of concurrent deletes, deletes them one by one.
+/// Deletes the nodes in one transaction. If that fails, for example because of concurrent deletes,
+/// deletes them one by one.
 fn delete_all(to: &mut ClientConnection, paths: &[String]) -> Result<(), CliError> {
-    let requests: Vec<Request<'_>> = paths.iter().map(|path| Request::Delete { path: to.full_path(path).into(), version: -1 }).collect();
+    let requests: Vec<Request<'_>> = paths
+        .iter()
+        .map(|path| Request::Delete {
+            path: to.full_path(path).into(),
+            version: -1,
+        })
+        .collect();
     if to.transaction(&requests)?.is_none() {
         return Ok(());
     }

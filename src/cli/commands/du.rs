@@ -29,7 +29,8 @@ struct SubtreeUsage {
 impl RunCommand for Du {
     fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
         let mut walk = SubtreeWalk::from(&self.path);
-        // `open` holds the current node's ancestors down to the depth limit. Deeper nodes are added to the last of them.
+        // `open` holds the current node's ancestors down to the depth limit. Deeper nodes are added
+        // to the last of them.
         let (mut open, mut sums): (Vec<SubtreeUsage>, Vec<SubtreeUsage>) = (Vec::new(), Vec::new());
         // Print the totals even if some nodes are unreadable.
         let end = loop {
@@ -42,14 +43,20 @@ impl RunCommand for Du {
             match step {
                 WalkStep::Node(node) => {
                     if node.depth <= self.depth {
-                        open.push(SubtreeUsage { bytes: 0, nodes: 0, path: node.path });
+                        open.push(SubtreeUsage {
+                            bytes: 0,
+                            nodes: 0,
+                            path: node.path,
+                        });
                     }
                     let sum = open.last_mut().expect("the root is open");
                     sum.bytes += node.stat.data_length as u64;
                     sum.nodes += 1;
                 }
                 WalkStep::Left(path) => {
-                    let Some(sum) = open.pop_if(|sum| sum.path == path) else { continue };
+                    let Some(sum) = open.pop_if(|sum| sum.path == path) else {
+                        continue;
+                    };
                     if let Some(parent) = open.last_mut() {
                         parent.bytes += sum.bytes;
                         parent.nodes += sum.nodes;
@@ -64,7 +71,8 @@ impl RunCommand for Du {
             return end;
         }
         writeln!(out, "{:>12} {:>9} PATH", "BYTES", "NODES")?;
-        sums.iter().try_for_each(|sum| writeln!(out, "{:>12} {:>9} {}", sum.bytes, sum.nodes, sum.path))?;
+        sums.iter()
+            .try_for_each(|sum| writeln!(out, "{:>12} {:>9} {}", sum.bytes, sum.nodes, sum.path))?;
         end
     }
 }

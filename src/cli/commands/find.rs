@@ -51,7 +51,9 @@ enum NodeTypeFilter {
 
 impl RunCommand for Find {
     fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let now = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default();
         let mut walk = SubtreeWalk::from(&self.path);
         while let Some(step) = walk.next(to)? {
             match step {
@@ -74,12 +76,20 @@ impl Find {
     fn accepts(&self, node: &WalkedNode, now: Duration) -> bool {
         let stat = &node.stat;
         let age = now.saturating_sub(Duration::from_millis(stat.mtime.max(0) as u64));
-        self.name.as_ref().is_none_or(|pattern| matches(pattern, path::name(&node.path)))
-            && self.kind.is_none_or(|wanted| wanted.to_possible_value().is_some_and(|value| value.get_name() == kind(stat)))
+        self.name
+            .as_ref()
+            .is_none_or(|pattern| matches(pattern, path::name(&node.path)))
+            && self.kind.is_none_or(|wanted| {
+                wanted
+                    .to_possible_value()
+                    .is_some_and(|value| value.get_name() == kind(stat))
+            })
             && self.older.is_none_or(|least| age >= least)
             && self.newer.is_none_or(|most| age <= most)
             && self.larger.is_none_or(|bytes| stat.data_length > bytes)
-            && self.wider.is_none_or(|children| stat.num_children > children)
+            && self
+                .wider
+                .is_none_or(|children| stat.num_children > children)
             && (!self.empty || (stat.data_length == 0 && stat.num_children == 0))
     }
 }
@@ -89,10 +99,15 @@ fn matches(pattern: &str, name: &str) -> bool {
     let mut rest = pattern.chars();
     match rest.next() {
         None => name.is_empty(),
-        Some('*') => name.char_indices().map(|(at, _)| at).chain([name.len()]).any(|at| matches(rest.as_str(), &name[at..])),
+        Some('*') => name
+            .char_indices()
+            .map(|(at, _)| at)
+            .chain([name.len()])
+            .any(|at| matches(rest.as_str(), &name[at..])),
         Some(wanted) => {
             let mut name = name.chars();
-            name.next().is_some_and(|c| wanted == '?' || wanted == c) && matches(rest.as_str(), name.as_str())
+            name.next().is_some_and(|c| wanted == '?' || wanted == c)
+                && matches(rest.as_str(), name.as_str())
         }
     }
 }
@@ -103,7 +118,13 @@ mod tests {
 
     #[test]
     fn patterns_match_whole_names() {
-        for (pattern, name) in [("*", ""), ("a*c", "abbc"), ("a?c", "aüc"), ("*-lock-*", "_c_1-lock-0000000007"), ("**b", "ab")] {
+        for (pattern, name) in [
+            ("*", ""),
+            ("a*c", "abbc"),
+            ("a?c", "aüc"),
+            ("*-lock-*", "_c_1-lock-0000000007"),
+            ("**b", "ab"),
+        ] {
             assert!(matches(pattern, name), "{pattern} {name}");
         }
         for (pattern, name) in [("", "a"), ("a", "ab"), ("a?", "a"), ("a*b", "abc")] {

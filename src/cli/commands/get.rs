@@ -33,16 +33,35 @@ pub struct GetArgs {
 impl RunCommand for GetArgs {
     fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
         each(&self.paths, |path| self.show(path, to, out))?;
-        if self.watch { watch::wait(to, out) } else { Ok(()) }
+        if self.watch {
+            watch::wait(to, out)
+        } else {
+            Ok(())
+        }
     }
 }
 
 impl GetArgs {
-    fn show(&self, path: &str, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
-        let reply = to.call(&Request::GetData { path: to.full_path(path).into(), watch: self.watch }, path)?;
+    fn show(
+        &self,
+        path: &str,
+        to: &mut ClientConnection,
+        out: &mut CommandOutput,
+    ) -> Result<(), CliError> {
+        let reply = to.call(
+            &Request::GetData {
+                path: to.full_path(path).into(),
+                watch: self.watch,
+            },
+            path,
+        )?;
         let (data, stat) = reply.reply().data_and_stat()?;
         if out.json {
-            return out.record(&NodeJson { path, data: Some(NodeDataJson::of(data)), stat: self.stat.then(|| (&stat).into()) });
+            return out.record(&NodeJson {
+                path,
+                data: Some(NodeDataJson::of(data)),
+                stat: self.stat.then(|| (&stat).into()),
+            });
         }
         let data = data.unwrap_or_default();
         match (self.base64, self.hex) {
@@ -51,6 +70,10 @@ impl GetArgs {
             _ if self.stat || out.zkcli => out.data_line(data)?,
             _ => out.data(data)?,
         }
-        if self.stat { out.stat(path, &stat) } else { Ok(()) }
+        if self.stat {
+            out.stat(path, &stat)
+        } else {
+            Ok(())
+        }
     }
 }

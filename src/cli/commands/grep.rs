@@ -30,21 +30,36 @@ pub struct Grep {
 
 impl RunCommand for Grep {
     fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
-        let pattern = RegexBuilder::new(&self.pattern).case_insensitive(self.ignore_case).build();
+        let pattern = RegexBuilder::new(&self.pattern)
+            .case_insensitive(self.ignore_case)
+            .build();
         let pattern = pattern.map_err(|error| CliError::Usage(error.to_string()))?;
         let (mut walk, mut found, mut unreadable) = (SubtreeWalk::from(&self.path), false, 0);
         loop {
             let nodes = match walk.next_nodes(to, BATCH_NODES) {
-                Err(CliError::Unreadable(count)) => return Err(CliError::Unreadable(unreadable + count)),
+                Err(CliError::Unreadable(count)) => {
+                    return Err(CliError::Unreadable(unreadable + count));
+                }
                 nodes => nodes?,
             };
             match (nodes.is_empty(), unreadable) {
-                (true, 0) => return if found { Ok(()) } else { Err(CliError::Nothing) },
+                (true, 0) => {
+                    return if found {
+                        Ok(())
+                    } else {
+                        Err(CliError::Nothing)
+                    };
+                }
                 (true, _) => return Err(CliError::Unreadable(unreadable)),
                 (false, _) => {}
             }
             let searched = data_of(to, &nodes, |node, reply| {
-                found |= self.search(&node.path, reply.data_and_stat()?.0.unwrap_or_default(), &pattern, out)?;
+                found |= self.search(
+                    &node.path,
+                    reply.data_and_stat()?.0.unwrap_or_default(),
+                    &pattern,
+                    out,
+                )?;
                 Ok(())
             });
             match searched {
@@ -58,17 +73,41 @@ impl RunCommand for Grep {
 
 impl Grep {
     /// Prints the matches in one node, and returns true if there are any.
-    fn search(&self, path: &str, data: &[u8], pattern: &Regex, out: &mut CommandOutput) -> Result<bool, CliError> {
+    fn search(
+        &self,
+        path: &str,
+        data: &[u8],
+        pattern: &Regex,
+        out: &mut CommandOutput,
+    ) -> Result<bool, CliError> {
         let text = std::str::from_utf8(data).ok();
-        let lines: Vec<&str> = text.iter().flat_map(|text| text.lines()).filter(|line| pattern.is_match(line.as_bytes())).collect();
+        let lines: Vec<&str> = text
+            .iter()
+            .flat_map(|text| text.lines())
+            .filter(|line| pattern.is_match(line.as_bytes()))
+            .collect();
         if lines.is_empty() && !pattern.is_match(data) {
             return Ok(false);
         }
         match (out.json, self.paths, &lines[..]) {
-            (true, ..) => out.record(&NodeJson { path, data: Some(NodeDataJson::of(Some(data))), stat: None })?,
+            (true, ..) => out.record(&NodeJson {
+                path,
+                data: Some(NodeDataJson::of(Some(data))),
+                stat: None,
+            })?,
             (_, true, _) => out.path(path)?,
-            (.., []) => writeln!(out, "{path}: {} matches", if text.is_some() { "data" } else { "binary data" })?,
-            _ => lines.iter().try_for_each(|line| writeln!(out, "{path}: {line}"))?,
+            (.., []) => writeln!(
+                out,
+                "{path}: {} matches",
+                if text.is_some() {
+                    "data"
+                } else {
+                    "binary data"
+                }
+            )?,
+            _ => lines
+                .iter()
+                .try_for_each(|line| writeln!(out, "{path}: {line}"))?,
         }
         Ok(true)
     }

@@ -1,5 +1,5 @@
-//! `ls`: lists children or a whole subtree. Large directories are read in pages if the server supports it, so that neither side holds
-//! all names at once.
+//! `ls`: lists children or a whole subtree. Large directories are read in pages if the server
+//! supports it, so that neither side holds all names at once.
 
 use super::{ClientConnection, CommandOutput, RunCommand, each};
 use crate::error::CliError;
@@ -39,20 +39,48 @@ pub struct Ls {
 impl RunCommand for Ls {
     fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
         if self.page.is_some() && !to.has_pages() {
-            return Err(CliError::Failed("--page: this server cannot list children in pages; run ls without it".into()));
+            return Err(CliError::Failed(
+                "--page: this server cannot list children in pages; run ls without it".into(),
+            ));
         }
-        each(&self.paths, |path| if self.recursive { SubtreeWalk::from(path).print(to, out) } else { self.list(path, to, out) })?;
-        if self.watch { watch::wait(to, out) } else { Ok(()) }
+        each(&self.paths, |path| {
+            if self.recursive {
+                SubtreeWalk::from(path).print(to, out)
+            } else {
+                self.list(path, to, out)
+            }
+        })?;
+        if self.watch {
+            watch::wait(to, out)
+        } else {
+            Ok(())
+        }
     }
 }
 
 impl Ls {
-    fn list(&self, path: &str, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
-        let own = to.call(&Request::Exists { path: to.full_path(path).into(), watch: false }, path)?.reply().stat()?;
+    fn list(
+        &self,
+        path: &str,
+        to: &mut ClientConnection,
+        out: &mut CommandOutput,
+    ) -> Result<(), CliError> {
+        let own = to
+            .call(
+                &Request::Exists {
+                    path: to.full_path(path).into(),
+                    watch: false,
+                },
+                path,
+            )?
+            .reply()
+            .stat()?;
         if self.paths.len() > 1 && !out.json {
             writeln!(out, "{path}:")?;
         }
-        let page_names = self.page.or_else(|| (own.num_children >= LARGE && to.has_pages()).then_some(SERVER_LIMIT));
+        let page_names = self
+            .page
+            .or_else(|| (own.num_children >= LARGE && to.has_pages()).then_some(SERVER_LIMIT));
         let mut separator = "";
         let is_bracketed = out.zkcli && !out.json;
         if is_bracketed {
@@ -60,18 +88,27 @@ impl Ls {
         }
         let own = each_child(to, path, page_names, self.watch, |name| match out.json {
             true => out.path(&path::child(path, name)),
-            false if is_bracketed => Ok(write!(out, "{}{name}", std::mem::replace(&mut separator, ", "))?),
+            false if is_bracketed => Ok(write!(
+                out,
+                "{}{name}",
+                std::mem::replace(&mut separator, ", ")
+            )?),
             false => Ok(writeln!(out, "{name}")?),
         })?;
         if is_bracketed {
             writeln!(out, "]")?;
         }
-        if self.stat { out.stat(path, &own) } else { Ok(()) }
+        if self.stat {
+            out.stat(path, &own)
+        } else {
+            Ok(())
+        }
     }
 }
 
-/// Calls `each` with every child name in order, and returns the Stat of the node. With `page_names` the names are read in pages: a child
-/// that is created or deleted meanwhile may be missed, and every other child is seen once.
+/// Calls `each` with every child name in order, and returns the Stat of the node. With `page_names`
+/// the names are read in pages: a child that is created or deleted meanwhile may be missed, and
+/// every other child is seen once.
 fn each_child(
     to: &mut ClientConnection,
     path: &str,
@@ -80,7 +117,13 @@ fn each_child(
     mut each: impl FnMut(&str) -> Result<(), CliError>,
 ) -> Result<Stat, CliError> {
     let Some(names_max) = page_names else {
-        let reply = to.call(&Request::GetChildren2 { path: to.full_path(path).into(), watch }, path)?;
+        let reply = to.call(
+            &Request::GetChildren2 {
+                path: to.full_path(path).into(),
+                watch,
+            },
+            path,
+        )?;
         let (mut names, own) = reply.reply().children_and_stat()?;
         names.sort_unstable();
         names.iter().try_for_each(|name| each(name))?;
@@ -99,22 +142,57 @@ fn each_child(
 }
 
 /// Returns one page of names after `after`, whether more follow, and the Stat of the node.
-fn page(to: &mut ClientConnection, path: &str, after: &str, names_max: i32, watch: bool) -> Result<(Vec<String>, bool, Stat), CliError> {
-    let page = ChildrenPageRequest { path: to.full_path(path).into(), after: after.into(), names_max, bytes_max: 0, watch };
-    let reply = to.call(&Request::Extension(ExtensionRequest::ChildrenPage(page)), path)?;
+fn page(
+    to: &mut ClientConnection,
+    path: &str,
+    after: &str,
+    names_max: i32,
+    watch: bool,
+) -> Result<(Vec<String>, bool, Stat), CliError> {
+    let page = ChildrenPageRequest {
+        path: to.full_path(path).into(),
+        after: after.into(),
+        names_max,
+        bytes_max: 0,
+        watch,
+    };
+    let reply = to.call(
+        &Request::Extension(ExtensionRequest::ChildrenPage(page)),
+        path,
+    )?;
     let (names, more, own) = reply.reply().children_page()?;
     Ok((names.into_iter().map(Into::into).collect(), more, own))
 }
 
-/// Returns up to `count` child names with the prefix `start`. Reads only one page of a large directory.
-pub(crate) fn names_with(to: &mut ClientConnection, path: &str, start: &str, count: usize) -> Result<Vec<String>, CliError> {
-    let request = Request::Exists { path: to.full_path(path).into(), watch: false };
+/// Returns up to `count` child names with the prefix `start`. Reads only one page of a large
+/// directory.
+pub(crate) fn names_with(
+    to: &mut ClientConnection,
+    path: &str,
+    start: &str,
+    count: usize,
+) -> Result<Vec<String>, CliError> {
+    let request = Request::Exists {
+        path: to.full_path(path).into(),
+        watch: false,
+    };
     let own = to.call(&request, path)?.reply().stat()?;
     let mut names = if own.num_children >= LARGE && to.has_pages() {
         page(to, path, start, SERVER_LIMIT, false)?.0
     } else {
-        let reply = to.call(&Request::GetChildren { path: to.full_path(path).into(), watch: false }, path)?;
-        reply.reply().children()?.into_iter().map(Into::into).collect()
+        let reply = to.call(
+            &Request::GetChildren {
+                path: to.full_path(path).into(),
+                watch: false,
+            },
+            path,
+        )?;
+        reply
+            .reply()
+            .children()?
+            .into_iter()
+            .map(Into::into)
+            .collect()
     };
     names.retain(|name| name.starts_with(start));
     names.sort_unstable();

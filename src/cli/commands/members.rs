@@ -1,5 +1,5 @@
-//! `members`: shows and changes the membership. A change waits until new voters have caught up, and then sends the complete new
-//! membership, conditional on the version that was read.
+//! `members`: shows and changes the membership. A change waits until new voters have caught up, and
+//! then sends the complete new membership, conditional on the version that was read.
 
 use super::{ClientConnection, CommandOutput, RunCommand};
 use crate::error::CliError;
@@ -31,7 +31,8 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between progress messages while a server catches up.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Attempts at a leadership transfer, which a leader rejects while its followers are still synchronising.
+/// Attempts at a leadership transfer, which a leader rejects while its followers are still
+/// synchronising.
 const TRIES: usize = 15;
 
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
@@ -48,7 +49,8 @@ enum MembersAction {
     Promote,
     /// Turn voters into observers.
     Demote,
-    /// Transfer leadership to a server. It keeps the leadership even if another has a higher priority.
+    /// Transfer leadership to a server. It keeps the leadership even if another has a higher
+    /// priority.
     Lead,
 }
 
@@ -103,20 +105,35 @@ impl RunCommand for MembersCommand {
         }
         let next = self.next(&now)?;
         change(&now, &next, Duration::from_secs(self.wait), to)?;
-        for left in now.servers().iter().filter(|server| next.get(server.id).is_none()) {
-            falconer_runtime::logging::stderr_line!("server {} was removed. It keeps serving its clients until you stop it", left.id);
+        for left in now
+            .servers()
+            .iter()
+            .filter(|server| next.get(server.id).is_none())
+        {
+            falconer_runtime::logging::stderr_line!(
+                "server {} was removed. It keeps serving its clients until you stop it",
+                left.id
+            );
         }
         wait_for_leader(&next, to);
         show(&read(to)?, to, out)
     }
 }
 
-/// Gives a leader that has lost its vote the time to hand over, so that the table does not show the election.
+/// Gives a leader that has lost its vote the time to hand over, so that the table does not show the
+/// election.
 fn wait_for_leader(list: &List, to: &ClientConnection) {
     let deadline = Instant::now() + HANDOVER_TIMEOUT;
     let is_voter = |id| list.get(id).is_some_and(|server| !server.observer);
     let is_settled = |status: &ServerStatus| status.serving && status.leader.is_none_or(is_voter);
-    while Instant::now() < deadline && !to.survey(STATUS_TIMEOUT).servers.iter().filter_map(|seen| seen.status.as_ref()).all(is_settled) {
+    while Instant::now() < deadline
+        && !to
+            .survey(STATUS_TIMEOUT)
+            .servers
+            .iter()
+            .filter_map(|seen| seen.status.as_ref())
+            .all(is_settled)
+    {
         thread::sleep(POLL_INTERVAL);
     }
 }
@@ -124,17 +141,28 @@ fn wait_for_leader(list: &List, to: &ClientConnection) {
 impl MembersCommand {
     /// Transfers leadership, and returns once the server is the leader.
     fn lead(&self, now: &List, to: &mut ClientConnection) -> Result<(), CliError> {
-        let [server] = &self.servers[..] else { return Err(CliError::Usage("lead needs exactly one server id".into())) };
+        let [server] = &self.servers[..] else {
+            return Err(CliError::Usage("lead needs exactly one server id".into()));
+        };
         let votes = |id: &u16| now.get(*id).is_some_and(|server| !server.observer);
         let Some(id) = server.parse().ok().filter(votes) else {
-            return Err(CliError::Usage(format!("server {server} is not a voter of this ensemble")));
+            return Err(CliError::Usage(format!(
+                "server {server} is not a voter of this ensemble"
+            )));
         };
-        let request = Request::Extension(ExtensionRequest::Lead { server: i32::from(id) });
+        let request = Request::Extension(ExtensionRequest::Lead {
+            server: i32::from(id),
+        });
         let mut again = None;
         for _ in 0..TRIES {
             match again.as_mut().unwrap_or(&mut *to).call(&request, CONFIG) {
                 Ok(_) => return Ok(()),
-                Err(error) if error.is(Code::RECONFIG_IN_PROGRESS) || error.is(Code::NEW_CONFIG_NO_QUORUM) => thread::sleep(POLL_INTERVAL),
+                Err(error)
+                    if error.is(Code::RECONFIG_IN_PROGRESS)
+                        || error.is(Code::NEW_CONFIG_NO_QUORUM) =>
+                {
+                    thread::sleep(POLL_INTERVAL)
+                }
                 // The request is idempotent, so it can be repeated on a new connection.
                 Err(CliError::Closed) => again = Some(to.another(None)?),
                 Err(error) => return Err(explained(error)),
@@ -153,7 +181,10 @@ impl MembersCommand {
             return Err(usage("no servers given".into()));
         }
         for given in &self.servers {
-            let new = given.strip_prefix("server.").unwrap_or(given).split_once('=');
+            let new = given
+                .strip_prefix("server.")
+                .unwrap_or(given)
+                .split_once('=');
             let id: u16 = new
                 .map_or(given.as_str(), |(id, _)| id)
                 .parse()
@@ -162,16 +193,27 @@ impl MembersCommand {
             let missing = || usage(format!("server {id} is not in the ensemble"));
             match (self.action, new) {
                 (MembersAction::Add | MembersAction::Replace, Some((id, address))) => {
-                    let form = || usage(format!("{given:?} is not N=HOST:PORT:PORT[:observer][;CLIENTPORT]"));
+                    let form = || {
+                        usage(format!(
+                            "{given:?} is not N=HOST:PORT:PORT[:observer][;CLIENTPORT]"
+                        ))
+                    };
                     let server = Member::parse(id, address).ok_or_else(form)?;
                     known.into_iter().for_each(|at| drop(servers.remove(at)));
                     servers.push(server);
                 }
-                (MembersAction::Remove | MembersAction::Replace, None) => drop(servers.remove(known.ok_or_else(missing)?)),
-                (MembersAction::Promote | MembersAction::Demote, None) => {
-                    servers[known.ok_or_else(missing)?].observer = self.action == MembersAction::Demote;
+                (MembersAction::Remove | MembersAction::Replace, None) => {
+                    drop(servers.remove(known.ok_or_else(missing)?))
                 }
-                (MembersAction::Add, None) => return Err(usage(format!("server {id} needs an address: {id}=HOST:PORT:PORT;CLIENTPORT"))),
+                (MembersAction::Promote | MembersAction::Demote, None) => {
+                    servers[known.ok_or_else(missing)?].observer =
+                        self.action == MembersAction::Demote;
+                }
+                (MembersAction::Add, None) => {
+                    return Err(usage(format!(
+                        "server {id} needs an address: {id}=HOST:PORT:PORT;CLIENTPORT"
+                    )));
+                }
                 _ => return Err(usage(format!("{given}: expected only the server id"))),
             }
         }
@@ -180,9 +222,19 @@ impl MembersCommand {
 }
 
 /// Replaces the membership `now` with `next` once the new voters have caught up.
-pub(super) fn change(now: &List, next: &List, wait: Duration, to: &mut ClientConnection) -> Result<(), CliError> {
+pub(super) fn change(
+    now: &List,
+    next: &List,
+    wait: Duration,
+    to: &mut ClientConnection,
+) -> Result<(), CliError> {
     let voted = |id: u16| now.get(id).is_some_and(|server| !server.observer);
-    let new: Vec<u16> = next.servers().iter().filter(|server| !server.observer && !voted(server.id)).map(|server| server.id).collect();
+    let new: Vec<u16> = next
+        .servers()
+        .iter()
+        .filter(|server| !server.observer && !voted(server.id))
+        .map(|server| server.id)
+        .collect();
     let deadline = Instant::now() + wait;
     let Some(staged) = admit_as_observers(now, next, &new, to, deadline)? else {
         wait_for(&new, to, deadline)?;
@@ -192,14 +244,18 @@ pub(super) fn change(now: &List, next: &List, wait: Duration, to: &mut ClientCon
     if outcome.is_err()
         && let Err(error) = reconfig(&staged, now, to)
     {
-        stderr_line!("cannot undo the addition of the new servers as observers ({error}); check `falconer members`");
+        stderr_line!(
+            "cannot undo the addition of the new servers as observers ({error}); check `falconer members`"
+        );
     }
     outcome
 }
 
-/// Adds those of the `new` voters that do not join by themselves as observers, and returns the resulting membership.
+/// Adds those of the `new` voters that do not join by themselves as observers, and returns the
+/// resulting membership.
 ///
-/// Where certificates are the only peer credential, a server cannot catch up until the membership lists it.
+/// Where certificates are the only peer credential, a server cannot catch up until the membership
+/// lists it.
 fn admit_as_observers(
     now: &List,
     next: &List,
@@ -208,17 +264,35 @@ fn admit_as_observers(
     deadline: Instant,
 ) -> Result<Option<List>, CliError> {
     let admit_at = Instant::now() + ADMIT_AFTER;
-    let mut absent: Vec<&Member> =
-        next.servers().iter().filter(|server| new.contains(&server.id) && now.get(server.id).is_none()).collect();
+    let mut absent: Vec<&Member> = next
+        .servers()
+        .iter()
+        .filter(|server| new.contains(&server.id) && now.get(server.id).is_none())
+        .collect();
     while !absent.is_empty() && Instant::now() < deadline {
         if Instant::now() >= admit_at {
-            let observers = absent.into_iter().map(|server| Member { observer: true, weight: 1, group: 0, ..server.clone() });
+            let observers = absent.into_iter().map(|server| Member {
+                observer: true,
+                weight: 1,
+                group: 0,
+                ..server.clone()
+            });
             // Fails if a new server takes over the address of one that it replaces.
-            let Ok(staged) = List::new(now.servers().iter().cloned().chain(observers).collect(), 0) else { break };
+            let Ok(staged) = List::new(now.servers().iter().cloned().chain(observers).collect(), 0)
+            else {
+                break;
+            };
             return reconfig(now, &staged, to).map(Some);
         }
         let found = to.survey(STATUS_TIMEOUT);
-        let Some(leader) = found.servers.iter().filter_map(|seen| seen.status.as_ref()).find(|status| status.leads()) else { break };
+        let Some(leader) = found
+            .servers
+            .iter()
+            .filter_map(|seen| seen.status.as_ref())
+            .find(|status| status.leads())
+        else {
+            break;
+        };
         absent.retain(|server| leader.learner(server.id).is_none());
         thread::sleep(POLL_INTERVAL);
     }
@@ -227,8 +301,15 @@ fn admit_as_observers(
 
 /// Replaces the membership `now`, unless it has changed, and returns the new one with its version.
 fn reconfig(now: &List, next: &List, to: &mut ClientConnection) -> Result<List, CliError> {
-    let wanted = ReconfigRequest { joining: None, leaving: None, members: Some(next.to_string().into()), version: now.version as i64 };
-    let response = to.call(&Request::Reconfig(wanted), CONFIG).map_err(explained)?;
+    let wanted = ReconfigRequest {
+        joining: None,
+        leaving: None,
+        members: Some(next.to_string().into()),
+        version: now.version as i64,
+    };
+    let response = to
+        .call(&Request::Reconfig(wanted), CONFIG)
+        .map_err(explained)?;
     let (_, stat) = response.reply().data_and_stat()?;
     let mut committed = next.clone();
     committed.version = stat.mzxid as u64;
@@ -236,29 +317,71 @@ fn reconfig(now: &List, next: &List, to: &mut ClientConnection) -> Result<List, 
 }
 
 pub(super) fn read(to: &mut ClientConnection) -> Result<List, CliError> {
-    let answer = to.call(&Request::GetData { path: CONFIG.into(), watch: false }, CONFIG)?;
+    let answer = to.call(
+        &Request::GetData {
+            path: CONFIG.into(),
+            watch: false,
+        },
+        CONFIG,
+    )?;
     let (data, _) = answer.reply().data_and_stat()?;
-    match std::str::from_utf8(data.unwrap_or_default()).ok().map(List::parse) {
+    match std::str::from_utf8(data.unwrap_or_default())
+        .ok()
+        .map(List::parse)
+    {
         Some(Ok(list)) => Ok(list),
-        _ => Err(CliError::Failed("the server is standalone and has no membership".into())),
+        _ => Err(CliError::Failed(
+            "the server is standalone and has no membership".into(),
+        )),
     }
 }
 
 /// Returns a member's client address, if the membership has one.
 pub(super) fn clients(server: &Member) -> Option<String> {
-    server.client_port.map(|port| format!("{}:{port}", server.client_address.as_deref().unwrap_or("0.0.0.0")))
+    server.client_port.map(|port| {
+        format!(
+            "{}:{port}",
+            server.client_address.as_deref().unwrap_or("0.0.0.0")
+        )
+    })
 }
 
 /// Prints the membership with the status of each member.
-pub(super) fn show(list: &List, to: &ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
+pub(super) fn show(
+    list: &List,
+    to: &ClientConnection,
+    out: &mut CommandOutput,
+) -> Result<(), CliError> {
     let report = to.report(STATUS_TIMEOUT);
     let found = &report.servers;
-    let leader = found.iter().filter_map(|seen| seen.status.as_ref()).find(|status| status.leads());
-    let head = ["SERVER", "ROLE", "PRIORITY", "ADDRESS", "CLIENTS", "VERSION", "BEHIND", "DISK FREE", "HEALTH"];
+    let leader = found
+        .iter()
+        .filter_map(|seen| seen.status.as_ref())
+        .find(|status| status.leads());
+    let head = [
+        "SERVER",
+        "ROLE",
+        "PRIORITY",
+        "ADDRESS",
+        "CLIENTS",
+        "VERSION",
+        "BEHIND",
+        "DISK FREE",
+        "HEALTH",
+    ];
     let mut rows = vec![head.map(str::to_owned).to_vec()];
     for server in list.servers() {
-        let silent = || SurveyedServer { id: server.id, address: String::new(), status: None, error: None };
-        let seen = found.iter().find(|seen| seen.id == server.id).cloned().unwrap_or_else(silent);
+        let silent = || SurveyedServer {
+            id: server.id,
+            address: String::new(),
+            status: None,
+            error: None,
+        };
+        let seen = found
+            .iter()
+            .find(|seen| seen.id == server.id)
+            .cloned()
+            .unwrap_or_else(silent);
         let learner = leader.and_then(|leader| leader.learner(server.id));
         let disk = seen.status.as_ref().and_then(ServerStatus::fullest_disk);
         let listed = MemberRow {
@@ -269,19 +392,33 @@ pub(super) fn show(list: &List, to: &ClientConnection, out: &mut CommandOutput) 
             address: Some(format!("{}:{}", server.host, server.peer_port)),
             clients: clients(server),
             version: seen.status.as_ref().map(|status| status.version.as_str()),
-            commit: seen.status.as_ref().and_then(|status| version::commit_of(&status.version)),
+            commit: seen
+                .status
+                .as_ref()
+                .and_then(|status| version::commit_of(&status.version)),
             behind_txns: learner.map(|learner| learner.behind_txns),
             fed_by: learner.and_then(|learner| decode_optional_id(learner.fed_by)),
             disk_free_bytes: disk.map(|disk| disk.free_bytes),
             disk_total_bytes: disk.map(|disk| disk.total_bytes),
             health: health(&seen, learner),
         };
-        if out.json { out.record(&listed)? } else { rows.push(row(listed, learner, disk)) }
+        if out.json {
+            out.record(&listed)?
+        } else {
+            rows.push(row(listed, learner, disk))
+        }
     }
     // Servers that are joining, or were removed and are still running.
     let learners = leader.map_or(&[][..], |leader| &leader.learners[..]);
-    for learner in learners.iter().filter(|learner| list.get(learner.id).is_none()) {
-        let health = if learner.synced { "has caught up, and can be added" } else { "is catching up" };
+    for learner in learners
+        .iter()
+        .filter(|learner| list.get(learner.id).is_none())
+    {
+        let health = if learner.synced {
+            "has caught up, and can be added"
+        } else {
+            "is catching up"
+        };
         let unlisted = MemberRow {
             id: learner.id,
             role: "not listed",
@@ -289,24 +426,43 @@ pub(super) fn show(list: &List, to: &ClientConnection, out: &mut CommandOutput) 
             health: health.into(),
             ..MemberRow::default()
         };
-        if out.json { out.record(&unlisted)? } else { rows.push(row(unlisted, Some(learner), None)) }
+        if out.json {
+            out.record(&unlisted)?
+        } else {
+            rows.push(row(unlisted, Some(learner), None))
+        }
     }
     if !report.has_priorities() {
-        let column = head.iter().position(|name| *name == "PRIORITY").expect("the column exists");
+        let column = head
+            .iter()
+            .position(|name| *name == "PRIORITY")
+            .expect("the column exists");
         rows.iter_mut().for_each(|row| drop(row.remove(column)));
     }
     if !out.json {
-        aligned(&rows).iter().try_for_each(|line| writeln!(out, "{line}"))?;
+        aligned(&rows)
+            .iter()
+            .try_for_each(|line| writeln!(out, "{line}"))?;
     }
     Ok(())
 }
 
-fn row(listed: MemberRow<'_>, learner: Option<&LearnerStatus>, disk: Option<&DiskUsage>) -> Vec<String> {
+fn row(
+    listed: MemberRow<'_>,
+    learner: Option<&LearnerStatus>,
+    disk: Option<&DiskUsage>,
+) -> Vec<String> {
     let none = || "-".to_owned();
     vec![
         listed.id.to_string(),
-        if listed.leads { "leader".into() } else { listed.role.into() },
-        listed.priority.map_or_else(none, |priority| priority.to_string()),
+        if listed.leads {
+            "leader".into()
+        } else {
+            listed.role.into()
+        },
+        listed
+            .priority
+            .map_or_else(none, |priority| priority.to_string()),
         listed.address.unwrap_or_else(none),
         listed.clients.unwrap_or_else(none),
         listed.version.map_or_else(none, version::short),
@@ -316,26 +472,49 @@ fn row(listed: MemberRow<'_>, learner: Option<&LearnerStatus>, disk: Option<&Dis
     ]
 }
 
-/// Waits until the leader reports the `new` servers as synchronised and eligible to vote. Does not wait if no leader reports a status.
+/// Waits until the leader reports the `new` servers as synchronised and eligible to vote. Does not
+/// wait if no leader reports a status.
 fn wait_for(new: &[u16], to: &ClientConnection, deadline: Instant) -> Result<(), CliError> {
     let joined_by = deadline.min(Instant::now() + JOIN_TIMEOUT);
     for id in new {
         let mut reported: Option<Instant> = None;
         loop {
             let found = to.survey(STATUS_TIMEOUT);
-            let Some(leader) = found.servers.iter().filter_map(|seen| seen.status.as_ref()).find(|status| status.leads()) else { break };
+            let Some(leader) = found
+                .servers
+                .iter()
+                .filter_map(|seen| seen.status.as_ref())
+                .find(|status| status.leads())
+            else {
+                break;
+            };
             let learner = leader.learner(*id);
             if *id == leader.id || learner.is_some_and(|learner| learner.synced && learner.counts) {
                 break;
             }
             let (what, until) = match learner {
-                Some(learner) => (format!("server {id} is catching up: {} transactions to go", learner.behind_txns), deadline),
-                None => (format!("server {id} is not connected to the leader"), joined_by),
+                Some(learner) => (
+                    format!(
+                        "server {id} is catching up: {} transactions to go",
+                        learner.behind_txns
+                    ),
+                    deadline,
+                ),
+                None => (
+                    format!("server {id} is not connected to the leader"),
+                    joined_by,
+                ),
             };
             if Instant::now() >= until {
                 let advice = "Check that it is running, that its configuration lists current members, and that all have reconfigEnabled";
-                let advice = if learner.is_none() { advice } else { "It continues to catch up; run the command again" };
-                return Err(CliError::Failed(format!("nothing was changed: {what}. {advice}")));
+                let advice = if learner.is_none() {
+                    advice
+                } else {
+                    "It continues to catch up; run the command again"
+                };
+                return Err(CliError::Failed(format!(
+                    "nothing was changed: {what}. {advice}"
+                )));
             }
             if reported.is_none_or(|reported| reported.elapsed() >= PROGRESS_INTERVAL) {
                 stderr_line!("{what}");
@@ -350,11 +529,15 @@ fn wait_for(new: &[u16], to: &ClientConnection, deadline: Instant) -> Result<(),
 /// Adds the remedy to a rejected reconfiguration.
 fn explained(error: CliError) -> CliError {
     let why = match () {
-        () if error.is(Code::RECONFIG_DISABLED) => "reconfiguration is disabled; set reconfigEnabled (features.reconfig) on all servers",
+        () if error.is(Code::RECONFIG_DISABLED) => {
+            "reconfiguration is disabled; set reconfigEnabled (features.reconfig) on all servers"
+        }
         () if error.is(Code::NO_AUTH) => {
             "this needs the super user or write permission on /zookeeper/config; use --auth digest:super:PASSWORD"
         }
-        () if error.is(Code::NEW_CONFIG_NO_QUORUM) => "no quorum of the new voters is connected and has caught up",
+        () if error.is(Code::NEW_CONFIG_NO_QUORUM) => {
+            "no quorum of the new voters is connected and has caught up"
+        }
         () if error.is(Code::BAD_VERSION) => "another client changed the membership concurrently",
         () => return error,
     };
@@ -366,25 +549,56 @@ mod tests {
     use super::*;
 
     fn changed(action: MembersAction, servers: &[&str]) -> Result<String, CliError> {
-        let now = List::parse("server.1=a:1:2;9\nserver.2=b:1:2;9\nserver.3=c:1:2:observer;9").unwrap();
-        let asked = MembersCommand { action, servers: servers.iter().map(ToString::to_string).collect(), wait: 0 };
-        let shown =
-            |list: List| list.servers().iter().map(|s| format!("{}{}{}", s.id, s.host, if s.observer { "-" } else { "" })).collect();
+        let now =
+            List::parse("server.1=a:1:2;9\nserver.2=b:1:2;9\nserver.3=c:1:2:observer;9").unwrap();
+        let asked = MembersCommand {
+            action,
+            servers: servers.iter().map(ToString::to_string).collect(),
+            wait: 0,
+        };
+        let shown = |list: List| {
+            list.servers()
+                .iter()
+                .map(|s| format!("{}{}{}", s.id, s.host, if s.observer { "-" } else { "" }))
+                .collect()
+        };
         asked.next(&now).map(shown)
     }
 
     #[test]
     fn actions_produce_the_new_membership() {
-        assert_eq!(changed(MembersAction::Add, &["4=d:1:2", "server.1=e:1:2:observer;3"]).unwrap(), "1e-2b3c-4d");
+        assert_eq!(
+            changed(
+                MembersAction::Add,
+                &["4=d:1:2", "server.1=e:1:2:observer;3"]
+            )
+            .unwrap(),
+            "1e-2b3c-4d"
+        );
         assert_eq!(changed(MembersAction::Remove, &["1", "3"]).unwrap(), "2b");
-        assert_eq!(changed(MembersAction::Replace, &["2", "5=f:1:2;9"]).unwrap(), "1a3c-5f");
+        assert_eq!(
+            changed(MembersAction::Replace, &["2", "5=f:1:2;9"]).unwrap(),
+            "1a3c-5f"
+        );
         assert_eq!(changed(MembersAction::Promote, &["3"]).unwrap(), "1a2b3c");
         assert_eq!(changed(MembersAction::Demote, &["1"]).unwrap(), "1a-2b3c-");
         let refused = |action, servers: &[&str]| changed(action, servers).unwrap_err().to_string();
-        assert_eq!(refused(MembersAction::Remove, &["7"]), "server 7 is not in the ensemble");
-        assert_eq!(refused(MembersAction::Demote, &["1", "2"]), "the membership has no voter with a non-zero weight");
-        assert_eq!(refused(MembersAction::Add, &["4"]), "server 4 needs an address: 4=HOST:PORT:PORT;CLIENTPORT");
-        assert_eq!(refused(MembersAction::Promote, &["3=c:1:2"]), "3=c:1:2: expected only the server id");
+        assert_eq!(
+            refused(MembersAction::Remove, &["7"]),
+            "server 7 is not in the ensemble"
+        );
+        assert_eq!(
+            refused(MembersAction::Demote, &["1", "2"]),
+            "the membership has no voter with a non-zero weight"
+        );
+        assert_eq!(
+            refused(MembersAction::Add, &["4"]),
+            "server 4 needs an address: 4=HOST:PORT:PORT;CLIENTPORT"
+        );
+        assert_eq!(
+            refused(MembersAction::Promote, &["3=c:1:2"]),
+            "3=c:1:2: expected only the server id"
+        );
         assert_eq!(refused(MembersAction::Remove, &[]), "no servers given");
     }
 }

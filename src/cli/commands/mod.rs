@@ -1,5 +1,6 @@
-//! Client commands that run against a server. Each is a struct of arguments that implements [`RunCommand`]; its doc comments are its help text.
-//! The `commands!` list registers them in help order.
+//! Client commands that run against a server. Each is a struct of arguments that implements
+//! [`RunCommand`]; its doc comments are its help text. The `commands!` list registers them in help
+//! order.
 
 mod acl;
 mod confirm;

@@ -22,11 +22,15 @@ struct IdentityJson<'a> {
 impl RunCommand for WhoAmI {
     fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
         let reply = to.call(&Request::WhoAmI, "whoami")?;
-        let Response::Identities(identities) = reply.response()? else { unreachable!("the reply to whoAmI") };
-        identities.iter().try_for_each(|(scheme, user)| match out.json {
-            true => out.record(&IdentityJson { scheme, user }),
-            false => Ok(writeln!(out, "{scheme}: {user}")?),
-        })
+        let Response::Identities(identities) = reply.response()? else {
+            unreachable!("the reply to whoAmI")
+        };
+        identities
+            .iter()
+            .try_for_each(|(scheme, user)| match out.json {
+                true => out.record(&IdentityJson { scheme, user }),
+                false => Ok(writeln!(out, "{scheme}: {user}")?),
+            })
     }
 }
 
@@ -41,9 +45,19 @@ pub struct EphemeralsArgs {
 
 impl RunCommand for EphemeralsArgs {
     fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
-        let reply = to.call(&Request::GetEphemerals { prefix: to.full_path(&self.prefix).into() }, &self.prefix)?;
-        let Response::Names(paths) = reply.response()? else { unreachable!("the reply to getEphemerals") };
-        let mut paths: Vec<_> = paths.iter().map(|path| to.shown_path(&path).to_owned()).collect();
+        let reply = to.call(
+            &Request::GetEphemerals {
+                prefix: to.full_path(&self.prefix).into(),
+            },
+            &self.prefix,
+        )?;
+        let Response::Names(paths) = reply.response()? else {
+            unreachable!("the reply to getEphemerals")
+        };
+        let mut paths: Vec<_> = paths
+            .iter()
+            .map(|path| to.shown_path(&path).to_owned())
+            .collect();
         paths.sort_unstable();
         paths.iter().try_for_each(|path| out.path(path))
     }
@@ -67,8 +81,15 @@ struct DescendantCountJson<'a> {
 impl RunCommand for CountArgs {
     fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
         let path = &self.path;
-        let reply = to.call(&Request::GetAllChildrenNumber { path: to.full_path(path).into() }, path)?;
-        let Response::Number(nodes_below) = reply.response()? else { unreachable!("the reply to getAllChildrenNumber") };
+        let reply = to.call(
+            &Request::GetAllChildrenNumber {
+                path: to.full_path(path).into(),
+            },
+            path,
+        )?;
+        let Response::Number(nodes_below) = reply.response()? else {
+            unreachable!("the reply to getAllChildrenNumber")
+        };
         match out.json {
             true => out.record(&DescendantCountJson { path, nodes_below }),
             false => Ok(writeln!(out, "{nodes_below}")?),
@@ -86,6 +107,12 @@ pub struct SyncArgs {
 
 impl RunCommand for SyncArgs {
     fn run(&self, to: &mut ClientConnection, _: &mut CommandOutput) -> Result<(), CliError> {
-        to.call(&Request::Sync { path: to.full_path(&self.path).into() }, &self.path).map(drop)
+        to.call(
+            &Request::Sync {
+                path: to.full_path(&self.path).into(),
+            },
+            &self.path,
+        )
+        .map(drop)
     }
 }

@@ -1,5 +1,5 @@
-//! `setquota`, `listquota` and `delquota`. A quota consists of two nodes under `/zookeeper/quota`, which the client creates and the server
-//! reads.
+//! `setquota`, `listquota` and `delquota`. A quota consists of two nodes under `/zookeeper/quota`,
+//! which the client creates and the server reads.
 
 use super::{ClientConnection, CommandOutput, RunCommand};
 use crate::error::CliError;
@@ -16,7 +16,12 @@ use std::io::Write;
 const QUOTA_ROOT: &str = "/zookeeper/quota";
 const LIMITS: &str = "zookeeper_limits";
 const STATS: &str = "zookeeper_stats";
-const UNLIMITED: QuotaValues = QuotaValues { count: -1, bytes: -1, count_hard: -1, bytes_hard: -1 };
+const UNLIMITED: QuotaValues = QuotaValues {
+    count: -1,
+    bytes: -1,
+    count_hard: -1,
+    bytes_hard: -1,
+};
 
 /// Set a quota on the node count and data size of a subtree.
 ///
@@ -44,7 +49,13 @@ pub struct SetQuota {
 impl RunCommand for SetQuota {
     fn run(&self, to: &mut ClientConnection, _: &mut CommandOutput) -> Result<(), CliError> {
         ensure_not_nested(to, &self.path)?;
-        to.call(&Request::Exists { path: to.full_path(&self.path).into(), watch: false }, &self.path)?;
+        to.call(
+            &Request::Exists {
+                path: to.full_path(&self.path).into(),
+                watch: false,
+            },
+            &self.path,
+        )?;
         let now = read(to, &self.path, LIMITS)?;
         let old = now.unwrap_or(UNLIMITED);
         let limits = QuotaValues {
@@ -94,8 +105,20 @@ impl RunCommand for ListQuota {
         }
         let text = |value| limit(value).map_or("none".to_owned(), |value| value.to_string());
         writeln!(out, "{:>12} {:>12} {:>12}", "USED", "LIMIT", "HARD LIMIT")?;
-        writeln!(out, "{:>12} {:>12} {:>12} nodes", used.count, text(limits.count), text(limits.count_hard))?;
-        Ok(writeln!(out, "{:>12} {:>12} {:>12} bytes", used.bytes, text(limits.bytes), text(limits.bytes_hard))?)
+        writeln!(
+            out,
+            "{:>12} {:>12} {:>12} nodes",
+            used.count,
+            text(limits.count),
+            text(limits.count_hard)
+        )?;
+        Ok(writeln!(
+            out,
+            "{:>12} {:>12} {:>12} bytes",
+            used.bytes,
+            text(limits.bytes),
+            text(limits.bytes_hard)
+        )?)
     }
 }
 
@@ -135,7 +158,13 @@ impl RunCommand for DelQuota {
         }
         for name in [LIMITS, STATS] {
             let path = quota_path(to, &self.path, name);
-            to.call(&Request::Delete { path: path.as_str().into(), version: -1 }, &path)?;
+            to.call(
+                &Request::Delete {
+                    path: path.as_str().into(),
+                    version: -1,
+                },
+                &path,
+            )?;
         }
         Ok(())
     }
@@ -147,16 +176,31 @@ fn no_quota_error(path: &str) -> CliError {
 
 /// Returns the path of the quota node `name` for `path`. Quota paths include the chroot.
 fn quota_path(to: &ClientConnection, path: &str, name: &str) -> String {
-    path::child(&format!("{QUOTA_ROOT}{}", to.full_path(path).trim_end_matches('/')), name)
+    path::child(
+        &format!("{QUOTA_ROOT}{}", to.full_path(path).trim_end_matches('/')),
+        name,
+    )
 }
 
-fn read(to: &mut ClientConnection, path: &str, name: &str) -> Result<Option<QuotaValues>, CliError> {
+fn read(
+    to: &mut ClientConnection,
+    path: &str,
+    name: &str,
+) -> Result<Option<QuotaValues>, CliError> {
     let node = quota_path(to, path, name);
-    match to.call(&Request::GetData { path: node.as_str().into(), watch: false }, &node) {
+    match to.call(
+        &Request::GetData {
+            path: node.as_str().into(),
+            watch: false,
+        },
+        &node,
+    ) {
         Ok(reply) => {
             let (data, _) = reply.reply().data_and_stat()?;
             let values = QuotaValues::parse(data.unwrap_or_default());
-            values.map(Some).ok_or_else(|| CliError::Failed(format!("{node} does not contain a valid quota")))
+            values
+                .map(Some)
+                .ok_or_else(|| CliError::Failed(format!("{node} does not contain a valid quota")))
         }
         Err(error) if error.is(Code::NO_NODE) => Ok(None),
         Err(error) => Err(error),
@@ -164,21 +208,38 @@ fn read(to: &mut ClientConnection, path: &str, name: &str) -> Result<Option<Quot
 }
 
 /// Writes the limits. Without hard limits, uses the format that older servers also read.
-fn write(to: &mut ClientConnection, path: &str, exists: bool, limits: QuotaValues) -> Result<(), CliError> {
+fn write(
+    to: &mut ClientConnection,
+    path: &str,
+    exists: bool,
+    limits: QuotaValues,
+) -> Result<(), CliError> {
     let mut text = limits.to_string();
     if limits.count_hard >= 0 || limits.bytes_hard >= 0 {
-        text += &format!("=;byteHardLimit={};countHardLimit={}", limits.bytes_hard, limits.count_hard);
+        text += &format!(
+            "=;byteHardLimit={};countHardLimit={}",
+            limits.bytes_hard, limits.count_hard
+        );
     }
     let limits_node = quota_path(to, path, LIMITS);
     if exists {
-        let request = Request::SetData { path: limits_node.as_str().into(), data: Some(text.as_bytes()), version: -1 };
+        let request = Request::SetData {
+            path: limits_node.as_str().into(),
+            data: Some(text.as_bytes()),
+            version: -1,
+        };
         return to.call(&request, &limits_node).map(drop);
     }
     create_parents(to, &limits_node)?;
     // The server computes the current usage when the stats node is created.
     for (name, text) in [(LIMITS, text.as_str()), (STATS, "count=0,bytes=0")] {
         let node = quota_path(to, path, name);
-        let create = CreateRequest { path: node.as_str().into(), data: Some(text.as_bytes()), acl: OPEN_ACL, mode: CreateMode::Persistent };
+        let create = CreateRequest {
+            path: node.as_str().into(),
+            data: Some(text.as_bytes()),
+            acl: OPEN_ACL,
+            mode: CreateMode::Persistent,
+        };
         match to.call(&Request::Create(create), &node) {
             Err(error) if !error.is(Code::NODE_EXISTS) => return Err(error),
             _ => {}
@@ -187,13 +248,23 @@ fn write(to: &mut ClientConnection, path: &str, exists: bool, limits: QuotaValue
     Ok(())
 }
 
-/// Fails if an ancestor or descendant has a quota. Only the innermost of nested quotas applies, which is rarely intended.
+/// Fails if an ancestor or descendant has a quota. Only the innermost of nested quotas applies,
+/// which is rarely intended.
 fn ensure_not_nested(to: &mut ClientConnection, path: &str) -> Result<(), CliError> {
     let own = quota_path(to, path, "");
     let own = own.trim_end_matches('/');
-    for (at, _) in own.match_indices('/').filter(|(at, _)| *at > QUOTA_ROOT.len()) {
+    for (at, _) in own
+        .match_indices('/')
+        .filter(|(at, _)| *at > QUOTA_ROOT.len())
+    {
         let limits = path::child(&own[..at], LIMITS);
-        match to.call(&Request::Exists { path: limits.as_str().into(), watch: false }, &limits) {
+        match to.call(
+            &Request::Exists {
+                path: limits.as_str().into(),
+                watch: false,
+            },
+            &limits,
+        ) {
             Err(error) if error.is(Code::NO_NODE) => {}
             reply => return reply.and(Err(nested(path, &own[QUOTA_ROOT.len()..at]))),
         }
@@ -205,14 +276,22 @@ fn ensure_not_nested(to: &mut ClientConnection, path: &str) -> Result<(), CliErr
 }
 
 fn nested(path: &str, other: &str) -> CliError {
-    CliError::Failed(format!("cannot set a quota on {path}: {other} already has one, and only the innermost of nested quotas applies"))
+    CliError::Failed(format!(
+        "cannot set a quota on {path}: {other} already has one, and only the innermost of nested quotas applies"
+    ))
 }
 
 /// Finds a quota strictly below `top`, a node under `/zookeeper/quota`.
 fn inner_quota(to: &mut ClientConnection, top: &str) -> Result<Option<String>, CliError> {
     let mut left = vec![top.to_owned()];
     while let Some(node) = left.pop() {
-        let reply = match to.call(&Request::GetChildren { path: node.as_str().into(), watch: false }, &node) {
+        let reply = match to.call(
+            &Request::GetChildren {
+                path: node.as_str().into(),
+                watch: false,
+            },
+            &node,
+        ) {
             Err(error) if error.is(Code::NO_NODE) => continue,
             reply => reply?,
         };

@@ -67,7 +67,10 @@ impl RunCommand for ReconfigArgs {
     fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
         let now = read(to)?;
         if self.version.is_some_and(|version| version != now.version) {
-            return Err(CliError::Failed(format!("nothing was changed: the current membership version is {:x}", now.version)));
+            return Err(CliError::Failed(format!(
+                "nothing was changed: the current membership version is {:x}",
+                now.version
+            )));
         }
         change(&now, &self.next(&now)?, WAIT, to)?;
         ConfigArgs { clients: false }.run(to, out)
@@ -80,8 +83,12 @@ impl ReconfigArgs {
         let next = match (&self.members, &self.file) {
             (Some(members), _) => List::parse(members),
             (_, Some(file)) => {
-                let text = std::fs::read_to_string(file).map_err(|error| CliError::Usage(format!("{}: {error}", file.display())))?;
-                let lines: Vec<String> = java_properties(&text).iter().map(|(key, value)| format!("{key}={value}")).collect();
+                let text = std::fs::read_to_string(file)
+                    .map_err(|error| CliError::Usage(format!("{}: {error}", file.display())))?;
+                let lines: Vec<String> = java_properties(&text)
+                    .iter()
+                    .map(|(key, value)| format!("{key}={value}"))
+                    .collect();
                 List::parse(&lines.join("\n"))
             }
             _ => now.changed(self.add.as_deref(), self.remove.as_deref()),
@@ -91,14 +98,22 @@ impl ReconfigArgs {
 }
 
 /// Long options that zkCli and Unix `find` spell with one dash, by command.
-const ONE_DASH: [(&str, &[&str]); 2] = [("reconfig", &["-add", "-remove", "-members", "-file"]), ("find", &["-name", "-empty"])];
+const ONE_DASH: [(&str, &[&str]); 2] = [
+    ("reconfig", &["-add", "-remove", "-members", "-file"]),
+    ("find", &["-name", "-empty"]),
+];
 
 /// Rewrites the single-dash long options of `reconfig` and `find` to use two dashes.
-pub(crate) fn with_two_dashes(line: impl Iterator<Item = OsString>) -> impl Iterator<Item = OsString> {
+pub(crate) fn with_two_dashes(
+    line: impl Iterator<Item = OsString>,
+) -> impl Iterator<Item = OsString> {
     let mut options: &[&str] = &[];
     line.enumerate().map(move |(at, word)| {
         // The command is the first word in the shell, and the second after the program name.
-        if let Some((_, known)) = ONE_DASH.iter().find(|(command, _)| at < 2 && word == *command) {
+        if let Some((_, known)) = ONE_DASH
+            .iter()
+            .find(|(command, _)| at < 2 && word == *command)
+        {
             options = known;
         }
         match options.iter().any(|known| word == *known) {
@@ -115,24 +130,77 @@ mod tests {
     #[test]
     fn zkcli_options_produce_the_new_membership() {
         let now = List::parse("server.1=a:1:2;9\nserver.2=b:1:2;9").unwrap();
-        let none = || ReconfigArgs { add: None, remove: None, members: None, file: None, version: None };
-        let ids = |asked: ReconfigArgs| asked.next(&now).map(|list| list.servers().iter().map(|server| server.id).collect::<Vec<_>>());
+        let none = || ReconfigArgs {
+            add: None,
+            remove: None,
+            members: None,
+            file: None,
+            version: None,
+        };
+        let ids = |asked: ReconfigArgs| {
+            asked.next(&now).map(|list| {
+                list.servers()
+                    .iter()
+                    .map(|server| server.id)
+                    .collect::<Vec<_>>()
+            })
+        };
         let (three, text) = ("server.3=c:1:2;9", |text: &str| Some(text.to_owned()));
-        assert_eq!(ids(ReconfigArgs { add: text(three), remove: text("1"), ..none() }).unwrap(), [2, 3]);
-        assert_eq!(ids(ReconfigArgs { members: text(three), ..none() }).unwrap(), [3]);
+        assert_eq!(
+            ids(ReconfigArgs {
+                add: text(three),
+                remove: text("1"),
+                ..none()
+            })
+            .unwrap(),
+            [2, 3]
+        );
+        assert_eq!(
+            ids(ReconfigArgs {
+                members: text(three),
+                ..none()
+            })
+            .unwrap(),
+            [3]
+        );
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("zoo.cfg.dynamic");
         std::fs::write(&file, format!("# ours\n{three}\nserver.4=d:1:2;9\n")).unwrap();
-        assert_eq!(ids(ReconfigArgs { file: Some(file), ..none() }).unwrap(), [3, 4]);
-        assert_eq!(ids(ReconfigArgs { add: text("3=c"), ..none() }).unwrap_err().exit() as u8, 2);
+        assert_eq!(
+            ids(ReconfigArgs {
+                file: Some(file),
+                ..none()
+            })
+            .unwrap(),
+            [3, 4]
+        );
+        assert_eq!(
+            ids(ReconfigArgs {
+                add: text("3=c"),
+                ..none()
+            })
+            .unwrap_err()
+            .exit() as u8,
+            2
+        );
     }
 
     #[test]
     fn only_known_single_dash_options_are_rewritten() {
-        let read = |line: &str| with_two_dashes(line.split(' ').map(Into::into)).collect::<Vec<_>>().join(" ".as_ref());
-        assert_eq!(read("falconer reconfig -v 1 -add 3=c -remove 1"), "falconer reconfig -v 1 --add 3=c --remove 1");
+        let read = |line: &str| {
+            with_two_dashes(line.split(' ').map(Into::into))
+                .collect::<Vec<_>>()
+                .join(" ".as_ref())
+        };
+        assert_eq!(
+            read("falconer reconfig -v 1 -add 3=c -remove 1"),
+            "falconer reconfig -v 1 --add 3=c --remove 1"
+        );
         assert_eq!(read("reconfig -file new"), "reconfig --file new");
-        assert_eq!(read("falconer find / -name a* -s"), "falconer find / --name a* -s");
+        assert_eq!(
+            read("falconer find / -name a* -s"),
+            "falconer find / --name a* -s"
+        );
         let foreign = "falconer lock /l -- zkCli.sh reconfig -add 3=c";
         assert_eq!(read(foreign), foreign);
     }

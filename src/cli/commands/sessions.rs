@@ -14,8 +14,9 @@ const ROUTE: &str = "/api/sessions";
 
 /// List the sessions of the ensemble, or end one.
 ///
-/// Lists the connected sessions, busiest first, and then those that own ephemeral nodes but have no connection. Ending a session deletes
-/// its ephemeral nodes, and its client sees it expire. That needs operator rights. This command uses Falconer's admin port.
+/// Lists the connected sessions, busiest first, and then those that own ephemeral nodes but have no
+/// connection. Ending a session deletes its ephemeral nodes, and its client sees it expire. That
+/// needs operator rights. This command uses Falconer's admin port.
 #[derive(Args, Debug)]
 pub struct SessionsCommand {
     #[arg(value_enum, default_value = "list")]
@@ -75,21 +76,34 @@ fn connected() -> String {
 }
 
 fn session_id(text: &str) -> Result<u64, &'static str> {
-    u64::from_str_radix(text.strip_prefix("0x").unwrap_or(text), 16).map_err(|_| "expected a session id in hex, such as 0x1000a3f2c0001")
+    u64::from_str_radix(text.strip_prefix("0x").unwrap_or(text), 16)
+        .map_err(|_| "expected a session id in hex, such as 0x1000a3f2c0001")
 }
 
 impl RunCommand for SessionsCommand {
     fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
-        let http = self.port.open(Some(&to.access().server), to.access(), to.request_timeout())?;
+        let http = self
+            .port
+            .open(Some(&to.access().server), to.access(), to.request_timeout())?;
         let listing: SessionListing = http.get_json(ROUTE)?;
-        let mut sessions: Vec<&ListedSession> = listing.sessions.iter().chain(&listing.disconnected).collect();
-        let unlisted = (listing.total + listing.disconnected_total.unwrap_or(0)).saturating_sub(sessions.len());
+        let mut sessions: Vec<&ListedSession> = listing
+            .sessions
+            .iter()
+            .chain(&listing.disconnected)
+            .collect();
+        let unlisted = (listing.total + listing.disconnected_total.unwrap_or(0))
+            .saturating_sub(sessions.len());
         match self.id {
             Some(id) => sessions.retain(|session| session_id(&session.id) == Ok(id)),
             // This command's own session is of no interest, except in the shell.
-            None => sessions.retain(|session| out.shell || session_id(&session.id) != Ok(to.session_id() as u64)),
+            None => sessions.retain(|session| {
+                out.shell || session_id(&session.id) != Ok(to.session_id() as u64)
+            }),
         }
-        if let Some(id) = self.id.filter(|_| self.action == SessionsAction::End && !self.confirmation.dry_run) {
+        if let Some(id) = self
+            .id
+            .filter(|_| self.action == SessionsAction::End && !self.confirmation.dry_run)
+        {
             return self.end(id, sessions.first().copied(), &http, to, out);
         }
         if !sessions.is_empty() || self.id.is_none() {
@@ -98,11 +112,17 @@ impl RunCommand for SessionsCommand {
         if unlisted > 0 && (sessions.is_empty() || self.id.is_none()) {
             stderr_line!("{unlisted} less busy sessions are not listed");
         }
-        let silent: Vec<String> =
-            listing.silent.iter().map(|silent| format!("server {}: {}", silent.server, Escaped(&silent.error))).collect();
+        let silent: Vec<String> = listing
+            .silent
+            .iter()
+            .map(|silent| format!("server {}: {}", silent.server, Escaped(&silent.error)))
+            .collect();
         match self.id {
             Some(_) if !sessions.is_empty() => Ok(()),
-            _ if !silent.is_empty() => Err(CliError::Failed(format!("the list is incomplete: {}", silent.join("; ")))),
+            _ if !silent.is_empty() => Err(CliError::Failed(format!(
+                "the list is incomplete: {}",
+                silent.join("; ")
+            ))),
             Some(id) => Err(CliError::Failed(format!("session {id:#x} is not listed"))),
             None => Ok(()),
         }
@@ -120,12 +140,22 @@ impl SessionsCommand {
         out: &mut CommandOutput,
     ) -> Result<(), CliError> {
         let id = format!("{id:#x}");
-        let client =
-            listed.and_then(|session| session.address.as_ref()).map_or(String::new(), |address| format!(" of {}", Escaped(address)));
+        let client = listed
+            .and_then(|session| session.address.as_ref())
+            .map_or(String::new(), |address| format!(" of {}", Escaped(address)));
         let count = listed.map_or(String::new(), |session| format!(" {}", session.ephemerals));
-        self.confirmation.confirm(to, &format!("Session {id}{client} will end, and its{count} ephemeral nodes will be deleted"), out)?;
+        self.confirmation.confirm(
+            to,
+            &format!(
+                "Session {id}{client} will end, and its{count} ephemeral nodes will be deleted"
+            ),
+            out,
+        )?;
         http.delete(&format!("{ROUTE}?id={id}"))?;
-        out.result(&serde_json::json!({ "id": id, "state": "ended" }), format_args!("session {id} ended"))
+        out.result(
+            &serde_json::json!({ "id": id, "state": "ended" }),
+            format_args!("session {id} ended"),
+        )
     }
 }
 
@@ -133,12 +163,38 @@ fn print(sessions: &[&ListedSession], out: &mut CommandOutput) -> Result<(), Cli
     if out.json {
         return sessions.iter().try_for_each(|session| out.record(session));
     }
-    let header = ["SESSION", "STATE", "SERVER", "CLIENT", "TIMEOUT", "REQUESTS", "WATCHES", "EPHEMERALS"].map(String::from).to_vec();
+    let header = [
+        "SESSION",
+        "STATE",
+        "SERVER",
+        "CLIENT",
+        "TIMEOUT",
+        "REQUESTS",
+        "WATCHES",
+        "EPHEMERALS",
+    ]
+    .map(String::from)
+    .to_vec();
     let count = |value: Option<u64>| value.map_or("-".into(), |value| value.to_string());
     let rows = sessions.iter().map(|session| {
-        let ListedSession { id, state, server, address, timeout_ms, requests, watches, ephemerals, paths } = session;
-        let first = paths.first().map_or(String::new(), |path| format!(" ({path}{})", if *ephemerals > 1 { ", ..." } else { "" }));
-        let (client, timeout) = (address.clone().unwrap_or("-".into()), format!("{timeout_ms} ms"));
+        let ListedSession {
+            id,
+            state,
+            server,
+            address,
+            timeout_ms,
+            requests,
+            watches,
+            ephemerals,
+            paths,
+        } = session;
+        let first = paths.first().map_or(String::new(), |path| {
+            format!(" ({path}{})", if *ephemerals > 1 { ", ..." } else { "" })
+        });
+        let (client, timeout) = (
+            address.clone().unwrap_or("-".into()),
+            format!("{timeout_ms} ms"),
+        );
         vec![
             id.clone(),
             state.clone(),
@@ -151,5 +207,7 @@ fn print(sessions: &[&ListedSession], out: &mut CommandOutput) -> Result<(), Cli
         ]
     });
     let rows: Vec<Vec<String>> = std::iter::once(header).chain(rows).collect();
-    Ok(aligned(&rows).iter().try_for_each(|line| writeln!(out, "{line}"))?)
+    Ok(aligned(&rows)
+        .iter()
+        .try_for_each(|line| writeln!(out, "{line}"))?)
 }

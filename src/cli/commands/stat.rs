@@ -20,9 +20,19 @@ pub struct StatArgs {
 impl RunCommand for StatArgs {
     fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
         each(&self.paths, |path| {
-            let reply = to.call(&Request::Exists { path: to.full_path(path).into(), watch: self.watch }, path)?;
+            let reply = to.call(
+                &Request::Exists {
+                    path: to.full_path(path).into(),
+                    watch: self.watch,
+                },
+                path,
+            )?;
             out.stat(path, &reply.reply().stat()?)
         })?;
-        if self.watch { watch::wait(to, out) } else { Ok(()) }
+        if self.watch {
+            watch::wait(to, out)
+        } else {
+            Ok(())
+        }
     }
 }

@@ -34,8 +34,15 @@ impl RunCommand for TreeArgs {
                 continue;
             }
             continues.truncate(node.depth - 1);
-            let lines: String = continues.iter().map(|continues| if *continues { "│   " } else { "    " }).collect();
-            let branch = if node.last { "└── " } else { "├── " };
+            let lines: String = continues
+                .iter()
+                .map(|continues| if *continues { "│   " } else { "    " })
+                .collect();
+            let branch = if node.last {
+                "└── "
+            } else {
+                "├── "
+            };
             let hidden = if Some(node.depth) == self.levels && node.stat.num_children > 0 {
                 format!(" ({} below)", node.stat.num_children)
             } else {

@@ -1,5 +1,6 @@
-//! Drives a session over a non-blocking socket. The caller's thread sends requests. A reader thread receives replies, sends pings, and
-//! resumes the session on another server when the connection breaks.
+//! Drives a session over a non-blocking socket. The caller's thread sends requests. A reader thread
+//! receives replies, sends pings, and resumes the session on another server when the connection
+//! breaks.
 
 use super::{OwnedReply, SessionEvent};
 use crate::error::CliError;
@@ -14,7 +15,8 @@ use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-/// Identifies the call that a request belongs to, so that a late reply to an abandoned call is ignored.
+/// Identifies the call that a request belongs to, so that a late reply to an abandoned call is
+/// ignored.
 pub(super) type CallId = u64;
 
 pub(super) enum ReaderMessage {
@@ -54,7 +56,8 @@ impl DriverState {
         Duration::from_millis(self.session.timeout_ms().unwrap_or(0).into())
     }
 
-    /// Prepares for the end of the connection, which is then neither reported nor followed by a reconnect.
+    /// Prepares for the end of the connection, which is then neither reported nor followed by a
+    /// reconnect.
     pub(super) fn begin_close(&mut self) {
         (self.closing, self.listener) = (true, None);
     }
@@ -66,8 +69,8 @@ impl DriverState {
         }
     }
 
-    /// Sends pending output. Returns the socket if it is full. Ignores errors: the reader thread first receives what the server sent before
-    /// it closed, and then reports the cause.
+    /// Sends pending output. Returns the socket if it is full. Ignores errors: the reader thread
+    /// first receives what the server sent before it closed, and then reports the cause.
     fn flush(&mut self) -> Option<&TcpStream> {
         let stream = self.stream.as_mut()?;
         matches!(stream.send(self.session.output()), Ok(false)).then(|| stream.socket())
@@ -75,7 +78,8 @@ impl DriverState {
 }
 
 impl SessionDriver {
-    /// Opens a session and starts its reader thread. The requested session timeout is 1.5 times `request_timeout`.
+    /// Opens a session and starts its reader thread. The requested session timeout is 1.5 times
+    /// `request_timeout`.
     pub(super) fn start(
         dialer: Dialer,
         chroot: &str,
@@ -83,12 +87,30 @@ impl SessionDriver {
         messages: Sender<ReaderMessage>,
     ) -> Result<Arc<Self>, CliError> {
         let (epoch, timeout_ms) = (Instant::now(), request_timeout.as_millis() as u32 * 3 / 2);
-        let (stream, session) = dialer.connect(|| SessionMachine::new(timeout_ms, epoch.elapsed().as_nanos() as u64), request_timeout)?;
-        let state =
-            Mutex::new(DriverState { session, stream: Some(stream), closing: false, received_bytes: 0, expired: false, listener: None });
-        let driver = Arc::new(SessionDriver { dialer, chroot: chroot.into(), request_timeout, epoch, messages, state });
+        let (stream, session) = dialer.connect(
+            || SessionMachine::new(timeout_ms, epoch.elapsed().as_nanos() as u64),
+            request_timeout,
+        )?;
+        let state = Mutex::new(DriverState {
+            session,
+            stream: Some(stream),
+            closing: false,
+            received_bytes: 0,
+            expired: false,
+            listener: None,
+        });
+        let driver = Arc::new(SessionDriver {
+            dialer,
+            chroot: chroot.into(),
+            request_timeout,
+            epoch,
+            messages,
+            state,
+        });
         let reader = driver.clone();
-        std::thread::Builder::new().name("session".into()).spawn(move || reader.run_reader())?;
+        std::thread::Builder::new()
+            .name("session".into())
+            .spawn(move || reader.run_reader())?;
         Ok(driver)
     }
 
@@ -106,10 +128,16 @@ impl SessionDriver {
     }
 
     /// Sends the requests, and returns the size of each.
-    pub(super) fn send(&self, requests: &[Request<'_>], call: CallId) -> Result<Vec<usize>, CliError> {
+    pub(super) fn send(
+        &self,
+        requests: &[Request<'_>],
+        call: CallId,
+    ) -> Result<Vec<usize>, CliError> {
         let mut state = self.state();
         if state.stream.is_none() {
-            return Err(CliError::NoServer("the connection was lost, reconnecting".into()));
+            return Err(CliError::NoServer(
+                "the connection was lost, reconnecting".into(),
+            ));
         }
         let queue = |request| {
             let start = state.session.output().len();
@@ -167,13 +195,29 @@ impl SessionDriver {
 
     /// Reads until the connection fails.
     fn read(&self) -> Result<std::convert::Infallible, CliError> {
-        let socket = self.state().stream.as_ref().ok_or(CliError::Closed)?.socket().try_clone()?;
-        let (timeout, mut buffer, mut last_received) = (self.state().timeout(), vec![0; 64 << 10], Instant::now());
+        let socket = self
+            .state()
+            .stream
+            .as_ref()
+            .ok_or(CliError::Closed)?
+            .socket()
+            .try_clone()?;
+        let (timeout, mut buffer, mut last_received) =
+            (self.state().timeout(), vec![0; 64 << 10], Instant::now());
         loop {
             let mut state = self.state();
-            let count = match state.stream.as_mut().ok_or(CliError::Closed)?.read_available(&mut buffer) {
+            let count = match state
+                .stream
+                .as_mut()
+                .ok_or(CliError::Closed)?
+                .read_available(&mut buffer)
+            {
                 Ok(count @ 1..) => count,
-                Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => 0,
+                Err(error)
+                    if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) =>
+                {
+                    0
+                }
                 _ => return Err(CliError::Closed),
             };
             self.on_bytes(&mut state, &buffer[..count])?;
@@ -196,25 +240,44 @@ impl SessionDriver {
     }
 
     fn on_bytes(&self, state: &mut DriverState, bytes: &[u8]) -> Result<(), CliError> {
-        let DriverState { session, listener, .. } = state;
+        let DriverState {
+            session, listener, ..
+        } = state;
         Ok(session.receive(bytes, |_, incoming| match incoming {
             Incoming::Reply(ClientReply { to, err, body, .. }, call) => {
-                let _ = self.messages.send(ReaderMessage::Reply(call, OwnedReply { to, err, body: body.to_vec() }));
+                let _ = self.messages.send(ReaderMessage::Reply(
+                    call,
+                    OwnedReply {
+                        to,
+                        err,
+                        body: body.to_vec(),
+                    },
+                ));
             }
-            Incoming::Watch { event, .. } => {
-                self.notify(listener, SessionEvent::Watch { kind: event.kind, path: self.shown_path(&event.path).into() })
-            }
+            Incoming::Watch { event, .. } => self.notify(
+                listener,
+                SessionEvent::Watch {
+                    kind: event.kind,
+                    path: self.shown_path(&event.path).into(),
+                },
+            ),
             Incoming::Opened { .. } | Incoming::Feed { .. } => {}
         })?)
     }
 
-    /// Resumes the session on a new connection. Returns `None` if the session has expired or is being closed.
+    /// Resumes the session on a new connection. Returns `None` if the session has expired or is
+    /// being closed.
     fn resume(&self) -> Option<(ClientStream<TcpStream>, SessionMachine<CallId>)> {
         let deadline = Instant::now() + self.state().timeout();
         while Instant::now() < deadline && !self.state().closing {
             // A socket timeout must not be zero.
-            let remaining = deadline.saturating_duration_since(Instant::now()).max(RECONNECT_PAUSE);
-            match self.dialer.connect(|| self.state().session.successor(self.now_ns()), self.request_timeout.min(remaining)) {
+            let remaining = deadline
+                .saturating_duration_since(Instant::now())
+                .max(RECONNECT_PAUSE);
+            match self.dialer.connect(
+                || self.state().session.successor(self.now_ns()),
+                self.request_timeout.min(remaining),
+            ) {
                 Ok(resumed) => return Some(resumed),
                 Err(CliError::Expired) => return None,
                 Err(_) => std::thread::sleep(RECONNECT_PAUSE),

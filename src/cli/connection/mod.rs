@@ -1,7 +1,8 @@
-//! Blocking client session for the command line, with optional pipelining. It is kept alive, and resumed on another server when the
-//! connection breaks.
+//! Blocking client session for the command line, with optional pipelining. It is kept alive, and
+//! resumed on another server when the connection breaks.
 //!
-//! The caller's requests are never retried: a lost reply is returned as an error and the caller decides what to do.
+//! The caller's requests are never retried: a lost reply is returned as an error and the caller
+//! decides what to do.
 
 mod driver;
 mod options;
@@ -60,12 +61,20 @@ pub struct OwnedReply {
 impl OwnedReply {
     /// Borrows the reply for decoding.
     pub fn reply(&self) -> ClientReply<'_> {
-        ClientReply { to: self.to, zxid: 0, err: self.err, body: &self.body }
+        ClientReply {
+            to: self.to,
+            zxid: 0,
+            err: self.err,
+            body: &self.body,
+        }
     }
 
     /// Decodes the response record.
     pub fn response(&self) -> Result<Response<'_>, CliError> {
-        Ok(Response::decode(self.to.opcode, &mut falconer_wire::jute::JuteReader::new(&self.body))?)
+        Ok(Response::decode(
+            self.to.opcode,
+            &mut falconer_wire::jute::JuteReader::new(&self.body),
+        )?)
     }
 
     /// Converts an error code into an error that names `path`.
@@ -95,9 +104,18 @@ impl ClientConnection {
         let (sender, incoming) = mpsc::channel();
         let timeout = Duration::from_secs(timeout_s.into());
         let driver = SessionDriver::start(Dialer::new(servers, access)?, chroot, timeout, sender)?;
-        let mut connection =
-            ClientConnection { access: access.clone(), driver, incoming, last_call: 0, events: VecDeque::new(), has_pages: None };
-        access.auth.iter().try_for_each(|auth| connection.authenticate(auth))?;
+        let mut connection = ClientConnection {
+            access: access.clone(),
+            driver,
+            incoming,
+            last_call: 0,
+            events: VecDeque::new(),
+            has_pages: None,
+        };
+        access
+            .auth
+            .iter()
+            .try_for_each(|auth| connection.authenticate(auth))?;
         Ok(connection)
     }
 
@@ -121,13 +139,21 @@ impl ClientConnection {
 
     /// Queries the status of the servers in `--server` and of the other members that they list.
     pub fn survey(&self, timeout: Duration) -> Survey {
-        let EnsembleReport { servers, listed, .. } = self.report(timeout);
+        let EnsembleReport {
+            servers, listed, ..
+        } = self.report(timeout);
         Survey { servers, listed }
     }
 
     pub(crate) fn report(&self, timeout: Duration) -> EnsembleReport {
         let Dialer { servers, tls, .. } = &self.driver.dialer;
-        report(servers, &SurveyOptions { patience: timeout, tls: tls.clone() })
+        report(
+            servers,
+            &SurveyOptions {
+                patience: timeout,
+                tls: tls.clone(),
+            },
+        )
     }
 
     pub(crate) fn access(&self) -> &ClientSettings {
@@ -169,10 +195,18 @@ impl ClientConnection {
 
     /// Adds an identity, `scheme:credentials`.
     pub fn authenticate(&mut self, auth: &str) -> Result<(), CliError> {
-        let (scheme, credentials) = auth.split_once(':').ok_or_else(|| CliError::Usage("--auth: expected SCHEME:CREDENTIALS".into()))?;
-        let request = Request::Auth { scheme: scheme.into(), credentials: Some(credentials.as_bytes()) };
+        let (scheme, credentials) = auth
+            .split_once(':')
+            .ok_or_else(|| CliError::Usage("--auth: expected SCHEME:CREDENTIALS".into()))?;
+        let request = Request::Auth {
+            scheme: scheme.into(),
+            credentials: Some(credentials.as_bytes()),
+        };
         self.call(&request, scheme)?;
-        self.driver.state().session.add_credentials(scheme, credentials);
+        self.driver
+            .state()
+            .session
+            .add_credentials(scheme, credentials);
         // For further sessions and for the admin port.
         if !self.access.auth.iter().any(|known| known == auth) {
             self.access.auth.push(auth.into());
@@ -186,47 +220,85 @@ impl ClientConnection {
         replies.pop().expect("one reply per request").checked(path)
     }
 
-    /// Runs `ops` as one multi. If it fails, returns the index and error code of the failing operation.
+    /// Runs `ops` as one multi. If it fails, returns the index and error code of the failing
+    /// operation.
     pub fn transaction(&mut self, ops: &[Request<'_>]) -> Result<Option<(usize, Code)>, CliError> {
         const REJECTED: Option<(usize, Code)> = Some((0, Code::BAD_ARGUMENTS));
         let encoded = MultiOps::encode_ops(ops);
         let failure = self.multi(&encoded)?;
-        // Falconer blames the first operation of an oversized multi. A leading check that always fails shows whether that was the cause.
+        // Falconer blames the first operation of an oversized multi. A leading check that always
+        // fails shows whether that was the cause.
         if failure == REJECTED && encoded.len() > FRAME_BYTES_MIN {
-            let check = Request::Check { path: "/".into(), version: i32::MIN };
-            let probe: Vec<Request<'_>> = std::iter::once(check).chain(ops.iter().cloned()).collect();
+            let check = Request::Check {
+                path: "/".into(),
+                version: i32::MIN,
+            };
+            let probe: Vec<Request<'_>> =
+                std::iter::once(check).chain(ops.iter().cloned()).collect();
             if self.multi(&MultiOps::encode_ops(&probe))? == REJECTED {
-                return Err(CliError::TooLarge { what: "the transaction".into(), bytes: encoded.len() });
+                return Err(CliError::TooLarge {
+                    what: "the transaction".into(),
+                    bytes: encoded.len(),
+                });
             }
         }
         Ok(failure)
     }
 
     fn multi(&mut self, encoded: &[u8]) -> Result<Option<(usize, Code)>, CliError> {
-        let reply = self.call(&Request::Multi(MultiOps::from_encoded(encoded)?), "the transaction")?;
-        let Response::Multi(results) = reply.response()? else { unreachable!("the reply to multi") };
+        let reply = self.call(
+            &Request::Multi(MultiOps::from_encoded(encoded)?),
+            "the transaction",
+        )?;
+        let Response::Multi(results) = reply.response()? else {
+            unreachable!("the reply to multi")
+        };
         // Operations before the failing one report 0; those after it report RuntimeInconsistency.
         let is_cause = |code: Code| !matches!(code, Code::OK | Code::RUNTIME_INCONSISTENCY);
-        Ok(results
-            .iter()
-            .enumerate()
-            .find_map(|(at, result)| result.result.as_ref().err().filter(|code| is_cause(**code)).map(|code| (at, *code))))
+        Ok(results.iter().enumerate().find_map(|(at, result)| {
+            result
+                .result
+                .as_ref()
+                .err()
+                .filter(|code| is_cause(**code))
+                .map(|code| (at, *code))
+        }))
     }
 
-    /// Pipelines the requests and waits for all replies. The caller must send at most [`WINDOW`] requests.
+    /// Pipelines the requests and waits for all replies. The caller must send at most [`WINDOW`]
+    /// requests.
     pub fn call_all(&mut self, requests: &[Request<'_>]) -> Result<Vec<OwnedReply>, CliError> {
         let (sizes, mut replies) = (self.send(requests)?, Vec::with_capacity(requests.len()));
         let received = self.receive(&mut replies, requests.len(), self.driver.request_timeout);
-        let name = |to: &Self, at: usize| requests[at].path().map_or("the transaction", |path| to.shown_path(path)).to_owned();
-        // Falconer rejects a request above its size limit with BadArguments and then closes the connection. ZooKeeper only closes it.
-        if let Some(at) = replies.iter().rposition(|reply| reply.err == Code::BAD_ARGUMENTS)
+        let name = |to: &Self, at: usize| {
+            requests[at]
+                .path()
+                .map_or("the transaction", |path| to.shown_path(path))
+                .to_owned()
+        };
+        // Falconer rejects a request above its size limit with BadArguments and then closes the
+        // connection. ZooKeeper only closes it.
+        if let Some(at) = replies
+            .iter()
+            .rposition(|reply| reply.err == Code::BAD_ARGUMENTS)
             && (sizes[at] > FRAME_BYTES_MAX
-                || sizes[at] > FRAME_BYTES_MIN && at + 1 == replies.len() && (received.is_err() || self.was_disconnected()))
+                || sizes[at] > FRAME_BYTES_MIN
+                    && at + 1 == replies.len()
+                    && (received.is_err() || self.was_disconnected()))
         {
-            return Err(CliError::TooLarge { what: name(self, at), bytes: sizes[at] });
+            return Err(CliError::TooLarge {
+                what: name(self, at),
+                bytes: sizes[at],
+            });
         }
-        match (received, (replies.len()..sizes.len()).find(|at| sizes[*at] > FRAME_BYTES_MAX)) {
-            (Err(CliError::Closed), Some(at)) => Err(CliError::ClosedOnLarge { what: name(self, at), bytes: sizes[at] }),
+        match (
+            received,
+            (replies.len()..sizes.len()).find(|at| sizes[*at] > FRAME_BYTES_MAX),
+        ) {
+            (Err(CliError::Closed), Some(at)) => Err(CliError::ClosedOnLarge {
+                what: name(self, at),
+                bytes: sizes[at],
+            }),
             (received, _) => received.map(|()| replies),
         }
     }
@@ -237,8 +309,14 @@ impl ClientConnection {
         self.driver.send(requests, self.last_call)
     }
 
-    /// Collects `count` replies to the last call. `timeout` applies to each, and starts again while a long one is arriving.
-    fn receive(&mut self, replies: &mut Vec<OwnedReply>, count: usize, timeout: Duration) -> Result<(), CliError> {
+    /// Collects `count` replies to the last call. `timeout` applies to each, and starts again while
+    /// a long one is arriving.
+    fn receive(
+        &mut self,
+        replies: &mut Vec<OwnedReply>,
+        count: usize,
+        timeout: Duration,
+    ) -> Result<(), CliError> {
         while replies.len() < count {
             let received_before = self.driver.state().received_bytes;
             let Ok(message) = self.incoming.recv_timeout(timeout) else {
@@ -260,8 +338,15 @@ impl ClientConnection {
     /// Returns true if the server closed the connection after its last reply.
     fn was_disconnected(&mut self) -> bool {
         let seen = self.events.len();
-        self.call_all(&[Request::Exists { path: "/".into(), watch: false }]).is_err()
-            || self.events.range(seen..).any(|event| *event == SessionEvent::Broken)
+        self.call_all(&[Request::Exists {
+            path: "/".into(),
+            watch: false,
+        }])
+        .is_err()
+            || self
+                .events
+                .range(seen..)
+                .any(|event| *event == SessionEvent::Broken)
     }
 
     /// Returns the next event, or `None` if `deadline` passes first.
@@ -270,7 +355,9 @@ impl ClientConnection {
             return Some(event);
         }
         loop {
-            let wait = deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(Instant::now()));
+            let wait = deadline.map_or(Duration::MAX, |deadline| {
+                deadline.saturating_duration_since(Instant::now())
+            });
             match self.incoming.recv_timeout(wait) {
                 Ok(ReaderMessage::Event(event)) => return Some(event),
                 Ok(ReaderMessage::Reply(..) | ReaderMessage::Failed(..)) => {}
@@ -283,12 +370,14 @@ impl ClientConnection {
     pub fn take_signals(&self, signals: &[i32]) -> Result<(), CliError> {
         let mut signals = Signals::new(signals)?;
         let sender = self.driver.messages.clone();
-        std::thread::Builder::new().name("signals".into()).spawn(move || {
-            for signal in signals.forever() {
-                // The receiver may have been dropped.
-                let _ = sender.send(ReaderMessage::Event(SessionEvent::Signal(signal)));
-            }
-        })?;
+        std::thread::Builder::new()
+            .name("signals".into())
+            .spawn(move || {
+                for signal in signals.forever() {
+                    // The receiver may have been dropped.
+                    let _ = sender.send(ReaderMessage::Event(SessionEvent::Signal(signal)));
+                }
+            })?;
         Ok(())
     }
 
@@ -309,14 +398,23 @@ impl ClientConnection {
     /// Returns true if the server supports paginated listing of children. The result is cached.
     pub fn has_pages(&mut self) -> bool {
         if self.has_pages.is_none() {
-            let page = ChildrenPageRequest { path: "/".into(), after: "".into(), names_max: 1, bytes_max: 0, watch: false };
-            self.has_pages = Some(self.knows(&Request::Extension(ExtensionRequest::ChildrenPage(page))).unwrap_or(false));
+            let page = ChildrenPageRequest {
+                path: "/".into(),
+                after: "".into(),
+                names_max: 1,
+                bytes_max: 0,
+                watch: false,
+            };
+            self.has_pages = Some(
+                self.knows(&Request::Extension(ExtensionRequest::ChildrenPage(page)))
+                    .unwrap_or(false),
+            );
         }
         self.has_pages == Some(true)
     }
 
-    /// Returns true if the server implements `request`. Probes on a separate connection, because a server closes the connection after an
-    /// unknown request.
+    /// Returns true if the server implements `request`. Probes on a separate connection, because a
+    /// server closes the connection after an unknown request.
     pub fn knows(&self, request: &Request<'_>) -> Result<bool, CliError> {
         let mut probe = self.another(None)?;
         let reply = probe.call_all(std::slice::from_ref(request))?;
@@ -328,12 +426,15 @@ impl ClientConnection {
     pub fn close(mut self) {
         self.driver.state().begin_close();
         // The command has already finished, so a failure to close does not affect its result.
-        let _ = self.send(&[Request::CloseSession]).and_then(|_| self.receive(&mut Vec::new(), 1, CLOSE_TIMEOUT));
+        let _ = self
+            .send(&[Request::CloseSession])
+            .and_then(|_| self.receive(&mut Vec::new(), 1, CLOSE_TIMEOUT));
     }
 }
 
 impl Drop for ClientConnection {
-    /// Stops the reader thread. Unless it was closed, the session stays open on the server until it expires.
+    /// Stops the reader thread. Unless it was closed, the session stays open on the server until it
+    /// expires.
     fn drop(&mut self) {
         let mut state = self.driver.state();
         state.begin_close();

@@ -12,7 +12,12 @@ use falconer_runtime::config::{Password, SaslLogin};
 #[command(next_help_heading = "Server")]
 pub struct ConnectOptions {
     /// Servers to try, in order. A trailing path is used as a chroot. Default: 127.0.0.1:2181.
-    #[arg(long, value_name = "HOST:PORT,...", env = "FALCONER_SERVER", hide_env_values = true)]
+    #[arg(
+        long,
+        value_name = "HOST:PORT,...",
+        env = "FALCONER_SERVER",
+        hide_env_values = true
+    )]
     server: Option<String>,
     /// Request timeout in seconds. The requested session timeout is 1.5 times this value.
     #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=3600))]
@@ -21,7 +26,12 @@ pub struct ConnectOptions {
     #[arg(long, value_name = "SCHEME:CREDENTIALS", env = "FALCONER_AUTH", hide_env_values = true, value_parser = password)]
     auth: Vec<Password>,
     /// Authenticate with SASL, using a password or a Kerberos ticket from kinit.
-    #[arg(long, value_name = "USER:PASSWORD|kerberos", env = "FALCONER_SASL", hide_env_values = true)]
+    #[arg(
+        long,
+        value_name = "USER:PASSWORD|kerberos",
+        env = "FALCONER_SASL",
+        hide_env_values = true
+    )]
     sasl: Option<SaslLogin>,
     #[command(flatten)]
     tls: TlsOptions,

@@ -1,6 +1,8 @@
-//! Decides what a mirror does with each node by comparing source and target. Paths are relative to the roots of the two subtrees.
+//! Decides what a mirror does with each node by comparing source and target. Paths are relative to
+//! the roots of the two subtrees.
 //!
-//! The target's ephemeral nodes are never changed. Nodes that another client wrote in the target are replaced only with `--overwrite`.
+//! The target's ephemeral nodes are never changed. Nodes that another client wrote in the target
+//! are replaced only with `--overwrite`.
 
 use crate::path::{ROOT, below};
 use crate::transfer::SubtreeEntry;
@@ -23,7 +25,10 @@ struct NodeVersion {
 
 impl From<&Stat> for NodeVersion {
     fn from(stat: &Stat) -> NodeVersion {
-        NodeVersion { mzxid: stat.mzxid, aversion: stat.aversion }
+        NodeVersion {
+            mzxid: stat.mzxid,
+            aversion: stat.aversion,
+        }
     }
 }
 
@@ -31,7 +36,10 @@ impl From<&Stat> for NodeVersion {
 #[derive(Debug)]
 enum TargetNodeState {
     /// Source and target were equal at these versions.
-    Equal { source: NodeVersion, target: NodeVersion },
+    Equal {
+        source: NodeVersion,
+        target: NodeVersion,
+    },
     /// This mirror has written the node since it was last read.
     Ours,
     /// Another client has written the node.
@@ -51,7 +59,8 @@ pub(super) enum MirrorConflict {
 #[derive(Default)]
 pub(super) struct MirrorLedger {
     nodes: HashMap<String, TargetNodeState>,
-    /// A node that is not in `nodes` is a copy if it was last modified at or before this zxid of the target.
+    /// A node that is not in `nodes` is a copy if it was last modified at or before this zxid of
+    /// the target.
     copied_until: i64,
     /// Replace nodes that other clients have written.
     pub overwrite: bool,
@@ -61,13 +70,18 @@ pub(super) struct MirrorLedger {
 
 impl MirrorLedger {
     pub(super) fn new(overwrite: bool) -> MirrorLedger {
-        MirrorLedger { overwrite, ..MirrorLedger::default() }
+        MirrorLedger {
+            overwrite,
+            ..MirrorLedger::default()
+        }
     }
 
-    /// Resets tracking after a reconnect, when watch events may have been missed. Nodes written up to `copied_until` count as copies.
+    /// Resets tracking after a reconnect, when watch events may have been missed. Nodes written up
+    /// to `copied_until` count as copies.
     pub(super) fn resume(&mut self, copied_until: i64) {
         self.copied_until = copied_until;
-        self.nodes.retain(|_, known| !matches!(known, TargetNodeState::Ours));
+        self.nodes
+            .retain(|_, known| !matches!(known, TargetNodeState::Ours));
     }
 
     /// Records that this mirror is about to write the node.
@@ -98,11 +112,16 @@ impl MirrorLedger {
             Some(TargetNodeState::Foreign) => false,
             None => target.mzxid <= self.copied_until,
         };
-        if is_ours || self.overwrite { Ok(()) } else { Err(MirrorConflict::Foreign(path.into())) }
+        if is_ours || self.overwrite {
+            Ok(())
+        } else {
+            Err(MirrorConflict::Foreign(path.into()))
+        }
     }
 
-    /// Adds to `changes` the writes that make the target's node at `place` equal to the source's. Returns false if the node types differ:
-    /// the node must then be deleted and recreated, which needs a full comparison.
+    /// Adds to `changes` the writes that make the target's node at `place` equal to the source's.
+    /// Returns false if the node types differ: the node must then be deleted and recreated, which
+    /// needs a full comparison.
     pub(super) fn plan(
         &mut self,
         path: &str,
@@ -115,18 +134,29 @@ impl MirrorLedger {
         match (source, target) {
             (None, None) => drop(self.nodes.remove(path)),
             (None, Some((entry, _))) if entry.owner.is_session() => drop(self.nodes.remove(path)),
-            (Some(_), Some((entry, _))) if entry.owner.is_session() => return Err(MirrorConflict::Blocked(path.into())),
+            (Some(_), Some((entry, _))) if entry.owner.is_session() => {
+                return Err(MirrorConflict::Blocked(path.into()));
+            }
             (None, Some((entry, stat))) => {
                 self.check(path, &stat)?;
                 changes.delete.push(entry);
             }
-            (Some((entry, _)), None) => changes.create.push(SubtreeEntry { path: place.into(), ..entry }),
+            (Some((entry, _)), None) => changes.create.push(SubtreeEntry {
+                path: place.into(),
+                ..entry
+            }),
             (Some((wanted, source)), Some((there, target))) => {
                 let (same_data, same_acl) = (wanted.data == there.data, wanted.acl == there.acl);
                 // The type of the root node cannot be changed.
                 let same_kind = wanted.owner == there.owner || place == ROOT || self.ignores_types;
                 if same_data && same_acl && same_kind {
-                    self.nodes.insert(path.into(), TargetNodeState::Equal { source: (&source).into(), target: (&target).into() });
+                    self.nodes.insert(
+                        path.into(),
+                        TargetNodeState::Equal {
+                            source: (&source).into(),
+                            target: (&target).into(),
+                        },
+                    );
                     return Ok(true);
                 }
                 self.check(path, &target)?;
@@ -134,10 +164,20 @@ impl MirrorLedger {
                     return Ok(false);
                 }
                 if !same_acl {
-                    changes.protect.push(SubtreeEntry { path: place.into(), data: None, acl: wanted.acl, ..there });
+                    changes.protect.push(SubtreeEntry {
+                        path: place.into(),
+                        data: None,
+                        acl: wanted.acl,
+                        ..there
+                    });
                 }
                 if !same_data {
-                    changes.set.push(SubtreeEntry { path: place.into(), data: wanted.data, acl: None, ..there });
+                    changes.set.push(SubtreeEntry {
+                        path: place.into(),
+                        data: wanted.data,
+                        acl: None,
+                        ..there
+                    });
                 }
             }
         }
@@ -148,7 +188,8 @@ impl MirrorLedger {
 /// A relative path and its `Stat`.
 pub(super) type ListedNode = (String, Stat);
 
-/// Merges two listings in walk order, pairing nodes with the same path. The caller must stop at the first error.
+/// Merges two listings in walk order, pairing nodes with the same path. The caller must stop at the
+/// first error.
 pub(super) fn side_by_side<E>(
     source: impl Iterator<Item = Result<ListedNode, E>>,
     target: impl Iterator<Item = Result<ListedNode, E>>,
@@ -163,11 +204,18 @@ pub(super) fn side_by_side<E>(
         };
         let source = if order.is_le() { source.next() } else { None };
         let target = if order.is_ge() { target.next() } else { None };
-        Some(source.transpose().and_then(|source| Ok((source, target.transpose()?))).map(|found| match found {
-            (Some((path, source)), target) => (path, Some(source), target.map(|(_, stat)| stat)),
-            (None, Some((path, target))) => (path, None, Some(target)),
-            (None, None) => unreachable!("at least one listing had an item"),
-        }))
+        Some(
+            source
+                .transpose()
+                .and_then(|source| Ok((source, target.transpose()?)))
+                .map(|found| match found {
+                    (Some((path, source)), target) => {
+                        (path, Some(source), target.map(|(_, stat)| stat))
+                    }
+                    (None, Some((path, target))) => (path, None, Some(target)),
+                    (None, None) => unreachable!("at least one listing had an item"),
+                }),
+        )
     })
 }
 
@@ -198,7 +246,8 @@ impl ListingDiff {
         diff
     }
 
-    /// Records the next pair of nodes. `is_root` is true if the target's node is the root of the whole tree.
+    /// Records the next pair of nodes. `is_root` is true if the target's node is the root of the
+    /// whole tree.
     pub(super) fn take(
         &mut self,
         path: String,
@@ -210,17 +259,25 @@ impl ListingDiff {
         let owner = |stat: &Stat| NodeOwner::of(stat.ephemeral_owner);
         let source = source.filter(|stat| !owner(stat).is_session());
         self.nodes += usize::from(source.is_some());
-        let is_replaced = self.replaced.as_ref().is_some_and(|above| below(above, &path).is_some());
+        let is_replaced = self
+            .replaced
+            .as_ref()
+            .is_some_and(|above| below(above, &path).is_some());
         match (source, target) {
             (None, None) => {}
-            (source, Some(stat)) if owner(&stat).is_session() && (source.is_some() || is_replaced) => {
+            (source, Some(stat))
+                if owner(&stat).is_session() && (source.is_some() || is_replaced) =>
+            {
                 return Err(MirrorConflict::Blocked(path));
             }
             (None, Some(stat)) if owner(&stat).is_session() => self.keep(&path),
             // Created in a later pass, after the ancestor of the wrong type has been deleted.
             (Some(_), None) if is_replaced => {}
             (Some(_), None) => self.missing.push(path),
-            (Some(source), Some(target)) if !is_replaced && (is_root || ledger.ignores_types || owner(&source) == owner(&target)) => {
+            (Some(source), Some(target))
+                if !is_replaced
+                    && (is_root || ledger.ignores_types || owner(&source) == owner(&target)) =>
+            {
                 if counter(&source) > counter(&target) {
                     self.behind.push((path.clone(), source));
                 }
@@ -243,7 +300,10 @@ impl ListingDiff {
     }
 
     fn keep(&mut self, path: &str) {
-        self.kept.extend(path.match_indices('/').map(|(at, _)| if at == 0 { ROOT } else { &path[..at] }.to_owned()));
+        self.kept.extend(
+            path.match_indices('/')
+                .map(|(at, _)| if at == 0 { ROOT } else { &path[..at] }.to_owned()),
+        );
     }
 
     /// Returns true if a node must be recreated with a different type, which needs another pass.
@@ -253,7 +313,11 @@ impl ListingDiff {
 
     /// Returns the nodes to delete from the target, children first.
     pub(super) fn surplus(&self) -> impl Iterator<Item = (&str, &Stat)> {
-        self.surplus.iter().rev().filter(|(path, _)| !self.kept.contains(path)).map(|(path, stat)| (path.as_str(), stat))
+        self.surplus
+            .iter()
+            .rev()
+            .filter(|(path, _)| !self.kept.contains(path))
+            .map(|(path, stat)| (path.as_str(), stat))
     }
 }
 
@@ -272,7 +336,8 @@ mod tests {
     }
 
     impl MirrorModelTree {
-        /// Builds a tree from paths, data and owners. Creates missing parents and skips nodes below ephemeral ones.
+        /// Builds a tree from paths, data and owners. Creates missing parents and skips nodes below
+        /// ephemeral ones.
         fn of(nodes: Vec<(Vec<usize>, u8, i64)>) -> MirrorModelTree {
             let mut tree = MirrorModelTree::default();
             tree.put(ROOT, &[], 0);
@@ -296,23 +361,46 @@ mod tests {
 
         fn put(&mut self, path: &str, data: &[u8], owner: i64) {
             self.zxid += 1;
-            self.nodes.insert(path.into(), (data.into(), Stat { mzxid: self.zxid, ephemeral_owner: owner, ..Stat::default() }));
+            self.nodes.insert(
+                path.into(),
+                (
+                    data.into(),
+                    Stat {
+                        mzxid: self.zxid,
+                        ephemeral_owner: owner,
+                        ..Stat::default()
+                    },
+                ),
+            );
         }
 
         fn children(&self, path: &str) -> usize {
-            self.nodes.keys().filter(|other| below(path, other).is_some_and(|rest| rest != ROOT)).count()
+            self.nodes
+                .keys()
+                .filter(|other| below(path, other).is_some_and(|rest| rest != ROOT))
+                .count()
         }
 
         fn list(&self) -> Vec<Result<ListedNode, Infallible>> {
             let mut paths: Vec<&String> = self.nodes.keys().collect();
             paths.sort_by(|a, b| a.split('/').cmp(b.split('/')));
-            paths.into_iter().map(|path| Ok((path.clone(), self.nodes[path].1))).collect()
+            paths
+                .into_iter()
+                .map(|path| Ok((path.clone(), self.nodes[path].1)))
+                .collect()
         }
 
         fn read(&self, path: &str) -> Option<MirroredNode> {
             let (data, stat) = self.nodes.get(path)?;
             let owner = NodeOwner::of(stat.ephemeral_owner);
-            Some((SubtreeEntry { data: Some(data.clone()), owner, ..SubtreeEntry::at(path.into()) }, *stat))
+            Some((
+                SubtreeEntry {
+                    data: Some(data.clone()),
+                    owner,
+                    ..SubtreeEntry::at(path.into())
+                },
+                *stat,
+            ))
         }
 
         fn make(&mut self, changes: ChangePlan) {
@@ -322,7 +410,12 @@ mod tests {
             for entry in changes.create {
                 let parent = &entry.path[..entry.path.rfind('/').unwrap()];
                 let parent = &self.nodes[if parent.is_empty() { ROOT } else { parent }];
-                assert!(!NodeOwner::of(parent.1.ephemeral_owner).is_session() && !self.nodes.contains_key(&entry.path), "{}", entry.path);
+                assert!(
+                    !NodeOwner::of(parent.1.ephemeral_owner).is_session()
+                        && !self.nodes.contains_key(&entry.path),
+                    "{}",
+                    entry.path
+                );
                 self.put(&entry.path, &entry.data.unwrap(), entry.owner.raw());
             }
             for entry in changes.set {
@@ -332,19 +425,31 @@ mod tests {
         }
 
         fn delete(&mut self, path: &str) {
-            assert!(self.children(path) == 0 && path != ROOT, "{path} has children");
+            assert!(
+                self.children(path) == 0 && path != ROOT,
+                "{path} has children"
+            );
             self.nodes.remove(path).unwrap();
         }
 
         /// Returns the non-ephemeral nodes, which a mirror must keep equal.
         fn non_ephemeral(&self) -> BTreeMap<&String, (&Vec<u8>, i64)> {
-            let nodes = self.nodes.iter().map(|(path, (data, stat))| (path, (data, stat.ephemeral_owner)));
-            nodes.filter(|(_, (_, owner))| !NodeOwner::of(*owner).is_session()).collect()
+            let nodes = self
+                .nodes
+                .iter()
+                .map(|(path, (data, stat))| (path, (data, stat.ephemeral_owner)));
+            nodes
+                .filter(|(_, (_, owner))| !NodeOwner::of(*owner).is_session())
+                .collect()
         }
     }
 
     /// Runs one comparison and applies the resulting changes.
-    fn compare(source: &MirrorModelTree, target: &mut MirrorModelTree, ledger: &mut MirrorLedger) -> Result<(), MirrorConflict> {
+    fn compare(
+        source: &MirrorModelTree,
+        target: &mut MirrorModelTree,
+        ledger: &mut MirrorLedger,
+    ) -> Result<(), MirrorConflict> {
         let mut diff = ListingDiff::new(&[]);
         for pair in side_by_side(source.list().into_iter(), target.list().into_iter()) {
             let (path, source, target) = pair.unwrap();
@@ -353,7 +458,13 @@ mod tests {
         }
         for path in diff.missing.iter().chain(&diff.unverified) {
             let mut changes = ChangePlan::default();
-            assert!(ledger.plan(path, path, source.read(path), target.read(path), &mut changes)?);
+            assert!(ledger.plan(
+                path,
+                path,
+                source.read(path),
+                target.read(path),
+                &mut changes
+            )?);
             target.make(changes);
         }
         diff.surplus().for_each(|(path, _)| target.delete(path));
@@ -385,7 +496,8 @@ mod tests {
             for (path, node) in &wanted {
                 prop_assert_eq!(got.get(*path), Some(node), "{}", path);
             }
-            // Any extra node in the target is an ancestor of an ephemeral node, and all ephemeral nodes are kept.
+            // Any extra node in the target is an ancestor of an ephemeral node, and all ephemeral
+            // nodes are kept.
             for path in got.keys().filter(|path| !wanted.contains_key(**path)) {
                 prop_assert!(target.children(path) > 0, "{}", path);
             }
@@ -410,19 +522,48 @@ mod tests {
     }
 
     fn node(data: &str, mzxid: i64) -> Option<MirroredNode> {
-        let entry = SubtreeEntry { data: Some(data.into()), ..SubtreeEntry::at("/a".into()) };
-        Some((entry, Stat { mzxid, ..Stat::default() }))
+        let entry = SubtreeEntry {
+            data: Some(data.into()),
+            ..SubtreeEntry::at("/a".into())
+        };
+        Some((
+            entry,
+            Stat {
+                mzxid,
+                ..Stat::default()
+            },
+        ))
     }
 
     #[test]
     fn copies_are_distinguished_from_foreign_writes() {
-        let judge = |ledger: &mut MirrorLedger, target| ledger.plan("/a", "/a", node("new", 1), target, &mut ChangePlan::default());
+        let judge = |ledger: &mut MirrorLedger, target| {
+            ledger.plan(
+                "/a",
+                "/a",
+                node("new", 1),
+                target,
+                &mut ChangePlan::default(),
+            )
+        };
         let foreign = Err(MirrorConflict::Foreign("/a".into()));
         let mut ledger = MirrorLedger::new(false);
         ledger.resume(10);
-        assert_eq!((judge(&mut ledger, node("old", 10)), judge(&mut ledger, node("old", 11))), (Ok(true), foreign.clone()));
+        assert_eq!(
+            (
+                judge(&mut ledger, node("old", 10)),
+                judge(&mut ledger, node("old", 11))
+            ),
+            (Ok(true), foreign.clone())
+        );
         // Equal at first, then changed in the target.
-        assert_eq!((judge(&mut ledger, node("new", 11)), judge(&mut ledger, node("old", 12))), (Ok(true), foreign.clone()));
+        assert_eq!(
+            (
+                judge(&mut ledger, node("new", 11)),
+                judge(&mut ledger, node("old", 12))
+            ),
+            (Ok(true), foreign.clone())
+        );
         // Written by this mirror, then by another client.
         ledger.note_own("/a");
         assert_eq!(judge(&mut ledger, node("old", 13)), Ok(true));
@@ -431,16 +572,42 @@ mod tests {
         // After a reconnect, the zxid of the mirror's last transaction decides.
         ledger.note_own("/a");
         ledger.resume(15);
-        assert_eq!((judge(&mut ledger, node("old", 15)), judge(&mut ledger, node("old", 16))), (Ok(true), foreign));
+        assert_eq!(
+            (
+                judge(&mut ledger, node("old", 15)),
+                judge(&mut ledger, node("old", 16))
+            ),
+            (Ok(true), foreign)
+        );
     }
 
     #[test]
     fn lagging_sequence_counters_are_found() {
-        let stat = |cversion, num_children| Some(Stat { cversion, num_children, ..Stat::default() });
+        let stat = |cversion, num_children| {
+            Some(Stat {
+                cversion,
+                num_children,
+                ..Stat::default()
+            })
+        };
         let mut diff = ListingDiff::new(&[]);
         // The source created seven children and deleted five; the target created two.
-        diff.take("/queue".into(), stat(12, 2), stat(2, 2), &MirrorLedger::default(), false).unwrap();
-        diff.take("/ahead".into(), stat(2, 2), stat(12, 2), &MirrorLedger::default(), false).unwrap();
+        diff.take(
+            "/queue".into(),
+            stat(12, 2),
+            stat(2, 2),
+            &MirrorLedger::default(),
+            false,
+        )
+        .unwrap();
+        diff.take(
+            "/ahead".into(),
+            stat(2, 2),
+            stat(12, 2),
+            &MirrorLedger::default(),
+            false,
+        )
+        .unwrap();
         assert_eq!(diff.behind, [("/queue".into(), stat(12, 2).unwrap())]);
     }
 }

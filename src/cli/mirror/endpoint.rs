@@ -36,7 +36,11 @@ pub(super) struct MirrorEndpoint {
 }
 
 impl MirrorEndpoint {
-    pub(super) fn open(access: ClientSettings, timeout_s: u32, top: &str) -> Result<MirrorEndpoint, CliError> {
+    pub(super) fn open(
+        access: ClientSettings,
+        timeout_s: u32,
+        top: &str,
+    ) -> Result<MirrorEndpoint, CliError> {
         let connection = ClientConnection::open(&access, timeout_s)?;
         Ok(MirrorEndpoint {
             name: format!("{}{}", access.server, top),
@@ -49,7 +53,8 @@ impl MirrorEndpoint {
         })
     }
 
-    /// Checks that the server responds, opening a new session if the old one has expired. Discards queued events.
+    /// Checks that the server responds, opening a new session if the old one has expired. Discards
+    /// queued events.
     pub(super) fn reconnect(&mut self) -> Result<(), CliError> {
         if self.connection.is_over() {
             self.connection = ClientConnection::open(&self.access, self.timeout_s)?;
@@ -61,7 +66,14 @@ impl MirrorEndpoint {
 
     /// Waits until the server has applied every write that its ensemble has acknowledged.
     pub(super) fn sync(&mut self) -> Result<(), CliError> {
-        self.connection.call(&Request::Sync { path: self.server_path().into() }, &self.top).map(drop)
+        self.connection
+            .call(
+                &Request::Sync {
+                    path: self.server_path().into(),
+                },
+                &self.top,
+            )
+            .map(drop)
     }
 
     /// Returns the root of the subtree, including the chroot.
@@ -71,18 +83,28 @@ impl MirrorEndpoint {
 
     /// Sets a persistent recursive watch on the subtree, if the server supports it.
     pub(super) fn watch(&mut self) -> Result<(), CliError> {
-        let watch = Request::AddWatch { path: self.server_path().into(), mode: RECURSIVE };
+        let watch = Request::AddWatch {
+            path: self.server_path().into(),
+            mode: RECURSIVE,
+        };
         self.has_recursive_watches = self.connection.knows(&watch)?;
-        if self.has_recursive_watches { self.connection.call(&watch, &self.top).map(drop) } else { Ok(()) }
+        if self.has_recursive_watches {
+            self.connection.call(&watch, &self.top).map(drop)
+        } else {
+            Ok(())
+        }
     }
 
-    /// Drains the watch events and returns their relative paths. Waits until `wait_until` for the first event.
+    /// Drains the watch events and returns their relative paths. Waits until `wait_until` for the
+    /// first event.
     pub(super) fn changed(&mut self, wait_until: Instant) -> Result<Vec<String>, CliError> {
         let (mut changed, mut until) = (Vec::new(), wait_until);
         while let Some(event) = self.connection.next_event(Some(until)) {
             until = Instant::now();
             match event {
-                SessionEvent::Watch { path, .. } => changed.extend(below(&self.top, &path).map(String::from)),
+                SessionEvent::Watch { path, .. } => {
+                    changed.extend(below(&self.top, &path).map(String::from))
+                }
                 SessionEvent::Expired => return Err(CliError::Expired),
                 SessionEvent::Broken => return Err(CliError::Closed),
                 SessionEvent::Resumed | SessionEvent::Signal(_) => {}
@@ -91,29 +113,53 @@ impl MirrorEndpoint {
         Ok(changed)
     }
 
-    pub(super) fn read(&mut self, paths: &[String], with_acl: bool) -> Result<Vec<Option<MirroredNode>>, CliError> {
+    pub(super) fn read(
+        &mut self,
+        paths: &[String],
+        with_acl: bool,
+    ) -> Result<Vec<Option<MirroredNode>>, CliError> {
         let places: Vec<String> = paths.iter().map(|path| join(&self.top, path)).collect();
         read_nodes(
             &mut self.connection,
             &places.iter().map(String::as_str).collect::<Vec<_>>(),
-            NodeParts { acl: with_acl, types: self.reads_types },
+            NodeParts {
+                acl: with_acl,
+                types: self.reads_types,
+            },
         )
     }
 
-    pub(super) fn stats<'p>(&mut self, paths: impl Iterator<Item = &'p String>) -> Result<Vec<Option<Stat>>, CliError> {
-        let full_paths: Vec<String> = paths.map(|path| self.connection.full_path(&join(&self.top, path))).collect();
+    pub(super) fn stats<'p>(
+        &mut self,
+        paths: impl Iterator<Item = &'p String>,
+    ) -> Result<Vec<Option<Stat>>, CliError> {
+        let full_paths: Vec<String> = paths
+            .map(|path| self.connection.full_path(&join(&self.top, path)))
+            .collect();
         stats(&mut self.connection, &full_paths, self.reads_types)
     }
 
-    /// Lists the subtree in walk order. If `may_be_missing` is true, a missing root yields an empty listing instead of an error.
-    pub(super) fn list(&mut self, without: &[String], may_be_missing: bool) -> impl Iterator<Item = Result<ListedNode, CliError>> {
-        let without = without.iter().map(|path| self.connection.full_path(&join(&self.top, path))).collect();
-        let mut walk = SubtreeWalk::from(&self.top).without(without).with_types(self.reads_types);
+    /// Lists the subtree in walk order. If `may_be_missing` is true, a missing root yields an empty
+    /// listing instead of an error.
+    pub(super) fn list(
+        &mut self,
+        without: &[String],
+        may_be_missing: bool,
+    ) -> impl Iterator<Item = Result<ListedNode, CliError>> {
+        let without = without
+            .iter()
+            .map(|path| self.connection.full_path(&join(&self.top, path)))
+            .collect();
+        let mut walk = SubtreeWalk::from(&self.top)
+            .without(without)
+            .with_types(self.reads_types);
         std::iter::from_fn(move || {
             loop {
                 return match walk.next(&mut self.connection) {
                     Ok(Some(WalkStep::Left(_))) => continue,
-                    Ok(Some(WalkStep::Node(found))) => below(&self.top, &found.path).map(|path| Ok((path.into(), found.stat))),
+                    Ok(Some(WalkStep::Node(found))) => {
+                        below(&self.top, &found.path).map(|path| Ok((path.into(), found.stat)))
+                    }
                     Ok(None) => None,
                     Err(error) if may_be_missing && error.is(Code::NO_NODE) => None,
                     Err(error) => Some(Err(error)),
@@ -123,7 +169,8 @@ impl MirrorEndpoint {
     }
 }
 
-/// Limits the number of nodes processed per second, and stops the work between nodes when a signal arrives.
+/// Limits the number of nodes processed per second, and stops the work between nodes when a signal
+/// arrives.
 pub(super) struct MirrorRateLimiter {
     per_second: u32,
     since: Instant,
@@ -134,7 +181,12 @@ pub(super) struct MirrorRateLimiter {
 
 impl MirrorRateLimiter {
     pub(super) fn new(per_second: u32) -> MirrorRateLimiter {
-        MirrorRateLimiter { per_second, since: Instant::now(), nodes: 0, signal: Arc::default() }
+        MirrorRateLimiter {
+            per_second,
+            since: Instant::now(),
+            nodes: 0,
+            signal: Arc::default(),
+        }
     }
 
     pub(super) fn check(&self) -> Result<(), CliError> {
@@ -173,6 +225,9 @@ mod tests {
         (0..30).for_each(|_| limiter.spend(10).unwrap());
         assert!(begin.elapsed() >= Duration::from_millis(300) - SLEEP_MIN);
         limiter.signal.store(15, Ordering::Relaxed);
-        assert_eq!(limiter.spend(1).unwrap_err().to_string(), "stopped by signal 15");
+        assert_eq!(
+            limiter.spend(1).unwrap_err().to_string(),
+            "stopped by signal 15"
+        );
     }
 }

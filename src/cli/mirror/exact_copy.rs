@@ -1,7 +1,9 @@
-//! A copy in memory of a subtree and its quotas with every `Stat`, read through the client protocol.
+//! A copy in memory of a subtree and its quotas with every `Stat`, read through the client
+//! protocol.
 //!
-//! A pass lists every node and reads those whose `Stat` has changed. Every write changes a `Stat`, so after a pass that finds no change,
-//! the copy is the state that the server had when that pass began. A quota's usage changes without its `Stat`, so every pass reads it.
+//! A pass lists every node and reads those whose `Stat` has changed. Every write changes a `Stat`,
+//! so after a pass that finds no change, the copy is the state that the server had when that pass
+//! began. A quota's usage changes without its `Stat`, so every pass reads it.
 
 use super::endpoint::{MirrorEndpoint, MirrorRateLimiter};
 use super::keeper::{KEEPER, is_keeper, retain_application_nodes};
@@ -23,7 +25,8 @@ use std::collections::HashMap;
 const QUOTAS: &str = "/zookeeper/quota";
 
 struct CopiedNode {
-    /// As listed before the other fields were read, so that the next pass notices a write in between.
+    /// As listed before the other fields were read, so that the next pass notices a write in
+    /// between.
     stat: Stat,
     data: Option<Box<[u8]>>,
     acl: FileAcl,
@@ -69,7 +72,8 @@ impl ExactCopy {
         self.nodes.len()
     }
 
-    /// Makes one pass, and tells `progress` the number of nodes listed so far. After an error, another pass may follow.
+    /// Makes one pass, and tells `progress` the number of nodes listed so far. After an error,
+    /// another pass may follow.
     pub(super) fn refresh(
         &mut self,
         server: &mut MirrorEndpoint,
@@ -85,7 +89,13 @@ impl ExactCopy {
             limiter.spend(paths.len())?;
             progress(listed)?;
             listed += paths.len();
-            let requests: Vec<_> = paths.iter().map(|path| Request::GetChildren2 { path: path.as_str().into(), watch: false }).collect();
+            let requests: Vec<_> = paths
+                .iter()
+                .map(|path| Request::GetChildren2 {
+                    path: path.as_str().into(),
+                    watch: false,
+                })
+                .collect();
             let listings = server.connection.call_all(&requests)?;
             let (mut changed, mut stats) = (Vec::new(), Vec::new());
             for (path, listing) in paths.into_iter().zip(listings) {
@@ -104,10 +114,22 @@ impl ExactCopy {
                     KEEPER => retain_application_nodes(&mut names),
                     _ => {}
                 }
-                waiting.extend(names.iter().map(|name| child(&path, name)).filter(|child| child != CONFIG));
-                match (NodeOwner::of(stat.ephemeral_owner), self.nodes.get_mut(path.as_str())) {
-                    (NodeOwner::Session(_), _) => pass.ephemerals.extend((pass.ephemerals.len() < WINDOW).then_some(path)),
-                    (_, Some(node)) if node.stat == stat && !is_quota_usage(&path) => node.pass = self.pass,
+                waiting.extend(
+                    names
+                        .iter()
+                        .map(|name| child(&path, name))
+                        .filter(|child| child != CONFIG),
+                );
+                match (
+                    NodeOwner::of(stat.ephemeral_owner),
+                    self.nodes.get_mut(path.as_str()),
+                ) {
+                    (NodeOwner::Session(_), _) => pass
+                        .ephemerals
+                        .extend((pass.ephemerals.len() < WINDOW).then_some(path)),
+                    (_, Some(node)) if node.stat == stat && !is_quota_usage(&path) => {
+                        node.pass = self.pass
+                    }
                     (_, known) => {
                         if known.is_none_or(|node| node.stat != stat) {
                             pass.note_change(&path);
@@ -117,62 +139,117 @@ impl ExactCopy {
                     }
                 }
             }
-            changed.chunks(READ_AT_ONCE).zip(stats.chunks(READ_AT_ONCE)).try_for_each(|(paths, stats)| self.read(server, paths, stats))?;
+            changed
+                .chunks(READ_AT_ONCE)
+                .zip(stats.chunks(READ_AT_ONCE))
+                .try_for_each(|(paths, stats)| self.read(server, paths, stats))?;
         }
-        self.nodes.extract_if(|_, node| node.pass != self.pass).for_each(|(path, _)| pass.note_change(&path));
+        self.nodes
+            .extract_if(|_, node| node.pass != self.pass)
+            .for_each(|(path, _)| pass.note_change(&path));
         self.has_ephemerals = !pass.ephemerals.is_empty();
         Ok(pass)
     }
 
-    fn read(&mut self, server: &mut MirrorEndpoint, paths: &[String], stats: &[Stat]) -> Result<(), CliError> {
-        let (paths, parts) = (Vec::from_iter(paths.iter().map(String::as_str)), NodeParts { acl: true, types: server.reads_types });
-        for (node, &stat) in read_nodes(&mut server.connection, &paths, parts)?.into_iter().zip(stats) {
+    fn read(
+        &mut self,
+        server: &mut MirrorEndpoint,
+        paths: &[String],
+        stats: &[Stat],
+    ) -> Result<(), CliError> {
+        let (paths, parts) = (
+            Vec::from_iter(paths.iter().map(String::as_str)),
+            NodeParts {
+                acl: true,
+                types: server.reads_types,
+            },
+        );
+        for (node, &stat) in read_nodes(&mut server.connection, &paths, parts)?
+            .into_iter()
+            .zip(stats)
+        {
             let Some((entry, _)) = node else { continue };
             let mut list = Vec::new();
             if let Some(acl) = &entry.acl {
-                list.extend(acl.list().iter().map(|acl| Acl { perms: acl.perms as i32, scheme: acl.scheme.into(), id: acl.id.into() }));
+                list.extend(acl.list().iter().map(|acl| Acl {
+                    perms: acl.perms as i32,
+                    scheme: acl.scheme.into(),
+                    id: acl.id.into(),
+                }));
             }
-            let acl = if list.is_empty() { FileAcl::OPEN } else { self.tree.intern(&list) };
-            let counter = entry.next_sequence.filter(|_| server.reads_types).unwrap_or_else(|| counter(&stat));
-            let node = CopiedNode { stat, data: entry.data.map(Into::into), acl, owner: entry.owner, counter, pass: self.pass };
+            let acl = if list.is_empty() {
+                FileAcl::OPEN
+            } else {
+                self.tree.intern(&list)
+            };
+            let counter = entry
+                .next_sequence
+                .filter(|_| server.reads_types)
+                .unwrap_or_else(|| counter(&stat));
+            let node = CopiedNode {
+                stat,
+                data: entry.data.map(Into::into),
+                acl,
+                owner: entry.owner,
+                counter,
+                pass: self.pass,
+            };
             self.nodes.insert(entry.path.into(), node);
         }
         Ok(())
     }
 
-    /// Returns true for a Keeper whose data came from ZooKeeper. Keeper's converter drops the earlier deletions from each `cversion`,
-    /// so [`counter`] is too low, and would issue a name again. The `cversion` itself is never too low.
+    /// Returns true for a Keeper whose data came from ZooKeeper. Keeper's converter drops the
+    /// earlier deletions from each `cversion`, so [`counter`] is too low, and would issue a name
+    /// again. The `cversion` itself is never too low.
     fn is_converted_keeper(&self, has_quotas: bool) -> bool {
         let is_ahead = |path: &str| {
             let parent = parent(path).and_then(|parent| self.nodes.get(parent));
             let number = suffix(path).filter(|number| path.ends_with(&format!("-{number:010}")));
-            parent.zip(number).is_some_and(|(parent, number)| (counter(&parent.stat)..parent.stat.cversion.max(0) as u32).contains(&number))
+            parent.zip(number).is_some_and(|(parent, number)| {
+                (counter(&parent.stat)..parent.stat.cversion.max(0) as u32).contains(&number)
+            })
         };
         has_quotas || self.nodes.keys().any(|path| is_ahead(path))
     }
 
     /// Adds the ancestors of a subtree, and returns the nodes as Falconer stores them.
-    pub(super) fn finish(mut self, server: &mut MirrorEndpoint) -> Result<(ZkTree, ChildSets), CliError> {
+    pub(super) fn finish(
+        mut self,
+        server: &mut MirrorEndpoint,
+    ) -> Result<(ZkTree, ChildSets), CliError> {
         if !self.nodes.contains_key(server.top.as_str()) {
-            return Err(CliError::Failed(format!("{} does not exist, or is not a node that can be copied", server.name)));
+            return Err(CliError::Failed(format!(
+                "{} does not exist, or is not a node that can be copied",
+                server.name
+            )));
         }
         let has_quotas = stats(&mut server.connection, &[QUOTAS.into()], false)?[0].is_some();
         let is_keeper = is_keeper(server)?;
         let is_converted = is_keeper && self.is_converted_keeper(has_quotas);
         if is_converted {
-            stderr_line!("this Keeper's data was converted from ZooKeeper, which hides its sequence counters; they may skip numbers");
+            stderr_line!(
+                "this Keeper's data was converted from ZooKeeper, which hides its sequence counters; they may skip numbers"
+            );
         }
         let counters = self.wrapped_counters(is_keeper)?;
         let mut ancestors = Vec::new();
-        for root in roots(&server.top).iter().filter(|root| self.nodes.contains_key(root.as_str())) {
-            ancestors.extend(std::iter::successors(parent(root), |path| parent(path)).map(String::from));
+        for root in roots(&server.top)
+            .iter()
+            .filter(|root| self.nodes.contains_key(root.as_str()))
+        {
+            ancestors
+                .extend(std::iter::successors(parent(root), |path| parent(path)).map(String::from));
         }
         for path in ancestors {
             let path = [path];
             let stat = stats(&mut server.connection, &path, false)?[0];
             self.read(server, &path, stat.as_slice())?;
             if !self.nodes.contains_key(path[0].as_str()) {
-                return Err(CliError::Failed(format!("{} was deleted during the copy", path[0])));
+                return Err(CliError::Failed(format!(
+                    "{} was deleted during the copy",
+                    path[0]
+                )));
             }
         }
         Ok(self.into_tree(is_keeper || server.reads_types, is_converted, &counters))
@@ -181,18 +258,29 @@ impl ExactCopy {
     /// Returns the true counters of the nodes whose `cversion` has wrapped.
     fn wrapped_counters(&self, is_keeper: bool) -> Result<HashMap<String, u32>, CliError> {
         let mut highest = HashMap::<&str, u64>::new();
-        for (parent, number) in self.nodes.keys().filter_map(|path| parent(path).zip(sequence_number(path))) {
-            highest.entry(parent).and_modify(|most| *most = number.max(*most)).or_insert(number);
+        for (parent, number) in self
+            .nodes
+            .keys()
+            .filter_map(|path| parent(path).zip(sequence_number(path)))
+        {
+            highest
+                .entry(parent)
+                .and_modify(|most| *most = number.max(*most))
+                .or_insert(number);
         }
         let mut counters = HashMap::new();
         for (path, number) in highest {
-            let Some(visible) = self.nodes.get(path).map(|node| node.counter) else { continue };
+            let Some(visible) = self.nodes.get(path).map(|node| node.counter) else {
+                continue;
+            };
             let next = unwrapped_counter(visible, number, is_keeper);
             let next = u32::try_from(next).ok().filter(|next| *next < u32::MAX).ok_or_else(|| {
                 CliError::Failed(format!("{path} has had about {next} children, but a sequence counter ends at 2^32. Nothing was saved"))
             })?;
             if next != visible {
-                stderr_line!("the cversion of {path} has wrapped; its sequence counter continues at {next}");
+                stderr_line!(
+                    "the cversion of {path} has wrapped; its sequence counter continues at {next}"
+                );
                 counters.insert(path.to_owned(), next);
             }
         }
@@ -200,24 +288,74 @@ impl ExactCopy {
     }
 
     /// Adds the system nodes that the copy lacks.
-    fn into_tree(self, has_keepers_cversion: bool, is_converted: bool, counters: &HashMap<String, u32>) -> (ZkTree, ChildSets) {
+    fn into_tree(
+        self,
+        has_keepers_cversion: bool,
+        is_converted: bool,
+        counters: &HashMap<String, u32>,
+    ) -> (ZkTree, ChildSets) {
         let mut child_sets = ChildSets::new();
-        let ExactCopy { nodes, mut tree, has_ephemerals, .. } = self;
-        for (path, CopiedNode { stat, data, acl, owner, counter, .. }) in nodes {
-            let [czxid, mzxid, pzxid] = [stat.czxid, stat.mzxid, stat.pzxid].map(|zxid| zxid.max(0).into());
+        let ExactCopy {
+            nodes,
+            mut tree,
+            has_ephemerals,
+            ..
+        } = self;
+        for (
+            path,
+            CopiedNode {
+                stat,
+                data,
+                acl,
+                owner,
+                counter,
+                ..
+            },
+        ) in nodes
+        {
+            let [czxid, mzxid, pzxid] =
+                [stat.czxid, stat.mzxid, stat.pzxid].map(|zxid| zxid.max(0).into());
             let creates = (counter as i32).max(if is_converted { stat.cversion } else { 0 });
-            let creates = counters.get(&*path).map_or(creates, |counter| *counter as i32);
-            let sets = stat.cversion.wrapping_add(stat.num_children).wrapping_sub(creates.wrapping_mul(2));
+            let creates = counters
+                .get(&*path)
+                .map_or(creates, |counter| *counter as i32);
+            let sets = stat
+                .cversion
+                .wrapping_add(stat.num_children)
+                .wrapping_sub(creates.wrapping_mul(2));
             // ZooKeeper's own system nodes have a `cversion` that follows from no counter.
             if sets != 0 && creates != 0 && has_keepers_cversion {
                 child_sets.insert(path.clone(), sets as u32);
             }
-            let Stat { ctime: ctime_ms, mtime: mtime_ms, version, aversion, .. } = stat;
-            let stat = ZkPersistedStat { czxid, mzxid, pzxid, ctime_ms, mtime_ms, version, aversion, creates, owner: owner.raw() };
+            let Stat {
+                ctime: ctime_ms,
+                mtime: mtime_ms,
+                version,
+                aversion,
+                ..
+            } = stat;
+            let stat = ZkPersistedStat {
+                czxid,
+                mzxid,
+                pzxid,
+                ctime_ms,
+                mtime_ms,
+                version,
+                aversion,
+                creates,
+                owner: owner.raw(),
+            };
             tree.insert(&path, FileNode { data, acl, stat });
         }
         for path in [SYSTEM, QUOTAS] {
-            tree.insert(path, FileNode { data: Some(Box::default()), acl: FileAcl::OPEN, stat: ZkPersistedStat::default() });
+            tree.insert(
+                path,
+                FileNode {
+                    data: Some(Box::default()),
+                    acl: FileAcl::OPEN,
+                    stat: ZkPersistedStat::default(),
+                },
+            );
         }
         tree.add_config_node();
         if has_ephemerals {
@@ -229,7 +367,9 @@ impl ExactCopy {
 
 /// Returns the subtree at `top` and that of its quotas.
 fn roots(top: &str) -> Vec<String> {
-    std::iter::once(top.to_owned()).chain((top != ROOT).then(|| join(QUOTAS, top))).collect()
+    std::iter::once(top.to_owned())
+        .chain((top != ROOT).then(|| join(QUOTAS, top)))
+        .collect()
 }
 
 fn is_quota_usage(path: &str) -> bool {
@@ -242,12 +382,32 @@ mod tests {
 
     /// Returns the counter of a Keeper's `/log`, whose only child has `name`.
     fn counter_of_log(cversion: i32, name: &str, has_quotas: bool) -> i32 {
-        let node = |stat| CopiedNode { stat, data: None, acl: FileAcl::OPEN, owner: NodeOwner::None, counter: counter(&stat), pass: 0 };
+        let node = |stat| CopiedNode {
+            stat,
+            data: None,
+            acl: FileAcl::OPEN,
+            owner: NodeOwner::None,
+            counter: counter(&stat),
+            pass: 0,
+        };
         let mut copy = ExactCopy::default();
-        copy.nodes.insert("/log".into(), node(Stat { cversion, num_children: 1, ..Stat::default() }));
-        copy.nodes.insert(child("/log", name).into(), node(Stat::default()));
+        copy.nodes.insert(
+            "/log".into(),
+            node(Stat {
+                cversion,
+                num_children: 1,
+                ..Stat::default()
+            }),
+        );
+        copy.nodes
+            .insert(child("/log", name).into(), node(Stat::default()));
         let is_converted = copy.is_converted_keeper(has_quotas);
-        copy.into_tree(true, is_converted, &HashMap::new()).0.node("/log").unwrap().stat.creates
+        copy.into_tree(true, is_converted, &HashMap::new())
+            .0
+            .node("/log")
+            .unwrap()
+            .stat
+            .creates
     }
 
     #[test]

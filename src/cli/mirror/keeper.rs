@@ -11,7 +11,8 @@ use falconer_wire::code::Code;
 use falconer_wire::request::Request;
 use std::sync::Once;
 
-/// The subtree in which Keeper describes itself. A copy would make ClickHouse use features that the target lacks.
+/// The subtree in which Keeper describes itself. A copy would make ClickHouse use features that the
+/// target lacks.
 pub(super) const KEEPER: &str = "/keeper";
 
 /// The children of [`KEEPER`] by which clients recognize Keeper, and its other ones.
@@ -27,19 +28,36 @@ pub(super) fn retain_application_nodes(names: &mut Vec<String>) {
 
 /// Returns true if [`KEEPER`] describes the server, and is not an application's node of that name.
 pub(super) fn has_system_nodes(server: &mut ClientConnection) -> Result<bool, CliError> {
-    match server.call(&Request::GetChildren2 { path: KEEPER.into(), watch: false }, KEEPER) {
+    match server.call(
+        &Request::GetChildren2 {
+            path: KEEPER.into(),
+            watch: false,
+        },
+        KEEPER,
+    ) {
         Err(error) if error.is(Code::NO_NODE) || error.is(Code::NO_AUTH) => Ok(false),
-        listing => Ok(listing?.reply().children_and_stat()?.0.iter().any(|name| MARKS.contains(&&**name))),
+        listing => Ok(listing?
+            .reply()
+            .children_and_stat()?
+            .0
+            .iter()
+            .any(|name| MARKS.contains(&&**name))),
     }
 }
 
-/// Returns true if the server is Keeper: it has a built-in [`KEEPER`], or lacks the node that ZooKeeper and Falconer always have.
+/// Returns true if the server is Keeper: it has a built-in [`KEEPER`], or lacks the node that
+/// ZooKeeper and Falconer always have.
 pub(super) fn is_keeper(server: &mut MirrorEndpoint) -> Result<bool, CliError> {
-    let stats = stats(&mut server.connection, &[KEEPER.into(), SYSTEM.into()], false)?;
+    let stats = stats(
+        &mut server.connection,
+        &[KEEPER.into(), SYSTEM.into()],
+        false,
+    )?;
     Ok(stats[0].is_some_and(|stat| stat.czxid == 0) || stats[1].is_none())
 }
 
-/// Warns once if `path` ends like ClickHouse's default root, or like a node that every replicated table has.
+/// Warns once if `path` ends like ClickHouse's default root, or like a node that every replicated
+/// table has.
 pub(super) fn warn_if_clickhouse(path: &str) {
     static WARNING: Once = Once::new();
     if matches!(name(path), "clickhouse" | "block_numbers") {

@@ -30,11 +30,13 @@ use task::MirrorTask;
 
 /// Continuously copy a subtree to another ensemble.
 ///
-/// Copies SOURCE to TARGET and then applies every change until stopped. Runs a full comparison periodically and after each reconnect. Never
-/// writes to the source. Ephemeral nodes are not copied, and those in the target are kept. The connection options apply to the target; use
-/// the --source-* options for the source.
+/// Copies SOURCE to TARGET and then applies every change until stopped. Runs a full comparison
+/// periodically and after each reconnect. Never writes to the source. Ephemeral nodes are not
+/// copied, and those in the target are kept. The connection options apply to the target; use the
+/// --source-* options for the source.
 ///
-/// The copies get new versions, times and zxids. To keep those, as ClickHouse requires, use --to-backup, `falconer restore` and --verify.
+/// The copies get new versions, times and zxids. To keep those, as ClickHouse requires, use
+/// --to-backup, `falconer restore` and --verify.
 #[derive(Args, Debug)]
 pub struct Mirror {
     #[command(flatten)]
@@ -45,11 +47,12 @@ pub struct Mirror {
     /// Path of the copy, in the same form as SOURCE.
     #[arg(value_parser = path::place, required_unless_present = "to_backup")]
     target: Option<ServerPath>,
-    /// Copy SOURCE with every Stat into a backup file. Finishes when the source has stopped changing and, without --once, has no
-    /// ephemeral nodes.
+    /// Copy SOURCE with every Stat into a backup file. Finishes when the source has stopped
+    /// changing and, without --once, has no ephemeral nodes.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["target", "verify"])]
     to_backup: Option<PathBuf>,
-    /// Compare two ensembles with every Stat, change nothing, and fail if they differ or change meanwhile. Lists what it excludes.
+    /// Compare two ensembles with every Stat, change nothing, and fail if they differ or change
+    /// meanwhile. Lists what it excludes.
     #[arg(long, conflicts_with_all = ["overwrite", "compare_every"])]
     verify: bool,
     /// Exit as soon as a comparison finds no differences.
@@ -58,7 +61,8 @@ pub struct Mirror {
     /// Show the differences without changing anything.
     #[arg(long)]
     dry_run: bool,
-    /// Overwrite changes that other clients made to the target, or the file of --to-backup, instead of failing.
+    /// Overwrite changes that other clients made to the target, or the file of --to-backup, instead
+    /// of failing.
     #[arg(long)]
     overwrite: bool,
     /// Skip this source path and its descendants. Can be repeated.
@@ -67,12 +71,14 @@ pub struct Mirror {
     /// Do not copy ACLs; the copies are open to everyone.
     #[arg(long)]
     no_acl: bool,
-    /// Interval between full comparisons. Default: 600, or 10 if the source has no persistent watches (before ZooKeeper 3.6).
+    /// Interval between full comparisons. Default: 600, or 10 if the source has no persistent
+    /// watches (before ZooKeeper 3.6).
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
     compare_every: Option<u32>,
     #[command(flatten)]
     counters: CounterOptions,
-    /// Maximum number of nodes to read or write per second. The default does not apply to --to-backup and --verify.
+    /// Maximum number of nodes to read or write per second. The default does not apply to
+    /// --to-backup and --verify.
     #[arg(long, value_name = "NODES", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
     rate: u32,
     /// Print one JSON object per line.
@@ -82,7 +88,12 @@ pub struct Mirror {
     #[arg(long, value_name = "SCHEME:CREDENTIALS", env = "FALCONER_SOURCE_AUTH", hide_env_values = true, value_parser = crate::tls_options::password)]
     source_auth: Vec<Password>,
     /// Like --sasl, for the source.
-    #[arg(long, value_name = "USER:PASSWORD|kerberos", env = "FALCONER_SOURCE_SASL", hide_env_values = true)]
+    #[arg(
+        long,
+        value_name = "USER:PASSWORD|kerberos",
+        env = "FALCONER_SOURCE_SASL",
+        hide_env_values = true
+    )]
     source_sasl: Option<SaslLogin>,
     /// Like --client-config, for the source. Required for TLS to the source.
     #[arg(long, value_name = "FILE")]
@@ -92,9 +103,14 @@ pub struct Mirror {
 }
 
 impl Mirror {
-    /// The `--source-*` options always apply. A source that names no server falls back to the general options.
+    /// The `--source-*` options always apply. A source that names no server falls back to the
+    /// general options.
     fn source_access(&self) -> Result<ClientSettings, CliError> {
-        let file = self.source_client_config.as_deref().map(ClientSettings::read).transpose()?;
+        let file = self
+            .source_client_config
+            .as_deref()
+            .map(ClientSettings::read)
+            .transpose()?;
         let (server, mut access) = match (self.source.server.clone(), file) {
             (Some(server), file) => (server, file.unwrap_or_default()),
             (None, Some(file)) if file.names_server => (file.server.clone(), file),
@@ -106,21 +122,33 @@ impl Mirror {
         if !self.source_auth.is_empty() {
             access.auth = self.source_auth.iter().map(|auth| auth.0.clone()).collect();
         }
-        Ok(ClientSettings { server, sasl: self.source_sasl.clone().or(access.sasl), ..access })
+        Ok(ClientSettings {
+            server,
+            sasl: self.source_sasl.clone().or(access.sasl),
+            ..access
+        })
     }
 
     fn target(&self) -> &ServerPath {
-        self.target.as_ref().expect("clap requires TARGET without --to-backup")
+        self.target
+            .as_ref()
+            .expect("clap requires TARGET without --to-backup")
     }
 
     fn target_access(&self) -> Result<ClientSettings, CliError> {
         let access = self.to.access()?;
-        Ok(ClientSettings { server: self.target().server.clone().unwrap_or(access.server), ..access })
+        Ok(ClientSettings {
+            server: self.target().server.clone().unwrap_or(access.server),
+            ..access
+        })
     }
 
     /// Builds the error for a missing source, which must never cause the copy to be deleted.
     fn no_source(&self) -> CliError {
-        CliError::Failed(format!("{} does not exist in the source; the copy was left unchanged", self.source.path))
+        CliError::Failed(format!(
+            "{} does not exist in the source; the copy was left unchanged",
+            self.source.path
+        ))
     }
 
     fn work(&self) -> Result<(), CliError> {
@@ -128,13 +156,24 @@ impl Mirror {
             stderr_line!("--compare-every has no effect with --once or --dry-run");
         }
         if self.to_backup.is_some() || self.verify {
-            self.typed
-                .reject(&["exclude", "no_acl", "dry_run", "large_counters"], "with --to-backup or --verify, which cover everything")?;
+            self.typed.reject(
+                &["exclude", "no_acl", "dry_run", "large_counters"],
+                "with --to-backup or --verify, which cover everything",
+            )?;
         }
         if let Some(file) = &self.to_backup {
             if self.source.server.is_some() {
-                let for_target = ["server", "auth", "sasl", "client_config", "tls_ca", "tls_cert", "tls_key"];
-                self.typed.reject(&for_target, "without a target; use the --source-* options")?;
+                let for_target = [
+                    "server",
+                    "auth",
+                    "sasl",
+                    "client_config",
+                    "tls_ca",
+                    "tls_cert",
+                    "tls_key",
+                ];
+                self.typed
+                    .reject(&for_target, "without a target; use the --source-* options")?;
             }
             return migration::to_backup(self, file);
         }
@@ -142,7 +181,11 @@ impl Mirror {
             return verify::run(self);
         }
         let mut task = MirrorTask::open(self)?;
-        let done = if self.dry_run { task.show() } else { task.run() };
+        let done = if self.dry_run {
+            task.show()
+        } else {
+            task.run()
+        };
         task.close();
         done
     }
@@ -152,7 +195,9 @@ impl Mirror {
 pub fn run(mirror: &Mirror) -> Exit {
     match mirror.work() {
         Ok(()) => Exit::Clean,
-        Err(error) if error.is_closed_pipe() && !mirror.verify && mirror.to_backup.is_none() => Exit::Clean,
+        Err(error) if error.is_closed_pipe() && !mirror.verify && mirror.to_backup.is_none() => {
+            Exit::Clean
+        }
         Err(error) => {
             stderr_line!("{error}");
             error.exit()

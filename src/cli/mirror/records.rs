@@ -1,5 +1,5 @@
-//! Bookkeeping nodes that a mirror keeps in the target ensemble. They prevent overlapping mirrors and cycles, and tell a restarted mirror
-//! which nodes are copies.
+//! Bookkeeping nodes that a mirror keeps in the target ensemble. They prevent overlapping mirrors
+//! and cycles, and tell a restarted mirror which nodes are copies.
 //!
 //! ```text
 //! /falconer-mirrors/running/%2Fapp    ephemeral: the mirror that writes to /app
@@ -46,19 +46,37 @@ fn top(name: &str) -> String {
     name.replace("%2F", "/").replace("%25", "%")
 }
 
-/// Locks `top` against other mirrors for the lifetime of the session. Waits long enough for a dead mirror's session to expire. `top`
-/// includes the chroot.
-pub(super) fn lock(to: &mut ClientConnection, top: &str, limiter: &MirrorRateLimiter) -> Result<(), CliError> {
+/// Locks `top` against other mirrors for the lifetime of the session. Waits long enough for a dead
+/// mirror's session to expire. `top` includes the chroot.
+pub(super) fn lock(
+    to: &mut ClientConnection,
+    top: &str,
+    limiter: &MirrorRateLimiter,
+) -> Result<(), CliError> {
     let node = child(RUNNING, &name(top));
     create_parents(to, &node)?;
-    let (name, until) = (own_name(), Instant::now() + to.session_timeout() + EXPIRY_SLACK);
+    let (name, until) = (
+        own_name(),
+        Instant::now() + to.session_timeout() + EXPIRY_SLACK,
+    );
     loop {
-        let create = CreateRequest { path: node.as_str().into(), data: Some(name.as_bytes()), acl: OPEN_ACL, mode: CreateMode::Ephemeral };
+        let create = CreateRequest {
+            path: node.as_str().into(),
+            data: Some(name.as_bytes()),
+            acl: OPEN_ACL,
+            mode: CreateMode::Ephemeral,
+        };
         match to.call(&Request::Create(create), &node) {
             Err(error) if error.is(Code::NODE_EXISTS) => {}
             done => return done.map(drop),
         }
-        match to.call(&Request::GetData { path: node.as_str().into(), watch: false }, &node) {
+        match to.call(
+            &Request::GetData {
+                path: node.as_str().into(),
+                watch: false,
+            },
+            &node,
+        ) {
             Err(error) if error.is(Code::NO_NODE) => continue,
             answer => {
                 let answer = answer?;
@@ -68,7 +86,9 @@ pub(super) fn lock(to: &mut ClientConnection, top: &str, limiter: &MirrorRateLim
                 }
                 if Instant::now() >= until {
                     let holder = String::from_utf8_lossy(holder.unwrap_or_default()).into_owned();
-                    return Err(CliError::Failed(format!("another mirror is writing to {top}: {holder}")));
+                    return Err(CliError::Failed(format!(
+                        "another mirror is writing to {top}: {holder}"
+                    )));
                 }
             }
         }
@@ -79,22 +99,46 @@ pub(super) fn lock(to: &mut ClientConnection, top: &str, limiter: &MirrorRateLim
 
 /// Returns the targets of running mirrors in this ensemble that overlap the subtree `own`.
 pub(super) fn written(to: &mut ClientConnection, own: &str) -> Result<Vec<String>, CliError> {
-    let names = match to.call(&Request::GetChildren { path: RUNNING.into(), watch: false }, RUNNING) {
+    let names = match to.call(
+        &Request::GetChildren {
+            path: RUNNING.into(),
+            watch: false,
+        },
+        RUNNING,
+    ) {
         Err(error) if error.is(Code::NO_NODE) => return Ok(Vec::new()),
-        answer => answer?.reply().children()?.iter().map(|name| top(name)).collect::<Vec<_>>(),
+        answer => answer?
+            .reply()
+            .children()?
+            .iter()
+            .map(|name| top(name))
+            .collect::<Vec<_>>(),
     };
-    Ok(names.into_iter().filter(|other| below(own, other).is_some() || below(other, own).is_some()).collect())
+    Ok(names
+        .into_iter()
+        .filter(|other| below(own, other).is_some() || below(other, own).is_some())
+        .collect())
 }
 
 /// Returns the source record of `top` and the zxid that last wrote it.
-pub(super) fn read(to: &mut ClientConnection, top: &str) -> Result<Option<(MirrorOrigin, i64)>, CliError> {
+pub(super) fn read(
+    to: &mut ClientConnection,
+    top: &str,
+) -> Result<Option<(MirrorOrigin, i64)>, CliError> {
     let node = node(top);
-    match to.call(&Request::GetData { path: node.as_str().into(), watch: false }, &node) {
+    match to.call(
+        &Request::GetData {
+            path: node.as_str().into(),
+            watch: false,
+        },
+        &node,
+    ) {
         Err(error) if error.is(Code::NO_NODE) => Ok(None),
         answer => {
             let answer = answer?;
             let (data, stat) = answer.reply().data_and_stat()?;
-            let copied = serde_json::from_slice(data.unwrap_or_default()).map_err(|error| CliError::Damaged(format!("{node}: {error}")))?;
+            let copied = serde_json::from_slice(data.unwrap_or_default())
+                .map_err(|error| CliError::Damaged(format!("{node}: {error}")))?;
             Ok(Some((copied, stat.mzxid)))
         }
     }
@@ -104,11 +148,23 @@ pub(super) fn read(to: &mut ClientConnection, top: &str) -> Result<Option<(Mirro
 pub(super) fn write(to: &mut ClientConnection, top: &str, copied: &[u8]) -> Result<(), CliError> {
     let node = node(top);
     create_parents(to, &node)?;
-    let create = CreateRequest { path: node.as_str().into(), data: Some(copied), acl: OPEN_ACL, mode: CreateMode::Persistent };
+    let create = CreateRequest {
+        path: node.as_str().into(),
+        data: Some(copied),
+        acl: OPEN_ACL,
+        mode: CreateMode::Persistent,
+    };
     match to.call(&Request::Create(create), &node) {
-        Err(error) if error.is(Code::NODE_EXISTS) => {
-            to.call(&Request::SetData { path: node.as_str().into(), data: Some(copied), version: -1 }, &node).map(drop)
-        }
+        Err(error) if error.is(Code::NODE_EXISTS) => to
+            .call(
+                &Request::SetData {
+                    path: node.as_str().into(),
+                    data: Some(copied),
+                    version: -1,
+                },
+                &node,
+            )
+            .map(drop),
         done => done.map(drop),
     }
 }

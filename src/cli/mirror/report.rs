@@ -18,7 +18,9 @@ pub(super) struct ProgressTimer {
 
 impl ProgressTimer {
     pub(super) fn new() -> ProgressTimer {
-        ProgressTimer { due: Instant::now() + FIRST_PROGRESS }
+        ProgressTimer {
+            due: Instant::now() + FIRST_PROGRESS,
+        }
     }
 
     pub(super) fn is_due(&mut self) -> bool {
@@ -66,7 +68,13 @@ pub(super) struct MirrorReport {
 impl MirrorReport {
     pub(super) fn new(json: bool) -> MirrorReport {
         let none = ChangeCounts::default();
-        MirrorReport { out: CommandOutput::new(json, false), done: none, total: none, behind: Duration::ZERO, last_printed: Instant::now() }
+        MirrorReport {
+            out: CommandOutput::new(json, false),
+            done: none,
+            total: none,
+            behind: Duration::ZERO,
+            last_printed: Instant::now(),
+        }
     }
 
     pub(super) fn add(&mut self, done: ChangeCounts) {
@@ -81,15 +89,30 @@ impl MirrorReport {
 
     /// Reports that a comparison of `nodes` nodes found no differences.
     pub(super) fn print_equal(&mut self, nodes: usize) -> Result<(), CliError> {
-        let done = if self.done == ChangeCounts::default() { String::new() } else { format!("; {}", self.done) };
+        let done = if self.done == ChangeCounts::default() {
+            String::new()
+        } else {
+            format!("; {}", self.done)
+        };
         self.print(MirrorState::Equal, &format!("equal: {nodes} nodes{done}"))
     }
 
     pub(super) fn print(&mut self, state: MirrorState, message: &str) -> Result<(), CliError> {
-        let time_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64;
-        let line = MirrorReportJson { time_ms, state, done: self.done, behind_ms: self.behind.as_millis() as u64, message };
-        self.out.result(&line, format_args!("{}  {message}", log_date(time_ms)))?;
-        (self.done, self.behind, self.last_printed) = (ChangeCounts::default(), Duration::ZERO, Instant::now());
+        let time_ms = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default()
+            .as_millis() as i64;
+        let line = MirrorReportJson {
+            time_ms,
+            state,
+            done: self.done,
+            behind_ms: self.behind.as_millis() as u64,
+            message,
+        };
+        self.out
+            .result(&line, format_args!("{}  {message}", log_date(time_ms)))?;
+        (self.done, self.behind, self.last_printed) =
+            (ChangeCounts::default(), Duration::ZERO, Instant::now());
         Ok(())
     }
 
@@ -100,7 +123,11 @@ impl MirrorReport {
         }
         let message = match state {
             MirrorState::Copying => format!("copying: {} so far", self.total),
-            _ => format!("following: {}; at most {:.3} s behind", self.done, self.behind.as_secs_f64()),
+            _ => format!(
+                "following: {}; at most {:.3} s behind",
+                self.done,
+                self.behind.as_secs_f64()
+            ),
         };
         self.print(state, &message)
     }

@@ -1,8 +1,10 @@
-//! Main loop of a mirror: compares source and target, then applies changes as the source's watch reports them. `compare` decides what to do
-//! with each node. Never writes to the source.
+//! Main loop of a mirror: compares source and target, then applies changes as the source's watch
+//! reports them. `compare` decides what to do with each node. Never writes to the source.
 
 use super::Mirror;
-use super::compare::{ListedNode, ListingDiff, MirrorConflict, MirrorLedger, MirroredNode, side_by_side};
+use super::compare::{
+    ListedNode, ListingDiff, MirrorConflict, MirrorLedger, MirroredNode, side_by_side,
+};
 use super::counters;
 use super::endpoint::{MirrorEndpoint, MirrorRateLimiter};
 use super::keeper::{self, KEEPER};
@@ -30,7 +32,8 @@ const DELETE_AT_ONCE: usize = 1000;
 pub(super) const PASSES: usize = 5;
 /// Maximum number of attempts to read the changed nodes without a concurrent change.
 const READ_ATTEMPTS_MAX: usize = 3;
-/// Maximum number of consecutive transactions that may fail because of concurrent writes to the target.
+/// Maximum number of consecutive transactions that may fail because of concurrent writes to the
+/// target.
 const REJECTIONS_MAX: usize = 10;
 /// Interval between checks for signals and for the target's watch events.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -68,12 +71,29 @@ pub(super) struct MirrorTask<'a> {
 impl<'a> MirrorTask<'a> {
     pub(super) fn open(arguments: &'a Mirror) -> Result<MirrorTask<'a>, CliError> {
         let timeout_s = arguments.to.timeout_s();
-        let mut source = MirrorEndpoint::open(arguments.source_access()?, timeout_s, &arguments.source.path)?;
-        let mut target = MirrorEndpoint::open(arguments.target_access()?, timeout_s, &arguments.target().path)?;
+        let mut source = MirrorEndpoint::open(
+            arguments.source_access()?,
+            timeout_s,
+            &arguments.source.path,
+        )?;
+        let mut target = MirrorEndpoint::open(
+            arguments.target_access()?,
+            timeout_s,
+            &arguments.target().path,
+        )?;
         let mut excluded = Vec::new();
         for path in &arguments.exclude {
             let inside = below(&source.top, path).filter(|path| *path != ROOT);
-            excluded.push(inside.ok_or_else(|| CliError::Usage(format!("--exclude {path}: the path is not below {}", source.top)))?.into());
+            excluded.push(
+                inside
+                    .ok_or_else(|| {
+                        CliError::Usage(format!(
+                            "--exclude {path}: the path is not below {}",
+                            source.top
+                        ))
+                    })?
+                    .into(),
+            );
         }
         for side in [&mut source, &mut target] {
             if side.server_path() == ROOT && keeper::has_system_nodes(&mut side.connection)? {
@@ -81,7 +101,9 @@ impl<'a> MirrorTask<'a> {
             }
             for system in [SYSTEM, MIRRORS] {
                 if below(system, &side.server_path()).is_some() {
-                    return Err(CliError::Usage(format!("cannot mirror from or to {system}: the path is reserved")));
+                    return Err(CliError::Usage(format!(
+                        "cannot mirror from or to {system}: the path is reserved"
+                    )));
                 }
                 excluded.extend(below(&side.server_path(), system).map(String::from));
             }
@@ -90,7 +112,11 @@ impl<'a> MirrorTask<'a> {
         for signal in [SIGHUP, SIGINT, SIGTERM] {
             flag::register_usize(signal, limiter.signal.clone(), signal as usize)?;
         }
-        let (ledger, report, now) = (MirrorLedger::new(arguments.overwrite), MirrorReport::new(arguments.json), Instant::now());
+        let (ledger, report, now) = (
+            MirrorLedger::new(arguments.overwrite),
+            MirrorReport::new(arguments.json),
+            Instant::now(),
+        );
         let changed = BTreeSet::new();
         Ok(MirrorTask {
             arguments,
@@ -119,7 +145,10 @@ impl<'a> MirrorTask<'a> {
         self.delete(surplus(&self.target, &diff))?;
         if self.report.total == Default::default() {
             let advance = counters::lagging(&mut self.target, &diff.behind, self.arguments.once)?;
-            self.write(&ChangePlan { advance, ..ChangePlan::default() })?;
+            self.write(&ChangePlan {
+                advance,
+                ..ChangePlan::default()
+            })?;
         }
         if self.report.total == Default::default() {
             return self.report.print_equal(diff.nodes);
@@ -130,9 +159,17 @@ impl<'a> MirrorTask<'a> {
     /// Runs until a signal arrives or, with `--once`, until source and target are equal.
     pub(super) fn run(&mut self) -> Result<(), CliError> {
         loop {
-            let done = self.begin().and_then(|()| if self.arguments.once { Ok(()) } else { self.follow() });
+            let done = self.begin().and_then(|()| {
+                if self.arguments.once {
+                    Ok(())
+                } else {
+                    self.follow()
+                }
+            });
             match done {
-                Err(error) if !self.arguments.once && is_interruption(&error) => self.reconnect()?,
+                Err(error) if !self.arguments.once && is_interruption(&error) => {
+                    self.reconnect()?
+                }
                 Err(CliError::Signal(_)) if !self.arguments.once => return Ok(()),
                 done => return done,
             }
@@ -144,7 +181,8 @@ impl<'a> MirrorTask<'a> {
         self.target.connection.close();
     }
 
-    /// Locks the target and makes it equal to the source. Sets the watches before comparing, so that no change is missed.
+    /// Locks the target and makes it equal to the source. Sets the watches before comparing, so
+    /// that no change is missed.
     fn begin(&mut self) -> Result<(), CliError> {
         let top = self.target.server_path();
         records::lock(&mut self.target.connection, &top, &self.limiter)?;
@@ -159,10 +197,15 @@ impl<'a> MirrorTask<'a> {
         }
         if !self.source.has_recursive_watches && !self.arguments.once {
             let every = self.compare_every().as_secs();
-            self.report
-                .print(MirrorState::Copying, &format!("the source does not support persistent watches; comparing every {every} s"))?;
+            self.report.print(
+                MirrorState::Copying,
+                &format!(
+                    "the source does not support persistent watches; comparing every {every} s"
+                ),
+            )?;
         }
-        // Two passes are enough before following: the second finds only what changed since the first.
+        // Two passes are enough before following: the second finds only what changed since the
+        // first.
         for _ in 0..if self.arguments.once { PASSES } else { 2 } {
             if self.compare()? {
                 return Ok(());
@@ -176,7 +219,10 @@ impl<'a> MirrorTask<'a> {
                 self.source.name
             )));
         }
-        self.report.print(MirrorState::Following, "following: the source is changing continuously")
+        self.report.print(
+            MirrorState::Following,
+            "following: the source is changing continuously",
+        )
     }
 
     /// Node types are copied if the source reports them, and compared if both sides do.
@@ -190,39 +236,55 @@ impl<'a> MirrorTask<'a> {
         Ok(())
     }
 
-    /// Rejects cycles and overlapping targets. Any source that a mirror writes to could be part of a cycle. The target is already locked,
-    /// so of two mirrors that start together at least one sees the other, and a mirror into its own source sees itself.
+    /// Rejects cycles and overlapping targets. Any source that a mirror writes to could be part of
+    /// a cycle. The target is already locked, so of two mirrors that start together at least one
+    /// sees the other, and a mirror into its own source sees itself.
     fn check_cycle(&mut self, top: &str) -> Result<(), CliError> {
         let (source, own) = (self.source.server_path(), &mut self.source.connection);
         if let Some(written) = records::written(own, &source)?.first() {
-            let why = format!("a mirror is writing to {written} in the source: copy from that mirror's source instead");
+            let why = format!(
+                "a mirror is writing to {written} in the source: copy from that mirror's source instead"
+            );
             return Err(CliError::Failed(why));
         }
         let others = records::written(&mut self.target.connection, top)?;
         match others.iter().find(|other| *other != top) {
-            Some(other) => Err(CliError::Failed(format!("another mirror is writing to {other} in the target"))),
+            Some(other) => Err(CliError::Failed(format!(
+                "another mirror is writing to {other} in the target"
+            ))),
             None => Ok(()),
         }
     }
 
-    /// Returns true if the target is a copy of this source. Otherwise fails, or returns false with `--overwrite`.
+    /// Returns true if the target is a copy of this source. Otherwise fails, or returns false with
+    /// `--overwrite`.
     fn is_origin(&self, copied: &MirrorOrigin) -> Result<bool, CliError> {
-        let (name, now) = (&self.source.name, Zxid::from(self.source.connection.last_zxid()));
+        let (name, now) = (
+            &self.source.name,
+            Zxid::from(self.source.connection.last_zxid()),
+        );
         let why = match copied {
-            MirrorOrigin { source, .. } if source != name => format!("{} is a copy of {source}, not of {name}", self.target.name),
+            MirrorOrigin { source, .. } if source != name => {
+                format!("{} is a copy of {source}, not of {name}", self.target.name)
+            }
             MirrorOrigin { source_zxid, .. } if *source_zxid > now => {
-                format!("{name} went back from zxid {source_zxid:#x} to {now:#x}: it has lost data or is a different ensemble")
+                format!(
+                    "{name} went back from zxid {source_zxid:#x} to {now:#x}: it has lost data or is a different ensemble"
+                )
             }
             _ => return Ok(true),
         };
         if self.arguments.overwrite {
             Ok(false)
         } else {
-            Err(CliError::Failed(format!("{why}. Nothing was changed; use --overwrite to continue")))
+            Err(CliError::Failed(format!(
+                "{why}. Nothing was changed; use --overwrite to continue"
+            )))
         }
     }
 
-    /// Records the target as a copy of this source. Without `--overwrite`, fails if existing data would be lost.
+    /// Records the target as a copy of this source. Without `--overwrite`, fails if existing data
+    /// would be lost.
     fn claim(&mut self, top: &str) -> Result<(), CliError> {
         if !self.arguments.overwrite {
             let diff = self.list()?;
@@ -231,14 +293,24 @@ impl<'a> MirrorTask<'a> {
                 self.plan(paths, source, true)?;
             }
         }
-        let source_top = self.source.read(&[crate::path::ROOT.into()], !self.arguments.no_acl)?.remove(0);
-        create_parents_of(&mut self.target.connection, top, source_top.is_some_and(|(entry, _)| entry.acl.is_some()))?;
+        let source_top = self
+            .source
+            .read(&[crate::path::ROOT.into()], !self.arguments.no_acl)?
+            .remove(0);
+        create_parents_of(
+            &mut self.target.connection,
+            top,
+            source_top.is_some_and(|(entry, _)| entry.acl.is_some()),
+        )?;
         let copied = self.copied();
         records::write(&mut self.target.connection, top, &copied)
     }
 
     fn copied(&self) -> Vec<u8> {
-        let copied = MirrorOrigin { source: self.source.name.clone(), source_zxid: self.source.connection.last_zxid().into() };
+        let copied = MirrorOrigin {
+            source: self.source.name.clone(),
+            source_zxid: self.source.connection.last_zxid().into(),
+        };
         serde_json::to_vec(&copied).expect("plain values always serialize")
     }
 
@@ -268,25 +340,33 @@ impl<'a> MirrorTask<'a> {
     }
 
     fn note_changed(&mut self, paths: Vec<String>) {
-        for path in paths.into_iter().filter(|path| !self.excluded.iter().any(|above| below(above, path).is_some())) {
+        for path in paths.into_iter().filter(|path| {
+            !self
+                .excluded
+                .iter()
+                .any(|above| below(above, path).is_some())
+        }) {
             self.changed_parents.extend(parent(&path).map(String::from));
             self.changed.insert(path);
         }
     }
 
-    /// Collects the target's watch events and marks nodes outside `own` as written by other clients. `own` holds the paths that this mirror
-    /// just wrote; their events arrive before the reply.
+    /// Collects the target's watch events and marks nodes outside `own` as written by other
+    /// clients. `own` holds the paths that this mirror just wrote; their events arrive before the
+    /// reply.
     fn collect_target_events(&mut self, own: &HashSet<String>) -> Result<(), CliError> {
         let mut foreign = self.target.changed(Instant::now())?;
         foreign.retain(|path| !own.contains(path) && path::name(path) != SCRATCH_NAME);
-        foreign.iter().for_each(|path| self.ledger.note_foreign(path));
+        foreign
+            .iter()
+            .for_each(|path| self.ledger.note_foreign(path));
         self.note_changed(foreign);
         Ok(())
     }
 
-    /// Applies the source's changes to the target. Events that arrive during a read are added to the same batch, so that changes that were
-    /// atomic in the source stay atomic and in order. Falls back to several transactions if too many nodes change or the source never
-    /// pauses.
+    /// Applies the source's changes to the target. Events that arrive during a read are added to
+    /// the same batch, so that changes that were atomic in the source stay atomic and in order.
+    /// Falls back to several transactions if too many nodes change or the source never pauses.
     fn catch_up(&mut self) -> Result<(), CliError> {
         let since = self.changed_since;
         let mut paths = std::mem::take(&mut self.changed);
@@ -317,10 +397,17 @@ impl<'a> MirrorTask<'a> {
     fn compare(&mut self) -> Result<bool, CliError> {
         let (begin, before) = (Instant::now(), (self.report.total, self.rejections));
         let diff = self.list()?;
-        let rest = if diff.is_replacing() { Duration::ZERO } else { self.compare_every().max(begin.elapsed() * PAUSE_FACTOR) };
+        let rest = if diff.is_replacing() {
+            Duration::ZERO
+        } else {
+            self.compare_every().max(begin.elapsed() * PAUSE_FACTOR)
+        };
         self.compare_at = Instant::now() + rest;
         if !diff.missing.is_empty() {
-            self.report.print(MirrorState::Copying, &format!("copying {} of {} nodes", diff.missing.len(), diff.nodes))?;
+            self.report.print(
+                MirrorState::Copying,
+                &format!("copying {} of {} nodes", diff.missing.len(), diff.nodes),
+            )?;
         }
         self.update(&diff.missing, false)?;
         self.update(&diff.unverified, true)?;
@@ -333,10 +420,14 @@ impl<'a> MirrorTask<'a> {
                 self.report.print_equal(diff.nodes)?;
             }
             let fatal = errors.pop_if(|_| self.arguments.once);
-            errors.iter().try_for_each(|error| self.report.print(MirrorState::Following, &error.to_string()))?;
+            errors.iter().try_for_each(|error| {
+                self.report
+                    .print(MirrorState::Following, &error.to_string())
+            })?;
             fatal.map_or(Ok(()), Err)?;
         } else {
-            self.changed_parents.extend(diff.behind.into_iter().map(|(path, _)| path));
+            self.changed_parents
+                .extend(diff.behind.into_iter().map(|(path, _)| path));
             self.changed_parents.extend(diff.missing);
         }
         Ok(is_equal)
@@ -353,7 +444,15 @@ impl<'a> MirrorTask<'a> {
     /// Lists both subtrees and compares the listings.
     fn list(&mut self) -> Result<ListingDiff, CliError> {
         let is_root = self.target.server_path() == ROOT;
-        let MirrorTask { arguments, source, target, excluded, ledger, limiter, .. } = self;
+        let MirrorTask {
+            arguments,
+            source,
+            target,
+            excluded,
+            ledger,
+            limiter,
+            ..
+        } = self;
         let mut diff = ListingDiff::new(excluded);
         let pairs = side_by_side(source.list(excluded, false), target.list(excluded, true));
         let mut conflict = None;
@@ -362,12 +461,21 @@ impl<'a> MirrorTask<'a> {
                 Err(error) if error.is(Code::NO_NODE) => return Err(arguments.no_source()),
                 pair => pair?,
             };
-            if path == ROOT && source.is_none_or(|stat| NodeOwner::of(stat.ephemeral_owner).is_session()) {
-                return Err(CliError::Failed(format!("cannot mirror ephemeral node {}", arguments.source.path)));
+            if path == ROOT
+                && source.is_none_or(|stat| NodeOwner::of(stat.ephemeral_owner).is_session())
+            {
+                return Err(CliError::Failed(format!(
+                    "cannot mirror ephemeral node {}",
+                    arguments.source.path
+                )));
             }
             limiter.spend(1)?;
             if source.is_some() {
-                keeper::warn_if_clickhouse(if path == ROOT { &arguments.source.path } else { &path });
+                keeper::warn_if_clickhouse(if path == ROOT {
+                    &arguments.source.path
+                } else {
+                    &path
+                });
             }
             let is_root = is_root && path == ROOT;
             if let Err(found) = diff.take(path, source, target, ledger, is_root) {
@@ -381,7 +489,8 @@ impl<'a> MirrorTask<'a> {
         }
     }
 
-    /// Reads the nodes and makes the target match the source. Reads the target only if `in_target` is true.
+    /// Reads the nodes and makes the target match the source. Reads the target only if `in_target`
+    /// is true.
     fn update(&mut self, paths: &[String], in_target: bool) -> Result<(), CliError> {
         let mut gone = Vec::new();
         for paths in paths.chunks(READ_AT_ONCE) {
@@ -397,14 +506,29 @@ impl<'a> MirrorTask<'a> {
     }
 
     /// Returns the changes that these nodes need.
-    fn plan(&mut self, paths: &[String], source: Vec<Option<MirroredNode>>, in_target: bool) -> Result<ChangePlan, CliError> {
-        let target = if in_target { self.target.read(paths, !self.arguments.no_acl)? } else { paths.iter().map(|_| None).collect() };
+    fn plan(
+        &mut self,
+        paths: &[String],
+        source: Vec<Option<MirroredNode>>,
+        in_target: bool,
+    ) -> Result<ChangePlan, CliError> {
+        let target = if in_target {
+            self.target.read(paths, !self.arguments.no_acl)?
+        } else {
+            paths.iter().map(|_| None).collect()
+        };
         let mut changes = ChangePlan::default();
         for ((path, source), target) in paths.iter().zip(source).zip(target) {
             if path == ROOT && source.is_none() {
                 return Err(self.arguments.no_source());
             }
-            match self.ledger.plan(path, &join(&self.target.top, path), source, target, &mut changes) {
+            match self.ledger.plan(
+                path,
+                &join(&self.target.top, path),
+                source,
+                target,
+                &mut changes,
+            ) {
                 Ok(true) => {}
                 Ok(false) => self.compare_at = Instant::now(),
                 Err(conflict) => return Err(self.on_conflict(conflict)),
@@ -418,7 +542,10 @@ impl<'a> MirrorTask<'a> {
     fn delete(&mut self, mut entries: Vec<SubtreeEntry>) -> Result<(), CliError> {
         while !entries.is_empty() {
             let rest = entries.split_off(entries.len().min(DELETE_AT_ONCE));
-            let changes = ChangePlan { delete: entries, ..ChangePlan::default() };
+            let changes = ChangePlan {
+                delete: entries,
+                ..ChangePlan::default()
+            };
             self.write(&changes)?;
             self.limiter.spend(changes.delete.len())?;
             entries = rest;
@@ -434,24 +561,42 @@ impl<'a> MirrorTask<'a> {
             self.report.add(changes.tally());
             return changes.show(&mut self.report.out);
         }
-        let ChangePlan { delete, create, set, protect, .. } = changes;
+        let ChangePlan {
+            delete,
+            create,
+            set,
+            protect,
+            ..
+        } = changes;
         let top = &self.target.top;
-        let own: HashSet<String> =
-            [delete, create, set, protect].into_iter().flatten().filter_map(|entry| below(top, &entry.path)).map(String::from).collect();
+        let own: HashSet<String> = [delete, create, set, protect]
+            .into_iter()
+            .flatten()
+            .filter_map(|entry| below(top, &entry.path))
+            .map(String::from)
+            .collect();
         own.iter().for_each(|path| self.ledger.note_own(path));
         let (node, data) = (records::node(&self.target.server_path()), self.copied());
-        let note = Request::SetData { path: node.as_str().into(), data: Some(&data), version: -1 };
+        let note = Request::SetData {
+            path: node.as_str().into(),
+            data: Some(&data),
+            version: -1,
+        };
         if let Some(rejected) = changes.execute_with_note(&mut self.target.connection, &note)? {
             return self.on_rejection(&rejected, &node);
         }
         self.collect_target_events(&own)?;
-        delete.iter().filter_map(|entry| below(&self.target.top, &entry.path)).for_each(|path| self.ledger.forget(path));
+        delete
+            .iter()
+            .filter_map(|entry| below(&self.target.top, &entry.path))
+            .for_each(|path| self.ledger.forget(path));
         self.rejections = 0;
         self.report.add(changes.tally());
         Ok(())
     }
 
-    /// Handles a rejected transaction. If a concurrent write may have caused it, schedules a full comparison.
+    /// Handles a rejected transaction. If a concurrent write may have caused it, schedules a full
+    /// comparison.
     fn on_rejection(&mut self, rejected: &RejectedChange, claim: &str) -> Result<(), CliError> {
         if rejected.path == claim {
             return Err(CliError::Failed(format!(
@@ -465,16 +610,22 @@ impl<'a> MirrorTask<'a> {
         }
         self.collect_target_events(&HashSet::new())?;
         if matches!(rejected.code, Code::BAD_VERSION | Code::NODE_EXISTS) {
-            below(&self.target.top, &rejected.path).into_iter().for_each(|path| self.ledger.note_foreign(path));
+            below(&self.target.top, &rejected.path)
+                .into_iter()
+                .for_each(|path| self.ledger.note_foreign(path));
         }
         self.compare_at = Instant::now();
         Ok(())
     }
 
-    /// Copies the counters of the directories whose children have changed. A counter is copied only when all changes that it counts
-    /// have been applied, because each create in the target advances it too.
+    /// Copies the counters of the directories whose children have changed. A counter is copied only
+    /// when all changes that it counts have been applied, because each create in the target
+    /// advances it too.
     fn follow_counters(&mut self) -> Result<(), CliError> {
-        if self.changed_parents.is_empty() || Instant::now() < self.counters_at || self.rejections > 0 {
+        if self.changed_parents.is_empty()
+            || Instant::now() < self.counters_at
+            || self.rejections > 0
+        {
             return Ok(());
         }
         self.counters_at = Instant::now() + COUNTERS_INTERVAL;
@@ -482,12 +633,21 @@ impl<'a> MirrorTask<'a> {
         self.note_changed(self.changed.iter().cloned().collect());
         let stats = self.source.stats(parents.iter())?;
         self.collect_events(Instant::now())?;
-        let nodes = parents.into_iter().zip(stats).filter(|(path, _)| !self.changed_parents.contains(path));
+        let nodes = parents
+            .into_iter()
+            .zip(stats)
+            .filter(|(path, _)| !self.changed_parents.contains(path));
         // The next full comparison reports a counter that cannot be advanced.
-        self.advance_counters(&nodes.filter_map(|(path, stat)| Some((path, stat?))).collect::<Vec<_>>()).map(drop)
+        self.advance_counters(
+            &nodes
+                .filter_map(|(path, stat)| Some((path, stat?)))
+                .collect::<Vec<_>>(),
+        )
+        .map(drop)
     }
 
-    /// Advances the target's counters to those of `source_nodes`. Returns the errors of the counters that remain behind.
+    /// Advances the target's counters to those of `source_nodes`. Returns the errors of the
+    /// counters that remain behind.
     fn advance_counters(&mut self, source_nodes: &[ListedNode]) -> Result<Vec<CliError>, CliError> {
         let (mut pending, mut errors) = (VecDeque::new(), Vec::new());
         for advance in counters::lagging(&mut self.target, source_nodes, self.arguments.once)? {
@@ -507,12 +667,15 @@ impl<'a> MirrorTask<'a> {
             }
             self.collect_target_events(&HashSet::new())?;
         }
-        self.report.add(ChangeCounts { counters_advanced, ..ChangeCounts::default() });
+        self.report.add(ChangeCounts {
+            counters_advanced,
+            ..ChangeCounts::default()
+        });
         Ok(errors)
     }
 
-    /// Converts a conflict into an error. After another client's write, also deletes the source record: the target is no longer a copy, so
-    /// the next mirror needs `--overwrite`.
+    /// Converts a conflict into an error. After another client's write, also deletes the source
+    /// record: the target is no longer a copy, so the next mirror needs `--overwrite`.
     fn on_conflict(&mut self, conflict: MirrorConflict) -> CliError {
         let place = |path: &str| join(&self.target.name, path);
         match conflict {
@@ -527,8 +690,15 @@ impl<'a> MirrorTask<'a> {
                     place(&path)
                 );
                 let node = records::node(&self.target.server_path());
-                // If the delete fails, the next mirror still detects nodes that are newer than the last mirrored transaction.
-                let _ = self.target.connection.call(&Request::Delete { path: node.as_str().into(), version: -1 }, &node);
+                // If the delete fails, the next mirror still detects nodes that are newer than the
+                // last mirrored transaction.
+                let _ = self.target.connection.call(
+                    &Request::Delete {
+                        path: node.as_str().into(),
+                        version: -1,
+                    },
+                    &node,
+                );
                 CliError::Failed(what)
             }
         }
@@ -538,14 +708,22 @@ impl<'a> MirrorTask<'a> {
     fn reconnect(&mut self) -> Result<(), CliError> {
         let mut told = String::new();
         loop {
-            let found =
-                [&mut self.source, &mut self.target].into_iter().find_map(|side| Some((side.name.clone(), side.reconnect().err()?)));
+            let found = [&mut self.source, &mut self.target]
+                .into_iter()
+                .find_map(|side| Some((side.name.clone(), side.reconnect().err()?)));
             match found {
                 None if told.is_empty() => return Ok(()),
-                None => return self.report.print(MirrorState::Copying, "reconnected to source and target"),
+                None => {
+                    return self
+                        .report
+                        .print(MirrorState::Copying, "reconnected to source and target");
+                }
                 Some((name, error)) if is_interruption(&error) => {
                     if told != name {
-                        self.report.print(MirrorState::Waiting, &format!("waiting for {name}: {error}"))?;
+                        self.report.print(
+                            MirrorState::Waiting,
+                            &format!("waiting for {name}: {error}"),
+                        )?;
                         told = name;
                     }
                 }
@@ -567,5 +745,7 @@ fn surplus(target: &MirrorEndpoint, diff: &ListingDiff) -> Vec<SubtreeEntry> {
 
 /// Returns true if a connection or session failed, rather than a request.
 pub(super) fn is_interruption(error: &CliError) -> bool {
-    error.is_interruption() || matches!(error, CliError::Expired) || matches!(error, CliError::Io(_)) && !error.is_closed_pipe()
+    error.is_interruption()
+        || matches!(error, CliError::Expired)
+        || matches!(error, CliError::Io(_)) && !error.is_closed_pipe()
 }

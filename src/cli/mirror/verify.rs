@@ -1,10 +1,13 @@
-//! `mirror --verify`: proves that a migration is complete. It reports "equal" only if all of these hold:
+//! `mirror --verify`: proves that a migration is complete. It reports "equal" only if all of these
+//! hold:
 //!
-//! * The target is one healthy ensemble that is not the source, and it can write the nodes (`ensembles`).
+//! * The target is one healthy ensemble that is not the source, and it can write the nodes
+//!   (`ensembles`).
 //! * Every node of either side is equal, or is printed as an exclusion (`comparison`).
 //! * Neither side changed between the first read and the last (`census`).
 //!
-//! It has its own traversal and its own exclusions, so that it does not repeat a mistake of the copier.
+//! It has its own traversal and its own exclusions, so that it does not repeat a mistake of the
+//! copier.
 
 mod census;
 mod comparison;
@@ -20,49 +23,87 @@ use serde_json::json;
 use std::thread;
 
 const DIFFERENCES_SHOWN: usize = 20;
-/// Sessions and other applications advance the zxid too, so a shared ensemble may never stand still for a whole listing.
+/// Sessions and other applications advance the zxid too, so a shared ensemble may never stand still
+/// for a whole listing.
 const LISTINGS_MAX: usize = 2;
 
 pub(super) fn run(arguments: &Mirror) -> Result<(), CliError> {
-    let source = open(arguments, arguments.source_access()?, &arguments.source.path)?;
-    let target = open(arguments, arguments.target_access()?, &arguments.target().path)?;
-    let (mut source, mut target) = (TreeReader::new(source, limiter(arguments)), TreeReader::new(target, limiter(arguments)));
+    let source = open(
+        arguments,
+        arguments.source_access()?,
+        &arguments.source.path,
+    )?;
+    let target = open(
+        arguments,
+        arguments.target_access()?,
+        &arguments.target().path,
+    )?;
+    let (mut source, mut target) = (
+        TreeReader::new(source, limiter(arguments)),
+        TreeReader::new(target, limiter(arguments)),
+    );
     let done = verify(arguments, &mut source, &mut target);
     source.server.connection.close();
     target.server.connection.close();
     done
 }
 
-fn verify(arguments: &Mirror, source: &mut TreeReader, target: &mut TreeReader) -> Result<(), CliError> {
+fn verify(
+    arguments: &Mirror,
+    source: &mut TreeReader,
+    target: &mut TreeReader,
+) -> Result<(), CliError> {
     if source.server.top != target.server.top {
         let (ours, theirs) = (&source.server.top, &target.server.top);
-        return Err(CliError::Usage(format!("the source is {ours} and the target {theirs}, but a migration keeps all paths")));
+        return Err(CliError::Usage(format!(
+            "the source is {ours} and the target {theirs}, but a migration keeps all paths"
+        )));
     }
     let reached = ensembles::identify(&source.server, &target.server)?;
     let (original, copy) = thread::scope(|scope| {
         let copy = scope.spawn(|| target.read());
-        (source.read(), copy.join().expect("reading a tree does not panic"))
+        (
+            source.read(),
+            copy.join().expect("reading a tree does not panic"),
+        )
     });
     let (original, copy, mut report) = (original?, copy?, MirrorReport::new(arguments.json));
     if !original.nodes.contains_key(source.server.top.as_str()) {
-        return Err(CliError::Failed(format!("{} does not exist", source.server.name)));
+        return Err(CliError::Failed(format!(
+            "{} does not exist",
+            source.server.name
+        )));
     }
     let mut comparison = Comparison::of(&original, &copy);
     if comparison.differences.is_empty() {
         comparison.differences = ensembles::unusable_nodes(&mut target.server, &original)?;
     }
     if !comparison.differences.is_empty() {
-        for (path, difference) in comparison.differences.iter().take(if arguments.json { usize::MAX } else { DIFFERENCES_SHOWN }) {
-            report.out.result(&json!({ "path": path, "difference": difference }), format_args!("{path}: {difference}"))?;
+        for (path, difference) in comparison.differences.iter().take(if arguments.json {
+            usize::MAX
+        } else {
+            DIFFERENCES_SHOWN
+        }) {
+            report.out.result(
+                &json!({ "path": path, "difference": difference }),
+                format_args!("{path}: {difference}"),
+            )?;
         }
         let count = comparison.differences.len();
-        return Err(CliError::Failed(format!("the trees differ in {count} of their nodes; do not move the clients to the target")));
+        return Err(CliError::Failed(format!(
+            "the trees differ in {count} of their nodes; do not move the clients to the target"
+        )));
     }
     ensembles::check_capacity(&target.server)?;
     check_unchanged([(target, &copy), (source, &original)])?;
-    reached.iter().try_for_each(|line| report.print(MirrorState::Copying, line))?;
+    reached
+        .iter()
+        .try_for_each(|line| report.print(MirrorState::Copying, line))?;
     for (path, reason) in &comparison.exclusions {
-        report.out.result(&json!({ "path": path, "excluded": reason }), format_args!("excluded {path}: {reason}"))?;
+        report.out.result(
+            &json!({ "path": path, "excluded": reason }),
+            format_args!("excluded {path}: {reason}"),
+        )?;
     }
     report.print_equal(comparison.equal)
 }
@@ -78,5 +119,7 @@ fn check_unchanged(mut sides: [(&mut TreeReader, &Census); 2]) -> Result<(), Cli
             return Ok(());
         }
     }
-    sides.iter_mut().try_for_each(|(reader, _)| reader.check_watch())
+    sides
+        .iter_mut()
+        .try_for_each(|(reader, _)| reader.check_watch())
 }

@@ -1,6 +1,7 @@
 //! The checkpoint file of `watch`, which records how far the feed has been processed.
 //!
-//! The file is replaced atomically and durably. A lock on `FILE.lock` keeps a second process from handling the same changes.
+//! The file is replaced atomically and durably. A lock on `FILE.lock` keeps a second process from
+//! handling the same changes.
 
 use crate::error::CliError;
 use crate::private_files;
@@ -48,13 +49,21 @@ pub(super) struct Checkpoint {
 impl Checkpoint {
     /// Locks the checkpoint of the feed of `path`. The file need not exist.
     pub(super) fn lock(file: &Path, path: &str, recursive: bool) -> Result<Checkpoint, CliError> {
-        let lock = private_files::options().create(true).custom_flags(libc::O_NOFOLLOW).open(file.with_added_extension("lock"));
+        let lock = private_files::options()
+            .create(true)
+            .custom_flags(libc::O_NOFOLLOW)
+            .open(file.with_added_extension("lock"));
         let lock = lock.map_err(|error| failed(file, error))?;
         lock.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => failed(file, "another process is using it"),
             TryLockError::Error(error) => failed(file, error),
         })?;
-        Ok(Checkpoint { file: file.into(), path: path.into(), recursive, _lock: lock })
+        Ok(Checkpoint {
+            file: file.into(),
+            path: path.into(),
+            recursive,
+            _lock: lock,
+        })
     }
 
     /// Returns the start of the feed and the unfinished work, or `None` if the file does not exist.
@@ -63,33 +72,79 @@ impl Checkpoint {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             text => text.map_err(|error| failed(&self.file, error))?,
         };
-        let invalid = |why: &dyn Display| CliError::Usage(format!("{} is not a checkpoint file: {why}", self.file.display()));
-        let Record { path, recursive, after, done, of, in_snapshot } = serde_json::from_slice(&text).map_err(|error| invalid(&error))?;
+        let invalid = |why: &dyn Display| {
+            CliError::Usage(format!(
+                "{} is not a checkpoint file: {why}",
+                self.file.display()
+            ))
+        };
+        let Record {
+            path,
+            recursive,
+            after,
+            done,
+            of,
+            in_snapshot,
+        } = serde_json::from_slice(&text).map_err(|error| invalid(&error))?;
         if path != self.path || recursive != self.recursive {
             let (file, flag) = (self.file.display(), if recursive { "-R " } else { "" });
-            return Err(CliError::Usage(format!("{file} is the checkpoint of `watch {flag}{path}`; use another file")));
+            return Err(CliError::Usage(format!(
+                "{file} is the checkpoint of `watch {flag}{path}`; use another file"
+            )));
         }
-        let unfinished = if in_snapshot { Some(Unfinished::Snapshot) } else { of.map(|of| Unfinished::Transaction { of, done }) };
-        Ok(Some((parse_feed_start(&after).map_err(|why| invalid(&why))?, unfinished)))
+        let unfinished = if in_snapshot {
+            Some(Unfinished::Snapshot)
+        } else {
+            of.map(|of| Unfinished::Transaction { of, done })
+        };
+        Ok(Some((
+            parse_feed_start(&after).map_err(|why| invalid(&why))?,
+            unfinished,
+        )))
     }
 
     pub(super) fn save(&self, after: &str, unfinished: Option<Unfinished>) -> Result<(), CliError> {
-        let (of, done) = if let Some(Unfinished::Transaction { of, done }) = unfinished { (Some(of), done) } else { (None, 0) };
+        let (of, done) = if let Some(Unfinished::Transaction { of, done }) = unfinished {
+            (Some(of), done)
+        } else {
+            (None, 0)
+        };
         let in_snapshot = matches!(unfinished, Some(Unfinished::Snapshot));
-        let record = Record { path: self.path.clone(), recursive: self.recursive, after: after.into(), done, of, in_snapshot };
-        self.replace(&record).map_err(|error| failed(&self.file, error))
+        let record = Record {
+            path: self.path.clone(),
+            recursive: self.recursive,
+            after: after.into(),
+            done,
+            of,
+            in_snapshot,
+        };
+        self.replace(&record)
+            .map_err(|error| failed(&self.file, error))
     }
 
     fn replace(&self, record: &Record) -> io::Result<()> {
         let temporary = self.file.with_added_extension("tmp");
-        let mut file = private_files::options().create(true).truncate(true).custom_flags(libc::O_NOFOLLOW).open(&temporary)?;
+        let mut file = private_files::options()
+            .create(true)
+            .truncate(true)
+            .custom_flags(libc::O_NOFOLLOW)
+            .open(&temporary)?;
         file.write_all((serde_json::to_string(record)? + "\n").as_bytes())?;
         file.sync_all()?;
         fs::rename(&temporary, &self.file)?;
-        File::open(self.file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new(".")))?.sync_all()
+        File::open(
+            self.file
+                .parent()
+                .filter(|dir| !dir.as_os_str().is_empty())
+                .unwrap_or(Path::new(".")),
+        )?
+        .sync_all()
     }
 }
 
 fn failed(file: &Path, why: impl Display) -> CliError {
-    CliError::Failed(format!("cannot use the checkpoint {}: {why}", file.display()))
+    CliError::Failed(format!(
+        "cannot use the checkpoint {}: {why}",
+        file.display()
+    ))
 }

@@ -1,8 +1,10 @@
-//! Wait queue for locks and elections. Each contender creates ephemeral sequential nodes and watches only its predecessor; the lowest
-//! number wins. Every child whose name ends in a sequence number takes part.
+//! Wait queue for locks and elections. Each contender creates ephemeral sequential nodes and
+//! watches only its predecessor; the lowest number wins. Every child whose name ends in a sequence
+//! number takes part.
 //!
-//! Curator orders contenders by the text after `lock-` or `latch-`, and kazoo ignores names without `__lock__` before the number. No name
-//! satisfies both, so a contender creates one node for each, in one transaction. Curator sorts the second name after all numbers.
+//! Curator orders contenders by the text after `lock-` or `latch-`, and kazoo ignores names without
+//! `__lock__` before the number. No name satisfies both, so a contender creates one node for each,
+//! in one transaction. Curator sorts the second name after all numbers.
 
 use super::retry_on_disconnect;
 use crate::connection::{ClientConnection, SessionEvent};
@@ -27,44 +29,99 @@ pub(super) struct LockContender {
 }
 
 impl LockContender {
-    /// Joins the queue under `parent`, creating `parent` if needed. `kind` is `lock` or `latch`, as in Curator's recipes.
-    pub(super) fn join(to: &mut ClientConnection, parent: &str, kind: &str, data: &[u8]) -> Result<LockContender, CliError> {
+    /// Joins the queue under `parent`, creating `parent` if needed. `kind` is `lock` or `latch`, as
+    /// in Curator's recipes.
+    pub(super) fn join(
+        to: &mut ClientConnection,
+        parent: &str,
+        kind: &str,
+        data: &[u8],
+    ) -> Result<LockContender, CliError> {
         let mut id = [0; 16];
         getrandom::fill(&mut id).map_err(|error| CliError::Failed(error.to_string()))?;
         let id = format!("_c_{:032x}", u128::from_ne_bytes(id));
-        let prefixes = [format!("{id}-{kind}-"), format!("{id}{KAZOO_INFIX}")].map(|name| to.full_path(&path::child(parent, &name)));
+        let prefixes = [format!("{id}-{kind}-"), format!("{id}{KAZOO_INFIX}")]
+            .map(|name| to.full_path(&path::child(parent, &name)));
         let creates = prefixes.each_ref().map(|path| {
-            Request::Create(CreateRequest { path: path.into(), data: Some(data), acl: OPEN_ACL, mode: CreateMode::EphemeralSequential })
+            Request::Create(CreateRequest {
+                path: path.into(),
+                data: Some(data),
+                acl: OPEN_ACL,
+                mode: CreateMode::EphemeralSequential,
+            })
         });
         let mut was_sent = false;
         retry_on_disconnect(to, |to| {
             loop {
-                // The random id identifies the nodes, even if the reply to the transaction was lost.
-                let nodes = if was_sent { queue(to, parent)? } else { Vec::new() };
-                let nodes: Vec<String> = nodes.into_iter().filter(|node| path::name(node).starts_with(&id)).collect();
+                // The random id identifies the nodes, even if the reply to the transaction was
+                // lost.
+                let nodes = if was_sent {
+                    queue(to, parent)?
+                } else {
+                    Vec::new()
+                };
+                let nodes: Vec<String> = nodes
+                    .into_iter()
+                    .filter(|node| path::name(node).starts_with(&id))
+                    .collect();
                 if let Some(first) = nodes.first() {
-                    let stat = to.call(&Request::Exists { path: to.full_path(first).into(), watch: false }, first)?.reply().stat()?;
-                    return Ok(LockContender { parent: parent.into(), nodes, token: stat.czxid });
+                    let stat = to
+                        .call(
+                            &Request::Exists {
+                                path: to.full_path(first).into(),
+                                watch: false,
+                            },
+                            first,
+                        )?
+                        .reply()
+                        .stat()?;
+                    return Ok(LockContender {
+                        parent: parent.into(),
+                        nodes,
+                        token: stat.czxid,
+                    });
                 }
                 was_sent = true;
                 match to.transaction(&creates)? {
                     None => {}
-                    // Curator makes the parent a container, which can be deleted at any time while it is empty.
+                    // Curator makes the parent a container, which can be deleted at any time while
+                    // it is empty.
                     Some((_, Code::NO_NODE)) => create_parents(to, &prefixes[0])?,
-                    Some((_, code)) => return Err(CliError::Refused { code, path: parent.into() }),
+                    Some((_, code)) => {
+                        return Err(CliError::Refused {
+                            code,
+                            path: parent.into(),
+                        });
+                    }
                 }
             }
         })
     }
 
     /// Waits until this contender is first in the queue. Returns false if `deadline` passes first.
-    pub(super) fn wait(&self, to: &mut ClientConnection, deadline: Option<Instant>) -> Result<bool, CliError> {
+    pub(super) fn wait(
+        &self,
+        to: &mut ClientConnection,
+        deadline: Option<Instant>,
+    ) -> Result<bool, CliError> {
         loop {
             let queue = retry_on_disconnect(to, |to| queue(to, &self.parent))?;
-            let position = queue.iter().position(|node| *node == self.nodes[0]).ok_or(CliError::Lost)?;
-            let Some(before) = queue[..position].last() else { return Ok(true) };
-            let watched =
-                retry_on_disconnect(to, |to| to.call(&Request::Exists { path: to.full_path(before).into(), watch: true }, before));
+            let position = queue
+                .iter()
+                .position(|node| *node == self.nodes[0])
+                .ok_or(CliError::Lost)?;
+            let Some(before) = queue[..position].last() else {
+                return Ok(true);
+            };
+            let watched = retry_on_disconnect(to, |to| {
+                to.call(
+                    &Request::Exists {
+                        path: to.full_path(before).into(),
+                        watch: true,
+                    },
+                    before,
+                )
+            });
             match watched {
                 Err(error) if error.is(Code::NO_NODE) => continue,
                 watched => drop(watched?),
@@ -88,22 +145,42 @@ fn queue(to: &mut ClientConnection, parent: &str) -> Result<Vec<String>, CliErro
 }
 
 /// Waits until a watch fires or is lost in a reconnect. Returns false if `deadline` passes first.
-pub(super) fn wait_for_watch(to: &mut ClientConnection, deadline: Option<Instant>) -> Result<bool, CliError> {
+pub(super) fn wait_for_watch(
+    to: &mut ClientConnection,
+    deadline: Option<Instant>,
+) -> Result<bool, CliError> {
     loop {
         match to.next_event(deadline) {
             None => return Ok(false),
             Some(SessionEvent::Watch { .. } | SessionEvent::Resumed) => return Ok(true),
             Some(SessionEvent::Expired) => return Err(CliError::Expired),
-            Some(SessionEvent::Signal(number)) if number != SIGCHLD => return Err(CliError::Signal(number)),
+            Some(SessionEvent::Signal(number)) if number != SIGCHLD => {
+                return Err(CliError::Signal(number));
+            }
             Some(SessionEvent::Broken | SessionEvent::Signal(_)) => {}
         }
     }
 }
 
 /// Returns the names of a node's children, unsorted.
-pub(super) fn children(to: &mut ClientConnection, path: &str, watch: bool) -> Result<Vec<String>, CliError> {
-    let reply = to.call(&Request::GetChildren { path: to.full_path(path).into(), watch }, path)?;
-    Ok(reply.reply().children()?.into_iter().map(Into::into).collect())
+pub(super) fn children(
+    to: &mut ClientConnection,
+    path: &str,
+    watch: bool,
+) -> Result<Vec<String>, CliError> {
+    let reply = to.call(
+        &Request::GetChildren {
+            path: to.full_path(path).into(),
+            watch,
+        },
+        path,
+    )?;
+    Ok(reply
+        .reply()
+        .children()?
+        .into_iter()
+        .map(Into::into)
+        .collect())
 }
 
 /// Parses the ten-digit sequence number at the end of a name. Returns `None` if there is none.
@@ -119,6 +196,9 @@ mod tests {
     fn the_sequence_number_ends_the_name() {
         assert_eq!(number("_c_0f-lock-0000000007"), Some(7));
         assert_eq!(number("0f__lock__0000000012"), Some(12));
-        assert_eq!((number("config"), number("ä23456789"), number("")), (None, None, None));
+        assert_eq!(
+            (number("config"), number("ä23456789"), number("")),
+            (None, None, None)
+        );
     }
 }

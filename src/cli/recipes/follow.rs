@@ -1,4 +1,5 @@
-//! `watch --from`: reports the changes of the change feed, and records each finished one in the checkpoint.
+//! `watch --from`: reports the changes of the change feed, and records each finished one in the
+//! checkpoint.
 //!
 //! A change is recorded after it has been handled. A crash in between repeats that one change.
 
@@ -45,17 +46,34 @@ pub(super) struct FeedHandler<'a> {
 }
 
 impl<'a> FeedHandler<'a> {
-    pub(super) fn new(program: &'a [OsString], json: bool, checkpoint: Option<Checkpoint>) -> Result<FeedHandler<'a>, CliError> {
+    pub(super) fn new(
+        program: &'a [OsString],
+        json: bool,
+        checkpoint: Option<Checkpoint>,
+    ) -> Result<FeedHandler<'a>, CliError> {
         let signals = Signals::new([SIGCHLD, SIGHUP, SIGINT, SIGTERM])?;
-        Ok(FeedHandler { program, out: CommandOutput::new(json, false), checkpoint, signals, stop_signal: None })
+        Ok(FeedHandler {
+            program,
+            out: CommandOutput::new(json, false),
+            checkpoint,
+            signals,
+            stop_signal: None,
+        })
     }
 
-    /// Repeats the snapshot at `at`, as far as its nodes are in the new snapshot that `feed` starts with. The feed from `at` then reports
-    /// what has happened to them since. Returns the exit code.
-    pub(super) fn repeat_snapshot(&mut self, feed: &mut FeedConsumer, at: FeedPosition) -> Result<u8, CliError> {
+    /// Repeats the snapshot at `at`, as far as its nodes are in the new snapshot that `feed` starts
+    /// with. The feed from `at` then reports what has happened to them since. Returns the exit
+    /// code.
+    pub(super) fn repeat_snapshot(
+        &mut self,
+        feed: &mut FeedConsumer,
+        at: FeedPosition,
+    ) -> Result<u8, CliError> {
         loop {
             self.check_signals()?;
-            let event = feed.recv_timeout(SIGNAL_INTERVAL).map_err(|error| feed_error(error, true))?;
+            let event = feed
+                .recv_timeout(SIGNAL_INTERVAL)
+                .map_err(|error| feed_error(error, true))?;
             if let Some(FeedEvent::Snapshot { mut nodes, .. }) = event {
                 nodes.retain(|node| node.stat.is_some_and(|stat| stat.czxid <= at.zxid.into()));
                 return self.handle_snapshot(&nodes, at);
@@ -73,7 +91,8 @@ impl<'a> FeedHandler<'a> {
         self.save(&at.to_string(), None).map(|()| 0)
     }
 
-    /// Handles the feed, which begins at `start`, except for the finished changes of an `unfinished` transaction. Returns the exit code.
+    /// Handles the feed, which begins at `start`, except for the finished changes of an
+    /// `unfinished` transaction. Returns the exit code.
     pub(super) fn run(
         &mut self,
         feed: &mut FeedConsumer,
@@ -81,30 +100,51 @@ impl<'a> FeedHandler<'a> {
         mut unfinished: Option<Unfinished>,
         once: bool,
     ) -> Result<u8, CliError> {
-        let mut previous = if let FeedStart::Position(position) = start { Some(position) } else { None };
+        let mut previous = if let FeedStart::Position(position) = start {
+            Some(position)
+        } else {
+            None
+        };
         let mut is_connected = true;
         loop {
             self.check_signals()?;
-            let Some(event) = feed.recv_timeout(SIGNAL_INTERVAL).map_err(|error| feed_error(error, self.checkpoint.is_some()))? else {
+            let Some(event) = feed
+                .recv_timeout(SIGNAL_INTERVAL)
+                .map_err(|error| feed_error(error, self.checkpoint.is_some()))?
+            else {
                 continue;
             };
-            match (&event, std::mem::replace(&mut is_connected, event.position().is_some())) {
-                (FeedEvent::Disconnected { reason }, _) => stderr_line!("disconnected, retrying: {reason}"),
+            match (
+                &event,
+                std::mem::replace(&mut is_connected, event.position().is_some()),
+            ) {
+                (FeedEvent::Disconnected { reason }, _) => {
+                    stderr_line!("disconnected, retrying: {reason}")
+                }
                 (_, false) => stderr_line!("reconnected"),
                 (_, true) => {}
             }
-            let Some(position) = event.position() else { continue };
+            let Some(position) = event.position() else {
+                continue;
+            };
             match event {
                 FeedEvent::Snapshot { nodes, .. } => {
                     if let code @ 1.. = self.handle_snapshot(&nodes, position)? {
                         return Ok(code);
                     }
                 }
-                FeedEvent::Changes { time_ms, changes, .. } => {
-                    // A feed that starts now or at a zxid may have no position before its first transaction.
-                    let before = previous.map_or_else(|| position.zxid.previous().to_string(), |previous| previous.to_string());
+                FeedEvent::Changes {
+                    time_ms, changes, ..
+                } => {
+                    // A feed that starts now or at a zxid may have no position before its first
+                    // transaction.
+                    let before = previous.map_or_else(
+                        || position.zxid.previous().to_string(),
+                        |previous| previous.to_string(),
+                    );
                     let skip = match unfinished.take() {
-                        // With other credentials, the first visible transaction may be a different one.
+                        // With other credentials, the first visible transaction may be a different
+                        // one.
                         Some(Unfinished::Transaction { of, done }) if of == position.zxid => done,
                         _ => 0,
                     };
@@ -116,9 +156,13 @@ impl<'a> FeedHandler<'a> {
                             return Ok(code);
                         }
                         match index + 1 {
-                            done if done < changes.len() => {
-                                self.save(&before, Some(Unfinished::Transaction { of: position.zxid, done }))?
-                            }
+                            done if done < changes.len() => self.save(
+                                &before,
+                                Some(Unfinished::Transaction {
+                                    of: position.zxid,
+                                    done,
+                                }),
+                            )?,
                             _ => self.save(&position.to_string(), None)?,
                         }
                         if once {
@@ -133,37 +177,74 @@ impl<'a> FeedHandler<'a> {
     }
 
     fn save(&self, after: &str, unfinished: Option<Unfinished>) -> Result<(), CliError> {
-        self.checkpoint.as_ref().map_or(Ok(()), |checkpoint| checkpoint.save(after, unfinished))
+        self.checkpoint
+            .as_ref()
+            .map_or(Ok(()), |checkpoint| checkpoint.save(after, unfinished))
     }
 
     fn check_signals(&mut self) -> Result<(), CliError> {
-        let signal = self.stop_signal.or_else(|| self.signals.pending().find(|signal| *signal != SIGCHLD));
+        let signal = self
+            .stop_signal
+            .or_else(|| self.signals.pending().find(|signal| *signal != SIGCHLD));
         signal.map_or(Ok(()), |signal| Err(CliError::Signal(signal)))
     }
 
     /// Prints the change, or runs the program and returns its exit code.
-    fn handle(&mut self, change: &NodeUpdate, position: FeedPosition, time_ms: Option<i64>) -> Result<u8, CliError> {
+    fn handle(
+        &mut self,
+        change: &NodeUpdate,
+        position: FeedPosition,
+        time_ms: Option<i64>,
+    ) -> Result<u8, CliError> {
         self.check_signals()?;
-        let (event, zxid, path) = (event_name(change.kind), position.zxid.to_string(), change.path.as_str());
+        let (event, zxid, path) = (
+            event_name(change.kind),
+            position.zxid.to_string(),
+            change.path.as_str(),
+        );
         if !self.program.is_empty() {
-            let environment = [("FALCONER_EVENT", event), ("FALCONER_PATH", path), ("FALCONER_ZXID", &zxid)];
+            let environment = [
+                ("FALCONER_EVENT", event),
+                ("FALCONER_PATH", path),
+                ("FALCONER_ZXID", &zxid),
+            ];
             return self.run_program(environment, change.data.clone().unwrap_or_default());
         }
-        let data = change.stat.map(|_| NodeDataJson::of(change.data.as_deref()));
-        let record = ChangeJson { event, zxid, time_ms, node: NodeJson { path, data, stat: change.stat.as_ref().map(Into::into) } };
-        self.out.result(&record, format_args!("{} {event} {path}", record.zxid)).map(|()| 0)
+        let data = change
+            .stat
+            .map(|_| NodeDataJson::of(change.data.as_deref()));
+        let record = ChangeJson {
+            event,
+            zxid,
+            time_ms,
+            node: NodeJson {
+                path,
+                data,
+                stat: change.stat.as_ref().map(Into::into),
+            },
+        };
+        self.out
+            .result(&record, format_args!("{} {event} {path}", record.zxid))
+            .map(|()| 0)
     }
 
     /// Runs the program with `input` on its standard input, and passes signals on to it.
-    fn run_program(&mut self, environment: [(&str, &str); 3], input: Vec<u8>) -> Result<u8, CliError> {
+    fn run_program(
+        &mut self,
+        environment: [(&str, &str); 3],
+        input: Vec<u8>,
+    ) -> Result<u8, CliError> {
         let mut command = supervisor::command(self.program, false);
-        let (mut tree, stdin) = match ProcessTree::spawn(command.envs(environment).stdin(Stdio::piped())) {
-            Ok(started) => started,
-            Err(error) => return Ok(supervisor::not_started(&self.program[0], &error)),
-        };
+        let (mut tree, stdin) =
+            match ProcessTree::spawn(command.envs(environment).stdin(Stdio::piped())) {
+                Ok(started) => started,
+                Err(error) => return Ok(supervisor::not_started(&self.program[0], &error)),
+            };
         if let Some(mut stdin) = stdin {
             // The program may read slowly or not at all.
-            std::thread::Builder::new().name("input".into()).spawn(move || drop(stdin.write_all(&input)))?;
+            std::thread::Builder::new()
+                .name("input".into())
+                .spawn(move || drop(stdin.write_all(&input)))?;
         }
         loop {
             if let Some(code) = tree.exit_code() {
@@ -197,8 +278,14 @@ pub(super) fn feed_error(error: ConsumerError, has_checkpoint: bool) -> CliError
         ConsumerError::Invalid(why) => CliError::Usage(why),
         ConsumerError::Unreachable(why) => CliError::NoServer(why),
         ConsumerError::PositionLost(why) => {
-            let first = if has_checkpoint { "delete the checkpoint and " } else { "" };
-            CliError::Gone(format!("{why}; to continue from the current nodes, {first}use --from snapshot"))
+            let first = if has_checkpoint {
+                "delete the checkpoint and "
+            } else {
+                ""
+            };
+            CliError::Gone(format!(
+                "{why}; to continue from the current nodes, {first}use --from snapshot"
+            ))
         }
         error => CliError::Failed(error.to_string()),
     }

@@ -10,7 +10,8 @@ use signal_hook::consts::{SIGCHLD, SIGTERM};
 use std::io::{IsTerminal, Write};
 use std::process::Stdio;
 
-/// While disconnected, the program gets SIGTERM 1/6 and SIGKILL 1/24 of the session timeout before the session can expire.
+/// While disconnected, the program gets SIGTERM 1/6 and SIGKILL 1/24 of the session timeout before
+/// the session can expire.
 const SIGTERM_MARGIN_DIVISOR: u32 = 6;
 const SIGKILL_MARGIN_DIVISOR: u32 = 24;
 
@@ -26,8 +27,9 @@ impl<const REQUIRED: bool> ChildProgram<REQUIRED> {
         !self.words.is_empty()
     }
 
-    /// Runs the program until it exits or one of `nodes` may be lost, and returns its exit code. If `input` is given, the program reads it
-    /// on standard input; otherwise it inherits this process's standard input.
+    /// Runs the program until it exits or one of `nodes` may be lost, and returns its exit code. If
+    /// `input` is given, the program reads it on standard input; otherwise it inherits this
+    /// process's standard input.
     pub(crate) fn run_while(
         &self,
         nodes: &[String],
@@ -36,7 +38,10 @@ impl<const REQUIRED: bool> ChildProgram<REQUIRED> {
         input: Option<&[u8]>,
     ) -> Result<u8, CliError> {
         // To read from a terminal, the program must stay in the foreground process group.
-        let mut command = supervisor::command(&self.words, input.is_some() || !std::io::stdin().is_terminal());
+        let mut command = supervisor::command(
+            &self.words,
+            input.is_some() || !std::io::stdin().is_terminal(),
+        );
         command.envs(environment.iter().copied());
         if input.is_some() {
             command.stdin(Stdio::piped());
@@ -47,9 +52,15 @@ impl<const REQUIRED: bool> ChildProgram<REQUIRED> {
         };
         if let (Some(input), Some(mut stdin)) = (input.map(Vec::from), stdin) {
             // Write on a separate thread, since the program may read slowly or not at all.
-            std::thread::Builder::new().name("input".into()).spawn(move || drop(stdin.write_all(&input)))?;
+            std::thread::Builder::new()
+                .name("input".into())
+                .spawn(move || drop(stdin.write_all(&input)))?;
         }
-        let mut guard = ChildGuard { tree, nodes, disconnected: false };
+        let mut guard = ChildGuard {
+            tree,
+            nodes,
+            disconnected: false,
+        };
         let exit_code = guard.wait(to);
         if exit_code.is_none_or(was_killed) {
             guard.tree.kill();
@@ -68,7 +79,12 @@ impl ChildGuard<'_> {
             if let Some(code) = self.tree.exit_code() {
                 return (!is_stopping).then_some(code);
             }
-            let margin = to.session_timeout() / if is_stopping { SIGKILL_MARGIN_DIVISOR } else { SIGTERM_MARGIN_DIVISOR };
+            let margin = to.session_timeout()
+                / if is_stopping {
+                    SIGKILL_MARGIN_DIVISOR
+                } else {
+                    SIGTERM_MARGIN_DIVISOR
+                };
             match to.next_event(self.disconnected.then(|| to.alive_until() - margin)) {
                 None if is_stopping => return None,
                 None => {
@@ -79,19 +95,35 @@ impl ChildGuard<'_> {
                 Some(SessionEvent::Signal(number)) => self.tree.signal(number),
                 Some(SessionEvent::Broken) => self.disconnected = true,
                 Some(SessionEvent::Expired) => return None,
-                Some(SessionEvent::Resumed | SessionEvent::Watch { .. }) => self.owns_nodes(to).then_some(())?,
+                Some(SessionEvent::Resumed | SessionEvent::Watch { .. }) => {
+                    self.owns_nodes(to).then_some(())?
+                }
             }
         }
     }
 
-    /// Returns false if a node is known to be deleted or owned by another session. Also sets a watch on each.
+    /// Returns false if a node is known to be deleted or owned by another session. Also sets a
+    /// watch on each.
     fn owns_nodes(&mut self, to: &mut ClientConnection) -> bool {
-        let requests: Vec<_> = self.nodes.iter().map(|node| Request::Exists { path: to.full_path(node).into(), watch: true }).collect();
+        let requests: Vec<_> = self
+            .nodes
+            .iter()
+            .map(|node| Request::Exists {
+                path: to.full_path(node).into(),
+                watch: true,
+            })
+            .collect();
         let replies = to.call_all(&requests);
         self.disconnected = matches!(&replies, Err(error) if error.is_interruption());
-        replies.iter().flatten().all(|reply| match reply.reply().err {
-            Code::OK => reply.reply().stat().is_ok_and(|stat| stat.ephemeral_owner == to.session_id()),
-            code => code != Code::NO_NODE,
-        })
+        replies
+            .iter()
+            .flatten()
+            .all(|reply| match reply.reply().err {
+                Code::OK => reply
+                    .reply()
+                    .stat()
+                    .is_ok_and(|stat| stat.ephemeral_owner == to.session_id()),
+                code => code != Code::NO_NODE,
+            })
     }
 }

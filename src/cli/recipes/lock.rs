@@ -12,9 +12,10 @@ use std::time::{Duration, Instant};
 
 /// Run a command while holding a lock.
 ///
-/// Waits for the lock, runs the command and exits with its exit code. If the lock is about to be lost, the command is stopped before
-/// another client can acquire it, and the exit code is 75. The command receives FALCONER_TOKEN, a fencing token that increases with each
-/// holder. The lock excludes Curator's InterProcessMutex and kazoo's Lock on the same path.
+/// Waits for the lock, runs the command and exits with its exit code. If the lock is about to be
+/// lost, the command is stopped before another client can acquire it, and the exit code is 75. The
+/// command receives FALCONER_TOKEN, a fencing token that increases with each holder. The lock
+/// excludes Curator's InterProcessMutex and kazoo's Lock on the same path.
 #[derive(Args, Debug)]
 pub struct Lock {
     /// Path of the lock node; created if missing.
@@ -36,7 +37,9 @@ impl HoldCommand for Lock {
 
     fn hold(&self, to: &mut ClientConnection) -> Result<u8, CliError> {
         let contender = LockContender::join(to, &self.path, "lock", own_name().as_bytes())?;
-        let deadline = self.wait.and_then(|seconds| Instant::now().checked_add(Duration::from_secs(seconds)));
+        let deadline = self
+            .wait
+            .and_then(|seconds| Instant::now().checked_add(Duration::from_secs(seconds)));
         if !contender.wait(to, deadline)? {
             return Err(CliError::LockTimeout(self.path.clone()));
         }
@@ -46,7 +49,8 @@ impl HoldCommand for Lock {
 
 /// Run a command while elected leader.
 ///
-/// Works like `lock`, and also writes the leader's name and epoch to the election node. The epoch increases with each leader.
+/// Works like `lock`, and also writes the leader's name and epoch to the election node. The epoch
+/// increases with each leader.
 #[derive(Args, Debug)]
 pub struct Elect {
     /// Path of the election node; created if missing.
@@ -72,24 +76,45 @@ impl HoldCommand for Elect {
         contender.wait(to, None)?;
         let announcement = format!("{name} {}", contender.token);
         retry_on_disconnect(to, |to| {
-            // Check this client's node in the same transaction, so that a deposed leader cannot announce itself.
+            // Check this client's node in the same transaction, so that a deposed leader cannot
+            // announce itself.
             let (own, election) = (to.full_path(&contender.nodes[0]), to.full_path(&self.path));
-            let set = Request::SetData { path: election.into(), data: Some(announcement.as_bytes()), version: -1 };
-            match to.transaction(&[Request::Check { path: own.into(), version: 0 }, set])? {
+            let set = Request::SetData {
+                path: election.into(),
+                data: Some(announcement.as_bytes()),
+                version: -1,
+            };
+            match to.transaction(&[
+                Request::Check {
+                    path: own.into(),
+                    version: 0,
+                },
+                set,
+            ])? {
                 None => Ok(()),
                 Some((0, Code::NO_NODE)) => Err(CliError::Lost),
-                Some((_, code)) => Err(CliError::Refused { code, path: self.path.clone() }),
+                Some((_, code)) => Err(CliError::Refused {
+                    code,
+                    path: self.path.clone(),
+                }),
             }
         })?;
         run(&self.program, &contender, to)
     }
 }
 
-fn run(program: &ChildProgram<true>, contender: &LockContender, to: &mut ClientConnection) -> Result<u8, CliError> {
+fn run(
+    program: &ChildProgram<true>,
+    contender: &LockContender,
+    to: &mut ClientConnection,
+) -> Result<u8, CliError> {
     program.run_while(
         &contender.nodes,
         to,
-        &[("FALCONER_TOKEN", &contender.token.to_string()), ("FALCONER_NODE", &contender.nodes[0])],
+        &[
+            ("FALCONER_TOKEN", &contender.token.to_string()),
+            ("FALCONER_NODE", &contender.nodes[0]),
+        ],
         None,
     )
 }

@@ -14,11 +14,12 @@ use falconer_wire::request::{OPEN_ACL, Request};
 
 /// Run a command while registered as a group member.
 ///
-/// Keeps an ephemeral node while the command runs. If this machine fails or is disconnected, the server deletes the node. The command is
-/// then stopped too, and the exit code is 75.
+/// Keeps an ephemeral node while the command runs. If this machine fails or is disconnected, the
+/// server deletes the node. The command is then stopped too, and the exit code is 75.
 #[derive(Args, Debug)]
 pub struct MemberArgs {
-    /// Path of the member's node, such as /services/web/10.0.0.5:80. If it exists, waits until it is deleted.
+    /// Path of the member's node, such as /services/web/10.0.0.5:80. If it exists, waits until it
+    /// is deleted.
     #[arg(value_parser = path::node)]
     path: String,
     /// Data to store in the node.
@@ -41,18 +42,36 @@ impl HoldCommand for MemberArgs {
         while !retry_on_disconnect(to, |to| self.join(to))? {
             wait_for_watch(to, None)?;
         }
-        self.program.run_while(std::slice::from_ref(path), to, &[("FALCONER_NODE", path)], None)
+        self.program.run_while(
+            std::slice::from_ref(path),
+            to,
+            &[("FALCONER_NODE", path)],
+            None,
+        )
     }
 }
 
 impl MemberArgs {
     /// Creates the node. If another session owns it, sets a watch on it and returns false.
     fn join(&self, to: &mut ClientConnection) -> Result<bool, CliError> {
-        match create(to, &self.path, self.data.as_ref().map(String::as_bytes), OPEN_ACL, CreateMode::Ephemeral, None) {
+        match create(
+            to,
+            &self.path,
+            self.data.as_ref().map(String::as_bytes),
+            OPEN_ACL,
+            CreateMode::Ephemeral,
+            None,
+        ) {
             Err(error) if error.is(Code::NODE_EXISTS) => {}
             done => return done.map(|_| true),
         }
-        match to.call(&Request::Exists { path: to.full_path(&self.path).into(), watch: true }, &self.path) {
+        match to.call(
+            &Request::Exists {
+                path: to.full_path(&self.path).into(),
+                watch: true,
+            },
+            &self.path,
+        ) {
             // The node was just deleted.
             Err(error) if error.is(Code::NO_NODE) => self.join(to),
             // This session owns the node if an earlier attempt succeeded and lost its reply.

@@ -1,6 +1,8 @@
-//! Commands that hold a lock, leadership, group membership or queue item while a child process runs.
+//! Commands that hold a lock, leadership, group membership or queue item while a child process
+//! runs.
 //!
-//! The child is stopped before another client can acquire the same resource. It is never restarted; that is up to the caller.
+//! The child is stopped before another client can acquire the same resource. It is never restarted;
+//! that is up to the caller.
 
 mod checkpoint;
 mod contender;
@@ -72,8 +74,8 @@ pub(crate) fn own_name() -> String {
     format!("{}:{}", host.trim(), std::process::id())
 }
 
-/// Retries `attempt` after each reconnect until it gets a reply or the session expires. `attempt` must be idempotent or detect that it has
-/// already succeeded.
+/// Retries `attempt` after each reconnect until it gets a reply or the session expires. `attempt`
+/// must be idempotent or detect that it has already succeeded.
 fn retry_on_disconnect<T>(
     to: &mut ClientConnection,
     mut attempt: impl FnMut(&mut ClientConnection) -> Result<T, CliError>,
@@ -93,7 +95,9 @@ fn wait_for_connection(to: &mut ClientConnection) -> Result<(), CliError> {
         match to.next_event(None) {
             Some(SessionEvent::Resumed) => return Ok(()),
             Some(SessionEvent::Expired) | None => return Err(CliError::Expired),
-            Some(SessionEvent::Signal(number)) if number != SIGCHLD => return Err(CliError::Signal(number)),
+            Some(SessionEvent::Signal(number)) if number != SIGCHLD => {
+                return Err(CliError::Signal(number));
+            }
             Some(_) => {}
         }
     }

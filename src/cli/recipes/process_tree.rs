@@ -1,10 +1,13 @@
 //! A child process and all its descendants.
 //!
-//! This process becomes a subreaper: it adopts the descendants whose parent exits, so none can leave the tree, not even with `setsid`. It
-//! reaps all its children, so it must not wait for another child meanwhile.
+//! This process becomes a subreaper: it adopts the descendants whose parent exits, so none can
+//! leave the tree, not even with `setsid`. It reaps all its children, so it must not wait for
+//! another child meanwhile.
 
 use falconer_runtime::logging::stderr_line;
-use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, kill_process_group, set_child_subreaper, wait};
+use rustix::process::{
+    Pid, Signal, WaitOptions, getpid, kill_process, kill_process_group, set_child_subreaper, wait,
+};
 use std::process::{ChildStdin, Command};
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
@@ -13,7 +16,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 pub(super) struct ProcessTree {
     child: Pid,
-    /// Processes that were started before the child, such as a `tee` that the calling shell left behind.
+    /// Processes that were started before the child, such as a `tee` that the calling shell left
+    /// behind.
     unrelated: Vec<Pid>,
     exit_code: Option<u8>,
 }
@@ -24,16 +28,31 @@ impl ProcessTree {
         // Emulators may lack this call. The tree then loses only its orphans.
         let _ = set_child_subreaper(Some(getpid()));
         let has_children = wait(WaitOptions::NOHANG).is_ok();
-        let unrelated = if has_children { descendants(&[]) } else { Vec::new() };
+        let unrelated = if has_children {
+            descendants(&[])
+        } else {
+            Vec::new()
+        };
         let mut child = command.spawn()?;
-        Ok((ProcessTree { child: Pid::from_child(&child), unrelated, exit_code: None }, child.stdin.take()))
+        Ok((
+            ProcessTree {
+                child: Pid::from_child(&child),
+                unrelated,
+                exit_code: None,
+            },
+            child.stdin.take(),
+        ))
     }
 
-    /// Returns the child's exit code once it has exited. As in a shell, that is 128 plus the signal number if it was killed.
+    /// Returns the child's exit code once it has exited. As in a shell, that is 128 plus the signal
+    /// number if it was killed.
     pub(super) fn exit_code(&mut self) -> Option<u8> {
         while let Ok(Some((process, status))) = wait(WaitOptions::NOHANG) {
             if process == self.child {
-                self.exit_code = status.exit_status().or(status.terminating_signal().map(|signal| 128 + signal)).map(|code| code as u8);
+                self.exit_code = status
+                    .exit_status()
+                    .or(status.terminating_signal().map(|signal| 128 + signal))
+                    .map(|code| code as u8);
             }
         }
         self.exit_code
@@ -43,11 +62,13 @@ impl ProcessTree {
     pub(super) fn signal(&self, number: i32) {
         if let Some(signal) = Signal::from_named_raw(number).filter(|_| self.exit_code.is_none()) {
             // The child may be exiting.
-            let _ = kill_process_group(self.child, signal).or_else(|_| kill_process(self.child, signal));
+            let _ = kill_process_group(self.child, signal)
+                .or_else(|_| kill_process(self.child, signal));
         }
     }
 
-    /// Sends SIGTERM to all processes. Kills those that remain after `grace`, or as soon as `may_wait` returns false.
+    /// Sends SIGTERM to all processes. Kills those that remain after `grace`, or as soon as
+    /// `may_wait` returns false.
     pub(super) fn terminate(&mut self, grace: Duration, may_wait: impl Fn() -> bool) {
         let deadline = Instant::now() + grace;
         self.signal_all(Signal::TERM);
@@ -66,13 +87,19 @@ impl ProcessTree {
         }
         self.exit_code();
         for process in descendants(&self.unrelated) {
-            stderr_line!("cannot stop process {}: it belongs to another user", process.as_raw_pid());
+            stderr_line!(
+                "cannot stop process {}: it belongs to another user",
+                process.as_raw_pid()
+            );
         }
     }
 
     /// Returns the number of processes that received the signal.
     fn signal_all(&self, signal: Signal) -> usize {
-        descendants(&self.unrelated).into_iter().filter(|process| kill_process(*process, signal).is_ok()).count()
+        descendants(&self.unrelated)
+            .into_iter()
+            .filter(|process| kill_process(*process, signal).is_ok())
+            .count()
     }
 }
 
@@ -81,18 +108,27 @@ pub(super) fn was_killed(exit_code: u8) -> bool {
     (129..=192).contains(&exit_code)
 }
 
-/// Returns the running descendants of this process, parents first, except for the subtrees of `excluded`.
+/// Returns the running descendants of this process, parents first, except for the subtrees of
+/// `excluded`.
 fn descendants(excluded: &[Pid]) -> Vec<Pid> {
     // The numbers in a /proc of another PID namespace would name other processes.
     if fs::read_link("/proc/self").ok() != Some(std::process::id().to_string().into()) {
         return Vec::new();
     }
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let ids = entries.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)).filter(|id| !excluded.contains(id));
-    let mut others: Vec<(Pid, Pid)> = ids.filter_map(|id| Some((id, parent_of_running(id)?))).collect();
+    let ids = entries
+        .filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?))
+        .filter(|id| !excluded.contains(id));
+    let mut others: Vec<(Pid, Pid)> = ids
+        .filter_map(|id| Some((id, parent_of_running(id)?)))
+        .collect();
     let (mut tree, mut next) = (vec![getpid()], 0);
     while let Some(&current) = tree.get(next) {
-        tree.extend(others.extract_if(.., |(_, parent)| *parent == current).map(|(id, _)| id));
+        tree.extend(
+            others
+                .extract_if(.., |(_, parent)| *parent == current)
+                .map(|(id, _)| id),
+        );
         next += 1;
     }
     tree.split_off(1)

@@ -1,5 +1,6 @@
-//! `queue`: a FIFO work queue. Each item is claimed by one consumer at a time and deleted once processed. The node layout follows
-//! docs/recipes/queue.md, so applications can share a queue with this command.
+//! `queue`: a FIFO work queue. Each item is claimed by one consumer at a time and deleted once
+//! processed. The node layout follows docs/recipes/queue.md, so applications can share a queue with
+//! this command.
 
 use super::contender::{children, wait_for_watch};
 use super::{ChildProgram, HoldCommand, retry_on_disconnect};
@@ -45,8 +46,9 @@ struct QueuePut {
 
 /// Take the oldest item, print it or pass it to a command, then delete it.
 ///
-/// The command reads the item on standard input. If the command fails or this machine goes down, the item stays in the queue for another
-/// consumer. A command may therefore receive an item that was already partly processed.
+/// The command reads the item on standard input. If the command fails or this machine goes down,
+/// the item stays in the queue for another consumer. A command may therefore receive an item that
+/// was already partly processed.
 #[derive(Args, Debug)]
 struct QueueTake {
     /// Path of the queue; created if missing.
@@ -87,9 +89,15 @@ struct QueuePaths {
 impl QueuePaths {
     fn prepare(path: &str, to: &mut ClientConnection) -> Result<QueuePaths, CliError> {
         let below = |name| path::child(path, name);
-        let paths = QueuePaths { items: below("items"), claims: below("claims"), producers: below("producers") };
+        let paths = QueuePaths {
+            items: below("items"),
+            claims: below("claims"),
+            producers: below("producers"),
+        };
         for part in [&paths.items, &paths.claims, &paths.producers] {
-            retry_on_disconnect(to, |to| create_parents(to, &to.full_path(&path::child(part, "x"))))?;
+            retry_on_disconnect(to, |to| {
+                create_parents(to, &to.full_path(&path::child(part, "x")))
+            })?;
         }
         Ok(paths)
     }
@@ -98,24 +106,46 @@ impl QueuePaths {
 impl QueuePut {
     fn run(&self, to: &mut ClientConnection) -> Result<u8, CliError> {
         let paths = QueuePaths::prepare(&self.path, to)?;
-        // The transaction also bumps the producer node's version, so a retry after a lost reply cannot add the items twice.
-        let producer = to.full_path(&path::child(&paths.producers, &format!("{:x}", to.session_id())));
+        // The transaction also bumps the producer node's version, so a retry after a lost reply
+        // cannot add the items twice.
+        let producer = to.full_path(&path::child(
+            &paths.producers,
+            &format!("{:x}", to.session_id()),
+        ));
         let name = to.full_path(&path::child(&paths.items, "item-"));
-        retry_on_disconnect(to, |to| match to.call(&create(&producer, b"", CreateMode::Ephemeral), &producer) {
-            Err(error) if !error.is(Code::NODE_EXISTS) => Err(error),
-            _ => Ok(()),
+        retry_on_disconnect(to, |to| {
+            match to.call(&create(&producer, b"", CreateMode::Ephemeral), &producer) {
+                Err(error) if !error.is(Code::NODE_EXISTS) => Err(error),
+                _ => Ok(()),
+            }
         })?;
-        let mut ops = vec![Request::SetData { path: producer.as_str().into(), data: None, version: 0 }];
-        ops.extend(self.items.iter().map(|item| create(&name, item.as_bytes(), CreateMode::PersistentSequential)));
+        let mut ops = vec![Request::SetData {
+            path: producer.as_str().into(),
+            data: None,
+            version: 0,
+        }];
+        ops.extend(
+            self.items
+                .iter()
+                .map(|item| create(&name, item.as_bytes(), CreateMode::PersistentSequential)),
+        );
         match retry_on_disconnect(to, |to| to.transaction(&ops))? {
             None | Some((0, Code::BAD_VERSION)) => Ok(0),
-            Some((_, code)) => Err(CliError::Refused { code, path: self.path.clone() }),
+            Some((_, code)) => Err(CliError::Refused {
+                code,
+                path: self.path.clone(),
+            }),
         }
     }
 }
 
 fn create<'a>(path: &'a str, data: &'a [u8], mode: CreateMode) -> Request<'a> {
-    Request::Create(CreateRequest { path: path.into(), data: Some(data), acl: OPEN_ACL, mode })
+    Request::Create(CreateRequest {
+        path: path.into(),
+        data: Some(data),
+        acl: OPEN_ACL,
+        mode,
+    })
 }
 
 impl QueueTake {
@@ -124,11 +154,22 @@ impl QueueTake {
         loop {
             let claim = paths.claim_next(to)?;
             let reply = retry_on_disconnect(to, |to| {
-                to.call(&Request::GetData { path: to.full_path(&claim.item).into(), watch: false }, &claim.item)
+                to.call(
+                    &Request::GetData {
+                        path: to.full_path(&claim.item).into(),
+                        watch: false,
+                    },
+                    &claim.item,
+                )
             })?;
             let item = reply.reply().data_and_stat()?.0.unwrap_or_default();
             let code = if self.program.is_given() {
-                self.program.run_while(std::slice::from_ref(&claim.node), to, &[("FALCONER_ITEM", &claim.item)], Some(item))?
+                self.program.run_while(
+                    std::slice::from_ref(&claim.node),
+                    to,
+                    &[("FALCONER_ITEM", &claim.item)],
+                    Some(item),
+                )?
             } else {
                 claim.print(item, out)?;
                 0
@@ -160,7 +201,10 @@ impl QueuePaths {
             let claims = retry_on_disconnect(to, |to| children(to, &self.claims, true))?;
             items.sort_unstable();
             for item in items.iter().filter(|item| !claims.contains(item)) {
-                let claim = QueueClaim { item: path::child(&self.items, item), node: path::child(&self.claims, item) };
+                let claim = QueueClaim {
+                    item: path::child(&self.items, item),
+                    node: path::child(&self.claims, item),
+                };
                 if retry_on_disconnect(to, |to| claim.try_acquire(to))? {
                     return Ok(claim);
                 }
@@ -174,24 +218,40 @@ impl QueueClaim {
     /// Tries to claim the item. Returns false if another consumer has claimed or finished it.
     fn try_acquire(&self, to: &mut ClientConnection) -> Result<bool, CliError> {
         let (item, node) = (to.full_path(&self.item), to.full_path(&self.node));
-        let check = Request::Check { path: item.into(), version: 0 };
+        let check = Request::Check {
+            path: item.into(),
+            version: 0,
+        };
         match to.transaction(&[check, create(&node, b"", CreateMode::Ephemeral)])? {
             None => Ok(true),
             Some((0, Code::NO_NODE)) => Ok(false),
             Some((1, Code::NODE_EXISTS)) => {
                 // This session owns the claim if an earlier attempt succeeded and lost its reply.
-                match to.call(&Request::Exists { path: node.as_str().into(), watch: false }, &self.node) {
+                match to.call(
+                    &Request::Exists {
+                        path: node.as_str().into(),
+                        watch: false,
+                    },
+                    &self.node,
+                ) {
                     Err(error) if error.is(Code::NO_NODE) => Ok(false),
                     reply => Ok(reply?.reply().stat()?.ephemeral_owner == to.session_id()),
                 }
             }
-            Some((_, code)) => Err(CliError::Refused { code, path: self.item.clone() }),
+            Some((_, code)) => Err(CliError::Refused {
+                code,
+                path: self.item.clone(),
+            }),
         }
     }
 
     fn print(&self, item: &[u8], out: &mut CommandOutput) -> Result<(), CliError> {
         if out.json {
-            out.record(&NodeJson { path: &self.item, data: Some(NodeDataJson::of(Some(item))), stat: None })?;
+            out.record(&NodeJson {
+                path: &self.item,
+                data: Some(NodeDataJson::of(Some(item))),
+                stat: None,
+            })?;
         } else {
             out.data_line(item)?;
         }
@@ -200,12 +260,22 @@ impl QueueClaim {
 
     /// Removes the item and the claim.
     fn finish(&self, to: &mut ClientConnection) -> Result<(), CliError> {
-        let delete = |path: String| Request::Delete { path: path.into(), version: 0 };
-        let ops = [delete(to.full_path(&self.node)), delete(to.full_path(&self.item))];
+        let delete = |path: String| Request::Delete {
+            path: path.into(),
+            version: 0,
+        };
+        let ops = [
+            delete(to.full_path(&self.node)),
+            delete(to.full_path(&self.item)),
+        ];
         match retry_on_disconnect(to, |to| to.transaction(&ops))? {
-            // Only this session deletes its claim, so a missing claim means that an earlier attempt succeeded and lost its reply.
+            // Only this session deletes its claim, so a missing claim means that an earlier attempt
+            // succeeded and lost its reply.
             None | Some((0, Code::NO_NODE)) => Ok(()),
-            Some((_, code)) => Err(CliError::Refused { code, path: self.item.clone() }),
+            Some((_, code)) => Err(CliError::Refused {
+                code,
+                path: self.item.clone(),
+            }),
         }
     }
 }

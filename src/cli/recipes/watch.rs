@@ -19,13 +19,15 @@ use std::time::Duration;
 
 /// Print changes as they happen, or run a command for each.
 ///
-/// The command receives FALCONER_EVENT (NodeCreated, NodeDeleted, NodeDataChanged or NodeChildrenChanged) and FALCONER_PATH in its
-/// environment. Changes that occur while it runs are queued. After a reconnect, a Resumed event for the watched path signals that changes
-/// may have been missed.
+/// The command receives FALCONER_EVENT (NodeCreated, NodeDeleted, NodeDataChanged or
+/// NodeChildrenChanged) and FALCONER_PATH in its environment. Changes that occur while it runs are
+/// queued. After a reconnect, a Resumed event for the watched path signals that changes may have
+/// been missed.
 ///
-/// With --from or --checkpoint, the changes come from Falconer's change feed and none is missed. The events are then NodeCreated,
-/// NodeDeleted, NodeDataChanged, NodeAclChanged, NodeRevoked and NodeExisting. The command also receives FALCONER_ZXID, and the node's data
-/// on its standard input.
+/// With --from or --checkpoint, the changes come from Falconer's change feed and none is missed.
+/// The events are then NodeCreated, NodeDeleted, NodeDataChanged, NodeAclChanged, NodeRevoked and
+/// NodeExisting. The command also receives FALCONER_ZXID, and the node's data on its standard
+/// input.
 #[derive(Args, Debug)]
 pub struct WatchArgs {
     /// Path of the node to watch.
@@ -37,10 +39,12 @@ pub struct WatchArgs {
     /// Exit after the first change.
     #[arg(short = '1', long)]
     once: bool,
-    /// Follow the change feed from: now, snapshot (the existing nodes first), a zxid or a position (the changes after it).
+    /// Follow the change feed from: now, snapshot (the existing nodes first), a zxid or a position
+    /// (the changes after it).
     #[arg(long, value_name = "START", value_parser = parse_feed_start)]
     from: Option<FeedStart>,
-    /// Record each finished change in this file. If the file exists, continue from there instead of --from.
+    /// Record each finished change in this file. If the file exists, continue from there instead of
+    /// --from.
     #[arg(long, value_name = "FILE")]
     checkpoint: Option<PathBuf>,
     /// Print one JSON object per line.
@@ -58,7 +62,11 @@ impl HoldCommand for WatchArgs {
     }
 
     fn execute(&self) -> Result<u8, CliError> {
-        if self.from.is_some() || self.checkpoint.is_some() { self.follow() } else { hold_in_session(self) }
+        if self.from.is_some() || self.checkpoint.is_some() {
+            self.follow()
+        } else {
+            hold_in_session(self)
+        }
     }
 
     fn hold(&self, to: &mut ClientConnection) -> Result<u8, CliError> {
@@ -89,13 +97,28 @@ impl HoldCommand for WatchArgs {
 
 impl WatchArgs {
     fn follow(&self) -> Result<u8, CliError> {
-        let options = FeedOptions::with_access(self.to.access()?, &self.path).recursive(self.recursive);
+        let options =
+            FeedOptions::with_access(self.to.access()?, &self.path).recursive(self.recursive);
         let options = options.timeout(Duration::from_secs(self.to.timeout_s().into()));
-        let path = options.full_path().map_err(|error| feed_error(error, false))?;
-        let checkpoint = self.checkpoint.as_ref().map(|file| Checkpoint::lock(file, &path, self.recursive)).transpose()?;
-        let saved = checkpoint.as_ref().map(Checkpoint::load).transpose()?.flatten();
+        let path = options
+            .full_path()
+            .map_err(|error| feed_error(error, false))?;
+        let checkpoint = self
+            .checkpoint
+            .as_ref()
+            .map(|file| Checkpoint::lock(file, &path, self.recursive))
+            .transpose()?;
+        let saved = checkpoint
+            .as_ref()
+            .map(Checkpoint::load)
+            .transpose()?
+            .flatten();
         let (start, mut unfinished) = saved.unwrap_or((self.from.unwrap_or(FeedStart::Now), None));
-        let open = |start| options.open(start).map_err(|error| feed_error(error, saved.is_some()));
+        let open = |start| {
+            options
+                .open(start)
+                .map_err(|error| feed_error(error, saved.is_some()))
+        };
         let mut feed = open(start)?;
         let mut handler = FeedHandler::new(&self.program.words, self.json, checkpoint)?;
         if let (FeedStart::Position(at), Some(Unfinished::Snapshot)) = (start, unfinished) {
@@ -109,13 +132,31 @@ impl WatchArgs {
 
     fn set(&self, to: &mut ClientConnection) -> Result<(), CliError> {
         let mode = i32::from(self.recursive);
-        retry_on_disconnect(to, |to| to.call(&Request::AddWatch { path: to.full_path(&self.path).into(), mode }, &self.path).map(drop))
+        retry_on_disconnect(to, |to| {
+            to.call(
+                &Request::AddWatch {
+                    path: to.full_path(&self.path).into(),
+                    mode,
+                },
+                &self.path,
+            )
+            .map(drop)
+        })
     }
 
-    /// Runs the program and returns its exit code. Meanwhile passes signals on to it, and adds the events that arrive to `queued`.
-    fn run_program(&self, event: &str, path: &str, to: &mut ClientConnection, queued: &mut VecDeque<SessionEvent>) -> u8 {
+    /// Runs the program and returns its exit code. Meanwhile passes signals on to it, and adds the
+    /// events that arrive to `queued`.
+    fn run_program(
+        &self,
+        event: &str,
+        path: &str,
+        to: &mut ClientConnection,
+        queued: &mut VecDeque<SessionEvent>,
+    ) -> u8 {
         let mut command = supervisor::command(&self.program.words, false);
-        let mut tree = match ProcessTree::spawn(command.envs([("FALCONER_EVENT", event), ("FALCONER_PATH", path)])) {
+        let mut tree = match ProcessTree::spawn(
+            command.envs([("FALCONER_EVENT", event), ("FALCONER_PATH", path)]),
+        ) {
             Ok((tree, _)) => tree,
             Err(error) => return supervisor::not_started(&self.program.words[0], &error),
         };

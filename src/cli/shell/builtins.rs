@@ -25,7 +25,13 @@ pub(super) enum ShellBuiltin {
     Addwatch {
         #[arg(value_parser = path::node)]
         path: String,
-        #[arg(short, long, value_enum, ignore_case = true, default_value = "persistent-recursive")]
+        #[arg(
+            short,
+            long,
+            value_enum,
+            ignore_case = true,
+            default_value = "persistent-recursive"
+        )]
         mode: AddWatchModeArg,
     },
     /// Remove all watches from a node.
@@ -77,32 +83,71 @@ impl ShellState {
                 self.connect()?;
             }
             ShellBuiltin::Close => self.close(),
-            ShellBuiltin::Addauth { scheme, credentials } => {
+            ShellBuiltin::Addauth {
+                scheme,
+                credentials,
+            } => {
                 let auth = format!("{scheme}:{credentials}");
                 self.with_session(|session| session.authenticate(&auth))?;
                 // Also use the credentials for later sessions.
                 self.access.auth.push(auth);
             }
             ShellBuiltin::Addwatch { path, mode } => self.with_session(|session| {
-                session.call(&Request::AddWatch { path: session.full_path(&path).into(), mode: mode as i32 }, &path).map(drop)
+                session
+                    .call(
+                        &Request::AddWatch {
+                            path: session.full_path(&path).into(),
+                            mode: mode as i32,
+                        },
+                        &path,
+                    )
+                    .map(drop)
             })?,
             ShellBuiltin::Removewatches { path } => self.with_session(|session| {
-                session.call(&Request::RemoveWatches { path: session.full_path(&path).into(), kind: ANY }, &path).map(drop)
+                session
+                    .call(
+                        &Request::RemoveWatches {
+                            path: session.full_path(&path).into(),
+                            kind: ANY,
+                        },
+                        &path,
+                    )
+                    .map(drop)
             })?,
-            ShellBuiltin::Printwatches { value: Some(value) } => self.print_watches.store(value == OnOff::On, Ordering::Relaxed),
+            ShellBuiltin::Printwatches { value: Some(value) } => self
+                .print_watches
+                .store(value == OnOff::On, Ordering::Relaxed),
             ShellBuiltin::Printwatches { value: None } => {
-                writeln!(self.out, "printwatches is {}", if self.print_watches.load(Ordering::Relaxed) { "on" } else { "off" })?;
+                writeln!(
+                    self.out,
+                    "printwatches is {}",
+                    if self.print_watches.load(Ordering::Relaxed) {
+                        "on"
+                    } else {
+                        "off"
+                    }
+                )?;
             }
             ShellBuiltin::History => {
                 for (number, line) in self.lines.iter().enumerate() {
-                    writeln!(self.out, "{number} - {}", if has_password(line) { "addauth (credentials hidden)" } else { line })?;
+                    writeln!(
+                        self.out,
+                        "{number} - {}",
+                        if has_password(line) {
+                            "addauth (credentials hidden)"
+                        } else {
+                            line
+                        }
+                    )?;
                 }
             }
             ShellBuiltin::Redo { number } => {
                 // Remove this `redo` from the history, so that it cannot repeat itself forever.
                 self.lines.pop();
                 let line = self.lines.get(number).cloned();
-                return self.execute(&line.ok_or_else(|| CliError::Usage(format!("the history has no line {number}")))?);
+                return self.execute(&line.ok_or_else(|| {
+                    CliError::Usage(format!("the history has no line {number}"))
+                })?);
             }
             ShellBuiltin::Version => writeln!(self.out, "{}", env!("CARGO_PKG_VERSION"))?,
             ShellBuiltin::Quit => return Ok(ShellFlow::Quit),
@@ -111,7 +156,10 @@ impl ShellState {
         Ok(ShellFlow::Continue)
     }
 
-    fn with_session(&mut self, act: impl FnOnce(&mut crate::connection::ClientConnection) -> Result<(), CliError>) -> Result<(), CliError> {
+    fn with_session(
+        &mut self,
+        act: impl FnOnce(&mut crate::connection::ClientConnection) -> Result<(), CliError>,
+    ) -> Result<(), CliError> {
         self.connect()?;
         act(self.open.borrow_mut().as_mut().expect("it was just opened"))
     }

@@ -1,5 +1,6 @@
-//! `falconer shell`: runs commands in one session, with completion and history. When reading from a file or pipe, it stops at the first
-//! error, unless it imitates zkCli. Client commands share their implementation with the command line.
+//! `falconer shell`: runs commands in one session, with completion and history. When reading from a
+//! file or pipe, it stops at the first error, unless it imitates zkCli. Client commands share their
+//! implementation with the command line.
 
 mod builtins;
 mod completion;
@@ -36,15 +37,20 @@ use std::sync::{Arc, Mutex};
 pub struct Shell {
     #[command(flatten)]
     to: ConnectOptions,
-    /// Treat a script as zkCli does: continue after errors, ask for no confirmation, exit with the last command's status, and print
-    /// `ls`, `get` and `create` in its format.
+    /// Treat a script as zkCli does: continue after errors, ask for no confirmation, exit with the
+    /// last command's status, and print `ls`, `get` and `create` in its format.
     #[arg(long)]
     zkcli: bool,
 }
 
 /// Commands available in the shell.
 #[derive(Parser, Debug)]
-#[command(name = "", no_binary_name = true, override_usage = "COMMAND [OPTIONS]", max_term_width = 100)]
+#[command(
+    name = "",
+    no_binary_name = true,
+    override_usage = "COMMAND [OPTIONS]",
+    max_term_width = 100
+)]
 struct ShellLine {
     #[command(subcommand)]
     command: ShellCommand,
@@ -83,7 +89,9 @@ struct ShellState {
 
 /// Runs until the end of the input.
 pub fn run(shell: &Shell) -> Exit {
-    let printer: ShellPrinter = Arc::new(Mutex::new(|line: String| drop(writeln!(io::stdout(), "{line}"))));
+    let printer: ShellPrinter = Arc::new(Mutex::new(|line: String| {
+        drop(writeln!(io::stdout(), "{line}"))
+    }));
     let access = match shell.to.access() {
         Ok(access) => access,
         Err(error) => {
@@ -101,7 +109,11 @@ pub fn run(shell: &Shell) -> Exit {
         lines: Vec::new(),
     };
     running.out.zkcli = shell.zkcli && !io::stdin().is_terminal();
-    let done = if io::stdin().is_terminal() { running.run_interactive() } else { running.run_script() };
+    let done = if io::stdin().is_terminal() {
+        running.run_interactive()
+    } else {
+        running.run_script()
+    };
     if let Some(connection) = running.open.take() {
         connection.close();
     }
@@ -145,15 +157,23 @@ impl ShellState {
         let hint = "Type `help` for commands, Tab to complete commands and paths, Ctrl-D to exit.";
         writeln!(self.out, "Connected to {}. {hint}", self.access.server)?;
         self.out.flush()?;
-        let config = Config::builder().completion_type(CompletionType::List).history_ignore_dups(true).map_err(other)?.build();
-        let mut editor: Editor<ShellCompleter, FileHistory> = Editor::with_config(config).map_err(other)?;
+        let config = Config::builder()
+            .completion_type(CompletionType::List)
+            .history_ignore_dups(true)
+            .map_err(other)?
+            .build();
+        let mut editor: Editor<ShellCompleter, FileHistory> =
+            Editor::with_config(config).map_err(other)?;
         editor.set_helper(Some(ShellCompleter::new(self.open.clone())));
         if let Ok(mut printer) = editor.create_external_printer() {
             // If the terminal cannot be written to, the event is dropped.
-            self.printer = Arc::new(Mutex::new(move |line: String| drop(printer.print(line + "\n"))));
+            self.printer = Arc::new(Mutex::new(move |line: String| {
+                drop(printer.print(line + "\n"))
+            }));
             self.listen();
         }
-        // Ctrl-C cancels the command but keeps the session. If the command does not react, a second Ctrl-C exits.
+        // Ctrl-C cancels the command but keeps the session. If the command does not react, a second
+        // Ctrl-C exits.
         flag::register_conditional_shutdown(SIGINT, 130, self.out.stop.clone())?;
         flag::register(SIGINT, self.out.stop.clone())?;
         let history = history_file();
@@ -165,7 +185,10 @@ impl ShellState {
             match editor.readline(&format!("{}> ", self.access.server)) {
                 Ok(text) => {
                     let commands = commands(&text);
-                    for command in commands.iter().filter(|command| !command.trim().is_empty() && !has_password(command)) {
+                    for command in commands
+                        .iter()
+                        .filter(|command| !command.trim().is_empty() && !has_password(command))
+                    {
                         editor.add_history_entry(command).map_err(other)?;
                         if let Some(file) = &history {
                             // Ignore failures, such as a read-only home directory.
@@ -199,22 +222,39 @@ impl ShellState {
     }
 
     fn execute(&mut self, line: &str) -> Result<ShellFlow, CliError> {
-        let words = words::split(line).ok_or_else(|| CliError::Usage("unterminated quote".into()))?;
+        let words =
+            words::split(line).ok_or_else(|| CliError::Usage("unterminated quote".into()))?;
         if words.is_empty() {
             return Ok(ShellFlow::Continue);
         }
         self.lines.push(line.into());
-        let typed = match ShellLine::try_parse_from(with_two_dashes(words.into_iter().map(Into::into))) {
-            Ok(line) => line.command,
-            Err(error) if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) => {
-                self.out.lines(error)?;
-                self.out.flush()?;
-                return Ok(ShellFlow::Continue);
-            }
-            // clap's message would quote the credentials.
-            Err(_) if has_password(line) => return Err(CliError::Usage("usage: addauth SCHEME CREDENTIALS".into())),
-            Err(error) => return Err(CliError::Usage(error.to_string().trim_start_matches("error: ").trim_end().into())),
-        };
+        let typed =
+            match ShellLine::try_parse_from(with_two_dashes(words.into_iter().map(Into::into))) {
+                Ok(line) => line.command,
+                Err(error)
+                    if matches!(
+                        error.kind(),
+                        ErrorKind::DisplayHelp | ErrorKind::DisplayVersion
+                    ) =>
+                {
+                    self.out.lines(error)?;
+                    self.out.flush()?;
+                    return Ok(ShellFlow::Continue);
+                }
+                // clap's message would quote the credentials.
+                Err(_) if has_password(line) => {
+                    return Err(CliError::Usage("usage: addauth SCHEME CREDENTIALS".into()));
+                }
+                Err(error) => {
+                    return Err(CliError::Usage(
+                        error
+                            .to_string()
+                            .trim_start_matches("error: ")
+                            .trim_end()
+                            .into(),
+                    ));
+                }
+            };
         match typed {
             ShellCommand::Builtin(command) => self.execute_builtin(command),
             ShellCommand::Client(CommandWithOptions { command, options }) => {
@@ -232,7 +272,12 @@ impl ShellState {
 
     /// Opens a session unless a live one exists.
     fn connect(&mut self) -> Result<(), CliError> {
-        if self.open.borrow().as_ref().is_some_and(|connection| !connection.is_over()) {
+        if self
+            .open
+            .borrow()
+            .as_ref()
+            .is_some_and(|connection| !connection.is_over())
+        {
             return Ok(());
         }
         let connection = ClientConnection::open(&self.access, self.timeout_s)?;
@@ -282,20 +327,38 @@ fn commands(text: &str) -> Vec<String> {
 
 /// Returns true for an `addauth` command, also if its name is misspelt.
 fn has_password(line: &str) -> bool {
-    let mut words = line.split_whitespace().map(|word| word.trim_matches(['"', '\'']));
-    words.next().is_some_and(|command| command.eq_ignore_ascii_case("addauth")) || words.next() == Some("digest")
+    let mut words = line
+        .split_whitespace()
+        .map(|word| word.trim_matches(['"', '\'']));
+    words
+        .next()
+        .is_some_and(|command| command.eq_ignore_ascii_case("addauth"))
+        || words.next() == Some("digest")
 }
 
-/// Returns the history file under `XDG_STATE_HOME`, or `None` if it cannot be made private. It contains the data of `create` and `set`.
+/// Returns the history file under `XDG_STATE_HOME`, or `None` if it cannot be made private. It
+/// contains the data of `create` and `set`.
 fn history_file() -> Option<PathBuf> {
     let state = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from);
-    let folder = state.or_else(|| std::env::home_dir().map(|home| home.join(".local/state")))?.join("falconer");
-    DirBuilder::new().recursive(true).mode(0o700).create(&folder).ok()?;
+    let folder = state
+        .or_else(|| std::env::home_dir().map(|home| home.join(".local/state")))?
+        .join("falconer");
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(&folder)
+        .ok()?;
     let path = folder.join("history");
-    let file = OpenOptions::new().append(true).create(true).mode(0o600).open(&path).ok()?;
+    let file = OpenOptions::new()
+        .append(true)
+        .create(true)
+        .mode(0o600)
+        .open(&path)
+        .ok()?;
     // A link to /dev/null turns the history off.
     file.metadata().ok().filter(|metadata| metadata.is_file())?;
-    file.set_permissions(PermissionsExt::from_mode(0o600)).ok()?;
+    file.set_permissions(PermissionsExt::from_mode(0o600))
+        .ok()?;
     Some(path)
 }
 
@@ -306,15 +369,31 @@ mod tests {
     #[test]
     fn pasted_lines_are_separate_commands() {
         assert_eq!(commands("ls /"), ["ls /"]);
-        assert_eq!(commands("create /a 1\ncreate /b 'two\nlines'\nls /\n"), ["create /a 1", "create /b 'two\nlines'", "ls /"]);
-        assert_eq!(commands("create /a 'x\nls /"), ["create /a 'x\nls /"], "the unterminated quote is reported on execution");
+        assert_eq!(
+            commands("create /a 1\ncreate /b 'two\nlines'\nls /\n"),
+            ["create /a 1", "create /b 'two\nlines'", "ls /"]
+        );
+        assert_eq!(
+            commands("create /a 'x\nls /"),
+            ["create /a 'x\nls /"],
+            "the unterminated quote is reported on execution"
+        );
     }
 
     #[test]
     fn the_history_omits_passwords() {
-        for line in ["addauth digest a:b", " addAuth digest a:b", "'addauth' digest 'a:b", "adauth digest a:b"] {
+        for line in [
+            "addauth digest a:b",
+            " addAuth digest a:b",
+            "'addauth' digest 'a:b",
+            "adauth digest a:b",
+        ] {
             assert!(has_password(line), "{line}");
         }
-        assert!(!has_password("ls /addauth") && !has_password("setAcl /a digest:a:HASH:r") && !has_password(""));
+        assert!(
+            !has_password("ls /addauth")
+                && !has_password("setAcl /a digest:a:HASH:r")
+                && !has_password("")
+        );
     }
 }

@@ -1,5 +1,6 @@
-//! Control channel between the `takeover` commands and the shadow servers: JSON requests and responses on the peer port. Each message
-//! carries a MAC keyed by the new ensemble's secret and both nonces, which binds it to this connection. Messages are not encrypted.
+//! Control channel between the `takeover` commands and the shadow servers: JSON requests and
+//! responses on the peer port. Each message carries a MAC keyed by the new ensemble's secret and
+//! both nonces, which binds it to this connection. Messages are not encrypted.
 //!
 //! ```text
 //! both ways, first   nonce, 16 bytes
@@ -22,15 +23,22 @@ const TEXT_BYTES_MAX: usize = 1 << 20;
 pub(super) struct ControlKey([u8; 32]);
 
 impl ControlKey {
-    /// Derives the key from the configuration. As for peer links, servers on loopback addresses need no secret.
+    /// Derives the key from the configuration. As for peer links, servers on loopback addresses
+    /// need no secret.
     pub(super) fn of(config: &Config) -> Result<ControlKey, String> {
-        let secret = config.ensemble.as_ref().and_then(|ensemble| ensemble.secret.as_ref());
+        let secret = config
+            .ensemble
+            .as_ref()
+            .and_then(|ensemble| ensemble.secret.as_ref());
         if secret.is_none() && config.links.tls.certificate.is_some() {
             return Err(
                 "takeover requires a peer secret in addition to certificates: set peerSecretFile (replication.peer_secret_file)".into()
             );
         }
-        Ok(ControlKey(blake3::derive_key(CONTEXT, secret.map_or(&[], |secret| secret.bytes()))))
+        Ok(ControlKey(blake3::derive_key(
+            CONTEXT,
+            secret.map_or(&[], |secret| secret.bytes()),
+        )))
     }
 }
 
@@ -50,16 +58,31 @@ pub(super) struct ControlChannel {
 }
 
 impl ControlChannel {
-    /// Exchanges nonces and derives the connection's key. The caller must set the stream's timeouts.
-    pub(super) fn open(mut stream: TcpStream, key: &ControlKey, side: ControlRole) -> io::Result<ControlChannel> {
+    /// Exchanges nonces and derives the connection's key. The caller must set the stream's
+    /// timeouts.
+    pub(super) fn open(
+        mut stream: TcpStream,
+        key: &ControlKey,
+        side: ControlRole,
+    ) -> io::Result<ControlChannel> {
         let (mut own, mut theirs) = ([0; NONCE_BYTES], [0; NONCE_BYTES]);
         getrandom::fill(&mut own).map_err(Error::other)?;
         stream.set_nodelay(true)?;
         stream.write_all(&own)?;
         stream.read_exact(&mut theirs)?;
-        let nonces = if side == ControlRole::Client { [own, theirs] } else { [theirs, own] };
+        let nonces = if side == ControlRole::Client {
+            [own, theirs]
+        } else {
+            [theirs, own]
+        };
         let key = *blake3::keyed_hash(&key.0, nonces.as_flattened()).as_bytes();
-        Ok(ControlChannel { stream, side, key, sent: 0, received: 0 })
+        Ok(ControlChannel {
+            stream,
+            side,
+            key,
+            sent: 0,
+            received: 0,
+        })
     }
 
     pub(super) fn send<T: Serialize>(&mut self, message: &T) -> io::Result<()> {
@@ -77,14 +100,22 @@ impl ControlChannel {
         self.stream.read_exact(&mut proof)?;
         let len = u32::from_le_bytes(len) as usize;
         if len > TEXT_BYTES_MAX {
-            return Err(Error::other("the peer does not speak the takeover protocol"));
+            return Err(Error::other(
+                "the peer does not speak the takeover protocol",
+            ));
         }
         let mut text = vec![0; len];
         self.stream.read_exact(&mut text)?;
-        let other = if self.side == ControlRole::Client { ControlRole::Server } else { ControlRole::Client };
+        let other = if self.side == ControlRole::Client {
+            ControlRole::Server
+        } else {
+            ControlRole::Client
+        };
         // `blake3::Hash` compares in constant time.
         if self.mac(other, self.received, &text) != proof {
-            return Err(Error::other("MAC verification failed: the peer secret differs"));
+            return Err(Error::other(
+                "MAC verification failed: the peer secret differs",
+            ));
         }
         self.received += 1;
         Ok(serde_json::from_slice(&text)?)
@@ -92,7 +123,9 @@ impl ControlChannel {
 
     fn mac(&self, side: ControlRole, number: u64, text: &[u8]) -> blake3::Hash {
         let mut hash = blake3::Hasher::new_keyed(&self.key);
-        hash.update(&[side as u8]).update(&number.to_le_bytes()).update(text);
+        hash.update(&[side as u8])
+            .update(&number.to_le_bytes())
+            .update(text);
         hash.finalize()
     }
 }
@@ -108,12 +141,17 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         let address = listener.local_addr()?;
         let responder = thread::spawn(move || {
-            let mut channel = ControlChannel::open(listener.accept()?.0, &key(server), ControlRole::Server)?;
+            let mut channel =
+                ControlChannel::open(listener.accept()?.0, &key(server), ControlRole::Server)?;
             let request: String = channel.receive()?;
             channel.send(&"fine")?;
             Ok::<_, Error>(request)
         });
-        let mut channel = ControlChannel::open(TcpStream::connect(address)?, &key(client), ControlRole::Client)?;
+        let mut channel = ControlChannel::open(
+            TcpStream::connect(address)?,
+            &key(client),
+            ControlRole::Client,
+        )?;
         channel.send(&"how are you?")?;
         let response = channel.receive();
         Ok((responder.join().expect("it does not panic")?, response?))
@@ -121,7 +159,15 @@ mod tests {
 
     #[test]
     fn a_peer_without_the_secret_is_rejected() {
-        assert_eq!(exchange(b"one", b"one").unwrap(), ("how are you?".into(), "fine".into()));
-        assert!(exchange(b"one", b"other").unwrap_err().to_string().contains("secret"));
+        assert_eq!(
+            exchange(b"one", b"one").unwrap(),
+            ("how are you?".into(), "fine".into())
+        );
+        assert!(
+            exchange(b"one", b"other")
+                .unwrap_err()
+                .to_string()
+                .contains("secret")
+        );
     }
 }

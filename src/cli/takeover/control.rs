@@ -1,4 +1,5 @@
-//! A shadow server's side of a switch: executes control requests, and completes a switch whose coordinator can no longer reach it.
+//! A shadow server's side of a switch: executes control requests, and completes a switch whose
+//! coordinator can no longer reach it.
 
 use super::channel::{ControlChannel, ControlKey, ControlRole};
 use super::link::ZkLeaderLink;
@@ -18,7 +19,8 @@ use tokio::sync::mpsc;
 
 /// Interval at which full batches are appended to the log.
 const LOG_INTERVAL: Duration = Duration::from_millis(10);
-/// Interval at which a server without an old leader, or in a switch, checks whether the switch has completed.
+/// Interval at which a server without an old leader, or in a switch, checks whether the switch has
+/// completed.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct ControlHandler {
@@ -43,23 +45,41 @@ impl ControlHandler {
         store: ShadowStore,
         open: mpsc::Sender<ShadowStore>,
     ) -> ControlHandler {
-        let cutover = store.sealed_attempt().map_or(CutoverState::Free, CutoverState::Sealed);
+        let cutover = store
+            .sealed_attempt()
+            .map_or(CutoverState::Free, CutoverState::Sealed);
         if cutover != CutoverState::Free {
-            tracing::warn!("this server has committed to serving; waiting for the other new servers to decide the interrupted switch");
+            tracing::warn!(
+                "this server has committed to serving; waiting for the other new servers to decide the interrupted switch"
+            );
         }
         let (cutover, store) = (Mutex::new(cutover), Mutex::new(Some(store)));
-        ControlHandler { config: config.clone(), link, relay, cutover, store, open, opened: OnceLock::new() }
+        ControlHandler {
+            config: config.clone(),
+            link,
+            relay,
+            cutover,
+            store,
+            open,
+            opened: OnceLock::new(),
+        }
     }
 
     fn cutover(&self) -> MutexGuard<'_, CutoverState> {
-        self.cutover.lock().expect("the cutover state lock is not poisoned")
+        self.cutover
+            .lock()
+            .expect("the cutover state lock is not poisoned")
     }
 
     fn store(&self) -> MutexGuard<'_, Option<ShadowStore>> {
         self.store.lock().expect("the store lock is not poisoned")
     }
 
-    pub(super) fn on_connection(self: &Arc<Self>, stream: TcpStream, key: &ControlKey) -> io::Result<()> {
+    pub(super) fn on_connection(
+        self: &Arc<Self>,
+        stream: TcpStream,
+        key: &ControlKey,
+    ) -> io::Result<()> {
         stream.set_nonblocking(false)?;
         stream.set_read_timeout(Some(CONTROL_TIMEOUT))?;
         stream.set_write_timeout(Some(CONTROL_TIMEOUT))?;
@@ -77,11 +97,18 @@ impl ControlHandler {
             }
             ControlRequest::Begin { attempt } => self.begin(attempt).map(|()| None),
             ControlRequest::Checkpoint { attempt } => self.write_checkpoint(attempt).map(Some),
-            ControlRequest::Mark { mark, attempt } => self.link.mark(mark, attempt).map(|()| None).map_err(Into::into),
-            ControlRequest::Write { attempt } => self.with_store(attempt, |store| store.finish_log(attempt, &self.link)).map(Some),
+            ControlRequest::Mark { mark, attempt } => self
+                .link
+                .mark(mark, attempt)
+                .map(|()| None)
+                .map_err(Into::into),
+            ControlRequest::Write { attempt } => self
+                .with_store(attempt, |store| store.finish_log(attempt, &self.link))
+                .map(Some),
             ControlRequest::Seal { attempt, chain } => self.seal(attempt, chain).map(|()| None),
             ControlRequest::Open { attempt, chain } => {
-                // This request may overtake the earlier steps on a slow server. Without a seal, it fetches the data from its peers.
+                // This request may overtake the earlier steps on a slow server. Without a seal, it
+                // fetches the data from its peers.
                 let _ = self.seal(attempt, chain);
                 self.start_server();
                 return channel.send(self.opened.wait());
@@ -91,17 +118,36 @@ impl ControlHandler {
     }
 
     fn inspect(&self) -> ShadowInspection {
-        let (old, lease) = (self.link.old(), self.link.with_follower(|follower| follower.lease()));
+        let (old, lease) = (
+            self.link.old(),
+            self.link.with_follower(|follower| follower.lease()),
+        );
         let mut findings = settings::compare(old, &self.config);
-        findings.warnings.extend(scan::problems(lease.tree(), &self.config));
+        findings
+            .warnings
+            .extend(scan::problems(lease.tree(), &self.config));
         findings.notes.extend(self.relay.disabled_because());
         let relayed = self.relay.sessions_on_leader();
-        let relayed = lease.tree().sessions().map(|(id, _)| id).filter(|id| relayed.contains(id)).collect();
-        ShadowInspection { findings, sessions: lease.tree().sessions().len(), relayed }
+        let relayed = lease
+            .tree()
+            .sessions()
+            .map(|(id, _)| id)
+            .filter(|id| relayed.contains(id))
+            .collect();
+        ShadowInspection {
+            findings,
+            sessions: lease.tree().sessions().len(),
+            relayed,
+        }
     }
 
-    /// Runs a step of `attempt` on the store. Fails if the attempt has ended before or during the step.
-    fn with_store<T>(&self, attempt: i64, step: impl FnOnce(&mut ShadowStore) -> StoreResult<T>) -> StoreResult<T> {
+    /// Runs a step of `attempt` on the store. Fails if the attempt has ended before or during the
+    /// step.
+    fn with_store<T>(
+        &self,
+        attempt: i64,
+        step: impl FnOnce(&mut ShadowStore) -> StoreResult<T>,
+    ) -> StoreResult<T> {
         let mut store = self.store();
         self.cutover().serves(attempt)?;
         let result = step(store.as_mut().ok_or("it is already starting to serve")?);
@@ -112,22 +158,32 @@ impl ControlHandler {
     fn begin(&self, attempt: i64) -> StoreResult<()> {
         let mut cutover = self.cutover();
         cutover.begin(attempt)?;
-        Ok(self.link.with_follower(|follower| follower.expect_checkpoint(attempt))?)
+        Ok(self
+            .link
+            .with_follower(|follower| follower.expect_checkpoint(attempt))?)
     }
 
     /// Writes the snapshot, and starts the thread that logs the transactions after it.
     fn write_checkpoint(self: &Arc<Self>, attempt: i64) -> StoreResult<u128> {
-        let chain = self.with_store(attempt, |store| store.write_checkpoint(attempt, &self.link))?;
+        let chain =
+            self.with_store(attempt, |store| store.write_checkpoint(attempt, &self.link))?;
         let handler = self.clone();
         thread::Builder::new().name("log".into()).spawn(move || {
-            while handler.with_store(attempt, |store| Ok(store.extend_log(attempt, &handler.link))).unwrap_or(false) {
+            while handler
+                .with_store(
+                    attempt,
+                    |store| Ok(store.extend_log(attempt, &handler.link)),
+                )
+                .unwrap_or(false)
+            {
                 thread::sleep(LOG_INTERVAL);
             }
         })?;
         Ok(chain)
     }
 
-    /// Commits to serving. Holds the `cutover` lock until the commitment is durable, so that status and release requests wait for it.
+    /// Commits to serving. Holds the `cutover` lock until the commitment is durable, so that status
+    /// and release requests wait for it.
     fn seal(&self, attempt: i64, chain: u128) -> StoreResult<()> {
         self.with_store(attempt, |store| {
             store.finish_log(attempt, &self.link)?;
@@ -151,7 +207,9 @@ impl ControlHandler {
     /// Removes the data of an aborted attempt, after waiting for any write in progress.
     fn clean_up(&self) {
         if let Some(store) = self.store().as_mut()
-            && store.attempt().is_some_and(|attempt| self.cutover().serves(attempt).is_err())
+            && store
+                .attempt()
+                .is_some_and(|attempt| self.cutover().serves(attempt).is_err())
             && let Err(error) = store.reset()
         {
             tracing::error!(%error, "cannot remove the data of an aborted switch");
@@ -160,7 +218,10 @@ impl ControlHandler {
 
     fn start_server(&self) {
         if let Some(store) = self.store().take() {
-            assert!(self.open.try_send(store).is_ok(), "the main thread waits for the store");
+            assert!(
+                self.open.try_send(store).is_ok(),
+                "the main thread waits for the store"
+            );
         }
     }
 
@@ -169,11 +230,12 @@ impl ControlHandler {
     }
 
     pub(super) fn on_slow_start(&self) {
-        self.opened.get_or_init(|| Err("it must first load the data from its disk or its peers".into()));
+        self.opened
+            .get_or_init(|| Err("it must first load the data from its disk or its peers".into()));
     }
 
-    /// Starts the server once a switch has passed the point of no return without this server being told: the coordinator crashed, or this
-    /// server hung or restarted.
+    /// Starts the server once a switch has passed the point of no return without this server being
+    /// told: the coordinator crashed, or this server hung or restarted.
     pub(super) fn watch_for_completion(&self, new: &NewEnsemble) {
         loop {
             thread::sleep(WATCH_INTERVAL);
@@ -186,8 +248,13 @@ impl ControlHandler {
             }
             let found = new.survey();
             // A sealed server is needed for the first election. The others can only join a leader.
-            let can_join = || matches!(cutover, CutoverState::Sealed(_)) || is_served(&new.client_addresses(&found));
-            if new.serving_ensemble(&found) == ServingEnsemble::New || new.done(&found).is_some() && can_join() {
+            let can_join = || {
+                matches!(cutover, CutoverState::Sealed(_))
+                    || is_served(&new.client_addresses(&found))
+            };
+            if new.serving_ensemble(&found) == ServingEnsemble::New
+                || new.done(&found).is_some() && can_join()
+            {
                 return self.start_server();
             }
         }

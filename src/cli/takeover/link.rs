@@ -1,11 +1,12 @@
-//! Connection to the old ensemble's leader. Finds the leader, moves bytes between its peer port and the [`ZkFollower`] state machine, and
-//! reconnects when the connection ends. All protocol decisions are the state machine's.
+//! Connection to the old ensemble's leader. Finds the leader, moves bytes between its peer port and
+//! the [`ZkFollower`] state machine, and reconnects when the connection ends. All protocol
+//! decisions are the state machine's.
 
 use super::old::OldEnsemble;
 use super::status::ShadowStatus;
 use falconer_core::zookeeper::{
-    CutoverState, TakeoverMarker, ZkFollower, ZkInput, ZkLeaderPacket, ZkLinkError, ZkLinkPhase, ZkReadError, ZkReadErrorKind, ZkTreeLease,
-    read_streamed,
+    CutoverState, TakeoverMarker, ZkFollower, ZkInput, ZkLeaderPacket, ZkLinkError, ZkLinkPhase,
+    ZkReadError, ZkReadErrorKind, ZkTreeLease, read_streamed,
 };
 use falconer_wire::members::Member;
 use std::convert::Infallible;
@@ -15,9 +16,11 @@ use std::sync::{Condvar, Mutex, MutexGuard};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Base of the server ids used towards ZooKeeper. Voter ids are lower; using one would make this server's acks count towards the quorum.
+/// Base of the server ids used towards ZooKeeper. Voter ids are lower; using one would make this
+/// server's acks count towards the quorum.
 const LEARNER_ID_BASE: i64 = 1 << 32;
-/// Connect and handshake timeout. A non-leader refuses immediately; a hung server accepts and stays silent.
+/// Connect and handshake timeout. A non-leader refuses immediately; a hung server accepts and stays
+/// silent.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay between passes over the old voters.
 const DIAL_PAUSE: Duration = Duration::from_millis(50);
@@ -30,7 +33,8 @@ const SILENT_TICKS: u32 = 2;
 
 /// Time allowed for the leader to commit a checkpoint's marker.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time allowed for the other markers, in ticks. A leader takes one tick to notice that it has lost its quorum.
+/// Time allowed for the other markers, in ticks. A leader takes one tick to notice that it has lost
+/// its quorum.
 const MARKER_TICKS: u32 = 2;
 
 /// Reason why the connection to the leader ended.
@@ -50,7 +54,10 @@ enum ZkLeaderLinkEnd {
 
 impl From<ZkReadError> for ZkLeaderLinkEnd {
     fn from(damage: ZkReadError) -> ZkLeaderLinkEnd {
-        if matches!(damage.fault, ZkReadErrorKind::Early | ZkReadErrorKind::Unreadable(_)) {
+        if matches!(
+            damage.fault,
+            ZkReadErrorKind::Early | ZkReadErrorKind::Unreadable(_)
+        ) {
             ZkLeaderLinkEnd::Gone
         } else {
             ZkLeaderLinkEnd::Broken(damage.into())
@@ -93,7 +100,12 @@ impl ZkLeaderLink {
             handed_over,
             stopped: false,
         };
-        ZkLeaderLink { old, server, inner: Mutex::new(inner), changed: Condvar::new() }
+        ZkLeaderLink {
+            old,
+            server,
+            inner: Mutex::new(inner),
+            changed: Condvar::new(),
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, ZkLeaderLinkState> {
@@ -106,20 +118,33 @@ impl ZkLeaderLink {
 
     /// Follows the current leader of the old ensemble until [`ZkLeaderLink::stop`].
     pub(super) fn run(&self) {
-        let mut voters: Vec<(&Member, DialBackoff)> = self.old.voters().map(|server| (server, DialBackoff::new(Instant::now()))).collect();
+        let mut voters: Vec<(&Member, DialBackoff)> = self
+            .old
+            .voters()
+            .map(|server| (server, DialBackoff::new(Instant::now())))
+            .collect();
         loop {
             thread::sleep(DIAL_PAUSE);
             for (server, backoff) in &mut voters {
                 // After a barrier, wait until the switch attempt is released.
-                let is_paused = |inner: &mut ZkLeaderLinkState| !inner.stopped && (inner.handed_over || inner.follower.barrier().is_some());
-                if self.changed.wait_while(self.lock(), is_paused).expect("the link lock is not poisoned").stopped {
+                let is_paused = |inner: &mut ZkLeaderLinkState| {
+                    !inner.stopped && (inner.handed_over || inner.follower.barrier().is_some())
+                };
+                if self
+                    .changed
+                    .wait_while(self.lock(), is_paused)
+                    .expect("the link lock is not poisoned")
+                    .stopped
+                {
                     return;
                 }
                 if !backoff.is_due(Instant::now()) {
                     continue;
                 }
                 // A non-leader refuses the connection without logging it.
-                let Ok(socket) = connect(server) else { continue };
+                let Ok(socket) = connect(server) else {
+                    continue;
+                };
                 let Err(end) = self.follow(server, &socket);
                 let has_led = self.on_disconnect(server, &end);
                 backoff.note(has_led, Instant::now());
@@ -137,7 +162,9 @@ impl ZkLeaderLink {
             tracing::warn!(peer = server.id, address = %server.host, error = %end, "connection to the ZooKeeper leader ended");
             inner.last_error = Some(end.to_string());
         } else {
-            inner.last_error = Some(format!("old {name} accepts connections but does not respond; it may require TLS or SASL: {end}"));
+            inner.last_error = Some(format!(
+                "old {name} accepts connections but does not respond; it may require TLS or SASL: {end}"
+            ));
         }
         if inner.follower.barrier().is_none() {
             inner.follower.hang_up();
@@ -151,10 +178,16 @@ impl ZkLeaderLink {
     }
 
     /// Follows `server` until the connection ends or a barrier is reached.
-    fn follow(&self, server: &Member, mut socket: &TcpStream) -> Result<Infallible, ZkLeaderLinkEnd> {
+    fn follow(
+        &self,
+        server: &Member,
+        mut socket: &TcpStream,
+    ) -> Result<Infallible, ZkLeaderLinkEnd> {
         let mut input = ZkInput::new(socket.try_clone()?);
         let mut inner = self.lock();
-        inner.follower.dial(LEARNER_ID_BASE + i64::from(self.server));
+        inner
+            .follower
+            .dial(LEARNER_ID_BASE + i64::from(self.server));
         socket.write_all(&inner.follower.outgoing())?;
         drop(inner);
         loop {
@@ -187,7 +220,12 @@ impl ZkLeaderLink {
     }
 
     /// Updates the read timeout and status after the follower changes phase.
-    fn on_phase_change(&self, inner: &mut ZkLeaderLinkState, server: &Member, socket: &TcpStream) -> io::Result<()> {
+    fn on_phase_change(
+        &self,
+        inner: &mut ZkLeaderLinkState,
+        server: &Member,
+        socket: &TcpStream,
+    ) -> io::Result<()> {
         let tick = self.tick();
         match inner.follower.phase() {
             ZkLinkPhase::CatchingUp => {
@@ -246,46 +284,71 @@ impl ZkLeaderLink {
         }
     }
 
-    /// Sends a marker request to the old leader, and waits until `arrived` returns a result. Every new server sends each marker, so that
-    /// none depends on another.
+    /// Sends a marker request to the old leader, and waits until `arrived` returns a result. Every
+    /// new server sends each marker, so that none depends on another.
     fn send_marker<T>(
         &self,
         request: &[u8],
         timeout: Duration,
         arrived: impl Fn(&mut ZkFollower) -> Result<Option<T>, &'static str>,
     ) -> Result<T, &'static str> {
-        let (deadline, mut inner, mut unsent) = (Instant::now() + timeout, self.lock(), Some(request));
+        let (deadline, mut inner, mut unsent) =
+            (Instant::now() + timeout, self.lock(), Some(request));
         loop {
             if let Some(result) = arrived(&mut inner.follower)? {
                 return Ok(result);
             }
             if let (Some(request), Some(mut socket)) = (unsent.take(), inner.socket.as_ref()) {
-                // A failed write ends the connection, which `arrived` reports. Another server's marker may still arrive before that.
+                // A failed write ends the connection, which `arrived` reports. Another server's
+                // marker may still arrive before that.
                 let _ = socket.write_all(request);
             }
-            let left = deadline.checked_duration_since(Instant::now()).ok_or("the old leader did not respond")?;
-            inner = self.changed.wait_timeout(inner, left).expect("the link lock is not poisoned").0;
+            let left = deadline
+                .checked_duration_since(Instant::now())
+                .ok_or("the old leader did not respond")?;
+            inner = self
+                .changed
+                .wait_timeout(inner, left)
+                .expect("the link lock is not poisoned")
+                .0;
         }
     }
 
     /// Returns the tree at the attempt's checkpoint.
     pub(super) fn reach_checkpoint(&self, attempt: i64) -> Result<ZkTreeLease, &'static str> {
-        self.send_marker(&ZkFollower::checkpoint_request(attempt), CHECKPOINT_TIMEOUT, |follower| follower.checkpoint_tree(attempt))
+        self.send_marker(
+            &ZkFollower::checkpoint_request(attempt),
+            CHECKPOINT_TIMEOUT,
+            |follower| follower.checkpoint_tree(attempt),
+        )
     }
 
     /// Waits until the marker has arrived. Fails if this server could not take over after it.
     pub(super) fn mark(&self, mark: TakeoverMarker, attempt: i64) -> Result<(), &'static str> {
-        self.send_marker(&mark.request(attempt), self.tick() * MARKER_TICKS, |follower| {
-            follower.check_log(attempt)?;
-            let seen = if mark == TakeoverMarker::Proof { follower.proof() } else { follower.barrier().map(|barrier| barrier.attempt) };
-            Ok((seen == Some(attempt)).then_some(()))
-        })
+        self.send_marker(
+            &mark.request(attempt),
+            self.tick() * MARKER_TICKS,
+            |follower| {
+                follower.check_log(attempt)?;
+                let seen = if mark == TakeoverMarker::Proof {
+                    follower.proof()
+                } else {
+                    follower.barrier().map(|barrier| barrier.attempt)
+                };
+                Ok((seen == Some(attempt)).then_some(()))
+            },
+        )
     }
 
-    /// Hands over the state at this attempt's barrier. Following pauses until [`ZkLeaderLink::resume`].
+    /// Hands over the state at this attempt's barrier. Following pauses until
+    /// [`ZkLeaderLink::resume`].
     pub(super) fn hand_over(&self, attempt: i64) -> Result<ZkFollower, &'static str> {
         let mut inner = self.lock();
-        if inner.follower.barrier().is_none_or(|barrier| barrier.attempt != attempt) {
+        if inner
+            .follower
+            .barrier()
+            .is_none_or(|barrier| barrier.attempt != attempt)
+        {
             return Err("the cutover barrier has not been received");
         }
         inner.handed_over = true;
@@ -309,8 +372,8 @@ impl ZkLeaderLink {
         self.changed.notify_all();
     }
 
-    /// Returns the old servers' ids and client addresses. The leader comes first, because it keeps running until the barrier. There are
-    /// none while the leader or the tree's ACLs are unknown.
+    /// Returns the old servers' ids and client addresses. The leader comes first, because it keeps
+    /// running until the barrier. There are none while the leader or the tree's ACLs are unknown.
     pub(super) fn client_addresses(&self) -> Vec<(u16, (String, u16))> {
         if !self.is_following() {
             return Vec::new();
@@ -318,11 +381,15 @@ impl ZkLeaderLink {
         let leader = self.leader();
         let mut servers: Vec<&Member> = self.old.members.servers().iter().collect();
         servers.sort_by_key(|server| Some(server.id) != leader);
-        servers.into_iter().filter_map(|server| Some((server.id, (server.host.clone(), server.client_port?)))).collect()
+        servers
+            .into_iter()
+            .filter_map(|server| Some((server.id, (server.host.clone(), server.client_port?))))
+            .collect()
     }
 }
 
-/// Exponential backoff for one old server. Each failed handshake adds lines to that server's log, so the delay doubles every time.
+/// Exponential backoff for one old server. Each failed handshake adds lines to that server's log,
+/// so the delay doubles every time.
 struct DialBackoff {
     pause: Duration,
     next: Instant,
@@ -330,7 +397,10 @@ struct DialBackoff {
 
 impl DialBackoff {
     fn new(now: Instant) -> DialBackoff {
-        DialBackoff { pause: DIAL_PAUSE, next: now }
+        DialBackoff {
+            pause: DIAL_PAUSE,
+            next: now,
+        }
     }
 
     fn is_due(&self, now: Instant) -> bool {
@@ -339,13 +409,20 @@ impl DialBackoff {
 
     /// Schedules the next attempt after a connection has ended.
     fn note(&mut self, has_led: bool, now: Instant) {
-        self.pause = if has_led { DIAL_PAUSE } else { (self.pause * 2).min(DIAL_PAUSE_MAX) };
+        self.pause = if has_led {
+            DIAL_PAUSE
+        } else {
+            (self.pause * 2).min(DIAL_PAUSE_MAX)
+        };
         self.next = now + self.pause;
     }
 }
 
 fn connect(server: &Member) -> io::Result<TcpStream> {
-    let address = (server.host.as_str(), server.peer_port).to_socket_addrs()?.next().ok_or(ErrorKind::NotFound)?;
+    let address = (server.host.as_str(), server.peer_port)
+        .to_socket_addrs()?
+        .next()
+        .ok_or(ErrorKind::NotFound)?;
     let socket = TcpStream::connect_timeout(&address, DIAL_TIMEOUT)?;
     // On the same machine, connecting to a closed port can result in a TCP self-connect.
     if socket.local_addr()? == socket.peer_addr()? {

@@ -1,6 +1,7 @@
-//! `falconer takeover`: migrates from a running ZooKeeper ensemble to Falconer. Each new server follows the old ensemble (`link`), proxies
-//! clients to it (`relay`) and serves control requests (`control`). The other subcommands send those requests to all new
-//! servers (`new`). The old ensemble's data and configuration are never changed.
+//! `falconer takeover`: migrates from a running ZooKeeper ensemble to Falconer. Each new server
+//! follows the old ensemble (`link`), proxies clients to it (`relay`) and serves control requests
+//! (`control`). The other subcommands send those requests to all new servers (`new`). The old
+//! ensemble's data and configuration are never changed.
 
 mod channel;
 mod control;
@@ -54,28 +55,33 @@ enum TakeoverCommand {
     Abort(NewEnsembleArgs),
 }
 
-/// A control request to a shadow server. Unless noted otherwise, the response is a [`StepResponse`].
+/// A control request to a shadow server. Unless noted otherwise, the response is a
+/// [`StepResponse`].
 #[derive(Clone, Copy, Serialize, Deserialize, Debug)]
 enum ControlRequest {
-    /// Return the server's [`status::ShadowStatus`]. Every release knows this name, so that a mismatch of releases is reported as such.
+    /// Return the server's [`status::ShadowStatus`]. Every release knows this name, so that a
+    /// mismatch of releases is reported as such.
     #[serde(rename = "Standing")]
     Status,
     /// Return a [`status::ShadowInspection`].
     Inspect,
     /// Join this switch attempt.
     Begin { attempt: i64 },
-    /// Write the tree to disk while the old ensemble still serves, and log the transactions after it.
+    /// Write the tree to disk while the old ensemble still serves, and log the transactions after
+    /// it.
     Checkpoint { attempt: i64 },
     /// Send this marker request to the old leader, and wait for it to come back.
     Mark { mark: TakeoverMarker, attempt: i64 },
     /// Write the remaining transactions up to this attempt's barrier.
     Write { attempt: i64 },
-    /// Durably commit to serving the history with this chain hash. Once a majority has done so, the switch cannot be undone.
+    /// Durably commit to serving the history with this chain hash. Once a majority has done so, the
+    /// switch cannot be undone.
     Seal { attempt: i64, chain: u128 },
     /// Start the server, and respond once it serves; a majority has committed.
     Open { attempt: i64, chain: u128 },
-    /// Leave the attempt and follow the old ensemble again, if still possible. Returns the resulting [`falconer_core::zookeeper::CutoverState`]. `decided`
-    /// means that the attempt is known to have failed, so even a committed server may leave it.
+    /// Leave the attempt and follow the old ensemble again, if still possible. Returns the
+    /// resulting [`falconer_core::zookeeper::CutoverState`]. `decided` means that the attempt is
+    /// known to have failed, so even a committed server may leave it.
     Release { attempt: i64, decided: bool },
 }
 
@@ -105,7 +111,8 @@ pub fn run(takeover: &Takeover) -> Exit {
 
 /// Loads a new server's configuration and its ensemble section.
 fn load(sources: &ConfigSources) -> Result<(FullConfig, EnsembleConfig), TakeoverFailure> {
-    let loaded = config::load_full(sources, &Default::default()).map_err(|error| (Exit::Usage, error.to_string()))?;
+    let loaded = config::load_full(sources, &Default::default())
+        .map_err(|error| (Exit::Usage, error.to_string()))?;
     let ensemble = loaded.config.ensemble.clone().ok_or_else(|| {
         let what = "no servers are listed (server.N); for a single server, list it and set standaloneEnabled=false";
         (Exit::Usage, format!("{}: {what}", sources.file.clone().unwrap_or_default().display()))
@@ -121,15 +128,32 @@ impl NewEnsembleArgs {
             Some(done) => (done + "\n", still_shadowing(&found)),
             None => (table(&found), obstacles(&found)),
         };
-        print(text + &problems.iter().map(|problem| format!("\n! {}\n", Escaped(problem))).collect::<String>(), Exit::Clean);
-        Ok(if problems.is_empty() { Exit::Clean } else { Exit::Failed })
+        print(
+            text + &problems
+                .iter()
+                .map(|problem| format!("\n! {}\n", Escaped(problem)))
+                .collect::<String>(),
+            Exit::Clean,
+        );
+        Ok(if problems.is_empty() {
+            Exit::Clean
+        } else {
+            Exit::Failed
+        })
     }
 
     fn check(&self) -> Result<Exit, TakeoverFailure> {
         let plan = plan::plan(&self.load()?).map_err(|problems| failed(problems.join("\n")))?;
-        plan.findings.notes.iter().for_each(|note| stderr_line!("note: {note}"));
+        plan.findings
+            .notes
+            .iter()
+            .for_each(|note| stderr_line!("note: {note}"));
         print(plan.to_string(), Exit::Clean);
-        Ok(if plan.findings.warnings.is_empty() { Exit::Clean } else { Exit::Failed })
+        Ok(if plan.findings.warnings.is_empty() {
+            Exit::Clean
+        } else {
+            Exit::Failed
+        })
     }
 
     fn abort(&self) -> Result<Exit, TakeoverFailure> {
@@ -137,23 +161,40 @@ impl NewEnsembleArgs {
         let found = new.survey();
         // A started server cannot be released, and only its directory shows whether it has served.
         if !new.started_servers(&found).is_empty() {
-            let outcome = if new.done(&found).is_some() { ServingEnsemble::New } else { ServingEnsemble::Unknown };
-            return Err(failed(cannot_roll_back_message(outcome, &new.client_addresses(&found))));
+            let outcome = if new.done(&found).is_some() {
+                ServingEnsemble::New
+            } else {
+                ServingEnsemble::Unknown
+            };
+            return Err(failed(cannot_roll_back_message(
+                outcome,
+                &new.client_addresses(&found),
+            )));
         }
-        let attempts: BTreeSet<i64> = found.iter().filter_map(|found| found.status.as_ref().ok()?.cutover.attempt()).collect();
+        let attempts: BTreeSet<i64> = found
+            .iter()
+            .filter_map(|found| found.status.as_ref().ok()?.cutover.attempt())
+            .collect();
         let mut outcome = new.serving_ensemble(&found);
         for attempt in attempts {
             outcome = new.end(attempt);
         }
         if outcome != ServingEnsemble::Old {
-            return Err(failed(cannot_roll_back_message(outcome, &new.client_addresses(&found))));
+            return Err(failed(cannot_roll_back_message(
+                outcome,
+                &new.client_addresses(&found),
+            )));
         }
-        print("the new servers are following the old ensemble again; restart any old servers that were stopped\n", Exit::Clean);
+        print(
+            "the new servers are following the old ensemble again; restart any old servers that were stopped\n",
+            Exit::Clean,
+        );
         Ok(Exit::Clean)
     }
 }
 
-/// Explains why the old servers must not be restarted. `addresses` are the new servers' client addresses.
+/// Explains why the old servers must not be restarted. `addresses` are the new servers' client
+/// addresses.
 fn cannot_roll_back_message(outcome: ServingEnsemble, addresses: &[String]) -> String {
     if outcome == ServingEnsemble::New || is_served(addresses) {
         return format!(
@@ -171,5 +212,8 @@ fn cannot_roll_back_message(outcome: ServingEnsemble, addresses: &[String]) -> S
 
 /// Formats a server's id and peer address for messages.
 fn server_name(server: &Member) -> String {
-    format!("server {} ({}:{})", server.id, server.host, server.peer_port)
+    format!(
+        "server {} ({}:{})",
+        server.id, server.host, server.peer_port
+    )
 }

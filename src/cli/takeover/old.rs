@@ -1,4 +1,5 @@
-//! The old ZooKeeper ensemble, as described by its zoo.cfg. Host names are resolved only when connecting.
+//! The old ZooKeeper ensemble, as described by its zoo.cfg. Host names are resolved only when
+//! connecting.
 
 use crate::access::ClientSettings;
 use crate::connection::ClientConnection;
@@ -38,17 +39,34 @@ pub(super) struct OldEnsemble {
 impl OldEnsemble {
     /// Reads the zoo.cfg of any old server, and its dynamic configuration file if it has one.
     pub(super) fn read(file: &Path) -> Result<OldEnsemble, String> {
-        let text = read(file).map_err(|error| format!("{error}; expected the zoo.cfg of one of the old servers"))?;
-        let settings = OldZooCfg { name: file.display().to_string(), values: java_properties(&text) };
-        NUMBERS.iter().try_for_each(|key| settings.number(key).map(drop))?;
+        let text = read(file)
+            .map_err(|error| format!("{error}; expected the zoo.cfg of one of the old servers"))?;
+        let settings = OldZooCfg {
+            name: file.display().to_string(),
+            values: java_properties(&text),
+        };
+        NUMBERS
+            .iter()
+            .try_for_each(|key| settings.number(key).map(drop))?;
         let members = settings.members(file)?;
         settings.ensure_followable()?;
-        Ok(OldEnsemble { members, tick_ms: settings.number_or("tickTime", TICK_MS), settings })
+        Ok(OldEnsemble {
+            members,
+            tick_ms: settings.number_or("tickTime", TICK_MS),
+            settings,
+        })
     }
 
-    /// A server may list itself as `0.0.0.0`. Takes its address from the `/zookeeper/config` of the other servers, if one of them responds.
+    /// A server may list itself as `0.0.0.0`. Takes its address from the `/zookeeper/config` of the
+    /// other servers, if one of them responds.
     pub(super) fn resolve_wildcards(&mut self) {
-        for server in self.members.clone().servers().iter().filter(|server| !server.has_wildcard_host()) {
+        for server in self
+            .members
+            .clone()
+            .servers()
+            .iter()
+            .filter(|server| !server.has_wildcard_host())
+        {
             if undialable(&self.members).next().is_some()
                 && let Some(listed) = read_membership(server)
             {
@@ -59,32 +77,68 @@ impl OldEnsemble {
 
     /// Returns the voters that can be dialed.
     pub(super) fn voters(&self) -> impl Iterator<Item = &Member> {
-        self.members.servers().iter().filter(|server| !server.observer && undialable(&self.members).all(|other| other != *server))
+        self.members.servers().iter().filter(|server| {
+            !server.observer && undialable(&self.members).all(|other| other != *server)
+        })
     }
 }
 
 /// Returns the servers whose address is unknown. If all have a wildcard, they run on this machine.
 pub(super) fn undialable(members: &Members) -> impl Iterator<Item = &Member> {
     let is_local = members.servers().iter().all(Member::has_wildcard_host);
-    members.servers().iter().filter(move |server| server.has_wildcard_host() && !is_local)
+    members
+        .servers()
+        .iter()
+        .filter(move |server| server.has_wildcard_host() && !is_local)
 }
 
 /// Replaces each wildcard address in `members` with that server's address in `other`.
 pub(super) fn with_addresses_from(members: &Members, other: &Members) -> Members {
-    let resolve = |server: &Member| match other.get(server.id).filter(|_| server.has_wildcard_host()).cloned() {
-        Some(Member { host, peer_port, election_port, others, .. }) => Member { host, peer_port, election_port, others, ..server.clone() },
+    let resolve = |server: &Member| match other
+        .get(server.id)
+        .filter(|_| server.has_wildcard_host())
+        .cloned()
+    {
+        Some(Member {
+            host,
+            peer_port,
+            election_port,
+            others,
+            ..
+        }) => Member {
+            host,
+            peer_port,
+            election_port,
+            others,
+            ..server.clone()
+        },
         None => server.clone(),
     };
-    Members::new(members.servers().iter().map(resolve).collect(), members.version).unwrap_or_else(|_| members.clone())
+    Members::new(
+        members.servers().iter().map(resolve).collect(),
+        members.version,
+    )
+    .unwrap_or_else(|_| members.clone())
 }
 
 fn read_membership(server: &Member) -> Option<Members> {
-    let settings = ClientSettings { server: format!("{}:{}", bracketed(&server.host), server.client_port?), ..ClientSettings::default() };
+    let settings = ClientSettings {
+        server: format!("{}:{}", bracketed(&server.host), server.client_port?),
+        ..ClientSettings::default()
+    };
     let mut connection = ClientConnection::open(&settings, REQUEST_TIMEOUT_S).ok()?;
-    let reply = connection.call(&Request::GetData { path: CONFIG.into(), watch: false }, CONFIG);
+    let reply = connection.call(
+        &Request::GetData {
+            path: CONFIG.into(),
+            watch: false,
+        },
+        CONFIG,
+    );
     connection.close();
     let reply = reply.ok()?;
-    let Response::Data(Some(text), _) = reply.response().ok()? else { return None };
+    let Response::Data(Some(text), _) = reply.response().ok()? else {
+        return None;
+    };
     Members::parse(&String::from_utf8_lossy(text)).ok()
 }
 
@@ -95,25 +149,45 @@ pub(super) struct OldZooCfg {
 }
 
 impl OldZooCfg {
-    /// Returns a value that is not empty. The key may have the prefix `zookeeper.`, as in an option copied from the JVM's command line.
+    /// Returns a value that is not empty. The key may have the prefix `zookeeper.`, as in an option
+    /// copied from the JVM's command line.
     pub(super) fn text(&self, key: &str) -> Option<&str> {
-        let value = self.values.get(key).or_else(|| self.values.get(&format!("zookeeper.{key}")))?;
+        let value = self
+            .values
+            .get(key)
+            .or_else(|| self.values.get(&format!("zookeeper.{key}")))?;
         Some(value.trim()).filter(|value| !value.is_empty())
     }
 
     /// Returns the entries of a comma-separated value.
     pub(super) fn list(&self, key: &str) -> Vec<String> {
-        self.text(key).into_iter().flat_map(|value| value.split(',')).map(|entry| entry.trim().to_owned()).collect()
+        self.text(key)
+            .into_iter()
+            .flat_map(|value| value.split(','))
+            .map(|entry| entry.trim().to_owned())
+            .collect()
     }
 
     /// Returns the values of `key` and of every `key.N`.
     pub(super) fn numbered<'c>(&'c self, key: &'c str) -> impl Iterator<Item = &'c str> {
-        let matches = move |name: &str| name.strip_prefix("zookeeper.").unwrap_or(name).split('.').next() == Some(key);
-        self.values.iter().filter(move |(name, value)| matches(name) && !value.is_empty()).map(|(_, value)| value.trim())
+        let matches = move |name: &str| {
+            name.strip_prefix("zookeeper.")
+                .unwrap_or(name)
+                .split('.')
+                .next()
+                == Some(key)
+        };
+        self.values
+            .iter()
+            .filter(move |(name, value)| matches(name) && !value.is_empty())
+            .map(|(_, value)| value.trim())
     }
 
     pub(super) fn number_or(&self, key: &str, default: u64) -> u64 {
-        assert!(NUMBERS.contains(&key), "{key} is validated when the file is read");
+        assert!(
+            NUMBERS.contains(&key),
+            "{key} is validated when the file is read"
+        );
         self.number(key).ok().flatten().unwrap_or(default)
     }
 
@@ -122,10 +196,12 @@ impl OldZooCfg {
     }
 
     pub(super) fn has_digest_auth(&self) -> bool {
-        self.text("DigestAuthenticationProvider.enabled").is_none_or(|value| value.eq_ignore_ascii_case("true"))
+        self.text("DigestAuthenticationProvider.enabled")
+            .is_none_or(|value| value.eq_ignore_ascii_case("true"))
     }
 
-    /// Returns the schemes of which clients need one. Keys with a prefix do not count, because ZooKeeper ignores them in a zoo.cfg.
+    /// Returns the schemes of which clients need one. Keys with a prefix do not count, because
+    /// ZooKeeper ignores them in a zoo.cfg.
     pub(super) fn required_schemes(&self) -> Vec<String> {
         let is_enforced = |key| self.values.contains_key(key) && self.is_on(key);
         match () {
@@ -137,42 +213,65 @@ impl OldZooCfg {
 
     /// Returns `None` if the key is absent or -1, which selects the default.
     fn number(&self, key: &str) -> Result<Option<u64>, String> {
-        let Some(value) = self.text(key).filter(|value| *value != "-1") else { return Ok(None) };
-        let number = value.strip_prefix("0x").map_or_else(|| value.parse(), |hex| u64::from_str_radix(hex, 16));
-        number.map(Some).map_err(|_| format!("{}: {key} is not a number", self.name))
+        let Some(value) = self.text(key).filter(|value| *value != "-1") else {
+            return Ok(None);
+        };
+        let number = value
+            .strip_prefix("0x")
+            .map_or_else(|| value.parse(), |hex| u64::from_str_radix(hex, 16));
+        number
+            .map(Some)
+            .map_err(|_| format!("{}: {key} is not a number", self.name))
     }
 
     pub(super) fn is_on(&self, key: &str) -> bool {
-        self.text(key).is_some_and(|value| value.eq_ignore_ascii_case("true"))
+        self.text(key)
+            .is_some_and(|value| value.eq_ignore_ascii_case("true"))
     }
 
     /// Fails if the old servers require TLS or SASL from their followers.
     fn ensure_followable(&self) -> Result<(), String> {
         let (key, remedy) = match () {
-            () if self.is_on("sslQuorum") && !self.is_on("portUnification") => ("sslQuorum", "portUnification=true"),
-            () if self.is_on("quorum.auth.serverRequireSasl") => ("quorum.auth.serverRequireSasl", "it to false"),
+            () if self.is_on("sslQuorum") && !self.is_on("portUnification") => {
+                ("sslQuorum", "portUnification=true")
+            }
+            () if self.is_on("quorum.auth.serverRequireSasl") => {
+                ("quorum.auth.serverRequireSasl", "it to false")
+            }
             () => return Ok(()),
         };
-        Err(format!("{}: cannot follow servers with {key}=true; set {remedy} with a rolling restart, or use `falconer import`", self.name))
+        Err(format!(
+            "{}: cannot follow servers with {key}=true; set {remedy} with a rolling restart, or use `falconer import`",
+            self.name
+        ))
     }
 
     fn members(&self, file: &Path) -> Result<Members, String> {
         let name = &self.name;
         let mut listed = servers(&self.values);
         if let Some(dynamic) = self.values.get("dynamicConfigFile") {
-            listed.extend(servers(&java_properties(&read_beside(file, Path::new(dynamic.trim()))?)));
+            listed.extend(servers(&java_properties(&read_beside(
+                file,
+                Path::new(dynamic.trim()),
+            )?)));
         }
         if listed.is_empty() {
             return Err(format!(
                 "{name} lists no servers (server.N): a standalone ZooKeeper has no peer port to follow; use `falconer import`"
             ));
         }
-        let members = Members::parse(&listed.join("\n")).map_err(|error| format!("{name}: {error}"))?;
-        Ok(match self.number("clientPort")?.and_then(|port| u16::try_from(port).ok()) {
-            // It is not known which server this zoo.cfg belongs to.
-            Some(port) => members.with_client_port(0, port),
-            None => members,
-        })
+        let members =
+            Members::parse(&listed.join("\n")).map_err(|error| format!("{name}: {error}"))?;
+        Ok(
+            match self
+                .number("clientPort")?
+                .and_then(|port| u16::try_from(port).ok())
+            {
+                // It is not known which server this zoo.cfg belongs to.
+                Some(port) => members.with_client_port(0, port),
+                None => members,
+            },
+        )
     }
 }
 
@@ -180,16 +279,27 @@ fn read(file: &Path) -> Result<String, String> {
     config::read(file).map_err(|error| error.to_string())
 }
 
-/// Reads the file `named` by the zoo.cfg `file`. Also looks next to `file`, in case both were copied from another machine.
+/// Reads the file `named` by the zoo.cfg `file`. Also looks next to `file`, in case both were
+/// copied from another machine.
 fn read_beside(file: &Path, named: &Path) -> Result<String, String> {
     let dir = file.parent().unwrap_or(Path::new("."));
     let copied = dir.join(named.file_name().unwrap_or_default());
-    read(&dir.join(named)).or_else(|error| read(&copied).map_err(|_| format!("{error}; copy it to {}", copied.display())))
+    read(&dir.join(named)).or_else(|error| {
+        read(&copied).map_err(|_| format!("{error}; copy it to {}", copied.display()))
+    })
 }
 
 fn servers(values: &BTreeMap<String, String>) -> Vec<String> {
-    let of_servers = |key: &str| ["server.", "group.", "weight."].iter().any(|start| key.starts_with(start));
-    values.iter().filter(|(key, _)| of_servers(key)).map(|(key, value)| format!("{key}={value}")).collect()
+    let of_servers = |key: &str| {
+        ["server.", "group.", "weight."]
+            .iter()
+            .any(|start| key.starts_with(start))
+    };
+    values
+        .iter()
+        .filter(|(key, _)| of_servers(key))
+        .map(|(key, value)| format!("{key}={value}"))
+        .collect()
 }
 
 #[cfg(test)]
@@ -207,30 +317,82 @@ mod tests {
     #[test]
     fn servers_come_from_the_file_or_the_dynamic_file() {
         let one = read_text("# old\nclientPort = 2191\nserver.1=zk1:2888:3888\nserver.2=zk2:2888:3888:observer;2192\n", "").unwrap();
-        let ports: Vec<_> = one.members.servers().iter().map(|server| server.client_port).collect();
-        assert_eq!((ports, one.tick_ms, one.voters().count()), (vec![Some(2191), Some(2192)], 3000, 1));
-        let other = read_text("tickTime=500\ndynamicConfigFile=list\n", "server.7=zk7:1:2;2181\n").unwrap();
+        let ports: Vec<_> = one
+            .members
+            .servers()
+            .iter()
+            .map(|server| server.client_port)
+            .collect();
+        assert_eq!(
+            (ports, one.tick_ms, one.voters().count()),
+            (vec![Some(2191), Some(2192)], 3000, 1)
+        );
+        let other = read_text(
+            "tickTime=500\ndynamicConfigFile=list\n",
+            "server.7=zk7:1:2;2181\n",
+        )
+        .unwrap();
         assert_eq!((other.members.servers()[0].id, other.tick_ms), (7, 500));
-        let copied = read_text("dynamicConfigFile=/etc/not/here/list\n", "server.7=zk7:1:2;2181\n").unwrap();
+        let copied = read_text(
+            "dynamicConfigFile=/etc/not/here/list\n",
+            "server.7=zk7:1:2;2181\n",
+        )
+        .unwrap();
         assert_eq!(copied.members, other.members);
     }
 
     #[test]
     fn servers_on_one_host_do_not_share_the_client_port() {
         let text = "clientPort=2181\nserver.1=zk1:1:2\nserver.2=zk1:3:4\nserver.3=zk1:5:6;2183\nserver.4=zk4:1:2\n";
-        let ports: Vec<_> = read_text(text, "").unwrap().members.servers().iter().map(|server| server.client_port).collect();
+        let ports: Vec<_> = read_text(text, "")
+            .unwrap()
+            .members
+            .servers()
+            .iter()
+            .map(|server| server.client_port)
+            .collect();
         assert_eq!(ports, [None, None, Some(2183), Some(2181)]);
     }
 
     #[test]
     fn unusable_configurations_are_rejected() {
         let secured = |text: &str| read_text(&format!("server.1=zk1:1:2\n{text}"), "");
-        assert!(secured("sslQuorum=true\n").err().unwrap().contains("sslQuorum"));
+        assert!(
+            secured("sslQuorum=true\n")
+                .err()
+                .unwrap()
+                .contains("sslQuorum")
+        );
         assert!(secured("sslQuorum=true\nportUnification=true\n").is_ok());
-        assert!(secured("quorum.auth.serverRequireSasl=true\n").err().unwrap().contains("serverRequireSasl"));
-        assert!(OldEnsemble::read(Path::new("zk1,zk2,zk3")).err().unwrap().contains("the zoo.cfg of one of the old servers"));
-        assert!(read_text("clientPort=2181\n", "").err().unwrap().contains("falconer import"));
-        assert!(read_text("server.1=zk1\n", "").err().unwrap().contains("server.1=zk1"));
-        assert!(read_text("tickTime=soon\nserver.1=zk1:1:2\n", "").err().unwrap().contains("tickTime"));
+        assert!(
+            secured("quorum.auth.serverRequireSasl=true\n")
+                .err()
+                .unwrap()
+                .contains("serverRequireSasl")
+        );
+        assert!(
+            OldEnsemble::read(Path::new("zk1,zk2,zk3"))
+                .err()
+                .unwrap()
+                .contains("the zoo.cfg of one of the old servers")
+        );
+        assert!(
+            read_text("clientPort=2181\n", "")
+                .err()
+                .unwrap()
+                .contains("falconer import")
+        );
+        assert!(
+            read_text("server.1=zk1\n", "")
+                .err()
+                .unwrap()
+                .contains("server.1=zk1")
+        );
+        assert!(
+            read_text("tickTime=soon\nserver.1=zk1:1:2\n", "")
+                .err()
+                .unwrap()
+                .contains("tickTime")
+        );
     }
 }

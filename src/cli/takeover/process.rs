@@ -14,7 +14,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// Timeouts of the attempts to connect. A port that is closing can drop a SYN, which the kernel would resend only after a second.
+/// Timeouts of the attempts to connect. A port that is closing can drop a SYN, which the kernel
+/// would resend only after a second.
 const CONNECT_TIMEOUTS: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(1)];
 /// How long an idle connection counts as evidence that the server is running.
 const IDLE_MAX: Duration = Duration::from_secs(1);
@@ -34,12 +35,19 @@ pub(super) enum ProbedState {
 /// Probes all servers in parallel.
 pub(super) fn probe_all(servers: &[Member]) -> Vec<(&Member, ProbedState)> {
     thread::scope(|scope| {
-        let probes: Vec<_> = servers.iter().map(|server| scope.spawn(move || (server, PortWatcher::new(server).poll()))).collect();
-        probes.into_iter().map(|probe| probe.join().expect("the probe thread does not panic")).collect()
+        let probes: Vec<_> = servers
+            .iter()
+            .map(|server| scope.spawn(move || (server, PortWatcher::new(server).poll())))
+            .collect();
+        probes
+            .into_iter()
+            .map(|probe| probe.join().expect("the probe thread does not panic"))
+            .collect()
     })
 }
 
-/// Probes a server repeatedly without flooding it. It holds an idle connection, which closes as soon as the process exits.
+/// Probes a server repeatedly without flooding it. It holds an idle connection, which closes as
+/// soon as the process exits.
 pub(super) struct PortWatcher<'m> {
     server: &'m Member,
     idle: Option<(TcpStream, Instant)>,
@@ -51,30 +59,56 @@ impl PortWatcher<'_> {
     }
 
     pub(super) fn poll(&mut self) -> ProbedState {
-        let is_open = |stream: &TcpStream| stream.peek(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock);
-        if self.idle.as_ref().is_some_and(|(stream, since)| since.elapsed() < IDLE_MAX && is_open(stream)) {
+        let is_open = |stream: &TcpStream| {
+            stream
+                .peek(&mut [0])
+                .is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+        };
+        if self
+            .idle
+            .as_ref()
+            .is_some_and(|(stream, since)| since.elapsed() < IDLE_MAX && is_open(stream))
+        {
             return ProbedState::Running;
         }
-        let Member { host, client_port, election_port, .. } = self.server;
+        let Member {
+            host,
+            client_port,
+            election_port,
+            ..
+        } = self.server;
         self.idle = None;
         match client_port.map_or(Err(ProbedState::Gone), |port| connect(host, port)) {
             Ok(stream) => {
-                self.idle = stream.set_nonblocking(true).ok().map(|()| (stream, Instant::now()));
+                self.idle = stream
+                    .set_nonblocking(true)
+                    .ok()
+                    .map(|()| (stream, Instant::now()));
                 ProbedState::Running
             }
-            Err(state) => connect(host, *election_port).err().map_or(ProbedState::Running, |other| other.max(state)),
+            Err(state) => connect(host, *election_port)
+                .err()
+                .map_or(ProbedState::Running, |other| other.max(state)),
         }
     }
 }
 
 fn connect(host: &str, port: u16) -> Result<TcpStream, ProbedState> {
-    let address = (host, port).to_socket_addrs().ok().and_then(|mut found| found.next()).ok_or(ProbedState::Silent)?;
+    let address = (host, port)
+        .to_socket_addrs()
+        .ok()
+        .and_then(|mut found| found.next())
+        .ok_or(ProbedState::Silent)?;
     for timeout in CONNECT_TIMEOUTS {
         match TcpStream::connect_timeout(&address, timeout) {
             // On the same machine, connecting to a closed port can result in a TCP self-connect.
-            Ok(stream) if stream.local_addr().ok() == stream.peer_addr().ok() => return Err(ProbedState::Gone),
+            Ok(stream) if stream.local_addr().ok() == stream.peer_addr().ok() => {
+                return Err(ProbedState::Gone);
+            }
             Ok(stream) => return Ok(stream),
-            Err(error) if error.kind() == ErrorKind::ConnectionRefused => return Err(ProbedState::Gone),
+            Err(error) if error.kind() == ErrorKind::ConnectionRefused => {
+                return Err(ProbedState::Gone);
+            }
             Err(_) => {}
         }
     }
@@ -89,7 +123,8 @@ pub(super) struct OperatorCommand {
     child: Option<Child>,
     /// True if the command has its own process group.
     is_group: bool,
-    /// Unlike a pipe, a file never fills up, and a server that the command starts can keep writing to it.
+    /// Unlike a pipe, a file never fills up, and a server that the command starts can keep writing
+    /// to it.
     output: Option<File>,
     started: Instant,
     timeout: Duration,
@@ -99,18 +134,35 @@ pub(super) struct OperatorCommand {
 impl OperatorCommand {
     pub(super) fn spawn(text: &str, server: &Member, timeout: Duration) -> OperatorCommand {
         let output = tempfile::tempfile().ok();
-        let stream = || output.as_ref().and_then(|file| file.try_clone().ok()).map_or_else(Stdio::null, Stdio::from);
+        let stream = || {
+            output
+                .as_ref()
+                .and_then(|file| file.try_clone().ok())
+                .map_or_else(Stdio::null, Stdio::from)
+        };
         let mut shell = Command::new("sh");
-        shell.args(["-c", text]).env("HOST", &server.host).env("ID", server.id.to_string());
+        shell
+            .args(["-c", text])
+            .env("HOST", &server.host)
+            .env("ID", server.id.to_string());
         shell.stdin(Stdio::null()).stdout(stream()).stderr(stream());
-        // To prompt for a password on the terminal, the command must stay in the foreground process group.
+        // To prompt for a password on the terminal, the command must stay in the foreground process
+        // group.
         let is_group = !io::stdin().is_terminal();
         if is_group {
             shell.process_group(0);
         }
         let child = shell.spawn();
         let outcome = child.as_ref().err().map(|error| Err(error.to_string()));
-        OperatorCommand { text: text.into(), child: child.ok(), is_group, output, started: Instant::now(), timeout, outcome }
+        OperatorCommand {
+            text: text.into(),
+            child: child.ok(),
+            is_group,
+            output,
+            started: Instant::now(),
+            timeout,
+            outcome,
+        }
     }
 
     /// Returns the outcome if the command has ended. Kills a command that has exceeded its timeout.
@@ -123,7 +175,10 @@ impl OperatorCommand {
                 Ok(None) => {
                     send_signal(child, SIGKILL, self.is_group);
                     drop(child.wait());
-                    Some(Err(format!("`{text}` timed out after {} s and was killed", self.timeout.as_secs())))
+                    Some(Err(format!(
+                        "`{text}` timed out after {} s and was killed",
+                        self.timeout.as_secs()
+                    )))
                 }
                 Err(error) => Some(Err(error.to_string())),
             };
@@ -138,8 +193,13 @@ impl OperatorCommand {
         }
         let mut text = Vec::new();
         // Unreadable output does not fail the command.
-        let _ = self.output.map(|mut file| file.rewind().and_then(|()| file.read_to_end(&mut text)));
-        (String::from_utf8_lossy(&text).into_owned(), self.outcome.expect("the command has ended"))
+        let _ = self
+            .output
+            .map(|mut file| file.rewind().and_then(|()| file.read_to_end(&mut text)));
+        (
+            String::from_utf8_lossy(&text).into_owned(),
+            self.outcome.expect("the command has ended"),
+        )
     }
 }
 
@@ -150,11 +210,20 @@ mod tests {
     #[test]
     fn a_command_has_a_timeout_and_its_output_is_captured() {
         let server = Member::new(3, "zk3".into(), 2888);
-        let run = |command: &str| OperatorCommand::spawn(command, &server, Duration::from_millis(500)).wait();
-        assert_eq!(run("echo $ID on $HOST; echo fine >&2"), ("3 on zk3\nfine\n".into(), Ok(())));
+        let run = |command: &str| {
+            OperatorCommand::spawn(command, &server, Duration::from_millis(500)).wait()
+        };
+        assert_eq!(
+            run("echo $ID on $HOST; echo fine >&2"),
+            ("3 on zk3\nfine\n".into(), Ok(()))
+        );
         assert!(run("exit 7").1.unwrap_err().contains("exit status: 7"));
         let begin = Instant::now();
         let (output, done) = run("echo begun; sleep 30; true");
-        assert!(output == "begun\n" && done.unwrap_err().contains("timed out after") && begin.elapsed() < Duration::from_secs(20));
+        assert!(
+            output == "begun\n"
+                && done.unwrap_err().contains("timed out after")
+                && begin.elapsed() < Duration::from_secs(20)
+        );
     }
 }

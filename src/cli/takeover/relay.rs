@@ -1,8 +1,10 @@
-//! Proxy from a new server's client port to the old ensemble, so that clients can move to the new addresses well before the switch.
+//! Proxy from a new server's client port to the old ensemble, so that clients can move to the new
+//! addresses well before the switch.
 //!
-//! The port must meet the new configuration. The proxy enforces connection limits, the request size, the handshake timeout and the
-//! four-letter whitelist. It cannot authenticate or audit, so it does not listen unless the old servers do that in its place. It changes
-//! only the response for `/zookeeper/config`; see `curator`.
+//! The port must meet the new configuration. The proxy enforces connection limits, the request
+//! size, the handshake timeout and the four-letter whitelist. It cannot authenticate or audit, so
+//! it does not listen unless the old servers do that in its place. It changes only the response for
+//! `/zookeeper/config`; see `curator`.
 
 use super::link::ZkLeaderLink;
 use super::{curator, settings};
@@ -44,7 +46,8 @@ pub(super) struct Relay {
 
 #[derive(Default)]
 struct RelayedClients {
-    /// By client address: the session, once it is established, and the old server that it is connected to.
+    /// By client address: the session, once it is established, and the old server that it is
+    /// connected to.
     sessions: HashMap<SocketAddr, Option<(i64, u16)>>,
     per_address: HashMap<IpAddr, u32>,
 }
@@ -55,26 +58,45 @@ type ConfigReads = Arc<Mutex<HashSet<i32>>>;
 impl Relay {
     pub(super) fn new(config: &Config, members: &Members, link: Arc<ZkLeaderLink>) -> Relay {
         let mut servers = members.servers().to_vec();
-        if let Some(own) = servers.iter_mut().find(|server| server.id == config.server.id && server.client_address.is_none()) {
+        if let Some(own) = servers
+            .iter_mut()
+            .find(|server| server.id == config.server.id && server.client_address.is_none())
+        {
             own.client_address = Some(config.client.address.to_string());
         }
-        Relay { config: config.clone(), servers, link, clients: Mutex::default() }
+        Relay {
+            config: config.clone(),
+            servers,
+            link,
+            clients: Mutex::default(),
+        }
     }
 
     fn clients(&self) -> MutexGuard<'_, RelayedClients> {
-        self.clients.lock().expect("the client table lock is not poisoned")
+        self.clients
+            .lock()
+            .expect("the client table lock is not poisoned")
     }
 
     /// Explains why the client port stays closed until the switch, if it does.
     pub(super) fn disabled_because(&self) -> Option<String> {
         let unmet = settings::unmet_by_proxy(self.link.old(), &self.config).join(", and ");
-        (!unmet.is_empty()).then(|| format!("the new servers do not proxy clients before the switch, because {unmet}"))
+        (!unmet.is_empty()).then(|| {
+            format!("the new servers do not proxy clients before the switch, because {unmet}")
+        })
     }
 
-    /// Returns the sessions that are proxied to the old leader. They stay connected until the old ensemble has stopped serving.
+    /// Returns the sessions that are proxied to the old leader. They stay connected until the old
+    /// ensemble has stopped serving.
     pub(super) fn sessions_on_leader(&self) -> HashSet<i64> {
         let leader = self.link.leader();
-        self.clients().sessions.values().flatten().filter(|(_, server)| Some(*server) == leader).map(|(session, _)| *session).collect()
+        self.clients()
+            .sessions
+            .values()
+            .flatten()
+            .filter(|(_, server)| Some(*server) == leader)
+            .map(|(session, _)| *session)
+            .collect()
     }
 
     /// Proxies clients until the runtime shuts down.
@@ -108,7 +130,10 @@ impl Relay {
     fn admit(&self, address: SocketAddr) -> bool {
         let (limits, mut clients) = (&self.config.client, self.clients());
         let is_reached = |count: usize, max: u32| max > 0 && count >= max as usize;
-        let (total, from_address) = (clients.sessions.len(), clients.per_address.get(&address.ip()).copied().unwrap_or(0));
+        let (total, from_address) = (
+            clients.sessions.len(),
+            clients.per_address.get(&address.ip()).copied().unwrap_or(0),
+        );
         let is_limited = limits.limit_loopback || !address.ip().to_canonical().is_loopback();
         if total >= CLIENTS_MAX
             || is_reached(total, limits.connections_max)
@@ -125,8 +150,13 @@ impl Relay {
     fn remove(&self, address: SocketAddr) {
         let mut clients = self.clients();
         clients.sessions.remove(&address);
-        let count = clients.per_address.remove(&address.ip()).expect("the connection was admitted");
-        clients.per_address.extend((count > 1).then(|| (address.ip(), count - 1)));
+        let count = clients
+            .per_address
+            .remove(&address.ip())
+            .expect("the connection was admitted");
+        clients
+            .per_address
+            .extend((count > 1).then(|| (address.ip(), count - 1)));
     }
 
     async fn proxy(self: &Arc<Self>, mut client: TcpStream, address: SocketAddr) -> io::Result<()> {
@@ -135,35 +165,67 @@ impl Relay {
         let first = timeout(handshake_timeout, read_first_message(&mut client)).await??;
         let command = <[u8; 4]>::try_from(&first[..]).ok().filter(is_command);
         if let Some(word) = command.filter(|word| !self.allows(*word)) {
-            return client.write_all(&[&word[..], b" is not executed because it is not in the whitelist.\n"].concat()).await;
+            return client
+                .write_all(
+                    &[
+                        &word[..],
+                        b" is not executed because it is not in the whitelist.\n",
+                    ]
+                    .concat(),
+                )
+                .await;
         }
         let (id, mut server) = self.connect(address.ip()).await?;
         server.write_all(&first).await?;
         if command.is_some() {
-            return timeout(handshake_timeout, copy_bidirectional(&mut client, &mut server)).await?.map(drop);
+            return timeout(
+                handshake_timeout,
+                copy_bidirectional(&mut client, &mut server),
+            )
+            .await?
+            .map(drop);
         }
-        let ((from_client, to_client), (from_server, to_server)) = (client.into_split(), server.into_split());
+        let ((from_client, to_client), (from_server, to_server)) =
+            (client.into_split(), server.into_split());
         let config_reads = ConfigReads::default();
-        // When the requests end, the server sees the end of the stream and sends its remaining responses.
-        let requests = tokio::spawn(self.clone().forward_requests(from_client, to_server, config_reads.clone()));
+        // When the requests end, the server sees the end of the stream and sends its remaining
+        // responses.
+        let requests = tokio::spawn(self.clone().forward_requests(
+            from_client,
+            to_server,
+            config_reads.clone(),
+        ));
         let on_session = |session| {
             self.clients().sessions.insert(address, Some((session, id)));
         };
-        let ended = self.forward_responses(from_server, to_client, &config_reads, on_session).await;
+        let ended = self
+            .forward_responses(from_server, to_client, &config_reads, on_session)
+            .await;
         requests.abort();
         ended
     }
 
     fn allows(&self, word: [u8; 4]) -> bool {
-        self.config.admin.four_letter_words.allows(word) && (self.config.auth.required.is_empty() || PUBLIC_COMMANDS.contains(&&word))
+        self.config.admin.four_letter_words.allows(word)
+            && (self.config.auth.required.is_empty() || PUBLIC_COMMANDS.contains(&&word))
     }
 
     /// Connects to an old server on behalf of `client`.
     async fn connect(&self, client: IpAddr) -> io::Result<(u16, TcpStream)> {
         for (id, address) in self.link.client_addresses() {
-            let Ok(Ok(server)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await else { continue };
-            let (own, client) = (server.local_addr()?.ip().to_canonical(), client.to_canonical());
-            if let Some(network) = self.link.with_follower(|follower| follower.tree().network_with_only(own, client).map(str::to_owned)) {
+            let Ok(Ok(server)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await else {
+                continue;
+            };
+            let (own, client) = (
+                server.local_addr()?.ip().to_canonical(),
+                client.to_canonical(),
+            );
+            if let Some(network) = self.link.with_follower(|follower| {
+                follower
+                    .tree()
+                    .network_with_only(own, client)
+                    .map(str::to_owned)
+            }) {
                 tracing::warn!(%client, "not proxying a client: it would gain the permissions of the ACL entry ip:{network}");
                 return Err(ErrorKind::PermissionDenied.into());
             }
@@ -173,21 +235,45 @@ impl Relay {
         Err(ErrorKind::NotConnected.into())
     }
 
-    async fn forward_requests(self: Arc<Self>, from: OwnedReadHalf, mut to: OwnedWriteHalf, config_reads: ConfigReads) -> io::Result<()> {
+    async fn forward_requests(
+        self: Arc<Self>,
+        from: OwnedReadHalf,
+        mut to: OwnedWriteHalf,
+        config_reads: ConfigReads,
+    ) -> io::Result<()> {
         let (mut from, mut out) = (BufReader::new(from), Vec::new());
         loop {
-            let (len, xid, op) = (from.read_u32().await? as usize, from.read_i32().await?, from.read_i32().await?);
+            let (len, xid, op) = (
+                from.read_u32().await? as usize,
+                from.read_i32().await?,
+                from.read_i32().await?,
+            );
             let is_set_watches = matches!(op, opcode::SET_WATCHES | opcode::SET_WATCHES2);
-            let len_max =
-                self.config.client.frame_bytes_max.max(if is_set_watches { self.config.limits.set_watches_bytes_max as usize } else { 0 });
+            let len_max = self.config.client.frame_bytes_max.max(if is_set_watches {
+                self.config.limits.set_watches_bytes_max as usize
+            } else {
+                0
+            });
             if !(8..=len_max).contains(&len) {
                 return to.write_all(&out).await;
             }
-            out.extend([(len as u32).to_be_bytes(), xid.to_be_bytes(), op.to_be_bytes()].as_flattened());
+            out.extend(
+                [
+                    (len as u32).to_be_bytes(),
+                    xid.to_be_bytes(),
+                    op.to_be_bytes(),
+                ]
+                .as_flattened(),
+            );
             let body = out.len();
             append(&mut from, len - 8, &mut out).await?;
-            if op == opcode::GET_DATA && JuteReader::new(&out[body..]).buffer() == Ok(Some(CONFIG.as_bytes())) {
-                config_reads.lock().expect("the lock is not poisoned").insert(xid);
+            if op == opcode::GET_DATA
+                && JuteReader::new(&out[body..]).buffer() == Ok(Some(CONFIG.as_bytes()))
+            {
+                config_reads
+                    .lock()
+                    .expect("the lock is not poisoned")
+                    .insert(xid);
             }
             flush_if_due(&from, &mut to, &mut out).await?;
         }
@@ -207,11 +293,16 @@ impl Relay {
             let body = out.len();
             append(&mut from, len as usize, &mut out).await?;
             if std::mem::take(&mut is_handshake) {
-                on_session(ConnectResponse::decode(&out[body..]).map_or(0, |response| response.session));
-            } else if JuteReader::new(&out[body..])
-                .i32()
-                .is_ok_and(|xid| config_reads.lock().expect("the lock is not poisoned").remove(&xid))
-                && let Some(extended) = curator::with_new_servers(&out[body..], &self.servers)
+                on_session(
+                    ConnectResponse::decode(&out[body..]).map_or(0, |response| response.session),
+                );
+            } else if JuteReader::new(&out[body..]).i32().is_ok_and(|xid| {
+                config_reads
+                    .lock()
+                    .expect("the lock is not poisoned")
+                    .remove(&xid)
+            }) && let Some(extended) =
+                curator::with_new_servers(&out[body..], &self.servers)
             {
                 out.truncate(body - 4);
                 falconer_wire::jute::write_buffer(&mut out, Some(&extended));
@@ -225,7 +316,12 @@ impl Relay {
 pub(super) async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     loop {
         match listener.accept().await {
-            Ok((stream, from)) => return (stream, SocketAddr::new(from.ip().to_canonical(), from.port())),
+            Ok((stream, from)) => {
+                return (
+                    stream,
+                    SocketAddr::new(from.ip().to_canonical(), from.port()),
+                );
+            }
             Err(error) => tracing::warn!(%error, "cannot accept a connection"),
         }
         sleep(ACCEPT_PAUSE).await;
@@ -236,7 +332,8 @@ fn is_command(word: &[u8; 4]) -> bool {
     word.iter().all(u8::is_ascii_lowercase)
 }
 
-/// Reads a four-letter command or the handshake's frame. Rejects TLS, because the old servers would verify the client's certificate.
+/// Reads a four-letter command or the handshake's frame. Rejects TLS, because the old servers would
+/// verify the client's certificate.
 async fn read_first_message(client: &mut TcpStream) -> io::Result<Vec<u8>> {
     let len = client.read_u32().await?;
     let mut message = len.to_be_bytes().to_vec();
@@ -250,11 +347,23 @@ async fn read_first_message(client: &mut TcpStream) -> io::Result<Vec<u8>> {
 }
 
 /// Appends `len` bytes to `out`, which grows only as they arrive.
-async fn append(from: &mut (impl AsyncRead + Unpin), len: usize, out: &mut Vec<u8>) -> io::Result<()> {
-    if from.take(len as u64).read_to_end(out).await? == len { Ok(()) } else { Err(ErrorKind::UnexpectedEof.into()) }
+async fn append(
+    from: &mut (impl AsyncRead + Unpin),
+    len: usize,
+    out: &mut Vec<u8>,
+) -> io::Result<()> {
+    if from.take(len as u64).read_to_end(out).await? == len {
+        Ok(())
+    } else {
+        Err(ErrorKind::UnexpectedEof.into())
+    }
 }
 
-async fn flush_if_due(from: &BufReader<OwnedReadHalf>, to: &mut OwnedWriteHalf, out: &mut Vec<u8>) -> io::Result<()> {
+async fn flush_if_due(
+    from: &BufReader<OwnedReadHalf>,
+    to: &mut OwnedWriteHalf,
+    out: &mut Vec<u8>,
+) -> io::Result<()> {
     if from.buffer().is_empty() || out.len() >= WRITE_BYTES {
         to.write_all(&std::mem::take(out)).await?;
     }

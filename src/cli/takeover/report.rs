@@ -1,5 +1,5 @@
-//! Progress output of a switch. A separate thread writes it, so that a slow or closed standard output can neither stall nor abort the
-//! switch.
+//! Progress output of a switch. A separate thread writes it, so that a slow or closed standard
+//! output can neither stall nor abort the switch.
 
 use falconer_runtime::logging::Escaped;
 use std::io::{self, Write};
@@ -24,15 +24,27 @@ impl SwitchReport {
         let (alive, writes) = mpsc::channel::<()>();
         thread::spawn(move || {
             // Lines that cannot be written are dropped.
-            to_write.iter().for_each(|line| drop(io::stdout().write_all(line.as_bytes())));
+            to_write
+                .iter()
+                .for_each(|line| drop(io::stdout().write_all(line.as_bytes())));
             drop(alive);
         });
-        SwitchReport { begin: Instant::now(), lines, writes }
+        SwitchReport {
+            begin: Instant::now(),
+            lines,
+            writes,
+        }
     }
 
     pub(super) fn progress(&self, what: &str) {
-        let line = format!("{:7.3} s  {}\n", self.begin.elapsed().as_secs_f64(), Escaped(what));
-        self.lines.send(line).expect("the writer thread outlives the sender");
+        let line = format!(
+            "{:7.3} s  {}\n",
+            self.begin.elapsed().as_secs_f64(),
+            Escaped(what)
+        );
+        self.lines
+            .send(line)
+            .expect("the writer thread outlives the sender");
     }
 
     /// Waits briefly for the remaining lines to be written.

@@ -1,5 +1,5 @@
-//! Scans the old ensemble's data for whatever the new configuration cannot serve. This also reveals settings that ZooKeeper gets from its
-//! command line, which its zoo.cfg does not show.
+//! Scans the old ensemble's data for whatever the new configuration cannot serve. This also reveals
+//! settings that ZooKeeper gets from its command line, which its zoo.cfg does not show.
 
 use super::settings::{remedy, supports_scheme};
 use falconer_core::acl::acl_bytes;
@@ -18,7 +18,8 @@ const NODE_BYTES_MIN: usize = 48;
 
 /// Returns one warning for each kind of problem. Each names a node that has it, and the remedy.
 pub(super) fn problems(tree: &ZkTree, new: &Config) -> Vec<String> {
-    let (mut first_ttl, mut first_unused_container, mut largest, mut tree_bytes) = (None, None, (0, ""), 0);
+    let (mut first_ttl, mut first_unused_container, mut largest, mut tree_bytes) =
+        (None, None, (0, ""), 0);
     let (mut acls, mut ephemerals) = (BTreeMap::new(), BTreeMap::<i64, usize>::new());
     for (path, node) in tree.nodes() {
         let data_bytes = node.data.as_ref().map_or(0, |data| data.len());
@@ -29,14 +30,19 @@ pub(super) fn problems(tree: &ZkTree, new: &Config) -> Vec<String> {
         }
         match NodeOwner::of(node.stat.owner) {
             NodeOwner::Ttl(_) => first_ttl = first_ttl.or(Some(path)),
-            NodeOwner::Container if node.stat.creates == 0 => first_unused_container = first_unused_container.or(Some(path)),
+            NodeOwner::Container if node.stat.creates == 0 => {
+                first_unused_container = first_unused_container.or(Some(path))
+            }
             NodeOwner::Session(session) => *ephemerals.entry(session).or_default() += 1,
             NodeOwner::Container | NodeOwner::None => {}
         }
     }
     let mut problems = Vec::new();
     if let Some(path) = first_ttl.filter(|_| !new.features.extended_types) {
-        problems.push(format!("{path} is a TTL node, which clients could no longer create: {}", remedy("extendedTypesEnabled", true)));
+        problems.push(format!(
+            "{path} is a TTL node, which clients could no longer create: {}",
+            remedy("extendedTypesEnabled", true)
+        ));
     }
     if let Some(path) = first_unused_container.filter(|_| new.container.never_used_ms > 0) {
         let remedy = remedy("znode.container.maxNeverUsedIntervalMs", 0);
@@ -47,19 +53,27 @@ pub(super) fn problems(tree: &ZkTree, new: &Config) -> Vec<String> {
         let remedy = if bytes > FRAME_BYTES_CEILING {
             "split its data".into()
         } else {
-            remedy("jute.maxbuffer", bytes.next_power_of_two().min(FRAME_BYTES_CEILING))
+            remedy(
+                "jute.maxbuffer",
+                bytes.next_power_of_two().min(FRAME_BYTES_CEILING),
+            )
         };
         problems.push(format!("writing {path} takes a request of {bytes} bytes, and the new servers accept only {max}: {remedy}"));
     }
     let placement = ThreadPlacement::of(&CpuTopology::of_this_machine(), new);
     let plan = ResourcePlan::new(SystemLimits::read(new), new, &placement);
-    let memory_max = plan.inspect_err(|error| problems.push(error.to_string())).map_or(u64::MAX, |plan| plan.tree_bytes);
+    let memory_max = plan
+        .inspect_err(|error| problems.push(error.to_string()))
+        .map_or(u64::MAX, |plan| plan.tree_bytes);
     if tree_bytes as u64 > memory_max {
         problems.push(format!(
             "the tree needs more than the {memory_max} bytes above which the new servers reject writes: raise limits.tree_bytes_max or add memory"
         ));
     }
-    if let Some((session, _)) = ephemerals.iter().find(|(_, count)| **count > EPHEMERALS_PER_SESSION_MAX) {
+    if let Some((session, _)) = ephemerals
+        .iter()
+        .find(|(_, count)| **count > EPHEMERALS_PER_SESSION_MAX)
+    {
         problems.push(format!(
             "session {session:#x} owns more than the {EPHEMERALS_PER_SESSION_MAX} ephemeral nodes that the new servers allow: spread them \
              over several sessions"
@@ -76,7 +90,9 @@ fn session_problems(tree: &ZkTree, new: &Config) -> Vec<String> {
         problems.push(format!("the old servers have at least the {max} sessions that the new ones allow: raise limits.sessions_max"));
     }
     let longest = tree.sessions().map(|(_, timeout_ms)| timeout_ms).max();
-    if let Some(timeout_ms) = longest.filter(|timeout_ms| i64::from(*timeout_ms) > i64::from(new.session.timeout_ms_max)) {
+    if let Some(timeout_ms) =
+        longest.filter(|timeout_ms| i64::from(*timeout_ms) > i64::from(new.session.timeout_ms_max))
+    {
         let remedy = remedy("maxSessionTimeout", timeout_ms);
         problems.push(format!("a session has a timeout of {timeout_ms} ms, which the new servers would shorten: {remedy}"));
     }
@@ -87,15 +103,24 @@ fn session_problems(tree: &ZkTree, new: &Config) -> Vec<String> {
 fn acl_problems(tree: &ZkTree, acls: &BTreeMap<FileAcl, &str>, new: &Config) -> Vec<String> {
     let (mut problems, mut unsupported) = (Vec::new(), BTreeMap::new());
     let acls = || acls.iter().map(|(id, path)| (tree.acl(*id), *path));
-    if let Some((acl, path)) = acls().max_by_key(|(acl, _)| acl.len()).filter(|(acl, _)| acl.len() as u64 > new.limits.acl_entries_max) {
+    if let Some((acl, path)) = acls()
+        .max_by_key(|(acl, _)| acl.len())
+        .filter(|(acl, _)| acl.len() as u64 > new.limits.acl_entries_max)
+    {
         problems
             .push(format!("the ACL of {path} has {} entries, more than the new servers accept: raise limits.acl_entries_max", acl.len()));
     }
-    if let Some((_, path)) = acls().find(|(acl, _)| acl_bytes(acl) as u64 > new.limits.acl_bytes_max) {
+    if let Some((_, path)) =
+        acls().find(|(acl, _)| acl_bytes(acl) as u64 > new.limits.acl_bytes_max)
+    {
         problems.push(format!("the ACL of {path} is larger than the new servers accept: raise limits.acl_bytes_max, or shorten it"));
     }
     for (acl, path) in acls().filter(|_| !new.features.skip_acl) {
-        unsupported.extend(acl.iter().filter(|entry| !supports_scheme(new, &entry.scheme)).map(|entry| (&entry.scheme, path)));
+        unsupported.extend(
+            acl.iter()
+                .filter(|entry| !supports_scheme(new, &entry.scheme))
+                .map(|entry| (&entry.scheme, path)),
+        );
     }
     problems.extend(unsupported.into_iter().map(|(scheme, path)| {
         format!("the ACL of {path} uses the scheme {scheme}, with which the new servers cannot authenticate clients: configure it, or change the ACLs")

@@ -1,4 +1,5 @@
-//! Status of the shadow servers: formats the status table and lists the problems that prevent a switch. Does no I/O.
+//! Status of the shadow servers: formats the status table and lists the problems that prevent a
+//! switch. Does no I/O.
 
 use super::server_name;
 use super::settings::Findings;
@@ -9,10 +10,12 @@ use falconer_wire::zxid::Zxid;
 use serde::{Deserialize, Serialize};
 use std::fmt::Write;
 
-/// Largest acceptable lag, in transactions. A busy ensemble may have this many in flight at any time.
+/// Largest acceptable lag, in transactions. A busy ensemble may have this many in flight at any
+/// time.
 const BEHIND_MAX: u64 = 1000;
 
-/// What to do about a new server that is not running. Only its data directory shows how far a switch has come.
+/// What to do about a new server that is not running. Only its data directory shows how far a
+/// switch has come.
 pub(super) const RESTART_ADVICE: &str = "Start `falconer takeover shadow` there, in place of any `falconer serve`: it resumes an interrupted \
                                   switch, or reports whether the switch has completed";
 
@@ -114,18 +117,32 @@ pub(super) fn obstacles(found: &[SurveyedShadow<'_>]) -> Vec<String> {
         .filter_map(|SurveyedShadow { member, status }| {
             let name = server_name(member);
             match status {
-                Ok(status) => status.not_ready_reason().map(|what| format!("{name} {what}")),
-                Err(error) => Some(format!("{name} does not respond: {error}. {RESTART_ADVICE}")),
+                Ok(status) => status
+                    .not_ready_reason()
+                    .map(|what| format!("{name} {what}")),
+                Err(error) => Some(format!(
+                    "{name} does not respond: {error}. {RESTART_ADVICE}"
+                )),
             }
         })
         .collect();
-    let known: Vec<&ShadowStatus> = found.iter().filter_map(|found| found.status.as_ref().ok()).collect();
+    let known: Vec<&ShadowStatus> = found
+        .iter()
+        .filter_map(|found| found.status.as_ref().ok())
+        .collect();
     for (place, one) in known.iter().enumerate() {
-        let differs = |other: &&&ShadowStatus| other.committed == one.committed && other.digest != one.digest;
+        let differs =
+            |other: &&&ShadowStatus| other.committed == one.committed && other.digest != one.digest;
         if one.checked == DigestStatus::Equal
-            && known[..place].iter().filter(|other| other.checked == DigestStatus::Equal).any(|other| differs(&other))
+            && known[..place]
+                .iter()
+                .filter(|other| other.checked == DigestStatus::Equal)
+                .any(|other| differs(&other))
         {
-            obstacles.push(format!("the new servers have different trees at zxid {}", one.committed));
+            obstacles.push(format!(
+                "the new servers have different trees at zxid {}",
+                one.committed
+            ));
         }
     }
     obstacles
@@ -135,12 +152,28 @@ pub(super) fn obstacles(found: &[SurveyedShadow<'_>]) -> Vec<String> {
 pub(super) fn table(found: &[SurveyedShadow<'_>]) -> String {
     let mut out = String::new();
     let known = found.iter().filter_map(|found| found.status.as_ref().ok());
-    if let Some(best) = known.filter(|status| status.phase == ZkLinkPhase::Following).max_by_key(|status| status.epoch) {
-        let leader = best.leader.map_or(String::new(), |leader| leader.to_string());
-        writeln!(out, "The leader of the old ensemble is server {leader}, in epoch {}.\n", best.epoch).expect("a string");
+    if let Some(best) = known
+        .filter(|status| status.phase == ZkLinkPhase::Following)
+        .max_by_key(|status| status.epoch)
+    {
+        let leader = best
+            .leader
+            .map_or(String::new(), |leader| leader.to_string());
+        writeln!(
+            out,
+            "The leader of the old ensemble is server {leader}, in epoch {}.\n",
+            best.epoch
+        )
+        .expect("a string");
     }
-    let head = ["SERVER", "STATE", "BEHIND", "ZXID", "NODES", "SESSIONS", "DIGEST"].map(str::to_owned);
-    let rows: Vec<Vec<String>> = std::iter::once(head).chain(found.iter().map(row)).map(Vec::from).collect();
+    let head = [
+        "SERVER", "STATE", "BEHIND", "ZXID", "NODES", "SESSIONS", "DIGEST",
+    ]
+    .map(str::to_owned);
+    let rows: Vec<Vec<String>> = std::iter::once(head)
+        .chain(found.iter().map(row))
+        .map(Vec::from)
+        .collect();
     for line in aligned(&rows) {
         writeln!(out, "{line}").expect("a string");
     }
@@ -149,7 +182,10 @@ pub(super) fn table(found: &[SurveyedShadow<'_>]) -> String {
 
 /// Lists the servers that are still shadowing although the switch has completed.
 pub(super) fn still_shadowing(found: &[SurveyedShadow<'_>]) -> Vec<String> {
-    let left = found.iter().filter(|found| found.status.is_ok()).map(|found| server_name(found.member));
+    let left = found
+        .iter()
+        .filter(|found| found.status.is_ok())
+        .map(|found| server_name(found.member));
     left.map(|name| format!("{name} is still following the old ensemble: stop its shadow process and run `falconer serve` there")).collect()
 }
 
@@ -165,7 +201,15 @@ fn row(found: &SurveyedShadow<'_>) -> [String; 7] {
             status.sessions.to_string(),
             status.digest().into(),
         ],
-        Err(_) => [id, "no response".into(), "-".into(), "-".into(), "-".into(), "-".into(), "-".into()],
+        Err(_) => [
+            id,
+            "no response".into(),
+            "-".into(),
+            "-".into(),
+            "-".into(),
+            "-".into(),
+            "-".into(),
+        ],
     }
 }
 
@@ -198,15 +242,32 @@ mod tests {
     fn problems_are_reported() {
         let members = [1, 2, 3].map(|id| Member::new(id, "new".into(), 2888));
         let statuses = [
-            Ok(ShadowStatus { behind: BEHIND_MAX + 1, ..following() }),
+            Ok(ShadowStatus {
+                behind: BEHIND_MAX + 1,
+                ..following()
+            }),
             Err("connection refused".to_string()),
-            Ok(ShadowStatus { digest: 98, ..following() }),
+            Ok(ShadowStatus {
+                digest: 98,
+                ..following()
+            }),
         ];
-        let found: Vec<SurveyedShadow> = members.iter().zip(statuses).map(|(member, status)| SurveyedShadow { member, status }).collect();
+        let found: Vec<SurveyedShadow> = members
+            .iter()
+            .zip(statuses)
+            .map(|(member, status)| SurveyedShadow { member, status })
+            .collect();
         let named = obstacles(&found);
         assert_eq!(named.len(), 3, "{named:?}");
-        assert!(named[0].contains("1001 transactions") && named[1].contains("refused") && named[2].contains("different trees"));
-        let fine = [SurveyedShadow { member: &members[0], status: Ok(following()) }];
+        assert!(
+            named[0].contains("1001 transactions")
+                && named[1].contains("refused")
+                && named[2].contains("different trees")
+        );
+        let fine = [SurveyedShadow {
+            member: &members[0],
+            status: Ok(following()),
+        }];
         assert_eq!(obstacles(&fine), [""; 0]);
         let want = "The leader of the old ensemble is server 2, in epoch 5.\n\n\
                     SERVER  STATE      BEHIND  ZXID         NODES  SESSIONS  DIGEST\n\

@@ -1,8 +1,9 @@
-//! A shadow server's data directory. The tree is written and loaded before writes pause, and the log is appended as the switch proceeds.
-//! Only the last batches and the superblock are written during the pause.
+//! A shadow server's data directory. The tree is written and loaded before writes pause, and the
+//! log is appended as the switch proceeds. Only the last batches and the superblock are written
+//! during the pause.
 //!
-//! The superblock seals the directory. A marker file names the attempt, so that a restarted shadow knows what it has committed to, and
-//! keeps a server from starting on an unsealed directory.
+//! The superblock seals the directory. A marker file names the attempt, so that a restarted shadow
+//! knows what it has committed to, and keeps a server from starting on an unsealed directory.
 
 use super::link::ZkLeaderLink;
 use crate::imported;
@@ -45,26 +46,39 @@ struct Checkpoint {
 }
 
 impl ShadowStore {
-    /// Opens and locks the directory. It must be empty, or hold the files of a switch that this server has not served from.
+    /// Opens and locks the directory. It must be empty, or hold the files of a switch that this
+    /// server has not served from.
     pub(super) fn open(config: &Config) -> StoreResult<ShadowStore> {
         let disk = FileDisk::open(&config.data.dir, &config.data.log_dir)?;
         let attempt = read_marker(&disk)?;
         if attempt.is_some() {
             discard_unfinished(&disk)?;
         }
-        let mut store = ShadowStore { disk, server: config.server.id, attempt, checkpoint: None, is_sealed: false };
+        let mut store = ShadowStore {
+            disk,
+            server: config.server.id,
+            attempt,
+            checkpoint: None,
+            is_sealed: false,
+        };
         let dir = config.data.dir.display();
         match recovery::inspect(&store.disk) {
-            Err(RecoveryError::Unformatted { .. } | RecoveryError::Unfinished { .. }) => store.reset()?,
+            Err(RecoveryError::Unformatted { .. } | RecoveryError::Unfinished { .. }) => {
+                store.reset()?
+            }
             Err(error) => Err(error)?,
             // A server has formatted the directory again, and has never received any data.
             Ok(found) if attempt.is_some() && found.is_empty() => store.reset()?,
-            Ok(found) if attempt.is_some() && !has_joined_a_quorum(&found) => store.is_sealed = true,
+            Ok(found) if attempt.is_some() && !has_joined_a_quorum(&found) => {
+                store.is_sealed = true
+            }
             Ok(_) if attempt.is_some() => Err(format!(
                 "the switch is complete and {dir} holds its data: run `falconer serve` on this and every other new server. DO NOT START \
                  THE OLD SERVERS. Only if you have rolled back with `falconer export`, move the data away instead"
             ))?,
-            Ok(_) => Err(format!("{dir} already contains data: run `falconer serve` to serve it, or move it away to start a takeover"))?,
+            Ok(_) => Err(format!(
+                "{dir} already contains data: run `falconer serve` to serve it, or move it away to start a takeover"
+            ))?,
         }
         Ok(store)
     }
@@ -94,8 +108,13 @@ impl ShadowStore {
         Ok(self.disk.remove(TAKEOVER_MARKER)?)
     }
 
-    /// Writes and loads the tree at the attempt's checkpoint. Returns the chain hash, which covers the whole tree.
-    pub(super) fn write_checkpoint(&mut self, attempt: i64, link: &ZkLeaderLink) -> StoreResult<u128> {
+    /// Writes and loads the tree at the attempt's checkpoint. Returns the chain hash, which covers
+    /// the whole tree.
+    pub(super) fn write_checkpoint(
+        &mut self,
+        attempt: i64,
+        link: &ZkLeaderLink,
+    ) -> StoreResult<u128> {
         let lease = link.reach_checkpoint(attempt)?;
         lease.check_nodes()?;
         if self.attempt.is_some() {
@@ -103,34 +122,65 @@ impl ShadowStore {
         }
         write_marker(&self.disk, &attempt.to_le_bytes())?;
         self.attempt = Some(attempt);
-        let records = ZkTreeRecords { tree: lease.tree(), zxid: lease.zxid() };
+        let records = ZkTreeRecords {
+            tree: lease.tree(),
+            zxid: lease.zxid(),
+        };
         let (contents, stored, state) = imported::store(&self.disk, self.server, &records)?;
         tracing::info!(nodes = contents.nodes, sessions = contents.sessions, zxid = %lease.zxid(), "snapshot written");
         drop(lease);
-        let UnsealedDataDir { format, epoch, snapshot } = stored;
-        link.with_follower(|follower| follower.start_log(attempt, format.cluster, snapshot.position))?;
+        let UnsealedDataDir {
+            format,
+            epoch,
+            snapshot,
+        } = stored;
+        link.with_follower(|follower| {
+            follower.start_log(attempt, format.cluster, snapshot.position)
+        })?;
         let log = InitialLog::new(format, snapshot, random()? as u64);
-        self.checkpoint = Some(Checkpoint { epoch, log, state, finished: None, recovered: None });
+        self.checkpoint = Some(Checkpoint {
+            epoch,
+            log,
+            state,
+            finished: None,
+            recovered: None,
+        });
         Ok(snapshot.position.chain)
     }
 
     fn checkpoint(&mut self, attempt: i64) -> StoreResult<(&FileDisk, &mut Checkpoint)> {
-        let checkpoint = self.checkpoint.as_mut().filter(|_| self.attempt == Some(attempt));
-        Ok((&self.disk, checkpoint.ok_or("it has no complete snapshot and log for this switch")?))
+        let checkpoint = self
+            .checkpoint
+            .as_mut()
+            .filter(|_| self.attempt == Some(attempt));
+        Ok((
+            &self.disk,
+            checkpoint.ok_or("it has no complete snapshot and log for this switch")?,
+        ))
     }
 
     /// Appends the batches that have filled up. Returns false once there can be no more.
     pub(super) fn extend_log(&mut self, attempt: i64, link: &ZkLeaderLink) -> bool {
-        let Ok(batches) = link.with_follower(|follower| follower.take_batches(attempt)) else { return false };
-        let appended = self.checkpoint(attempt).and_then(|(disk, checkpoint)| checkpoint.append(disk, batches));
+        let Ok(batches) = link.with_follower(|follower| follower.take_batches(attempt)) else {
+            return false;
+        };
+        let appended = self
+            .checkpoint(attempt)
+            .and_then(|(disk, checkpoint)| checkpoint.append(disk, batches));
         if let Err(error) = &appended {
             tracing::error!(%error, "cannot log ZooKeeper's transactions; this server cannot take part in the switch");
-            link.with_follower(|follower| follower.fail_checkpoint(attempt, "it cannot log ZooKeeper's transactions; see its log"));
+            link.with_follower(|follower| {
+                follower.fail_checkpoint(
+                    attempt,
+                    "it cannot log ZooKeeper's transactions; see its log",
+                )
+            });
         }
         appended.is_ok()
     }
 
-    /// Appends everything up to the barrier, unless that is done. Returns the chain hash, which covers the tree and the log.
+    /// Appends everything up to the barrier, unless that is done. Returns the chain hash, which
+    /// covers the tree and the log.
     pub(super) fn finish_log(&mut self, attempt: i64, link: &ZkLeaderLink) -> StoreResult<u128> {
         let (disk, checkpoint) = self.checkpoint(attempt)?;
         if checkpoint.finished.is_none() {
@@ -153,14 +203,32 @@ impl ShadowStore {
         Ok(())
     }
 
-    /// Returns the sealed directory with its loaded tree, and the follower to free once clients are served. Returns `None` if the server
-    /// must start from its files, or, without a seal, must fetch the data from its peers.
-    pub(super) fn into_prepared(mut self) -> StoreResult<Option<(PreparedData, Option<ZkFollower>)>> {
+    /// Returns the sealed directory with its loaded tree, and the follower to free once clients are
+    /// served. Returns `None` if the server must start from its files, or, without a seal, must
+    /// fetch the data from its peers.
+    pub(super) fn into_prepared(
+        mut self,
+    ) -> StoreResult<Option<(PreparedData, Option<ZkFollower>)>> {
         if !self.is_sealed {
             self.clear()?;
         }
-        let Some(Checkpoint { state, finished, recovered: Some(recovered), .. }) = self.checkpoint else { return Ok(None) };
-        Ok(Some((PreparedData { disk: self.disk, recovered, state }, finished)))
+        let Some(Checkpoint {
+            state,
+            finished,
+            recovered: Some(recovered),
+            ..
+        }) = self.checkpoint
+        else {
+            return Ok(None);
+        };
+        Ok(Some((
+            PreparedData {
+                disk: self.disk,
+                recovered,
+                state,
+            },
+            finished,
+        )))
     }
 }
 
@@ -170,15 +238,26 @@ impl Checkpoint {
             self.log.append(disk, &mut batch)?;
             replay(&mut self.state, &batch);
         }
-        if self.state.skipped_changes() > 0 { Err("a transaction is inconsistent with the tree".into()) } else { Ok(()) }
+        if self.state.skipped_changes() > 0 {
+            Err("a transaction is inconsistent with the tree".into())
+        } else {
+            Ok(())
+        }
     }
 
-    fn finish(&mut self, disk: &FileDisk, attempt: i64, mut follower: ZkFollower) -> StoreResult<()> {
+    fn finish(
+        &mut self,
+        disk: &FileDisk,
+        attempt: i64,
+        mut follower: ZkFollower,
+    ) -> StoreResult<()> {
         let mut batches = follower.finish_log(attempt)?;
         let mut barrier = batches.pop().expect("the barrier has a batch");
         self.append(disk, batches)?;
         let tree = follower.tree();
-        if (self.state.node_count(), self.state.session_count()) != (tree.live_node_count(), tree.sessions().len()) {
+        if (self.state.node_count(), self.state.session_count())
+            != (tree.live_node_count(), tree.sessions().len())
+        {
             return Err("its log does not produce ZooKeeper's tree".into());
         }
         self.log.append(disk, &mut barrier)?;
@@ -187,7 +266,8 @@ impl Checkpoint {
     }
 }
 
-/// Returns whether a server on this sealed directory has taken part in an election. Merely starting one does not complete the switch.
+/// Returns whether a server on this sealed directory has taken part in an election. Merely starting
+/// one does not complete the switch.
 fn has_joined_a_quorum(found: &RecoveredLog) -> bool {
     found.superblock.promised_to != 0 || found.tail.zxid.epoch() >= found.superblock.promised_epoch
 }
@@ -195,9 +275,9 @@ fn has_joined_a_quorum(found: &RecoveredLog) -> bool {
 fn read_marker(disk: &FileDisk) -> Result<Option<i64>, Errno> {
     let mut bytes = [0; 8];
     match disk.open(TAKEOVER_MARKER)? {
-        Some(file) if disk.len(&file)? == bytes.len() as u64 => {
-            disk.read_at(&file, 0, &mut bytes).map(|()| Some(i64::from_le_bytes(bytes)))
-        }
+        Some(file) if disk.len(&file)? == bytes.len() as u64 => disk
+            .read_at(&file, 0, &mut bytes)
+            .map(|()| Some(i64::from_le_bytes(bytes))),
         _ => Ok(None),
     }
 }

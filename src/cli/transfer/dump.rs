@@ -1,6 +1,7 @@
 //! The text format of `dump` and `load`: one JSON object per node.
 //!
-//! A line states its node's sequence counter only if the children do not imply it. Dumps of release 0.1.0 never state it.
+//! A line states its node's sequence counter only if the children do not imply it. Dumps of release
+//! 0.1.0 never state it.
 
 use super::SubtreeEntry;
 use super::sequence::{STEPS_MAX, count_children, parent};
@@ -44,27 +45,49 @@ pub(crate) fn to_json(entry: &SubtreeEntry) -> String {
         path: entry.path.clone(),
         data,
         data_base64,
-        acl: entry.acl.as_ref().map(|list| acl::text(&list.list()).join(",")),
+        acl: entry
+            .acl
+            .as_ref()
+            .map(|list| acl::text(&list.list()).join(",")),
         container: entry.owner == NodeOwner::Container,
-        ttl_ms: if let NodeOwner::Ttl(ttl_ms) = entry.owner { Some(ttl_ms) } else { None },
+        ttl_ms: if let NodeOwner::Ttl(ttl_ms) = entry.owner {
+            Some(ttl_ms)
+        } else {
+            None
+        },
         next_sequence: entry.next_sequence,
     };
     serde_json::to_string(&line).expect("plain values always serialize")
 }
 
-/// Parses a dump. Accepts any white space between the objects, and the encodings that editors and shells on Windows produce.
+/// Parses a dump. Accepts any white space between the objects, and the encodings that editors and
+/// shells on Windows produce.
 pub(crate) fn parse(bytes: &[u8]) -> Result<Vec<SubtreeEntry>, String> {
     let text = decode(bytes)?;
     // Some Windows tools end a text file with Ctrl-Z.
-    let text = text.trim_start_matches('\u{feff}').trim_end_matches('\u{1a}');
-    let (mut objects, mut entries) = (serde_json::Deserializer::from_str(text).into_iter::<EntryJson>(), Vec::new());
+    let text = text
+        .trim_start_matches('\u{feff}')
+        .trim_end_matches('\u{1a}');
+    let (mut objects, mut entries) = (
+        serde_json::Deserializer::from_str(text).into_iter::<EntryJson>(),
+        Vec::new(),
+    );
     while let Some(object) = objects.next() {
         let object = object.map_err(|error| {
             let message = error.to_string();
-            format!("line {}: {}", error.line(), message.rsplit_once(" at line ").map_or(&*message, |(cause, _)| cause))
+            format!(
+                "line {}: {}",
+                error.line(),
+                message
+                    .rsplit_once(" at line ")
+                    .map_or(&*message, |(cause, _)| cause)
+            )
         })?;
         let end = objects.byte_offset();
-        entries.push(entry(object).map_err(|error| format!("line {}: {error}", line_at(text.as_bytes(), end)))?);
+        entries.push(
+            entry(object)
+                .map_err(|error| format!("line {}: {error}", line_at(text.as_bytes(), end)))?,
+        );
     }
     Ok(entries)
 }
@@ -73,27 +96,42 @@ fn line_at(text: &[u8], offset: usize) -> usize {
     text[..offset].split(|byte| *byte == b'\n').count()
 }
 
-/// Decodes UTF-8 or UTF-16. A dump starts with an ASCII character, so UTF-16 shows even without a byte order mark.
+/// Decodes UTF-8 or UTF-16. A dump starts with an ASCII character, so UTF-16 shows even without a
+/// byte order mark.
 fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, String> {
     let unit = match bytes {
         [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => u16::from_le_bytes,
         [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => u16::from_be_bytes,
         _ => {
-            let invalid =
-                |error: std::str::Utf8Error| format!("line {}: not UTF-8; save the file as UTF-8", line_at(bytes, error.valid_up_to()));
-            return std::str::from_utf8(bytes).map(Cow::Borrowed).map_err(invalid);
+            let invalid = |error: std::str::Utf8Error| {
+                format!(
+                    "line {}: not UTF-8; save the file as UTF-8",
+                    line_at(bytes, error.valid_up_to())
+                )
+            };
+            return std::str::from_utf8(bytes)
+                .map(Cow::Borrowed)
+                .map_err(invalid);
         }
     };
     let (units, rest) = bytes.as_chunks();
-    let text = char::decode_utf16(units.iter().map(|bytes| unit(*bytes))).collect::<Result<String, _>>();
-    text.ok().filter(|_| rest.is_empty()).map(Cow::Owned).ok_or_else(|| "the input is not valid UTF-16; save the file as UTF-8".into())
+    let text =
+        char::decode_utf16(units.iter().map(|bytes| unit(*bytes))).collect::<Result<String, _>>();
+    text.ok()
+        .filter(|_| rest.is_empty())
+        .map(Cow::Owned)
+        .ok_or_else(|| "the input is not valid UTF-16; save the file as UTF-8".into())
 }
 
 fn entry(line: EntryJson) -> Result<SubtreeEntry, String> {
     let data = match (line.data, line.data_base64) {
         (Some(_), Some(_)) => return Err("data and data_base64 cannot both be set".into()),
         (text, None) => text.map(String::into_bytes),
-        (None, Some(text)) => Some(STANDARD.decode(text).map_err(|error| format!("data_base64: {error}"))?),
+        (None, Some(text)) => Some(
+            STANDARD
+                .decode(text)
+                .map_err(|error| format!("data_base64: {error}"))?,
+        ),
     };
     let owner = match (line.container, line.ttl_ms) {
         (true, Some(_)) => return Err("a container cannot have ttl_ms".into()),
@@ -103,22 +141,37 @@ fn entry(line: EntryJson) -> Result<SubtreeEntry, String> {
         (false, Some(_)) => return Err(format!("ttl_ms must be between 1 and {TTL_MS_MAX}")),
     };
     let acl = line.acl.as_deref().map(acl::encoded).transpose()?;
-    Ok(SubtreeEntry { data, acl, owner, next_sequence: line.next_sequence, ..SubtreeEntry::at(path::node(&line.path)?) })
+    Ok(SubtreeEntry {
+        data,
+        acl,
+        owner,
+        next_sequence: line.next_sequence,
+        ..SubtreeEntry::at(path::node(&line.path)?)
+    })
 }
 
-/// Returns for each entry the lowest counter that is consistent with the number and the names of its children. Ten digits that are
-/// too large for a counter, such as a Unix time, are not taken for a suffix.
+/// Returns for each entry the lowest counter that is consistent with the number and the names of
+/// its children. Ten digits that are too large for a counter, such as a Unix time, are not taken
+/// for a suffix.
 fn implied_counters(entries: &[SubtreeEntry]) -> Vec<u32> {
     let paths = || entries.iter().map(|entry| entry.path.as_str());
     let mut counters = count_children(paths());
     for path in paths() {
-        let digits = path.get(path.len().saturating_sub(SUFFIX_DIGITS)..).filter(|digits| digits.bytes().all(|byte| byte.is_ascii_digit()));
-        let suffix = digits.and_then(|digits| digits.parse::<u32>().ok()).filter(|suffix| *suffix < STEPS_MAX);
-        if let Some((suffix, counter)) = suffix.zip(parent(path).and_then(|parent| counters.get_mut(parent))) {
+        let digits = path
+            .get(path.len().saturating_sub(SUFFIX_DIGITS)..)
+            .filter(|digits| digits.bytes().all(|byte| byte.is_ascii_digit()));
+        let suffix = digits
+            .and_then(|digits| digits.parse::<u32>().ok())
+            .filter(|suffix| *suffix < STEPS_MAX);
+        if let Some((suffix, counter)) =
+            suffix.zip(parent(path).and_then(|parent| counters.get_mut(parent)))
+        {
             *counter = (*counter).max(suffix + 1);
         }
     }
-    paths().map(|path| counters.get(path).copied().unwrap_or(0)).collect()
+    paths()
+        .map(|path| counters.get(path).copied().unwrap_or(0))
+        .collect()
 }
 
 pub(crate) fn omit_implied_counters(entries: &mut [SubtreeEntry]) {
@@ -162,17 +215,36 @@ mod tests {
             r#"{"path":"/a","next_sequence":-1}"#,
         ] {
             let error = parse(format!("{{\"path\":\"/\"}}\n\n{bad}\n").as_bytes()).err();
-            assert!(error.as_ref().is_some_and(|error| error.starts_with("line 3: ")), "{bad}: {error:?}");
+            assert!(
+                error
+                    .as_ref()
+                    .is_some_and(|error| error.starts_with("line 3: ")),
+                "{bad}: {error:?}"
+            );
         }
     }
 
     #[test]
     fn children_imply_a_counter() {
-        let mut entries = ["/", "/q", "/q/item-0000000041", "/q/1795548562", "/é", "/é/éééééa"].map(|path| SubtreeEntry::at(path.into()));
+        let mut entries = [
+            "/",
+            "/q",
+            "/q/item-0000000041",
+            "/q/1795548562",
+            "/é",
+            "/é/éééééa",
+        ]
+        .map(|path| SubtreeEntry::at(path.into()));
         fill_implied_counters(&mut entries);
-        assert_eq!(entries.each_ref().map(|entry| entry.next_sequence.unwrap()), [2, 42, 0, 0, 1, 0]);
+        assert_eq!(
+            entries.each_ref().map(|entry| entry.next_sequence.unwrap()),
+            [2, 42, 0, 0, 1, 0]
+        );
         entries[1].next_sequence = Some(2);
         omit_implied_counters(&mut entries);
-        assert_eq!(entries.map(|entry| entry.next_sequence), [None, Some(2), None, None, None, None]);
+        assert_eq!(
+            entries.map(|entry| entry.next_sequence),
+            [None, Some(2), None, None, None, None]
+        );
     }
 }

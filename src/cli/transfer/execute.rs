@@ -1,6 +1,8 @@
-//! Applies a set of node changes to a running ensemble, in as few transactions as the default request size limit allows.
+//! Applies a set of node changes to a running ensemble, in as few transactions as the default
+//! request size limit allows.
 //!
-//! Each write is conditional on the version that was read, so a concurrent change is never overwritten.
+//! Each write is conditional on the version that was read, so a concurrent change is never
+//! overwritten.
 
 use super::plan::{ChangePlan, RejectedChange, TXN_BYTES_MAX, encoded_bytes, set_acl};
 use super::sequence;
@@ -23,8 +25,9 @@ const SLOW_COUNTER_STEPS: u64 = 1_000_000;
 type NamedRequest<'p> = (&'p str, Request<'p>);
 
 impl ChangePlan {
-    /// Applies the whole plan. Its creates, deletes and sets may take several transactions only with `in_steps`. A plan that takes
-    /// several requests is tried first, so that a missing permission stops it before it changes anything.
+    /// Applies the whole plan. Its creates, deletes and sets may take several transactions only
+    /// with `in_steps`. A plan that takes several requests is tried first, so that a missing
+    /// permission stops it before it changes anything.
     pub(crate) fn execute(
         &self,
         to: &mut ClientConnection,
@@ -35,28 +38,47 @@ impl ChangePlan {
         let steps = steps(&requests);
         if steps.len() > 1 && !in_steps {
             let why = "the changes exceed the request size limit";
-            return Err(CliError::Usage(format!("{why} and need {} transactions; allow that with --in-steps", steps.len())));
+            return Err(CliError::Usage(format!(
+                "{why} and need {} transactions; allow that with --in-steps",
+                steps.len()
+            )));
         }
-        let scratches: Vec<String> = self.advance.iter().map(|advance| advance.scratch(to)).collect();
+        let scratches: Vec<String> = self
+            .advance
+            .iter()
+            .map(|advance| advance.scratch(to))
+            .collect();
         let counters = || self.advance.iter().zip(&scratches);
-        let counter_bytes: usize = counters().map(|(advance, scratch)| advance.steps as usize * sequence::step_bytes(scratch)).sum();
-        if self.protect.is_empty() && requests.iter().map(encoded_bytes).sum::<usize>() + counter_bytes <= TXN_BYTES_MAX {
+        let counter_bytes: usize = counters()
+            .map(|(advance, scratch)| advance.steps as usize * sequence::step_bytes(scratch))
+            .sum();
+        if self.protect.is_empty()
+            && requests.iter().map(encoded_bytes).sum::<usize>() + counter_bytes <= TXN_BYTES_MAX
+        {
             let mut advanced = Vec::new();
             for (advance, scratch) in counters() {
                 requests.extend((0..advance.steps).flat_map(|_| sequence::step(scratch)));
                 advanced.resize(requests.len() - paths.len(), &advance.path);
             }
-            return Ok(to.transaction(&requests)?.map(|(failed, code)| match paths.get(failed) {
-                Some(path) => RejectedChange::of(&requests[failed], code, path),
-                None => RejectedChange::of_counter(code, advanced[failed - paths.len()].clone()),
-            }));
+            return Ok(to
+                .transaction(&requests)?
+                .map(|(failed, code)| match paths.get(failed) {
+                    Some(path) => RejectedChange::of(&requests[failed], code, path),
+                    None => {
+                        RejectedChange::of_counter(code, advanced[failed - paths.len()].clone())
+                    }
+                }));
         }
         if let Some(rejected) = trial::check(self, to)? {
             return Ok(Some(rejected));
         }
         for step in steps {
             if let Some((failed, code)) = commit(to, &requests[step.clone()], None)? {
-                return Ok(Some(RejectedChange::of(&requests[step.start + failed], code, paths[step.start + failed])));
+                return Ok(Some(RejectedChange::of(
+                    &requests[step.start + failed],
+                    code,
+                    paths[step.start + failed],
+                )));
             }
             progress.add(step.len())?;
         }
@@ -66,8 +88,13 @@ impl ChangePlan {
         }
     }
 
-    /// Applies the plan, except for counters, in as many transactions as it takes. `note` is added to each of them.
-    pub(crate) fn execute_with_note(&self, to: &mut ClientConnection, note: &Request<'_>) -> Result<Option<RejectedChange>, CliError> {
+    /// Applies the plan, except for counters, in as many transactions as it takes. `note` is added
+    /// to each of them.
+    pub(crate) fn execute_with_note(
+        &self,
+        to: &mut ClientConnection,
+        note: &Request<'_>,
+    ) -> Result<Option<RejectedChange>, CliError> {
         let (paths, requests): (Vec<&str>, Vec<Request<'_>>) = self.writes(to).unzip();
         for step in steps(&requests) {
             if let Some((failed, code)) = commit(to, &requests[step.clone()], Some(note))? {
@@ -83,19 +110,52 @@ impl ChangePlan {
     fn writes<'p>(&'p self, to: &ClientConnection) -> impl Iterator<Item = NamedRequest<'p>> {
         let full = |entry: &SubtreeEntry| to.full_path(&entry.path);
         let parents = self.parents.iter().map(|path| {
-            (path.as_str(), Request::Create(CreateRequest { path: path.into(), data: None, acl: OPEN_ACL, mode: CreateMode::Persistent }))
+            (
+                path.as_str(),
+                Request::Create(CreateRequest {
+                    path: path.into(),
+                    data: None,
+                    acl: OPEN_ACL,
+                    mode: CreateMode::Persistent,
+                }),
+            )
         });
-        let delete =
-            self.delete.iter().map(move |entry| (&*entry.path, Request::Delete { path: full(entry).into(), version: entry.version }));
-        let create = self.create.iter().map(move |entry| (&*entry.path, entry.create_request(full(entry))));
+        let delete = self.delete.iter().map(move |entry| {
+            (
+                &*entry.path,
+                Request::Delete {
+                    path: full(entry).into(),
+                    version: entry.version,
+                },
+            )
+        });
+        let create = self
+            .create
+            .iter()
+            .map(move |entry| (&*entry.path, entry.create_request(full(entry))));
         let set = self.set.iter().map(move |entry| {
-            (&*entry.path, Request::SetData { path: full(entry).into(), data: entry.data.as_deref(), version: entry.version })
+            (
+                &*entry.path,
+                Request::SetData {
+                    path: full(entry).into(),
+                    data: entry.data.as_deref(),
+                    version: entry.version,
+                },
+            )
         });
         parents.chain(delete).chain(create).chain(set)
     }
 
-    fn advance_counters(&self, to: &mut ClientConnection, progress: &mut NodeProgress) -> Result<Option<RejectedChange>, CliError> {
-        let steps: u64 = self.advance.iter().map(|advance| u64::from(advance.steps)).sum();
+    fn advance_counters(
+        &self,
+        to: &mut ClientConnection,
+        progress: &mut NodeProgress,
+    ) -> Result<Option<RejectedChange>, CliError> {
+        let steps: u64 = self
+            .advance
+            .iter()
+            .map(|advance| u64::from(advance.steps))
+            .sum();
         if steps >= SLOW_COUNTER_STEPS {
             stderr_line!(
                 "advancing sequence counters by {steps} steps; do not create sequential nodes in the copy until this has finished"
@@ -118,20 +178,35 @@ impl ChangePlan {
         mut on_set: impl FnMut(usize) -> Result<(), CliError>,
     ) -> Result<Option<RejectedChange>, CliError> {
         for entries in self.protect.chunks(WINDOW) {
-            let requests: Vec<Request<'_>> =
-                entries.iter().map(|entry| set_acl(entry, to.full_path(&entry.path), entry.aversion)).collect();
-            let codes: Vec<Code> = to.call_all(&requests)?.iter().map(|reply| reply.reply().err).collect();
+            let requests: Vec<Request<'_>> = entries
+                .iter()
+                .map(|entry| set_acl(entry, to.full_path(&entry.path), entry.aversion))
+                .collect();
+            let codes: Vec<Code> = to
+                .call_all(&requests)?
+                .iter()
+                .map(|reply| reply.reply().err)
+                .collect();
             on_set(codes.iter().filter(|code| **code == Code::OK).count())?;
             if let Some(failed) = codes.iter().position(|code| *code != Code::OK) {
-                return Ok(Some(RejectedChange::of(&requests[failed], codes[failed], &entries[failed].path)));
+                return Ok(Some(RejectedChange::of(
+                    &requests[failed],
+                    codes[failed],
+                    &entries[failed].path,
+                )));
             }
         }
         Ok(None)
     }
 }
 
-/// Sends `requests` and `note` as one transaction. A request too large for that is sent alone, followed by the note.
-fn commit(to: &mut ClientConnection, requests: &[Request<'_>], note: Option<&Request<'_>>) -> Result<Option<(usize, Code)>, CliError> {
+/// Sends `requests` and `note` as one transaction. A request too large for that is sent alone,
+/// followed by the note.
+fn commit(
+    to: &mut ClientConnection,
+    requests: &[Request<'_>],
+    note: Option<&Request<'_>>,
+) -> Result<Option<(usize, Code)>, CliError> {
     if requests.len() > 1 || MultiOps::encode_ops(requests).len() <= TXN_BYTES_MAX {
         return to.transaction(&requests.iter().chain(note).cloned().collect::<Vec<_>>());
     }
@@ -168,9 +243,19 @@ mod tests {
 
     #[test]
     fn transactions_fit_the_default_request_limit() {
-        let set = |data| Request::SetData { path: "/a".into(), data: Some(data), version: -1 };
+        let set = |data| Request::SetData {
+            path: "/a".into(),
+            data: Some(data),
+            version: -1,
+        };
         let (small, large) = (vec![0; 400_000], vec![0; FRAME_BYTES_MAX]);
-        let requests = [set(&small), set(&small), set(&small), set(&large), set(&small)];
+        let requests = [
+            set(&small),
+            set(&small),
+            set(&small),
+            set(&large),
+            set(&small),
+        ];
         assert_eq!(steps(&requests), [0..2, 2..3, 3..4, 4..5]);
         assert!(steps(&[]).is_empty());
     }

@@ -16,7 +16,8 @@ use serde_json::json;
 use std::fmt::{self, Display};
 use std::ops::AddAssign;
 
-/// Size of the operations in one transaction. The rest of a request is reserved for its header and the `note` operation.
+/// Size of the operations in one transaction. The rest of a request is reserved for its header and
+/// the `note` operation.
 pub(crate) const TXN_BYTES_MAX: usize = FRAME_BYTES_MAX - 4096;
 
 /// Planned changes. Paths are relative to the chroot.
@@ -40,7 +41,14 @@ impl ChangePlan {
     }
 
     pub(crate) fn tally(&self) -> ChangeCounts {
-        let ChangePlan { delete, create, set, advance, protect, .. } = self;
+        let ChangePlan {
+            delete,
+            create,
+            set,
+            advance,
+            protect,
+            ..
+        } = self;
         ChangeCounts {
             created: create.len(),
             set: set.len(),
@@ -50,11 +58,18 @@ impl ChangePlan {
         }
     }
 
-    /// Plans the part of each gap that remains after the planned creates, each of which advances its parent's counter.
-    pub(crate) fn plan_counters(&mut self, mut gaps: Vec<CounterAdvance>, options: &CounterOptions) -> Result<(), CliError> {
+    /// Plans the part of each gap that remains after the planned creates, each of which advances
+    /// its parent's counter.
+    pub(crate) fn plan_counters(
+        &mut self,
+        mut gaps: Vec<CounterAdvance>,
+        options: &CounterOptions,
+    ) -> Result<(), CliError> {
         let created = count_children(self.create.iter().map(|entry| entry.path.as_str()));
         gaps.retain_mut(|gap| {
-            gap.steps = gap.steps.saturating_sub(created.get(gap.path.as_str()).copied().unwrap_or(0));
+            gap.steps = gap
+                .steps
+                .saturating_sub(created.get(gap.path.as_str()).copied().unwrap_or(0));
             gap.steps > 0
         });
         self.advance = options.filter(gaps)?;
@@ -62,10 +77,23 @@ impl ChangePlan {
     }
 
     /// Plans the creation of the missing ancestors of `root`, with no data and the open ACL.
-    pub(crate) fn plan_parents(&mut self, to: &mut ClientConnection, root: &str) -> Result<(), CliError> {
+    pub(crate) fn plan_parents(
+        &mut self,
+        to: &mut ClientConnection,
+        root: &str,
+    ) -> Result<(), CliError> {
         let full_path = to.full_path(root);
-        for parent in std::iter::successors(sequence::parent(&full_path), |path| sequence::parent(path)) {
-            if to.call_all(&[Request::Exists { path: parent.into(), watch: false }])?[0].reply().err != Code::NO_NODE {
+        for parent in
+            std::iter::successors(sequence::parent(&full_path), |path| sequence::parent(path))
+        {
+            if to.call_all(&[Request::Exists {
+                path: parent.into(),
+                watch: false,
+            }])?[0]
+                .reply()
+                .err
+                != Code::NO_NODE
+            {
                 break;
             }
             self.parents.insert(0, parent.into());
@@ -74,14 +102,25 @@ impl ChangePlan {
     }
 
     pub(crate) fn show(&self, out: &mut CommandOutput) -> Result<(), CliError> {
-        let mut print =
-            |mark: &str, change: &str, path: &str| out.result(&json!({ "change": change, "path": path }), format_args!("{mark} {path}"));
-        let parts =
-            [("-", "delete", &self.delete), ("+", "create", &self.create), ("~", "set", &self.set), ("a", "set_acl", &self.protect)];
+        let mut print = |mark: &str, change: &str, path: &str| {
+            out.result(
+                &json!({ "change": change, "path": path }),
+                format_args!("{mark} {path}"),
+            )
+        };
+        let parts = [
+            ("-", "delete", &self.delete),
+            ("+", "create", &self.create),
+            ("~", "set", &self.set),
+            ("a", "set_acl", &self.protect),
+        ];
         for (mark, change, part) in parts {
-            part.iter().try_for_each(|entry| print(mark, change, &entry.path))?;
+            part.iter()
+                .try_for_each(|entry| print(mark, change, &entry.path))?;
         }
-        self.advance.iter().try_for_each(|advance| print("#", "advance_counter", &advance.path))
+        self.advance
+            .iter()
+            .try_for_each(|advance| print("#", "advance_counter", &advance.path))
     }
 }
 
@@ -92,7 +131,11 @@ pub(crate) fn encoded_bytes(request: &Request<'_>) -> usize {
 
 pub(crate) fn set_acl(entry: &SubtreeEntry, path: String, version: i32) -> Request<'_> {
     let acl: AclList<'_> = entry.acl.as_ref().map_or(OPEN_ACL, EncodedAcl::list);
-    Request::SetAcl { path: path.into(), acl, version }
+    Request::SetAcl {
+        path: path.into(),
+        acl,
+        version,
+    }
 }
 
 /// Number of changed nodes, by kind of change.
@@ -122,7 +165,13 @@ impl AddAssign for ChangeCounts {
 
 impl Display for ChangeCounts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ChangeCounts { created, set, deleted, acl_set, counters_advanced } = self;
+        let ChangeCounts {
+            created,
+            set,
+            deleted,
+            acl_set,
+            counters_advanced,
+        } = self;
         let counts = [
             (created, "created"),
             (set, "set"),
@@ -130,8 +179,16 @@ impl Display for ChangeCounts {
             (acl_set, "with a changed ACL"),
             (counters_advanced, "with an advanced sequence counter"),
         ];
-        let parts: Vec<_> = counts.iter().filter(|(count, _)| **count > 0).map(|(count, what)| format!("{count} {what}")).collect();
-        if parts.is_empty() { f.write_str("nothing changed") } else { f.write_str(&parts.join(", ")) }
+        let parts: Vec<_> = counts
+            .iter()
+            .filter(|(count, _)| **count > 0)
+            .map(|(count, what)| format!("{count} {what}"))
+            .collect();
+        if parts.is_empty() {
+            f.write_str("nothing changed")
+        } else {
+            f.write_str(&parts.join(", "))
+        }
     }
 }
 
@@ -141,11 +198,21 @@ mod tests {
 
     #[test]
     fn change_counts_are_formatted() {
-        let mut tally = ChangeCounts { created: 1, ..ChangeCounts::default() };
-        tally += ChangeCounts { set: 1, deleted: 2, ..ChangeCounts::default() };
+        let mut tally = ChangeCounts {
+            created: 1,
+            ..ChangeCounts::default()
+        };
+        tally += ChangeCounts {
+            set: 1,
+            deleted: 2,
+            ..ChangeCounts::default()
+        };
         assert_eq!(
             (tally.to_string(), ChangeCounts::default().to_string()),
-            ("1 created, 1 set, 2 deleted".into(), "nothing changed".into())
+            (
+                "1 created, 1 set, 2 deleted".into(),
+                "nothing changed".into()
+            )
         );
     }
 }

@@ -14,26 +14,40 @@ pub(crate) struct RejectedChange {
 
 impl RejectedChange {
     pub(crate) fn of(request: &Request<'_>, code: Code, path: &str) -> RejectedChange {
-        RejectedChange { opcode: Some(request.opcode()), code, path: path.into() }
+        RejectedChange {
+            opcode: Some(request.opcode()),
+            code,
+            path: path.into(),
+        }
     }
 
     pub(crate) fn of_counter(code: Code, path: String) -> RejectedChange {
-        RejectedChange { opcode: None, code, path }
+        RejectedChange {
+            opcode: None,
+            code,
+            path,
+        }
     }
 
     /// Returns true if another client changed the node after the changes were planned.
     pub(crate) fn is_overtaken(&self) -> bool {
-        matches!(self.code, Code::BAD_VERSION | Code::NO_NODE | Code::NODE_EXISTS | Code::NOT_EMPTY)
+        matches!(
+            self.code,
+            Code::BAD_VERSION | Code::NO_NODE | Code::NODE_EXISTS | Code::NOT_EMPTY
+        )
     }
 
     pub(crate) fn error(&self) -> CliError {
         let RejectedChange { code, path, .. } = self;
         match self.opcode {
             Some(opcode) => CliError::refused(opcode, *code, path),
-            None if *code == Code::NO_AUTH => {
-                CliError::Failed(format!("cannot advance the sequence counter of {path} without the create and delete permissions on it"))
-            }
-            None => CliError::Failed(format!("cannot advance the sequence counter: {}", CliError::refused(opcode::CREATE, *code, path))),
+            None if *code == Code::NO_AUTH => CliError::Failed(format!(
+                "cannot advance the sequence counter of {path} without the create and delete permissions on it"
+            )),
+            None => CliError::Failed(format!(
+                "cannot advance the sequence counter: {}",
+                CliError::refused(opcode::CREATE, *code, path)
+            )),
         }
     }
 }

@@ -1,6 +1,8 @@
-//! Finds out whether a server would accept a plan that takes several requests, before any of them changes something.
+//! Finds out whether a server would accept a plan that takes several requests, before any of them
+//! changes something.
 //!
-//! A trial is a transaction that ends with an operation that must fail. The server validates the operations before it, and applies none.
+//! A trial is a transaction that ends with an operation that must fail. The server validates the
+//! operations before it, and applies none.
 
 use super::SubtreeEntry;
 use super::plan::{ChangePlan, RejectedChange, TXN_BYTES_MAX, encoded_bytes, set_acl};
@@ -25,19 +27,51 @@ struct Trial<'p> {
     counter_from: usize,
 }
 
-/// Returns the first write of `plan` that the server would reject for its permissions, ACL, node type or size.
-pub(super) fn check(plan: &ChangePlan, to: &mut ClientConnection) -> Result<Option<RejectedChange>, CliError> {
+/// Returns the first write of `plan` that the server would reject for its permissions, ACL, node
+/// type or size.
+pub(super) fn check(
+    plan: &ChangePlan,
+    to: &mut ClientConnection,
+) -> Result<Option<RejectedChange>, CliError> {
     check_size(plan, to)?;
-    let (stand_ins, scratches) = (stand_ins(plan, to), plan.advance.iter().map(|advance| advance.scratch(to)).collect::<Vec<_>>());
-    let created: HashSet<&str> = plan.create.iter().map(|entry| entry.path.as_str()).collect();
+    let (stand_ins, scratches) = (
+        stand_ins(plan, to),
+        plan.advance
+            .iter()
+            .map(|advance| advance.scratch(to))
+            .collect::<Vec<_>>(),
+    );
+    let created: HashSet<&str> = plan
+        .create
+        .iter()
+        .map(|entry| entry.path.as_str())
+        .collect();
     let mut trials: Vec<Trial<'_>> = stand_ins.iter().map(StandIn::trial).collect();
     for entry in &plan.set {
-        let request = Request::SetData { path: to.full_path(&entry.path).into(), data: None, version: entry.version };
-        trials.push(Trial { path: &entry.path, requests: vec![request], counter_from: 1 });
+        let request = Request::SetData {
+            path: to.full_path(&entry.path).into(),
+            data: None,
+            version: entry.version,
+        };
+        trials.push(Trial {
+            path: &entry.path,
+            requests: vec![request],
+            counter_from: 1,
+        });
     }
-    let exists = |path: &str| !created.contains(path) && !plan.parents.contains(&to.full_path(path));
-    for (advance, scratch) in plan.advance.iter().zip(&scratches).filter(|(advance, _)| exists(&advance.path)) {
-        trials.push(Trial { path: &advance.path, requests: sequence::step(scratch).into(), counter_from: 0 });
+    let exists =
+        |path: &str| !created.contains(path) && !plan.parents.contains(&to.full_path(path));
+    for (advance, scratch) in plan
+        .advance
+        .iter()
+        .zip(&scratches)
+        .filter(|(advance, _)| exists(&advance.path))
+    {
+        trials.push(Trial {
+            path: &advance.path,
+            requests: sequence::step(scratch).into(),
+            counter_from: 0,
+        });
     }
     match run(&trials, to)? {
         None => check_acls(plan, to),
@@ -57,18 +91,36 @@ struct StandIn<'p> {
 impl StandIn<'_> {
     fn trial(&self) -> Trial<'_> {
         let mut requests = vec![self.entry.create_request(self.entry.path.clone())];
-        let count = if self.has_advance { 2 } else { usize::from(self.has_children) };
+        let count = if self.has_advance {
+            2
+        } else {
+            usize::from(self.has_children)
+        };
         requests.extend(sequence::step(&self.child).into_iter().take(count));
-        Trial { path: self.original, requests, counter_from: 1 + usize::from(self.has_children) }
+        Trial {
+            path: self.original,
+            requests,
+            counter_from: 1 + usize::from(self.has_children),
+        }
     }
 }
 
-/// Returns one stand-in for each existing parent, and one for each combination of ACL, type and required permissions.
+/// Returns one stand-in for each existing parent, and one for each combination of ACL, type and
+/// required permissions.
 fn stand_ins<'p>(plan: &'p ChangePlan, to: &ClientConnection) -> Vec<StandIn<'p>> {
     let children = count_children(plan.create.iter().map(|entry| entry.path.as_str()));
-    let advanced: HashSet<&str> = plan.advance.iter().map(|advance| advance.path.as_str()).collect();
+    let advanced: HashSet<&str> = plan
+        .advance
+        .iter()
+        .map(|advance| advance.path.as_str())
+        .collect();
     let mut created: HashSet<String> = plan.parents.iter().cloned().collect();
-    let mut anchor = plan.parents.first().and_then(|path| parent(path)).unwrap_or(ROOT).to_owned();
+    let mut anchor = plan
+        .parents
+        .first()
+        .and_then(|path| parent(path))
+        .unwrap_or(ROOT)
+        .to_owned();
     let (mut stand_ins, mut seen) = (Vec::new(), HashSet::new());
     for entry in &plan.create {
         let full_path = to.full_path(&entry.path);
@@ -76,19 +128,41 @@ fn stand_ins<'p>(plan: &'p ChangePlan, to: &ClientConnection) -> Vec<StandIn<'p>
             anchor = existing.to_owned();
         }
         created.insert(full_path);
-        let (has_children, has_advance) = (children.contains_key(entry.path.as_str()), advanced.contains(entry.path.as_str()));
+        let (has_children, has_advance) = (
+            children.contains_key(entry.path.as_str()),
+            advanced.contains(entry.path.as_str()),
+        );
         let acl = entry.acl.as_ref().map(|acl| acl_text::text(&acl.list()));
-        if seen.insert((anchor.clone(), acl, matches!(entry.owner, NodeOwner::Ttl(_)), has_children, has_advance)) {
+        if seen.insert((
+            anchor.clone(),
+            acl,
+            matches!(entry.owner, NodeOwner::Ttl(_)),
+            has_children,
+            has_advance,
+        )) {
             let path = child(&anchor, &format!("falconer-trial-{}", stand_ins.len()));
             let child = child(&path, sequence::SCRATCH_NAME);
-            let stand_in = SubtreeEntry { acl: entry.acl.clone(), owner: entry.owner, ..SubtreeEntry::at(path) };
-            stand_ins.push(StandIn { original: &entry.path, entry: stand_in, child, has_children, has_advance });
+            let stand_in = SubtreeEntry {
+                acl: entry.acl.clone(),
+                owner: entry.owner,
+                ..SubtreeEntry::at(path)
+            };
+            stand_ins.push(StandIn {
+                original: &entry.path,
+                entry: stand_in,
+                child,
+                has_children,
+                has_advance,
+            });
         }
     }
     stand_ins
 }
 
-fn run(mut trials: &[Trial<'_>], to: &mut ClientConnection) -> Result<Option<RejectedChange>, CliError> {
+fn run(
+    mut trials: &[Trial<'_>],
+    to: &mut ClientConnection,
+) -> Result<Option<RejectedChange>, CliError> {
     while !trials.is_empty() {
         let mut bytes = 0;
         let fits = |trial: &&Trial<'_>| {
@@ -96,9 +170,19 @@ fn run(mut trials: &[Trial<'_>], to: &mut ClientConnection) -> Result<Option<Rej
             bytes <= TXN_BYTES_MAX
         };
         let (batch, rest) = trials.split_at(trials.iter().take_while(fits).count().max(1));
-        let operations: Vec<_> = batch.iter().flat_map(|trial| (0..trial.requests.len()).map(move |index| (trial, index))).collect();
-        let requests = operations.iter().map(|(trial, index)| trial.requests[*index].clone());
-        let requests: Vec<_> = requests.chain([Request::Check { path: ROOT.into(), version: WRONG_VERSION }]).collect();
+        let operations: Vec<_> = batch
+            .iter()
+            .flat_map(|trial| (0..trial.requests.len()).map(move |index| (trial, index)))
+            .collect();
+        let requests = operations
+            .iter()
+            .map(|(trial, index)| trial.requests[*index].clone());
+        let requests: Vec<_> = requests
+            .chain([Request::Check {
+                path: ROOT.into(),
+                version: WRONG_VERSION,
+            }])
+            .collect();
         if let Some((failed, code)) = to.transaction(&requests)?
             && let Some((trial, index)) = operations.get(failed)
         {
@@ -113,30 +197,54 @@ fn run(mut trials: &[Trial<'_>], to: &mut ClientConnection) -> Result<Option<Rej
 }
 
 /// A server checks the permission and the new ACL before the version.
-fn check_acls(plan: &ChangePlan, to: &mut ClientConnection) -> Result<Option<RejectedChange>, CliError> {
+fn check_acls(
+    plan: &ChangePlan,
+    to: &mut ClientConnection,
+) -> Result<Option<RejectedChange>, CliError> {
     for entries in plan.protect.chunks(WINDOW) {
-        let requests: Vec<_> = entries.iter().map(|entry| set_acl(entry, to.full_path(&entry.path), WRONG_VERSION)).collect();
-        for ((entry, request), reply) in entries.iter().zip(&requests).zip(to.call_all(&requests)?) {
+        let requests: Vec<_> = entries
+            .iter()
+            .map(|entry| set_acl(entry, to.full_path(&entry.path), WRONG_VERSION))
+            .collect();
+        for ((entry, request), reply) in entries.iter().zip(&requests).zip(to.call_all(&requests)?)
+        {
             if reply.reply().err != Code::BAD_VERSION {
-                return Ok(Some(RejectedChange::of(request, reply.reply().err, &entry.path)));
+                return Ok(Some(RejectedChange::of(
+                    request,
+                    reply.reply().err,
+                    &entry.path,
+                )));
             }
         }
     }
     Ok(None)
 }
 
-/// Tries the largest data if it is close to the default limit of a request, or above it. ZooKeeper rejects it by disconnecting.
+/// Tries the largest data if it is close to the default limit of a request, or above it. ZooKeeper
+/// rejects it by disconnecting.
 fn check_size(plan: &ChangePlan, to: &mut ClientConnection) -> Result<(), CliError> {
     let bytes = |entry: &SubtreeEntry| entry.data.as_ref().map_or(0, Vec::len);
-    let largest = plan.create.iter().chain(&plan.set).max_by_key(|entry| bytes(entry));
-    let Some(entry) = largest.filter(|entry| bytes(entry) > TXN_BYTES_MAX) else { return Ok(()) };
-    let request = Request::SetData { path: to.full_path(&entry.path).into(), data: entry.data.as_deref(), version: WRONG_VERSION };
+    let largest = plan
+        .create
+        .iter()
+        .chain(&plan.set)
+        .max_by_key(|entry| bytes(entry));
+    let Some(entry) = largest.filter(|entry| bytes(entry) > TXN_BYTES_MAX) else {
+        return Ok(());
+    };
+    let request = Request::SetData {
+        path: to.full_path(&entry.path).into(),
+        data: entry.data.as_deref(),
+        version: WRONG_VERSION,
+    };
     match to.call_all(&[request]) {
-        Err(CliError::TooLarge { .. } | CliError::ClosedOnLarge { .. } | CliError::Closed) => Err(CliError::Failed(format!(
-            "{} has {} bytes of data, which exceeds the server's request size limit (jute.maxbuffer); nothing was changed",
-            entry.path,
-            bytes(entry)
-        ))),
+        Err(CliError::TooLarge { .. } | CliError::ClosedOnLarge { .. } | CliError::Closed) => {
+            Err(CliError::Failed(format!(
+                "{} has {} bytes of data, which exceeds the server's request size limit (jute.maxbuffer); nothing was changed",
+                entry.path,
+                bytes(entry)
+            )))
+        }
         done => done.map(drop),
     }
 }

@@ -1,6 +1,8 @@
-//! The client configuration file: server addresses, TLS files and credentials, as TOML or as ZooKeeper client properties.
+//! The client configuration file: server addresses, TLS files and credentials, as TOML or as
+//! ZooKeeper client properties.
 //!
-//! Flags and environment variables override it. A TOML file is rejected if it has unknown keys, or passwords that other users can read.
+//! Flags and environment variables override it. A TOML file is rejected if it has unknown keys, or
+//! passwords that other users can read.
 
 use super::error::CliError;
 use crate::config::password::is_open;
@@ -37,7 +39,13 @@ pub struct ClientSettings {
 impl fmt::Debug for ClientSettings {
     /// Omits `auth`, which contains passwords.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ClientSettings { server, http, sasl, tls, .. } = self;
+        let ClientSettings {
+            server,
+            http,
+            sasl,
+            tls,
+            ..
+        } = self;
         f.debug_struct("ClientSettings")
             .field("server", server)
             .field("http", http)
@@ -101,12 +109,14 @@ struct ClientFileSasl {
 
 /// Replaces serde's error message, which quotes the value.
 fn secret<'de, D: Deserializer<'de>>(value: D) -> Result<Option<String>, D::Error> {
-    Deserialize::deserialize(value).map_err(|_| serde::de::Error::custom("expected a string in quotes"))
+    Deserialize::deserialize(value)
+        .map_err(|_| serde::de::Error::custom("expected a string in quotes"))
 }
 
 /// Like [`secret`], for a list.
 fn secrets<'de, D: Deserializer<'de>>(value: D) -> Result<Vec<String>, D::Error> {
-    Deserialize::deserialize(value).map_err(|_| serde::de::Error::custom("expected a list of strings"))
+    Deserialize::deserialize(value)
+        .map_err(|_| serde::de::Error::custom("expected a list of strings"))
 }
 
 fn usage(error: impl fmt::Display) -> CliError {
@@ -117,31 +127,50 @@ impl ClientSettings {
     /// Reads `file` in either format.
     pub fn read(file: &Path) -> Result<ClientSettings, CliError> {
         let text = text_file::read(file).map_err(usage)?;
-        if text_file::is_toml(file, &text) { ClientSettings::from_toml(&text, file) } else { ClientSettings::from_properties(&text, file) }
+        if text_file::is_toml(file, &text) {
+            ClientSettings::from_toml(&text, file)
+        } else {
+            ClientSettings::from_properties(&text, file)
+        }
     }
 
-    /// Reads `falconer/client.toml` in the user's configuration directory, or returns the defaults if it does not exist.
+    /// Reads `falconer/client.toml` in the user's configuration directory, or returns the defaults
+    /// if it does not exist.
     pub fn read_own() -> Result<ClientSettings, CliError> {
         let folder = std::env::var_os("XDG_CONFIG_HOME").map(PathBuf::from);
         let folder = folder.or_else(|| std::env::home_dir().map(|home| home.join(".config")));
-        match folder.map(|folder| folder.join("falconer/client.toml")).filter(|file| file.exists()) {
+        match folder
+            .map(|folder| folder.join("falconer/client.toml"))
+            .filter(|file| file.exists())
+        {
             Some(file) => ClientSettings::read(&file),
             None => Ok(ClientSettings::default()),
         }
     }
 
     fn from_toml(text: &str, file: &Path) -> Result<ClientSettings, CliError> {
-        let ClientFile { server, http, auth, tls, sasl } =
-            toml::from_str(text).map_err(|error| usage(text_file::mistake(text, file, &error)))?;
+        let ClientFile {
+            server,
+            http,
+            auth,
+            tls,
+            sasl,
+        } = toml::from_str(text).map_err(|error| usage(text_file::mistake(text, file, &error)))?;
         let has_secrets = !auth.is_empty() || tls.password.is_some() || sasl.password.is_some();
         if has_secrets && is_open(file) {
             let shown = file.display();
-            return Err(usage(format!("{shown} contains passwords and is accessible to all users; run `chmod o= {shown}`")));
+            return Err(usage(format!(
+                "{shown} contains passwords and is accessible to all users; run `chmod o= {shown}`"
+            )));
         }
-        let here = |path: Option<PathBuf>| path.map(|path| file.parent().unwrap_or(Path::new("")).join(path));
+        let here = |path: Option<PathBuf>| {
+            path.map(|path| file.parent().unwrap_or(Path::new("")).join(path))
+        };
         let mut access = ClientSettings {
             auth,
-            sasl: sasl.login(here).map_err(|why| usage(format!("{}: {why}", file.display())))?,
+            sasl: sasl
+                .login(here)
+                .map_err(|why| usage(format!("{}: {why}", file.display())))?,
             ..ClientSettings::default()
         };
         access.names_server = server.is_some();
@@ -163,8 +192,14 @@ impl ClientSettings {
     /// Reads the properties of the Java client, with or without the prefix `zookeeper.`.
     fn from_properties(text: &str, file: &Path) -> Result<ClientSettings, CliError> {
         let all = java_properties(text);
-        let get = |key: &str| all.get(&format!("zookeeper.{key}")).or(all.get(key)).filter(|value| !value.is_empty()).cloned();
-        let equals = |key: &str, what: &str| get(key).is_some_and(|value| value.eq_ignore_ascii_case(what));
+        let get = |key: &str| {
+            all.get(&format!("zookeeper.{key}"))
+                .or(all.get(key))
+                .filter(|value| !value.is_empty())
+                .cloned()
+        };
+        let equals =
+            |key: &str, what: &str| get(key).is_some_and(|value| value.eq_ignore_ascii_case(what));
         let path = |key: &str| get(key).map(PathBuf::from);
         let mut access = ClientSettings::default();
         if equals("client.secure", "true") {
@@ -179,10 +214,15 @@ impl ClientSettings {
                 ..access.tls
             };
             if access.tls.trust.is_none() {
-                return Err(usage(format!("{}: client.secure needs ssl.trustStore.location to verify the server", file.display())));
+                return Err(usage(format!(
+                    "{}: client.secure needs ssl.trustStore.location to verify the server",
+                    file.display()
+                )));
             }
         }
-        if let Some(logins) = path("java.security.auth.login.config").filter(|_| !equals("sasl.client", "false")) {
+        if let Some(logins) =
+            path("java.security.auth.login.config").filter(|_| !equals("sasl.client", "false"))
+        {
             let section = get("sasl.clientconfig").unwrap_or_else(|| "Client".into());
             let login = jaas::client_login(&text_file::read(&logins).map_err(usage)?, &section);
             access.sasl = Some(login.map_err(|why| usage(format!("{} {why}", logins.display())))?);
@@ -209,26 +249,44 @@ impl ClientSettings {
 
     /// Returns the key store and the trust store, each if it is configured.
     pub fn stores(&self) -> Result<(Option<KeyStore>, Option<KeyStore>), CliError> {
-        let (own, trusted) = self.tls.read().and_then(|files| self.tls.stores(&files)).map_err(usage)?;
-        Ok((self.tls.certificate.as_ref().map(|_| own), self.tls.trust.as_ref().map(|_| trusted)))
+        let (own, trusted) = self
+            .tls
+            .read()
+            .and_then(|files| self.tls.stores(&files))
+            .map_err(usage)?;
+        Ok((
+            self.tls.certificate.as_ref().map(|_| own),
+            self.tls.trust.as_ref().map(|_| trusted),
+        ))
     }
 }
 
 impl ClientFileSasl {
     /// Validates the `sasl` section. `here` resolves a relative path.
-    fn login(self, here: impl Fn(Option<PathBuf>) -> Option<PathBuf>) -> Result<Option<SaslLogin>, String> {
-        let ClientFileSasl { user, password, password_file, kerberos } = self;
+    fn login(
+        self,
+        here: impl Fn(Option<PathBuf>) -> Option<PathBuf>,
+    ) -> Result<Option<SaslLogin>, String> {
+        let ClientFileSasl {
+            user,
+            password,
+            password_file,
+            kerberos,
+        } = self;
         match (user, kerberos) {
             (Some(_), true) => Err("sasl.user and sasl.kerberos exclude each other".into()),
             (None, true) => Ok(Some(SaslLogin::Kerberos)),
-            (None, false) if password.is_some() || password_file.is_some() => Err("sasl.user is missing, but a password is set".into()),
+            (None, false) if password.is_some() || password_file.is_some() => {
+                Err("sasl.user is missing, but a password is set".into())
+            }
             (None, false) => Ok(None),
             (Some(_), false) if password.is_none() && password_file.is_none() => {
                 Err("sasl.password or sasl.password_file is missing".into())
             }
             (Some(user), false) => {
-                let password =
-                    Password(password.unwrap_or_default()).or_in(&here(password_file)).map_err(|error: TlsError| error.to_string())?;
+                let password = Password(password.unwrap_or_default())
+                    .or_in(&here(password_file))
+                    .map_err(|error: TlsError| error.to_string())?;
                 Ok(Some(SaslLogin::Password { user, password }))
             }
         }
@@ -259,10 +317,17 @@ mod tests {
              [sasl]\nuser = 'bob'\npassword_file = 'secret'\n",
         )
         .unwrap();
-        assert_eq!((&*own.server, own.http.as_deref(), &own.auth[..]), ("zk1:2281/app", None, &["digest:a:b".to_owned()][..]));
+        assert_eq!(
+            (&*own.server, own.http.as_deref(), &own.auth[..]),
+            ("zk1:2281/app", None, &["digest:a:b".to_owned()][..])
+        );
         assert_eq!(own.sasl, Some("bob:from a file".parse().unwrap()));
         let logins = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&logins, "Client { a.DigestLoginModule required username=bob password=\"from a file\"; };").unwrap();
+        std::fs::write(
+            &logins,
+            "Client { a.DigestLoginModule required username=bob password=\"from a file\"; };",
+        )
+        .unwrap();
         let text = format!(
             "zookeeper.client.secure=true\nzookeeper.ssl.trustStore.location=/ca.p12\nzookeeper.ssl.trustStore.password=x\n\
              zookeeper.ssl.keyStore.location=/me.pem\njava.security.auth.login.config={}\n",
@@ -279,15 +344,39 @@ mod tests {
     #[test]
     fn errors_name_their_line() {
         for (text, expected) in [
-            ("server = 'a'\n[tls]\nca = 'x'\n", "client.toml:3: unknown field `ca`, expected one of `trust`"),
-            ("\nserver = 5\n", "client.toml:2: invalid type: integer `5`, expected a string"),
-            ("auth = 'digest:a:b'\n", "client.toml:1: expected a list of strings"),
-            ("[sasl]\npassword = 1234\n", "client.toml:2: expected a string in quotes"),
+            (
+                "server = 'a'\n[tls]\nca = 'x'\n",
+                "client.toml:3: unknown field `ca`, expected one of `trust`",
+            ),
+            (
+                "\nserver = 5\n",
+                "client.toml:2: invalid type: integer `5`, expected a string",
+            ),
+            (
+                "auth = 'digest:a:b'\n",
+                "client.toml:1: expected a list of strings",
+            ),
+            (
+                "[sasl]\npassword = 1234\n",
+                "client.toml:2: expected a string in quotes",
+            ),
             ("[tls\n", "client.toml:1: "),
-            ("[sasl]\nuser = 'bob'\n", "client.toml: sasl.password or sasl.password_file is missing"),
-            ("[sasl]\npassword = 'x'\n", "client.toml: sasl.user is missing"),
-            ("[sasl]\nuser = 'bob'\nkerberos = true\n", "client.toml: sasl.user and sasl.kerberos"),
-            ("[sasl]\nuser = 'bob'\npassword_file = 'none'\n", "client.toml: cannot read none"),
+            (
+                "[sasl]\nuser = 'bob'\n",
+                "client.toml: sasl.password or sasl.password_file is missing",
+            ),
+            (
+                "[sasl]\npassword = 'x'\n",
+                "client.toml: sasl.user is missing",
+            ),
+            (
+                "[sasl]\nuser = 'bob'\nkerberos = true\n",
+                "client.toml: sasl.user and sasl.kerberos",
+            ),
+            (
+                "[sasl]\nuser = 'bob'\npassword_file = 'none'\n",
+                "client.toml: cannot read none",
+            ),
         ] {
             let error = read("client.toml", text).unwrap_err();
             assert!(error.starts_with(expected), "{error}");
@@ -304,6 +393,11 @@ mod tests {
             ClientSettings::read(&file)
         };
         assert!(read("server = 'a:1'").is_ok());
-        assert!(read("auth = ['digest:a:b']").unwrap_err().to_string().contains("chmod o="));
+        assert!(
+            read("auth = ['digest:a:b']")
+                .unwrap_err()
+                .to_string()
+                .contains("chmod o=")
+        );
     }
 }

@@ -1,14 +1,18 @@
-//! A blocking consumer of the change feed, which continues on another server when its connection fails.
+//! A blocking consumer of the change feed, which continues on another server when its connection
+//! fails.
 //!
-//! It has no thread and does I/O only while it is called. A position does not depend on a session, so every connection opens a new one, and
-//! an application that stays away for longer than the session timeout loses nothing.
+//! It has no thread and does I/O only while it is called. A position does not depend on a session,
+//! so every connection opens a new one, and an application that stays away for longer than the
+//! session timeout loses nothing.
 
 use super::access::ClientSettings;
 use super::dial::{CLOSE_TIMEOUT, Dialer, RECONNECT_PAUSE, wait_until_ready};
 use super::error::CliError;
 use crate::address::split_chroot;
 use crate::path;
-use crate::{ClientStream, FeedCursor, FeedEvent, Incoming, SaslLogin, SessionMachine, TlsSettings};
+use crate::{
+    ClientStream, FeedCursor, FeedEvent, Incoming, SaslLogin, SessionMachine, TlsSettings,
+};
 use falconer_wire::code::Code;
 use falconer_wire::feed::{FeedError, FeedParams, FeedRequest, FeedStart};
 use rustix::event::PollFlags;
@@ -16,7 +20,8 @@ use std::io::ErrorKind;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-/// The server sends this much ahead of the application. A larger transaction or a snapshot is still received whole.
+/// The server sends this much ahead of the application. A larger transaction or a snapshot is still
+/// received whole.
 const CREDIT_BYTES: u32 = 1 << 20;
 /// Longest interval between checks of the connection, while the consumer is being called.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -33,14 +38,27 @@ pub struct FeedOptions {
 }
 
 impl FeedOptions {
-    /// Follows `path` and its descendants. `servers` is `HOST:PORT,...`, optionally followed by a chroot.
+    /// Follows `path` and its descendants. `servers` is `HOST:PORT,...`, optionally followed by a
+    /// chroot.
     pub fn new(servers: &str, path: &str) -> FeedOptions {
-        FeedOptions::with_access(ClientSettings { server: servers.into(), ..ClientSettings::default() }, path)
+        FeedOptions::with_access(
+            ClientSettings {
+                server: servers.into(),
+                ..ClientSettings::default()
+            },
+            path,
+        )
     }
 
     #[doc(hidden)]
     pub fn with_access(access: ClientSettings, path: &str) -> FeedOptions {
-        FeedOptions { access, path: path.into(), recursive: true, timeout: Duration::from_secs(10), requires_tls: false }
+        FeedOptions {
+            access,
+            path: path.into(),
+            recursive: true,
+            timeout: Duration::from_secs(10),
+            requires_tls: false,
+        }
     }
 
     /// With `false`, follows only the node itself.
@@ -48,9 +66,13 @@ impl FeedOptions {
         FeedOptions { recursive, ..self }
     }
 
-    /// Sets the timeout for connecting and for requests. The session timeout is 1.5 times as long. The default is 10 s, and the range is 1 s to 1 h.
+    /// Sets the timeout for connecting and for requests. The session timeout is 1.5 times as long.
+    /// The default is 10 s, and the range is 1 s to 1 h.
     pub fn timeout(self, timeout: Duration) -> FeedOptions {
-        FeedOptions { timeout: timeout.clamp(Duration::from_secs(1), Duration::from_secs(3600)), ..self }
+        FeedOptions {
+            timeout: timeout.clamp(Duration::from_secs(1), Duration::from_secs(3600)),
+            ..self
+        }
     }
 
     /// Adds an identity, such as the scheme `digest` with the credentials `user:password`.
@@ -74,22 +96,33 @@ impl FeedOptions {
     /// Returns the path on the server, which includes the chroot.
     #[doc(hidden)]
     pub fn full_path(&self) -> Result<String, ConsumerError> {
-        let path = path::node(&self.path).map_err(|why| ConsumerError::Invalid(format!("{}: {why}", self.path)))?;
+        let path = path::node(&self.path)
+            .map_err(|why| ConsumerError::Invalid(format!("{}: {why}", self.path)))?;
         let (_, chroot) = split_chroot(&self.access.server);
-        Ok(if chroot.is_empty() { path } else { path::join(chroot, &path) })
+        Ok(if chroot.is_empty() {
+            path
+        } else {
+            path::join(chroot, &path)
+        })
     }
 
-    /// Connects to the first reachable server and requests the feed. An invalid start is reported by the consumer's first call. A feed
-    /// that starts now includes every write that is sent after this returns.
+    /// Connects to the first reachable server and requests the feed. An invalid start is reported
+    /// by the consumer's first call. A feed that starts now includes every write that is sent after
+    /// this returns.
     pub fn open(&self, start: FeedStart) -> Result<FeedConsumer, ConsumerError> {
         let path = self.full_path()?;
         let (servers, chroot) = split_chroot(&self.access.server);
         let dialer = Dialer::new(servers, &self.access).map_err(consumer_error)?;
         if dialer.tls.is_none() && self.requires_tls {
-            return Err(ConsumerError::Invalid("the TLS settings name no trust store".into()));
+            return Err(ConsumerError::Invalid(
+                "the TLS settings name no trust store".into(),
+            ));
         }
         let mut consumer = FeedConsumer {
-            options: FeedOptions { path, ..self.clone() },
+            options: FeedOptions {
+                path,
+                ..self.clone()
+            },
             dialer,
             cursor: FeedCursor::new(start, chroot),
             connection: None,
@@ -124,7 +157,8 @@ pub enum ConsumerError {
     /// The servers rejected the credentials or the request, or do not have a change feed.
     #[error("{0}")]
     Rejected(String),
-    /// The changes after the position are not available. Only a snapshot can bring the application up to date.
+    /// The changes after the position are not available. Only a snapshot can bring the application
+    /// up to date.
     #[error("{0}")]
     PositionLost(FeedError),
 }
@@ -132,14 +166,17 @@ pub enum ConsumerError {
 fn consumer_error(error: CliError) -> ConsumerError {
     match error {
         CliError::Usage(why) => ConsumerError::Invalid(why),
-        CliError::Refused { .. } | CliError::Protocol(_) => ConsumerError::Rejected(error.to_string()),
+        CliError::Refused { .. } | CliError::Protocol(_) => {
+            ConsumerError::Rejected(error.to_string())
+        }
         CliError::Closed => ConsumerError::Unreachable("the server closed the connection".into()),
         CliError::NoServer(reasons) => ConsumerError::Unreachable(reasons),
         error => ConsumerError::Unreachable(error.to_string()),
     }
 }
 
-/// Delivers every change below a path once and in order, across connection losses, session expiry and leader elections.
+/// Delivers every change below a path once and in order, across connection losses, session expiry
+/// and leader elections.
 pub struct FeedConsumer {
     /// The path includes the chroot.
     options: FeedOptions,
@@ -164,13 +201,19 @@ impl FeedConsumer {
         }
     }
 
-    /// Like [`FeedConsumer::recv`], but returns `None` after `timeout`. An attempt to reconnect may extend the wait.
+    /// Like [`FeedConsumer::recv`], but returns `None` after `timeout`. An attempt to reconnect may
+    /// extend the wait.
     pub fn recv_timeout(&mut self, timeout: Duration) -> Result<Option<FeedEvent>, ConsumerError> {
         let start = Instant::now();
         loop {
-            let wait = if self.cursor.has_events() { Duration::ZERO } else { timeout.saturating_sub(start.elapsed()).min(POLL_INTERVAL) };
+            let wait = if self.cursor.has_events() {
+                Duration::ZERO
+            } else {
+                timeout.saturating_sub(start.elapsed()).min(POLL_INTERVAL)
+            };
             // The session needs pings even while the application works through queued events.
-            let is_due = !self.cursor.has_events() || self.connection.is_some() && Instant::now() >= self.next_poll;
+            let is_due = !self.cursor.has_events()
+                || self.connection.is_some() && Instant::now() >= self.next_poll;
             if is_due
                 && self.error.is_none()
                 && let Err(error) = self.poll(wait)
@@ -189,7 +232,11 @@ impl FeedConsumer {
     /// Reconnects if necessary, and waits up to `wait` for messages.
     fn poll(&mut self, wait: Duration) -> Result<(), ConsumerError> {
         let Some(connection) = &mut self.connection else {
-            std::thread::sleep(self.next_poll.saturating_duration_since(Instant::now()).min(wait));
+            std::thread::sleep(
+                self.next_poll
+                    .saturating_duration_since(Instant::now())
+                    .min(wait),
+            );
             if Instant::now() >= self.next_poll {
                 self.connection = Some(self.connect().map_err(consumer_error)?);
             }
@@ -203,12 +250,18 @@ impl FeedConsumer {
         result
     }
 
-    /// Moves on to the next server. Returns a reason if the application should now be told that it is disconnected.
+    /// Moves on to the next server. Returns a reason if the application should now be told that it
+    /// is disconnected.
     fn on_failure(&mut self, error: ConsumerError) -> Option<String> {
         self.connection = None;
         self.dialer.servers.rotate_left(1);
         self.failures += 1;
-        self.next_poll = Instant::now() + if self.failures == 1 { Duration::ZERO } else { RECONNECT_PAUSE };
+        self.next_poll = Instant::now()
+            + if self.failures == 1 {
+                Duration::ZERO
+            } else {
+                RECONNECT_PAUSE
+            };
         if let ConsumerError::Unreachable(reason) = error {
             // One failure is normal after a server restart or a pause of the application.
             return (self.failures - self.rejections == 2).then_some(reason);
@@ -220,32 +273,65 @@ impl FeedConsumer {
     }
 
     fn connect(&mut self) -> Result<FeedConnection, CliError> {
-        let FeedOptions { access, path, recursive, timeout, .. } = &self.options;
-        let split = |auth| str::split_once(auth, ':').ok_or_else(|| CliError::Usage("--auth: expected SCHEME:CREDENTIALS".into()));
-        let credentials = access.auth.iter().map(String::as_str).map(split).collect::<Result<Vec<_>, _>>()?;
+        let FeedOptions {
+            access,
+            path,
+            recursive,
+            timeout,
+            ..
+        } = &self.options;
+        let split = |auth| {
+            str::split_once(auth, ':')
+                .ok_or_else(|| CliError::Usage("--auth: expected SCHEME:CREDENTIALS".into()))
+        };
+        let credentials = access
+            .auth
+            .iter()
+            .map(String::as_str)
+            .map(split)
+            .collect::<Result<Vec<_>, _>>()?;
         let new_session = || {
             let mut session = SessionMachine::new(timeout.as_millis() as u32 * 3 / 2, 0);
-            credentials.iter().for_each(|(scheme, secret)| session.add_credentials(scheme, secret));
+            credentials
+                .iter()
+                .for_each(|(scheme, secret)| session.add_credentials(scheme, secret));
             session
         };
         let (mut stream, mut session) = self.dialer.connect(new_session, *timeout)?;
-        let params = FeedParams { path, recursive: *recursive, start: self.cursor.restart(), credit_bytes: CREDIT_BYTES, progress_ms: 0 };
+        let params = FeedParams {
+            path,
+            recursive: *recursive,
+            start: self.cursor.restart(),
+            credit_bytes: CREDIT_BYTES,
+            progress_ms: 0,
+        };
         session.send_feed(&FeedRequest::Start(params), Some(()), 0);
         // The read reports why a write failed.
         let _ = stream.send(session.output());
-        Ok(FeedConnection { stream, session, epoch: Instant::now(), buffer: vec![0; 64 << 10], used_bytes: 0, has_messages: false })
+        Ok(FeedConnection {
+            stream,
+            session,
+            epoch: Instant::now(),
+            buffer: vec![0; 64 << 10],
+            used_bytes: 0,
+            has_messages: false,
+        })
     }
 }
 
 impl Drop for FeedConsumer {
     /// Closes the session, so that the server does not have to wait for it to expire.
     fn drop(&mut self) {
-        let Some(mut connection) = self.connection.take() else { return };
+        let Some(mut connection) = self.connection.take() else {
+            return;
+        };
         let deadline = Instant::now() + CLOSE_TIMEOUT;
         connection.session.close(connection.now_ns());
         while !connection.session.is_closed()
             && Instant::now() < deadline
-            && connection.poll(&mut self.cursor, &self.options, POLL_INTERVAL).is_ok()
+            && connection
+                .poll(&mut self.cursor, &self.options, POLL_INTERVAL)
+                .is_ok()
         {}
     }
 }
@@ -266,38 +352,69 @@ impl FeedConnection {
         self.epoch.elapsed().as_nanos() as u64
     }
 
-    /// Grants credit, passes the messages that arrive within `wait` to `cursor`, and pings the server.
-    fn poll(&mut self, cursor: &mut FeedCursor, options: &FeedOptions, wait: Duration) -> Result<(), ConsumerError> {
-        if self.session.is_open() && !cursor.has_events() && self.used_bytes >= CREDIT_BYTES as usize / 2 {
+    /// Grants credit, passes the messages that arrive within `wait` to `cursor`, and pings the
+    /// server.
+    fn poll(
+        &mut self,
+        cursor: &mut FeedCursor,
+        options: &FeedOptions,
+        wait: Duration,
+    ) -> Result<(), ConsumerError> {
+        if self.session.is_open()
+            && !cursor.has_events()
+            && self.used_bytes >= CREDIT_BYTES as usize / 2
+        {
             let bytes = std::mem::take(&mut self.used_bytes) as u32;
-            self.session.send_feed(&FeedRequest::Credit { bytes }, None, self.now_ns());
+            self.session
+                .send_feed(&FeedRequest::Credit { bytes }, None, self.now_ns());
         }
         // The read reports why a write failed.
         let _ = self.stream.send(self.session.output());
-        // TLS may have buffered input that the socket does not signal, so the first read precedes the wait.
+        // TLS may have buffered input that the socket does not signal, so the first read precedes
+        // the wait.
         let has_input = self.read(cursor, &options.path)?
-            || wait_until_ready(self.stream.socket(), PollFlags::IN, wait) && self.read(cursor, &options.path)?;
+            || wait_until_ready(self.stream.socket(), PollFlags::IN, wait)
+                && self.read(cursor, &options.path)?;
         // A response may be queued behind input that is still arriving.
-        let timeout_ms = if has_input { u64::MAX } else { options.timeout.as_millis() as u64 };
-        self.session.tick(self.now_ns(), timeout_ms).map_err(|error| ConsumerError::Unreachable(error.to_string()))?;
+        let timeout_ms = if has_input {
+            u64::MAX
+        } else {
+            options.timeout.as_millis() as u64
+        };
+        self.session
+            .tick(self.now_ns(), timeout_ms)
+            .map_err(|error| ConsumerError::Unreachable(error.to_string()))?;
         let _ = self.stream.send(self.session.output());
         Ok(())
     }
 
     /// Processes all available input. Returns false if there was none.
     fn read(&mut self, cursor: &mut FeedCursor, path: &str) -> Result<bool, ConsumerError> {
-        let FeedConnection { stream, session, buffer, used_bytes, has_messages, .. } = self;
+        let FeedConnection {
+            stream,
+            session,
+            buffer,
+            used_bytes,
+            has_messages,
+            ..
+        } = self;
         let mut has_input = false;
         loop {
             let count = match stream.read_available(buffer) {
                 Ok(count @ 1..) => count,
-                Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => return Ok(has_input),
+                Err(error)
+                    if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) =>
+                {
+                    return Ok(has_input);
+                }
                 _ => return Err(consumer_error(CliError::Closed)),
             };
             has_input = true;
             let mut failure = None;
             let received = session.receive(&buffer[..count], |_, incoming| match incoming {
-                Incoming::Reply(reply, ()) if !reply.is_ok() => failure = Some(rejection(reply.err, path)),
+                Incoming::Reply(reply, ()) if !reply.is_ok() => {
+                    failure = Some(rejection(reply.err, path))
+                }
                 Incoming::Feed { message, bytes } => match cursor.on_message(message) {
                     Ok(()) => (*used_bytes, *has_messages) = (*used_bytes + bytes, true),
                     Err(error @ (FeedError::Unavailable | FeedError::SnapshotStalled)) => {
@@ -318,8 +435,14 @@ impl FeedConnection {
 
 fn rejection(code: Code, path: &str) -> ConsumerError {
     ConsumerError::Rejected(match code {
-        Code::UNIMPLEMENTED => "the server has no change feed: it is ZooKeeper, or Falconer 0.1.0".into(),
+        Code::UNIMPLEMENTED => {
+            "the server has no change feed: it is ZooKeeper, or Falconer 0.1.0".into()
+        }
         Code::SYSTEM_ERROR => "the server has reached its limit on watches".into(),
-        code => CliError::Refused { code, path: path.into() }.to_string(),
+        code => CliError::Refused {
+            code,
+            path: path.into(),
+        }
+        .to_string(),
     })
 }

@@ -21,8 +21,8 @@ pub enum Exit {
     Corrupt = 3,
     /// A disk read or write failed. The process stops immediately, without retrying.
     Disk = 4,
-    /// No server responded, the session was lost, or a lock was not acquired in time. Retrying may help.
-    /// A request in flight may or may not have been applied.
+    /// No server responded, the session was lost, or a lock was not acquired in time. Retrying may
+    /// help. A request in flight may or may not have been applied.
     Unavailable = 75,
 }
 
@@ -43,13 +43,16 @@ pub enum CliError {
     NoServer(String),
     #[error("the server closed the connection; a write in flight may or may not have been applied")]
     Closed,
-    /// The connection closed while a request above the default size limit was in flight, which is how ZooKeeper rejects one.
+    /// The connection closed while a request above the default size limit was in flight, which is
+    /// how ZooKeeper rejects one.
     #[error(
         "{what}: the server closed the connection, probably because the data is too large: the request has {bytes} bytes, and \
          jute.maxbuffer is {FRAME_BYTES_MAX} by default; if the server allows more, the write may or may not have been applied"
     )]
     ClosedOnLarge { what: String, bytes: usize },
-    #[error("{what}: the data is too large: the request has {bytes} bytes, more than the server's jute.maxbuffer allows")]
+    #[error(
+        "{what}: the data is too large: the request has {bytes} bytes, more than the server's jute.maxbuffer allows"
+    )]
     TooLarge { what: String, bytes: usize },
     #[error("no response within {0} s; a write in flight may or may not be applied")]
     Timeout(u64),
@@ -60,15 +63,23 @@ pub enum CliError {
     #[error("{}", server_error_text(*.code, .path))]
     Refused { code: Code, path: String },
     /// The parent of the node to create does not exist.
-    #[error("Node does not exist: {parent} (use --parents to create the missing parents of {path})")]
+    #[error(
+        "Node does not exist: {parent} (use --parents to create the missing parents of {path})"
+    )]
     NoParent { parent: String, path: String },
-    #[error("cannot create {0}: TTL nodes are disabled on the server (enable them with extendedTypesEnabled=true)")]
+    #[error(
+        "cannot create {0}: TTL nodes are disabled on the server (enable them with extendedTypesEnabled=true)"
+    )]
     NoTtl(String),
     #[error("nodes that could not be read: {0}")]
     Unreadable(usize),
     /// The operation failed after it had processed some nodes.
     #[error("{why}; {nodes} nodes were {done}")]
-    Partly { why: Box<CliError>, nodes: u64, done: &'static str },
+    Partly {
+        why: Box<CliError>,
+        nodes: u64,
+        done: &'static str,
+    },
     /// The chroot in `--server` does not exist.
     #[error("the chroot in --server does not exist: {0}")]
     NoChroot(String),
@@ -106,10 +117,21 @@ impl From<SessionError> for CliError {
         match error {
             SessionError::Protocol(error) => CliError::Protocol(error),
             SessionError::Expired => CliError::Expired,
-            SessionError::Refused | SessionError::ClosedByServer { .. } | SessionError::Silent(_) => CliError::Closed,
-            SessionError::AuthRefused(code) => CliError::Refused { code, path: "--auth".into() },
-            SessionError::SaslRefused(code) => CliError::Refused { code, path: "--sasl".into() },
-            SessionError::SaslClosed => CliError::Refused { code: Code::AUTH_FAILED, path: "--sasl".into() },
+            SessionError::Refused
+            | SessionError::ClosedByServer { .. }
+            | SessionError::Silent(_) => CliError::Closed,
+            SessionError::AuthRefused(code) => CliError::Refused {
+                code,
+                path: "--auth".into(),
+            },
+            SessionError::SaslRefused(code) => CliError::Refused {
+                code,
+                path: "--sasl".into(),
+            },
+            SessionError::SaslClosed => CliError::Refused {
+                code: Code::AUTH_FAILED,
+                path: "--sasl".into(),
+            },
             error => CliError::Failed(error.to_string()),
         }
     }
@@ -120,7 +142,10 @@ impl CliError {
     pub fn refused(opcode: i32, code: Code, path: &str) -> CliError {
         match (opcode, code) {
             (opcode::CREATE_TTL, Code::UNIMPLEMENTED) => CliError::NoTtl(path.into()),
-            _ => CliError::Refused { code, path: path.into() },
+            _ => CliError::Refused {
+                code,
+                path: path.into(),
+            },
         }
     }
 
@@ -129,7 +154,11 @@ impl CliError {
         match self {
             CliError::Partly { why, .. } => why.exit(),
             CliError::Usage(_) => Exit::Usage,
-            CliError::NoServer(_) | CliError::Closed | CliError::Timeout(_) | CliError::Expired | CliError::Lost => Exit::Unavailable,
+            CliError::NoServer(_)
+            | CliError::Closed
+            | CliError::Timeout(_)
+            | CliError::Expired
+            | CliError::Lost => Exit::Unavailable,
             CliError::LockTimeout(_) | CliError::ClosedOnLarge { .. } => Exit::Unavailable,
             CliError::Damaged(_) => Exit::Corrupt,
             _ => Exit::Failed,
@@ -141,14 +170,26 @@ impl CliError {
         matches!(self, CliError::Io(error) if error.kind() == ErrorKind::BrokenPipe)
     }
 
-    /// Returns true if further operations are pointless: the connection or the output failed, or the user interrupted.
+    /// Returns true if further operations are pointless: the connection or the output failed, or
+    /// the user interrupted.
     pub fn ends_everything(&self) -> bool {
-        self.exit() == Exit::Unavailable || matches!(self, CliError::Io(_) | CliError::Protocol(_) | CliError::Signal(_))
+        self.exit() == Exit::Unavailable
+            || matches!(
+                self,
+                CliError::Io(_) | CliError::Protocol(_) | CliError::Signal(_)
+            )
     }
 
-    /// Returns true if the connection failed rather than the request. The session may still be resumed.
+    /// Returns true if the connection failed rather than the request. The session may still be
+    /// resumed.
     pub fn is_interruption(&self) -> bool {
-        matches!(self, CliError::Closed | CliError::ClosedOnLarge { .. } | CliError::Timeout(_) | CliError::NoServer(_))
+        matches!(
+            self,
+            CliError::Closed
+                | CliError::ClosedOnLarge { .. }
+                | CliError::Timeout(_)
+                | CliError::NoServer(_)
+        )
     }
 
     /// Returns true if the server rejected the request with this code.

@@ -15,46 +15,92 @@ use std::sync::Arc;
 #[derive(Args, Clone, Debug)]
 pub struct TlsOptions {
     /// Use TLS, and verify the server against this trust store (PEM, PKCS#12 or JKS).
-    #[arg(long, value_name = "FILE", env = "FALCONER_TLS_CA", hide_env_values = true)]
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "FALCONER_TLS_CA",
+        hide_env_values = true
+    )]
     tls_ca: Option<PathBuf>,
     /// Client certificate to present to the server.
-    #[arg(long, value_name = "FILE", env = "FALCONER_TLS_CERT", hide_env_values = true)]
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "FALCONER_TLS_CERT",
+        hide_env_values = true
+    )]
     tls_cert: Option<PathBuf>,
     /// Private key of the client certificate, if it is in a separate file.
-    #[arg(long, value_name = "FILE", env = "FALCONER_TLS_KEY", hide_env_values = true, requires = "tls_cert")]
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "FALCONER_TLS_KEY",
+        hide_env_values = true,
+        requires = "tls_cert"
+    )]
     tls_key: Option<PathBuf>,
     /// Password of the TLS files.
     #[arg(long, value_name = "PASSWORD", env = "FALCONER_TLS_PASSWORD", hide_env_values = true, value_parser = password)]
     tls_password: Option<Password>,
-    /// Read defaults for TLS files, passwords and other options from this file (TOML or ZooKeeper client properties).
-    #[arg(long, value_name = "FILE", alias = "client-configuration", env = "FALCONER_CLIENT_CONFIG", hide_env_values = true)]
+    /// Read defaults for TLS files, passwords and other options from this file (TOML or ZooKeeper
+    /// client properties).
+    #[arg(
+        long,
+        value_name = "FILE",
+        alias = "client-configuration",
+        env = "FALCONER_CLIENT_CONFIG",
+        hide_env_values = true
+    )]
     client_config: Option<PathBuf>,
 }
 
 impl TlsOptions {
-    /// Returns the options, with defaults from `--client-config` or else from the user's configuration file.
+    /// Returns the options, with defaults from `--client-config` or else from the user's
+    /// configuration file.
     pub fn access(&self) -> Result<ClientSettings, CliError> {
-        if self.client_config.is_some() { self.named_access() } else { ClientSettings::read_own().map(|own| self.over(own)) }
+        if self.client_config.is_some() {
+            self.named_access()
+        } else {
+            ClientSettings::read_own().map(|own| self.over(own))
+        }
     }
 
     /// Like [`TlsOptions::access`], but never reads the user's configuration file implicitly.
     pub fn named_access(&self) -> Result<ClientSettings, CliError> {
-        let named = self.client_config.as_deref().map(ClientSettings::read).transpose()?;
+        let named = self
+            .client_config
+            .as_deref()
+            .map(ClientSettings::read)
+            .transpose()?;
         Ok(self.over(named.unwrap_or_default()))
     }
 
-    /// Returns the servers to query for status, from `option` or else from the configuration file, and the TLS configuration.
-    pub fn servers(&self, option: Option<&str>) -> Result<(Vec<String>, Option<Arc<ClientConfig>>), CliError> {
+    /// Returns the servers to query for status, from `option` or else from the configuration file,
+    /// and the TLS configuration.
+    pub fn servers(
+        &self,
+        option: Option<&str>,
+    ) -> Result<(Vec<String>, Option<Arc<ClientConfig>>), CliError> {
         let access = self.access()?;
         // Drop the chroot suffix.
-        let list = option.unwrap_or(&access.server).split('/').next().unwrap_or_default();
-        Ok((list.split(',').map(|address| address.trim().to_owned()).collect(), access.tls_config()?))
+        let list = option
+            .unwrap_or(&access.server)
+            .split('/')
+            .next()
+            .unwrap_or_default();
+        Ok((
+            list.split(',')
+                .map(|address| address.trim().to_owned())
+                .collect(),
+            access.tls_config()?,
+        ))
     }
 
     fn over(&self, mut access: ClientSettings) -> ClientSettings {
         let tls = &mut access.tls;
         if self.tls_ca.is_some() {
-            (tls.trust, tls.trust_password, tls.trust_password_file) = (self.tls_ca.clone(), Password::default(), None);
+            (tls.trust, tls.trust_password, tls.trust_password_file) =
+                (self.tls_ca.clone(), Password::default(), None);
         }
         if self.tls_cert.is_some() {
             (tls.certificate, tls.key) = (self.tls_cert.clone(), self.tls_key.clone());

@@ -1,4 +1,5 @@
-//! Configuration errors. Each one prevents startup and prints as a single line with the location and the remedy.
+//! Configuration errors. Each one prevents startup and prints as a single line with the location
+//! and the remedy.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -13,7 +14,10 @@ pub enum ConfigLocation {
 impl ConfigLocation {
     #[doc(hidden)]
     pub fn line(file: &Path, line: usize) -> ConfigLocation {
-        ConfigLocation::Line { file: file.to_owned(), line }
+        ConfigLocation::Line {
+            file: file.to_owned(),
+            line,
+        }
     }
 }
 
@@ -30,13 +34,25 @@ impl fmt::Display for ConfigLocation {
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     #[error("{}: cannot be read: {error}", file.display())]
-    Unreadable { file: PathBuf, error: std::io::Error },
+    Unreadable {
+        file: PathBuf,
+        error: std::io::Error,
+    },
     #[error("{place}: {what}")]
     Syntax { place: ConfigLocation, what: String },
     #[error("{place}: unknown key {key:?}{}", nearest.map(|n| format!(", did you mean {n:?}?")).unwrap_or_default())]
-    Unknown { place: ConfigLocation, key: String, nearest: Option<&'static str> },
+    Unknown {
+        place: ConfigLocation,
+        key: String,
+        nearest: Option<&'static str>,
+    },
     #[error("{place}: {key}: bad value {value:?}, allowed: {allowed}")]
-    BadValue { place: ConfigLocation, key: String, value: String, allowed: String },
+    BadValue {
+        place: ConfigLocation,
+        key: String,
+        value: String,
+        allowed: String,
+    },
     /// Two settings conflict, or a required setting is missing.
     #[error("{0}")]
     Relation(String),

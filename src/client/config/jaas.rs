@@ -1,5 +1,6 @@
-//! Parses JAAS login configurations, as existing ZooKeeper installations use them for SASL. A server section holds users with
-//! passwords and the server's Kerberos principal. A client section holds the client's credentials.
+//! Parses JAAS login configurations, as existing ZooKeeper installations use them for SASL. A
+//! server section holds users with passwords and the server's Kerberos principal. A client section
+//! holds the client's credentials.
 //!
 //! ```text
 //! Server {
@@ -70,7 +71,10 @@ impl FromStr for SaslLogin {
 
     fn from_str(text: &str) -> Result<SaslLogin, &'static str> {
         match text.split_once(':') {
-            Some((user, password)) if !user.is_empty() => Ok(SaslLogin::Password { user: user.into(), password: password.into() }),
+            Some((user, password)) if !user.is_empty() => Ok(SaslLogin::Password {
+                user: user.into(),
+                password: password.into(),
+            }),
             None if text == "kerberos" => Ok(SaslLogin::Kerberos),
             _ => Err("expected USER:PASSWORD or kerberos"),
         }
@@ -97,11 +101,15 @@ pub enum BadJaas {
     Syntax(usize),
     #[error("has no section {0}")]
     NoSection(String),
-    #[error("has no credentials in section {0}: expected a login module with user_NAME=\"PASSWORD\", or Krb5LoginModule")]
+    #[error(
+        "has no credentials in section {0}: expected a login module with user_NAME=\"PASSWORD\", or Krb5LoginModule"
+    )]
     NoUsers(String),
     #[error("has a Krb5LoginModule without keyTab or principal in section {0}")]
     NoKeytab(String),
-    #[error("has no client credentials in section {0}: expected a login module with username and password, or Krb5LoginModule")]
+    #[error(
+        "has no client credentials in section {0}: expected a login module with username and password, or Krb5LoginModule"
+    )]
     NoLogin(String),
 }
 
@@ -109,15 +117,27 @@ pub enum BadJaas {
 pub fn client_login(text: &str, section: &str) -> Result<SaslLogin, BadJaas> {
     let login = |module: &JaasModule| match module.is_kerberos() {
         true => Some(SaslLogin::Kerberos),
-        false => Some(SaslLogin::Password { user: module.get("username")?.into(), password: module.get("password")?.into() }),
+        false => Some(SaslLogin::Password {
+            user: module.get("username")?.into(),
+            password: module.get("password")?.into(),
+        }),
     };
-    JaasSection::parse(text, section)?.modules.iter().find_map(login).ok_or_else(|| BadJaas::NoLogin(section.into()))
+    JaasSection::parse(text, section)?
+        .modules
+        .iter()
+        .find_map(login)
+        .ok_or_else(|| BadJaas::NoLogin(section.into()))
 }
 
-/// Returns the users and the Kerberos credentials in the server section `section`, which must have some.
+/// Returns the users and the Kerberos credentials in the server section `section`, which must have
+/// some.
 pub fn logins(text: &str, section: &str) -> Result<ServerLogins, BadJaas> {
     let found = JaasSection::parse(text, section)?.server_logins()?;
-    if found == ServerLogins::default() { Err(BadJaas::NoUsers(section.into())) } else { Ok(found) }
+    if found == ServerLogins::default() {
+        Err(BadJaas::NoUsers(section.into()))
+    } else {
+        Ok(found)
+    }
 }
 
 impl JaasSection {
@@ -125,20 +145,38 @@ impl JaasSection {
     #[doc(hidden)]
     pub fn parse(text: &str, name: &str) -> Result<JaasSection, BadJaas> {
         let sections = JaasLexer { rest: text, text }.sections()?;
-        sections.into_iter().find(|section| section.name == name).ok_or_else(|| BadJaas::NoSection(name.into()))
+        sections
+            .into_iter()
+            .find(|section| section.name == name)
+            .ok_or_else(|| BadJaas::NoSection(name.into()))
     }
 
-    /// Replaces each `${name}` in the option values with that system property. As in Java, an undefined or empty one is an error.
+    /// Replaces each `${name}` in the option values with that system property. As in Java, an
+    /// undefined or empty one is an error.
     #[doc(hidden)]
     pub fn expand(&mut self, property: impl Fn(&str) -> Option<String>) -> Result<(), String> {
-        for (option, value) in self.modules.iter_mut().flat_map(|module| &mut module.options) {
+        for (option, value) in self
+            .modules
+            .iter_mut()
+            .flat_map(|module| &mut module.options)
+        {
             let (mut expanded, mut rest) = (String::new(), value.0.as_str());
-            while let Some((before, (name, after))) = rest.split_once("${").and_then(|(before, open)| Some((before, open.split_once('}')?)))
+            while let Some((before, (name, after))) = rest
+                .split_once("${")
+                .and_then(|(before, open)| Some((before, open.split_once('}')?)))
             {
-                let undefined = || format!("refers to the undefined property ${{{name}}} in {option}; define it with -D{name}=VALUE");
+                let undefined = || {
+                    format!(
+                        "refers to the undefined property ${{{name}}} in {option}; define it with -D{name}=VALUE"
+                    )
+                };
                 expanded += before;
                 // Java leaves `${{name}}` as it is.
-                expanded += &if name.starts_with('{') { format!("${{{name}}}") } else { property(name).ok_or_else(undefined)? };
+                expanded += &if name.starts_with('{') {
+                    format!("${{{name}}}")
+                } else {
+                    property(name).ok_or_else(undefined)?
+                };
                 rest = after;
             }
             expanded += rest;
@@ -150,15 +188,24 @@ impl JaasSection {
         Ok(())
     }
 
-    /// Returns the users and the Kerberos credentials. As in ZooKeeper, the `user_NAME` options of every module count.
+    /// Returns the users and the Kerberos credentials. As in ZooKeeper, the `user_NAME` options of
+    /// every module count.
     #[doc(hidden)]
     pub fn server_logins(&self) -> Result<ServerLogins, BadJaas> {
         let mut found = ServerLogins::default();
         for module in &self.modules {
             if module.is_kerberos() {
-                found.kerberos = Some(module.service().ok_or_else(|| BadJaas::NoKeytab(self.name.clone()))?);
+                found.kerberos = Some(
+                    module
+                        .service()
+                        .ok_or_else(|| BadJaas::NoKeytab(self.name.clone()))?,
+                );
             }
-            for (name, password) in module.options.iter().filter_map(|(key, value)| Some((key.strip_prefix("user_")?, value))) {
+            for (name, password) in module
+                .options
+                .iter()
+                .filter_map(|(key, value)| Some((key.strip_prefix("user_")?, value)))
+            {
                 found.add_user(name, password);
             }
         }
@@ -173,12 +220,26 @@ impl JaasModule {
 
     /// Returns the last value of an option, unless it is missing or empty.
     fn get(&self, name: &str) -> Option<&str> {
-        Some(self.options.iter().rfind(|(key, _)| key == name)?.1.0.as_str()).filter(|value| !value.is_empty())
+        Some(
+            self.options
+                .iter()
+                .rfind(|(key, _)| key == name)?
+                .1
+                .0
+                .as_str(),
+        )
+        .filter(|value| !value.is_empty())
     }
 
     fn service(&self) -> Option<KerberosService> {
-        let (keytab, principal) = (strip_file_scheme(self.get("keyTab")?), self.get("principal")?);
-        Some(KerberosService { keytab: keytab.into(), principal: (principal != "*").then(|| principal.into()) })
+        let (keytab, principal) = (
+            strip_file_scheme(self.get("keyTab")?),
+            self.get("principal")?,
+        );
+        Some(KerberosService {
+            keytab: keytab.into(),
+            principal: (principal != "*").then(|| principal.into()),
+        })
     }
 }
 
@@ -196,7 +257,9 @@ struct JaasLexer<'a> {
 
 impl JaasLexer<'_> {
     fn line(&self) -> usize {
-        1 + self.text[..self.text.len() - self.rest.len()].matches('\n').count()
+        1 + self.text[..self.text.len() - self.rest.len()]
+            .matches('\n')
+            .count()
     }
 
     fn syntax_error<T>(&self) -> Result<T, BadJaas> {
@@ -220,7 +283,9 @@ impl JaasLexer<'_> {
 
     fn next(&mut self) -> Result<Option<JaasToken>, BadJaas> {
         self.skip();
-        let Some(first) = self.rest.chars().next() else { return Ok(None) };
+        let Some(first) = self.rest.chars().next() else {
+            return Ok(None);
+        };
         if "{};=".contains(first) {
             self.rest = &self.rest[1..];
             return Ok(Some(JaasToken::Mark(first)));
@@ -228,8 +293,15 @@ impl JaasLexer<'_> {
         if first == '"' {
             return Ok(Some(self.quoted()));
         }
-        let end = self.rest.find(|c: char| c.is_whitespace() || "{};=\"".contains(c)).unwrap_or(self.rest.len());
-        let end = ["//", "/*"].into_iter().filter_map(|comment| self.rest[..end].find(comment)).min().unwrap_or(end);
+        let end = self
+            .rest
+            .find(|c: char| c.is_whitespace() || "{};=\"".contains(c))
+            .unwrap_or(self.rest.len());
+        let end = ["//", "/*"]
+            .into_iter()
+            .filter_map(|comment| self.rest[..end].find(comment))
+            .min()
+            .unwrap_or(end);
         let (word, rest) = self.rest.split_at(end);
         self.rest = rest;
         Ok(Some(JaasToken::Text(word.into())))
@@ -240,20 +312,30 @@ impl JaasLexer<'_> {
         let mut value = String::new();
         let mut chars = self.rest[1..].chars();
         while let Some(c) = chars.next().filter(|c| !matches!(c, '"' | '\n' | '\r')) {
-            value.extend(if c == '\\' { unescape(&mut chars) } else { Some(c) });
+            value.extend(if c == '\\' {
+                unescape(&mut chars)
+            } else {
+                Some(c)
+            });
         }
         self.rest = chars.as_str();
         JaasToken::Text(value)
     }
 
     fn expect(&mut self, mark: char) -> Result<(), BadJaas> {
-        if self.next()? == Some(JaasToken::Mark(mark)) { Ok(()) } else { self.syntax_error() }
+        if self.next()? == Some(JaasToken::Mark(mark)) {
+            Ok(())
+        } else {
+            self.syntax_error()
+        }
     }
 
     fn sections(mut self) -> Result<Vec<JaasSection>, BadJaas> {
         let mut sections = Vec::new();
         while let Some(word) = self.next()? {
-            let JaasToken::Text(name) = word else { return self.syntax_error() };
+            let JaasToken::Text(name) = word else {
+                return self.syntax_error();
+            };
             self.expect('{')?;
             let mut modules = Vec::new();
             loop {
@@ -269,16 +351,21 @@ impl JaasLexer<'_> {
         Ok(sections)
     }
 
-    /// Parses what follows a module's class name: a control flag, then `key=value` options up to a semicolon.
+    /// Parses what follows a module's class name: a control flag, then `key=value` options up to a
+    /// semicolon.
     fn module(&mut self, class: String) -> Result<JaasModule, BadJaas> {
-        let Some(JaasToken::Text(_flag)) = self.next()? else { return self.syntax_error() };
+        let Some(JaasToken::Text(_flag)) = self.next()? else {
+            return self.syntax_error();
+        };
         let mut options = Vec::new();
         loop {
             match self.next()? {
                 Some(JaasToken::Mark(';')) => return Ok(JaasModule { class, options }),
                 Some(JaasToken::Text(key)) => {
                     self.expect('=')?;
-                    let Some(JaasToken::Text(value)) = self.next()? else { return self.syntax_error() };
+                    let Some(JaasToken::Text(value)) = self.next()? else {
+                        return self.syntax_error();
+                    };
                     options.push((key, Password(value)));
                 }
                 _ => return self.syntax_error(),
@@ -290,8 +377,11 @@ impl JaasLexer<'_> {
 /// Decodes what follows a backslash, as `java.io.StreamTokenizer` does.
 fn unescape(chars: &mut Chars<'_>) -> Option<char> {
     let rest = chars.as_str();
-    let octal =
-        |len: usize| rest.get(..len).filter(|digits| !digits.starts_with('+')).and_then(|digits| u8::from_str_radix(digits, 8).ok());
+    let octal = |len: usize| {
+        rest.get(..len)
+            .filter(|digits| !digits.starts_with('+'))
+            .and_then(|digits| u8::from_str_radix(digits, 8).ok())
+    };
     if let Some((len, code)) = (1..=3).rev().find_map(|len| Some((len, octal(len)?))) {
         *chars = rest[len..].chars();
         return Some(code.into());
@@ -308,10 +398,13 @@ fn unescape(chars: &mut Chars<'_>) -> Option<char> {
     })
 }
 
-/// Returns the path of a `file:` URL, which Java accepts for JAAS files and keytabs. Any other text is returned unchanged.
+/// Returns the path of a `file:` URL, which Java accepts for JAAS files and keytabs. Any other text
+/// is returned unchanged.
 #[doc(hidden)]
 pub fn strip_file_scheme(text: &str) -> &str {
-    text.strip_prefix("file://").or_else(|| text.strip_prefix("file:")).unwrap_or(text)
+    text.strip_prefix("file://")
+        .or_else(|| text.strip_prefix("file:"))
+        .unwrap_or(text)
 }
 
 #[cfg(test)]
@@ -330,29 +423,63 @@ mod tests {
     #[test]
     fn users_come_from_the_named_section() {
         let found = logins(FILE, "Server").unwrap();
-        assert_eq!(found.users.0, [("super".into(), "adminsecret".into()), ("bob".into(), "b\"ob=;{".into())]);
+        assert_eq!(
+            found.users.0,
+            [
+                ("super".into(), "adminsecret".into()),
+                ("bob".into(), "b\"ob=;{".into())
+            ]
+        );
         assert!(!format!("{found:?}").contains("adminsecret"));
         let service = found.kerberos.unwrap();
-        assert_eq!((service.keytab.to_str(), service.principal.as_deref()), (Some("/x"), Some("zookeeper/h")));
-        assert_eq!(logins(FILE, "Other"), Err(BadJaas::NoSection("Other".into())));
-        assert_eq!(logins(FILE, "Client"), Err(BadJaas::NoKeytab("Client".into())));
-        assert_eq!(logins("Server { a.B required x=y; };", "Server"), Err(BadJaas::NoUsers("Server".into())));
+        assert_eq!(
+            (service.keytab.to_str(), service.principal.as_deref()),
+            (Some("/x"), Some("zookeeper/h"))
+        );
+        assert_eq!(
+            logins(FILE, "Other"),
+            Err(BadJaas::NoSection("Other".into()))
+        );
+        assert_eq!(
+            logins(FILE, "Client"),
+            Err(BadJaas::NoKeytab("Client".into()))
+        );
+        assert_eq!(
+            logins("Server { a.B required x=y; };", "Server"),
+            Err(BadJaas::NoUsers("Server".into()))
+        );
     }
 
     #[test]
     fn the_client_login_comes_from_the_named_section() {
-        let login = |section: &str| client_login(&format!("Server {{ }}; Client {{ {section} }};"), "Client");
-        let bob = login(r#"a.b.DigestLoginModule required username="bob" password="secret";"#).unwrap();
-        assert_eq!((&bob, format!("{bob:?}")), (&"bob:secret".parse().unwrap(), "bob".into()));
-        assert_eq!(login("com.sun.security.auth.module.Krb5LoginModule required useTicketCache=true;"), Ok(SaslLogin::Kerberos));
-        assert_eq!(login(r#"a.b.DigestLoginModule required username="bob";"#), Err(BadJaas::NoLogin("Client".into())));
+        let login = |section: &str| {
+            client_login(&format!("Server {{ }}; Client {{ {section} }};"), "Client")
+        };
+        let bob =
+            login(r#"a.b.DigestLoginModule required username="bob" password="secret";"#).unwrap();
+        assert_eq!(
+            (&bob, format!("{bob:?}")),
+            (&"bob:secret".parse().unwrap(), "bob".into())
+        );
+        assert_eq!(
+            login("com.sun.security.auth.module.Krb5LoginModule required useTicketCache=true;"),
+            Ok(SaslLogin::Kerberos)
+        );
+        assert_eq!(
+            login(r#"a.b.DigestLoginModule required username="bob";"#),
+            Err(BadJaas::NoLogin("Client".into()))
+        );
     }
 
     #[test]
     fn syntax_errors_report_their_line() {
-        for (text, line) in
-            [("Server", 1), ("Server {\n a b\n x }", 3), ("Server { a b x=\"1\n\"; };", 2), ("Server { };\n;", 2), ("S { a b; }", 1)]
-        {
+        for (text, line) in [
+            ("Server", 1),
+            ("Server {\n a b\n x }", 3),
+            ("Server { a b x=\"1\n\"; };", 2),
+            ("Server { };\n;", 2),
+            ("S { a b; }", 1),
+        ] {
             assert_eq!(logins(text, "Server"), Err(BadJaas::Syntax(line)), "{text}");
         }
     }

@@ -1,4 +1,5 @@
-//! The file formats and credentials that the configuration of a client shares with that of a server.
+//! The file formats and credentials that the configuration of a client shares with that of a
+//! server.
 
 pub mod error;
 pub mod jaas;

@@ -7,7 +7,8 @@ use std::path::Path;
 /// File mode bits for users other than the owner and the group.
 const OTHERS: u32 = 0o007;
 
-/// A password, or other text that may contain one. It is empty if there is none. It has no `Display`, and `Debug` omits it.
+/// A password, or other text that may contain one. It is empty if there is none. It has no
+/// `Display`, and `Debug` omits it.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Password(pub String);
 

@@ -1,10 +1,14 @@
-//! The syntax of `java.util.Properties`, in which a zoo.cfg and its dynamic configuration file are written.
+//! The syntax of `java.util.Properties`, in which a zoo.cfg and its dynamic configuration file are
+//! written.
 
 use std::collections::BTreeMap;
 
 /// Parses Java properties into a map. The last value of a repeated key wins.
 pub fn java_properties(text: &str) -> BTreeMap<String, String> {
-    parse(text).into_iter().map(|(_, key, value)| (key, value.trim_end().to_owned())).collect()
+    parse(text)
+        .into_iter()
+        .map(|(_, key, value)| (key, value.trim_end().to_owned()))
+        .collect()
 }
 
 /// Returns the line number, key and value of each property, in order. Every input is valid.
@@ -17,7 +21,8 @@ pub fn parse(text: &str) -> Vec<(usize, String, String)> {
     logical_lines(text).into_iter().map(property).collect()
 }
 
-/// Returns the logical lines with their line numbers: continuations are joined, and comments and blank lines are dropped.
+/// Returns the logical lines with their line numbers: continuations are joined, and comments and
+/// blank lines are dropped.
 fn logical_lines(text: &str) -> Vec<(usize, String)> {
     let mut found = Vec::new();
     let mut open: Option<(usize, String)> = None;
@@ -59,14 +64,17 @@ fn is_blank(c: char) -> bool {
     matches!(c, ' ' | '\t' | '\x0c')
 }
 
-/// Decodes `\t`, `\n`, `\r`, `\f` and `\uXXXX`. Any other escaped character stands for itself. An invalid `\u` is kept.
+/// Decodes `\t`, `\n`, `\r`, `\f` and `\uXXXX`. Any other escaped character stands for itself. An
+/// invalid `\u` is kept.
 fn unescape(text: &str) -> String {
     // UTF-16, because two `\u` escapes can form one character.
     let mut out = Vec::with_capacity(text.len());
     let mut rest = text;
     while let Some((plain, escape)) = rest.split_once('\\') {
         out.extend(plain.encode_utf16());
-        let unit = escape.strip_prefix('u').and_then(|hex| u16::from_str_radix(hex.get(..4)?, 16).ok());
+        let unit = escape
+            .strip_prefix('u')
+            .and_then(|hex| u16::from_str_radix(hex.get(..4)?, 16).ok());
         let (decoded, len) = match escape.chars().next() {
             Some('u') if unit.is_some() => (unit, 5),
             Some('u') => (Some(b'\\'.into()), 0),
@@ -95,14 +103,26 @@ mod tests {
     #[test]
     fn separators_comments_and_blanks() {
         let text = "# a\n  ! b\n\na=1\n b : 2\nc 3\nd\te = f\n\tg\r\nh==:x \n";
-        let want = [one(4, "a", "1"), one(5, "b", "2"), one(6, "c", "3"), one(7, "d", "e = f"), one(8, "g", ""), one(9, "h", "=:x ")];
+        let want = [
+            one(4, "a", "1"),
+            one(5, "b", "2"),
+            one(6, "c", "3"),
+            one(7, "d", "e = f"),
+            one(8, "g", ""),
+            one(9, "h", "=:x "),
+        ];
         assert_eq!(parse(text), want);
     }
 
     #[test]
     fn continued_lines_and_escapes() {
         let text = "a = b\\\n   c\\\n# d\nk\\ ey\\=x = C:\\\\dir\\u0041\\t\nend\\\\\nopen\\";
-        let want = [one(1, "a", "bc# d"), one(4, "k ey=x", "C:\\dirA\t"), one(5, "end\\", ""), one(6, "open", "")];
+        let want = [
+            one(1, "a", "bc# d"),
+            one(4, "k ey=x", "C:\\dirA\t"),
+            one(5, "end\\", ""),
+            one(6, "open", ""),
+        ];
         assert_eq!(parse(text), want);
     }
 }

@@ -1,14 +1,18 @@
-//! TLS settings and the loading of their files, for the client port, peer links and the command line. Errors never contain a password.
+//! TLS settings and the loading of their files, for the client port, peer links and the command
+//! line. Errors never contain a password.
 
 use super::password::Password;
-use falconer_auth::tls::{self, ClientAuth, KeyStore, KeyStoreError, TlsAcceptor, TlsConfigError, TlsPolicy};
+use falconer_auth::tls::{
+    self, ClientAuth, KeyStore, KeyStoreError, TlsAcceptor, TlsConfigError, TlsPolicy,
+};
 use rustls::ClientConfig;
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// A larger file must be a mistake: certificate bundles have a few hundred KiB, and revocation lists a few MiB.
+/// A larger file must be a mistake: certificate bundles have a few hundred KiB, and revocation
+/// lists a few MiB.
 const FILE_BYTES_MAX: u64 = 64 << 20;
 const READ_BY_ALL: u32 = 0o004;
 
@@ -30,7 +34,8 @@ pub struct TlsSettings {
     pub policy: TlsPolicy,
 }
 
-/// An unusable TLS file or setting. Displays as one line, without the location in the configuration.
+/// An unusable TLS file or setting. Displays as one line, without the location in the
+/// configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     #[error("cannot read {}: {error}", file.display())]
@@ -38,10 +43,16 @@ pub enum TlsError {
     #[error("{} {error}", file.display())]
     Store { file: PathBuf, error: KeyStoreError },
     #[error("{} {error}", file.display())]
-    Content { file: PathBuf, error: TlsConfigError },
+    Content {
+        file: PathBuf,
+        error: TlsConfigError,
+    },
     /// `tls.versions` or `tls.ciphers`.
     #[error("tls.{setting} {error}")]
-    Setting { setting: &'static str, error: TlsConfigError },
+    Setting {
+        setting: &'static str,
+        error: TlsConfigError,
+    },
 }
 
 /// The contents of all TLS files, compared to detect changes.
@@ -56,13 +67,17 @@ pub struct TlsFiles {
 }
 
 impl Password {
-    /// Returns the contents of `file` without a trailing newline, or this password if there is no file.
+    /// Returns the contents of `file` without a trailing newline, or this password if there is no
+    /// file.
     pub fn or_in(&self, file: &Option<PathBuf>) -> Result<String, TlsError> {
         if file.is_none() {
             return Ok(self.0.clone());
         }
         let text = String::from_utf8_lossy(&read(file)?).into_owned();
-        Ok(text.strip_suffix('\n').map_or(&*text, |line| line.strip_suffix('\r').unwrap_or(line)).to_owned())
+        Ok(text
+            .strip_suffix('\n')
+            .map_or(&*text, |line| line.strip_suffix('\r').unwrap_or(line))
+            .to_owned())
     }
 }
 
@@ -78,7 +93,11 @@ impl Default for TlsSettings {
             trust_password: Password::default(),
             trust_password_file: None,
             revocations: None,
-            policy: TlsPolicy { clients: ClientAuth::Need, versions: Vec::new(), ciphers: Vec::new() },
+            policy: TlsPolicy {
+                clients: ClientAuth::Need,
+                versions: Vec::new(),
+                ciphers: Vec::new(),
+            },
         }
     }
 }
@@ -105,20 +124,26 @@ impl TlsSettings {
     /// Builds a client-side configuration from the same files, for example to query other servers.
     pub fn client(&self, files: &TlsFiles) -> Result<Arc<ClientConfig>, TlsError> {
         let (own, trust) = self.stores(files)?;
-        tls::client_config(&trust, self.certificate.as_ref().map(|_| &own)).map_err(|error| self.attribute_error(error))
+        tls::client_config(&trust, self.certificate.as_ref().map(|_| &own))
+            .map_err(|error| self.attribute_error(error))
     }
 
     /// Parses the key store and the trust store. The trust store includes the revocation lists.
     pub fn stores(&self, files: &TlsFiles) -> Result<(KeyStore, KeyStore), TlsError> {
         let open = |file: &Option<PathBuf>, bytes: &[u8], password: &str| match file {
-            Some(file) => tls::read_store(bytes, password).map_err(|error| TlsError::Store { file: file.clone(), error }),
+            Some(file) => tls::read_store(bytes, password).map_err(|error| TlsError::Store {
+                file: file.clone(),
+                error,
+            }),
             None => Ok(KeyStore::default()),
         };
         let mut own = open(&self.certificate, &files.certificate, &files.password.0)?;
-        own.keys.extend(open(&self.key, &files.key, &files.password.0)?.keys);
+        own.keys
+            .extend(open(&self.key, &files.key, &files.password.0)?.keys);
         let mut trust = open(&self.trust, &files.trust, &files.trust_password.0)?;
         if self.revocations.is_some() {
-            trust.revocations = tls::read_revocations(&files.revocations, &trust, &own).map_err(|error| self.attribute_error(error))?;
+            trust.revocations = tls::read_revocations(&files.revocations, &trust, &own)
+                .map_err(|error| self.attribute_error(error))?;
         }
         Ok((own, trust))
     }
@@ -128,23 +153,45 @@ impl TlsSettings {
     pub fn attribute_error(&self, error: TlsConfigError) -> TlsError {
         let named = |file: &Option<PathBuf>| file.clone().unwrap_or_default();
         match error {
-            TlsConfigError::NoKey if self.key.is_some() => TlsError::Content { file: named(&self.key), error },
-            TlsConfigError::NoKey | TlsConfigError::NoCertificate => TlsError::Content { file: named(&self.certificate), error },
-            TlsConfigError::NoTrust => TlsError::Content { file: named(&self.trust), error },
-            TlsConfigError::Revocations(_) => TlsError::Content { file: named(&self.revocations), error },
-            TlsConfigError::Versions => TlsError::Setting { setting: "versions", error },
-            TlsConfigError::Ciphers => TlsError::Setting { setting: "ciphers", error },
+            TlsConfigError::NoKey if self.key.is_some() => TlsError::Content {
+                file: named(&self.key),
+                error,
+            },
+            TlsConfigError::NoKey | TlsConfigError::NoCertificate => TlsError::Content {
+                file: named(&self.certificate),
+                error,
+            },
+            TlsConfigError::NoTrust => TlsError::Content {
+                file: named(&self.trust),
+                error,
+            },
+            TlsConfigError::Revocations(_) => TlsError::Content {
+                file: named(&self.revocations),
+                error,
+            },
+            TlsConfigError::Versions => TlsError::Setting {
+                setting: "versions",
+                error,
+            },
+            TlsConfigError::Ciphers => TlsError::Setting {
+                setting: "ciphers",
+                error,
+            },
         }
     }
 
     /// Returns a world-readable file that contains an unencrypted private key, if there is one.
     #[doc(hidden)]
     pub fn world_readable_key(&self, files: &TlsFiles) -> Option<&Path> {
-        let of = [(&self.certificate, &files.certificate), (&self.key, &files.key)];
+        let of = [
+            (&self.certificate, &files.certificate),
+            (&self.key, &files.key),
+        ];
         of.into_iter().find_map(|(file, bytes)| {
             let file = file.as_deref()?;
-            let plain =
-                String::from_utf8_lossy(bytes).lines().any(|line| line.ends_with("PRIVATE KEY-----") && !line.contains("ENCRYPTED"));
+            let plain = String::from_utf8_lossy(bytes)
+                .lines()
+                .any(|line| line.ends_with("PRIVATE KEY-----") && !line.contains("ENCRYPTED"));
             let mode = std::fs::metadata(file).ok()?.permissions().mode();
             (plain && mode & READ_BY_ALL != 0).then_some(file)
         })
@@ -152,11 +199,18 @@ impl TlsSettings {
 }
 
 fn read(file: &Option<PathBuf>) -> Result<Vec<u8>, TlsError> {
-    let Some(file) = file else { return Ok(Vec::new()) };
-    let unreadable = |error| TlsError::Unreadable { file: file.clone(), error };
+    let Some(file) = file else {
+        return Ok(Vec::new());
+    };
+    let unreadable = |error| TlsError::Unreadable {
+        file: file.clone(),
+        error,
+    };
     let about = std::fs::metadata(file).map_err(unreadable)?;
     if !about.is_file() || about.len() > FILE_BYTES_MAX {
-        return Err(unreadable(io::Error::other("not a regular file of at most 64 MiB")));
+        return Err(unreadable(io::Error::other(
+            "not a regular file of at most 64 MiB",
+        )));
     }
     std::fs::read(file).map_err(unreadable)
 }

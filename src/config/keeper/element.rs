@@ -1,4 +1,5 @@
-//! The tree of elements that ClickHouse's XML and YAML files both describe, and the rules for merging two trees.
+//! The tree of elements that ClickHouse's XML and YAML files both describe, and the rules for
+//! merging two trees.
 
 use crate::{ConfigError, ConfigLocation};
 use std::collections::BTreeMap;
@@ -20,7 +21,13 @@ pub(super) struct Element {
 
 impl Element {
     pub(super) fn new(name: &str, place: ConfigLocation) -> Element {
-        Element { name: name.into(), attributes: BTreeMap::new(), text: String::new(), children: Vec::new(), place }
+        Element {
+            name: name.into(),
+            attributes: BTreeMap::new(),
+            text: String::new(),
+            children: Vec::new(),
+            place,
+        }
     }
 
     pub(super) fn has(&self, attribute: &str) -> bool {
@@ -39,7 +46,10 @@ impl Element {
     pub(super) fn take(&mut self, path: &str) -> Option<Element> {
         match path.split_once('.') {
             Some((name, rest)) => self.child_mut(name)?.take(rest),
-            None => Some(self.children.remove(self.children.iter().position(|child| child.name == path)?)),
+            None => Some(
+                self.children
+                    .remove(self.children.iter().position(|child| child.name == path)?),
+            ),
         }
     }
 
@@ -51,16 +61,28 @@ impl Element {
     pub(super) fn leaves(&self) -> Vec<(String, &Element)> {
         let mut leaves = Vec::new();
         for child in &self.children {
-            leaves.extend(child.children.is_empty().then(|| (child.name.clone(), child)));
-            leaves.extend(child.leaves().into_iter().map(|(path, leaf)| (format!("{}.{path}", child.name), leaf)));
+            leaves.extend(
+                child
+                    .children
+                    .is_empty()
+                    .then(|| (child.name.clone(), child)),
+            );
+            leaves.extend(
+                child
+                    .leaves()
+                    .into_iter()
+                    .map(|(path, leaf)| (format!("{}.{path}", child.name), leaf)),
+            );
         }
         leaves
     }
 
-    /// Applies an element of a later file. Its n-th child of a kind merges with the n-th of that kind here, replaces it or removes it.
+    /// Applies an element of a later file. Its n-th child of a kind merges with the n-th of that
+    /// kind here, replaces it or removes it.
     pub(super) fn merge(&mut self, later: Element) -> Result<(), ConfigError> {
         if !later.text.is_empty() || SOURCES.iter().any(|source| later.has(source)) {
-            self.attributes.retain(|name, _| !SOURCES.contains(&name.as_str()));
+            self.attributes
+                .retain(|name, _| !SOURCES.contains(&name.as_str()));
         }
         (self.text, self.place) = (later.text, later.place);
         self.attributes.extend(later.attributes);
@@ -70,7 +92,10 @@ impl Element {
                 return Err(child.refusal("has both the attributes remove and replace"));
             }
             let fresh = Element::new(&child.name, child.place.clone());
-            let index = match unpaired.iter().position(|index| self.children[*index].is_same_kind(&child)) {
+            let index = match unpaired
+                .iter()
+                .position(|index| self.children[*index].is_same_kind(&child))
+            {
                 Some(found) => unpaired.remove(found),
                 None => {
                     self.children.push(fresh.clone());
@@ -87,8 +112,18 @@ impl Element {
     }
 
     fn is_same_kind(&self, other: &Element) -> bool {
-        let identifies = |(name, _): &(&String, &String)| !SOURCES.iter().chain(&["replace", "remove"]).any(|known| known == name);
-        self.name == other.name && self.attributes.iter().filter(identifies).eq(other.attributes.iter().filter(identifies))
+        let identifies = |(name, _): &(&String, &String)| {
+            !SOURCES
+                .iter()
+                .chain(&["replace", "remove"])
+                .any(|known| known == name)
+        };
+        self.name == other.name
+            && self
+                .attributes
+                .iter()
+                .filter(identifies)
+                .eq(other.attributes.iter().filter(identifies))
     }
 
     /// Parses the text as ClickHouse parses a boolean.
@@ -96,16 +131,27 @@ impl Element {
         match self.text.to_ascii_lowercase().as_str() {
             "true" | "yes" | "on" => Ok(true),
             "false" | "no" | "off" => Ok(false),
-            number => number.parse().map(|number: i64| number != 0).map_err(|_| self.bad_value("true or false")),
+            number => number
+                .parse()
+                .map(|number: i64| number != 0)
+                .map_err(|_| self.bad_value("true or false")),
         }
     }
 
     pub(super) fn bad_value(&self, allowed: &str) -> ConfigError {
-        ConfigError::BadValue { place: self.place.clone(), key: self.name.clone(), value: self.text.clone(), allowed: allowed.into() }
+        ConfigError::BadValue {
+            place: self.place.clone(),
+            key: self.name.clone(),
+            value: self.text.clone(),
+            allowed: allowed.into(),
+        }
     }
 
     /// Returns an error in which `predicate` follows this element's name.
     pub(super) fn refusal(&self, predicate: &str) -> ConfigError {
-        ConfigError::Refused { place: self.place.clone(), what: format!("{} {predicate}", self.name) }
+        ConfigError::Refused {
+            place: self.place.clone(),
+            what: format!("{} {predicate}", self.name),
+        }
     }
 }

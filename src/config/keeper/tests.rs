@@ -1,4 +1,5 @@
-//! Loads configurations in Keeper's formats. `tests/interop/test_keeper.py` starts servers from them.
+//! Loads configurations in Keeper's formats. `tests/interop/test_keeper.py` starts servers from
+//! them.
 
 use crate::{ConfigSources, FullConfig, LoadOptions, load_full};
 
@@ -36,11 +37,19 @@ fn load(files: &[(&str, &[u8])]) -> Result<FullConfig, String> {
     let prefix = format!("{}/", dir.path().display());
     for (name, bytes) in files {
         std::fs::create_dir_all(dir.path().join(name).parent().unwrap()).unwrap();
-        std::fs::write(dir.path().join(name), str::from_utf8(bytes).map_or(bytes.to_vec(), |text| text.replace("DIR/", &prefix).into()))
-            .unwrap();
+        std::fs::write(
+            dir.path().join(name),
+            str::from_utf8(bytes)
+                .map_or(bytes.to_vec(), |text| text.replace("DIR/", &prefix).into()),
+        )
+        .unwrap();
     }
-    let sources = ConfigSources { file: Some(dir.path().join(files[0].0)), ..ConfigSources::default() };
-    load_full(&sources, &LoadOptions::default()).map_err(|error| error.to_string().replace(&prefix, ""))
+    let sources = ConfigSources {
+        file: Some(dir.path().join(files[0].0)),
+        ..ConfigSources::default()
+    };
+    load_full(&sources, &LoadOptions::default())
+        .map_err(|error| error.to_string().replace(&prefix, ""))
 }
 
 fn printed(loaded: &FullConfig) -> String {
@@ -55,14 +64,37 @@ fn with_override(yaml: &str) -> Result<FullConfig, String> {
 fn both_formats_bring_keepers_defaults_in_any_encoding() {
     let loaded = with_override("# nothing").unwrap();
     let (config, expected) = (&loaded.config, printed(&loaded));
-    assert_eq!((config.session.timeout_ms_min, config.session.timeout_ms_max, config.client.frame_bytes_max), (10_000, 100_000, 65 << 20));
-    assert!(config.replication.linearizable_reads && config.admin.four_letter_words.allows(*b"lgif") && loaded.extra.keeper.enabled);
-    assert_eq!((config.data.dir.to_str(), config.data.log_dir.to_str()), (Some("/nowhere/snapshots"), Some("/nowhere/logs")));
-    assert!(matches!(&loaded.warnings[..], [only] if only.ends_with("without effect: coordination_settings.snapshots_to_keep, logger")));
-    assert_eq!(printed(&load(&[("again.toml", expected.as_bytes())]).unwrap()), expected);
+    assert_eq!(
+        (
+            config.session.timeout_ms_min,
+            config.session.timeout_ms_max,
+            config.client.frame_bytes_max
+        ),
+        (10_000, 100_000, 65 << 20)
+    );
+    assert!(
+        config.replication.linearizable_reads
+            && config.admin.four_letter_words.allows(*b"lgif")
+            && loaded.extra.keeper.enabled
+    );
+    assert_eq!(
+        (config.data.dir.to_str(), config.data.log_dir.to_str()),
+        (Some("/nowhere/snapshots"), Some("/nowhere/logs"))
+    );
+    assert!(
+        matches!(&loaded.warnings[..], [only] if only.ends_with("without effect: coordination_settings.snapshots_to_keep, logger"))
+    );
+    assert_eq!(
+        printed(&load(&[("again.toml", expected.as_bytes())]).unwrap()),
+        expected
+    );
     for (name, text) in [("k.XML", XML), ("k.yml", YAML)] {
         let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
-        let utf16: Vec<u8> = windows.replace("?>", " encoding=\"UTF-16\"?>").encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let utf16: Vec<u8> = windows
+            .replace("?>", " encoding=\"UTF-16\"?>")
+            .encode_utf16()
+            .flat_map(u16::to_le_bytes)
+            .collect();
         let latin1: Vec<u8> = text.trim_end().chars().map(|c| c as u8).collect();
         for bytes in [text.as_bytes(), windows.as_bytes(), &utf16, &latin1] {
             assert_eq!(printed(&load(&[(name, bytes)]).unwrap()), expected);
@@ -82,67 +114,183 @@ fn files_merge_in_path_order_and_references_are_resolved() {
         ("more.xml", b"<clickhouse><second><id>1</id><hostname>::1</hostname><port>6</port><can_become_leader>0</can_become_leader></second></clickhouse>"),
     ];
     let FullConfig { config, extra, .. } = load(&files).unwrap();
-    assert_eq!((config.client.connections_max, config.client.port, config.replication.linearizable_reads), (2, 7, false));
-    assert_eq!(extra.keeper.availability_zone, std::env::var("CARGO_PKG_NAME").ok());
-    let servers: Vec<_> = config.ensemble.unwrap().servers.iter().map(|server| (server.id, server.peer_port, server.observer)).collect();
+    assert_eq!(
+        (
+            config.client.connections_max,
+            config.client.port,
+            config.replication.linearizable_reads
+        ),
+        (2, 7, false)
+    );
+    assert_eq!(
+        extra.keeper.availability_zone,
+        std::env::var("CARGO_PKG_NAME").ok()
+    );
+    let servers: Vec<_> = config
+        .ensemble
+        .unwrap()
+        .servers
+        .iter()
+        .map(|server| (server.id, server.peer_port, server.observer))
+        .collect();
     assert_eq!(servers, [(0, 5, false), (1, 6, true)]);
 }
 
 #[test]
 fn the_default_directories_are_those_that_keeper_has_used() {
     let yaml = YAML.replace("  storage_path: /nowhere\n", "") + "path: DIR/lib";
-    let files = [("k.yaml", yaml.as_bytes()), ("lib/coordination/snapshots/x", b""), ("lib/snapshots/x", b"")];
-    for (count, expected) in [(1, "lib/snapshots"), (2, "lib/coordination/snapshots"), (3, "lib/snapshots")] {
-        assert!(load(&files[..count]).unwrap().config.data.dir.ends_with(expected), "{count}");
+    let files = [
+        ("k.yaml", yaml.as_bytes()),
+        ("lib/coordination/snapshots/x", b""),
+        ("lib/snapshots/x", b""),
+    ];
+    for (count, expected) in [
+        (1, "lib/snapshots"),
+        (2, "lib/coordination/snapshots"),
+        (3, "lib/snapshots"),
+    ] {
+        assert!(
+            load(&files[..count])
+                .unwrap()
+                .config
+                .data
+                .dir
+                .ends_with(expected),
+            "{count}"
+        );
     }
 }
 
 #[test]
 fn falconers_own_settings_override_keepers() {
-    let FullConfig { config, extra, .. } = with_override("falconer: {data: {dir: /other}, feed: {enabled: false}}").unwrap();
-    assert_eq!((config.data.log_dir.to_str(), extra.is_feed_enabled, config.feed.retention_mb), (Some("/other"), false, 1024));
+    let FullConfig { config, extra, .. } =
+        with_override("falconer: {data: {dir: /other}, feed: {enabled: false}}").unwrap();
+    assert_eq!(
+        (
+            config.data.log_dir.to_str(),
+            extra.is_feed_enabled,
+            config.feed.retention_mb
+        ),
+        (Some("/other"), false, 1024)
+    );
 }
 
 #[test]
 fn the_zone_comes_from_placement_unless_keeper_server_has_one() {
     let zone = |yaml: &str| {
-        let files: [(&str, &[u8]); 3] = [("k.xml", XML.as_bytes()), ("k.d/o.yaml", yaml.as_bytes()), ("zone", b"west\n")];
-        load(&files).unwrap().extra.keeper.availability_zone.unwrap()
+        let files: [(&str, &[u8]); 3] = [
+            ("k.xml", XML.as_bytes()),
+            ("k.d/o.yaml", yaml.as_bytes()),
+            ("zone", b"west\n"),
+        ];
+        load(&files)
+            .unwrap()
+            .extra
+            .keeper
+            .availability_zone
+            .unwrap()
     };
     assert_eq!(zone("placement: {availability_zone: north}"), "north");
-    assert_eq!(zone("placement: {availability_zone_from_file: DIR/zone}"), "west");
-    assert_eq!(zone("placement: {availability_zone: north}\nkeeper_server: {availability_zone: {value: south}}"), "south");
+    assert_eq!(
+        zone("placement: {availability_zone_from_file: DIR/zone}"),
+        "west"
+    );
+    assert_eq!(
+        zone(
+            "placement: {availability_zone: north}\nkeeper_server: {availability_zone: {value: south}}"
+        ),
+        "south"
+    );
 }
 
 #[test]
 fn s3_snapshot_has_a_warning_of_its_own() {
-    let warnings = with_override("keeper_server: {s3_snapshot: {endpoint: a, secret_access_key: hunter2}}").unwrap().warnings;
-    assert!(warnings[0].contains("nothing is uploaded") && !warnings[1].contains("s3_snapshot"), "{warnings:?}");
+    let warnings =
+        with_override("keeper_server: {s3_snapshot: {endpoint: a, secret_access_key: hunter2}}")
+            .unwrap()
+            .warnings;
+    assert!(
+        warnings[0].contains("nothing is uploaded") && !warnings[1].contains("s3_snapshot"),
+        "{warnings:?}"
+    );
 }
 
 #[test]
 fn mistakes_and_unsafe_keys_stop_the_start() {
-    let laughs: String = (1..40).map(|n| format!("a{n}: &a{n} [*a{m}, *a{m}]\n", m = n - 1)).collect();
+    let laughs: String = (1..40)
+        .map(|n| format!("a{n}: &a{n} [*a{m}, *a{m}]\n", m = n - 1))
+        .collect();
     let cases = [
-        ("keeper_server:\n  client_password: hunter2", "o.yaml:2: client_password is not supported"),
-        ("keeper_server: {client_password_sha256_hex: hunter2}", "would admit any client"),
-        ("keeper_server: {superdigest: hunter2}", "superdigest: bad value"),
-        ("keeper_server: {coordination_settings: {check_node_acl_on_remove: 1}}", "would weaken access control"),
-        ("keeper_server: {log_storage_disk: s3}", "would hide the data"),
-        ("keeper_server: {raft_configuration: {secure: true}}", "needs openSSL.server.certificateFile"),
-        ("keeper_server: {raft_configuration: {'@replace': 1}}", "lists no server"),
-        ("keeper_server: {raft_configuration: {server: {'@replace': 1, id: 0}}}", "server has no hostname"),
-        ("keeper_server: {raft_configuration: {server: [{hostname: a}, {id: 1, hostname: b, port: 1}]}}", "peers must authenticate"),
-        ("keeper_server: {raft_configuration: {server: {start_as_follower: true}}}", "every server in raft_configuration has start_as"),
-        ("keeper_server: {raft_configuration: {server: {id: [0, 1]}}}", "id appears twice"),
-        ("keeper_server: {raft_configuration: {server: [{}, {id: 1, hostname: 192.0.2.1, port: 1}]}}", "server 0 is at localhost"),
-        ("keeper_server: {server_id: 4}", "sets the server ID to 4, but the listed servers are 0"),
+        (
+            "keeper_server:\n  client_password: hunter2",
+            "o.yaml:2: client_password is not supported",
+        ),
+        (
+            "keeper_server: {client_password_sha256_hex: hunter2}",
+            "would admit any client",
+        ),
+        (
+            "keeper_server: {superdigest: hunter2}",
+            "superdigest: bad value",
+        ),
+        (
+            "keeper_server: {coordination_settings: {check_node_acl_on_remove: 1}}",
+            "would weaken access control",
+        ),
+        (
+            "keeper_server: {log_storage_disk: s3}",
+            "would hide the data",
+        ),
+        (
+            "keeper_server: {raft_configuration: {secure: true}}",
+            "needs openSSL.server.certificateFile",
+        ),
+        (
+            "keeper_server: {raft_configuration: {'@replace': 1}}",
+            "lists no server",
+        ),
+        (
+            "keeper_server: {raft_configuration: {server: {'@replace': 1, id: 0}}}",
+            "server has no hostname",
+        ),
+        (
+            "keeper_server: {raft_configuration: {server: [{hostname: a}, {id: 1, hostname: b, port: 1}]}}",
+            "peers must authenticate",
+        ),
+        (
+            "keeper_server: {raft_configuration: {server: {start_as_follower: true}}}",
+            "every server in raft_configuration has start_as",
+        ),
+        (
+            "keeper_server: {raft_configuration: {server: {id: [0, 1]}}}",
+            "id appears twice",
+        ),
+        (
+            "keeper_server: {raft_configuration: {server: [{}, {id: 1, hostname: 192.0.2.1, port: 1}]}}",
+            "server 0 is at localhost",
+        ),
+        (
+            "keeper_server: {server_id: 4}",
+            "sets the server ID to 4, but the listed servers are 0",
+        ),
         ("keeper_server: {server_id: ''}", "server_id is missing"),
-        ("keeper_server: {server_id: {'@from_env': UNSET_ID}}", "server_id needs the environment variable UNSET_ID"),
-        ("keeper_server: {server_id: {'@from_zk': /id}}", "uses from_zk"),
-        ("keeper_server: {tcp_port: 70000}", "tcp_port: bad value \"70000\", allowed: 0 to 65535"),
+        (
+            "keeper_server: {server_id: {'@from_env': UNSET_ID}}",
+            "server_id needs the environment variable UNSET_ID",
+        ),
+        (
+            "keeper_server: {server_id: {'@from_zk': /id}}",
+            "uses from_zk",
+        ),
+        (
+            "keeper_server: {tcp_port: 70000}",
+            "tcp_port: bad value \"70000\", allowed: 0 to 65535",
+        ),
         ("prometheus: {endpoint: '/{a'}", "endpoint: bad value"),
-        ("falconer: {threads: {shard: 2}}", "did you mean \"threads.shards\""),
+        (
+            "falconer: {threads: {shard: 2}}",
+            "did you mean \"threads.shards\"",
+        ),
         ("a:\n\tb: [1", "o.yaml:2: invalid YAML"),
         ("- a: 1", "expected keys with values"),
         ("a: 1\n---\nb: 2", "expected one document"),
@@ -152,20 +300,38 @@ fn mistakes_and_unsafe_keys_stop_the_start() {
     ];
     for (yaml, expected) in cases {
         let error = with_override(yaml).unwrap_err();
-        assert!(error.contains(expected) && !error.contains("hunter2") && !error.contains('\n'), "{yaml}: {error}");
+        assert!(
+            error.contains(expected) && !error.contains("hunter2") && !error.contains('\n'),
+            "{yaml}: {error}"
+        );
     }
     let cases = [
         ("", "k.xml:1: invalid XML"),
-        (&XML.replace("</tcp_port>", "</tcp>"), "k.xml:5: invalid XML"),
+        (
+            &XML.replace("</tcp_port>", "</tcp>"),
+            "k.xml:5: invalid XML",
+        ),
         (&XML[..100], "invalid XML"),
-        ("<clickhouse><password>a&hunter2;</password></clickhouse>", "write & as &amp;"),
-        ("<clickhouse><password>a<hunter2>b</password></clickhouse>", "does not match the open element"),
-        ("<clickhouse><password>a<hunter2:b/></password></clickhouse>", "namespace prefix"),
+        (
+            "<clickhouse><password>a&hunter2;</password></clickhouse>",
+            "write & as &amp;",
+        ),
+        (
+            "<clickhouse><password>a<hunter2>b</password></clickhouse>",
+            "does not match the open element",
+        ),
+        (
+            "<clickhouse><password>a<hunter2:b/></password></clickhouse>",
+            "namespace prefix",
+        ),
         ("<config/>", "must be <clickhouse>"),
         (&"<a>".repeat(100_000), "k.xml:1: "),
     ];
     for (xml, expected) in cases {
         let error = load(&[("k.xml", xml.as_bytes())]).unwrap_err();
-        assert!(error.contains(expected) && !error.contains("hunter2"), "{error}");
+        assert!(
+            error.contains(expected) && !error.contains("hunter2"),
+            "{error}"
+        );
     }
 }

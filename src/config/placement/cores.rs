@@ -23,51 +23,107 @@ impl PhysicalCore {
     }
 }
 
-/// Returns the cores of these CPUs, with neighbours adjacent. The socket and node with the most interrupts come first, because they are
-/// nearest to the disk and the network card.
+/// Returns the cores of these CPUs, with neighbours adjacent. The socket and node with the most
+/// interrupts come first, because they are nearest to the disk and the network card.
 pub(super) fn of(machine: &Machine, numbers: &[usize]) -> Vec<PhysicalCore> {
-    let mut cpus: Vec<&HardwareThread> = machine.cpus.iter().filter(|cpu| numbers.contains(&cpu.number)).collect();
+    let mut cpus: Vec<&HardwareThread> = machine
+        .cpus
+        .iter()
+        .filter(|cpu| numbers.contains(&cpu.number))
+        .collect();
     cpus.sort_by_cached_key(|cpu| {
-        let (socket, node) = (machine.interrupts(|other| other.socket == cpu.socket), machine.interrupts(|other| other.node == cpu.node));
-        (Reverse(socket), cpu.socket, Reverse(node), cpu.node, cpu.cache, cpu.core)
+        let (socket, node) = (
+            machine.interrupts(|other| other.socket == cpu.socket),
+            machine.interrupts(|other| other.node == cpu.node),
+        );
+        (
+            Reverse(socket),
+            cpu.socket,
+            Reverse(node),
+            cpu.node,
+            cpu.cache,
+            cpu.core,
+        )
     });
     let interrupted = machine.interrupted();
     let core = |threads: &[&HardwareThread]| {
-        let HardwareThread { number, cache, node, socket, has_memory, is_efficiency, .. } = *threads[0];
+        let HardwareThread {
+            number,
+            cache,
+            node,
+            socket,
+            has_memory,
+            is_efficiency,
+            ..
+        } = *threads[0];
         let cpus = threads.iter().map(|cpu| cpu.number).collect();
-        PhysicalCore { cpus, cache, node, socket, has_memory, is_efficiency, is_interrupted: interrupted.contains(&number) }
+        PhysicalCore {
+            cpus,
+            cache,
+            node,
+            socket,
+            has_memory,
+            is_efficiency,
+            is_interrupted: interrupted.contains(&number),
+        }
     };
-    cpus.chunk_by(|one, next| one.core == next.core).map(core).collect()
+    cpus.chunk_by(|one, next| one.core == next.core)
+        .map(core)
+        .collect()
 }
 
-/// Orders `cores` for one server. The first two are the best pair for the serial threads: beside memory, fast, in one L3 cache, and free of interrupts.
-/// The others follow by their distance from the tree, which is on the node of that pair.
+/// Orders `cores` for one server. The first two are the best pair for the serial threads: beside
+/// memory, fast, in one L3 cache, and free of interrupts. The others follow by their distance from
+/// the tree, which is on the node of that pair.
 pub(super) fn best_first(cores: &[PhysicalCore]) -> Vec<PhysicalCore> {
     let quality = |core: &PhysicalCore| (core.is_efficiency, core.is_interrupted);
     let worse_of_best_pair = |domain: &&[PhysicalCore]| {
         let mut qualities: Vec<_> = domain.iter().map(quality).collect();
         qualities.sort_unstable();
-        (!domain[0].has_memory, domain.len() < 2, qualities[1.min(domain.len() - 1)])
+        (
+            !domain[0].has_memory,
+            domain.len() < 2,
+            qualities[1.min(domain.len() - 1)],
+        )
     };
     let domains = cores.chunk_by(|one, next| (one.node, one.cache) == (next.node, next.cache));
-    let Some([home, ..]) = domains.min_by_key(worse_of_best_pair) else { return Vec::new() };
+    let Some([home, ..]) = domains.min_by_key(worse_of_best_pair) else {
+        return Vec::new();
+    };
     let mut ranked = cores.to_vec();
     ranked.sort_by_key(|core| {
-        (core.socket != home.socket, core.node != home.node, core.is_efficiency, core.cache != home.cache, core.is_interrupted)
+        (
+            core.socket != home.socket,
+            core.node != home.node,
+            core.is_efficiency,
+            core.cache != home.cache,
+            core.is_interrupted,
+        )
     });
     ranked
 }
 
-/// Divides `cores` into disjoint parts of at least `size` cores. Parts stay within a node, or else within a socket, if that yields
-/// `parts_min` of them. If nothing does, there are `parts_min` smaller parts.
-pub(super) fn divide(cores: &[PhysicalCore], size: usize, parts_min: usize) -> Vec<&[PhysicalCore]> {
+/// Divides `cores` into disjoint parts of at least `size` cores. Parts stay within a node, or else
+/// within a socket, if that yields `parts_min` of them. If nothing does, there are `parts_min`
+/// smaller parts.
+pub(super) fn divide(
+    cores: &[PhysicalCore],
+    size: usize,
+    parts_min: usize,
+) -> Vec<&[PhysicalCore]> {
     let levels: [fn(&PhysicalCore) -> usize; 3] = [|core| core.node, |core| core.socket, |_| 0];
     let parts_within = |level: fn(&PhysicalCore) -> usize| -> Vec<&[PhysicalCore]> {
         let groups = cores.chunk_by(|one, next| level(one) == level(next));
         let parts = groups.flat_map(|group| split(group, group.len() / size));
-        parts.filter(|part| part.iter().any(|core| !core.is_efficiency)).collect()
+        parts
+            .filter(|part| part.iter().any(|core| !core.is_efficiency))
+            .collect()
     };
-    levels.into_iter().map(parts_within).find(|parts| parts.len() >= parts_min).unwrap_or_else(|| split(cores, parts_min).collect())
+    levels
+        .into_iter()
+        .map(parts_within)
+        .find(|parts| parts.len() >= parts_min)
+        .unwrap_or_else(|| split(cores, parts_min).collect())
 }
 
 fn split(cores: &[PhysicalCore], parts: usize) -> impl Iterator<Item = &[PhysicalCore]> {
@@ -77,5 +133,9 @@ fn split(cores: &[PhysicalCore], parts: usize) -> impl Iterator<Item = &[Physica
 /// Returns the CPUs of `cores` in order, with one CPU of each core before any second one.
 pub(super) fn spread(cores: &[PhysicalCore]) -> impl Iterator<Item = usize> {
     let width = cores.iter().map(|core| core.cpus.len()).max().unwrap_or(0);
-    (0..width).flat_map(move |thread| cores.iter().filter_map(move |core| core.cpus.get(thread).copied()))
+    (0..width).flat_map(move |thread| {
+        cores
+            .iter()
+            .filter_map(move |core| core.cpus.get(thread).copied())
+    })
 }

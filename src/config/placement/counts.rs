@@ -3,13 +3,15 @@
 use super::cores::PhysicalCore;
 use crate::{Config, Pinning, PipelinePlacement};
 
-/// Every shard processes every write, and this many serve more reads than a 25 Gbit/s network card can carry.
+/// Every shard processes every write, and this many serve more reads than a 25 Gbit/s network card
+/// can carry.
 const SHARDS_BY_DEFAULT_MAX: usize = 16;
 
 /// With fewer shards, the apply stage would take a larger share of the cores than writes need.
 const SHARDS_BESIDE_APPLY_MIN: usize = 6;
 
-/// The pipeline copies and hashes a write several times. For a larger one, that would hold up the reads of a shard on the same thread.
+/// The pipeline copies and hashes a write several times. For a larger one, that would hold up the
+/// reads of a shard on the same thread.
 const SHARED_FRAME_BYTES_MAX: usize = 16 << 20;
 
 /// The shards, and which serial stages have their own thread.
@@ -26,7 +28,8 @@ impl ThreadCounts {
         ThreadCounts::choose(config, |serial| cpus.saturating_sub(serial))
     }
 
-    /// Chooses the threads for `ranked` cores. The serial threads take the first ones whole, unless the number of shards is set.
+    /// Chooses the threads for `ranked` cores. The serial threads take the first ones whole, unless
+    /// the number of shards is set.
     pub(super) fn for_cores(config: &Config, ranked: &[PhysicalCore]) -> ThreadCounts {
         let cpus_after = |serial| ranked.iter().skip(serial).map(|core| core.cpus.len()).sum();
         match config.threads.shards {
@@ -38,16 +41,25 @@ impl ThreadCounts {
     /// `spare` returns the CPUs that remain for shards beside a number of serial threads.
     fn choose(config: &Config, spare: impl Fn(usize) -> usize) -> ThreadCounts {
         let threads = &config.threads;
-        let fits = |serial, shards_min| (shards_min..=spare(serial)).contains(&threads.shards.unwrap_or(spare(serial)));
-        let has_large_nodes = threads.pipeline == PipelinePlacement::Auto && config.client.frame_bytes_max > SHARED_FRAME_BYTES_MAX;
+        let fits = |serial, shards_min| {
+            (shards_min..=spare(serial)).contains(&threads.shards.unwrap_or(spare(serial)))
+        };
+        let has_large_nodes = threads.pipeline == PipelinePlacement::Auto
+            && config.client.frame_bytes_max > SHARED_FRAME_BYTES_MAX;
         let is_listed = matches!(threads.pinning, Pinning::Cpus(_));
-        let has_pipeline = threads.is_dedicated(spare(1) + 1) || has_large_nodes && (!is_listed || fits(1, 1));
+        let has_pipeline =
+            threads.is_dedicated(spare(1) + 1) || has_large_nodes && (!is_listed || fits(1, 1));
         let has_apply = match config.tuning.apply {
             PipelinePlacement::Auto => has_pipeline && fits(2, SHARDS_BESIDE_APPLY_MIN),
             other => other == PipelinePlacement::Dedicated,
         };
-        let by_default = spare(usize::from(has_pipeline) + usize::from(has_apply)).clamp(1, SHARDS_BY_DEFAULT_MAX);
-        ThreadCounts { shards: threads.shards.unwrap_or(by_default), has_pipeline, has_apply }
+        let by_default = spare(usize::from(has_pipeline) + usize::from(has_apply))
+            .clamp(1, SHARDS_BY_DEFAULT_MAX);
+        ThreadCounts {
+            shards: threads.shards.unwrap_or(by_default),
+            has_pipeline,
+            has_apply,
+        }
     }
 
     pub(super) fn event_loops(self) -> usize {

@@ -1,4 +1,5 @@
-//! Collects what an operator must know about a placement: settings that cannot be honoured, and results that will be slow.
+//! Collects what an operator must know about a placement: settings that cannot be honoured, and
+//! results that will be slow.
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Severity {
@@ -27,7 +28,20 @@ impl PlacementProblems {
 
     /// Returns the warnings, or the first error. With `is_strict`, an unmet setting is an error.
     pub(super) fn check(&self, is_strict: bool) -> Result<Vec<String>, String> {
-        let error_from = if is_strict { Severity::Unmet } else { Severity::Fatal };
-        self.0.iter().map(|(severity, text)| if *severity >= error_from { Err(text.clone()) } else { Ok(text.clone()) }).collect()
+        let error_from = if is_strict {
+            Severity::Unmet
+        } else {
+            Severity::Fatal
+        };
+        self.0
+            .iter()
+            .map(|(severity, text)| {
+                if *severity >= error_from {
+                    Err(text.clone())
+                } else {
+                    Ok(text.clone())
+                }
+            })
+            .collect()
     }
 }

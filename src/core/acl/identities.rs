@@ -1,4 +1,5 @@
-//! A client's identities, indexed for fast comparison with long ACLs, and a per-request cache of ACL results. `auth` evaluates the ACLs.
+//! A client's identities, indexed for fast comparison with long ACLs, and a per-request cache of
+//! ACL results. `auth` evaluates the ACLs.
 
 use super::AuthConfig;
 use falconer_wire::jute::{self, JuteReader, Malformed};
@@ -7,7 +8,8 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// A test for equality rejects most identities by their length, so scanning this many is faster than a search.
+/// A test for equality rejects most identities by their length, so scanning this many is faster
+/// than a search.
 const SCANNED_IDENTITIES_MAX: usize = 4;
 
 /// All identities of one connection.
@@ -32,17 +34,34 @@ impl Identities {
         }
         let mut sorted: Vec<u32> = (0..list.len() as u32).collect();
         sorted.sort_unstable_by_key(|at| key(&list[*at as usize]));
-        let address = list.iter().find(|id| id.scheme == "ip").and_then(|id| id.id.parse().ok());
+        let address = list
+            .iter()
+            .find(|id| id.scheme == "ip")
+            .and_then(|id| id.id.parse().ok());
         let is_super = list.iter().any(|id| id.scheme == "super");
-        Identities { list, sorted, address, is_super, encoded }
+        Identities {
+            list,
+            sorted,
+            address,
+            is_super,
+            encoded,
+        }
     }
 
     /// Decodes the output of [`Identities::encoded`].
     pub fn decode(encoded: &[u8]) -> Result<Identities, Malformed> {
         let mut reader = JuteReader::new(encoded);
         let count = reader.vector(8)?.unwrap_or(0);
-        let id = |_| Ok(AuthId { scheme: reader.utf8()?.into(), id: reader.utf8()?.into() });
-        (0..count).map(id).collect::<Result<_, _>>().map(Identities::new)
+        let id = |_| {
+            Ok(AuthId {
+                scheme: reader.utf8()?.into(),
+                id: reader.utf8()?.into(),
+            })
+        };
+        (0..count)
+            .map(id)
+            .collect::<Result<_, _>>()
+            .map(Identities::new)
     }
 
     /// Returns these identities plus those in `added` that are new.
@@ -70,10 +89,17 @@ impl Identities {
         self.address
     }
 
-    /// Returns the first identity that is not an address, as `scheme:id` without secrets, or an empty string.
+    /// Returns the first identity that is not an address, as `scheme:id` without secrets, or an
+    /// empty string.
     pub fn name(&self) -> String {
-        let Some(AuthId { scheme, id }) = self.list.iter().find(|id| id.scheme != "ip") else { return String::new() };
-        let id = if scheme == "digest" { id.split(':').next().unwrap_or_default() } else { id };
+        let Some(AuthId { scheme, id }) = self.list.iter().find(|id| id.scheme != "ip") else {
+            return String::new();
+        };
+        let id = if scheme == "digest" {
+            id.split(':').next().unwrap_or_default()
+        } else {
+            id
+        };
         format!("{scheme}:{id}")
     }
 
@@ -84,15 +110,24 @@ impl Identities {
 
     /// Returns whether any identity has this scheme.
     pub fn have(&self, scheme: &str) -> bool {
-        let at = self.sorted.partition_point(|at| *self.list[*at as usize].scheme < *scheme);
-        self.sorted.get(at).is_some_and(|at| self.list[*at as usize].scheme == scheme)
+        let at = self
+            .sorted
+            .partition_point(|at| *self.list[*at as usize].scheme < *scheme);
+        self.sorted
+            .get(at)
+            .is_some_and(|at| self.list[*at as usize].scheme == scheme)
     }
 
     pub fn contain(&self, scheme: &str, id: &str) -> bool {
         if self.list.len() <= SCANNED_IDENTITIES_MAX {
-            return self.list.iter().any(|own| own.id == id && own.scheme == scheme);
+            return self
+                .list
+                .iter()
+                .any(|own| own.id == id && own.scheme == scheme);
         }
-        self.sorted.binary_search_by_key(&(scheme, id), |at| key(&self.list[*at as usize])).is_ok()
+        self.sorted
+            .binary_search_by_key(&(scheme, id), |at| key(&self.list[*at as usize]))
+            .is_ok()
     }
 }
 
@@ -103,8 +138,9 @@ fn key(id: &AuthId) -> (&str, &str) {
 /// ACL length up to which evaluating it again is cheaper than caching.
 const UNCACHED_ACL_ENTRIES_MAX: usize = 8;
 
-/// Caches the results for long ACLs during one request, so that a thousand operations on nodes with the same ACL evaluate it once. ACLs are
-/// keyed by memory address: the `TreeState` does not change during a request, and ACLs proposed in a multi live until it ends.
+/// Caches the results for long ACLs during one request, so that a thousand operations on nodes with
+/// the same ACL evaluate it once. ACLs are keyed by memory address: the `TreeState` does not change
+/// during a request, and ACLs proposed in a multi live until it ends.
 #[derive(Default)]
 pub struct AclResultCache {
     /// Created on first use, because even an empty map takes time to drop.
@@ -122,7 +158,12 @@ impl AclResultCache {
             self.compared.set(self.compared.get() + acl.len());
             super::permits(config, acl, need, ids)
         };
-        *self.long.get_or_init(RefCell::default).borrow_mut().entry((acl.as_ptr() as usize, need)).or_insert_with(compare)
+        *self
+            .long
+            .get_or_init(RefCell::default)
+            .borrow_mut()
+            .entry((acl.as_ptr() as usize, need))
+            .or_insert_with(compare)
     }
 
     /// Returns the number of entries of long ACLs that were evaluated.
@@ -136,29 +177,59 @@ mod tests {
     use super::*;
 
     fn id(scheme: &str, id: &str) -> AuthId {
-        AuthId { scheme: scheme.into(), id: id.into() }
+        AuthId {
+            scheme: scheme.into(),
+            id: id.into(),
+        }
     }
 
     #[test]
     fn identities_round_trip_and_can_be_looked_up() {
-        let ids = Identities::new(vec![id("ip", "10.0.0.7"), id("digest", "b:x")]).with(vec![id("digest", "a:y"), id("digest", "b:x")]);
-        assert_eq!((ids.list().len(), ids.address()), (3, Some("10.0.0.7".parse().unwrap())));
-        assert_eq!((ids.name().as_str(), Identities::new(vec![id("ip", "::1")]).name().as_str()), ("digest:b", ""));
+        let ids = Identities::new(vec![id("ip", "10.0.0.7"), id("digest", "b:x")])
+            .with(vec![id("digest", "a:y"), id("digest", "b:x")]);
+        assert_eq!(
+            (ids.list().len(), ids.address()),
+            (3, Some("10.0.0.7".parse().unwrap()))
+        );
+        assert_eq!(
+            (
+                ids.name().as_str(),
+                Identities::new(vec![id("ip", "::1")]).name().as_str()
+            ),
+            ("digest:b", "")
+        );
         let again = Identities::decode(ids.encoded()).unwrap();
         assert_eq!(again.list(), ids.list());
-        assert!(again.contain("digest", "a:y") && !again.contain("digest", "c:y") && !again.is_super());
-        assert!(again.have("digest") && again.have("ip") && !again.have("hi") && !again.have("sasl"));
+        assert!(
+            again.contain("digest", "a:y") && !again.contain("digest", "c:y") && !again.is_super()
+        );
+        assert!(
+            again.have("digest") && again.have("ip") && !again.have("hi") && !again.have("sasl")
+        );
         assert!(Identities::decode(&ids.encoded()[..20]).is_err());
     }
 
     #[test]
     fn a_long_acl_is_compared_once_per_request() {
-        let entry = |n: usize| Acl { perms: 1, scheme: "digest".into(), id: format!("u{n}:x") };
-        let (list, other): (Vec<Acl>, Vec<Acl>) = ((0..1000).map(entry).collect(), (0..500).map(entry).collect());
-        let ids = Identities::new((990..3000).map(|n| id("digest", &format!("u{n}:x"))).collect());
+        let entry = |n: usize| Acl {
+            perms: 1,
+            scheme: "digest".into(),
+            id: format!("u{n}:x"),
+        };
+        let (list, other): (Vec<Acl>, Vec<Acl>) = (
+            (0..1000).map(entry).collect(),
+            (0..500).map(entry).collect(),
+        );
+        let ids = Identities::new(
+            (990..3000)
+                .map(|n| id("digest", &format!("u{n}:x")))
+                .collect(),
+        );
         let (cache, config) = (AclResultCache::default(), AuthConfig::default());
         for _ in 0..100 {
-            assert!(cache.permits(&config, &list, 1, &ids) && !cache.permits(&config, &other, 1, &ids));
+            assert!(
+                cache.permits(&config, &list, 1, &ids) && !cache.permits(&config, &other, 1, &ids)
+            );
         }
         assert_eq!(cache.compared(), 1500);
     }

@@ -1,5 +1,5 @@
-//! ACL evaluation and validation, and the authentication of auth packets. Implements ZooKeeper's built-in schemes world, auth, digest, ip
-//! and super.
+//! ACL evaluation and validation, and the authentication of auth packets. Implements ZooKeeper's
+//! built-in schemes world, auth, digest, ip and super.
 
 pub mod identities;
 pub(crate) mod root_acl;
@@ -55,7 +55,10 @@ impl AuthConfig {
 /// Omits the hash of the super user's password.
 impl fmt::Debug for AuthConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (mut fields, super_digest) = (f.debug_struct("AuthConfig"), self.super_digest.as_deref().map(redacted));
+        let (mut fields, super_digest) = (
+            f.debug_struct("AuthConfig"),
+            self.super_digest.as_deref().map(redacted),
+        );
         fields
             .field("skip_acl", &self.skip_acl)
             .field("super_digest", &super_digest)
@@ -89,22 +92,33 @@ pub enum AclError {
     TooLong,
 }
 
-/// Returns whether `acl` grants `ids` any of the permissions in `need`. An empty ACL allows everything, as does an identity of the `super`
-/// scheme (ZooKeeperServer.checkACL). The time is linear in the ACL's length and logarithmic in the number of identities.
+/// Returns whether `acl` grants `ids` any of the permissions in `need`. An empty ACL allows
+/// everything, as does an identity of the `super` scheme (ZooKeeperServer.checkACL). The time is
+/// linear in the ACL's length and logarithmic in the number of identities.
 pub fn permits(config: &AuthConfig, acl: &[Acl], need: i32, ids: &Identities) -> bool {
-    config.skip_acl || acl.is_empty() || ids.is_super() || acl.iter().any(|entry| entry.perms & need != 0 && matches(config, entry, ids))
+    config.skip_acl
+        || acl.is_empty()
+        || ids.is_super()
+        || acl
+            .iter()
+            .any(|entry| entry.perms & need != 0 && matches(config, entry, ids))
 }
 
-/// Whether the client is an operator: the super user, or an identity that one entry of the stored root ACL gives all permissions.
-/// Only an operator can add such an entry (`root_acl`).
+/// Whether the client is an operator: the super user, or an identity that one entry of the stored
+/// root ACL gives all permissions. Only an operator can add such an entry (`root_acl`).
 pub fn is_owner(root: &[Acl], ids: &Identities) -> bool {
-    ids.is_super() || root.iter().any(|entry| root_acl::grants_all(entry.perms) && ids.contain(&entry.scheme, &entry.id))
+    ids.is_super()
+        || root
+            .iter()
+            .any(|entry| root_acl::grants_all(entry.perms) && ids.contain(&entry.scheme, &entry.id))
 }
 
 fn matches(config: &AuthConfig, entry: &Acl, ids: &Identities) -> bool {
     match entry.scheme.as_str() {
         "world" => entry.id == "anyone",
-        "ip" => ids.address().is_some_and(|address| ip_matches(address, &entry.id)),
+        "ip" => ids
+            .address()
+            .is_some_and(|address| ip_matches(address, &entry.id)),
         "sasl" => config.schemes.sasl_matches(ids, &entry.id),
         scheme => ids.contain(scheme, &entry.id),
     }
@@ -112,10 +126,22 @@ fn matches(config: &AuthConfig, entry: &Acl, ids: &Identities) -> bool {
 
 /// Returns whether an IPv4 or IPv6 address matches `addr` or `addr/bits`.
 pub(crate) fn ip_matches(address: IpAddr, wanted: &str) -> bool {
-    let Some((network, bits)) = parse_cidr(wanted) else { return false };
+    let Some((network, bits)) = parse_cidr(wanted) else {
+        return false;
+    };
     match (address, network) {
-        (IpAddr::V4(a), IpAddr::V4(n)) => (a.to_bits() ^ n.to_bits()).checked_shr(32 - bits).unwrap_or(0) == 0,
-        (IpAddr::V6(a), IpAddr::V6(n)) => (a.to_bits() ^ n.to_bits()).checked_shr(128 - bits).unwrap_or(0) == 0,
+        (IpAddr::V4(a), IpAddr::V4(n)) => {
+            (a.to_bits() ^ n.to_bits())
+                .checked_shr(32 - bits)
+                .unwrap_or(0)
+                == 0
+        }
+        (IpAddr::V6(a), IpAddr::V6(n)) => {
+            (a.to_bits() ^ n.to_bits())
+                .checked_shr(128 - bits)
+                .unwrap_or(0)
+                == 0
+        }
         _ => false,
     }
 }
@@ -131,27 +157,49 @@ fn parse_cidr(text: &str) -> Option<(IpAddr, u32)> {
     (bits <= width).then_some((address, bits))
 }
 
-/// Returns the id for `addauth digest`: the text before the first colon, a colon, and base64(hash(credentials)).
+/// Returns the id for `addauth digest`: the text before the first colon, a colon, and
+/// base64(hash(credentials)).
 pub fn digest_id(algorithm: DigestAlgorithm, credentials: &[u8]) -> String {
     let user = credentials.split(|&b| b == b':').next().unwrap_or(&[]);
-    format!("{}:{}", String::from_utf8_lossy(user), STANDARD.encode(algorithm.of(credentials)))
+    format!(
+        "{}:{}",
+        String::from_utf8_lossy(user),
+        STANDARD.encode(algorithm.of(credentials))
+    )
 }
 
-/// Returns whether `digest` credentials name the super user, regardless of whether the password is correct.
+/// Returns whether `digest` credentials name the super user, regardless of whether the password is
+/// correct.
 pub fn claims_super(config: &AuthConfig, credentials: &[u8]) -> bool {
     let user = |text: &[u8]| text.split(|byte| *byte == b':').next().map(<[u8]>::to_vec);
-    config.super_digest.as_ref().is_some_and(|digest| user(digest.as_bytes()) == user(credentials))
+    config
+        .super_digest
+        .as_ref()
+        .is_some_and(|digest| user(digest.as_bytes()) == user(credentials))
 }
 
-/// Returns the identities that an auth packet adds, or `None` if it fails (AUTHFAILED, and the connection is closed).
-pub fn authenticate(config: &AuthConfig, scheme: &str, credentials: &[u8], address: IpAddr) -> Option<Vec<AuthId>> {
-    let id = |scheme: &str, id: String| AuthId { scheme: scheme.into(), id };
+/// Returns the identities that an auth packet adds, or `None` if it fails (AUTHFAILED, and the
+/// connection is closed).
+pub fn authenticate(
+    config: &AuthConfig,
+    scheme: &str,
+    credentials: &[u8],
+    address: IpAddr,
+) -> Option<Vec<AuthId>> {
+    let id = |scheme: &str, id: String| AuthId {
+        scheme: scheme.into(),
+        id,
+    };
     match scheme {
         "ip" => Some(vec![id("ip", address.to_string())]),
         "digest" if config.digest_enabled => {
             let digest = digest_id(config.digest_algorithm, credentials);
             let mut ids = Vec::with_capacity(2);
-            if config.super_digest.as_ref().is_some_and(|known| same_secret(known.as_bytes(), digest.as_bytes())) {
+            if config
+                .super_digest
+                .as_ref()
+                .is_some_and(|known| same_secret(known.as_bytes(), digest.as_bytes()))
+            {
                 ids.push(id("super", String::new()));
             }
             ids.push(id("digest", digest));
@@ -161,11 +209,12 @@ pub fn authenticate(config: &AuthConfig, scheme: &str, credentials: &[u8], addre
     }
 }
 
-/// Validates a requested ACL and returns the one to store (PrepRequestProcessor.fixupACL). Duplicates are removed, `auth` expands to one
-/// entry per authenticated identity, and every other entry must be valid for its scheme.
+/// Validates a requested ACL and returns the one to store (PrepRequestProcessor.fixupACL).
+/// Duplicates are removed, `auth` expands to one entry per authenticated identity, and every other
+/// entry must be valid for its scheme.
 ///
-/// Unlike in ZooKeeper, the size is limited, because the result must fit a transaction. The number of duplicates is limited too, because
-/// detecting them takes time.
+/// Unlike in ZooKeeper, the size is limited, because the result must fit a transaction. The number
+/// of duplicates is limited too, because detecting them takes time.
 pub fn fix_acl<'a>(
     config: &AuthConfig,
     requested: impl Iterator<Item = AclRef<'a>>,
@@ -179,7 +228,9 @@ pub fn fix_acl<'a>(
         if count >= config.acl_entries_max.saturating_mul(DUPLICATE_FACTOR) {
             return Err(AclError::TooLong);
         }
-        let Err(at) = seen.binary_search_by_key(&by_content(&entry), by_content) else { continue };
+        let Err(at) = seen.binary_search_by_key(&by_content(&entry), by_content) else {
+            continue;
+        };
         if seen.len() == config.acl_entries_max {
             return Err(AclError::TooLong);
         }
@@ -188,8 +239,15 @@ pub fn fix_acl<'a>(
         match entry.scheme {
             "world" if entry.id == "anyone" => fixed.push(entry),
             "auth" => {
-                let authenticated = ids.list().iter().filter(|id| config.authenticates(&id.scheme));
-                fixed.extend(authenticated.map(|id| AclRef { perms: entry.perms, scheme: &id.scheme, id: &id.id }));
+                let authenticated = ids
+                    .list()
+                    .iter()
+                    .filter(|id| config.authenticates(&id.scheme));
+                fixed.extend(authenticated.map(|id| AclRef {
+                    perms: entry.perms,
+                    scheme: &id.scheme,
+                    id: &id.id,
+                }));
                 if fixed.len() == before {
                     return Err(AclError::Invalid);
                 }
@@ -204,7 +262,11 @@ pub fn fix_acl<'a>(
             return Err(AclError::TooLong);
         }
     }
-    if fixed.is_empty() { Err(AclError::Invalid) } else { Ok(fixed) }
+    if fixed.is_empty() {
+        Err(AclError::Invalid)
+    } else {
+        Ok(fixed)
+    }
 }
 
 fn by_content<'a>(entry: &AclRef<'a>) -> (u32, &'a str, &'a str) {
@@ -214,13 +276,17 @@ fn by_content<'a>(entry: &AclRef<'a>) -> (u32, &'a str, &'a str) {
 /// Returns the approximate size of an ACL in a transaction.
 pub fn stored_bytes(acl: &[AclRef<'_>]) -> usize {
     const ENTRY: usize = 32;
-    acl.iter().map(|entry| ENTRY + entry.scheme.len() + entry.id.len()).sum()
+    acl.iter()
+        .map(|entry| ENTRY + entry.scheme.len() + entry.id.len())
+        .sum()
 }
 
 /// Returns the approximate size of an ACL in a response.
 pub fn acl_bytes(acl: &[Acl]) -> usize {
     const ENTRY: usize = 12;
-    acl.iter().map(|entry| ENTRY + entry.scheme.len() + entry.id.len()).sum()
+    acl.iter()
+        .map(|entry| ENTRY + entry.scheme.len() + entry.id.len())
+        .sum()
 }
 
 /// Java's `id.split(":").length == 2`: trailing empty parts do not count.
@@ -236,7 +302,14 @@ pub fn redacted(id: &str) -> String {
 
 /// Returns whether `acl` is the default open ACL.
 pub fn is_open(acl: &[AclRef<'_>]) -> bool {
-    matches!(acl, [AclRef { perms: 31, scheme: "world", id: "anyone" }])
+    matches!(
+        acl,
+        [AclRef {
+            perms: 31,
+            scheme: "world",
+            id: "anyone"
+        }]
+    )
 }
 
 #[cfg(test)]
@@ -254,15 +327,30 @@ mod tests {
     };
 
     fn acl(perms: i32, scheme: &str, id: &str) -> Acl {
-        Acl { perms, scheme: scheme.into(), id: id.into() }
+        Acl {
+            perms,
+            scheme: scheme.into(),
+            id: id.into(),
+        }
     }
 
     fn ids<const N: usize>(ids: [(&str, &str); N]) -> Identities {
-        Identities::new(ids.iter().map(|(scheme, id)| AuthId { scheme: (*scheme).into(), id: (*id).into() }).collect())
+        Identities::new(
+            ids.iter()
+                .map(|(scheme, id)| AuthId {
+                    scheme: (*scheme).into(),
+                    id: (*id).into(),
+                })
+                .collect(),
+        )
     }
 
     fn entry<'a>(scheme: &'a str, id: &'a str) -> AclRef<'a> {
-        AclRef { perms: 31, scheme, id }
+        AclRef {
+            perms: 31,
+            scheme,
+            id,
+        }
     }
 
     #[test]
@@ -277,26 +365,48 @@ mod tests {
             ("::1", "fe80::/10", false),
             ("::1", "127.0.0.1", false),
         ] {
-            assert_eq!(permits(&CONFIG, &[acl(1, "ip", wanted)], 1, &ids([("ip", address)])), expected, "{address} {wanted}");
+            assert_eq!(
+                permits(&CONFIG, &[acl(1, "ip", wanted)], 1, &ids([("ip", address)])),
+                expected,
+                "{address} {wanted}"
+            );
         }
     }
 
     #[test]
     fn digest_ids_match_zookeeper() {
-        assert_eq!(digest_id(digest::DEFAULT, b"user:password"), "user:tpUq/4Pn5A64fVZyQ0gOJ8ZWqkY=");
+        assert_eq!(
+            digest_id(digest::DEFAULT, b"user:password"),
+            "user:tpUq/4Pn5A64fVZyQ0gOJ8ZWqkY="
+        );
         let longer = DigestAlgorithm::named("SHA-256").unwrap();
-        assert_eq!(digest_id(longer, b"super:test"), "super:wjySwxg860UATFtciuZ1lpzrCHrPeov6SPu/ZD56uig=");
+        assert_eq!(
+            digest_id(longer, b"super:test"),
+            "super:wjySwxg860UATFtciuZ1lpzrCHrPeov6SPu/ZD56uig="
+        );
     }
 
     #[test]
     fn the_super_digest_is_not_printed() {
-        let printed = format!("{:?}", AuthConfig { super_digest: Some("root:c2VjcmV0".into()), ..CONFIG });
-        assert!(printed.contains("root:x") && !printed.contains("c2VjcmV0"), "{printed}");
+        let printed = format!(
+            "{:?}",
+            AuthConfig {
+                super_digest: Some("root:c2VjcmV0".into()),
+                ..CONFIG
+            }
+        );
+        assert!(
+            printed.contains("root:x") && !printed.contains("c2VjcmV0"),
+            "{printed}"
+        );
     }
 
     #[test]
     fn permissions_need_a_matching_entry() {
-        let list = [acl(perm::READ, "world", "anyone"), acl(perm::ALL, "digest", "bob:h")];
+        let list = [
+            acl(perm::READ, "world", "anyone"),
+            acl(perm::ALL, "digest", "bob:h"),
+        ];
         let anonymous = ids([("ip", "1.2.3.4")]);
         let bob = ids([("ip", "1.2.3.4"), ("digest", "bob:h")]);
         assert!(permits(&CONFIG, &list, perm::READ, &anonymous));
@@ -311,31 +421,90 @@ mod tests {
         let bob = ids([("ip", "1.2.3.4"), ("digest", "bob:h")]);
         let fix = |list: &[AclRef<'static>]| fix_acl(&CONFIG, list.iter().copied(), &bob);
         assert_eq!(fix(&[]), Err(AclError::Invalid));
-        assert_eq!(fix(&[entry("world", "anyone"), entry("world", "anyone")]).unwrap().len(), 1);
+        assert_eq!(
+            fix(&[entry("world", "anyone"), entry("world", "anyone")])
+                .unwrap()
+                .len(),
+            1
+        );
         assert_eq!(fix(&[entry("world", "all")]), Err(AclError::Invalid));
-        assert_eq!(fix(&[entry("auth", "ignored")]).unwrap(), [entry("digest", "bob:h")]);
-        for (id, valid) in [("u:h", true), ("u:", false), ("u:h:", true), ("a:b:c", false), ("", false), (":h", true)] {
-            assert_eq!(fix(&[AclRef { perms: 1, scheme: "digest", id }]).is_ok(), valid, "{id}");
+        assert_eq!(
+            fix(&[entry("auth", "ignored")]).unwrap(),
+            [entry("digest", "bob:h")]
+        );
+        for (id, valid) in [
+            ("u:h", true),
+            ("u:", false),
+            ("u:h:", true),
+            ("a:b:c", false),
+            ("", false),
+            (":h", true),
+        ] {
+            assert_eq!(
+                fix(&[AclRef {
+                    perms: 1,
+                    scheme: "digest",
+                    id
+                }])
+                .is_ok(),
+                valid,
+                "{id}"
+            );
         }
         assert_eq!(fix(&[entry("ip", "10.0.0.0/8")]).unwrap().len(), 1);
         assert_eq!(fix(&[entry("ip", "10.0.0.0/99")]), Err(AclError::Invalid));
         assert_eq!(fix(&[entry("sasl", "x")]), Err(AclError::Invalid));
-        assert_eq!(fix_acl(&CONFIG, [entry("auth", "")].into_iter(), &ids([("ip", "1.2.3.4")])), Err(AclError::Invalid));
+        assert_eq!(
+            fix_acl(
+                &CONFIG,
+                [entry("auth", "")].into_iter(),
+                &ids([("ip", "1.2.3.4")])
+            ),
+            Err(AclError::Invalid)
+        );
     }
 
     #[test]
     fn an_acl_never_outgrows_a_transaction() {
-        let many = Identities::new((0..30).map(|n| AuthId { scheme: "digest".into(), id: format!("{n:02000}") }).collect());
+        let many = Identities::new(
+            (0..30)
+                .map(|n| AuthId {
+                    scheme: "digest".into(),
+                    id: format!("{n:02000}"),
+                })
+                .collect(),
+        );
         let bob = ids([("digest", "b:h")]);
-        let entries = |count: u32| (0..count).map(|perms| AclRef { perms, scheme: "auth", id: "" });
-        assert_eq!(fix_acl(&CONFIG, entries(10), &many).map(|list| list.len()), Ok(300));
-        assert_eq!(fix_acl(&CONFIG, entries(100), &many), Err(AclError::TooLong));
+        let entries = |count: u32| {
+            (0..count).map(|perms| AclRef {
+                perms,
+                scheme: "auth",
+                id: "",
+            })
+        };
+        assert_eq!(
+            fix_acl(&CONFIG, entries(10), &many).map(|list| list.len()),
+            Ok(300)
+        );
+        assert_eq!(
+            fix_acl(&CONFIG, entries(100), &many),
+            Err(AclError::TooLong)
+        );
         assert!(fix_acl(&CONFIG, entries(ACL_ENTRIES_MAX as u32), &bob).is_ok());
-        assert_eq!(fix_acl(&CONFIG, entries(ACL_ENTRIES_MAX as u32 + 1), &bob), Err(AclError::TooLong));
-        let narrow = AuthConfig { acl_entries_max: 2, ..CONFIG };
+        assert_eq!(
+            fix_acl(&CONFIG, entries(ACL_ENTRIES_MAX as u32 + 1), &bob),
+            Err(AclError::TooLong)
+        );
+        let narrow = AuthConfig {
+            acl_entries_max: 2,
+            ..CONFIG
+        };
         assert_eq!(fix_acl(&narrow, entries(3), &bob), Err(AclError::TooLong));
         let repeated = |count| std::iter::repeat_n(entry("world", "anyone"), count);
-        assert_eq!(fix_acl(&narrow, repeated(20), &bob).map(|list| list.len()), Ok(1));
+        assert_eq!(
+            fix_acl(&narrow, repeated(20), &bob).map(|list| list.len()),
+            Ok(1)
+        );
         assert_eq!(fix_acl(&narrow, repeated(21), &bob), Err(AclError::TooLong));
     }
 }

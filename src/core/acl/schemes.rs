@@ -1,5 +1,6 @@
-//! The configurable authentication schemes: `x509`, the name in a client certificate, and `sasl`, a user authenticated by SASL. Also
-//! defines which schemes a client must authenticate with before it is served.
+//! The configurable authentication schemes: `x509`, the name in a client certificate, and `sasl`, a
+//! user authenticated by SASL. Also defines which schemes a client must authenticate with before it
+//! is served.
 
 use super::identities::Identities;
 use falconer_auth::principals;
@@ -7,8 +8,8 @@ use falconer_auth::sasl::{self, SaslUsers};
 use falconer_auth::tls::name;
 use falconer_wire::record::AuthId;
 
-/// The scheme of an operator who has been granted full access on the admin port. It is not valid in ACLs, and clients cannot obtain it
-/// themselves.
+/// The scheme of an operator who has been granted full access on the admin port. It is not valid in
+/// ACLs, and clients cannot obtain it themselves.
 pub const OPERATOR: &str = "operator";
 
 /// Settings of the schemes. By default both are disabled and no authentication is required.
@@ -54,18 +55,37 @@ impl AuthSchemes {
     /// Returns the identities for a client certificate with this name.
     pub fn of_certificate(&self, name: String) -> Vec<AuthId> {
         let is_super = self.super_certificate.as_ref() == Some(&name);
-        let more = is_super.then(|| AuthId { scheme: "super".into(), id: name.clone() });
-        [AuthId { scheme: "x509".into(), id: name }].into_iter().chain(more).collect()
+        let more = is_super.then(|| AuthId {
+            scheme: "super".into(),
+            id: name.clone(),
+        });
+        [AuthId {
+            scheme: "x509".into(),
+            id: name,
+        }]
+        .into_iter()
+        .chain(more)
+        .collect()
     }
 
     /// Returns the identities for a client authenticated by SASL as `user`.
     pub fn of_sasl(&self, user: String) -> Vec<AuthId> {
         let is_super = self.super_sasl.contains(&user);
-        let more = is_super.then(|| AuthId { scheme: "super".into(), id: String::new() });
-        [AuthId { scheme: "sasl".into(), id: user }].into_iter().chain(more).collect()
+        let more = is_super.then(|| AuthId {
+            scheme: "super".into(),
+            id: String::new(),
+        });
+        [AuthId {
+            scheme: "sasl".into(),
+            id: user,
+        }]
+        .into_iter()
+        .chain(more)
+        .collect()
     }
 
-    /// Returns whether an `auth` ACL entry expands to identities of this scheme. `digest` is handled by the caller.
+    /// Returns whether an `auth` ACL entry expands to identities of this scheme. `digest` is
+    /// handled by the caller.
     pub fn authenticates(&self, scheme: &str) -> bool {
         matches!(scheme, "x509" if self.x509) || matches!(scheme, "sasl" if self.sasl)
     }
@@ -82,7 +102,9 @@ impl AuthSchemes {
     /// Returns whether the ACL entry `sasl:wanted` matches these identities.
     pub fn sasl_matches(&self, ids: &Identities, wanted: &str) -> bool {
         let means_every = self.every_sasl.as_deref() == Some(wanted);
-        ids.contain("sasl", wanted) || ids.contain("sasl", SASL_SUPER) || (means_every && ids.have("sasl"))
+        ids.contain("sasl", wanted)
+            || ids.contain("sasl", SASL_SUPER)
+            || (means_every && ids.have("sasl"))
     }
 
     /// Returns whether `name` identifies this ensemble. An empty name matches any ensemble.
@@ -92,12 +114,16 @@ impl AuthSchemes {
 
     /// Returns whether these identities satisfy the required authentication.
     pub fn satisfies_required(&self, ids: &Identities) -> bool {
-        self.required.is_empty() || self.required.iter().any(|scheme| ids.have(scheme)) || ids.have(OPERATOR)
+        self.required.is_empty()
+            || self.required.iter().any(|scheme| ids.have(scheme))
+            || ids.have(OPERATOR)
     }
 
-    /// Returns whether a SASL response names a super user, regardless of whether its password is correct.
+    /// Returns whether a SASL response names a super user, regardless of whether its password is
+    /// correct.
     pub fn claims_super(&self, response: &[u8]) -> bool {
-        sasl::user_of(response).is_some_and(|user| user == SASL_SUPER || self.super_sasl.contains(&user))
+        sasl::user_of(response)
+            .is_some_and(|user| user == SASL_SUPER || self.super_sasl.contains(&user))
     }
 
     /// Returns whether SASL is among the required schemes.
@@ -122,23 +148,45 @@ mod tests {
     }
 
     fn names(ids: &[AuthId]) -> Vec<String> {
-        ids.iter().map(|id| format!("{}:{}", id.scheme, id.id)).collect()
+        ids.iter()
+            .map(|id| format!("{}:{}", id.scheme, id.id))
+            .collect()
     }
 
     #[test]
     fn super_users_of_each_scheme() {
         let schemes = schemes();
         assert_eq!(names(&schemes.of_certificate("CN=a".into())), ["x509:CN=a"]);
-        assert_eq!(names(&schemes.of_certificate("CN=root".into())), ["x509:CN=root", "super:CN=root"]);
+        assert_eq!(
+            names(&schemes.of_certificate("CN=root".into())),
+            ["x509:CN=root", "super:CN=root"]
+        );
         assert_eq!(names(&schemes.of_sasl("bob".into())), ["sasl:bob"]);
-        assert_eq!(names(&schemes.of_sasl("ann".into())), ["sasl:ann", "super:"]);
+        assert_eq!(
+            names(&schemes.of_sasl("ann".into())),
+            ["sasl:ann", "super:"]
+        );
     }
 
     #[test]
     fn an_acl_entry_can_match_every_sasl_user() {
-        let (open, closed) = (AuthSchemes { every_sasl: Some("all".into()), ..schemes() }, schemes());
-        let [bob, alice] = [closed.of_sasl("bob".into()), closed.of_certificate("CN=alice".into())].map(Identities::new);
-        assert!(open.sasl_matches(&bob, "all") && !open.sasl_matches(&bob, "ann") && !open.sasl_matches(&alice, "all"));
+        let (open, closed) = (
+            AuthSchemes {
+                every_sasl: Some("all".into()),
+                ..schemes()
+            },
+            schemes(),
+        );
+        let [bob, alice] = [
+            closed.of_sasl("bob".into()),
+            closed.of_certificate("CN=alice".into()),
+        ]
+        .map(Identities::new);
+        assert!(
+            open.sasl_matches(&bob, "all")
+                && !open.sasl_matches(&bob, "ann")
+                && !open.sasl_matches(&alice, "all")
+        );
         assert!(!closed.sasl_matches(&bob, "all") && closed.sasl_matches(&bob, "bob"));
     }
 
@@ -161,7 +209,13 @@ mod tests {
 
     #[test]
     fn one_of_the_required_schemes_is_enough() {
-        let (schemes, ip) = (schemes(), Identities::new(vec![AuthId { scheme: "ip".into(), id: "::1".into() }]));
+        let (schemes, ip) = (
+            schemes(),
+            Identities::new(vec![AuthId {
+                scheme: "ip".into(),
+                id: "::1".into(),
+            }]),
+        );
         assert!(!schemes.satisfies_required(&ip) && AuthSchemes::NONE.satisfies_required(&ip));
         assert!(schemes.satisfies_required(&ip.with(schemes.of_sasl("bob".into()))));
     }

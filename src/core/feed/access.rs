@@ -1,10 +1,13 @@
-//! Decides what a reader learns of a past change. History reveals nothing that the tree protects now.
+//! Decides what a reader learns of a past change. History reveals nothing that the tree protects
+//! now.
 //!
-//! * A reader gets a node's data and Stat only if it could read the node at the change and can read it now. For a deleted node, "now" is
-//!   its last ACL, and that of any node that has the path today.
-//! * It gets a node's name only if it can now read every ancestor up to the path that it asked for, as in a walk with getChildren.
-//! * A deletion or a revocation needs only the name. Every withheld change is therefore followed by one of them, for the node or for an
-//!   ancestor, which tells a cache what to drop.
+//! * A reader gets a node's data and Stat only if it could read the node at the change and can read
+//!   it now. For a deleted node, "now" is its last ACL, and that of any node that has the path
+//!   today.
+//! * It gets a node's name only if it can now read every ancestor up to the path that it asked for,
+//!   as in a walk with getChildren.
+//! * A deletion or a revocation needs only the name. Every withheld change is therefore followed by
+//!   one of them, for the node or for an ancestor, which tells a cache what to drop.
 
 use super::batch::{AclIndex, ChangeBatch, RecordedChange};
 use super::deleted::DeletedAcls;
@@ -14,7 +17,8 @@ use crate::tree::{AclId, NodeRef, TreeView, path};
 use falconer_wire::record::Acl;
 use std::cell::Cell;
 
-/// Checking this many ACLs of this many entries once per scan is cheaper than looking up each changed node.
+/// Checking this many ACLs of this many entries once per scan is cheaper than looking up each
+/// changed node.
 const CHECKED_ACLS_MAX: u32 = 8;
 const CHECKED_ENTRIES_MAX: usize = 4;
 
@@ -37,8 +41,17 @@ impl<'a> ChangeAccess<'a> {
         permits: &'a dyn Fn(&[Acl]) -> bool,
     ) -> ChangeAccess<'a> {
         let passes = |acl: &[Acl]| acl.len() <= CHECKED_ENTRIES_MAX && permits(acl);
-        let reads_whole_tree = view.closed_acls(CHECKED_ACLS_MAX).is_some_and(|mut acls| acls.all(passes));
-        ChangeAccess { view, deleted, ahead: ahead.filter(|ahead| !ahead.is_empty()), permits, reads_whole_tree, work: Cell::new(0) }
+        let reads_whole_tree = view
+            .closed_acls(CHECKED_ACLS_MAX)
+            .is_some_and(|mut acls| acls.all(passes));
+        ChangeAccess {
+            view,
+            deleted,
+            ahead: ahead.filter(|ahead| !ahead.is_empty()),
+            permits,
+            reads_whole_tree,
+            work: Cell::new(0),
+        }
     }
 
     /// Returns whether an ACL that was recorded with a change lets the reader read.
@@ -46,10 +59,16 @@ impl<'a> ChangeAccess<'a> {
         batch.acl(acl).is_none_or(|acl| (self.permits)(acl))
     }
 
-    /// Returns `None` unless the reader may learn that `path` existed at `change`, and otherwise whether it can read that node now.
-    /// `is_requested`: whether the reader has named a path itself. It holds for `path` or for an ancestor.
+    /// Returns `None` unless the reader may learn that `path` existed at `change`, and otherwise
+    /// whether it can read that node now. `is_requested`: whether the reader has named a path
+    /// itself. It holds for `path` or for an ancestor.
     #[inline]
-    pub(crate) fn can_read(&self, path: &str, change: &RecordedChange, is_requested: impl Fn(&str) -> bool) -> Option<bool> {
+    pub(crate) fn can_read(
+        &self,
+        path: &str,
+        change: &RecordedChange,
+        is_requested: impl Fn(&str) -> bool,
+    ) -> Option<bool> {
         if self.reads_whole_tree && self.deleted.is_empty() && self.ahead.is_none() {
             Some(true)
         } else {
@@ -57,8 +76,19 @@ impl<'a> ChangeAccess<'a> {
         }
     }
 
-    fn check_ancestry(&self, mut path: &str, change: &RecordedChange, is_requested: &dyn Fn(&str) -> bool) -> Option<bool> {
-        let find = |path| if self.reads_whole_tree { None } else { self.view.find(path) };
+    fn check_ancestry(
+        &self,
+        mut path: &str,
+        change: &RecordedChange,
+        is_requested: &dyn Fn(&str) -> bool,
+    ) -> Option<bool> {
+        let find = |path| {
+            if self.reads_whole_tree {
+                None
+            } else {
+                self.view.find(path)
+            }
+        };
         let mut node = find(path);
         let is_readable = self.permits_now(path, node, change);
         while !is_requested(path) {
@@ -75,10 +105,17 @@ impl<'a> ChangeAccess<'a> {
         if falconer_wire::mutant!(FeedIgnoresLaterAcls) {
             return true;
         }
-        self.work.set(self.work.get() + cost::LOOKUP + path.len() as u64);
-        node.is_none_or(|node| node.acl_id() == AclId::OPEN || (self.permits)(self.view.acl(node.acl_id())))
-            && self.deleted.last_acl(path, change.id(), self.view.applied()).is_none_or(self.permits)
-            && !self.ahead.is_some_and(|ahead| ahead.denies(path, change.id()))
+        self.work
+            .set(self.work.get() + cost::LOOKUP + path.len() as u64);
+        node.is_none_or(|node| {
+            node.acl_id() == AclId::OPEN || (self.permits)(self.view.acl(node.acl_id()))
+        }) && self
+            .deleted
+            .last_acl(path, change.id(), self.view.applied())
+            .is_none_or(self.permits)
+            && !self
+                .ahead
+                .is_some_and(|ahead| ahead.denies(path, change.id()))
     }
 
     pub(super) fn work(&self) -> u64 {

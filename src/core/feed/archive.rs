@@ -1,7 +1,8 @@
 //! Keeps the change files, and serves the changes that are no longer in memory from them.
 //!
-//! One background thread writes, another reads and a third rebuilds. A read costs in proportion to the changes after its position, and a
-//! slow reader holds nothing. If a position cannot be served, the reader gets a final error; no error stops the server.
+//! One background thread writes, another reads and a third rebuilds. A read costs in proportion to
+//! the changes after its position, and a slow reader holds nothing. If a position cannot be served,
+//! the reader gets a final error; no error stops the server.
 
 use super::backfill::{Backfill, BackfillHost};
 use super::files::{ChangeFileLimits, ChangeFiles};
@@ -15,7 +16,8 @@ use falconer_wire::zxid::Zxid;
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-/// Time for which rebuilt files are kept beyond [`ChangeFileLimits::bytes_kept`], so that their reader can catch up.
+/// Time for which rebuilt files are kept beyond [`ChangeFileLimits::bytes_kept`], so that their
+/// reader can catch up.
 const REBUILT_KEEP_MS: u64 = 600_000;
 /// Time for which a backfill is not repeated.
 const BACKFILL_RETRY_MS: u64 = 10_000;
@@ -25,7 +27,8 @@ pub struct ArchiveSource {
     pub(crate) cluster: u128,
     pub(crate) log: LogReaderMap,
     pub(crate) log_base: LogPosition,
-    /// The end of the last batch applied to the live tree. The log may hold uncommitted batches after it.
+    /// The end of the last batch applied to the live tree. The log may hold uncommitted batches
+    /// after it.
     pub(crate) committed: LogPosition,
     /// The current snapshot. A newer file may be incomplete.
     pub(crate) snapshot_zxid: Option<Zxid>,
@@ -67,15 +70,24 @@ struct ArchiveState {
     active: FlagFile,
     is_backfilling: bool,
     rebuilt_kept_until_ms: u64,
-    /// The positions that recent backfills have served or failed to serve, and when each may be tried again.
+    /// The positions that recent backfills have served or failed to serve, and when each may be
+    /// tried again.
     backfilled: Vec<(RangeInclusive<Zxid>, u64)>,
 }
 
 impl ArchiveState {
-    /// No file expires while a backfill runs, whose files must still lead to the others, or while its reader catches up.
+    /// No file expires while a backfill runs, whose files must still lead to the others, or while
+    /// its reader catches up.
     fn current_limits(&self, now_ms: u64) -> ChangeFileLimits {
         let keeps_all = self.is_backfilling || now_ms < self.rebuilt_kept_until_ms;
-        ChangeFileLimits { bytes_kept: if keeps_all { self.limits.bytes_max } else { self.limits.bytes_kept }, ..self.limits }
+        ChangeFileLimits {
+            bytes_kept: if keeps_all {
+                self.limits.bytes_max
+            } else {
+                self.limits.bytes_kept
+            },
+            ..self.limits
+        }
     }
 }
 
@@ -87,7 +99,8 @@ pub struct FeedArchive<D: Disk> {
 }
 
 impl<D: Disk> FeedArchive<D> {
-    /// Opens the files, and makes the server record if the ensemble has had a consumer. Call before the log is replayed.
+    /// Opens the files, and makes the server record if the ensemble has had a consumer. Call before
+    /// the log is replayed.
     pub fn new(disk: D, hub: Arc<FeedHub>) -> FeedArchive<D> {
         let mut files = ChangeFiles::open(&disk);
         let mut active = FlagFile::open(&disk, "changes.active");
@@ -136,8 +149,14 @@ impl<D: Disk> FeedArchive<D> {
 
     fn written(&self, now_ms: u64) -> MutexGuard<'_, ArchiveState> {
         let mut state = self.lock();
-        let (limits, ArchiveState { files, active, .. }) = (state.current_limits(now_ms), &mut *state);
-        files.append(&self.disk, self.hub.take_queue().iter().map(Arc::as_ref), limits, now_ms);
+        let (limits, ArchiveState { files, active, .. }) =
+            (state.current_limits(now_ms), &mut *state);
+        files.append(
+            &self.disk,
+            self.hub.take_queue().iter().map(Arc::as_ref),
+            limits,
+            now_ms,
+        );
         files.trim(&self.disk, limits, 0, now_ms);
         active.set_if(&self.disk, self.hub.is_activated());
         self.hub.set_stored(files.start(), files.end().zxid);
@@ -145,40 +164,78 @@ impl<D: Disk> FeedArchive<D> {
     }
 
     /// Serves a read on one thread, including any backfill that it needs.
-    pub fn read(&self, source: Option<ArchiveSource>, read: ArchiveRead, now_ms: u64) -> ArchiveReply {
+    pub fn read(
+        &self,
+        source: Option<ArchiveSource>,
+        read: ArchiveRead,
+        now_ms: u64,
+    ) -> ArchiveReply {
         let (reply, backfill) = self.start_read(source, read, now_ms);
-        backfill.into_iter().for_each(|backfill| self.backfill(backfill, BackfillHost { now_ms: &|| now_ms, has_memory: &|| true }));
+        backfill.into_iter().for_each(|backfill| {
+            self.backfill(
+                backfill,
+                BackfillHost {
+                    now_ms: &|| now_ms,
+                    has_memory: &|| true,
+                },
+            )
+        });
         reply
     }
 
-    /// Serves a read. If it also returns a backfill, pass that to [`FeedArchive::backfill`]; the reader retries meanwhile. `source` is
-    /// `None` while a peer's snapshot is being installed.
+    /// Serves a read. If it also returns a backfill, pass that to [`FeedArchive::backfill`]; the
+    /// reader retries meanwhile. `source` is `None` while a peer's snapshot is being installed.
     #[doc(hidden)]
-    pub fn start_read(&self, source: Option<ArchiveSource>, read: ArchiveRead, now_ms: u64) -> (ArchiveReply, Option<Backfill>) {
-        let Some(source) = source else { return (ArchiveReply(ArchiveOutcome::NotYet), None) };
-        self.hub.skip_to(feed_position(source.cluster, source.committed));
-        // Each step takes the lock anew and writes first, so a long search does not make the queue overflow.
+    pub fn start_read(
+        &self,
+        source: Option<ArchiveSource>,
+        read: ArchiveRead,
+        now_ms: u64,
+    ) -> (ArchiveReply, Option<Backfill>) {
+        let Some(source) = source else {
+            return (ArchiveReply(ArchiveOutcome::NotYet), None);
+        };
+        self.hub
+            .skip_to(feed_position(source.cluster, source.committed));
+        // Each step takes the lock anew and writes first, so a long search does not make the queue
+        // overflow.
         let outcome = loop {
             let indexed_after = self.hub.indexed().0;
             let mut state = self.written(now_ms);
             let files = &mut state.files;
             let oldest = files.start();
-            let watermark = read.watermark_of.and_then(|session| files.watermark(session));
+            let watermark = read
+                .watermark_of
+                .and_then(|session| files.watermark(session));
             if watermark.is_some() {
                 break ArchiveOutcome::Watermark(watermark);
-            } else if indexed_after > read.after.max(oldest) && (read.after >= oldest || read.watermark_of.is_some()) {
-                let start = files.scan_before(&self.disk, indexed_after, |batch| self.hub.index(batch));
-                start.into_iter().for_each(|start| self.hub.on_indexed(start, indexed_after));
+            } else if indexed_after > read.after.max(oldest)
+                && (read.after >= oldest || read.watermark_of.is_some())
+            {
+                let start =
+                    files.scan_before(&self.disk, indexed_after, |batch| self.hub.index(batch));
+                start
+                    .into_iter()
+                    .for_each(|start| self.hub.on_indexed(start, indexed_after));
             } else if read.after < oldest {
                 match self.backfill_start(&mut state, &source, read.after, now_ms) {
                     None if read.watermark_of.is_some() => break ArchiveOutcome::Watermark(None),
                     None => break ArchiveOutcome::Failed(FeedError::TooOld { oldest }),
                     // A quorum can commit a batch before it is durable here.
-                    Some(_) if state.is_backfilling || oldest > source.log.durable().zxid => break ArchiveOutcome::NotYet,
+                    Some(_) if state.is_backfilling || oldest > source.log.durable().zxid => {
+                        break ArchiveOutcome::NotYet;
+                    }
                     Some(start) => {
                         state.is_backfilling = true;
-                        let disk_bytes_max = state.limits.bytes_max.saturating_sub(state.files.bytes());
-                        let backfill = Backfill { source, start, after: read.after, end: oldest, disk_bytes_max };
+                        let disk_bytes_max =
+                            state.limits.bytes_max.saturating_sub(state.files.bytes());
+                        let backfill = Backfill {
+                            source,
+                            start,
+                            after: read.after,
+                            end: oldest,
+                            disk_bytes_max,
+                        };
                         return (ArchiveReply(ArchiveOutcome::NotYet), Some(backfill));
                     }
                 }
@@ -193,25 +250,48 @@ impl<D: Disk> FeedArchive<D> {
         (ArchiveReply(outcome), None)
     }
 
-    /// Returns the zxid from which the changes after `after` can be rebuilt, unless that has just been tried.
-    fn backfill_start(&self, state: &mut ArchiveState, source: &ArchiveSource, after: Zxid, now_ms: u64) -> Option<Zxid> {
+    /// Returns the zxid from which the changes after `after` can be rebuilt, unless that has just
+    /// been tried.
+    fn backfill_start(
+        &self,
+        state: &mut ArchiveState,
+        source: &ArchiveSource,
+        after: Zxid,
+        now_ms: u64,
+    ) -> Option<Zxid> {
         state.backfilled.retain(|(_, retry_ms)| now_ms < *retry_ms);
-        let is_tried = state.backfilled.iter().any(|(positions, _)| positions.contains(&after));
-        if is_tried { None } else { Backfill::find_start(&self.disk, source, after) }
+        let is_tried = state
+            .backfilled
+            .iter()
+            .any(|(positions, _)| positions.contains(&after));
+        if is_tried {
+            None
+        } else {
+            Backfill::find_start(&self.disk, source, after)
+        }
     }
 
     /// Extends the files backwards. This can take as long as a restart.
     #[doc(hidden)]
     pub fn backfill(&self, backfill: Backfill, host: BackfillHost<'_>) {
-        let older = backfill.run(&self.disk, host, || self.hub.update_stats(|stats| stats.rebuilds += 1));
+        let older = backfill.run(&self.disk, host, || {
+            self.hub.update_stats(|stats| stats.rebuilds += 1)
+        });
         let (mut state, now_ms, after) = (self.lock(), (host.now_ms)(), backfill.after);
         let result = older.and_then(|older| {
             state.files.prepend(&self.disk, older);
             state.rebuilt_kept_until_ms = now_ms + REBUILT_KEEP_MS;
-            Some(state.files.start()).filter(|oldest| *oldest <= after).ok_or(backfill.space_error())
+            Some(state.files.start())
+                .filter(|oldest| *oldest <= after)
+                .ok_or(backfill.space_error())
         });
-        let oldest = result.inspect_err(|error| tracing::warn!(%after, %error, "cannot rebuild old changes for a consumer"));
-        state.backfilled.push((oldest.unwrap_or(Zxid::ZERO)..=after, now_ms + BACKFILL_RETRY_MS));
+        let oldest = result.inspect_err(
+            |error| tracing::warn!(%after, %error, "cannot rebuild old changes for a consumer"),
+        );
+        state.backfilled.push((
+            oldest.unwrap_or(Zxid::ZERO)..=after,
+            now_ms + BACKFILL_RETRY_MS,
+        ));
         state.is_backfilling = false;
     }
 }

@@ -1,7 +1,9 @@
-//! Rebuilds changes from before this server began to record, by applying the log to a tree loaded from a snapshot.
+//! Rebuilds changes from before this server began to record, by applying the log to a tree loaded
+//! from a snapshot.
 //!
-//! An ordinary resume never needs this. It serves a start at a zxid from before the first consumer, and a position from a release that did
-//! not record. The result goes to the change files, so each interval is rebuilt once for all consumers.
+//! An ordinary resume never needs this. It serves a start at a zxid from before the first consumer,
+//! and a position from a release that did not record. The result goes to the change files, so each
+//! interval is rebuilt once for all consumers.
 
 use super::archive::ArchiveSource;
 use super::files::{ChangeFileLimits, ChangeFiles};
@@ -25,9 +27,13 @@ pub(super) enum BackfillError {
     Snapshot(#[from] SnapshotFileError),
     #[error("cannot load the snapshot: {0}")]
     Records(#[from] SnapshotLoadError),
-    #[error("a second tree does not fit in the {0} MiB of free memory; give the server more memory")]
+    #[error(
+        "a second tree does not fit in the {0} MiB of free memory; give the server more memory"
+    )]
     Memory(u64),
-    #[error("the changes do not fit in the {0} MiB that are left for change files; raise feed.retention_mb, or free disk space")]
+    #[error(
+        "the changes do not fit in the {0} MiB that are left for change files; raise feed.retention_mb, or free disk space"
+    )]
     Space(u64),
     #[error(transparent)]
     Log(#[from] LogReadError),
@@ -57,14 +63,32 @@ pub struct Backfill {
 
 impl Backfill {
     /// Returns the last zxid up to `after` from which the log can be applied.
-    pub(super) fn find_start<D: Disk>(disk: &D, source: &ArchiveSource, after: Zxid) -> Option<Zxid> {
-        let is_usable = |zxid: &Zxid| (source.log_base.zxid..=after).contains(zxid) && Some(*zxid) <= source.snapshot_zxid;
-        let snapshot = disk.list().ok()?.iter().filter_map(|name| snapshot::zxid_of(name)).filter(is_usable).max();
+    pub(super) fn find_start<D: Disk>(
+        disk: &D,
+        source: &ArchiveSource,
+        after: Zxid,
+    ) -> Option<Zxid> {
+        let is_usable = |zxid: &Zxid| {
+            (source.log_base.zxid..=after).contains(zxid) && Some(*zxid) <= source.snapshot_zxid
+        };
+        let snapshot = disk
+            .list()
+            .ok()?
+            .iter()
+            .filter_map(|name| snapshot::zxid_of(name))
+            .filter(is_usable)
+            .max();
         snapshot.or(source.starts_empty().then_some(Zxid::ZERO))
     }
 
-    /// Writes the changes to new files, without previous values if they do not fit otherwise. Leaves no file behind if it fails.
-    pub(super) fn run<D: Disk>(&self, disk: &D, host: BackfillHost<'_>, on_loaded: impl Fn()) -> Result<ChangeFiles, BackfillError> {
+    /// Writes the changes to new files, without previous values if they do not fit otherwise.
+    /// Leaves no file behind if it fails.
+    pub(super) fn run<D: Disk>(
+        &self,
+        disk: &D,
+        host: BackfillHost<'_>,
+        on_loaded: impl Fn(),
+    ) -> Result<ChangeFiles, BackfillError> {
         let attempt = |copy_bytes_max: u64| {
             let tree = self.load(disk, host).inspect(|_| on_loaded())?;
             self.apply_log(disk, host, tree, copy_bytes_max as usize)
@@ -80,21 +104,33 @@ impl Backfill {
     }
 
     /// Loads the tree at the start, unless it is too large.
-    fn load<D: Disk>(&self, disk: &D, host: BackfillHost<'_>) -> Result<(TreeState, LogPosition), BackfillError> {
+    fn load<D: Disk>(
+        &self,
+        disk: &D,
+        host: BackfillHost<'_>,
+    ) -> Result<(TreeState, LogPosition), BackfillError> {
         let source = &self.source;
         if self.start == Zxid::ZERO && source.starts_empty() {
             let tree = TreeState::with_seed(false, source.hash_seed);
-            return self.check_memory(tree.memory_bytes() as u64, host).map(|()| (tree, source.log_base));
+            return self
+                .check_memory(tree.memory_bytes() as u64, host)
+                .map(|()| (tree, source.log_base));
         }
         let name = snapshot::file_name(self.start);
-        self.check_memory(disk.len(&disk.open(&name)?.ok_or(SnapshotFileError::Missing)?)?, host)?;
+        self.check_memory(
+            disk.len(&disk.open(&name)?.ok_or(SnapshotFileError::Missing)?)?,
+            host,
+        )?;
         let mut loader = Some(SnapshotLoader::with_seed(false, source.hash_seed));
         let push = |chunk: &[u8]| {
             loader.take_if(|_| !(host.has_memory)());
             loader.iter_mut().for_each(|loader| loader.push(chunk));
         };
         let pointer = snapshot::read(disk, &name, source.cluster, push, |_| ())?;
-        Ok((loader.ok_or(self.memory_error())?.finish()?, pointer.position))
+        Ok((
+            loader.ok_or(self.memory_error())?.finish()?,
+            pointer.position,
+        ))
     }
 
     fn memory_error(&self) -> BackfillError {
@@ -102,7 +138,11 @@ impl Backfill {
     }
 
     fn check_memory(&self, tree_bytes: u64, host: BackfillHost<'_>) -> Result<(), BackfillError> {
-        if tree_bytes <= self.source.free_memory_bytes && (host.has_memory)() { Ok(()) } else { Err(self.memory_error()) }
+        if tree_bytes <= self.source.free_memory_bytes && (host.has_memory)() {
+            Ok(())
+        } else {
+            Err(self.memory_error())
+        }
     }
 
     fn apply_log<D: Disk>(
@@ -112,18 +152,30 @@ impl Backfill {
         (mut tree, position): (TreeState, LogPosition),
         copy_bytes_max: usize,
     ) -> Result<ChangeFiles, BackfillError> {
-        let limits = ChangeFileLimits { bytes_max: self.disk_bytes_max, bytes_kept: self.disk_bytes_max, keep_ms: 0 };
-        let (mut files, mut pending, mut pending_bytes, mut failure) = (ChangeFiles::default(), Vec::<ChangeBatch>::new(), 0, None);
+        let limits = ChangeFileLimits {
+            bytes_max: self.disk_bytes_max,
+            bytes_kept: self.disk_bytes_max,
+            keep_ms: 0,
+        };
+        let (mut files, mut pending, mut pending_bytes, mut failure) =
+            (ChangeFiles::default(), Vec::<ChangeBatch>::new(), 0, None);
         let read = feed::for_each(disk, &self.source.log, position, |batch| {
             let changes = ChangeRecorder::apply_batch(&mut tree, &batch, copy_bytes_max);
             let is_last = changes.end.zxid >= self.end;
             pending_bytes += changes.memory_bytes();
             pending.push(changes);
             if is_last || pending_bytes >= PENDING_BYTES_MAX {
-                files.append(disk, std::mem::take(&mut pending).iter(), limits, (host.now_ms)());
+                files.append(
+                    disk,
+                    std::mem::take(&mut pending).iter(),
+                    limits,
+                    (host.now_ms)(),
+                );
                 pending_bytes = 0;
                 failure = (files.start() > self.after).then(|| self.space_error());
-                failure = failure.take().or(self.check_memory(tree.memory_bytes() as u64, host).err());
+                failure = failure
+                    .take()
+                    .or(self.check_memory(tree.memory_bytes() as u64, host).err());
             }
             failure.is_none() && !is_last
         });

@@ -1,10 +1,13 @@
-//! The node changes of one committed batch, encoded once for all consumers, with the ACLs that the nodes had at the time.
+//! The node changes of one committed batch, encoded once for all consumers, with the ACLs that the
+//! nodes had at the time.
 
 use super::feed_position;
 use crate::tree::{OpResult, TreeView};
 use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::feed::{FeedChange, FeedChangeKind, FeedPosition};
-use falconer_wire::jute::{JuteReader, Malformed, write_bool, write_buffer, write_i32, write_i64, write_string};
+use falconer_wire::jute::{
+    JuteReader, Malformed, write_bool, write_buffer, write_i32, write_i64, write_string,
+};
 use falconer_wire::record::{Acl, Stat};
 use falconer_wire::text;
 use falconer_wire::txn::ArchivedTxn;
@@ -22,7 +25,8 @@ pub(super) const SHARED_DATA_BYTES_MIN: usize = 512;
 /// A node's data and Stat.
 pub(super) type NodeState<'a> = (Option<&'a [u8]>, Stat);
 
-/// The changes of one batch. A batch without changes has one too, so that a sequence of them shows that nothing is missing.
+/// The changes of one batch. A batch without changes has one too, so that a sequence of them shows
+/// that nothing is missing.
 #[derive(Default, PartialEq, Debug)]
 pub(crate) struct ChangeBatch {
     /// The end of the previous batch.
@@ -38,7 +42,8 @@ pub(crate) struct ChangeBatch {
     pub marks: Vec<(i64, Zxid)>,
     /// The number of each protected deletion, with the node's czxid: see `deleted`.
     pub(super) protected: Vec<(u32, Zxid)>,
-    /// Each change as it is sent, preceded by the node's previous data and Stat if they were recorded.
+    /// Each change as it is sent, preceded by the node's previous data and Stat if they were
+    /// recorded.
     encoded: Vec<u8>,
     acls: Vec<Arc<[Acl]>>,
     acl_bytes: usize,
@@ -70,7 +75,10 @@ pub(super) struct ChangeId {
 
 impl RecordedChange {
     pub(super) fn id(&self) -> ChangeId {
-        ChangeId { zxid: self.zxid, number: self.number }
+        ChangeId {
+            zxid: self.zxid,
+            number: self.number,
+        }
     }
 }
 
@@ -87,31 +95,58 @@ impl AclIndex {
 }
 
 pub(super) fn acl_bytes(acl: &[Acl]) -> usize {
-    acl.iter().map(|entry| size_of::<Acl>() + entry.scheme.len() + entry.id.len()).sum()
+    acl.iter()
+        .map(|entry| size_of::<Acl>() + entry.scheme.len() + entry.id.len())
+        .sum()
 }
 
 impl ChangeBatch {
     /// Creates a record without a batch, which only states that the history has reached `position`.
     pub(super) fn at(position: FeedPosition) -> ChangeBatch {
-        ChangeBatch { start: position, end: position, ..ChangeBatch::default() }
+        ChangeBatch {
+            start: position,
+            end: position,
+            ..ChangeBatch::default()
+        }
     }
 
     /// Creates the record of `batch`, which follows zxid `after`, without any changes.
     fn empty(batch: &Batch, after: Zxid) -> ChangeBatch {
         let header = batch.header();
-        let start = feed_position(header.cluster, LogPosition { zxid: after, chain: header.prev_chain });
-        ChangeBatch { start, first_zxid: header.first_zxid, end: feed_position(header.cluster, batch.position()), ..ChangeBatch::default() }
+        let start = feed_position(
+            header.cluster,
+            LogPosition {
+                zxid: after,
+                chain: header.prev_chain,
+            },
+        );
+        ChangeBatch {
+            start,
+            first_zxid: header.first_zxid,
+            end: feed_position(header.cluster, batch.position()),
+            ..ChangeBatch::default()
+        }
     }
 
     /// Like [`ChangeBatch::empty`], with memory for the changes of a typical batch.
     pub(super) fn with_capacity(batch: &Batch, after: Zxid) -> ChangeBatch {
-        let (changes, encoded) = (Vec::with_capacity(batch.header().count as usize), Vec::with_capacity(2 * batch.bytes().len()));
-        ChangeBatch { changes, encoded, ..ChangeBatch::empty(batch, after) }
+        let (changes, encoded) = (
+            Vec::with_capacity(batch.header().count as usize),
+            Vec::with_capacity(2 * batch.bytes().len()),
+        );
+        ChangeBatch {
+            changes,
+            encoded,
+            ..ChangeBatch::empty(batch, after)
+        }
     }
 
     /// Creates the record of a batch that has replaced the tree, unless `result` is an error.
     pub(crate) fn replacement(batch: &Batch, after: Zxid, result: OpResult) -> ChangeBatch {
-        ChangeBatch { is_restore: result == OpResult::Checked, ..ChangeBatch::empty(batch, after) }
+        ChangeBatch {
+            is_restore: result == OpResult::Checked,
+            ..ChangeBatch::empty(batch, after)
+        }
     }
 
     /// Returns the change as it is sent to consumers.
@@ -121,13 +156,22 @@ impl ChangeBatch {
     }
 
     pub(crate) fn decoded(&self, change: &RecordedChange) -> FeedChange<'_> {
-        FeedChange::decode(&mut JuteReader::new(self.encoded(change))).expect("this server has encoded the change")
+        FeedChange::decode(&mut JuteReader::new(self.encoded(change)))
+            .expect("this server has encoded the change")
     }
 
     /// Returns the node as it was before the change, if that was recorded.
     pub(crate) fn previous(&self, change: &RecordedChange) -> Option<FeedChange<'_>> {
-        let r = &mut JuteReader::new(&self.encoded[change.encoded.start - change.previous_bytes as usize..change.encoded.start]);
-        Some(FeedChange { kind: FeedChangeKind::Existing, path: self.path(change), data: r.buffer().ok()?, stat: Stat::decode(r).ok() })
+        let r = &mut JuteReader::new(
+            &self.encoded
+                [change.encoded.start - change.previous_bytes as usize..change.encoded.start],
+        );
+        Some(FeedChange {
+            kind: FeedChangeKind::Existing,
+            path: self.path(change),
+            data: r.buffer().ok()?,
+            stat: Stat::decode(r).ok(),
+        })
     }
 
     /// Returns whether the node's data has been left out to save memory.
@@ -137,36 +181,71 @@ impl ChangeBatch {
             && matches!(self.decoded(change), FeedChange { data: None, stat: Some(stat), .. } if stat.data_length > 0)
     }
 
-    /// Returns a change that [lacks its data](ChangeBatch::lacks_data) with that data, if `tree` or an earlier change of the batch has it.
-    pub(crate) fn completed<'a>(&'a self, change: &RecordedChange, tree: &'a TreeView) -> Option<FeedChange<'a>> {
+    /// Returns a change that [lacks its data](ChangeBatch::lacks_data) with that data, if `tree` or
+    /// an earlier change of the batch has it.
+    pub(crate) fn completed<'a>(
+        &'a self,
+        change: &RecordedChange,
+        tree: &'a TreeView,
+    ) -> Option<FeedChange<'a>> {
         let own = self.decoded(change);
         let version = |stat: Stat| (stat.mzxid, stat.version);
         let is_same_version = |stat: Option<Stat>| stat.map(version) == own.stat.map(version);
         let in_batch = || {
-            let earlier = self.changes[..change.number as usize].iter().filter(|earlier| self.path(earlier) == own.path);
-            earlier.map(|earlier| self.decoded(earlier)).rfind(|earlier| earlier.data.is_some() && is_same_version(earlier.stat))?.data
+            let earlier = self.changes[..change.number as usize]
+                .iter()
+                .filter(|earlier| self.path(earlier) == own.path);
+            earlier
+                .map(|earlier| self.decoded(earlier))
+                .rfind(|earlier| earlier.data.is_some() && is_same_version(earlier.stat))?
+                .data
         };
-        let in_tree = tree.find(own.path).filter(|node| is_same_version(Some(node.stat()))).and_then(|node| node.data());
-        Some(FeedChange { data: Some(in_tree.or_else(in_batch)?), ..own })
+        let in_tree = tree
+            .find(own.path)
+            .filter(|node| is_same_version(Some(node.stat())))
+            .and_then(|node| node.data());
+        Some(FeedChange {
+            data: Some(in_tree.or_else(in_batch)?),
+            ..own
+        })
     }
 
-    /// Returns the batch without what was copied from the tree: previous values, and large data that accompanies a setACL.
+    /// Returns the batch without what was copied from the tree: previous values, and large data
+    /// that accompanies a setACL.
     pub(super) fn without_copies(&self) -> ChangeBatch {
         let mut encoded = Vec::new();
         let mut shorten = |change: &RecordedChange| {
             let (start, own) = (encoded.len(), self.decoded(change));
-            let is_needed = |data: &&[u8]| change.kind != FeedChangeKind::AclChanged || data.len() < SHARED_DATA_BYTES_MIN;
-            FeedChange { data: own.data.filter(is_needed), ..own }.encode(&mut encoded);
-            RecordedChange { previous_bytes: 0, encoded: start..encoded.len(), ..*change }
+            let is_needed = |data: &&[u8]| {
+                change.kind != FeedChangeKind::AclChanged || data.len() < SHARED_DATA_BYTES_MIN
+            };
+            FeedChange {
+                data: own.data.filter(is_needed),
+                ..own
+            }
+            .encode(&mut encoded);
+            RecordedChange {
+                previous_bytes: 0,
+                encoded: start..encoded.len(),
+                ..*change
+            }
         };
         let changes = self.changes.iter().map(&mut shorten).collect();
         encoded.shrink_to_fit();
-        ChangeBatch { changes, encoded, marks: self.marks.clone(), protected: self.protected.clone(), acls: self.acls.clone(), ..*self }
+        ChangeBatch {
+            changes,
+            encoded,
+            marks: self.marks.clone(),
+            protected: self.protected.clone(),
+            acls: self.acls.clone(),
+            ..*self
+        }
     }
 
     #[inline]
     pub(crate) fn path(&self, change: &RecordedChange) -> &str {
-        text::of(&self.encoded(change)[PATH_AT..][..change.path_bytes as usize]).expect("paths are UTF-8")
+        text::of(&self.encoded(change)[PATH_AT..][..change.path_bytes as usize])
+            .expect("paths are UTF-8")
     }
 
     /// Returns `None` for the open ACL.
@@ -174,10 +253,15 @@ impl ChangeBatch {
         self.acls.get(index.0.checked_sub(1)? as usize)
     }
 
-    /// Returns the memory that the batch retains. ACLs count, because the tree may have dropped them.
+    /// Returns the memory that the batch retains. ACLs count, because the tree may have dropped
+    /// them.
     pub(crate) fn memory_bytes(&self) -> usize {
         let pairs = (self.marks.capacity() + self.protected.capacity()) * size_of::<(i64, Zxid)>();
-        size_of::<ChangeBatch>() + self.changes.capacity() * size_of::<RecordedChange>() + pairs + self.encoded.capacity() + self.acl_bytes
+        size_of::<ChangeBatch>()
+            + self.changes.capacity() * size_of::<RecordedChange>()
+            + pairs
+            + self.encoded.capacity()
+            + self.acl_bytes
     }
 
     pub(super) fn add_acl(&mut self, acl: Arc<[Acl]>) -> AclIndex {
@@ -213,22 +297,55 @@ impl ChangeBatch {
         (acl, other_acl): (AclIndex, AclIndex),
     ) {
         let (start, (data, stat)) = (self.encoded.len(), node.unzip());
-        FeedChange { kind, path, data: data.flatten(), stat }.encode(&mut self.encoded);
+        FeedChange {
+            kind,
+            path,
+            data: data.flatten(),
+            stat,
+        }
+        .encode(&mut self.encoded);
         let encoded = start..self.encoded.len();
-        let (zxid, time_ms, number) = (txn.zxid.to_native(), txn.time_ms.to_native(), self.changes.len() as u32);
+        let (zxid, time_ms, number) = (
+            txn.zxid.to_native(),
+            txn.time_ms.to_native(),
+            self.changes.len() as u32,
+        );
         let (path_bytes, previous_bytes) = (path.len() as u32, (start - self.changes_end()) as u32);
-        self.changes.push(RecordedChange { zxid, time_ms, kind, acl, other_acl, number, path_bytes, previous_bytes, encoded });
+        self.changes.push(RecordedChange {
+            zxid,
+            time_ms,
+            kind,
+            acl,
+            other_acl,
+            number,
+            path_bytes,
+            previous_bytes,
+            encoded,
+        });
     }
 
     /// Appends the start of the batch in the format of the change files, and returns the rest.
     pub(super) fn store(&self, out: &mut Vec<u8>) -> &[u8] {
-        let fields = [self.end.cluster, self.start.zxid.0, self.start.chain, self.first_zxid.0, self.end.zxid.0, self.end.chain];
+        let fields = [
+            self.end.cluster,
+            self.start.zxid.0,
+            self.start.chain,
+            self.first_zxid.0,
+            self.end.zxid.0,
+            self.end.chain,
+        ];
         out.extend_from_slice(fields.map(u64::to_be_bytes).as_flattened());
         write_bool(out, self.is_restore);
         write_i32(out, self.marks.len() as i32);
-        self.marks.iter().flat_map(|(session, zxid)| [*session, (*zxid).into()]).for_each(|field| write_i64(out, field));
+        self.marks
+            .iter()
+            .flat_map(|(session, zxid)| [*session, (*zxid).into()])
+            .for_each(|field| write_i64(out, field));
         write_i32(out, self.protected.len() as i32);
-        self.protected.iter().flat_map(|(number, czxid)| [(*number).into(), (*czxid).into()]).for_each(|field| write_i64(out, field));
+        self.protected
+            .iter()
+            .flat_map(|(number, czxid)| [(*number).into(), (*czxid).into()])
+            .for_each(|field| write_i64(out, field));
         write_i32(out, self.acls.len() as i32);
         for acl in &self.acls {
             write_i32(out, acl.len() as i32);
@@ -241,8 +358,17 @@ impl ChangeBatch {
         write_i32(out, self.changes.len() as i32);
         out.reserve(self.changes.len() * STORED_CHANGE_BYTES);
         for change in &self.changes {
-            out.extend_from_slice([change.zxid.0, change.time_ms as u64].map(u64::to_be_bytes).as_flattened());
-            let fields = [change.acl.0, change.other_acl.0, change.encoded.len() as u32, change.previous_bytes];
+            out.extend_from_slice(
+                [change.zxid.0, change.time_ms as u64]
+                    .map(u64::to_be_bytes)
+                    .as_flattened(),
+            );
+            let fields = [
+                change.acl.0,
+                change.other_acl.0,
+                change.encoded.len() as u32,
+                change.previous_bytes,
+            ];
             out.extend_from_slice(fields.map(u32::to_be_bytes).as_flattened());
         }
         &self.encoded
@@ -251,29 +377,83 @@ impl ChangeBatch {
     /// Reverses [`ChangeBatch::store`]. Reads `r` to its end.
     pub(super) fn load(r: &mut JuteReader<'_>) -> Result<ChangeBatch, Malformed> {
         let cluster = r.i64()? as u64;
-        let position = |r: &mut JuteReader<'_>| Ok::<_, Malformed>(FeedPosition { cluster, zxid: r.i64()?.into(), chain: r.i64()? as u64 });
-        let (start, first_zxid, end, is_restore) = (position(r)?, Zxid::from(r.i64()?), position(r)?, r.bool()?);
-        let mut batch = ChangeBatch { start, first_zxid, end, is_restore, ..ChangeBatch::default() };
-        batch.marks = (0..r.i32()?).map(|_| Ok((r.i64()?, r.i64()?.into()))).collect::<Result<_, Malformed>>()?;
-        batch.protected = (0..r.i32()?).map(|_| Ok((r.i64()? as u32, r.i64()?.into()))).collect::<Result<_, Malformed>>()?;
+        let position = |r: &mut JuteReader<'_>| {
+            Ok::<_, Malformed>(FeedPosition {
+                cluster,
+                zxid: r.i64()?.into(),
+                chain: r.i64()? as u64,
+            })
+        };
+        let (start, first_zxid, end, is_restore) =
+            (position(r)?, Zxid::from(r.i64()?), position(r)?, r.bool()?);
+        let mut batch = ChangeBatch {
+            start,
+            first_zxid,
+            end,
+            is_restore,
+            ..ChangeBatch::default()
+        };
+        batch.marks = (0..r.i32()?)
+            .map(|_| Ok((r.i64()?, r.i64()?.into())))
+            .collect::<Result<_, Malformed>>()?;
+        batch.protected = (0..r.i32()?)
+            .map(|_| Ok((r.i64()? as u32, r.i64()?.into())))
+            .collect::<Result<_, Malformed>>()?;
         for _ in 0..r.i32()? {
             let count = r.i32()?;
-            let entry = |_| Ok(Acl { perms: r.i32()?, scheme: r.utf8()?.into(), id: r.utf8()?.into() });
+            let entry = |_| {
+                Ok(Acl {
+                    perms: r.i32()?,
+                    scheme: r.utf8()?.into(),
+                    id: r.utf8()?.into(),
+                })
+            };
             batch.add_acl((0..count).map(entry).collect::<Result<_, Malformed>>()?);
         }
         let count = r.vector(STORED_CHANGE_BYTES)?.ok_or(Malformed)?;
-        let (all, mut at) = (r.rest().get(count * STORED_CHANGE_BYTES..).ok_or(Malformed)?, 0);
+        let (all, mut at) = (
+            r.rest()
+                .get(count * STORED_CHANGE_BYTES..)
+                .ok_or(Malformed)?,
+            0,
+        );
         for number in 0..count as u32 {
-            let (zxid, time_ms, acl, other_acl) = (Zxid::from(r.i64()?), r.i64()?, AclIndex(r.i32()? as u32), AclIndex(r.i32()? as u32));
+            let (zxid, time_ms, acl, other_acl) = (
+                Zxid::from(r.i64()?),
+                r.i64()?,
+                AclIndex(r.i32()? as u32),
+                AclIndex(r.i32()? as u32),
+            );
             let (bytes, previous_bytes) = (r.i32()? as u32 as usize, r.i32()? as u32);
             at += previous_bytes as usize;
             let encoded = at..at + bytes;
-            let FeedChange { kind, path, .. } = FeedChange::decode(&mut JuteReader::new(all.get(encoded.clone()).ok_or(Malformed)?))?;
+            let FeedChange { kind, path, .. } = FeedChange::decode(&mut JuteReader::new(
+                all.get(encoded.clone()).ok_or(Malformed)?,
+            ))?;
             let path_bytes = path.len() as u32;
             at = encoded.end;
-            batch.changes.push(RecordedChange { zxid, time_ms, kind, acl, other_acl, number, path_bytes, previous_bytes, encoded });
+            batch.changes.push(RecordedChange {
+                zxid,
+                time_ms,
+                kind,
+                acl,
+                other_acl,
+                number,
+                path_bytes,
+                previous_bytes,
+                encoded,
+            });
         }
         batch.encoded = all.to_vec();
-        if at == all.len() && batch.protected.iter().all(|(number, _)| (*number as usize) < count) { Ok(batch) } else { Err(Malformed) }
+        if at == all.len()
+            && batch
+                .protected
+                .iter()
+                .all(|(number, _)| (*number as usize) < count)
+        {
+            Ok(batch)
+        } else {
+            Err(Malformed)
+        }
     }
 }

@@ -1,8 +1,9 @@
 //! The change files: recorded batches in the data directory, oldest first and without gaps.
 //!
-//! A file is called `changes.ZXID` and holds the batches after that zxid, each as a length, a checksum and [`ChangeBatch::store`]. The
-//! files are only a cache of the history and are never synced. Whatever fails to be written, read or verified is dropped together with
-//! everything older, so an error shortens the history but never stops the server or leaves a hole.
+//! A file is called `changes.ZXID` and holds the batches after that zxid, each as a length, a
+//! checksum and [`ChangeBatch::store`]. The files are only a cache of the history and are never
+//! synced. Whatever fails to be written, read or verified is dropped together with everything
+//! older, so an error shortens the history but never stops the server or leaves a hole.
 
 use super::{ChangeBatch, Watermarks};
 use crate::log::disk::{Disk, Errno};
@@ -31,13 +32,20 @@ pub fn is_change_file(name: &str) -> bool {
 }
 
 fn start_of(name: &str) -> Option<Zxid> {
-    u64::from_str_radix(name.strip_prefix(PREFIX)?, 16).ok().map(Zxid)
+    u64::from_str_radix(name.strip_prefix(PREFIX)?, 16)
+        .ok()
+        .map(Zxid)
 }
 
-/// Returns the zxid after which the newest change file starts. Unless files are corrupt, no earlier change remains to be recorded.
+/// Returns the zxid after which the newest change file starts. Unless files are corrupt, no earlier
+/// change remains to be recorded.
 #[doc(hidden)]
 pub fn newest_change_file<D: Disk>(disk: &D) -> Option<Zxid> {
-    disk.list().ok()?.iter().filter_map(|name| start_of(name)).max()
+    disk.list()
+        .ok()?
+        .iter()
+        .filter_map(|name| start_of(name))
+        .max()
 }
 
 /// The disk space of the change files.
@@ -45,14 +53,19 @@ pub fn newest_change_file<D: Disk>(disk: &D) -> Option<Zxid> {
 pub struct ChangeFileLimits {
     /// Never exceeded.
     pub bytes_max: u64,
-    /// Beyond this size, a file is kept only for `keep_ms`, except during and shortly after a backfill.
+    /// Beyond this size, a file is kept only for `keep_ms`, except during and shortly after a
+    /// backfill.
     pub bytes_kept: u64,
     pub keep_ms: u64,
 }
 
 impl Default for ChangeFileLimits {
     fn default() -> ChangeFileLimits {
-        ChangeFileLimits { bytes_max: 256 << 20, bytes_kept: 256 << 20, keep_ms: 0 }
+        ChangeFileLimits {
+            bytes_max: 256 << 20,
+            bytes_kept: 256 << 20,
+            keep_ms: 0,
+        }
     }
 }
 
@@ -70,7 +83,8 @@ struct ChangeFile {
     bytes: u64,
     /// The time of the last write, or 0 if an earlier run made it.
     written_ms: u64,
-    /// Positions with the offset of the batch that follows them. Empty until a file of an earlier run has been scanned.
+    /// Positions with the offset of the batch that follows them. Empty until a file of an earlier
+    /// run has been scanned.
     offsets: Vec<(FeedPosition, u64)>,
     watermarks: Watermarks,
 }
@@ -82,15 +96,28 @@ impl ChangeFile {
 
     /// Accounts for a record at the end of the file.
     fn note(&mut self, batch: &ChangeBatch, bytes: usize) {
-        if self.offsets.last().is_none_or(|(_, offset)| self.bytes >= offset + SEEK_BYTES) {
+        if self
+            .offsets
+            .last()
+            .is_none_or(|(_, offset)| self.bytes >= offset + SEEK_BYTES)
+        {
             self.offsets.push((batch.start, self.bytes));
         }
-        batch.marks.iter().for_each(|(session, zxid)| self.watermarks.on_mark(*session, *zxid));
+        batch
+            .marks
+            .iter()
+            .for_each(|(session, zxid)| self.watermarks.on_mark(*session, *zxid));
         self.bytes += bytes as u64;
     }
 
-    /// Passes the batches from `offset` on, each with the size of its record, to `visit` until it returns false.
-    fn read<D: Disk>(&self, disk: &D, mut offset: u64, mut visit: impl FnMut(ChangeBatch, usize) -> bool) -> Result<(), ChangeFileError> {
+    /// Passes the batches from `offset` on, each with the size of its record, to `visit` until it
+    /// returns false.
+    fn read<D: Disk>(
+        &self,
+        disk: &D,
+        mut offset: u64,
+        mut visit: impl FnMut(ChangeBatch, usize) -> bool,
+    ) -> Result<(), ChangeFileError> {
         let file = disk.open(&self.name())?.ok_or(ChangeFileError::Corrupt)?;
         let (mut buffer, mut wanted) = (Vec::new(), IO_BYTES as u64);
         while offset < self.bytes {
@@ -100,7 +127,12 @@ impl ChangeFile {
             wanted = IO_BYTES as u64;
             while offset < self.bytes {
                 let mut header = JuteReader::new(rest);
-                let (bytes, checksum) = (header.i64().map_or(HEADER_BYTES as u64, |bytes| bytes as u64), header.i64());
+                let (bytes, checksum) = (
+                    header
+                        .i64()
+                        .map_or(HEADER_BYTES as u64, |bytes| bytes as u64),
+                    header.i64(),
+                );
                 if !(HEADER_BYTES as u64..=self.bytes - offset).contains(&bytes) {
                     return Err(ChangeFileError::Corrupt);
                 }
@@ -111,7 +143,8 @@ impl ChangeFile {
                 if checksum != Ok(crc32c_append(FORMAT, &record[HEADER_BYTES..]).into()) {
                     return Err(ChangeFileError::Corrupt);
                 }
-                let batch = ChangeBatch::load(&mut JuteReader::new(&record[HEADER_BYTES..])).map_err(|_| ChangeFileError::Corrupt)?;
+                let batch = ChangeBatch::load(&mut JuteReader::new(&record[HEADER_BYTES..]))
+                    .map_err(|_| ChangeFileError::Corrupt)?;
                 if !visit(batch, record.len()) {
                     return Ok(());
                 }
@@ -121,12 +154,26 @@ impl ChangeFile {
         Ok(())
     }
 
-    /// Indexes the consecutive batches that end at or before `until`, and forgets the rest. Returns the end of the last one.
-    fn scan<D: Disk>(&mut self, disk: &D, until: Zxid, mut visit: impl FnMut(&ChangeBatch)) -> Option<FeedPosition> {
-        let (mut scanned, mut end) = (ChangeFile { start: self.start, written_ms: self.written_ms, ..ChangeFile::default() }, None);
+    /// Indexes the consecutive batches that end at or before `until`, and forgets the rest. Returns
+    /// the end of the last one.
+    fn scan<D: Disk>(
+        &mut self,
+        disk: &D,
+        until: Zxid,
+        mut visit: impl FnMut(&ChangeBatch),
+    ) -> Option<FeedPosition> {
+        let (mut scanned, mut end) = (
+            ChangeFile {
+                start: self.start,
+                written_ms: self.written_ms,
+                ..ChangeFile::default()
+            },
+            None,
+        );
         // An error only ends the valid part. The caller checks how far that reaches.
         let _ = self.read(disk, 0, |batch, bytes| {
-            let is_next = end.map_or(batch.start.zxid == self.start, |end| batch.start == end) && batch.end.zxid <= until;
+            let is_next = end.map_or(batch.start.zxid == self.start, |end| batch.start == end)
+                && batch.end.zxid <= until;
             if is_next {
                 scanned.note(&batch, bytes);
                 visit(&batch);
@@ -144,7 +191,8 @@ pub(super) struct ChangeFiles {
     files: VecDeque<ChangeFile>,
     bytes: u64,
     end: FeedPosition,
-    /// The last file takes further records. One from an earlier run does not, because it may have an invalid tail.
+    /// The last file takes further records. One from an earlier run does not, because it may have
+    /// an invalid tail.
     is_appendable: bool,
 }
 
@@ -153,9 +201,23 @@ impl ChangeFiles {
     pub(super) fn open<D: Disk>(disk: &D) -> ChangeFiles {
         let mut found = ChangeFiles::default();
         for name in disk.list().unwrap_or_default() {
-            let Some(start) = start_of(&name) else { continue };
-            let bytes = disk.open(&name).ok().flatten().and_then(|file| disk.len(&file).ok()).unwrap_or(0);
-            found.files.extend(Some(ChangeFile { start, bytes, ..ChangeFile::default() }).filter(|file| file.name() == name));
+            let Some(start) = start_of(&name) else {
+                continue;
+            };
+            let bytes = disk
+                .open(&name)
+                .ok()
+                .flatten()
+                .and_then(|file| disk.len(&file).ok())
+                .unwrap_or(0);
+            found.files.extend(
+                Some(ChangeFile {
+                    start,
+                    bytes,
+                    ..ChangeFile::default()
+                })
+                .filter(|file| file.name() == name),
+            );
         }
         found.truncate(disk, Zxid::MAX);
         found
@@ -180,7 +242,9 @@ impl ChangeFiles {
         while let Some(last) = self.files.back_mut() {
             if let Some(end) = last.scan(disk, until, |_| ()) {
                 // If this fails, the next run finds that the file does not lead to its successor.
-                let _ = disk.open(&last.name()).map(|file| file.map(|file| disk.allocate(&file, last.bytes)));
+                let _ = disk
+                    .open(&last.name())
+                    .map(|file| file.map(|file| disk.allocate(&file, last.bytes)));
                 self.end = end;
                 break;
             }
@@ -203,10 +267,22 @@ impl ChangeFiles {
     }
 
     /// Drops the oldest files until `more_bytes` fit within the limits, or none is left.
-    pub(super) fn trim<D: Disk>(&mut self, disk: &D, limits: ChangeFileLimits, more_bytes: u64, now_ms: u64) {
+    pub(super) fn trim<D: Disk>(
+        &mut self,
+        disk: &D,
+        limits: ChangeFileLimits,
+        more_bytes: u64,
+        now_ms: u64,
+    ) {
         while let Some(oldest) = self.files.front() {
             let is_expired = now_ms >= oldest.written_ms + limits.keep_ms;
-            if self.bytes + more_bytes <= if is_expired { limits.bytes_kept.min(limits.bytes_max) } else { limits.bytes_max } {
+            if self.bytes + more_bytes
+                <= if is_expired {
+                    limits.bytes_kept.min(limits.bytes_max)
+                } else {
+                    limits.bytes_max
+                }
+            {
                 return;
             }
             self.drop_oldest(disk, 1);
@@ -222,7 +298,11 @@ impl ChangeFiles {
         now_ms: u64,
     ) {
         let mut batches = batches.peekable();
-        let usual_bytes = if limits.keep_ms > 0 { limits.bytes_max } else { limits.bytes_kept.min(limits.bytes_max) };
+        let usual_bytes = if limits.keep_ms > 0 {
+            limits.bytes_max
+        } else {
+            limits.bytes_kept.min(limits.bytes_max)
+        };
         let file_bytes = (usual_bytes / 16).clamp(FILE_BYTES.0, FILE_BYTES.1);
         while let Some(&first) = batches.peek() {
             if self.end.zxid > first.start.zxid {
@@ -242,13 +322,19 @@ impl ChangeFiles {
             self.trim(disk, limits, records.bytes as u64, now_ms);
             if (1..=limits.bytes_max).contains(&(records.bytes as u64)) {
                 match self.write(disk, &records, file_bytes, now_ms) {
-                    Ok(file) => sizes.into_iter().for_each(|(batch, bytes)| file.note(batch, bytes)),
+                    Ok(file) => sizes
+                        .into_iter()
+                        .for_each(|(batch, bytes)| file.note(batch, bytes)),
                     Err(error) => {
                         tracing::warn!(%error, "cannot write a change file; dropping the history of the change feed");
                         self.clear(disk);
                     }
                 }
-                self.bytes += if self.files.is_empty() { 0 } else { records.bytes as u64 };
+                self.bytes += if self.files.is_empty() {
+                    0
+                } else {
+                    records.bytes as u64
+                };
             }
             self.end = end;
         }
@@ -262,12 +348,24 @@ impl ChangeFiles {
         file_bytes: u64,
         now_ms: u64,
     ) -> Result<&mut ChangeFile, ChangeFileError> {
-        if !self.is_appendable || self.files.back().is_none_or(|last| last.bytes >= file_bytes) {
-            self.files.push_back(ChangeFile { start: self.end.zxid, ..ChangeFile::default() });
+        if !self.is_appendable
+            || self
+                .files
+                .back()
+                .is_none_or(|last| last.bytes >= file_bytes)
+        {
+            self.files.push_back(ChangeFile {
+                start: self.end.zxid,
+                ..ChangeFile::default()
+            });
             self.is_appendable = true;
         }
         let last = self.files.back_mut().expect("a file was just added");
-        let file = if last.bytes == 0 { disk.create(&last.name())? } else { disk.open(&last.name())?.ok_or(ChangeFileError::Corrupt)? };
+        let file = if last.bytes == 0 {
+            disk.create(&last.name())?
+        } else {
+            disk.open(&last.name())?.ok_or(ChangeFileError::Corrupt)?
+        };
         disk.write_parts_at(&file, last.bytes, &records.parts())?;
         last.written_ms = now_ms;
         Ok(last)
@@ -283,13 +381,27 @@ impl ChangeFiles {
         self.files = older.files;
     }
 
-    /// Passes the batches of the last file that starts before `zxid` to `visit`, and returns its start. The later files must have been
-    /// scanned. Returns `None` if the file is invalid, and has been dropped with the older ones.
-    pub(super) fn scan_before<D: Disk>(&mut self, disk: &D, zxid: Zxid, visit: impl FnMut(&ChangeBatch)) -> Option<Zxid> {
-        let at = self.files.partition_point(|file| file.start < zxid).checked_sub(1)?;
-        let expected = self.files.get(at + 1).map_or(Some(self.end), |next| next.offsets.first().map(|(start, _)| *start));
+    /// Passes the batches of the last file that starts before `zxid` to `visit`, and returns its
+    /// start. The later files must have been scanned. Returns `None` if the file is invalid, and
+    /// has been dropped with the older ones.
+    pub(super) fn scan_before<D: Disk>(
+        &mut self,
+        disk: &D,
+        zxid: Zxid,
+        visit: impl FnMut(&ChangeBatch),
+    ) -> Option<Zxid> {
+        let at = self
+            .files
+            .partition_point(|file| file.start < zxid)
+            .checked_sub(1)?;
+        let expected = self.files.get(at + 1).map_or(Some(self.end), |next| {
+            next.offsets.first().map(|(start, _)| *start)
+        });
         let file = &mut self.files[at];
-        let (bytes_before, end) = (file.bytes, file.scan(disk, expected.unwrap_or_default().zxid, visit));
+        let (bytes_before, end) = (
+            file.bytes,
+            file.scan(disk, expected.unwrap_or_default().zxid, visit),
+        );
         self.bytes -= bytes_before - file.bytes;
         if end.is_some() && end == expected {
             return Some(file.start);
@@ -303,12 +415,16 @@ impl ChangeFiles {
         self.drop_oldest(disk, at + 1);
     }
 
-    /// Returns the next batches with transactions after `after`, which must be within a file that has been written or scanned in this
-    /// run. Returns `None` if the file is invalid, and has been dropped with the older ones.
+    /// Returns the next batches with transactions after `after`, which must be within a file that
+    /// has been written or scanned in this run. Returns `None` if the file is invalid, and has been
+    /// dropped with the older ones.
     pub(super) fn read<D: Disk>(&mut self, disk: &D, after: Zxid) -> Option<Vec<ChangeBatch>> {
         let at = self.files.partition_point(|file| file.start <= after) - 1;
         let (file, mut batches, mut bytes) = (&self.files[at], Vec::new(), 0);
-        let (_, offset) = file.offsets[file.offsets.partition_point(|(position, _)| position.zxid <= after) - 1];
+        let (_, offset) = file.offsets[file
+            .offsets
+            .partition_point(|(position, _)| position.zxid <= after)
+            - 1];
         let read = file.read(disk, offset, |batch, size| {
             if batch.end.zxid > after {
                 bytes += size;
@@ -316,12 +432,19 @@ impl ChangeFiles {
             }
             bytes < IO_BYTES
         });
-        read.map_err(|error| self.drop_invalid(disk, at, error)).ok().map(|()| batches)
+        read.map_err(|error| self.drop_invalid(disk, at, error))
+            .ok()
+            .map(|()| batches)
     }
 
-    /// Returns the session's second newest delivery mark, as far as the files that have been written or scanned in this run show.
+    /// Returns the session's second newest delivery mark, as far as the files that have been
+    /// written or scanned in this run show.
     pub(super) fn watermark(&self, session: i64) -> Option<Zxid> {
-        self.files.iter().flat_map(|file| file.watermarks.last_marks(session)).rev().nth(1)
+        self.files
+            .iter()
+            .flat_map(|file| file.watermarks.last_marks(session))
+            .rev()
+            .nth(1)
     }
 }
 
@@ -341,15 +464,25 @@ impl<'b> Records<'b> {
         self.heads.extend_from_slice(&[0; HEADER_BYTES]);
         let changes = batch.store(&mut self.heads);
         let (header, head) = self.heads[start..].split_at_mut(HEADER_BYTES);
-        let (bytes, checksum) = (HEADER_BYTES + head.len() + changes.len(), crc32c_append(crc32c_append(FORMAT, head), changes));
-        header.copy_from_slice([bytes as u64, checksum.into()].map(u64::to_be_bytes).as_flattened());
+        let (bytes, checksum) = (
+            HEADER_BYTES + head.len() + changes.len(),
+            crc32c_append(crc32c_append(FORMAT, head), changes),
+        );
+        header.copy_from_slice(
+            [bytes as u64, checksum.into()]
+                .map(u64::to_be_bytes)
+                .as_flattened(),
+        );
         self.records.push((start..self.heads.len(), changes));
         self.bytes += bytes;
         bytes
     }
 
     fn parts(&self) -> Vec<&[u8]> {
-        self.records.iter().flat_map(|(head, changes)| [&self.heads[head.clone()], changes]).collect()
+        self.records
+            .iter()
+            .flat_map(|(head, changes)| [&self.heads[head.clone()], changes])
+            .collect()
     }
 }
 
@@ -365,29 +498,60 @@ mod tests {
     use crate::testing::disk::SimDisk;
     use std::ops::Range;
 
-    const LIMITS: ChangeFileLimits = ChangeFileLimits { bytes_max: 64 << 10, bytes_kept: 64 << 10, keep_ms: 0 };
+    const LIMITS: ChangeFileLimits = ChangeFileLimits {
+        bytes_max: 64 << 10,
+        bytes_kept: 64 << 10,
+        keep_ms: 0,
+    };
 
     /// Appends a batch after each of the zxids.
-    fn append(files: &mut ChangeFiles, disk: &SimDisk, zxids: Range<u64>, limits: ChangeFileLimits) {
-        let at = |zxid| FeedPosition { cluster: 1, zxid: Zxid(zxid), chain: zxid };
+    fn append(
+        files: &mut ChangeFiles,
+        disk: &SimDisk,
+        zxids: Range<u64>,
+        limits: ChangeFileLimits,
+    ) {
+        let at = |zxid| FeedPosition {
+            cluster: 1,
+            zxid: Zxid(zxid),
+            chain: zxid,
+        };
         let batch = |zxid| {
             let mut batch = ChangeBatch::at(at(zxid));
             (batch.first_zxid, batch.end) = (Zxid(zxid + 1), at(zxid + 1));
             batch
         };
-        files.append(disk, zxids.map(batch).collect::<Vec<_>>().iter(), limits, 1000);
+        files.append(
+            disk,
+            zxids.map(batch).collect::<Vec<_>>().iter(),
+            limits,
+            1000,
+        );
     }
 
     /// Scans and reads all files. Returns the zxids after which they have a batch.
     fn contents(files: &mut ChangeFiles, disk: &SimDisk) -> Range<u64> {
-        std::iter::successors(Some(files.end().zxid), |zxid| files.scan_before(disk, *zxid, |_| ())).count();
+        std::iter::successors(Some(files.end().zxid), |zxid| {
+            files.scan_before(disk, *zxid, |_| ())
+        })
+        .count();
         let mut after = files.start();
         while after < files.end().zxid {
             for batch in files.read(disk, after).unwrap() {
-                assert_eq!(std::mem::replace(&mut after, batch.end.zxid), batch.start.zxid);
+                assert_eq!(
+                    std::mem::replace(&mut after, batch.end.zxid),
+                    batch.start.zxid
+                );
             }
         }
-        assert_eq!(disk.list().unwrap().iter().map(|name| disk.contents(name).len() as u64).sum::<u64>(), files.bytes());
+        assert_eq!(
+            disk.list()
+                .unwrap()
+                .iter()
+                .map(|name| disk.contents(name).len() as u64)
+                .sum::<u64>(),
+            files.bytes()
+        );
         files.start().0..after.0
     }
 
@@ -396,16 +560,35 @@ mod tests {
         let (disk, mut files) = (SimDisk::new(1), ChangeFiles::default());
         append(&mut files, &disk, 0..5000, LIMITS);
         let kept = contents(&mut files, &disk);
-        assert!((LIMITS.bytes_max * 3 / 4..=LIMITS.bytes_max).contains(&files.bytes()) && kept.start > 0 && kept.end == 5000);
+        assert!(
+            (LIMITS.bytes_max * 3 / 4..=LIMITS.bytes_max).contains(&files.bytes())
+                && kept.start > 0
+                && kept.end == 5000
+        );
         assert_eq!(contents(&mut ChangeFiles::open(&disk), &disk), kept);
-        append(&mut files, &disk, 5000..5001, ChangeFileLimits { bytes_max: 0, ..LIMITS });
+        append(
+            &mut files,
+            &disk,
+            5000..5001,
+            ChangeFileLimits {
+                bytes_max: 0,
+                ..LIMITS
+            },
+        );
         assert_eq!(contents(&mut files, &disk), 5001..5001);
     }
 
     #[test]
     fn files_beyond_the_kept_size_expire() {
-        let (disk, mut files, limits) =
-            (SimDisk::new(1), ChangeFiles::default(), ChangeFileLimits { bytes_kept: 9000, keep_ms: 500, ..LIMITS });
+        let (disk, mut files, limits) = (
+            SimDisk::new(1),
+            ChangeFiles::default(),
+            ChangeFileLimits {
+                bytes_kept: 9000,
+                keep_ms: 500,
+                ..LIMITS
+            },
+        );
         append(&mut files, &disk, 0..500, limits);
         files.trim(&disk, limits, 0, 1499);
         assert_eq!(contents(&mut files, &disk), 0..500);
@@ -425,13 +608,23 @@ mod tests {
 
     #[test]
     fn corruption_anywhere_shortens_the_history_without_a_hole() {
-        for (file, offset) in (0..3).flat_map(|file| (0..200).step_by(7).map(move |offset| (file, offset))) {
+        for (file, offset) in
+            (0..3).flat_map(|file| (0..200).step_by(7).map(move |offset| (file, offset)))
+        {
             let disk = SimDisk::new(1);
             append(&mut ChangeFiles::default(), &disk, 0..150, LIMITS);
             let name = &disk.list().unwrap()[file];
-            disk.write_at(&disk.open(name).unwrap().unwrap(), offset, &[!disk.contents(name)[offset as usize]]).unwrap();
+            disk.write_at(
+                &disk.open(name).unwrap().unwrap(),
+                offset,
+                &[!disk.contents(name)[offset as usize]],
+            )
+            .unwrap();
             let kept = contents(&mut ChangeFiles::open(&disk), &disk);
-            assert!(!kept.is_empty() && (kept.start > 0) != (kept.end < 150), "{name} at {offset}: {kept:?}");
+            assert!(
+                !kept.is_empty() && (kept.start > 0) != (kept.end < 150),
+                "{name} at {offset}: {kept:?}"
+            );
         }
     }
 }

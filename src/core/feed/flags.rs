@@ -1,4 +1,5 @@
-//! Facts about the change files that must outlast the files themselves. Each is an empty file, which needs no block on a full disk.
+//! Facts about the change files that must outlast the files themselves. Each is an empty file,
+//! which needs no block on a full disk.
 
 use crate::log::disk::Disk;
 
@@ -11,7 +12,11 @@ pub(super) struct FlagFile {
 impl FlagFile {
     pub(super) fn open<D: Disk>(disk: &D, name: &'static str) -> FlagFile {
         let is_set = matches!(disk.open(name), Ok(Some(_)));
-        FlagFile { name, is_set, is_stored: is_set }
+        FlagFile {
+            name,
+            is_set,
+            is_stored: is_set,
+        }
     }
 
     pub(super) fn is_set(&self) -> bool {

@@ -1,9 +1,13 @@
-//! The changes that one shard has in memory, and the cursor that consumers and replays move through them.
+//! The changes that one shard has in memory, and the cursor that consumers and replays move through
+//! them.
 //!
-//! A cursor advances only along consecutive batches that the shard has applied, so a reader never skips a change or sees an uncommitted
-//! one. Where batches are missing, the scan stops and the reader fetches them from the archive.
+//! A cursor advances only along consecutive batches that the shard has applied, so a reader never
+//! skips a change or sees an uncommitted one. Where batches are missing, the scan stops and the
+//! reader fetches them from the archive.
 
-use super::{ChangeAccess, ChangeBatch, FeedHub, LookAhead, ReaderScope, RecordedChange, feed_position};
+use super::{
+    ChangeAccess, ChangeBatch, FeedHub, LookAhead, ReaderScope, RecordedChange, feed_position,
+};
 use crate::tree::TreeView;
 use falconer_wire::batch::Batch;
 use falconer_wire::feed::{FeedError, FeedPosition};
@@ -41,15 +45,27 @@ enum CursorPrecision {
 
 impl ChangeCursor {
     pub(crate) fn at(position: FeedPosition) -> ChangeCursor {
-        ChangeCursor { position, precision: CursorPrecision::Position }
+        ChangeCursor {
+            position,
+            precision: CursorPrecision::Position,
+        }
     }
 
     pub(crate) fn at_zxid(zxid: Zxid) -> ChangeCursor {
-        ChangeCursor { precision: CursorPrecision::Zxid, ..ChangeCursor::after(zxid) }
+        ChangeCursor {
+            precision: CursorPrecision::Zxid,
+            ..ChangeCursor::after(zxid)
+        }
     }
 
     pub(crate) fn after(zxid: Zxid) -> ChangeCursor {
-        ChangeCursor { position: FeedPosition { zxid, ..FeedPosition::default() }, precision: CursorPrecision::LowerBound }
+        ChangeCursor {
+            position: FeedPosition {
+                zxid,
+                ..FeedPosition::default()
+            },
+            precision: CursorPrecision::LowerBound,
+        }
     }
 }
 
@@ -81,19 +97,33 @@ struct BatchRun {
 
 impl BatchRun {
     fn covers(&self, after: Zxid) -> bool {
-        self.batches.front().zip(self.batches.back()).is_some_and(|(first, last)| (first.start.zxid..last.end.zxid).contains(&after))
+        self.batches
+            .front()
+            .zip(self.batches.back())
+            .is_some_and(|(first, last)| (first.start.zxid..last.end.zxid).contains(&after))
     }
 
     /// Returns the batches with transactions after `zxid`.
     fn after(&self, zxid: Zxid) -> impl Iterator<Item = &Arc<ChangeBatch>> {
         // Nearly every reader is only one batch behind.
-        let is_in_last = self.batches.back().is_some_and(|last| last.start.zxid <= zxid);
-        let first = if is_in_last { self.batches.len() - 1 } else { self.batches.partition_point(|batch| batch.end.zxid <= zxid) };
+        let is_in_last = self
+            .batches
+            .back()
+            .is_some_and(|last| last.start.zxid <= zxid);
+        let first = if is_in_last {
+            self.batches.len() - 1
+        } else {
+            self.batches.partition_point(|batch| batch.end.zxid <= zxid)
+        };
         self.batches.range(first..)
     }
 
     fn push(&mut self, batch: Arc<ChangeBatch>) {
-        if self.batches.back().is_some_and(|last| last.end != batch.start) {
+        if self
+            .batches
+            .back()
+            .is_some_and(|last| last.end != batch.start)
+        {
             *self = BatchRun::default();
         }
         self.bytes += batch.memory_bytes();
@@ -103,7 +133,10 @@ impl BatchRun {
     /// Drops the oldest batches. The newest stays, however large it is.
     fn shrink_to(&mut self, bytes_max: usize) {
         while self.bytes > bytes_max && self.batches.len() > 1 {
-            self.bytes -= self.batches.pop_front().map_or(0, |batch| batch.memory_bytes());
+            self.bytes -= self
+                .batches
+                .pop_front()
+                .map_or(0, |batch| batch.memory_bytes());
         }
     }
 }
@@ -122,7 +155,11 @@ pub(crate) struct ChangeHistory {
 impl ChangeHistory {
     /// Starts at the tree that the pipeline has loaded.
     pub(crate) fn new(hub: Arc<FeedHub>) -> ChangeHistory {
-        ChangeHistory { tip: hub.loaded_at(), hub, ..ChangeHistory::default() }
+        ChangeHistory {
+            tip: hub.loaded_at(),
+            hub,
+            ..ChangeHistory::default()
+        }
     }
 
     /// Starts again at the tree that the pipeline has loaded from a peer's snapshot.
@@ -142,15 +179,23 @@ impl ChangeHistory {
         self.previous_tip
     }
 
-    /// Returns the position of the shard's view of the tree, which is in the last batch or immediately before it.
+    /// Returns the position of the shard's view of the tree, which is in the last batch or
+    /// immediately before it.
     pub(crate) fn position_of_view(&self, zxid: Zxid) -> FeedPosition {
-        if zxid == self.previous_tip.zxid && zxid != self.tip.zxid { self.previous_tip } else { FeedPosition { zxid, ..self.tip } }
+        if zxid == self.previous_tip.zxid && zxid != self.tip.zxid {
+            self.previous_tip
+        } else {
+            FeedPosition { zxid, ..self.tip }
+        }
     }
 
     /// Adds the next batch. `changes` is `None` if the pipeline did not record them.
     #[inline]
     pub(crate) fn on_batch(&mut self, batch: &Batch, changes: Option<&Arc<ChangeBatch>>) {
-        self.previous_tip = std::mem::replace(&mut self.tip, feed_position(batch.header().cluster, batch.position()));
+        self.previous_tip = std::mem::replace(
+            &mut self.tip,
+            feed_position(batch.header().cluster, batch.position()),
+        );
         match changes {
             Some(changes) => {
                 self.recent.push(changes.clone());
@@ -163,7 +208,9 @@ impl ChangeHistory {
 
     pub(crate) fn set_fetched(&mut self, batches: Vec<ChangeBatch>) {
         self.fetched = BatchRun::default();
-        batches.into_iter().for_each(|batch| self.fetched.push(Arc::new(batch)));
+        batches
+            .into_iter()
+            .for_each(|batch| self.fetched.push(Arc::new(batch)));
     }
 
     /// Returns whether a scan from `after` needs nothing from the archive to start.
@@ -171,18 +218,21 @@ impl ChangeHistory {
         after == self.tip.zxid || self.recent.covers(after) || self.fetched.covers(after)
     }
 
-    /// Returns the batches from which the changes after `after` can be read, if the hub has seen all deletions since.
+    /// Returns the batches from which the changes after `after` can be read, if the hub has seen
+    /// all deletions since.
     fn run_after(&self, after: Zxid) -> Option<&BatchRun> {
         if self.recent.covers(after) {
             return Some(&self.recent);
         }
         let (indexed_after, indexed_until) = self.hub.indexed();
-        (self.fetched.covers(after) && indexed_after <= after && self.tip.zxid <= indexed_until).then_some(&self.fetched)
+        (self.fetched.covers(after) && indexed_after <= after && self.tip.zxid <= indexed_until)
+            .then_some(&self.fetched)
     }
 
-    /// Passes the changes of each transaction after the cursor to `visit`, until it returns false, and advances the cursor past them. Also
-    /// returns the work done, excluding that of `visit`. `view` is the shard's tree, and `ahead` is kept by the reader between scans.
-    /// Must not be called while the shard applies a batch.
+    /// Passes the changes of each transaction after the cursor to `visit`, until it returns false,
+    /// and advances the cursor past them. Also returns the work done, excluding that of `visit`.
+    /// `view` is the shard's tree, and `ahead` is kept by the reader between scans. Must not be
+    /// called while the shard applies a batch.
     pub(crate) fn scan(
         &self,
         (cursor, ahead): (&mut ChangeCursor, &mut Option<Box<LookAhead>>),
@@ -193,42 +243,81 @@ impl ChangeHistory {
         let unindexed_until = deleted.complete_after().min(self.tip.zxid);
         if cursor.position.zxid < unindexed_until {
             ahead.take_if(|ahead| ahead.until < cursor.position.zxid);
-            let ahead = ahead.get_or_insert_with(|| Box::new(LookAhead::new(self.hub.clone(), cursor.position.zxid)));
+            let ahead = ahead.get_or_insert_with(|| {
+                Box::new(LookAhead::new(self.hub.clone(), cursor.position.zxid))
+            });
             if let Err(outcome) = self.look_ahead(ahead, unindexed_until, scope, &mut ahead_work) {
-                return (outcome, ScanWork { work: ahead_work, has_checked_cursor: false });
+                return (
+                    outcome,
+                    ScanWork {
+                        work: ahead_work,
+                        has_checked_cursor: false,
+                    },
+                );
             }
         } else {
             *ahead = None;
         }
         let access = ChangeAccess::new(view, &deleted, ahead.as_deref(), scope.permits);
-        let mut visit = |batch: &ChangeBatch, group: &[RecordedChange]| visit(batch, group, &access) && access.work() < TURN_WORK_MAX;
+        let mut visit = |batch: &ChangeBatch, group: &[RecordedChange]| {
+            visit(batch, group, &access) && access.work() < TURN_WORK_MAX
+        };
         // The ACLs that protected the changes before a restore are lost with the old tree.
-        let restore = deleted.restore_after(cursor.position.zxid).filter(|at| *at <= self.tip.zxid);
+        let restore = deleted
+            .restore_after(cursor.position.zxid)
+            .filter(|at| *at <= self.tip.zxid);
         let outcome = loop {
             let after = cursor.position.zxid;
             if after == self.tip.zxid {
-                break self.check(cursor, self.tip).map_or_else(ScanOutcome::Failed, |()| ScanOutcome::CaughtUp);
+                break self
+                    .check(cursor, self.tip)
+                    .map_or_else(ScanOutcome::Failed, |()| ScanOutcome::CaughtUp);
             }
             let Some(run) = self.run_after(after) else {
-                if let Some(first) = self.recent.batches.front().filter(|_| steps > 0 && mutant!(FeedSkipsToLive)) {
+                if let Some(first) = self
+                    .recent
+                    .batches
+                    .front()
+                    .filter(|_| steps > 0 && mutant!(FeedSkipsToLive))
+                {
                     *cursor = ChangeCursor::at(first.start);
                 }
                 break ScanOutcome::Missing(after);
             };
             // The archive may be ahead of this shard.
-            let mut batches = run.after(after).take_while(|batch| batch.end.zxid <= self.tip.zxid);
-            if let Some(outcome) = batches.find_map(|batch| self.scan_batch(batch, cursor, restore, &mut steps, &mut visit)) {
+            let mut batches = run
+                .after(after)
+                .take_while(|batch| batch.end.zxid <= self.tip.zxid);
+            if let Some(outcome) = batches
+                .find_map(|batch| self.scan_batch(batch, cursor, restore, &mut steps, &mut visit))
+            {
                 break outcome;
             }
-            assert!(cursor.position.zxid > after, "a cursor is never ahead of its shard");
+            assert!(
+                cursor.position.zxid > after,
+                "a cursor is never ahead of its shard"
+            );
         };
         let has_checked_cursor = steps > 0 || outcome == ScanOutcome::CaughtUp;
-        (outcome, ScanWork { work: ahead_work + steps * STEP_WORK + access.work(), has_checked_cursor })
+        (
+            outcome,
+            ScanWork {
+                work: ahead_work + steps * STEP_WORK + access.work(),
+                has_checked_cursor,
+            },
+        )
     }
 
-    /// Examines batches until `ahead` has every protected deletion up to `needed_until`, or returns why it has to stop.
+    /// Examines batches until `ahead` has every protected deletion up to `needed_until`, or returns
+    /// why it has to stop.
     #[cold]
-    fn look_ahead(&self, ahead: &mut LookAhead, needed_until: Zxid, scope: ReaderScope<'_>, work: &mut u64) -> Result<(), ScanOutcome> {
+    fn look_ahead(
+        &self,
+        ahead: &mut LookAhead,
+        needed_until: Zxid,
+        scope: ReaderScope<'_>,
+        work: &mut u64,
+    ) -> Result<(), ScanOutcome> {
         if ahead.target < needed_until {
             ahead.target = self.tip.zxid;
         }
@@ -236,9 +325,16 @@ impl ChangeHistory {
             if *work >= TURN_WORK_MAX {
                 return Err(ScanOutcome::Paused);
             }
-            let batch =
-                self.run_after(ahead.until).and_then(|run| run.after(ahead.until).next()).ok_or(ScanOutcome::Missing(ahead.until))?;
-            *work += STEP_WORK + ahead.add(batch, scope).ok_or(ScanOutcome::Failed(FeedError::TooOld { oldest: needed_until }))?;
+            let batch = self
+                .run_after(ahead.until)
+                .and_then(|run| run.after(ahead.until).next())
+                .ok_or(ScanOutcome::Missing(ahead.until))?;
+            *work += STEP_WORK
+                + ahead
+                    .add(batch, scope)
+                    .ok_or(ScanOutcome::Failed(FeedError::TooOld {
+                        oldest: needed_until,
+                    }))?;
         }
         Ok(())
     }
@@ -253,18 +349,32 @@ impl ChangeHistory {
         visit: &mut impl FnMut(&ChangeBatch, &[RecordedChange]) -> bool,
     ) -> Option<ScanOutcome> {
         let after = cursor.position.zxid;
-        let own = if after < batch.first_zxid { batch.start } else { FeedPosition { zxid: after, ..batch.end } };
+        let own = if after < batch.first_zxid {
+            batch.start
+        } else {
+            FeedPosition {
+                zxid: after,
+                ..batch.end
+            }
+        };
         if let Err(error) = self.check(cursor, own) {
             return Some(ScanOutcome::Failed(error));
         }
         if let Some(at) = restore {
             return Some(ScanOutcome::Failed(FeedError::Restored { at }));
         }
-        let is_seen = |change: &RecordedChange| change.zxid < after || change.zxid == after && !mutant!(FeedResumesOneEarly);
+        let is_seen = |change: &RecordedChange| {
+            change.zxid < after || change.zxid == after && !mutant!(FeedResumesOneEarly)
+        };
         let unseen = &batch.changes[batch.changes.partition_point(is_seen)..];
-        for group in unseen.chunk_by(|one, next| one.zxid == next.zxid && !mutant!(FeedSplitsGroups)) {
+        for group in
+            unseen.chunk_by(|one, next| one.zxid == next.zxid && !mutant!(FeedSplitsGroups))
+        {
             let wants_more = visit(batch, group);
-            cursor.position = FeedPosition { zxid: group[0].zxid, ..batch.end };
+            cursor.position = FeedPosition {
+                zxid: group[0].zxid,
+                ..batch.end
+            };
             *steps += group.len() as u64;
             if !wants_more || *steps >= SCAN_STEPS_MAX {
                 return Some(ScanOutcome::Paused);
@@ -275,17 +385,24 @@ impl ChangeHistory {
         (*steps >= SCAN_STEPS_MAX).then_some(ScanOutcome::Paused)
     }
 
-    /// Compares the cursor with `own`, this history's last position at or before the cursor's zxid. Completes a cursor without a chain.
+    /// Compares the cursor with `own`, this history's last position at or before the cursor's zxid.
+    /// Completes a cursor without a chain.
     fn check(&self, cursor: &mut ChangeCursor, own: FeedPosition) -> Result<(), FeedError> {
-        // A server that has no batch yet may still adopt another cluster id, so that field is checked only when a feed starts.
+        // A server that has no batch yet may still adopt another cluster id, so that field is
+        // checked only when a feed starts.
         let is_in_history = match cursor.precision {
-            CursorPrecision::Position => (cursor.position.zxid, cursor.position.chain) == (own.zxid, own.chain),
-            // A zxid between two epochs of this history belongs to transactions that a restore or a recovery has discarded.
+            CursorPrecision::Position => {
+                (cursor.position.zxid, cursor.position.chain) == (own.zxid, own.chain)
+            }
+            // A zxid between two epochs of this history belongs to transactions that a restore or a
+            // recovery has discarded.
             CursorPrecision::Zxid => cursor.position.zxid == own.zxid,
             CursorPrecision::LowerBound => true,
         };
         if !is_in_history {
-            return Err(FeedError::NotInHistory { newest: self.tip.zxid });
+            return Err(FeedError::NotInHistory {
+                newest: self.tip.zxid,
+            });
         }
         *cursor = ChangeCursor::at(own);
         Ok(())

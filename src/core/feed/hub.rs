@@ -1,6 +1,7 @@
 //! The state of the change feed that a server's pipeline, shards and archive share.
 //!
-//! The pipeline passes each recorded batch to the hub before it publishes the batch, so the hub is never behind a shard's buffer.
+//! The pipeline passes each recorded batch to the hub before it publishes the batch, so the hub is
+//! never behind a shard's buffer.
 
 use super::deleted::DeletedAcls;
 use super::{ChangeBatch, ChangeRecorder, feed_position};
@@ -13,7 +14,8 @@ use falconer_wire::zxid::Zxid;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock, RwLockReadGuard};
 
-/// The queue for the change files may hold this much even if the buffer is smaller. Both hold the same copies.
+/// The queue for the change files may hold this much even if the buffer is smaller. Both hold the
+/// same copies.
 const QUEUE_BYTES_MIN: usize = 8 << 20;
 /// The readers that look ahead may take as much memory as the buffer, and at least this much.
 const LOOK_AHEAD_BYTES_MIN: usize = 8 << 20;
@@ -29,7 +31,10 @@ pub struct FeedConfig {
 
 impl Default for FeedConfig {
     fn default() -> FeedConfig {
-        FeedConfig { buffer_bytes: 16 << 20, always_buffer: false }
+        FeedConfig {
+            buffer_bytes: 16 << 20,
+            always_buffer: false,
+        }
     }
 }
 
@@ -63,7 +68,8 @@ struct RecordedRange {
     /// The batches that the archive has yet to write. A gap makes it discard everything older.
     queue: Vec<Arc<ChangeBatch>>,
     queue_bytes: usize,
-    /// The part of `queue_bytes` that was queued without copies from the tree, because the queue was full.
+    /// The part of `queue_bytes` that was queued without copies from the tree, because the queue
+    /// was full.
     lean_bytes: usize,
 }
 
@@ -74,7 +80,8 @@ pub struct FeedHub {
     is_activated: AtomicBool,
     copy_bytes_max: OnceLock<usize>,
     range: Mutex<RecordedRange>,
-    /// Locked for writing only for the few batches that add to it, so readers rarely delay the pipeline.
+    /// Locked for writing only for the few batches that add to it, so readers rarely delay the
+    /// pipeline.
     deleted: RwLock<DeletedAcls>,
     look_ahead_bytes: AtomicUsize,
     wake_writer: OnceLock<Box<dyn Fn() + Send + Sync>>,
@@ -83,12 +90,18 @@ pub struct FeedHub {
 
 impl FeedHub {
     pub fn new(config: FeedConfig) -> FeedHub {
-        FeedHub { config, ..FeedHub::default() }
+        FeedHub {
+            config,
+            ..FeedHub::default()
+        }
     }
 
-    /// Limits the previous values that the record of one batch copies from the tree: see `recorder`. Call before the server starts.
+    /// Limits the previous values that the record of one batch copies from the tree: see
+    /// `recorder`. Call before the server starts.
     pub fn limit_copies(&self, bytes_max: usize) {
-        self.copy_bytes_max.set(bytes_max).expect("the limit is set once");
+        self.copy_bytes_max
+            .set(bytes_max)
+            .expect("the limit is set once");
     }
 
     pub(crate) fn copy_bytes_max(&self) -> usize {
@@ -121,9 +134,13 @@ impl FeedHub {
         self.config.always_buffer || self.is_activated()
     }
 
-    /// Sets the function that is called when `FeedArchive::write` has new work, and again when that work becomes urgent.
+    /// Sets the function that is called when `FeedArchive::write` has new work, and again when that
+    /// work becomes urgent.
     pub fn set_writer(&self, wake: impl Fn() + Send + Sync + 'static) {
-        assert!(self.wake_writer.set(Box::new(wake)).is_ok(), "a server has one writer");
+        assert!(
+            self.wake_writer.set(Box::new(wake)).is_ok(),
+            "a server has one writer"
+        );
     }
 
     /// Adds the next batch.
@@ -140,7 +157,8 @@ impl FeedHub {
         if range.lean_bytes > self.queue_bytes_max() {
             (range.queue, range.queue_bytes, range.lean_bytes) = (Vec::new(), 0, 0);
         }
-        // Small writes can produce copies faster than any disk takes them. The rest of a batch is about as large as its log write.
+        // Small writes can produce copies faster than any disk takes them. The rest of a batch is
+        // about as large as its log write.
         if range.queue_bytes > self.queue_bytes_max() {
             batch = Arc::new(batch.without_copies());
             range.lean_bytes += batch.memory_bytes();
@@ -150,7 +168,11 @@ impl FeedHub {
         range.queue.push(batch);
         let wakes = before == 0 || !self.is_urgent(before) && self.is_urgent(range.queue_bytes);
         drop(range);
-        self.wake_writer.get().filter(|_| wakes).into_iter().for_each(|wake| wake());
+        self.wake_writer
+            .get()
+            .filter(|_| wakes)
+            .into_iter()
+            .for_each(|wake| wake());
     }
 
     fn queue_bytes_max(&self) -> usize {
@@ -172,14 +194,23 @@ impl FeedHub {
         std::mem::take(&mut range.queue)
     }
 
-    /// Returns the zxid after which the batches that startup replays must go through [`FeedHub::replay`].
+    /// Returns the zxid after which the batches that startup replays must go through
+    /// [`FeedHub::replay`].
     pub fn unrecorded_after(&self) -> Zxid {
-        if self.is_recording() { self.range().stored.map_or(Zxid::ZERO, |(_, end)| end) } else { Zxid::MAX }
+        if self.is_recording() {
+            self.range().stored.map_or(Zxid::ZERO, |(_, end)| end)
+        } else {
+            Zxid::MAX
+        }
     }
 
     /// Applies and records a batch that the last run logged but did not write to the change files.
     pub fn replay(&self, state: &mut TreeState, batch: &Batch) {
-        self.record(&Arc::new(ChangeRecorder::apply_batch(state, batch, self.copy_bytes_max())));
+        self.record(&Arc::new(ChangeRecorder::apply_batch(
+            state,
+            batch,
+            self.copy_bytes_max(),
+        )));
     }
 
     pub(crate) fn set_loaded_at(&self, cluster: u128, position: LogPosition) {
@@ -203,7 +234,10 @@ impl FeedHub {
     /// Adds what a batch has deleted to [`DeletedAcls`].
     pub(super) fn index(&self, batch: &ChangeBatch) {
         if batch.is_restore || !batch.protected.is_empty() {
-            self.deleted.write().expect("lock poisoned").add(batch, self.config.buffer_bytes / 2);
+            self.deleted
+                .write()
+                .expect("lock poisoned")
+                .add(batch, self.config.buffer_bytes / 2);
         }
     }
 
@@ -213,9 +247,14 @@ impl FeedHub {
 
     /// Reserves more memory for a reader that has `own_bytes`, unless that exceeds its share.
     pub(super) fn reserve_look_ahead(&self, own_bytes: usize, bytes: usize) -> bool {
-        let (all_bytes, bytes_max) = (self.look_ahead_bytes.load(Ordering::Relaxed), self.config.buffer_bytes.max(LOOK_AHEAD_BYTES_MIN));
-        let has_room = own_bytes + bytes <= cost::share_of(bytes_max, all_bytes - own_bytes).max(SMALL_SHARE as usize);
-        self.look_ahead_bytes.fetch_add(if has_room { bytes } else { 0 }, Ordering::Relaxed);
+        let (all_bytes, bytes_max) = (
+            self.look_ahead_bytes.load(Ordering::Relaxed),
+            self.config.buffer_bytes.max(LOOK_AHEAD_BYTES_MIN),
+        );
+        let has_room = own_bytes + bytes
+            <= cost::share_of(bytes_max, all_bytes - own_bytes).max(SMALL_SHARE as usize);
+        self.look_ahead_bytes
+            .fetch_add(if has_room { bytes } else { 0 }, Ordering::Relaxed);
         has_room
     }
 
@@ -246,8 +285,14 @@ impl FeedHub {
     }
 
     pub fn stats(&self) -> FeedStats {
-        let (stats, stored) = (*self.stats.lock().expect("lock poisoned"), self.range().stored.filter(|_| self.is_recording()));
-        FeedStats { oldest: stored.map_or(stats.oldest, |(start, _)| start), ..stats }
+        let (stats, stored) = (
+            *self.stats.lock().expect("lock poisoned"),
+            self.range().stored.filter(|_| self.is_recording()),
+        );
+        FeedStats {
+            oldest: stored.map_or(stats.oldest, |(start, _)| start),
+            ..stats
+        }
     }
 
     pub(crate) fn update_stats(&self, update: impl FnOnce(&mut FeedStats)) {

@@ -1,14 +1,17 @@
-//! The history of node changes behind the change feed and watch replay. `shard::feeds` and `shard::replay` deliver it to clients.
+//! The history of node changes behind the change feed and watch replay. `shard::feeds` and
+//! `shard::replay` deliver it to clients.
 //!
-//! The log alone cannot describe a change: a transaction holds neither the node's Stat and ACL, nor the nodes that a session's end or a
-//! recursive removal deletes. They are known only while the transaction is applied, so they are recorded then:
+//! The log alone cannot describe a change: a transaction holds neither the node's Stat and ACL, nor
+//! the nodes that a session's end or a recursive removal deletes. They are known only while the
+//! transaction is applied, so they are recorded then:
 //!
 //! ```text
 //! pipeline: applies a batch ──> ChangeBatch ──┬──> each shard's buffer ───────────────┬──> ChangeCursor ──> ChangeAccess ──> client
 //!                                             └──> FeedHub's queue ──> change files ──┘
 //! ```
-//! A server records nothing until its ensemble has a consumer. The first one logs a *feed mark*, a multi that only checks the root and that
-//! no request waits for. Every release applies it as a no-op, and every member that sees it records from then on.
+//! A server records nothing until its ensemble has a consumer. The first one logs a *feed mark*, a
+//! multi that only checks the root and that no request waits for. Every release applies it as a
+//! no-op, and every member that sees it records from then on.
 
 mod access;
 mod archive;
@@ -42,5 +45,9 @@ use falconer_wire::batch::LogPosition;
 use falconer_wire::feed::FeedPosition;
 
 fn feed_position(cluster: u128, position: LogPosition) -> FeedPosition {
-    FeedPosition { cluster: cluster as u64, zxid: position.zxid, chain: position.chain as u64 }
+    FeedPosition {
+        cluster: cluster as u64,
+        zxid: position.zxid,
+        chain: position.chain as u64,
+    }
 }

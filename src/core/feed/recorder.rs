@@ -1,13 +1,18 @@
 //! Records the node changes of a batch while its transactions are applied.
 //!
-//! Previous values, and the data that accompanies a setACL, are copied from the tree, so small transactions can make a large record. Once
-//! a batch has used up its budget for previous values, they are left out. The data of a setACL was charged when the write was admitted
-//! (`cost::of_write`), and a batch holds each version of a large node once, however often its ACL is set.
+//! Previous values, and the data that accompanies a setACL, are copied from the tree, so small
+//! transactions can make a large record. Once a batch has used up its budget for previous values,
+//! they are left out. The data of a setACL was charged when the write was admitted
+//! (`cost::of_write`), and a batch holds each version of a large node once, however often its ACL
+//! is set.
 
 use super::batch::{AclIndex, ChangeBatch, NodeState, SHARED_DATA_BYTES_MIN};
 use crate::tree::owner::NodeOwner;
 use crate::tree::replacement::PARTS;
-use crate::tree::{AclId, ApplyOptions, ApplyOutput, ChangeKind, ChangePath, NodeRef, OpResult, TreeState, TreeView, TxnPrefetcher, path};
+use crate::tree::{
+    AclId, ApplyOptions, ApplyOutput, ChangeKind, ChangePath, NodeRef, OpResult, TreeState,
+    TreeView, TxnPrefetcher, path,
+};
 use falconer_wire::batch::Batch;
 use falconer_wire::feed::FeedChangeKind;
 use falconer_wire::record::{Acl, Stat};
@@ -16,16 +21,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Previous values beyond this size per transaction are not recorded, so that deleting a subtree does not copy it. One always is.
+/// Previous values beyond this size per transaction are not recorded, so that deleting a subtree
+/// does not copy it. One always is.
 const PREVIOUS_BYTES_MAX: usize = 4 << 20;
-/// A previous value may be this many times as large as the budget for all of them, which is a small part of the memory.
+/// A previous value may be this many times as large as the budget for all of them, which is a small
+/// part of the memory.
 const LAST_COPY_FACTOR: usize = 4;
 /// Searching this many changes for a path is cheaper than indexing it.
 const SCANNED_CHANGES_MAX: usize = 8;
 
-/// Returns whether the transaction is a feed mark or a delivery mark. Both show that the ensemble has a reader of past changes.
+/// Returns whether the transaction is a feed mark or a delivery mark. Both show that the ensemble
+/// has a reader of past changes.
 pub(crate) fn is_mark(txn: &ArchivedTxn<'_>) -> bool {
-    txn.origin.sequence == Origin::NO_REQUEST && matches!(txn.op, ArchivedOp::Multi(_) | ArchivedOp::MultiError { .. })
+    txn.origin.sequence == Origin::NO_REQUEST
+        && matches!(txn.op, ArchivedOp::Multi(_) | ArchivedOp::MultiError { .. })
 }
 
 /// A node as it was before the current transaction.
@@ -54,7 +63,12 @@ impl SavedNodes {
             self.data.extend_from_slice(node.data()?);
             Some(data_start..self.data.len())
         });
-        self.nodes.push(SavedNode { path: path_start..self.paths.len(), data, stat: node.stat(), acl });
+        self.nodes.push(SavedNode {
+            path: path_start..self.paths.len(),
+            data,
+            stat: node.stat(),
+            acl,
+        });
     }
 
     fn save_subtree(&mut self, top: NodeRef<'_>) {
@@ -65,14 +79,19 @@ impl SavedNodes {
         }
     }
 
-    /// Call before [`SavedNodes::find`]. The sort is stable, and the first copy of a node is the most likely to have its data.
+    /// Call before [`SavedNodes::find`]. The sort is stable, and the first copy of a node is the
+    /// most likely to have its data.
     fn sort(&mut self) {
-        self.nodes.sort_by(|one, other| self.paths[one.path.clone()].cmp(&self.paths[other.path.clone()]));
+        self.nodes.sort_by(|one, other| {
+            self.paths[one.path.clone()].cmp(&self.paths[other.path.clone()])
+        });
     }
 
     fn find(&self, path: &str) -> Option<&SavedNode> {
         let path_of = |node: &SavedNode| &self.paths[node.path.clone()];
-        self.nodes.get(self.nodes.partition_point(|node| path_of(node) < path)).filter(|node| path_of(node) == path)
+        self.nodes
+            .get(self.nodes.partition_point(|node| path_of(node) < path))
+            .filter(|node| path_of(node) == path)
     }
 
     fn state(&self, node: &SavedNode) -> Option<NodeState<'_>> {
@@ -106,8 +125,15 @@ impl ChangeRecorder {
     }
 
     /// Applies a batch that no shard needs, and returns its changes.
-    pub(super) fn apply_batch(tree: &mut TreeState, batch: &Batch, copy_bytes_max: usize) -> ChangeBatch {
-        let (mut recorder, mut applied) = (ChangeRecorder::new(tree, batch, copy_bytes_max), ApplyOutput::default());
+    pub(super) fn apply_batch(
+        tree: &mut TreeState,
+        batch: &Batch,
+        copy_bytes_max: usize,
+    ) -> ChangeBatch {
+        let (mut recorder, mut applied) = (
+            ChangeRecorder::new(tree, batch, copy_bytes_max),
+            ApplyOutput::default(),
+        );
         let mut ahead = TxnPrefetcher::new(batch.txns().map(|txn| txn.changes()));
         for txn in batch.txns() {
             let paths = ahead.step(tree);
@@ -117,8 +143,8 @@ impl ChangeRecorder {
         recorder.finish()
     }
 
-    /// Applies the next transaction of the batch and records its changes. Fills `applied` with both results and paths. The caller must
-    /// publish or settle the tree after the last one.
+    /// Applies the next transaction of the batch and records its changes. Fills `applied` with both
+    /// results and paths. The caller must publish or settle the tree after the last one.
     pub(crate) fn apply<'t>(
         &mut self,
         tree: &mut TreeState,
@@ -126,12 +152,21 @@ impl ChangeRecorder {
         paths: &mut [ChangePath<'t>],
         applied: &mut ApplyOutput<'t>,
     ) {
-        const OPTIONS: ApplyOptions = ApplyOptions { results: true, paths: true };
-        // The most common writes change one node, whose previous value can go directly into the record.
+        const OPTIONS: ApplyOptions = ApplyOptions {
+            results: true,
+            paths: true,
+        };
+        // The most common writes change one node, whose previous value can go directly into the
+        // record.
         let (write, kind) = match &txn.op {
-            ArchivedOp::Change(write @ ArchivedChange::Create { .. }) => (write, FeedChangeKind::Created),
+            ArchivedOp::Change(write @ ArchivedChange::Create { .. }) => {
+                (write, FeedChangeKind::Created)
+            }
             ArchivedOp::Change(write @ ArchivedChange::SetData { .. }) if let [path] = paths => {
-                self.push_previous(tree.find_changed(path).map(|node| (node.data(), node.stat())));
+                self.push_previous(
+                    tree.find_changed(path)
+                        .map(|node| (node.data(), node.stat())),
+                );
                 (write, FeedChangeKind::DataChanged)
             }
             _ => {
@@ -141,16 +176,36 @@ impl ChangeRecorder {
             }
         };
         tree.apply_unsettled(txn, paths, applied, OPTIONS);
-        debug_assert!(applied.changes.len() <= 1, "a create or setData changes one node");
-        let Some(change) = applied.changes.first().filter(|change| is_reported(&change.path)) else { return self.batch.discard_previous() };
-        let acls = (self.index_of(tree, change.acl), self.index_of(tree, change.parent_acl));
-        self.batch.push(txn, kind, &change.path, written_by(txn, write, &applied.results[0]), acls);
+        debug_assert!(
+            applied.changes.len() <= 1,
+            "a create or setData changes one node"
+        );
+        let Some(change) = applied
+            .changes
+            .first()
+            .filter(|change| is_reported(&change.path))
+        else {
+            return self.batch.discard_previous();
+        };
+        let acls = (
+            self.index_of(tree, change.acl),
+            self.index_of(tree, change.parent_acl),
+        );
+        self.batch.push(
+            txn,
+            kind,
+            &change.path,
+            written_by(txn, write, &applied.results[0]),
+            acls,
+        );
     }
 
-    /// Charges a copy to the budget. The last one may exceed it, by up to [`LAST_COPY_FACTOR`] times the budget.
+    /// Charges a copy to the budget. The last one may exceed it, by up to [`LAST_COPY_FACTOR`]
+    /// times the budget.
     #[inline]
     fn may_copy(&mut self, data: &[u8]) -> bool {
-        let fits = self.copied_bytes < self.copy_bytes_max && data.len() / LAST_COPY_FACTOR <= self.copy_bytes_max;
+        let fits = self.copied_bytes < self.copy_bytes_max
+            && data.len() / LAST_COPY_FACTOR <= self.copy_bytes_max;
         self.copied_bytes += if fits { data.len() } else { 0 };
         fits || data.is_empty()
     }
@@ -170,14 +225,20 @@ impl ChangeRecorder {
         self.saved.data.clear();
         for change in txn.changes() {
             match change {
-                ArchivedChange::SetData { path, .. } | ArchivedChange::Delete { path, .. } => self.save(tree, path, false),
+                ArchivedChange::SetData { path, .. } | ArchivedChange::Delete { path, .. } => {
+                    self.save(tree, path, false)
+                }
                 ArchivedChange::SetAcl { path, .. } => self.save(tree, path, true),
-                ArchivedChange::DeleteTree { path, .. } => tree.find(path).into_iter().for_each(|top| self.saved.save_subtree(top)),
+                ArchivedChange::DeleteTree { path, .. } => tree
+                    .find(path)
+                    .into_iter()
+                    .for_each(|top| self.saved.save_subtree(top)),
                 _ => {}
             }
         }
         match txn.op {
-            ArchivedOp::CloseSession => tree.for_each_ephemeral(txn.session.to_native(), |path| self.save(tree, path, false)),
+            ArchivedOp::CloseSession => tree
+                .for_each_ephemeral(txn.session.to_native(), |path| self.save(tree, path, false)),
             ArchivedOp::Members { .. } => self.save(tree, path::CONFIG, false),
             _ => {}
         }
@@ -196,7 +257,11 @@ impl ChangeRecorder {
         let saved = std::mem::take(&mut self.saved);
         let current = |path: &str| tree.find(path).map(|node| (node.data(), node.stat()));
         // A multi may change a node again, so the tree does not show the result of each change.
-        let mut written = txn.changes().iter().zip(&applied.results).filter_map(|(change, result)| written_by(txn, change, result));
+        let mut written = txn
+            .changes()
+            .iter()
+            .zip(&applied.results)
+            .filter_map(|(change, result)| written_by(txn, change, result));
         let mut rewritten = BTreeMap::<&str, NodeState<'_>>::new();
         // A saved Stat does not count the children that the same multi has created.
         let mut restricted_parents = BTreeSet::new();
@@ -204,7 +269,10 @@ impl ChangeRecorder {
             let (kind, node) = match change.kind {
                 ChangeKind::Created => (FeedChangeKind::Created, written.next()),
                 // A reconfiguration sets data without being a setData.
-                ChangeKind::DataChanged => (FeedChangeKind::DataChanged, written.next().or_else(|| current(&change.path))),
+                ChangeKind::DataChanged => (
+                    FeedChangeKind::DataChanged,
+                    written.next().or_else(|| current(&change.path)),
+                ),
                 ChangeKind::Deleted => (FeedChangeKind::Deleted, None),
             };
             if !is_reported(&change.path) {
@@ -212,23 +280,43 @@ impl ChangeRecorder {
             }
             let (mut previous, mut stat) = (None, None);
             if change.kind != ChangeKind::Created {
-                let (in_txn, before) = (rewritten.get(&*change.path).copied(), saved.find(&change.path));
+                let (in_txn, before) = (
+                    rewritten.get(&*change.path).copied(),
+                    saved.find(&change.path),
+                );
                 previous = in_txn.or_else(|| saved.state(before?));
-                stat = in_txn.map(|(_, stat)| stat).or(before.map(|node| node.stat));
+                stat = in_txn
+                    .map(|(_, stat)| stat)
+                    .or(before.map(|node| node.stat));
             }
-            let acls = (self.index_of(tree, change.acl), self.index_of(tree, change.parent_acl));
+            let acls = (
+                self.index_of(tree, change.acl),
+                self.index_of(tree, change.parent_acl),
+            );
             self.push_previous(previous);
             self.batch.push(txn, kind, &change.path, node, acls);
             if change.kind == ChangeKind::Created && !acls.1.is_open() {
                 restricted_parents.extend(path::parent(&change.path));
             }
-            let has_had_child = |stat: &Stat| stat.cversion != 0 || stat.num_children > 0 || restricted_parents.contains(&*change.path);
-            let is_protected = |stat: &Stat| !acls.0.is_open() && (stat.aversion != 0 || has_had_child(stat));
-            if let Some(stat) = stat.filter(|stat| change.kind == ChangeKind::Deleted && is_protected(stat)) {
-                self.batch.protected.push((self.batch.changes.len() as u32 - 1, stat.czxid.into()));
+            let has_had_child = |stat: &Stat| {
+                stat.cversion != 0
+                    || stat.num_children > 0
+                    || restricted_parents.contains(&*change.path)
+            };
+            let is_protected =
+                |stat: &Stat| !acls.0.is_open() && (stat.aversion != 0 || has_had_child(stat));
+            if let Some(stat) =
+                stat.filter(|stat| change.kind == ChangeKind::Deleted && is_protected(stat))
+            {
+                self.batch
+                    .protected
+                    .push((self.batch.changes.len() as u32 - 1, stat.czxid.into()));
             }
             let later = &applied.changes[index + 1..];
-            if let Some(node) = node.filter(|_| later.len() > SCANNED_CHANGES_MAX || later.iter().any(|later| later.path == change.path)) {
+            if let Some(node) = node.filter(|_| {
+                later.len() > SCANNED_CHANGES_MAX
+                    || later.iter().any(|later| later.path == change.path)
+            }) {
                 rewritten.insert(&change.path, node);
             }
         }
@@ -238,17 +326,30 @@ impl ChangeRecorder {
                 && let Some(node) = tree.find(path).filter(|_| is_reported(path))
             {
                 let acls = (self.index_of(tree, node.acl_id()), previous_acl);
-                let data = node
-                    .data()
-                    .filter(|data| data.len() < SHARED_DATA_BYTES_MIN || self.copied_versions.insert((path.into(), node.stat().mzxid)));
-                self.batch.push(txn, FeedChangeKind::AclChanged, path, Some((data, node.stat())), acls);
+                let data = node.data().filter(|data| {
+                    data.len() < SHARED_DATA_BYTES_MIN
+                        || self
+                            .copied_versions
+                            .insert((path.into(), node.stat().mzxid))
+                });
+                self.batch.push(
+                    txn,
+                    FeedChangeKind::AclChanged,
+                    path,
+                    Some((data, node.stat())),
+                    acls,
+                );
             }
         }
         self.saved = saved;
         match &txn.op {
-            ArchivedOp::Replace => self.batch.is_restore = applied.results.first() == Some(&OpResult::Checked),
+            ArchivedOp::Replace => {
+                self.batch.is_restore = applied.results.first() == Some(&OpResult::Checked)
+            }
             ArchivedOp::Multi(changes) if changes.is_empty() && is_mark(txn) => {
-                self.batch.marks.push((txn.session.to_native(), txn.zxid.to_native()));
+                self.batch
+                    .marks
+                    .push((txn.session.to_native(), txn.zxid.to_native()));
             }
             _ => self.batch.has_feed_mark |= is_mark(txn),
         }
@@ -260,12 +361,16 @@ impl ChangeRecorder {
 
     #[inline]
     fn index_of(&mut self, tree: &TreeView, id: AclId) -> AclIndex {
-        tree.closed_acl(id).map_or(AclIndex::OPEN, |acl| self.intern(acl))
+        tree.closed_acl(id)
+            .map_or(AclIndex::OPEN, |acl| self.intern(acl))
     }
 
     #[inline(never)]
     fn intern(&mut self, acl: Arc<[Acl]>) -> AclIndex {
-        *self.acl_indexes.entry(acl.as_ptr() as usize).or_insert_with(|| self.batch.add_acl(acl))
+        *self
+            .acl_indexes
+            .entry(acl.as_ptr() as usize)
+            .or_insert_with(|| self.batch.add_acl(acl))
     }
 }
 
@@ -277,16 +382,44 @@ fn is_reported(path: &str) -> bool {
 
 /// Returns the node immediately after a successful create or setData.
 #[inline]
-fn written_by<'a>(txn: &ArchivedTxn<'_>, change: &'a ArchivedChange<'_>, result: &OpResult) -> Option<NodeState<'a>> {
+fn written_by<'a>(
+    txn: &ArchivedTxn<'_>,
+    change: &'a ArchivedChange<'_>,
+    result: &OpResult,
+) -> Option<NodeState<'a>> {
     match (change, result) {
         (ArchivedChange::Create { data, owner, .. }, OpResult::Created { .. }) => {
-            let (data, zxid, time_ms) = (data.as_ref().map(|data| &**data), i64::from(txn.zxid.to_native()), txn.time_ms.to_native());
-            let ephemeral_owner = if let NodeOwner::Session(id) = NodeOwner::of(owner.to_native()) { id } else { 0 };
+            let (data, zxid, time_ms) = (
+                data.as_ref().map(|data| &**data),
+                i64::from(txn.zxid.to_native()),
+                txn.time_ms.to_native(),
+            );
+            let ephemeral_owner = if let NodeOwner::Session(id) = NodeOwner::of(owner.to_native()) {
+                id
+            } else {
+                0
+            };
             let data_length = data.map_or(0, <[u8]>::len) as i32;
-            let created = Stat { czxid: zxid, mzxid: zxid, pzxid: zxid, ctime: time_ms, mtime: time_ms, ..Stat::default() };
-            Some((data, Stat { ephemeral_owner, data_length, ..created }))
+            let created = Stat {
+                czxid: zxid,
+                mzxid: zxid,
+                pzxid: zxid,
+                ctime: time_ms,
+                mtime: time_ms,
+                ..Stat::default()
+            };
+            Some((
+                data,
+                Stat {
+                    ephemeral_owner,
+                    data_length,
+                    ..created
+                },
+            ))
         }
-        (ArchivedChange::SetData { data, .. }, OpResult::DataSet { stat }) => Some((data.as_ref().map(|data| &**data), *stat)),
+        (ArchivedChange::SetData { data, .. }, OpResult::DataSet { stat }) => {
+            Some((data.as_ref().map(|data| &**data), *stat))
+        }
         _ => None,
     }
 }

@@ -1,4 +1,5 @@
-//! A resumable walk over subtrees in one version of the tree: parents first, siblings in name order.
+//! A resumable walk over subtrees in one version of the tree: parents first, siblings in name
+//! order.
 
 use crate::tree::replacement::PARTS;
 use crate::tree::{NodeRef, TreeView, path};
@@ -17,24 +18,54 @@ pub(crate) struct SubtreeWalk {
 
 impl SubtreeWalk {
     /// `tops` must be sorted.
-    pub(crate) fn new<'a>(view: Arc<TreeView>, tops: impl Iterator<Item = &'a str>, is_recursive: bool) -> SubtreeWalk {
-        let later_tops = tops.filter(|top| view.find(top).is_some()).map(String::from).collect();
-        SubtreeWalk { view, top_bytes: 0, later_tops, is_recursive, next: None }
+    pub(crate) fn new<'a>(
+        view: Arc<TreeView>,
+        tops: impl Iterator<Item = &'a str>,
+        is_recursive: bool,
+    ) -> SubtreeWalk {
+        let later_tops = tops
+            .filter(|top| view.find(top).is_some())
+            .map(String::from)
+            .collect();
+        SubtreeWalk {
+            view,
+            top_bytes: 0,
+            later_tops,
+            is_recursive,
+            next: None,
+        }
     }
 
     pub(crate) fn view(&self) -> &Arc<TreeView> {
         &self.view
     }
 
-    /// Returns the path of the next node, and moves on. A node that `may_read` rejects is skipped with its descendants, which getChildren
-    /// would not reveal either; the inner result is then `None`.
-    pub(crate) fn step(&mut self, may_read: impl FnOnce(NodeRef<'_>) -> bool) -> Option<Option<String>> {
-        let path = self.next.take().or_else(|| self.later_tops.pop_front().inspect(|top| self.top_bytes = top.len()))?;
+    /// Returns the path of the next node, and moves on. A node that `may_read` rejects is skipped
+    /// with its descendants, which getChildren would not reveal either; the inner result is then
+    /// `None`.
+    pub(crate) fn step(
+        &mut self,
+        may_read: impl FnOnce(NodeRef<'_>) -> bool,
+    ) -> Option<Option<String>> {
+        let path = self.next.take().or_else(|| {
+            self.later_tops
+                .pop_front()
+                .inspect(|top| self.top_bytes = top.len())
+        })?;
         self.later_tops.retain(|top| *top != path);
-        let node = self.view.find(&path).expect("the walk names only existing nodes");
+        let node = self
+            .view
+            .find(&path)
+            .expect("the walk names only existing nodes");
         let is_visible = !path::is_within(&path, PARTS) && may_read(node);
-        let first_child = if is_visible && self.is_recursive { node.children().next() } else { None };
-        self.next = first_child.map(|name| join(&path, name)).or_else(|| self.after_subtree(&path));
+        let first_child = if is_visible && self.is_recursive {
+            node.children().next()
+        } else {
+            None
+        };
+        self.next = first_child
+            .map(|name| join(&path, name))
+            .or_else(|| self.after_subtree(&path));
         Some(is_visible.then_some(path))
     }
 
@@ -42,7 +73,12 @@ impl SubtreeWalk {
     fn after_subtree(&self, mut at: &str) -> Option<String> {
         while at.len() > self.top_bytes {
             let parent = path::parent(at)?;
-            if let Some(name) = self.view.find(parent)?.children_after(path::name(at)).next() {
+            if let Some(name) = self
+                .view
+                .find(parent)?
+                .children_after(path::name(at))
+                .next()
+            {
                 return Some(join(parent, name));
             }
             at = parent;

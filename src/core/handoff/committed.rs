@@ -1,14 +1,17 @@
-//! A committed batch as delivered to the shards: its transactions, their results and the resulting view of the tree.
+//! A committed batch as delivered to the shards: its transactions, their results and the resulting
+//! view of the tree.
 //!
 //! The owner of the `TreeState` builds it once. It is immutable, and every shard reads it in place.
 //!
-//! The changes that watches need are always included, because a shard can set watches before it applies the batch. A read queued between
-//! two writes of its connection must see the first and not the second, so it gets a view from the middle of the batch. A value without a
-//! batch carries a compacted view of the unchanged tree.
+//! The changes that watches need are always included, because a shard can set watches before it
+//! applies the batch. A read queued between two writes of its connection must see the first and not
+//! the second, so it gets a view from the middle of the batch. A value without a batch carries a
+//! compacted view of the unchanged tree.
 
 use crate::feed::{ChangeBatch, ChangeRecorder, FeedHub, is_mark};
 use crate::tree::{
-    ApplyOptions, ApplyOutput, ChangeKind, ChangePath, NodeChange, OpResult, SessionRecord, TreeState, TreeView, TxnPrefetcher, path,
+    ApplyOptions, ApplyOutput, ChangeKind, ChangePath, NodeChange, OpResult, SessionRecord,
+    TreeState, TreeView, TxnPrefetcher, path,
 };
 use crate::watch::{ChangeSlots, FilterProbe};
 use falconer_wire::batch::Batch;
@@ -50,9 +53,14 @@ pub struct BatchTimes {
 }
 
 impl BatchTimes {
-    /// Returns the time to local durability, and from then to the commit. The second is 0 if a quorum was faster than the local disk.
+    /// Returns the time to local durability, and from then to the commit. The second is 0 if a
+    /// quorum was faster than the local disk.
     pub fn log_and_quorum_us(&self) -> (u64, u64) {
-        let durable_us = if self.durable_us > 0 { self.durable_us } else { self.committed_us };
+        let durable_us = if self.durable_us > 0 {
+            self.durable_us
+        } else {
+            self.committed_us
+        };
         (durable_us - self.ordered_us, self.committed_us - durable_us)
     }
 }
@@ -62,7 +70,8 @@ impl BatchTimes {
 pub struct TxnOutcome<'a> {
     /// The tree before the transaction, if reads of its connection precede it.
     pub before: Option<&'a Arc<TreeView>>,
-    /// One result per change, if a client of this server made the request or the transaction replaces the tree.
+    /// One result per change, if a client of this server made the request or the transaction
+    /// replaces the tree.
     pub results: &'a [OpResult],
     /// The node changes, for matching against watches.
     pub changes: &'a [CommittedChange],
@@ -101,8 +110,16 @@ enum StoredPath {
 
 impl CommittedChange {
     #[inline]
-    fn of(state: &TreeState, batch: &Batch, changed: NodeChange<'_>, paths: &[ChangePath<'_>]) -> CommittedChange {
-        let slots = paths.iter().find_map(|path| path.hashes_of(&changed.path)).map(ChangeSlots::of);
+    fn of(
+        state: &TreeState,
+        batch: &Batch,
+        changed: NodeChange<'_>,
+        paths: &[ChangePath<'_>],
+    ) -> CommittedChange {
+        let slots = paths
+            .iter()
+            .find_map(|path| path.hashes_of(&changed.path))
+            .map(ChangeSlots::of);
         let path = match changed.path {
             Cow::Borrowed(path) => {
                 let start = path.as_ptr() as usize - batch.bytes().as_ptr() as usize;
@@ -120,26 +137,50 @@ impl CommittedChange {
     }
 }
 
-/// Returns whether two requests to this process are adjacent on one connection, so that no read needs the tree between them.
+/// Returns whether two requests to this process are adjacent on one connection, so that no read
+/// needs the tree between them.
 fn follows_directly(previous: &ArchivedOrigin, next: &ArchivedOrigin) -> bool {
-    let expected = ((previous.sequence.to_native() & Origin::REQUEST_NUMBERS) + 1) | Origin::BEHIND_READS | Origin::FOLLOWS_SUBMIT;
+    let expected = ((previous.sequence.to_native() & Origin::REQUEST_NUMBERS) + 1)
+        | Origin::BEHIND_READS
+        | Origin::FOLLOWS_SUBMIT;
     let is_request = |origin: &ArchivedOrigin| origin.sequence != Origin::NO_REQUEST;
-    (previous.shard, previous.conn) == (next.shard, next.conn) && next.sequence == expected && is_request(previous) && is_request(next)
+    (previous.shard, previous.conn) == (next.shard, next.conn)
+        && next.sequence == expected
+        && is_request(previous)
+        && is_request(next)
 }
 
 impl CommittedBatch {
-    /// Applies `batch`, which must be the next in the history. `boot` and `server` identify the origins of this run.
+    /// Applies `batch`, which must be the next in the history. `boot` and `server` identify the
+    /// origins of this run.
     pub fn new(state: &mut TreeState, batch: Arc<Batch>, boot: u32, server: u16) -> CommittedBatch {
         CommittedBatch::apply(state, batch, boot, server, None)
     }
 
     /// Like [`CommittedBatch::new`]. Also passes the changes to `feed`, if that records them.
-    pub(crate) fn apply(state: &mut TreeState, batch: Arc<Batch>, boot: u32, server: u16, feed: Option<&FeedHub>) -> CommittedBatch {
-        let mut recorder = feed.filter(|feed| feed.is_recording()).map(|feed| ChangeRecorder::new(state, &batch, feed.copy_bytes_max()));
-        let (count, total) = (batch.header().count as usize, batch.txns().map(|txn| txn.changes().len().max(1)).sum());
-        let (mut steps, mut results, mut changes) = (Vec::with_capacity(count), Vec::with_capacity(total), Vec::with_capacity(total));
-        let (mut applied, mut ahead) =
-            (ApplyOutput::with_capacity(total.min(TXN_CHANGES_RESERVED)), TxnPrefetcher::new(batch.txns().map(|txn| txn.changes())));
+    pub(crate) fn apply(
+        state: &mut TreeState,
+        batch: Arc<Batch>,
+        boot: u32,
+        server: u16,
+        feed: Option<&FeedHub>,
+    ) -> CommittedBatch {
+        let mut recorder = feed
+            .filter(|feed| feed.is_recording())
+            .map(|feed| ChangeRecorder::new(state, &batch, feed.copy_bytes_max()));
+        let (count, total) = (
+            batch.header().count as usize,
+            batch.txns().map(|txn| txn.changes().len().max(1)).sum(),
+        );
+        let (mut steps, mut results, mut changes) = (
+            Vec::with_capacity(count),
+            Vec::with_capacity(total),
+            Vec::with_capacity(total),
+        );
+        let (mut applied, mut ahead) = (
+            ApplyOutput::with_capacity(total.min(TXN_CHANGES_RESERVED)),
+            TxnPrefetcher::new(batch.txns().map(|txn| txn.changes())),
+        );
         let mut previous = None;
         for txn in batch.txns() {
             let paths = ahead.step(state);
@@ -149,36 +190,92 @@ impl CommittedBatch {
             prefetch::tail(&changes);
             let own = txn.origin.boot == boot && txn.origin.server == server;
             let mut before = None;
-            // The sequence number of a mark has this flag too, so other writes pay nothing for finding marks.
+            // The sequence number of a mark has this flag too, so other writes pay nothing for
+            // finding marks.
             if txn.origin.sequence.to_native() & Origin::BEHIND_READS != 0 {
-                before = (own && !previous.is_some_and(|previous| follows_directly(previous, &txn.origin))).then(|| state.publish());
-                feed.into_iter().filter(|_| is_mark(txn)).for_each(FeedHub::activate);
+                before = (own
+                    && !previous.is_some_and(|previous| follows_directly(previous, &txn.origin)))
+                .then(|| state.publish());
+                feed.into_iter()
+                    .filter(|_| is_mark(txn))
+                    .for_each(FeedHub::activate);
             }
             previous = own.then_some(&txn.origin);
             // Every shard needs to know whether a replacement succeeded.
             let wants_results = own || matches!(txn.op, ArchivedOp::Replace);
             match &mut recorder {
                 Some(recorder) => recorder.apply(state, txn, paths, &mut applied),
-                None => state.apply_unsettled(txn, paths, &mut applied, ApplyOptions { results: wants_results, paths: true }),
+                None => state.apply_unsettled(
+                    txn,
+                    paths,
+                    &mut applied,
+                    ApplyOptions {
+                        results: wants_results,
+                        paths: true,
+                    },
+                ),
             }
             let (first_result, first_change) = (results.len(), changes.len());
             results.extend_from_slice(&applied.results);
-            changes.extend(applied.changes.drain(..).map(|changed| CommittedChange::of(state, &batch, changed, paths)));
-            let attaches = matches!(txn.op, ArchivedOp::CreateSession { .. } | ArchivedOp::AttachSession { .. });
-            let session = if own && attaches { state.session(txn.session.to_native()).map(Box::new) } else { None };
+            changes.extend(
+                applied
+                    .changes
+                    .drain(..)
+                    .map(|changed| CommittedChange::of(state, &batch, changed, paths)),
+            );
+            let attaches = matches!(
+                txn.op,
+                ArchivedOp::CreateSession { .. } | ArchivedOp::AttachSession { .. }
+            );
+            let session = if own && attaches {
+                state.session(txn.session.to_native()).map(Box::new)
+            } else {
+                None
+            };
             let (results, changes) = (first_result..results.len(), first_change..changes.len());
-            steps.push(StoredTxnOutcome { before, results, changes, session, has_skipped: applied.has_skipped });
+            steps.push(StoredTxnOutcome {
+                before,
+                results,
+                changes,
+                session,
+                has_skipped: applied.has_skipped,
+            });
         }
         drop((applied, ahead));
         let recorded = recorder.map(|recorder| Arc::new(recorder.finish()));
-        feed.zip(recorded.as_ref()).into_iter().for_each(|(feed, recorded)| feed.record(recorded));
-        CommittedBatch { steps, results, changes, view: state.publish(), batch: Some(batch), times: None, recorded }
+        feed.zip(recorded.as_ref())
+            .into_iter()
+            .for_each(|(feed, recorded)| feed.record(recorded));
+        CommittedBatch {
+            steps,
+            results,
+            changes,
+            view: state.publish(),
+            batch: Some(batch),
+            times: None,
+            recorded,
+        }
     }
 
     /// Describes a batch that replaces the tree `before` with `state`, unless `result` is an error.
-    pub fn replaced(state: &mut TreeState, before: Arc<TreeView>, batch: Arc<Batch>, result: OpResult) -> CommittedBatch {
-        let recorded = Some(Arc::new(ChangeBatch::replacement(&batch, before.applied(), result)));
-        let step = StoredTxnOutcome { before: Some(before), results: 0..1, changes: 0..0, session: None, has_skipped: false };
+    pub fn replaced(
+        state: &mut TreeState,
+        before: Arc<TreeView>,
+        batch: Arc<Batch>,
+        result: OpResult,
+    ) -> CommittedBatch {
+        let recorded = Some(Arc::new(ChangeBatch::replacement(
+            &batch,
+            before.applied(),
+            result,
+        )));
+        let step = StoredTxnOutcome {
+            before: Some(before),
+            results: 0..1,
+            changes: 0..0,
+            session: None,
+            has_skipped: false,
+        };
         CommittedBatch {
             steps: vec![step],
             results: vec![result],
@@ -190,7 +287,15 @@ impl CommittedBatch {
 
     /// Wraps a view without a batch. Cores that switch to it release the memory of older versions.
     pub fn nothing(view: Arc<TreeView>) -> CommittedBatch {
-        CommittedBatch { batch: None, steps: Vec::new(), results: Vec::new(), changes: Vec::new(), view, times: None, recorded: None }
+        CommittedBatch {
+            batch: None,
+            steps: Vec::new(),
+            results: Vec::new(),
+            changes: Vec::new(),
+            view,
+            times: None,
+            recorded: None,
+        }
     }
 
     /// Attaches the batch's timestamps.
@@ -219,14 +324,33 @@ impl CommittedBatch {
 
     /// Returns the transactions in order, with their outcomes.
     pub fn steps(&self) -> impl Iterator<Item = (&ArchivedTxn<'_>, TxnOutcome<'_>)> {
-        self.batch.iter().flat_map(|batch| batch.txns()).enumerate().map(|(index, txn)| (txn, self.step(index)))
+        self.batch
+            .iter()
+            .flat_map(|batch| batch.txns())
+            .enumerate()
+            .map(|(index, txn)| (txn, self.step(index)))
     }
 
     #[inline]
     pub fn step(&self, index: usize) -> TxnOutcome<'_> {
-        let StoredTxnOutcome { before, results, changes, session, has_skipped } = &self.steps[index];
-        let (results, changes) = (&self.results[results.clone()], &self.changes[changes.clone()]);
-        TxnOutcome { before: before.as_ref(), results, changes, session: session.as_deref(), has_skipped: *has_skipped }
+        let StoredTxnOutcome {
+            before,
+            results,
+            changes,
+            session,
+            has_skipped,
+        } = &self.steps[index];
+        let (results, changes) = (
+            &self.results[results.clone()],
+            &self.changes[changes.clone()],
+        );
+        TxnOutcome {
+            before: before.as_ref(),
+            results,
+            changes,
+            session: session.as_deref(),
+            has_skipped: *has_skipped,
+        }
     }
 
     /// Returns the changes of all transactions.
@@ -248,7 +372,10 @@ impl CommittedBatch {
     /// Returns the probes for watches on a changed node and on its parent.
     #[inline]
     pub(crate) fn probes(&self, change: &CommittedChange) -> [FilterProbe; 2] {
-        change.slots.unwrap_or_else(|| self.compute_slots(change)).probes(change.kind)
+        change
+            .slots
+            .unwrap_or_else(|| self.compute_slots(change))
+            .probes(change.kind)
     }
 
     #[inline(never)]

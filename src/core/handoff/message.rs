@@ -1,7 +1,9 @@
-//! Messages between cores: requests from a shard up to the sequencer, and responses without a transaction back down.
+//! Messages between cores: requests from a shard up to the sequencer, and responses without a
+//! transaction back down.
 //!
-//! Up messages are byte records, so that a ring can carry them without allocating. Down messages are plain values. A submit is forwarded to
-//! a remote leader in the same encoding, so records from peers are fully validated. Request bodies keep their original jute bytes.
+//! Up messages are byte records, so that a ring can carry them without allocating. Down messages
+//! are plain values. A submit is forwarded to a remote leader in the same encoding, so records from
+//! peers are fully validated. Request bodies keep their original jute bytes.
 
 use crate::acl::identities::Identities;
 use crate::conn_id::ConnId;
@@ -19,10 +21,12 @@ pub mod op {
     pub const ATTACH_SESSION: i32 = -12;
     /// An internal sync: later reads see every write acknowledged before they arrived. No body.
     pub const BARRIER: i32 = -13;
-    /// Tells the leader that a local session has ended, so that it can drop the client's identities. No body and no response.
+    /// Tells the leader that a local session has ended, so that it can drop the client's
+    /// identities. No body and no response.
     pub const FORGET: i32 = -14;
-    /// A leadership transfer request resubmitted after a leader change. The new leader reports whether it is the target and never steps
-    /// down for it, so each request ends at most one leadership. Body: as for LEAD.
+    /// A leadership transfer request resubmitted after a leader change. The new leader reports
+    /// whether it is the target and never steps down for it, so each request ends at most one
+    /// leadership. Body: as for LEAD.
     pub const LEADS: i32 = -15;
 }
 
@@ -43,10 +47,14 @@ impl SessionParams {
         bytes
     }
 
-    /// Returns `None` for bytes that no shard would encode. A shard clamps the timeout, so it is never negative.
+    /// Returns `None` for bytes that no shard would encode. A shard clamps the timeout, so it is
+    /// never negative.
     pub fn decode(bytes: &[u8]) -> Option<SessionParams> {
         let (timeout_ms, password) = bytes.split_first_chunk::<4>()?;
-        let terms = SessionParams { timeout_ms: i32::from_be_bytes(*timeout_ms), password: password.try_into().ok()? };
+        let terms = SessionParams {
+            timeout_ms: i32::from_be_bytes(*timeout_ms),
+            password: password.try_into().ok()?,
+        };
         (terms.timeout_ms >= 0).then_some(terms)
     }
 }
@@ -60,12 +68,23 @@ pub struct LocalSessionInfo {
     pub as_of: Zxid,
 }
 
-/// Returns whether the sequencer orders requests with this opcode. All others are served by the shard.
+/// Returns whether the sequencer orders requests with this opcode. All others are served by the
+/// shard.
 pub fn is_sequenced(op: i32) -> bool {
     use opcode::*;
     let is_standard = matches!(
         op,
-        CREATE | CREATE2 | CREATE_CONTAINER | CREATE_TTL | DELETE | SET_DATA | SET_ACL | MULTI | RECONFIG | SYNC | CLOSE_SESSION
+        CREATE
+            | CREATE2
+            | CREATE_CONTAINER
+            | CREATE_TTL
+            | DELETE
+            | SET_DATA
+            | SET_ACL
+            | MULTI
+            | RECONFIG
+            | SYNC
+            | CLOSE_SESSION
     );
     is_standard || extension::opcode::is_write(op) || op == extension::opcode::LEAD
 }
@@ -78,19 +97,22 @@ pub use is_sequenced as goes_up;
 pub struct SubmitRequest<'a> {
     pub conn: ConnId,
     pub sequence: u32,
-    /// The leader generation known to the shard. Requests of an older one are dropped, so that none overtakes an abandoned request.
+    /// The leader generation known to the shard. Requests of an older one are dropped, so that none
+    /// overtakes an abandoned request.
     pub route: u32,
     pub opcode: i32,
     pub session: i64,
     /// Set for a local session, by the sequencer of the request's server and never by a shard.
     pub local: Option<LocalSessionInfo>,
-    /// The connection's identities as a jute vector of Id, or `None` if they were already sent in this leader generation.
+    /// The connection's identities as a jute vector of Id, or `None` if they were already sent in
+    /// this leader generation.
     pub ids: Option<&'a [u8]>,
     /// The request record as received, without its header.
     pub body: &'a [u8],
 }
 
-/// Splits off the first submitted record. Returns it without its length prefix, and the remaining bytes.
+/// Splits off the first submitted record. Returns it without its length prefix, and the remaining
+/// bytes.
 pub fn next_record(submits: &[u8]) -> Option<(&[u8], &[u8])> {
     let (len, rest) = submits.split_first_chunk::<4>()?;
     Some(rest.split_at(u32::from_le_bytes(*len) as usize))
@@ -104,7 +126,8 @@ pub enum ToSequencer<'a> {
     Touch {
         session: i64,
     },
-    /// The shard had drained its sockets at this time, so untouched sessions really were idle until then.
+    /// The shard had drained its sockets at this time, so untouched sessions really were idle until
+    /// then.
     Report {
         at_ms: u64,
     },
@@ -137,16 +160,26 @@ impl<'a> SubmitRequest<'a> {
             LOCAL_SUBMIT => {
                 let (local, rest) = rest.split_at_checked(LOCAL_BYTES)?;
                 let (terms, as_of) = local.split_last_chunk::<8>()?;
-                (Some(LocalSessionInfo { terms: SessionParams::decode(terms)?, as_of: Zxid(u64::from_le_bytes(*as_of)) }), rest)
+                (
+                    Some(LocalSessionInfo {
+                        terms: SessionParams::decode(terms)?,
+                        as_of: Zxid(u64::from_le_bytes(*as_of)),
+                    }),
+                    rest,
+                )
             }
             _ => return None,
         };
-        let u32_at = |at: usize| u32::from_le_bytes(head[at..at + 4].try_into().expect("four bytes"));
-        let u64_at = |at: usize| u64::from_le_bytes(head[at..at + 8].try_into().expect("eight bytes"));
+        let u32_at =
+            |at: usize| u32::from_le_bytes(head[at..at + 4].try_into().expect("four bytes"));
+        let u64_at =
+            |at: usize| u64::from_le_bytes(head[at..at + 8].try_into().expect("eight bytes"));
         let (ids_len, body_len) = (u32_at(28), u32_at(32) as usize);
         let (ids, body) = match ids_len {
             NO_IDENTITIES => (None, rest),
-            len => rest.split_at_checked(len as usize).map(|(ids, body)| (Some(ids), body))?,
+            len => rest
+                .split_at_checked(len as usize)
+                .map(|(ids, body)| (Some(ids), body))?,
         };
         (body.len() == body_len).then(|| SubmitRequest {
             conn: ConnId(u64_at(0)),
@@ -174,7 +207,8 @@ impl<'a> SubmitRequest<'a> {
         out.extend_from_slice(self.body);
     }
 
-    /// Returns the size of everything before the body, for a record of a global session with these identities.
+    /// Returns the size of everything before the body, for a record of a global session with these
+    /// identities.
     pub(crate) fn prefix_bytes(ids: &[u8]) -> usize {
         4 + SUBMIT_HEADER + ids.len()
     }
@@ -183,7 +217,11 @@ impl<'a> SubmitRequest<'a> {
     #[inline]
     pub(crate) fn encode_prefix(&self, skip: usize, out: &mut Vec<u8>) {
         let ids = self.ids.unwrap_or_default();
-        let (kind, local_bytes) = if self.local.is_some() { (LOCAL_SUBMIT, LOCAL_BYTES) } else { (SUBMIT, 0) };
+        let (kind, local_bytes) = if self.local.is_some() {
+            (LOCAL_SUBMIT, LOCAL_BYTES)
+        } else {
+            (SUBMIT, 0)
+        };
         let len = SUBMIT_HEADER + local_bytes + ids.len() + self.body.len();
         let mut head = [0; 4 + SUBMIT_HEADER];
         head[0..4].copy_from_slice(&(len as u32).to_le_bytes());
@@ -193,7 +231,12 @@ impl<'a> SubmitRequest<'a> {
         head[20..24].copy_from_slice(&self.route.to_le_bytes());
         head[24..28].copy_from_slice(&self.opcode.to_le_bytes());
         head[28..36].copy_from_slice(&self.session.to_le_bytes());
-        head[36..40].copy_from_slice(&self.ids.map_or(NO_IDENTITIES, |ids| ids.len() as u32).to_le_bytes());
+        head[36..40].copy_from_slice(
+            &self
+                .ids
+                .map_or(NO_IDENTITIES, |ids| ids.len() as u32)
+                .to_le_bytes(),
+        );
         head[40..44].copy_from_slice(&(self.body.len() as u32).to_le_bytes());
         out.extend_from_slice(&head[skip..]);
         if let Some(LocalSessionInfo { terms, as_of }) = self.local {
@@ -203,7 +246,8 @@ impl<'a> SubmitRequest<'a> {
         out.extend_from_slice(ids);
     }
 
-    /// Decodes a record from another server, without its length prefix. Returns `None` if no shard could have sent it.
+    /// Decodes a record from another server, without its length prefix. Returns `None` if no shard
+    /// could have sent it.
     pub fn from_peer(record: &'a [u8]) -> Option<SubmitRequest<'a>> {
         SubmitRequest::unvalidated(record).filter(SubmitRequest::is_valid)
     }
@@ -250,16 +294,22 @@ impl<'a> ToSequencer<'a> {
         }
     }
 
-    /// Decodes a record without its length prefix. Panics if it is malformed, since only the local encoder produces these.
+    /// Decodes a record without its length prefix. Panics if it is malformed, since only the local
+    /// encoder produces these.
     #[inline]
     pub fn decode(record: &'a [u8]) -> ToSequencer<'a> {
-        let u32_at = |at: usize| u32::from_le_bytes(record[at..at + 4].try_into().expect("four bytes"));
-        let u64_at = |at: usize| u64::from_le_bytes(record[at..at + 8].try_into().expect("eight bytes"));
+        let u32_at =
+            |at: usize| u32::from_le_bytes(record[at..at + 4].try_into().expect("four bytes"));
+        let u64_at =
+            |at: usize| u64::from_le_bytes(record[at..at + 8].try_into().expect("eight bytes"));
         match u32_at(0) {
-            kind @ (SUBMIT | LOCAL_SUBMIT) => {
-                ToSequencer::Submit(SubmitRequest::parse(kind, &record[4..]).expect("a submit record matches its declared length"))
-            }
-            TOUCH => ToSequencer::Touch { session: u64_at(4) as i64 },
+            kind @ (SUBMIT | LOCAL_SUBMIT) => ToSequencer::Submit(
+                SubmitRequest::parse(kind, &record[4..])
+                    .expect("a submit record matches its declared length"),
+            ),
+            TOUCH => ToSequencer::Touch {
+                session: u64_at(4) as i64,
+            },
             REPORT => ToSequencer::Report { at_ms: u64_at(4) },
             LARGE_REQUEST => ToSequencer::LargeRequest,
             kind => panic!("unknown kind {kind} of record for the sequencer"),
@@ -270,25 +320,38 @@ impl<'a> ToSequencer<'a> {
 /// A message from the sequencer to a shard, other than a committed batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FromSequencer {
-    /// A response without a transaction. The shard delivers it once it has applied everything up to `after`.
-    Answer { conn: ConnId, sequence: u32, after: Zxid, what: SequencerResponse },
-    /// The current leader generation. If it changed, connections with requests in flight close at once, because their outcome is unknown.
-    /// If `open` is false, the server has been unable to serve for too long: all connections close and no handshake is accepted.
+    /// A response without a transaction. The shard delivers it once it has applied everything up to
+    /// `after`.
+    Answer {
+        conn: ConnId,
+        sequence: u32,
+        after: Zxid,
+        what: SequencerResponse,
+    },
+    /// The current leader generation. If it changed, connections with requests in flight close at
+    /// once, because their outcome is unknown. If `open` is false, the server has been unable to
+    /// serve for too long: all connections close and no handshake is accepted.
     Route { number: u32, open: bool },
-    /// The server has lost or regained contact with a quorum. While it is lost, a client that accepts read-only service gets it at once,
-    /// even if the server is still open.
+    /// The server has lost or regained contact with a quorum. While it is lost, a client that
+    /// accepts read-only service gets it at once, even if the server is still open.
     Quorum { is_lost: bool },
-    /// The ensemble uses `version::LARGE_TRANSACTIONS`, so the configured request size applies in full.
+    /// The ensemble uses `version::LARGE_TRANSACTIONS`, so the configured request size applies in
+    /// full.
     LargeRequests,
     /// A local session has ended or moved. Its connection closes, unless that is `asker`.
-    Left { session: i64, ended: bool, asker: Option<ConnId> },
+    Left {
+        session: i64,
+        ended: bool,
+        asker: Option<ConnId>,
+    },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SequencerResponse {
     /// Rejected without a transaction, for example because the disk is full.
     Refused { code: Code },
-    /// The connection is unusable, for example because its session moved or is unknown. Close it without a response.
+    /// The connection is unusable, for example because its session moved or is unknown. Close it
+    /// without a response.
     Drop,
     /// A sync has completed.
     Synced,
@@ -305,10 +368,31 @@ mod tests {
     #[test]
     fn records_read_back() {
         let (conn, ids) = (ConnId::new(7, 3), Some(&b"who"[..]));
-        let submit = SubmitRequest { conn, sequence: 9, route: 2, opcode: 5, session: -8, local: None, ids, body: b"what is wanted" };
-        let as_before = SubmitRequest { ids: None, ..submit };
-        let local = LocalSessionInfo { terms: SessionParams { timeout_ms: 7000, password: [3; 16] }, as_of: Zxid::new(2, 9) };
-        let of_local = SubmitRequest { local: Some(local), ..submit };
+        let submit = SubmitRequest {
+            conn,
+            sequence: 9,
+            route: 2,
+            opcode: 5,
+            session: -8,
+            local: None,
+            ids,
+            body: b"what is wanted",
+        };
+        let as_before = SubmitRequest {
+            ids: None,
+            ..submit
+        };
+        let local = LocalSessionInfo {
+            terms: SessionParams {
+                timeout_ms: 7000,
+                password: [3; 16],
+            },
+            as_of: Zxid::new(2, 9),
+        };
+        let of_local = SubmitRequest {
+            local: Some(local),
+            ..submit
+        };
         for message in [
             ToSequencer::Submit(submit),
             ToSequencer::Submit(as_before),
@@ -319,7 +403,10 @@ mod tests {
         ] {
             let mut bytes = Vec::new();
             message.encode(&mut bytes);
-            assert_eq!(u32::from_le_bytes(bytes[..4].try_into().unwrap()) as usize, bytes.len() - 4);
+            assert_eq!(
+                u32::from_le_bytes(bytes[..4].try_into().unwrap()) as usize,
+                bytes.len() - 4
+            );
             assert_eq!(ToSequencer::decode(&bytes[4..]), message);
         }
     }
@@ -337,22 +424,48 @@ mod tests {
             route: 2,
             opcode: op::CREATE_SESSION,
             session: 0,
-            local: Some(LocalSessionInfo { terms: SessionParams { timeout_ms: 1, password: [0; 16] }, as_of: Zxid::ZERO }),
+            local: Some(LocalSessionInfo {
+                terms: SessionParams {
+                    timeout_ms: 1,
+                    password: [0; 16],
+                },
+                as_of: Zxid::ZERO,
+            }),
             ids: Some(&[0, 0, 0, 0]),
             body: &[1; 20],
         };
         let bytes = record(valid);
         assert_eq!(SubmitRequest::from_peer(&bytes), Some(valid));
         for len in 0..bytes.len() {
-            assert_eq!(SubmitRequest::from_peer(&bytes[..len]), None, "truncated to {len} bytes");
+            assert_eq!(
+                SubmitRequest::from_peer(&bytes[..len]),
+                None,
+                "truncated to {len} bytes"
+            );
         }
         let bad = [
-            SubmitRequest { body: &[1; 19], ..valid },
-            SubmitRequest { ids: Some(&[0, 0, 0, 9]), ..valid },
-            SubmitRequest { opcode: opcode::SET_DATA, ..valid },
-            SubmitRequest { opcode: opcode::GET_DATA, body: &[0, 0, 0, 1, b'/', 0], ..valid },
+            SubmitRequest {
+                body: &[1; 19],
+                ..valid
+            },
+            SubmitRequest {
+                ids: Some(&[0, 0, 0, 9]),
+                ..valid
+            },
+            SubmitRequest {
+                opcode: opcode::SET_DATA,
+                ..valid
+            },
+            SubmitRequest {
+                opcode: opcode::GET_DATA,
+                body: &[0, 0, 0, 1, b'/', 0],
+                ..valid
+            },
         ];
-        assert!(bad.into_iter().all(|submit| SubmitRequest::from_peer(&record(submit)).is_none()));
+        assert!(
+            bad.into_iter()
+                .all(|submit| SubmitRequest::from_peer(&record(submit)).is_none())
+        );
         let mut touch = Vec::new();
         ToSequencer::Touch { session: 1 }.encode(&mut touch);
         assert_eq!(SubmitRequest::from_peer(&touch[4..]), None);

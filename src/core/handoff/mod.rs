@@ -1,4 +1,5 @@
-//! Values that pass between the shards and the sequencer: requests, responses and committed batches.
+//! Values that pass between the shards and the sequencer: requests, responses and committed
+//! batches.
 
 pub mod committed;
 pub mod message;

@@ -1,4 +1,5 @@
-//! The link frames of a digest comparison. They are sent only to peers that advertise `version::LINK_EXTENSIONS`.
+//! The link frames of a digest comparison. They are sent only to peers that advertise
+//! `version::LINK_EXTENSIONS`.
 //!
 //! ```text
 //! query   length u32 | 30 u8 | round u64 | zxid u64 | chain u128
@@ -22,7 +23,8 @@ pub(crate) enum DigestMessage {
 pub(crate) enum DigestReply {
     /// The sender is not admitted, is stopping or is corrupt itself.
     Abstains,
-    /// The sender serves, and has committed and durably logged everything up to the zxid. Has its digest at the position, if it knows it.
+    /// The sender serves, and has committed and durably logged everything up to the zxid. Has its
+    /// digest at the position, if it knows it.
     Holds(Option<u128>),
 }
 
@@ -34,14 +36,27 @@ pub fn is_digest_frame(fields: &[u8]) -> bool {
 impl DigestMessage {
     pub(crate) fn encode(self) -> EncodedPeerMessage {
         let (kind, round, body) = match self {
-            DigestMessage::Query { round, position } => {
-                (QUERY, round, [&position.zxid.0.to_le_bytes()[..], &position.chain.to_le_bytes()].concat())
-            }
-            DigestMessage::Reply { round, reply: DigestReply::Abstains } => (REPLY, round, vec![0]),
-            DigestMessage::Reply { round, reply: DigestReply::Holds(None) } => (REPLY, round, vec![1]),
-            DigestMessage::Reply { round, reply: DigestReply::Holds(Some(digest)) } => {
-                (REPLY, round, [&[2][..], &digest.to_le_bytes()].concat())
-            }
+            DigestMessage::Query { round, position } => (
+                QUERY,
+                round,
+                [
+                    &position.zxid.0.to_le_bytes()[..],
+                    &position.chain.to_le_bytes(),
+                ]
+                .concat(),
+            ),
+            DigestMessage::Reply {
+                round,
+                reply: DigestReply::Abstains,
+            } => (REPLY, round, vec![0]),
+            DigestMessage::Reply {
+                round,
+                reply: DigestReply::Holds(None),
+            } => (REPLY, round, vec![1]),
+            DigestMessage::Reply {
+                round,
+                reply: DigestReply::Holds(Some(digest)),
+            } => (REPLY, round, [&[2][..], &digest.to_le_bytes()].concat()),
         };
         EncodedPeerMessage::extension(kind, &[&round.to_le_bytes(), &body])
     }
@@ -49,11 +64,16 @@ impl DigestMessage {
     /// Decodes a frame without its length prefix. Returns `None` if it is malformed.
     pub(crate) fn decode(fields: &[u8]) -> Option<DigestMessage> {
         let (&[kind, round @ ..], body) = fields.split_first_chunk::<9>()?;
-        let (round, wide) = (u64::from_le_bytes(round), |bytes: &[u8]| bytes.try_into().ok().map(u128::from_le_bytes));
+        let (round, wide) = (u64::from_le_bytes(round), |bytes: &[u8]| {
+            bytes.try_into().ok().map(u128::from_le_bytes)
+        });
         let reply = match (kind, body) {
             (QUERY, _) => {
                 let (zxid, chain) = body.split_first_chunk::<8>()?;
-                let position = LogPosition { zxid: Zxid(u64::from_le_bytes(*zxid)), chain: wide(chain)? };
+                let position = LogPosition {
+                    zxid: Zxid(u64::from_le_bytes(*zxid)),
+                    chain: wide(chain)?,
+                };
                 return Some(DigestMessage::Query { round, position });
             }
             (REPLY, [0]) => DigestReply::Abstains,
@@ -71,13 +91,36 @@ mod tests {
 
     #[test]
     fn only_complete_messages_decode() {
-        let replies = [DigestReply::Abstains, DigestReply::Holds(None), DigestReply::Holds(Some(u128::MAX - 5))];
-        let query = DigestMessage::Query { round: 3, position: LogPosition { zxid: Zxid::new(2, 9), chain: 1 << 100 } };
-        for message in replies.map(|reply| DigestMessage::Reply { round: 4, reply }).into_iter().chain([query]) {
+        let replies = [
+            DigestReply::Abstains,
+            DigestReply::Holds(None),
+            DigestReply::Holds(Some(u128::MAX - 5)),
+        ];
+        let query = DigestMessage::Query {
+            round: 3,
+            position: LogPosition {
+                zxid: Zxid::new(2, 9),
+                chain: 1 << 100,
+            },
+        };
+        for message in replies
+            .map(|reply| DigestMessage::Reply { round: 4, reply })
+            .into_iter()
+            .chain([query])
+        {
             let frame = message.encode().to_frame();
             let (length, fields) = frame.split_first_chunk().unwrap();
-            assert_eq!((u32::from_le_bytes(*length) as usize, DigestMessage::decode(fields)), (fields.len(), Some(message)));
-            assert!(is_digest_frame(fields) && (0..fields.len()).all(|end| DigestMessage::decode(&fields[..end]).is_none()));
+            assert_eq!(
+                (
+                    u32::from_le_bytes(*length) as usize,
+                    DigestMessage::decode(fields)
+                ),
+                (fields.len(), Some(message))
+            );
+            assert!(
+                is_digest_frame(fields)
+                    && (0..fields.len()).all(|end| DigestMessage::decode(&fields[..end]).is_none())
+            );
             assert_eq!(DigestMessage::decode(&[fields, &[0]].concat()), None);
         }
     }

@@ -1,7 +1,9 @@
-//! Finds a corrupt tree. `docs/internals/decisions/0009-skip-inconsistent-transactions.md` explains the design.
+//! Finds a corrupt tree. `docs/internals/decisions/0009-skip-inconsistent-transactions.md` explains
+//! the design.
 //!
-//! There are two independent checks. A *scrub* verifies the tree against its own digest, on a background thread. A *comparison* verifies
-//! that digest against those of the other servers at the same log position. The pipeline acts on their results.
+//! There are two independent checks. A *scrub* verifies the tree against its own digest, on a
+//! background thread. A *comparison* verifies that digest against those of the other servers at the
+//! same log position. The pipeline acts on their results.
 
 mod history;
 mod message;
@@ -38,9 +40,11 @@ pub enum Corruption {
 /// How a server gets rid of a corrupt tree. Both ways restart the process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Repair {
-    /// Quarantine the files and fetch the data from the other servers. A quorum of them holds everything that this server has logged.
+    /// Quarantine the files and fetch the data from the other servers. A quorum of them holds
+    /// everything that this server has logged.
     Resync,
-    /// Load the tree from the local files, keeping the log and the vote. The other servers may depend on them.
+    /// Load the tree from the local files, keeping the log and the vote. The other servers may
+    /// depend on them.
     Reload,
 }
 

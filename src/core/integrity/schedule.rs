@@ -1,6 +1,8 @@
-//! Decides when to scrub. One scrub runs at a time, and the pause after it grows with its duration, which bounds the CPU time.
+//! Decides when to scrub. One scrub runs at a time, and the pause after it grows with its duration,
+//! which bounds the CPU time.
 
-/// A periodic scrub waits this many times the duration of the last one, so it uses at most 2% of a core.
+/// A periodic scrub waits this many times the duration of the last one, so it uses at most 2% of a
+/// core.
 const PERIODIC_REST_FACTOR: u64 = 49;
 /// The same for a scrub that was requested on suspicion: at most 20% of a core.
 const REQUESTED_REST_FACTOR: u64 = 4;
@@ -16,7 +18,13 @@ pub(crate) struct ScrubSchedule {
 
 impl ScrubSchedule {
     pub(crate) fn new(interval_ms: u64, now_ms: u64) -> ScrubSchedule {
-        ScrubSchedule { interval_ms, periodic_ms: now_ms + interval_ms, rested_ms: now_ms, is_requested: false, is_running: false }
+        ScrubSchedule {
+            interval_ms,
+            periodic_ms: now_ms + interval_ms,
+            rested_ms: now_ms,
+            is_requested: false,
+            is_running: false,
+        }
     }
 
     /// Asks for a scrub that starts after this call.
@@ -26,7 +34,8 @@ impl ScrubSchedule {
 
     /// Returns whether a scrub is due, and if so counts it as running.
     pub(crate) fn start(&mut self, now_ms: u64) -> bool {
-        let is_due = self.is_requested && now_ms >= self.rested_ms || self.interval_ms > 0 && now_ms >= self.periodic_ms;
+        let is_due = self.is_requested && now_ms >= self.rested_ms
+            || self.interval_ms > 0 && now_ms >= self.periodic_ms;
         if self.is_running || !is_due {
             return false;
         }

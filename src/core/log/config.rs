@@ -1,21 +1,28 @@
 //! The settings of the log.
 
-/// Tunable settings of the log. The segment size is not among them; it is fixed when the directory is formatted.
+/// Tunable settings of the log. The segment size is not among them; it is fixed when the directory
+/// is formatted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogConfig {
-    /// Minimum number of segment files. More are created on demand. Surplus segments retain older history.
+    /// Minimum number of segment files. More are created on demand. Surplus segments retain older
+    /// history.
     pub slots: u32,
-    /// Maximum number of segment files when retaining batches for lagging peers. A large snapshot raises it. See `Journal::retain`.
+    /// Maximum number of segment files when retaining batches for lagging peers. A large snapshot
+    /// raises it. See `Journal::retain`.
     pub slots_for_peers: u32,
-    /// Maximum number of segment files when retaining the log back to the previous snapshot, the fallback if the newest is unreadable.
+    /// Maximum number of segment files when retaining the log back to the previous snapshot, the
+    /// fallback if the newest is unreadable.
     pub slots_for_fallback: u32,
     /// Bytes of a new segment zero-filled per job. A promise waits for at most one job.
     pub prepare_bytes: u64,
-    /// Maximum size of a write that groups queued batches. The default takes a disk a few milliseconds.
+    /// Maximum size of a write that groups queued batches. The default takes a disk a few
+    /// milliseconds.
     pub write_bytes_max: u64,
-    /// Logged payload after which a snapshot is due. Half to all of the last snapshot's size applies instead if that is larger.
+    /// Logged payload after which a snapshot is due. Half to all of the last snapshot's size
+    /// applies instead if that is larger.
     pub snapshot_payload_bytes: u64,
-    /// Number of transactions after which a snapshot is also due, if snapshots are small or smaller than the logged payload.
+    /// Number of transactions after which a snapshot is also due, if snapshots are small or smaller
+    /// than the logged payload.
     pub snapshot_txns: u64,
     /// Number of complete snapshots to keep, at least 1.
     pub snapshots_retained: usize,

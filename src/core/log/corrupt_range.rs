@@ -16,12 +16,18 @@ pub struct MissingBatch {
 
 impl MissingBatch {
     pub(super) fn last_of(position: LogPosition) -> MissingBatch {
-        MissingBatch { before: position.zxid.next(), chain: position.chain }
+        MissingBatch {
+            before: position.zxid.next(),
+            chain: position.chain,
+        }
     }
 
     /// Identifies the predecessor of `batch`.
     pub fn before(batch: &BatchHeader) -> MissingBatch {
-        MissingBatch { before: batch.first_zxid, chain: batch.prev_chain }
+        MissingBatch {
+            before: batch.first_zxid,
+            chain: batch.prev_chain,
+        }
     }
 
     /// Returns whether the missing batch comes after `position`, a batch boundary of the same log.
@@ -36,7 +42,8 @@ pub struct CorruptRange {
     pub(super) segment: SegmentHeader,
     pub(super) from: u64,
     pub(super) to: u64,
-    /// True if the log continues at `to`. Otherwise it continues in the next segment, and the rest of this one is irrelevant.
+    /// True if the log continues at `to`. Otherwise it continues in the next segment, and the rest
+    /// of this one is irrelevant.
     pub(super) log_continues: bool,
     /// The last batch before the range.
     pub after: LogPosition,
@@ -52,13 +59,23 @@ impl CorruptRange {
 
     /// Returns the failure to report if writing the repair fails.
     pub fn failure(&self, errno: Errno) -> DiskFailure {
-        DiskFailure { file: file_name(self.segment.slot), offset: self.from, errno }
+        DiskFailure {
+            file: file_name(self.segment.slot),
+            offset: self.from,
+            errno,
+        }
     }
 }
 
 impl fmt::Display for CorruptRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let CorruptRange { segment, from, after, last, .. } = self;
+        let CorruptRange {
+            segment,
+            from,
+            after,
+            last,
+            ..
+        } = self;
         write!(
             f,
             "{} is corrupt at byte {from}: the transactions after zxid {} and before {} are missing",

@@ -1,7 +1,8 @@
-//! The file abstraction used by startup and background jobs: a flat set of named files, read and written at offsets.
+//! The file abstraction used by startup and background jobs: a flat set of named files, read and
+//! written at offsets.
 //!
-//! `FileDisk` in the runtime implements it on real directories, and `testing::disk::SimDisk` on a simulated disk that loses unsynced
-//! writes. There is no rename, because no file format needs one.
+//! `FileDisk` in the runtime implements it on real directories, and `testing::disk::SimDisk` on a
+//! simulated disk that loses unsynced writes. There is no rename, because no file format needs one.
 
 use std::fmt;
 use std::ops::Deref;
@@ -15,7 +16,8 @@ impl Errno {
     pub const ENOSPC: Errno = Errno(28);
     pub const EDQUOT: Errno = Errno(122);
 
-    /// Returns whether a file cannot grow: the disk is full, or a quota or the file size limit is reached.
+    /// Returns whether a file cannot grow: the disk is full, or a quota or the file size limit is
+    /// reached.
     pub fn is_full(self) -> bool {
         matches!(self.0, libc::ENOSPC | libc::EDQUOT | libc::EFBIG)
     }
@@ -31,7 +33,8 @@ impl Errno {
         }
     }
 
-    /// Returns whether the error is fatal. After any other, the operation may be repeated from its first write.
+    /// Returns whether the error is fatal. After any other, the operation may be repeated from its
+    /// first write.
     pub fn is_failure(self) -> bool {
         self.class() == ErrorClass::Failed || falconer_wire::mutant!(ShortageIsFatal)
     }
@@ -56,8 +59,9 @@ impl fmt::Display for Errno {
 
 impl std::error::Error for Errno {}
 
-/// Synchronous access to the data files. For `superblock` and `log.*`, offsets, lengths and buffers must be block-aligned
-/// (`limits::BLOCK_BYTES`), because those files may be open with `O_DIRECT`. `snapshot.*` has no such requirement.
+/// Synchronous access to the data files. For `superblock` and `log.*`, offsets, lengths and buffers
+/// must be block-aligned (`limits::BLOCK_BYTES`), because those files may be open with `O_DIRECT`.
+/// `snapshot.*` has no such requirement.
 pub trait Disk {
     type File;
 
@@ -68,7 +72,8 @@ pub trait Disk {
     /// Creates an empty file, first removing any file with that name.
     fn create(&self, name: &str) -> Result<Self::File, Errno>;
     fn len(&self, file: &Self::File) -> Result<u64, Errno>;
-    /// Sets the file's length to `bytes`. New bytes read as zero. Whether space is reserved depends on the file system.
+    /// Sets the file's length to `bytes`. New bytes read as zero. Whether space is reserved depends
+    /// on the file system.
     fn allocate(&self, file: &Self::File, bytes: u64) -> Result<(), Errno>;
     /// Fills `buf` or fails. Reading past the end fails with EIO.
     fn read_at(&self, file: &Self::File, offset: u64, buf: &mut [u8]) -> Result<(), Errno>;
@@ -79,15 +84,18 @@ pub trait Disk {
     fn write_parts_at(&self, file: &Self::File, offset: u64, parts: &[&[u8]]) -> Result<(), Errno> {
         self.write_at(file, offset, &parts.concat())
     }
-    /// Makes the file's data and length durable. After an error, the data must be written again: a second sync would report success.
+    /// Makes the file's data and length durable. After an error, the data must be written again: a
+    /// second sync would report success.
     fn sync(&self, file: &Self::File) -> Result<(), Errno>;
-    /// Frees the disk space of the file from `offset` on, if the file system can. Its length stays, and those bytes may then read as zero.
+    /// Frees the disk space of the file from `offset` on, if the file system can. Its length stays,
+    /// and those bytes may then read as zero.
     #[doc(hidden)]
     fn release_from(&self, _file: &Self::File, _offset: u64) -> Result<(), Errno> {
         Ok(())
     }
 
-    /// Drops cached data, so that the next read comes from stable storage. Call after [`Disk::sync`].
+    /// Drops cached data, so that the next read comes from stable storage. Call after
+    /// [`Disk::sync`].
     fn forget_cache(&self, file: &Self::File) -> Result<(), Errno>;
     /// Makes all earlier file creations and removals durable.
     fn sync_names(&self) -> Result<(), Errno>;

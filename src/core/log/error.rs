@@ -23,7 +23,11 @@ pub enum RecoveryError {
     #[error("{path}: {bad}, but a log or snapshots exist")]
     Superblock { path: String, bad: SuperblockError },
     #[error("{path}: I/O error at byte {offset}: {errno}{}", space_needed(*errno))]
-    Io { path: String, offset: u64, errno: Errno },
+    Io {
+        path: String,
+        offset: u64,
+        errno: Errno,
+    },
     #[error("{path} belongs to {what}")]
     Foreign { path: String, what: &'static str },
     #[error("{path}: {bad}")]
@@ -33,23 +37,42 @@ pub enum RecoveryError {
     #[error("{0}")]
     Corrupt(LogCorruption),
     #[error("{path}: {bad}, and the log does not reach back far enough to recover without it")]
-    Snapshot { path: String, bad: SnapshotFileError },
+    Snapshot {
+        path: String,
+        bad: SnapshotFileError,
+    },
 }
 
 fn space_needed(errno: Errno) -> String {
     let mib = (SLOTS_AT_FORMAT as usize * falconer_wire::limits::SEGMENT_BYTES) >> 20;
-    if errno.is_full() { format!(". An empty log takes {mib} MiB, and more as it grows") } else { String::new() }
+    if errno.is_full() {
+        format!(". An empty log takes {mib} MiB, and more as it grows")
+    } else {
+        String::new()
+    }
 }
 
 impl RecoveryError {
-    /// Returns a description if the error is corruption, which means that the disk works and peers may still have the data.
+    /// Returns a description if the error is corruption, which means that the disk works and peers
+    /// may still have the data.
     pub fn damage(&self) -> Option<String> {
         match self {
-            RecoveryError::Corrupt(LogCorruption { path, offset, after, why, .. }) => {
-                Some(format!("{path}: corrupt at byte {offset}, after zxid {after}: {why}"))
+            RecoveryError::Corrupt(LogCorruption {
+                path,
+                offset,
+                after,
+                why,
+                ..
+            }) => Some(format!(
+                "{path}: corrupt at byte {offset}, after zxid {after}: {why}"
+            )),
+            RecoveryError::Superblock {
+                bad: SuperblockError::Lost | SuperblockError::Fork(_),
+                ..
+            } => Some(self.to_string()),
+            RecoveryError::Snapshot { bad, .. } if !matches!(bad, SnapshotFileError::Io(_)) => {
+                Some(self.to_string())
             }
-            RecoveryError::Superblock { bad: SuperblockError::Lost | SuperblockError::Fork(_), .. } => Some(self.to_string()),
-            RecoveryError::Snapshot { bad, .. } if !matches!(bad, SnapshotFileError::Io(_)) => Some(self.to_string()),
             _ => None,
         }
     }
@@ -69,9 +92,22 @@ pub struct LogCorruption {
 
 impl std::fmt::Display for LogCorruption {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let LogCorruption { path, offset, after, why, directory, .. } = self;
-        write!(f, "{path}: corrupt at byte {offset}, after zxid {after}: {why}. Nothing was changed. ")?;
-        let log_dir = path.rsplit_once('/').map(|(parent, _)| parent).filter(|parent| parent != directory);
+        let LogCorruption {
+            path,
+            offset,
+            after,
+            why,
+            directory,
+            ..
+        } = self;
+        write!(
+            f,
+            "{path}: corrupt at byte {offset}, after zxid {after}: {why}. Nothing was changed. "
+        )?;
+        let log_dir = path
+            .rsplit_once('/')
+            .map(|(parent, _)| parent)
+            .filter(|parent| parent != directory);
         let log_dir = log_dir.map_or(String::new(), |log_dir| format!(" --log-dir {log_dir}"));
         write!(
             f,
@@ -90,21 +126,53 @@ pub struct DiskFailure {
 }
 
 pub(super) fn io<D: Disk>(disk: &D, name: &str, offset: u64, errno: Errno) -> RecoveryError {
-    RecoveryError::Io { path: disk.path(name), offset, errno }
+    RecoveryError::Io {
+        path: disk.path(name),
+        offset,
+        errno,
+    }
 }
 
-pub(super) fn corrupt<D: Disk>(disk: &D, slot: u32, offset: u64, after: Zxid, why: &'static str) -> RecoveryError {
+pub(super) fn corrupt<D: Disk>(
+    disk: &D,
+    slot: u32,
+    offset: u64,
+    after: Zxid,
+    why: &'static str,
+) -> RecoveryError {
     let path = disk.path(&file_name(slot));
-    RecoveryError::Corrupt(LogCorruption { slot, path, directory: disk.directory(), offset, after, why })
+    RecoveryError::Corrupt(LogCorruption {
+        slot,
+        path,
+        directory: disk.directory(),
+        offset,
+        after,
+        why,
+    })
 }
 
 /// Converts a scan fault into a recovery error.
-pub(super) fn to_recovery_error<D: Disk>(disk: &D, slot: u32, after: Zxid, fault: ScanFault) -> RecoveryError {
+pub(super) fn to_recovery_error<D: Disk>(
+    disk: &D,
+    slot: u32,
+    after: Zxid,
+    fault: ScanFault,
+) -> RecoveryError {
     let path = disk.path(&file_name(slot));
     match fault.kind {
-        ScanFaultKind::Io(errno) => RecoveryError::Io { path, offset: fault.offset, errno },
+        ScanFaultKind::Io(errno) => RecoveryError::Io {
+            path,
+            offset: fault.offset,
+            errno,
+        },
         ScanFaultKind::Batch(BatchError::Format(_)) => RecoveryError::Newer { path },
-        ScanFaultKind::Batch(_) => corrupt(disk, slot, fault.offset, after, "a batch with a valid checksum is malformed"),
+        ScanFaultKind::Batch(_) => corrupt(
+            disk,
+            slot,
+            fault.offset,
+            after,
+            "a batch with a valid checksum is malformed",
+        ),
         ScanFaultKind::Inconsistent(why) => corrupt(disk, slot, fault.offset, after, why),
     }
 }

@@ -1,7 +1,8 @@
 //! Formats a data directory, either empty or with an initial snapshot.
 //!
-//! The superblock is written last. A directory with no superblock and no sign of use is an interrupted format and can be formatted again. A
-//! directory that contains data or foreign files is never modified.
+//! The superblock is written last. A directory with no superblock and no sign of use is an
+//! interrupted format and can be formatted again. A directory that contains data or foreign files
+//! is never modified.
 
 use super::directory::{FORMAT_MARKER, read_superblock};
 use super::disk::{Disk, Errno};
@@ -18,10 +19,11 @@ pub struct FormatOptions {
     pub cluster: u128,
     pub server: u64,
     pub incarnation: u128,
-    /// Segment size: a multiple of the block size and at least [`SEGMENT_BYTES_MIN`]. A server needs at least
-    /// `segment::SEGMENT_BYTES_SERVING_MIN`, so that the largest transaction fits.
+    /// Segment size: a multiple of the block size and at least [`SEGMENT_BYTES_MIN`]. A server
+    /// needs at least `segment::SEGMENT_BYTES_SERVING_MIN`, so that the largest transaction fits.
     pub segment_bytes: u64,
-    /// True if the server is a voter from the start: standalone, or part of a new ensemble. See `EpochPromise::member`.
+    /// True if the server is a voter from the start: standalone, or part of a new ensemble. See
+    /// `EpochPromise::member`.
     pub member: bool,
     /// True if the directory replaces a corrupt one. See `Superblock::after_damage`.
     pub after_damage: bool,
@@ -35,9 +37,15 @@ pub fn format<D: Disk>(disk: &D, format: &FormatOptions) -> Result<(), RecoveryE
     finish(disk, format, None, 0, SLOTS_AT_FORMAT).map(drop)
 }
 
-/// Finishes formatting a prepared directory, with a snapshot stored there as the start of its history. Its first epoch will follow `epoch`.
-/// Until this completes, no server starts on the directory and the whole operation can be repeated.
-pub fn format_with_snapshot<D: Disk>(disk: &D, format: &FormatOptions, epoch: u32, snapshot: SnapshotPointer) -> Result<(), RecoveryError> {
+/// Finishes formatting a prepared directory, with a snapshot stored there as the start of its
+/// history. Its first epoch will follow `epoch`. Until this completes, no server starts on the
+/// directory and the whole operation can be repeated.
+pub fn format_with_snapshot<D: Disk>(
+    disk: &D,
+    format: &FormatOptions,
+    epoch: u32,
+    snapshot: SnapshotPointer,
+) -> Result<(), RecoveryError> {
     finish(disk, format, Some(snapshot), epoch, SLOTS_AT_FORMAT).map(drop)
 }
 
@@ -47,24 +55,36 @@ pub fn unformat<D: Disk>(disk: &D) -> Result<(), Errno> {
     // From here on, a crash looks like an interrupted format.
     Superblock::remove(disk)?;
     let is_data = |name: &&String| slot_of(name).is_some() || snapshot::zxid_of(name).is_some();
-    disk.list()?.iter().filter(is_data).try_for_each(|name| disk.remove(name))?;
+    disk.list()?
+        .iter()
+        .filter(is_data)
+        .try_for_each(|name| disk.remove(name))?;
     disk.remove(FORMAT_MARKER)
 }
 
-/// Creates the log segments, the first and slowest part of formatting. The directory counts as empty until formatting finishes.
+/// Creates the log segments, the first and slowest part of formatting. The directory counts as
+/// empty until formatting finishes.
 pub fn prepare<D: Disk>(disk: &D, segment_bytes: u64) -> Result<(), RecoveryError> {
     let whole = segment_bytes.is_multiple_of(BLOCK_BYTES as u64);
-    assert!(whole && (SEGMENT_BYTES_MIN..=1 << 31).contains(&segment_bytes), "config validates the segment size");
+    assert!(
+        whole && (SEGMENT_BYTES_MIN..=1 << 31).contains(&segment_bytes),
+        "config validates the segment size"
+    );
     match read_superblock(disk) {
         Err(RecoveryError::Unformatted { .. }) => {}
         Err(RecoveryError::Unfinished { .. }) => remove_snapshots(disk)?,
         Err(other) => return Err(other),
-        Ok(_) => return Err(RecoveryError::Formatted { directory: disk.directory() }),
+        Ok(_) => {
+            return Err(RecoveryError::Formatted {
+                directory: disk.directory(),
+            });
+        }
     }
     check_no_foreign_files(disk)?;
     create_format_marker(disk).map_err(|e| io(disk, FORMAT_MARKER, 0, e))?;
     for slot in 0..SLOTS_AT_FORMAT {
-        segment::prepare(disk, slot, segment_bytes).map_err(|e| io(disk, &file_name(slot), 0, e))?;
+        segment::prepare(disk, slot, segment_bytes)
+            .map_err(|e| io(disk, &file_name(slot), 0, e))?;
     }
     Ok(())
 }
@@ -97,17 +117,24 @@ pub(super) fn finish<D: Disk>(
         snapshot,
         seen: Default::default(),
     };
-    first.write(disk, 1).map_err(|e| io(disk, superblock::FILE_NAME, 0, e))?;
-    disk.remove(FORMAT_MARKER).map_err(|e| io(disk, FORMAT_MARKER, 0, e))?;
+    first
+        .write(disk, 1)
+        .map_err(|e| io(disk, superblock::FILE_NAME, 0, e))?;
+    disk.remove(FORMAT_MARKER)
+        .map_err(|e| io(disk, FORMAT_MARKER, 0, e))?;
     Ok(first)
 }
 
 fn remove_snapshots<D: Disk>(disk: &D) -> Result<(), RecoveryError> {
     let names = disk.list().map_err(|e| io(disk, "", 0, e))?;
-    names.iter().filter(|name| snapshot::zxid_of(name).is_some()).try_for_each(|name| disk.remove(name).map_err(|e| io(disk, name, 0, e)))
+    names
+        .iter()
+        .filter(|name| snapshot::zxid_of(name).is_some())
+        .try_for_each(|name| disk.remove(name).map_err(|e| io(disk, name, 0, e)))
 }
 
-/// Creates the format marker. Without it or a superblock, files with Falconer's names are foreign and are never overwritten.
+/// Creates the format marker. Without it or a superblock, files with Falconer's names are foreign
+/// and are never overwritten.
 fn create_format_marker<D: Disk>(disk: &D) -> Result<(), Errno> {
     if disk.open(FORMAT_MARKER)?.is_none() {
         disk.create(FORMAT_MARKER)?;
@@ -120,10 +147,14 @@ fn check_no_foreign_files<D: Disk>(disk: &D) -> Result<(), RecoveryError> {
     if names.iter().any(|name| name == FORMAT_MARKER) {
         return Ok(());
     }
-    match names.iter().find(|name| slot_of(name).is_some() || snapshot::zxid_of(name).is_some()) {
-        Some(name) => {
-            Err(RecoveryError::Foreign { path: disk.path(name), what: "an unknown server or program: the directory has no superblock" })
-        }
+    match names
+        .iter()
+        .find(|name| slot_of(name).is_some() || snapshot::zxid_of(name).is_some())
+    {
+        Some(name) => Err(RecoveryError::Foreign {
+            path: disk.path(name),
+            what: "an unknown server or program: the directory has no superblock",
+        }),
         None => Ok(()),
     }
 }

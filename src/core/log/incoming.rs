@@ -1,6 +1,8 @@
-//! Receives a snapshot from a peer. It is written in chunks under its final name, read back, and verified against the announced pointer.
+//! Receives a snapshot from a peer. It is written in chunks under its final name, read back, and
+//! verified against the announced pointer.
 //!
-//! The file has no effect until `Journal::install` records it in the superblock. If that never happens, the next startup removes it.
+//! The file has no effect until `Journal::install` records it in the superblock. If that never
+//! happens, the next startup removes it.
 
 use super::disk::{Disk, Errno};
 use super::snapshot::{SnapshotFileError, SnapshotPointer, SnapshotReader};
@@ -8,8 +10,9 @@ use super::snapshot::{SnapshotFileError, SnapshotPointer, SnapshotReader};
 /// Amount of unsynced data that triggers an fsync.
 const SYNC_BYTES: u64 = 16 << 20;
 
-/// A snapshot being received on the background thread. It survives a lost link and resumes where it stopped. Dropping it unfinished leaves
-/// an unreferenced file; [`IncomingSnapshot::abandon`] removes the file.
+/// A snapshot being received on the background thread. It survives a lost link and resumes where it
+/// stopped. Dropping it unfinished leaves an unreferenced file; [`IncomingSnapshot::abandon`]
+/// removes the file.
 pub struct IncomingSnapshot<D: Disk> {
     disk: D,
     file: D::File,
@@ -20,10 +23,22 @@ pub struct IncomingSnapshot<D: Disk> {
 }
 
 impl<D: Disk> IncomingSnapshot<D> {
-    /// Creates the file, replacing any of the same name. Call only if `Journal::receivable` returns true.
-    pub fn create(disk: D, cluster: u128, pointer: SnapshotPointer) -> Result<IncomingSnapshot<D>, Errno> {
+    /// Creates the file, replacing any of the same name. Call only if `Journal::receivable` returns
+    /// true.
+    pub fn create(
+        disk: D,
+        cluster: u128,
+        pointer: SnapshotPointer,
+    ) -> Result<IncomingSnapshot<D>, Errno> {
         let file = disk.create(&pointer.file_name())?;
-        Ok(IncomingSnapshot { disk, file, reader: SnapshotReader::new(cluster, pointer.bytes), pointer, received: 0, synced: 0 })
+        Ok(IncomingSnapshot {
+            disk,
+            file,
+            reader: SnapshotReader::new(cluster, pointer.bytes),
+            pointer,
+            received: 0,
+            synced: 0,
+        })
     }
 
     /// Returns the announced snapshot.
@@ -36,8 +51,8 @@ impl<D: Disk> IncomingSnapshot<D> {
         self.received
     }
 
-    /// Writes the next chunk. A chunk at the wrong offset or past the announced length has no effect and returns
-    /// [`SnapshotFileError::Misplaced`].
+    /// Writes the next chunk. A chunk at the wrong offset or past the announced length has no
+    /// effect and returns [`SnapshotFileError::Misplaced`].
     pub fn write(&mut self, offset: u64, bytes: &[u8]) -> Result<(), SnapshotFileError> {
         if offset != self.received || bytes.len() as u64 > self.pointer.bytes - self.received {
             return Err(SnapshotFileError::Misplaced(self.received));
@@ -53,19 +68,27 @@ impl<D: Disk> IncomingSnapshot<D> {
         Ok(())
     }
 
-    /// Verifies what was written since the last call, and passes its records to `on_records`. They are valid only if the file finishes.
-    pub(crate) fn read_back(&mut self, on_records: impl FnMut(&[u8])) -> Result<(), SnapshotFileError> {
-        self.reader.read_until(&self.disk, &self.file, self.received, on_records)
+    /// Verifies what was written since the last call, and passes its records to `on_records`. They
+    /// are valid only if the file finishes.
+    pub(crate) fn read_back(
+        &mut self,
+        on_records: impl FnMut(&[u8]),
+    ) -> Result<(), SnapshotFileError> {
+        self.reader
+            .read_until(&self.disk, &self.file, self.received, on_records)
     }
 
-    /// Syncs the file and its directory, then verifies that it is the announced snapshot. On success, the caller may install it. If
-    /// verification fails, the file is removed. Only [`SnapshotFileError::Io`] indicates a problem with the local disk.
+    /// Syncs the file and its directory, then verifies that it is the announced snapshot. On
+    /// success, the caller may install it. If verification fails, the file is removed. Only
+    /// [`SnapshotFileError::Io`] indicates a problem with the local disk.
     pub fn finish(mut self) -> Result<SnapshotPointer, SnapshotFileError> {
         let checked = self.check();
         match checked {
             Ok(()) => Ok(self.pointer),
             // A disk failure ends the process, so do not try to remove the file.
-            Err(SnapshotFileError::Io(errno)) if errno.is_failure() => Err(SnapshotFileError::Io(errno)),
+            Err(SnapshotFileError::Io(errno)) if errno.is_failure() => {
+                Err(SnapshotFileError::Io(errno))
+            }
             Err(bad) => {
                 self.abandon()?;
                 Err(bad)
@@ -80,7 +103,11 @@ impl<D: Disk> IncomingSnapshot<D> {
         if self.received < self.pointer.bytes {
             return Err(SnapshotFileError::Trailer);
         }
-        if self.reader.finish(&self.disk, &self.file)? == self.pointer { Ok(()) } else { Err(SnapshotFileError::Other) }
+        if self.reader.finish(&self.disk, &self.file)? == self.pointer {
+            Ok(())
+        } else {
+            Err(SnapshotFileError::Other)
+        }
     }
 
     /// Removes the partial file.
@@ -101,17 +128,32 @@ mod tests {
 
     fn sender() -> (SimDisk, SnapshotPointer) {
         let disk = SimDisk::new(1);
-        let mut file = SnapshotFile::create(&disk, 5, LogPosition { zxid: Zxid::new(1, 7), chain: 9 }).unwrap();
+        let mut file = SnapshotFile::create(
+            &disk,
+            5,
+            LogPosition {
+                zxid: Zxid::new(1, 7),
+                chain: 9,
+            },
+        )
+        .unwrap();
         (0..50).for_each(|i| file.push(&vec![i; 1000 * usize::from(i)]).unwrap());
         let pointer = file.finish().unwrap();
         (disk, pointer)
     }
 
     /// Sends the next `chunks` chunks.
-    fn send(from: &SimDisk, pointer: &SnapshotPointer, to: &mut IncomingSnapshot<&SimDisk>, chunks: u64) {
+    fn send(
+        from: &SimDisk,
+        pointer: &SnapshotPointer,
+        to: &mut IncomingSnapshot<&SimDisk>,
+        chunks: u64,
+    ) {
         let (mut outgoing, mut buf) = (OutgoingSnapshots::default(), vec![0; 70_000]);
         for _ in 0..chunks {
-            let len = outgoing.read(from, 5, 2, pointer, to.received(), &mut buf).unwrap();
+            let len = outgoing
+                .read(from, 5, 2, pointer, to.received(), &mut buf)
+                .unwrap();
             to.write(to.received(), &buf[..len]).unwrap();
         }
     }
@@ -122,24 +164,46 @@ mod tests {
         let mut incoming = IncomingSnapshot::create(&disk, 5, pointer).unwrap();
         send(&from, &pointer, &mut incoming, 3);
         let received = incoming.received();
-        assert_eq!(incoming.write(received - 1, b"x"), Err(SnapshotFileError::Misplaced(received)));
-        assert_eq!(incoming.write(received + 1, b"x"), Err(SnapshotFileError::Misplaced(received)));
-        send(&from, &pointer, &mut incoming, pointer.bytes.div_ceil(70_000) - 3);
+        assert_eq!(
+            incoming.write(received - 1, b"x"),
+            Err(SnapshotFileError::Misplaced(received))
+        );
+        assert_eq!(
+            incoming.write(received + 1, b"x"),
+            Err(SnapshotFileError::Misplaced(received))
+        );
+        send(
+            &from,
+            &pointer,
+            &mut incoming,
+            pointer.bytes.div_ceil(70_000) - 3,
+        );
         assert_eq!(incoming.received(), pointer.bytes);
-        assert_eq!(incoming.write(pointer.bytes, b"x"), Err(SnapshotFileError::Misplaced(pointer.bytes)));
+        assert_eq!(
+            incoming.write(pointer.bytes, b"x"),
+            Err(SnapshotFileError::Misplaced(pointer.bytes))
+        );
         assert_eq!(incoming.finish(), Ok(pointer));
         disk.power_on_worst();
-        assert_eq!(read(&disk, &pointer.file_name(), 5, |_| (), |_| ()), Ok(pointer));
+        assert_eq!(
+            read(&disk, &pointer.file_name(), 5, |_| (), |_| ()),
+            Ok(pointer)
+        );
     }
 
     #[test]
     fn records_are_passed_on_once_and_as_soon_as_their_chunk_is_complete() {
         let ((from, pointer), disk) = (sender(), SimDisk::new(2));
-        let (mut incoming, mut chunks) = (IncomingSnapshot::create(&disk, 5, pointer).unwrap(), Vec::new());
+        let (mut incoming, mut chunks) = (
+            IncomingSnapshot::create(&disk, 5, pointer).unwrap(),
+            Vec::new(),
+        );
         for part in from.contents(&pointer.file_name()).chunks(997) {
             incoming.write(incoming.received(), part).unwrap();
             let before = chunks.len();
-            incoming.read_back(|records| chunks.push(records.len())).unwrap();
+            incoming
+                .read_back(|records| chunks.push(records.len()))
+                .unwrap();
             assert!(chunks.len() <= before + 1);
         }
         assert!(chunks.into_iter().eq((0..50).map(|number| 1000 * number)));
@@ -150,23 +214,76 @@ mod tests {
     fn a_mismatching_snapshot_is_rejected_and_removed() {
         let (from, pointer) = sender();
         for (what, announced) in [
-            ("digest", SnapshotPointer { digest: pointer.digest ^ 1, ..pointer }),
-            ("chain", SnapshotPointer { position: LogPosition { chain: 8, ..pointer.position }, ..pointer }),
-            ("zxid", SnapshotPointer { position: LogPosition { zxid: Zxid(9), ..pointer.position }, ..pointer }),
-            ("length", SnapshotPointer { bytes: pointer.bytes + 1, ..pointer }),
+            (
+                "digest",
+                SnapshotPointer {
+                    digest: pointer.digest ^ 1,
+                    ..pointer
+                },
+            ),
+            (
+                "chain",
+                SnapshotPointer {
+                    position: LogPosition {
+                        chain: 8,
+                        ..pointer.position
+                    },
+                    ..pointer
+                },
+            ),
+            (
+                "zxid",
+                SnapshotPointer {
+                    position: LogPosition {
+                        zxid: Zxid(9),
+                        ..pointer.position
+                    },
+                    ..pointer
+                },
+            ),
+            (
+                "length",
+                SnapshotPointer {
+                    bytes: pointer.bytes + 1,
+                    ..pointer
+                },
+            ),
         ] {
             let disk = SimDisk::new(2);
             let mut incoming = IncomingSnapshot::create(&disk, 5, announced).unwrap();
-            send(&from, &pointer, &mut incoming, pointer.bytes.div_ceil(70_000));
-            assert!(matches!(incoming.finish(), Err(bad) if !matches!(bad, SnapshotFileError::Io(_))), "{what}");
-            assert!(disk.open(&announced.file_name()).unwrap().is_none(), "{what}");
+            send(
+                &from,
+                &pointer,
+                &mut incoming,
+                pointer.bytes.div_ceil(70_000),
+            );
+            assert!(
+                matches!(incoming.finish(), Err(bad) if !matches!(bad, SnapshotFileError::Io(_))),
+                "{what}"
+            );
+            assert!(
+                disk.open(&announced.file_name()).unwrap().is_none(),
+                "{what}"
+            );
         }
         let disk = SimDisk::new(2);
         let mut incoming = IncomingSnapshot::create(&disk, 5, pointer).unwrap();
         send(&from, &pointer, &mut incoming, 3);
-        assert!(incoming.finish().is_err(), "an incomplete snapshot is rejected");
+        assert!(
+            incoming.finish().is_err(),
+            "an incomplete snapshot is rejected"
+        );
         let mut incoming = IncomingSnapshot::create(&disk, 6, pointer).unwrap();
-        send(&from, &pointer, &mut incoming, pointer.bytes.div_ceil(70_000));
-        assert_eq!(incoming.finish(), Err(SnapshotFileError::Header), "another ensemble's snapshot is rejected");
+        send(
+            &from,
+            &pointer,
+            &mut incoming,
+            pointer.bytes.div_ceil(70_000),
+        );
+        assert_eq!(
+            incoming.finish(),
+            Err(SnapshotFileError::Header),
+            "another ensemble's snapshot is rejected"
+        );
     }
 }

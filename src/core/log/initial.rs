@@ -1,7 +1,8 @@
 //! Formats a data directory whose history starts with a snapshot and a log after it.
 //!
-//! The log grows while the directory has no superblock, so completing the format takes the same time whatever the directory holds. The
-//! caller also gets the result of recovery without reading anything back.
+//! The log grows while the directory has no superblock, so completing the format takes the same
+//! time whatever the directory holds. The caller also gets the result of recovery without reading
+//! anything back.
 
 use super::directory::{has_no_superblock, is_unfinished};
 use super::disk::{Disk, Errno};
@@ -9,7 +10,9 @@ use super::error::{RecoveryError, io};
 use super::format::{self, FormatOptions};
 use super::recovery::RecoveredLog;
 use super::scan::LogSegment;
-use super::segment::{self, FIRST_FRAME, LocalHeader, LogLocation, SLOTS_AT_FORMAT, SegmentHeader, file_name};
+use super::segment::{
+    self, FIRST_FRAME, LocalHeader, LogLocation, SLOTS_AT_FORMAT, SegmentHeader, file_name,
+};
 use super::snapshot::SnapshotPointer;
 use super::verify::LogGrowth;
 use falconer_wire::batch::{Batch, LogPosition};
@@ -19,7 +22,8 @@ use falconer_wire::zxid::Zxid;
 pub use super::directory::{TAKEOVER_MARKER, is_unsealed_takeover};
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
-/// Generation of the first segment, which is above the log floor of a directory with an initial snapshot.
+/// Generation of the first segment, which is above the log floor of a directory with an initial
+/// snapshot.
 const FIRST_GENERATION: u64 = 2;
 
 /// The log of a prepared directory that holds a snapshot but no superblock yet.
@@ -41,7 +45,16 @@ impl InitialLog {
     /// Starts an empty log after `snapshot`. `salt` must be secret and random.
     pub fn new(format: FormatOptions, snapshot: SnapshotPointer, salt: u64) -> InitialLog {
         let (positions, committed) = (vec![snapshot.position], snapshot.position.zxid);
-        InitialLog { format, snapshot, salt, segments: Vec::new(), positions, committed, since: LogGrowth::default(), end: FIRST_FRAME }
+        InitialLog {
+            format,
+            snapshot,
+            salt,
+            segments: Vec::new(),
+            positions,
+            committed,
+            since: LogGrowth::default(),
+            end: FIRST_FRAME,
+        }
     }
 
     /// Returns the position of the last batch, or of the snapshot.
@@ -49,20 +62,36 @@ impl InitialLog {
         self.positions[self.positions.len() - 1]
     }
 
-    /// Appends `batch` and a durability mark, and syncs them. After an error the log must be discarded.
+    /// Appends `batch` and a durability mark, and syncs them. After an error the log must be
+    /// discarded.
     pub fn append<D: Disk>(&mut self, disk: &D, batch: &mut Batch) -> Result<(), Errno> {
         let (header, frame_bytes) = (*batch.header(), batch.frame().len() as u64);
-        assert!(header.prev_chain == self.tail().chain && header.cluster == self.format.cluster, "a batch must continue the hash chain");
+        assert!(
+            header.prev_chain == self.tail().chain && header.cluster == self.format.cluster,
+            "a batch must continue the hash chain"
+        );
         if self.segments.is_empty() || self.end + frame_bytes + BLOCK > self.format.segment_bytes {
             self.start_segment(disk)?;
         }
         let (after, mark_at) = (self.tail(), self.end + frame_bytes);
         let segment = self.segments.last_mut().expect("a segment was started");
-        // The superblock is written after the last sync, so each frame may declare everything before it durable.
-        let local =
-            |offset, bytes| LocalHeader::new(&segment.header, offset, bytes, LogLocation { sequence: segment.header.sequence, offset });
+        // The superblock is written after the last sync, so each frame may declare everything
+        // before it durable.
+        let local = |offset, bytes| {
+            LocalHeader::new(
+                &segment.header,
+                offset,
+                bytes,
+                LogLocation {
+                    sequence: segment.header.sequence,
+                    offset,
+                },
+            )
+        };
         local(self.end, header.bytes).stamp(batch);
-        let file = disk.open(&file_name(segment.header.slot))?.ok_or(Errno::EIO)?;
+        let file = disk
+            .open(&file_name(segment.header.slot))?
+            .ok_or(Errno::EIO)?;
         disk.write_at(&file, self.end, batch.frame())?;
         disk.write_at(&file, mark_at, &local(mark_at, 0).mark(batch.position()))?;
         disk.sync(&file)?;
@@ -85,19 +114,33 @@ impl InitialLog {
             generation: FIRST_GENERATION + u64::from(slot),
             salt: self.salt,
             base: self.tail(),
-            previous: self.segments.last().map_or(0, |last| last.header.generation),
+            previous: self
+                .segments
+                .last()
+                .map_or(0, |last| last.header.generation),
             slot,
         };
-        disk.write_at(&disk.open(&file_name(slot))?.ok_or(Errno::EIO)?, 0, &header.block())?;
+        disk.write_at(
+            &disk.open(&file_name(slot))?.ok_or(Errno::EIO)?,
+            0,
+            &header.block(),
+        )?;
         self.segments.push(LogSegment::new(header));
         self.end = FIRST_FRAME;
         Ok(())
     }
 
-    /// Writes the superblock, and returns what [`super::recovery::inspect`] would find. The first epoch will follow `epoch`.
+    /// Writes the superblock, and returns what [`super::recovery::inspect`] would find. The first
+    /// epoch will follow `epoch`.
     pub fn finish<D: Disk>(&self, disk: &D, epoch: u32) -> Result<RecoveredLog, RecoveryError> {
         let used = self.segments.len() as u32;
-        let superblock = format::finish(disk, &self.format, Some(self.snapshot), epoch, used.max(SLOTS_AT_FORMAT))?;
+        let superblock = format::finish(
+            disk,
+            &self.format,
+            Some(self.snapshot),
+            epoch,
+            used.max(SLOTS_AT_FORMAT),
+        )?;
         Ok(RecoveredLog {
             superblock,
             committed: self.committed,
@@ -106,7 +149,10 @@ impl InitialLog {
             positions: self.positions.clone(),
             blank: (used..superblock.slots).collect(),
             slots: superblock.slots,
-            generation: self.segments.last().map_or(superblock.log_floor, |last| last.header.generation),
+            generation: self
+                .segments
+                .last()
+                .map_or(superblock.log_floor, |last| last.header.generation),
             end: self.end,
             since: self.since,
             snapshots: vec![self.snapshot.position.zxid],
@@ -115,16 +161,25 @@ impl InitialLog {
     }
 }
 
-/// Empties a directory whose format was interrupted, including an [`InitialLog`]. Any other directory is left unchanged.
+/// Empties a directory whose format was interrupted, including an [`InitialLog`]. Any other
+/// directory is left unchanged.
 pub fn discard_unfinished<D: Disk>(disk: &D) -> Result<(), RecoveryError> {
-    let discard = || if has_no_superblock(disk) && is_unfinished(disk)? { format::unformat(disk) } else { Ok(()) };
+    let discard = || {
+        if has_no_superblock(disk) && is_unfinished(disk)? {
+            format::unformat(disk)
+        } else {
+            Ok(())
+        }
+    };
     discard().map_err(|errno| io(disk, "", 0, errno))
 }
 
 /// Empties the directory if [`is_unsealed_takeover`].
 pub fn discard_unsealed_takeover<D: Disk>(disk: &D) -> Result<(), RecoveryError> {
     if is_unsealed_takeover(disk)? {
-        let discarded = format::unformat(disk).and_then(|()| disk.remove(TAKEOVER_MARKER)).and_then(|()| disk.sync_names());
+        let discarded = format::unformat(disk)
+            .and_then(|()| disk.remove(TAKEOVER_MARKER))
+            .and_then(|()| disk.sync_names());
         discarded.map_err(|errno| io(disk, TAKEOVER_MARKER, 0, errno))?;
     }
     Ok(())
@@ -139,11 +194,22 @@ mod tests {
 
     fn log_with(disk: &SimDisk, batches: usize) -> InitialLog {
         prepare(disk, FORMAT.segment_bytes).unwrap();
-        let snapshot = write_snapshot(disk, LogPosition { zxid: Zxid::new(3, 40), chain: 9 }).unwrap();
+        let snapshot = write_snapshot(
+            disk,
+            LogPosition {
+                zxid: Zxid::new(3, 40),
+                chain: 9,
+            },
+        )
+        .unwrap();
         let mut log = InitialLog::new(FORMAT, snapshot, 5);
         for number in 0..batches {
             let tail = log.tail();
-            log.append(disk, &mut batch_with(tail, tail.zxid.next(), &[10, 1000 * number], tail.zxid)).unwrap();
+            log.append(
+                disk,
+                &mut batch_with(tail, tail.zxid.next(), &[10, 1000 * number], tail.zxid),
+            )
+            .unwrap();
         }
         log
     }
@@ -169,7 +235,10 @@ mod tests {
                 Some(batches) => drop(log_with(&disk, batches)),
                 None => prepare(&disk, FORMAT.segment_bytes).unwrap(),
             }
-            assert!(matches!(inspect(&disk), Err(RecoveryError::Unfinished { .. })), "{batches:?}");
+            assert!(
+                matches!(inspect(&disk), Err(RecoveryError::Unfinished { .. })),
+                "{batches:?}"
+            );
             discard_unsealed_takeover(&disk).unwrap();
             assert_eq!(disk.list().unwrap(), [""; 0]);
         }
@@ -182,6 +251,9 @@ mod tests {
         disk.power_on_worst();
         assert!(inspect(&disk).is_err());
         discard_unfinished(&disk).unwrap();
-        assert!(matches!(inspect(&disk), Err(RecoveryError::Unformatted { .. })));
+        assert!(matches!(
+            inspect(&disk),
+            Err(RecoveryError::Unformatted { .. })
+        ));
     }
 }

@@ -1,6 +1,7 @@
 //! Slow disk work that the `Journal` delegates to a background thread, one job at a time.
 //!
-//! A promise may have to wait for the running job, so jobs are short: a segment is prepared in slices.
+//! A promise may have to wait for the running job, so jobs are short: a segment is prepared in
+//! slices.
 
 use super::disk::{Disk, Errno};
 use super::release;
@@ -12,9 +13,11 @@ use falconer_wire::zxid::Zxid;
 /// A background job of the `Journal`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LogJob {
-    /// Writes zeros to the range `from..to` of a new segment file of length `bytes`. Creates the file if `from` is 0.
+    /// Writes zeros to the range `from..to` of a new segment file of length `bytes`. Creates the
+    /// file if `from` is 0.
     ///
-    /// If `bytes` is 0, the slot exists already: an empty range releases its disk space, and any other allocates that part again.
+    /// If `bytes` is 0, the slot exists already: an empty range releases its disk space, and any
+    /// other allocates that part again.
     PrepareSegment {
         slot: u32,
         bytes: u64,
@@ -29,15 +32,35 @@ pub enum LogJob {
 
 impl LogJob {
     pub(super) fn release(slot: u32) -> LogJob {
-        LogJob::PrepareSegment { slot, bytes: 0, from: 0, to: 0 }
+        LogJob::PrepareSegment {
+            slot,
+            bytes: 0,
+            from: 0,
+            to: 0,
+        }
     }
 
     /// Runs the job to completion.
     pub fn run<D: Disk>(&self, disk: &D) -> Result<(), Errno> {
         match self {
-            LogJob::PrepareSegment { slot, bytes: 0, to: 0, .. } => release::release(disk, *slot),
-            LogJob::PrepareSegment { slot, bytes: 0, from, to } => release::refill(disk, *slot, *from..*to),
-            LogJob::PrepareSegment { slot, bytes, from, to } => segment::prepare_slice(disk, *slot, *bytes, *from..*to),
+            LogJob::PrepareSegment {
+                slot,
+                bytes: 0,
+                to: 0,
+                ..
+            } => release::release(disk, *slot),
+            LogJob::PrepareSegment {
+                slot,
+                bytes: 0,
+                from,
+                to,
+            } => release::refill(disk, *slot, *from..*to),
+            LogJob::PrepareSegment {
+                slot,
+                bytes,
+                from,
+                to,
+            } => segment::prepare_slice(disk, *slot, *bytes, *from..*to),
             LogJob::WriteSuperblock(superblock) => superblock.write(disk, 1),
             LogJob::RemoveSnapshot { zxid } => {
                 disk.remove(&snapshot::file_name(*zxid))?;

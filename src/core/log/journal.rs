@@ -1,5 +1,5 @@
-//! The `Journal`: the state machine of the log in a running server. It turns batches into write effects, and treats a batch as durable only
-//! after its write has completed.
+//! The `Journal`: the state machine of the log in a running server. It turns batches into write
+//! effects, and treats a batch as durable only after its write has completed.
 //!
 //! ```text
 //! append(batches) ── stamps the local headers ──> Write ──> written(Ok) ──> Durable(position)
@@ -10,8 +10,9 @@
 //! truncate ── nothing is written: the next append starts a segment at the truncation point
 //! install ──> Background(WriteSuperblock): records the new snapshot, invalidates the log ──> Installed
 //! ```
-//! At most one write is in flight. It holds one batch, or several that queued up during the previous write. A disk failure ends the
-//! process. After any other error the whole write is repeated until it succeeds. The journal reads no clock and does no I/O.
+//! At most one write is in flight. It holds one batch, or several that queued up during the
+//! previous write. A disk failure ends the process. After any other error the whole write is
+//! repeated until it succeeds. The journal reads no clock and does no I/O.
 
 use super::config::LogConfig;
 use super::disk::Errno;
@@ -39,15 +40,23 @@ pub struct LogWriteId(pub u64);
 
 /// An action for the event loop.
 pub enum JournalEffect {
-    /// Write the frame durably (`O_DSYNC`) to the slot's file, then call [`Journal::on_written`]. A short write is an error.
-    Write { op: LogWriteId, slot: u32, offset: u64, frame: LogWriteBuffer },
+    /// Write the frame durably (`O_DSYNC`) to the slot's file, then call [`Journal::on_written`]. A
+    /// short write is an error.
+    Write {
+        op: LogWriteId,
+        slot: u32,
+        offset: u64,
+        frame: LogWriteBuffer,
+    },
     /// Every batch up to this position is on stable storage.
     Durable(LogPosition),
-    /// Call [`LogJob::run`] on a thread that runs no slower work, then call [`Journal::background_done`].
+    /// Call [`LogJob::run`] on a thread that runs no slower work, then call
+    /// [`Journal::background_done`].
     Background(LogJob),
     /// The promise is on stable storage, so the server may act on it.
     Promised(EpochPromise),
-    /// The snapshot has replaced this server's history. [`Journal::appended`] and [`Journal::durable`] return its position.
+    /// The snapshot has replaced this server's history. [`Journal::appended`] and
+    /// [`Journal::durable`] return its position.
     Installed(SnapshotPointer),
     /// End the process. The server must send nothing more that depends on this disk.
     Fatal(DiskFailure),
@@ -66,7 +75,8 @@ struct LogWriteInFlight {
     kind: LogWriteKind,
     slot: u32,
     offset: u64,
-    /// True if the log was truncated or replaced after the write was issued, so the write is no longer part of it.
+    /// True if the log was truncated or replaced after the write was issued, so the write is no
+    /// longer part of it.
     void: bool,
     frame: LogWriteBuffer,
     /// When to repeat the write, which was refused for lack of a resource.
@@ -92,7 +102,8 @@ pub struct Journal {
 }
 
 impl Journal {
-    /// Creates the journal for a recovered log. `seed` salts the segments; it must be secret and random for each startup.
+    /// Creates the journal for a recovered log. `seed` salts the segments; it must be secret and
+    /// random for each startup.
     pub fn new(recovered: &RecoveredLog, config: LogConfig, seed: u128) -> Journal {
         Journal {
             space: LogSpace::new(recovered, config, seed),
@@ -139,8 +150,9 @@ impl Journal {
         self.space.reader_map(self.durable)
     }
 
-    /// Retains the batches after this zxid for a lagging peer, within `LogConfig::slots_for_peers` and the space that snapshots leave.
-    /// Retention never blocks appends: if no other slot is available, the oldest segment is reused.
+    /// Retains the batches after this zxid for a lagging peer, within `LogConfig::slots_for_peers`
+    /// and the space that snapshots leave. Retention never blocks appends: if no other slot is
+    /// available, the oldest segment is reused.
     pub fn retain(&mut self, after: Option<Zxid>) {
         self.space.retain_for_peers(after);
     }
@@ -150,34 +162,43 @@ impl Journal {
         self.space.retain_snapshot(zxid);
     }
 
-    /// Retains the log and the snapshots from which the last `keep_ms` of changes can be rebuilt, within `bytes_max` of log segments.
+    /// Retains the log and the snapshots from which the last `keep_ms` of changes can be rebuilt,
+    /// within `bytes_max` of log segments.
     pub fn retain_history(&mut self, keep_ms: u64, bytes_max: u64) {
         self.space.retain_history(keep_ms, bytes_max);
     }
 
     /// Returns the zxid after which every change can be rebuilt.
     pub(crate) fn history_base(&self) -> Zxid {
-        self.space.history_starts().next().unwrap_or(self.space.floor())
+        self.space
+            .history_starts()
+            .next()
+            .unwrap_or(self.space.floor())
     }
 
-    /// Returns whether a batch of any size can be appended: no write is in flight, the log is not being replaced, and there is space.
+    /// Returns whether a batch of any size can be appended: no write is in flight, the log is not
+    /// being replaced, and there is space.
     pub fn ready(&self) -> bool {
         let free = !self.failed && self.in_flight.is_none() && !self.space.switching();
         free && (self.space.available() > 0 || self.fits(self.frame_bytes_max()))
     }
 
-    /// Returns whether a frame, followed by a durability mark, fits in the current segment. Any frame fits in an empty one,
-    /// whose file it may extend.
+    /// Returns whether a frame, followed by a durability mark, fits in the current segment. Any
+    /// frame fits in an empty one, whose file it may extend.
     fn fits(&self, frame_bytes: u64) -> bool {
-        self.space.current().is_some() && (self.end == FIRST_FRAME || self.end + frame_bytes + BLOCK <= self.space.segment_bytes())
+        self.space.current().is_some()
+            && (self.end == FIRST_FRAME
+                || self.end + frame_bytes + BLOCK <= self.space.segment_bytes())
     }
 
-    /// Returns whether disk space is low, in which case requests that grow the tree must be rejected. Clears once space is available.
+    /// Returns whether disk space is low, in which case requests that grow the tree must be
+    /// rejected. Clears once space is available.
     pub fn space_low(&self) -> bool {
         self.space.low()
     }
 
-    /// Reports whether the host has had to release the disk space that it reserves for the log, which counts as low space.
+    /// Reports whether the host has had to release the disk space that it reserves for the log,
+    /// which counts as low space.
     pub fn set_reserve_in_use(&mut self, is_in_use: bool) {
         self.space.set_reserve_in_use(is_in_use);
     }
@@ -186,14 +207,16 @@ impl Journal {
         self.space.set_room(room);
     }
 
-    /// Makes a snapshot due after this much logged payload at the latest, whatever the size of the tree.
+    /// Makes a snapshot due after this much logged payload at the latest, whatever the size of the
+    /// tree.
     #[doc(hidden)]
     pub fn limit_payload_between_snapshots(&mut self, bytes: u64) {
         self.space.schedule.limit_payload(bytes);
     }
 
-    /// Reports the time, and the size of the tree, which is about that of its next snapshot. Call after any [`Journal::tick`] that is due,
-    /// because a retry whose time has passed is no deadline any more.
+    /// Reports the time, and the size of the tree, which is about that of its next snapshot. Call
+    /// after any [`Journal::tick`] that is due, because a retry whose time has passed is no
+    /// deadline any more.
     pub(crate) fn observe(&mut self, tree_bytes: u64, now_ms: u64) {
         self.space.set_tree_bytes(tree_bytes);
         self.now_ms = now_ms;
@@ -201,21 +224,50 @@ impl Journal {
 
     /// Returns the time at which [`Journal::tick`] next has work to do, on the caller's clock.
     pub fn deadline_ms(&self) -> Option<u64> {
-        let mark = self.unmarked_since_ms.filter(|_| self.in_flight.is_none()).map(|since| since + self.config.mark_idle_ms);
-        let repeat = self.in_flight.as_ref().and_then(|flight| flight.repeat_at_ms);
-        [mark, repeat, self.space.repeat_at_ms(), self.space.retry_at_ms(self.now_ms)].into_iter().flatten().min()
+        let mark = self
+            .unmarked_since_ms
+            .filter(|_| self.in_flight.is_none())
+            .map(|since| since + self.config.mark_idle_ms);
+        let repeat = self
+            .in_flight
+            .as_ref()
+            .and_then(|flight| flight.repeat_at_ms);
+        [
+            mark,
+            repeat,
+            self.space.repeat_at_ms(),
+            self.space.retry_at_ms(self.now_ms),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
-    /// Starts a write of `first` and any batches queued after it. Grouping lets a lagging server with a slow disk catch up. `next` receives
-    /// the remaining byte budget and returns the next batch if its frame fits.
+    /// Starts a write of `first` and any batches queued after it. Grouping lets a lagging server
+    /// with a slow disk catch up. `next` receives the remaining byte budget and returns the next
+    /// batch if its frame fits.
     ///
-    /// Call only when [`Journal::ready`]. The batches must be consecutive and follow [`Journal::appended`].
-    pub fn append(&mut self, first: Batch, mut next: impl FnMut(u64) -> Option<Batch>, out: &mut Vec<JournalEffect>) -> Vec<Arc<Batch>> {
+    /// Call only when [`Journal::ready`]. The batches must be consecutive and follow
+    /// [`Journal::appended`].
+    pub fn append(
+        &mut self,
+        first: Batch,
+        mut next: impl FnMut(u64) -> Option<Batch>,
+        out: &mut Vec<JournalEffect>,
+    ) -> Vec<Arc<Batch>> {
         assert!(self.ready(), "append called while the journal is not ready");
         let frame_bytes = first.frame().len() as u64;
         let rotates = !self.fits(frame_bytes);
-        let segment = if rotates { self.rotate() } else { *self.space.current().expect("the frame fits in the current segment") };
-        let (start, mut end, mut batches, mut batch) = (self.end, self.end, Vec::new(), Some(first));
+        let segment = if rotates {
+            self.rotate()
+        } else {
+            *self
+                .space
+                .current()
+                .expect("the frame fits in the current segment")
+        };
+        let (start, mut end, mut batches, mut batch) =
+            (self.end, self.end, Vec::new(), Some(first));
         while let Some(one) = batch {
             let one = self.stamp(one, &segment, start, end);
             end += one.frame().len() as u64;
@@ -235,12 +287,28 @@ impl Journal {
         batches
     }
 
-    /// Fills in the batch's local header for `offset`. Only one write is in flight, so everything before its `start` is already durable.
-    fn stamp(&mut self, mut batch: Batch, segment: &SegmentHeader, start: u64, offset: u64) -> Arc<Batch> {
+    /// Fills in the batch's local header for `offset`. Only one write is in flight, so everything
+    /// before its `start` is already durable.
+    fn stamp(
+        &mut self,
+        mut batch: Batch,
+        segment: &SegmentHeader,
+        start: u64,
+        offset: u64,
+    ) -> Arc<Batch> {
         let header = *batch.header();
-        assert_eq!(header.prev_chain, self.appended.chain, "a batch must continue the hash chain");
-        assert!(header.first_zxid > self.appended.zxid && header.cluster == self.space.superblock().cluster);
-        let durable_upto = LogLocation { sequence: segment.sequence, offset: start };
+        assert_eq!(
+            header.prev_chain, self.appended.chain,
+            "a batch must continue the hash chain"
+        );
+        assert!(
+            header.first_zxid > self.appended.zxid
+                && header.cluster == self.space.superblock().cluster
+        );
+        let durable_upto = LogLocation {
+            sequence: segment.sequence,
+            offset: start,
+        };
         LocalHeader::new(segment, offset, header.bytes, durable_upto).stamp(&mut batch);
         self.space.note(self.appended, offset);
         self.appended = batch.position();
@@ -253,7 +321,14 @@ impl Journal {
         self.space.take(self.appended)
     }
 
-    fn issue(&mut self, kind: LogWriteKind, segment: &SegmentHeader, offset: u64, frame: LogWriteBuffer, out: &mut Vec<JournalEffect>) {
+    fn issue(
+        &mut self,
+        kind: LogWriteKind,
+        segment: &SegmentHeader,
+        offset: u64,
+        frame: LogWriteBuffer,
+        out: &mut Vec<JournalEffect>,
+    ) {
         assert!(self.in_flight.is_none(), "a write is already in flight");
         let op = LogWriteId(self.next_op);
         self.next_op += 1;
@@ -261,24 +336,56 @@ impl Journal {
             assert_eq!(offset, self.end);
             self.end += frame.byte_count() as u64;
             let may_extend = offset == FIRST_FRAME || matches!(kind, LogWriteKind::Mark);
-            assert!(self.end <= self.space.segment_bytes() || may_extend, "only a segment's first frame and its mark extend the file");
+            assert!(
+                self.end <= self.space.segment_bytes() || may_extend,
+                "only a segment's first frame and its mark extend the file"
+            );
         }
-        self.in_flight =
-            Some(LogWriteInFlight { op, kind, slot: segment.slot, offset, void: false, frame: frame.clone(), repeat_at_ms: None });
-        out.push(JournalEffect::Write { op, slot: segment.slot, offset, frame });
+        self.in_flight = Some(LogWriteInFlight {
+            op,
+            kind,
+            slot: segment.slot,
+            offset,
+            void: false,
+            frame: frame.clone(),
+            repeat_at_ms: None,
+        });
+        out.push(JournalEffect::Write {
+            op,
+            slot: segment.slot,
+            offset,
+            frame,
+        });
     }
 
     /// Handles the completion of write `op`. This is the only event that makes batches durable.
-    pub fn on_written(&mut self, op: LogWriteId, result: Result<(), Errno>, now_ms: u64, out: &mut Vec<JournalEffect>) {
+    pub fn on_written(
+        &mut self,
+        op: LogWriteId,
+        result: Result<(), Errno>,
+        now_ms: u64,
+        out: &mut Vec<JournalEffect>,
+    ) {
         self.now_ms = now_ms;
         let flight = self.in_flight.take().expect("a write is in flight");
         assert_eq!(op, flight.op);
         match result {
             Err(errno) if errno.is_failure() && !falconer_wire::mutant!(GoesOnAfterFailedWrite) => {
-                return self.fail(DiskFailure { file: file_name(flight.slot), offset: flight.offset, errno }, out);
+                return self.fail(
+                    DiskFailure {
+                        file: file_name(flight.slot),
+                        offset: flight.offset,
+                        errno,
+                    },
+                    out,
+                );
             }
-            Err(errno) if !errno.is_failure() && !falconer_wire::mutant!(SkipsRefusedWrite) => return self.repeat_later(flight, errno),
-            _ if std::mem::take(&mut self.is_refused) => tracing::info!("the log can be written again"),
+            Err(errno) if !errno.is_failure() && !falconer_wire::mutant!(SkipsRefusedWrite) => {
+                return self.repeat_later(flight, errno);
+            }
+            _ if std::mem::take(&mut self.is_refused) => {
+                tracing::info!("the log can be written again")
+            }
             _ => {}
         }
         let LogWriteInFlight { kind, void, .. } = flight;
@@ -304,20 +411,31 @@ impl Journal {
         if !std::mem::replace(&mut self.is_refused, true) {
             tracing::warn!(path = file_name(flight.slot), error = %errno, "cannot write the log; retrying");
         }
-        self.in_flight = Some(LogWriteInFlight { repeat_at_ms: Some(self.now_ms + REPEAT_MS), ..flight });
+        self.in_flight = Some(LogWriteInFlight {
+            repeat_at_ms: Some(self.now_ms + REPEAT_MS),
+            ..flight
+        });
     }
 
-    /// Truncates the log to `to`, discarding uncommitted batches. `to` must be a batch boundary of this log and not before the snapshot.
+    /// Truncates the log to `to`, discarding uncommitted batches. `to` must be a batch boundary of
+    /// this log and not before the snapshot.
     ///
-    /// The truncation takes effect in memory at once, but becomes durable only with the next segment header. Until then a crash restores
-    /// the longer log, so nothing may depend on the truncation yet. A write in flight is awaited but not reported as durable.
+    /// The truncation takes effect in memory at once, but becomes durable only with the next
+    /// segment header. Until then a crash restores the longer log, so nothing may depend on the
+    /// truncation yet. A write in flight is awaited but not reported as durable.
     pub fn truncate(&mut self, to: LogPosition, out: &mut Vec<JournalEffect>) {
         assert!(!self.space.switching(), "the log is being replaced");
         if self.failed || to == self.appended {
             return;
         }
-        assert!(to.zxid < self.appended.zxid && to.zxid <= self.durable.zxid, "cannot truncate inside the write in flight");
-        assert!(to.zxid != self.durable.zxid || to == self.durable, "the truncation point is not in this log");
+        assert!(
+            to.zxid < self.appended.zxid && to.zxid <= self.durable.zxid,
+            "cannot truncate inside the write in flight"
+        );
+        assert!(
+            to.zxid != self.durable.zxid || to == self.durable,
+            "the truncation point is not in this log"
+        );
         self.space.truncate(to);
         (self.appended, self.durable) = (to, to);
         self.void_write_in_flight();
@@ -332,16 +450,19 @@ impl Journal {
         }
     }
 
-    /// Persists a promise. [`JournalEffect::Promised`] reports it once it is durable, or immediately if it already is. A promise that is
-    /// superseded before its write starts is never reported.
+    /// Persists a promise. [`JournalEffect::Promised`] reports it once it is durable, or
+    /// immediately if it already is. A promise that is superseded before its write starts is never
+    /// reported.
     ///
-    /// The epoch must not decrease. The cluster id may change only while there is no batch and no snapshot, and [`Journal::ready`] is false
-    /// during that change.
+    /// The epoch must not decrease. The cluster id may change only while there is no batch and no
+    /// snapshot, and [`Journal::ready`] is false during that change.
     pub fn promise(&mut self, promise: EpochPromise, out: &mut Vec<JournalEffect>) {
         if self.failed {
             return;
         }
-        let empty = self.appended == LogPosition::default() && self.in_flight.is_none() && self.space.without_snapshot();
+        let empty = self.appended == LogPosition::default()
+            && self.in_flight.is_none()
+            && self.space.without_snapshot();
         if self.space.promise(promise, empty) {
             out.push(JournalEffect::Promised(promise));
         }
@@ -364,17 +485,19 @@ impl Journal {
         self.space.is_written_down()
     }
 
-    /// Returns whether `IncomingSnapshot` may write this snapshot's file: it is newer than the local snapshot, and no file with its name is
-    /// being removed. Otherwise, retry later or install the existing file.
+    /// Returns whether `IncomingSnapshot` may write this snapshot's file: it is newer than the
+    /// local snapshot, and no file with its name is being removed. Otherwise, retry later or
+    /// install the existing file.
     pub fn receivable(&self, pointer: &SnapshotPointer) -> bool {
         !self.failed && self.space.receivable(pointer)
     }
 
-    /// Replaces the whole log with a complete, verified snapshot from a peer. One superblock write atomically records the snapshot and
-    /// invalidates all existing segments.
+    /// Replaces the whole log with a complete, verified snapshot from a peer. One superblock write
+    /// atomically records the snapshot and invalidates all existing segments.
     ///
-    /// Nothing can be appended until [`JournalEffect::Installed`], and a write in flight is not reported as durable. The snapshot must not
-    /// be older than what this server knows to be committed. A local snapshot in progress finishes normally and is then discarded.
+    /// Nothing can be appended until [`JournalEffect::Installed`], and a write in flight is not
+    /// reported as durable. The snapshot must not be older than what this server knows to be
+    /// committed. A local snapshot in progress finishes normally and is then discarded.
     pub fn install(&mut self, pointer: SnapshotPointer, out: &mut Vec<JournalEffect>) {
         if self.failed {
             return;
@@ -389,30 +512,62 @@ impl Journal {
         out.push(JournalEffect::Fatal(failure));
     }
 
-    /// Writes a durability mark after an idle period, and retries work that failed for lack of a resource. Call once after
-    /// [`Journal::new`] to start the first jobs, then at each [`Journal::deadline_ms`].
+    /// Writes a durability mark after an idle period, and retries work that failed for lack of a
+    /// resource. Call once after [`Journal::new`] to start the first jobs, then at each
+    /// [`Journal::deadline_ms`].
     pub fn tick(&mut self, now_ms: u64, out: &mut Vec<JournalEffect>) {
         self.now_ms = now_ms;
         if self.failed {
             return;
         }
         self.start_due_job(now_ms, out);
-        if let Some(LogWriteInFlight { op, slot, offset, frame, repeat_at_ms, .. }) = &mut self.in_flight
+        if let Some(LogWriteInFlight {
+            op,
+            slot,
+            offset,
+            frame,
+            repeat_at_ms,
+            ..
+        }) = &mut self.in_flight
             && repeat_at_ms.take_if(|at_ms| *at_ms <= now_ms).is_some()
         {
-            out.push(JournalEffect::Write { op: *op, slot: *slot, offset: *offset, frame: frame.clone() });
+            out.push(JournalEffect::Write {
+                op: *op,
+                slot: *slot,
+                offset: *offset,
+                frame: frame.clone(),
+            });
         }
-        let idle = self.unmarked_since_ms.is_some_and(|since| now_ms >= since + self.config.mark_idle_ms);
+        let idle = self
+            .unmarked_since_ms
+            .is_some_and(|since| now_ms >= since + self.config.mark_idle_ms);
         if idle && self.in_flight.is_none() {
-            let segment = *self.space.current().expect("an unmarked batch is in the current segment");
-            let here = LogLocation { sequence: segment.sequence, offset: self.end };
+            let segment = *self
+                .space
+                .current()
+                .expect("an unmarked batch is in the current segment");
+            let here = LogLocation {
+                sequence: segment.sequence,
+                offset: self.end,
+            };
             let mark = LocalHeader::new(&segment, self.end, 0, here).mark(self.appended);
-            self.issue(LogWriteKind::Mark, &segment, self.end, LogWriteBuffer::Block(Arc::new(mark)), out);
+            self.issue(
+                LogWriteKind::Mark,
+                &segment,
+                self.end,
+                LogWriteBuffer::Block(Arc::new(mark)),
+                out,
+            );
         }
     }
 
     /// Handles the completion of the last [`JournalEffect::Background`] job.
-    pub fn background_done(&mut self, result: Result<(), Errno>, now_ms: u64, out: &mut Vec<JournalEffect>) {
+    pub fn background_done(
+        &mut self,
+        result: Result<(), Errno>,
+        now_ms: u64,
+        out: &mut Vec<JournalEffect>,
+    ) {
         self.now_ms = now_ms;
         let switched = match self.space.job_done(result, now_ms) {
             Err(failure) => return self.fail(failure, out),
@@ -429,34 +584,55 @@ impl Journal {
 
     /// Returns whether a snapshot is due and none is in progress.
     pub fn wants_snapshot(&self) -> bool {
-        !self.failed && self.durable.zxid > self.space.floor() && self.space.wants_snapshot(self.now_ms)
+        !self.failed
+            && self.durable.zxid > self.space.floor()
+            && self.space.wants_snapshot(self.now_ms)
     }
 
-    /// Records the start of a snapshot, at a committed batch boundary after the snapshot in [`Journal::superblock`].
+    /// Records the start of a snapshot, at a committed batch boundary after the snapshot in
+    /// [`Journal::superblock`].
     pub fn snapshot_started(&mut self) {
         self.space.schedule.on_started(self.now_ms);
     }
 
-    /// Records that the snapshot in progress was cancelled and its file removed, because the state is being replaced.
+    /// Records that the snapshot in progress was cancelled and its file removed, because the state
+    /// is being replaced.
     pub fn snapshot_cancelled(&mut self) {
         self.space.schedule.on_cancelled();
     }
 
-    /// Handles the result of writing a snapshot (see `SnapshotFile::finish`). Only a disk failure is fatal.
-    pub fn snapshot_written(&mut self, result: Result<SnapshotPointer, Errno>, now_ms: u64, out: &mut Vec<JournalEffect>) {
+    /// Handles the result of writing a snapshot (see `SnapshotFile::finish`). Only a disk failure
+    /// is fatal.
+    pub fn snapshot_written(
+        &mut self,
+        result: Result<SnapshotPointer, Errno>,
+        now_ms: u64,
+        out: &mut Vec<JournalEffect>,
+    ) {
         self.now_ms = now_ms;
         match result {
             Ok(pointer) => self.space.snapshot_written(pointer, now_ms),
             Err(errno) if !errno.is_failure() => self.space.snapshot_refused(now_ms),
             Err(errno) => {
                 let file = "snapshot".to_string();
-                return self.fail(DiskFailure { file, offset: 0, errno }, out);
+                return self.fail(
+                    DiskFailure {
+                        file,
+                        offset: 0,
+                        errno,
+                    },
+                    out,
+                );
             }
         }
         self.start_due_job(now_ms, out);
     }
 
     fn start_due_job(&mut self, now_ms: u64, out: &mut Vec<JournalEffect>) {
-        out.extend(self.space.start_due_job(self.durable.zxid, now_ms).map(JournalEffect::Background));
+        out.extend(
+            self.space
+                .start_due_job(self.durable.zxid, now_ms)
+                .map(JournalEffect::Background),
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Reports the data that would be lost by discarding the log from its first corruption on, for `falconer recover --show`. Read-only.
+//! Reports the data that would be lost by discarding the log from its first corruption on, for
+//! `falconer recover --show`. Read-only.
 
 use super::disk::Disk;
 use super::error::{LogCorruption, RecoveryError, to_recovery_error};
@@ -10,7 +11,8 @@ use super::superblock::Superblock;
 use falconer_wire::zxid::Zxid;
 use std::fmt;
 
-/// The data after the first corruption. All counts are lower bounds, because unreadable batches cannot be counted.
+/// The data after the first corruption. All counts are lower bounds, because unreadable batches
+/// cannot be counted.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DataLoss {
     pub damage: LogCorruption,
@@ -23,20 +25,40 @@ pub struct DataLoss {
 
 impl fmt::Display for DataLoss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let LogCorruption { path, offset, after, why, .. } = &self.damage;
+        let LogCorruption {
+            path,
+            offset,
+            after,
+            why,
+            ..
+        } = &self.damage;
         writeln!(f, "{path}: corrupt at byte {offset}: {why}")?;
         writeln!(f, "kept: everything up to zxid {after}")?;
         if self.batches == 0 {
             return write!(f, "lost: everything after that; none of it is readable");
         }
-        let DataLoss { batches, txns, last_zxid, .. } = self;
-        write!(f, "lost: everything after that, up to zxid {last_zxid} at least; ")?;
-        write!(f, "{batches} batches with {txns} transactions are still readable after the corruption")
+        let DataLoss {
+            batches,
+            txns,
+            last_zxid,
+            ..
+        } = self;
+        write!(
+            f,
+            "lost: everything after that, up to zxid {last_zxid} at least; "
+        )?;
+        write!(
+            f,
+            "{batches} batches with {txns} transactions are still readable after the corruption"
+        )
     }
 }
 
-/// Returns the recovered state if the log is intact, or the expected loss if it is corrupt. Other errors are passed on.
-pub fn describe_loss<D: Disk>(disk: &D) -> Result<Result<Box<RecoveredLog>, DataLoss>, RecoveryError> {
+/// Returns the recovered state if the log is intact, or the expected loss if it is corrupt. Other
+/// errors are passed on.
+pub fn describe_loss<D: Disk>(
+    disk: &D,
+) -> Result<Result<Box<RecoveredLog>, DataLoss>, RecoveryError> {
     let damage = match inspect(disk) {
         Ok(found) => return Ok(Ok(Box::new(found))),
         Err(RecoveryError::Corrupt(damage)) => damage,
@@ -45,15 +67,29 @@ pub fn describe_loss<D: Disk>(disk: &D) -> Result<Result<Box<RecoveredLog>, Data
     let superblock = match Superblock::read(disk) {
         Ok(Some((superblock, _))) => superblock,
         // Not expected: `inspect` has just read the superblock.
-        Ok(None) | Err(_) => return Err(RecoveryError::Unformatted { directory: disk.directory() }),
+        Ok(None) | Err(_) => {
+            return Err(RecoveryError::Unformatted {
+                directory: disk.directory(),
+            });
+        }
     };
-    let mut loss = DataLoss { last_zxid: damage.after, damage, batches: 0, txns: 0 };
-    // Segments that were truncated earlier are not a loss. If the headers are inconsistent, count every segment.
+    let mut loss = DataLoss {
+        last_zxid: damage.after,
+        damage,
+        batches: 0,
+        txns: 0,
+    };
+    // Segments that were truncated earlier are not a loss. If the headers are inconsistent, count
+    // every segment.
     let slots = SegmentSlots::read(disk, &superblock).ok();
     for slot in 0..superblock.slots {
         let generation = match &slots {
             Some(slots) if slots.blank.contains(&slot) => continue,
-            Some(slots) => slots.run.iter().find(|header| header.slot == slot).map(|header| header.generation),
+            Some(slots) => slots
+                .run
+                .iter()
+                .find(|header| header.slot == slot)
+                .map(|header| header.generation),
             None => None,
         };
         count_after_corruption(disk, &superblock, slot, generation, &mut loss)?;
@@ -61,7 +97,8 @@ pub fn describe_loss<D: Disk>(disk: &D) -> Result<Result<Box<RecoveredLog>, Data
     Ok(Err(loss))
 }
 
-/// Counts the batches after the corruption in one segment file, restricted to `generation` if it is known.
+/// Counts the batches after the corruption in one segment file, restricted to `generation` if it is
+/// known.
 fn count_after_corruption<D: Disk>(
     disk: &D,
     superblock: &Superblock,
@@ -69,16 +106,24 @@ fn count_after_corruption<D: Disk>(
     generation: Option<u64>,
     loss: &mut DataLoss,
 ) -> Result<(), RecoveryError> {
-    let opened = SegmentReader::open(disk, slot, superblock.segment_bytes).map_err(|errno| RecoveryError::Io {
-        path: disk.path(&file_name(slot)),
-        offset: 0,
-        errno,
+    let opened = SegmentReader::open(disk, slot, superblock.segment_bytes).map_err(|errno| {
+        RecoveryError::Io {
+            path: disk.path(&file_name(slot)),
+            offset: 0,
+            errno,
+        }
     })?;
-    let Some(mut reader) = opened else { return Ok(()) };
+    let Some(mut reader) = opened else {
+        return Ok(());
+    };
     let after = loss.damage.after;
     let count = |local: LocalHeader, batch: Option<falconer_wire::batch::BatchHeader>| {
         let counts = generation.is_none_or(|generation| generation == local.generation);
-        let Some(batch) = batch.filter(|b| counts && b.cluster == superblock.cluster && b.first_zxid > after) else { return };
+        let Some(batch) =
+            batch.filter(|b| counts && b.cluster == superblock.cluster && b.first_zxid > after)
+        else {
+            return;
+        };
         loss.batches += 1;
         loss.txns += u64::from(batch.count);
         loss.last_zxid = loss.last_zxid.max(batch.last_zxid);

@@ -1,13 +1,15 @@
-//! Recovery at startup: reads a data directory and determines the server's persistent state and the end of its log.
+//! Recovery at startup: reads a data directory and determines the server's persistent state and the
+//! end of its log.
 //!
-//! Everything is read and validated by the rules in `log` before anything is modified. Only then is a torn tail truncated and the boot
-//! counter incremented.
+//! Everything is read and validated by the rules in `log` before anything is modified. Only then is
+//! a torn tail truncated and the boot counter incremented.
 //!
 //! ```text
 //! inspect: superblock -> slots -> newest usable snapshot -> frames from there to the end -> torn or corrupt?
 //! open:    sync -> inspect -> truncate the torn tail -> superblock{boot + 1}
 //! ```
-//! Corruption is reported as an error and never skipped. Members of an ensemble fetch the corrupt part from peers; see `repair`.
+//! Corruption is reported as an error and never skipped. Members of an ensemble fetch the corrupt
+//! part from peers; see `repair`.
 
 use super::corrupt_range::CorruptRange;
 use super::directory::{is_data_file, read_superblock};
@@ -30,7 +32,8 @@ pub use super::error::{LogCorruption, RecoveryError};
 pub use super::format::{FormatOptions, format, format_with_snapshot, prepare, unformat};
 pub use super::segment::SLOTS_AT_FORMAT;
 
-/// A starting server scans this many segments before its snapshot, so that a peer that lags a little needs no snapshot.
+/// A starting server scans this many segments before its snapshot, so that a peer that lags a
+/// little needs no snapshot.
 const OLDER_SEGMENTS_SCANNED: usize = 4;
 
 /// The state recovered from a data directory.
@@ -39,15 +42,18 @@ pub struct RecoveredLog {
     /// The superblock on disk. After [`open`], its `boot` is the number of this startup.
     pub superblock: Superblock,
     pub(super) salt: u64,
-    /// The last batch in the log. A member of an ensemble learns from its peers how much of the log is committed.
+    /// The last batch in the log. A member of an ensemble learns from its peers how much of the log
+    /// is committed.
     pub tail: LogPosition,
-    /// The highest zxid known to be committed: the snapshot's, or the highest commit watermark in the log.
+    /// The highest zxid known to be committed: the snapshot's, or the highest commit watermark in
+    /// the log.
     pub committed: Zxid,
     /// The snapshot to load. `None` means starting from an empty state.
     pub snapshot: Option<SnapshotPointer>,
     /// File and offset of a torn tail that was truncated. It held nothing acknowledged.
     pub cut: Option<(String, u64)>,
-    /// Path and error of the superblock's snapshot, if it was unusable and recovery started from an earlier point.
+    /// Path and error of the superblock's snapshot, if it was unusable and recovery started from an
+    /// earlier point.
     pub fell_back: Option<(String, SnapshotFileError)>,
     /// All segments of the log, oldest first.
     pub(super) segments: Vec<LogSegment>,
@@ -67,7 +73,8 @@ pub struct RecoveredLog {
     /// Offsets of frames after `end` that were part of the same write as a torn frame.
     pub(super) orphans: Vec<u64>,
     pub(super) marked: bool,
-    /// The last batch that a later frame records as durable. Batches after it belong to the last write.
+    /// The last batch that a later frame records as durable. Batches after it belong to the last
+    /// write.
     pub vouched: LogPosition,
     pub(super) since: LogGrowth,
     /// Snapshots on disk that can serve as a fallback, oldest first, including `snapshot`.
@@ -80,7 +87,8 @@ pub struct RecoveredLog {
 }
 
 impl RecoveredLog {
-    /// Returns an empty log at `tail`, as [`open`] would find in a new directory, for a server without storage.
+    /// Returns an empty log at `tail`, as [`open`] would find in a new directory, for a server
+    /// without storage.
     pub fn nothing(cluster: u128, server: u16, tail: LogPosition) -> RecoveredLog {
         let superblock = Superblock {
             sequence: 1,
@@ -128,13 +136,14 @@ impl RecoveredLog {
         }
     }
 
-    /// Mixes a random number into the run id, because an old copy of the disk would repeat earlier boot numbers.
+    /// Mixes a random number into the run id, because an old copy of the disk would repeat earlier
+    /// boot numbers.
     pub fn salted(self, salt: u64) -> RecoveredLog {
         RecoveredLog { salt, ..self }
     }
 
-    /// Returns the id of this run for transaction origins. It differs between runs even if the disk was replaced and the boot counter
-    /// restarted.
+    /// Returns the id of this run for transaction origins. It differs between runs even if the disk
+    /// was replaced and the boot counter restarted.
     pub fn run(&self) -> u32 {
         let mut bytes = [0; 20];
         bytes[..16].copy_from_slice(&self.superblock.incarnation.to_le_bytes());
@@ -156,13 +165,20 @@ impl RecoveredLog {
         self.superblock.promise()
     }
 
-    /// Returns the highest zxid that this server has seen any disk acknowledge, including its own, if it is beyond the local log.
+    /// Returns the highest zxid that this server has seen any disk acknowledge, including its own,
+    /// if it is beyond the local log.
     pub fn missing(&self) -> Option<Zxid> {
-        self.superblock.seen.iter().map(|seen| seen.zxid).max().filter(|zxid| *zxid > self.tail.zxid)
+        self.superblock
+            .seen
+            .iter()
+            .map(|seen| seen.zxid)
+            .max()
+            .filter(|zxid| *zxid > self.tail.zxid)
     }
 
-    /// Returns the batch boundaries in the log, oldest first, starting with the base of a segment. The list reaches back before the
-    /// snapshot if older segments are intact: after [`inspect`] to the oldest one, and after [`open`] by a few segments.
+    /// Returns the batch boundaries in the log, oldest first, starting with the base of a segment.
+    /// The list reaches back before the snapshot if older segments are intact: after [`inspect`] to
+    /// the oldest one, and after [`open`] by a few segments.
     pub fn positions(&self) -> &[LogPosition] {
         &self.positions
     }
@@ -170,7 +186,11 @@ impl RecoveredLog {
     /// Advances the superblock to the next run, in memory only. For `is_new`, see [`open_as`].
     #[doc(hidden)]
     pub fn next_run(mut self, is_new: bool) -> RecoveredLog {
-        let mut next = Superblock { boot: self.superblock.boot + 1, slots: self.slots, ..self.superblock.successor() };
+        let mut next = Superblock {
+            boot: self.superblock.boot + 1,
+            slots: self.slots,
+            ..self.superblock.successor()
+        };
         // Nothing is known about the history until a corrupt range is repaired.
         if self.hole.is_none() {
             next.snapshot = self.snapshot;
@@ -180,15 +200,23 @@ impl RecoveredLog {
         self
     }
 
-    /// Truncates a torn tail and writes the superblock from [`RecoveredLog::next_run`]. This must be the first write of a run.
+    /// Truncates a torn tail and writes the superblock from [`RecoveredLog::next_run`]. This must
+    /// be the first write of a run.
     #[doc(hidden)]
     pub fn begin_run<D: Disk>(&self, disk: &D) -> Result<(), RecoveryError> {
         if let Some(last) = self.segments.last() {
             let name = file_name(last.header.slot);
-            let torn = self.cut.iter().map(|cut| cut.1).chain(self.orphans.iter().copied());
-            truncate_torn_tail(disk, &name, &torn.collect::<BTreeSet<u64>>()).map_err(|e| io(disk, &name, self.end, e))?;
+            let torn = self
+                .cut
+                .iter()
+                .map(|cut| cut.1)
+                .chain(self.orphans.iter().copied());
+            truncate_torn_tail(disk, &name, &torn.collect::<BTreeSet<u64>>())
+                .map_err(|e| io(disk, &name, self.end, e))?;
         }
-        self.superblock.write(disk, self.spare).map_err(|e| io(disk, superblock::FILE_NAME, 0, e))
+        self.superblock
+            .write(disk, self.spare)
+            .map_err(|e| io(disk, superblock::FILE_NAME, 0, e))
     }
 }
 
@@ -197,15 +225,21 @@ pub fn open<D: Disk>(disk: &D) -> Result<RecoveredLog, RecoveryError> {
     open_as(disk, false, || ())
 }
 
-/// Like [`open`]. `is_new` is the operator's request to bootstrap a new ensemble; it is ignored if the directory has a history or replaces
-/// a corrupt one. `settled` is called once reads are known to come from stable storage.
-pub fn open_as<D: Disk>(disk: &D, is_new: bool, settled: impl FnOnce()) -> Result<RecoveredLog, RecoveryError> {
+/// Like [`open`]. `is_new` is the operator's request to bootstrap a new ensemble; it is ignored if
+/// the directory has a history or replaces a corrupt one. `settled` is called once reads are known
+/// to come from stable storage.
+pub fn open_as<D: Disk>(
+    disk: &D,
+    is_new: bool,
+    settled: impl FnOnce(),
+) -> Result<RecoveredLog, RecoveryError> {
     let found = sync_and_inspect(disk, without_verdict(settled))?.next_run(is_new);
     found.begin_run(disk)?;
     Ok(found)
 }
 
-/// Waits for another thread that reads the [`named_snapshot`], and returns that snapshot if its file is intact.
+/// Waits for another thread that reads the [`named_snapshot`], and returns that snapshot if its
+/// file is intact.
 #[doc(hidden)]
 pub type SnapshotVerdict = Box<dyn FnOnce() -> Option<SnapshotPointer>>;
 
@@ -219,7 +253,8 @@ pub(super) fn without_verdict(settled: impl FnOnce()) -> impl FnOnce() -> Option
 /// Another thread that loads the [`named_snapshot`] while recovery scans the log.
 #[doc(hidden)]
 pub trait ConcurrentLoad {
-    /// Receives each batch after that snapshot, and the size of the segments that hold them. The scan may still fail later.
+    /// Receives each batch after that snapshot, and the size of the segments that hold them. The
+    /// scan may still fail later.
     fn on_frame(&mut self, _frame: &[u8], _log_bytes: u64) {}
 
     /// See [`SnapshotVerdict`].
@@ -234,12 +269,16 @@ impl ConcurrentLoad for SnapshotVerdict {
 
 /// Like [`sync_and_inspect_beside`], for a thread that needs no batches.
 #[doc(hidden)]
-pub fn sync_and_inspect<D: Disk>(disk: &D, settled: impl FnOnce() -> Option<SnapshotVerdict>) -> Result<RecoveredLog, RecoveryError> {
+pub fn sync_and_inspect<D: Disk>(
+    disk: &D,
+    settled: impl FnOnce() -> Option<SnapshotVerdict>,
+) -> Result<RecoveredLog, RecoveryError> {
     sync_and_inspect_beside(disk, settled)
 }
 
-/// Like [`inspect`], but reads stable storage. For `settled`, see [`open_as`]. If it starts a load, the log is scanned on the assumption
-/// that the snapshot is intact, and the inspection is repeated if it is not.
+/// Like [`inspect`], but reads stable storage. For `settled`, see [`open_as`]. If it starts a load,
+/// the log is scanned on the assumption that the snapshot is intact, and the inspection is repeated
+/// if it is not.
 #[doc(hidden)]
 pub fn sync_and_inspect_beside<D: Disk, L: ConcurrentLoad>(
     disk: &D,
@@ -250,7 +289,12 @@ pub fn sync_and_inspect_beside<D: Disk, L: ConcurrentLoad>(
         && let Some((named, _)) = named_snapshot(disk)
     {
         let on_frame = &mut |frame: &[u8], log_bytes| load.on_frame(frame, log_bytes);
-        let found = inspect_with(disk, read_superblock(disk)?, Some((named, on_frame)), OLDER_SEGMENTS_SCANNED);
+        let found = inspect_with(
+            disk,
+            read_superblock(disk)?,
+            Some((named, on_frame)),
+            OLDER_SEGMENTS_SCANNED,
+        );
         if load.verdict() == Some(named) {
             return found;
         }
@@ -258,34 +302,44 @@ pub fn sync_and_inspect_beside<D: Disk, L: ConcurrentLoad>(
     inspect_with(disk, read_superblock(disk)?, None, OLDER_SEGMENTS_SCANNED)
 }
 
-/// Syncs every data file and drops its cached pages, so that recovery reads stable storage. A cached block may not be durable, and an fsync that
-/// follows a failed one can succeed without writing anything.
+/// Syncs every data file and drops its cached pages, so that recovery reads stable storage. A
+/// cached block may not be durable, and an fsync that follows a failed one can succeed without
+/// writing anything.
 fn sync_and_drop_caches<D: Disk>(disk: &D) -> Result<(), RecoveryError> {
     if falconer_wire::mutant!(TrustsPageCache) {
         return Ok(());
     }
-    for name in disk.list().map_err(|e| io(disk, "", 0, e))?.into_iter().filter(|name| is_data_file(name)) {
+    for name in disk
+        .list()
+        .map_err(|e| io(disk, "", 0, e))?
+        .into_iter()
+        .filter(|name| is_data_file(name))
+    {
         let synced = disk.open(&name).and_then(|file| match file {
             Some(file) => disk.sync(&file).and_then(|()| disk.forget_cache(&file)),
             None => Ok(()),
         });
         synced.map_err(|e| io(disk, &name, 0, e))?;
     }
-    disk.sync_names().map_err(|e| io(disk, superblock::FILE_NAME, 0, e))
+    disk.sync_names()
+        .map_err(|e| io(disk, superblock::FILE_NAME, 0, e))
 }
 
-/// Zeroes the first block of each frame of a torn write, so that a later torn write cannot complete one and a later scan cannot run into
-/// one.
+/// Zeroes the first block of each frame of a torn write, so that a later torn write cannot complete
+/// one and a later scan cannot run into one.
 fn truncate_torn_tail<D: Disk>(disk: &D, name: &str, torn: &BTreeSet<u64>) -> Result<(), Errno> {
     if torn.is_empty() {
         return Ok(());
     }
     let file = disk.open(name)?.ok_or(Errno::EIO)?;
-    torn.iter().try_for_each(|offset| disk.write_at(&file, *offset, &AlignedBuf::with_capacity(BLOCK_BYTES)))?;
+    torn.iter().try_for_each(|offset| {
+        disk.write_at(&file, *offset, &AlignedBuf::with_capacity(BLOCK_BYTES))
+    })?;
     disk.sync(&file)
 }
 
-/// Returns the superblock's snapshot and cluster id without validating the snapshot. [`open`] validates it.
+/// Returns the superblock's snapshot and cluster id without validating the snapshot. [`open`]
+/// validates it.
 pub fn named_snapshot<D: Disk>(disk: &D) -> Option<(SnapshotPointer, u128)> {
     let (superblock, _) = read_superblock(disk).ok()?;
     Some((superblock.snapshot?, superblock.cluster))
@@ -299,7 +353,8 @@ pub fn inspect<D: Disk>(disk: &D) -> Result<RecoveredLog, RecoveryError> {
 /// A snapshot whose file need not be verified, and the [`ConcurrentLoad::on_frame`] of its reader.
 type LoadingSnapshot<'a> = (SnapshotPointer, &'a mut dyn FnMut(&[u8], u64));
 
-/// Takes the result of [`read_superblock`]. Of the segments before the snapshot, at most `older_scanned_max` are read.
+/// Takes the result of [`read_superblock`]. Of the segments before the snapshot, at most
+/// `older_scanned_max` are read.
 pub(super) fn inspect_with<D: Disk>(
     disk: &D,
     (superblock, spare): (Superblock, usize),
@@ -310,10 +365,14 @@ pub(super) fn inspect_with<D: Disk>(
     let snapshots = SnapshotFiles::list(disk, &superblock)?;
     let (intact, mut on_frame) = loading.unzip();
     let start = choose_start(disk, &superblock, &slots, &snapshots, intact)?;
-    let floor = start.snapshot.map_or(LogPosition::default(), |s| s.position);
+    let floor = start
+        .snapshot
+        .map_or(LogPosition::default(), |s| s.position);
     let (older, needed) = slots.run.split_at(start.first_segment);
     let log_bytes = needed.len() as u64 * superblock.segment_bytes;
-    let mut log = scan_log(disk, &superblock, needed, floor, |frame| on_frame.iter_mut().for_each(|pass| pass(frame, log_bytes)))?;
+    let mut log = scan_log(disk, &superblock, needed, floor, |frame| {
+        on_frame.iter_mut().for_each(|pass| pass(frame, log_bytes))
+    })?;
     for slot in &slots.unreadable {
         check_no_hidden_frames(disk, &superblock, *slot, slots.run.last(), log.tail.zxid)?;
     }
@@ -342,8 +401,18 @@ pub(super) fn inspect_with<D: Disk>(
         marked: log.marked,
         vouched: log.vouched,
         since: log.since,
-        snapshots: snapshots.zxids.iter().copied().filter(|zxid| *zxid <= floor.zxid).collect(),
-        garbage: snapshots.zxids.iter().copied().filter(|zxid| *zxid > floor.zxid).collect(),
+        snapshots: snapshots
+            .zxids
+            .iter()
+            .copied()
+            .filter(|zxid| *zxid <= floor.zxid)
+            .collect(),
+        garbage: snapshots
+            .zxids
+            .iter()
+            .copied()
+            .filter(|zxid| *zxid > floor.zxid)
+            .collect(),
         hole: None,
         spare,
     })
@@ -356,8 +425,13 @@ struct SnapshotFiles {
 
 impl SnapshotFiles {
     fn list<D: Disk>(disk: &D, superblock: &Superblock) -> Result<SnapshotFiles, RecoveryError> {
-        let names = disk.list().map_err(|e| io(disk, superblock::FILE_NAME, 0, e))?;
-        let mut zxids: Vec<Zxid> = names.iter().filter_map(|name| snapshot::zxid_of(name)).collect();
+        let names = disk
+            .list()
+            .map_err(|e| io(disk, superblock::FILE_NAME, 0, e))?;
+        let mut zxids: Vec<Zxid> = names
+            .iter()
+            .filter_map(|name| snapshot::zxid_of(name))
+            .collect();
         zxids.extend(superblock.snapshot.map(|pointer| pointer.position.zxid));
         zxids.sort_unstable();
         zxids.dedup();
@@ -371,8 +445,8 @@ struct RecoveryStart {
     fell_back: Option<(String, SnapshotFileError)>,
 }
 
-/// Chooses the newest valid snapshot that the log continues: the superblock's, else an older one, else none if the log reaches back to the
-/// start of the history.
+/// Chooses the newest valid snapshot that the log continues: the superblock's, else an older one,
+/// else none if the log reaches back to the start of the history.
 fn choose_start<D: Disk>(
     disk: &D,
     superblock: &Superblock,
@@ -381,20 +455,33 @@ fn choose_start<D: Disk>(
     intact: Option<SnapshotPointer>,
 ) -> Result<RecoveryStart, RecoveryError> {
     let Some(pointer) = superblock.snapshot else {
-        let start = RecoveryStart { snapshot: None, first_segment: 0, fell_back: None };
+        let start = RecoveryStart {
+            snapshot: None,
+            first_segment: 0,
+            fell_back: None,
+        };
         return match slots.run.first() {
             Some(first) if first.base != LogPosition::default() => Err(gap(disk, slots, first)),
             _ => Ok(start),
         };
     };
-    let verified = if intact == Some(pointer) { Ok(pointer) } else { verify(disk, superblock, pointer.position.zxid) };
+    let verified = if intact == Some(pointer) {
+        Ok(pointer)
+    } else {
+        verify(disk, superblock, pointer.position.zxid)
+    };
     let bad = match verified {
         Ok(found) if found == pointer => {
             // After a peer's snapshot has replaced the log, there may be no segment yet.
             let alone = slots.run.is_empty() && superblock.log_floor > 0;
             let reaching = slots.reaching(pointer.position.zxid).or(alone.then_some(0));
-            let first_segment = reaching.ok_or_else(|| lost_log(disk, slots, pointer.position.zxid))?;
-            return Ok(RecoveryStart { snapshot: Some(pointer), first_segment, fell_back: None });
+            let first_segment =
+                reaching.ok_or_else(|| lost_log(disk, slots, pointer.position.zxid))?;
+            return Ok(RecoveryStart {
+                snapshot: Some(pointer),
+                first_segment,
+                fell_back: None,
+            });
         }
         Ok(_) => SnapshotFileError::Other,
         Err(bad) => bad,
@@ -403,28 +490,60 @@ fn choose_start<D: Disk>(
     if let SnapshotFileError::Format(_) = bad {
         return Err(RecoveryError::Newer { path });
     }
-    let older = files.zxids.iter().rev().filter(|zxid| **zxid < pointer.position.zxid);
+    let older = files
+        .zxids
+        .iter()
+        .rev()
+        .filter(|zxid| **zxid < pointer.position.zxid);
     for zxid in older {
-        if let (Some(first_segment), Ok(found)) = (slots.reaching(*zxid), verify(disk, superblock, *zxid)) {
-            return Ok(RecoveryStart { snapshot: Some(found), first_segment, fell_back: Some((path, bad)) });
+        if let (Some(first_segment), Ok(found)) =
+            (slots.reaching(*zxid), verify(disk, superblock, *zxid))
+        {
+            return Ok(RecoveryStart {
+                snapshot: Some(found),
+                first_segment,
+                fell_back: Some((path, bad)),
+            });
         }
     }
     match slots.run.first() {
-        Some(first) if first.base == LogPosition::default() => {
-            Ok(RecoveryStart { snapshot: None, first_segment: 0, fell_back: Some((path, bad)) })
-        }
+        Some(first) if first.base == LogPosition::default() => Ok(RecoveryStart {
+            snapshot: None,
+            first_segment: 0,
+            fell_back: Some((path, bad)),
+        }),
         _ => Err(RecoveryError::Snapshot { path, bad }),
     }
 }
 
-fn verify<D: Disk>(disk: &D, superblock: &Superblock, zxid: Zxid) -> Result<SnapshotPointer, SnapshotFileError> {
-    let found = snapshot::read(disk, &snapshot::file_name(zxid), superblock.cluster, |_| (), |_| ())?;
-    if found.position.zxid == zxid { Ok(found) } else { Err(SnapshotFileError::Header) }
+fn verify<D: Disk>(
+    disk: &D,
+    superblock: &Superblock,
+    zxid: Zxid,
+) -> Result<SnapshotPointer, SnapshotFileError> {
+    let found = snapshot::read(
+        disk,
+        &snapshot::file_name(zxid),
+        superblock.cluster,
+        |_| (),
+        |_| (),
+    )?;
+    if found.position.zxid == zxid {
+        Ok(found)
+    } else {
+        Err(SnapshotFileError::Header)
+    }
 }
 
 fn gap<D: Disk>(disk: &D, slots: &SegmentSlots, first: &SegmentHeader) -> RecoveryError {
     let slot = slots.unreadable.first().copied().unwrap_or(first.slot);
-    corrupt(disk, slot, 0, first.base.zxid, "the log between the snapshot and this segment is missing or unreadable")
+    corrupt(
+        disk,
+        slot,
+        0,
+        first.base.zxid,
+        "the log between the snapshot and this segment is missing or unreadable",
+    )
 }
 
 fn lost_log<D: Disk>(disk: &D, slots: &SegmentSlots, zxid: Zxid) -> RecoveryError {
@@ -432,7 +551,13 @@ fn lost_log<D: Disk>(disk: &D, slots: &SegmentSlots, zxid: Zxid) -> RecoveryErro
         Some(first) => gap(disk, slots, first),
         None => {
             let slot = slots.unreadable.first().copied().unwrap_or(0);
-            corrupt(disk, slot, 0, zxid, "the log at the snapshot's zxid is missing or unreadable")
+            corrupt(
+                disk,
+                slot,
+                0,
+                zxid,
+                "the log at the snapshot's zxid is missing or unreadable",
+            )
         }
     }
 }

@@ -3,8 +3,8 @@
 //! ```text
 //! block 0   "FREL"   slot u32   zeros        block 1   zeros        the rest   a hole
 //! ```
-//! The file keeps its length, so the superblock does not change. The marker stays until the slot is reused. Earlier releases see an
-//! unreadable header without frames, which is a blank slot.
+//! The file keeps its length, so the superblock does not change. The marker stays until the slot is
+//! reused. Earlier releases see an unreadable header without frames, which is a blank slot.
 
 use super::disk::{Disk, Errno};
 use super::segment::{file_name, write_zeros};
@@ -18,13 +18,18 @@ pub(super) const KEPT_BYTES: u64 = 2 * BLOCK_BYTES as u64;
 
 /// Returns whether these first blocks of a slot's file are those of a released segment.
 pub(super) fn is_marked(blocks: &[u8], slot: u32) -> bool {
-    let rest = blocks.strip_prefix(MAGIC).and_then(|rest| rest.strip_prefix(&slot.to_le_bytes()));
+    let rest = blocks
+        .strip_prefix(MAGIC)
+        .and_then(|rest| rest.strip_prefix(&slot.to_le_bytes()));
     rest.is_some_and(|rest| rest.iter().all(|byte| *byte == 0))
 }
 
 /// The slot must be one that could be reused.
 pub(super) fn release<D: Disk>(disk: &D, slot: u32) -> Result<(), Errno> {
-    let (file, mut marker) = (disk.open(&file_name(slot))?.ok_or(Errno::EIO)?, AlignedBuf::with_capacity(KEPT_BYTES as usize));
+    let (file, mut marker) = (
+        disk.open(&file_name(slot))?.ok_or(Errno::EIO)?,
+        AlignedBuf::with_capacity(KEPT_BYTES as usize),
+    );
     marker[..8].copy_from_slice([*MAGIC, slot.to_le_bytes()].as_flattened());
     disk.write_at(&file, 0, &marker)?;
     // A header without its frames would look like corruption.

@@ -1,6 +1,7 @@
 //! The free space of the log's file system, and the part of it that snapshots need.
 //!
-//! Without a new snapshot no segment can be reused, so snapshots come first. Segments that only keep history take what remains.
+//! Without a new snapshot no segment can be reused, so snapshots come first. Segments that only
+//! keep history take what remains.
 
 /// What the host knows about the disk.
 #[doc(hidden)]
@@ -14,13 +15,21 @@ pub struct DiskRoom {
 
 impl Default for DiskRoom {
     fn default() -> DiskRoom {
-        DiskRoom { free_bytes: u64::MAX, holds_snapshots: true }
+        DiskRoom {
+            free_bytes: u64::MAX,
+            holds_snapshots: true,
+        }
     }
 }
 
 impl DiskRoom {
     /// Returns whether `log_bytes` fit beside `snapshot_bytes` of new snapshots.
     pub(super) fn fits(self, log_bytes: u64, snapshot_bytes: u64) -> bool {
-        self.free_bytes >= log_bytes.saturating_add(if self.holds_snapshots { snapshot_bytes } else { 0 })
+        self.free_bytes
+            >= log_bytes.saturating_add(if self.holds_snapshots {
+                snapshot_bytes
+            } else {
+                0
+            })
     }
 }

@@ -1,7 +1,7 @@
 //! Scans the frames of one segment and reports where and why they end.
 //!
-//! Recovery uses it to verify checksums and the hash chain, and replay to read the batches. The scan collects the evidence; `recovery`
-//! decides whether an end is a torn tail or corruption.
+//! Recovery uses it to verify checksums and the hash chain, and replay to read the batches. The
+//! scan collects the evidence; `recovery` decides whether an end is a torn tail or corruption.
 
 use super::disk::{Disk, Errno};
 use super::segment::{FIRST_FRAME, LocalHeader, LogLocation, SegmentHeader, file_name};
@@ -41,16 +41,30 @@ pub(super) struct SegmentReader<'d, D: Disk> {
 }
 
 impl<'d, D: Disk> SegmentReader<'d, D> {
-    /// Opens a segment. Returns `None` if the file is missing or shorter than `bytes`. An oversized frame may have extended it.
-    pub(super) fn open(disk: &'d D, slot: u32, bytes: u64) -> Result<Option<SegmentReader<'d, D>>, Errno> {
-        let Some(file) = disk.open(&file_name(slot))? else { return Ok(None) };
+    /// Opens a segment. Returns `None` if the file is missing or shorter than `bytes`. An oversized
+    /// frame may have extended it.
+    pub(super) fn open(
+        disk: &'d D,
+        slot: u32,
+        bytes: u64,
+    ) -> Result<Option<SegmentReader<'d, D>>, Errno> {
+        let Some(file) = disk.open(&file_name(slot))? else {
+            return Ok(None);
+        };
         let file_bytes = disk.len(&file)?;
         if file_bytes < bytes {
             return Ok(None);
         }
         let bytes = file_bytes - file_bytes % BLOCK;
         let buf = AlignedBuf::with_capacity(READ_BYTES.min(bytes as usize));
-        Ok(Some(SegmentReader { disk, file, bytes, buf, start: 0, filled: 0 }))
+        Ok(Some(SegmentReader {
+            disk,
+            file,
+            bytes,
+            buf,
+            start: 0,
+            filled: 0,
+        }))
     }
 
     pub(super) fn bytes(&self) -> u64 {
@@ -61,13 +75,19 @@ impl<'d, D: Disk> SegmentReader<'d, D> {
     pub(super) fn first_block(&self) -> Result<AlignedBuf, ScanFault> {
         let mut block = AlignedBuf::with_capacity(BLOCK_BYTES);
         let read = self.disk.read_at(&self.file, 0, &mut block);
-        read.map_err(|errno| ScanFault { offset: 0, kind: ScanFaultKind::Io(errno) })?;
+        read.map_err(|errno| ScanFault {
+            offset: 0,
+            kind: ScanFaultKind::Io(errno),
+        })?;
         Ok(block)
     }
 
     /// Returns `len` bytes at `offset`. The range must be block-aligned and inside the file.
     pub(super) fn view(&mut self, offset: u64, len: usize) -> Result<&[u8], ScanFault> {
-        assert!(offset + len as u64 <= self.bytes, "read past the end of the segment");
+        assert!(
+            offset + len as u64 <= self.bytes,
+            "read past the end of the segment"
+        );
         let inside = offset >= self.start && offset + len as u64 <= self.start + self.filled as u64;
         if !inside {
             self.fill(offset, len)?;
@@ -83,7 +103,10 @@ impl<'d, D: Disk> SegmentReader<'d, D> {
         let want = (self.buf.len() as u64).min(self.bytes - offset) as usize;
         self.filled = 0;
         let read = self.disk.read_at(&self.file, offset, &mut self.buf[..want]);
-        read.map_err(|errno| ScanFault { offset, kind: ScanFaultKind::Io(errno) })?;
+        read.map_err(|errno| ScanFault {
+            offset,
+            kind: ScanFaultKind::Io(errno),
+        })?;
         (self.start, self.filled) = (offset, want);
         Ok(())
     }
@@ -105,7 +128,8 @@ pub(super) struct LogSegment {
     last_read: Option<LastRead>,
 }
 
-/// Where the last read of a segment stopped. All copies of the segment share it, and it is no part of their value.
+/// Where the last read of a segment stopped. All copies of the segment share it, and it is no part
+/// of their value.
 #[derive(Clone, Default, Debug)]
 struct LastRead(Arc<Mutex<Option<SeekPoint>>>);
 
@@ -122,16 +146,25 @@ const SEEK_BYTES: u64 = 1 << 20;
 
 impl LogSegment {
     pub(super) fn new(header: SegmentHeader) -> LogSegment {
-        LogSegment { header, seeks: Arc::default(), last_read: None }
+        LogSegment {
+            header,
+            seeks: Arc::default(),
+            last_read: None,
+        }
     }
 
     pub(super) fn unscanned(header: SegmentHeader) -> LogSegment {
-        LogSegment { last_read: Some(LastRead::default()), ..LogSegment::new(header) }
+        LogSegment {
+            last_read: Some(LastRead::default()),
+            ..LogSegment::new(header)
+        }
     }
 
     /// Lets the next read of an unscanned segment start where this one stops.
     pub(super) fn note_read(&self, seek: SeekPoint) {
-        self.last_read.iter().for_each(|last| *last.0.lock().expect("lock poisoned") = Some(seek));
+        self.last_read
+            .iter()
+            .for_each(|last| *last.0.lock().expect("lock poisoned") = Some(seek));
     }
 
     /// Records that the frame at `offset` follows the batch `after`. Offsets must ascend.
@@ -144,9 +177,21 @@ impl LogSegment {
 
     /// Returns the last seek point at or before zxid `after`.
     pub(super) fn seek(&self, after: Zxid) -> SeekPoint {
-        let first = SeekPoint { after: self.header.base, offset: FIRST_FRAME };
-        let last_read = self.last_read.as_ref().and_then(|last| *last.0.lock().expect("lock poisoned"));
-        self.seeks.iter().copied().chain(last_read).take_while(|seek| seek.after.zxid <= after).last().unwrap_or(first)
+        let first = SeekPoint {
+            after: self.header.base,
+            offset: FIRST_FRAME,
+        };
+        let last_read = self
+            .last_read
+            .as_ref()
+            .and_then(|last| *last.0.lock().expect("lock poisoned"));
+        self.seeks
+            .iter()
+            .copied()
+            .chain(last_read)
+            .take_while(|seek| seek.after.zxid <= after)
+            .last()
+            .unwrap_or(first)
     }
 }
 
@@ -190,24 +235,48 @@ pub(super) struct SegmentScan {
 impl SegmentScan {
     /// Starts a scan at the first frame. It ends at `until`, or where the frames end.
     pub(super) fn new(segment: SegmentHeader, until: Option<LogPosition>) -> SegmentScan {
-        SegmentScan { segment, until, offset: FIRST_FRAME, position: segment.base, marked: true, vouched: segment.base }
+        SegmentScan {
+            segment,
+            until,
+            offset: FIRST_FRAME,
+            position: segment.base,
+            marked: true,
+            vouched: segment.base,
+        }
     }
 
     /// Like [`SegmentScan::new`], but starts at `seek`.
-    pub(super) fn resume(segment: SegmentHeader, until: Option<LogPosition>, seek: SeekPoint) -> SegmentScan {
-        SegmentScan { offset: seek.offset, position: seek.after, ..SegmentScan::new(segment, until) }
+    pub(super) fn resume(
+        segment: SegmentHeader,
+        until: Option<LogPosition>,
+        seek: SeekPoint,
+    ) -> SegmentScan {
+        SegmentScan {
+            offset: seek.offset,
+            position: seek.after,
+            ..SegmentScan::new(segment, until)
+        }
     }
 
     pub(super) fn place(&self) -> LogLocation {
-        LogLocation { sequence: self.segment.sequence, offset: self.offset }
+        LogLocation {
+            sequence: self.segment.sequence,
+            offset: self.offset,
+        }
     }
 
     fn fault(&self, kind: ScanFaultKind) -> ScanFault {
-        ScanFault { offset: self.offset, kind }
+        ScanFault {
+            offset: self.offset,
+            kind,
+        }
     }
 
     /// Returns the next batch, skipping durability marks.
-    pub(super) fn next<'a, D: Disk>(&mut self, reader: &'a mut SegmentReader<'_, D>) -> Result<ScanStep<'a>, ScanFault> {
+    pub(super) fn next<'a, D: Disk>(
+        &mut self,
+        reader: &'a mut SegmentReader<'_, D>,
+    ) -> Result<ScanStep<'a>, ScanFault> {
         loop {
             if self.until == Some(self.position) {
                 return Ok(ScanStep::End(ScanEnd::Continued));
@@ -226,24 +295,36 @@ impl SegmentScan {
                 Ok(local) => local.frame_bytes(),
             };
             let frame = reader.view(self.offset, frame_bytes as usize)?;
-            let header = BatchHeader::decode(&frame[LOCAL_HEADER_BYTES..]).map_err(|bad| self.fault(ScanFaultKind::Batch(bad)))?;
+            let header = BatchHeader::decode(&frame[LOCAL_HEADER_BYTES..])
+                .map_err(|bad| self.fault(ScanFaultKind::Batch(bad)))?;
             self.check_follows(&header, frame_bytes)?;
             self.offset += frame_bytes;
-            self.position = LogPosition { zxid: header.last_zxid, chain: header.chain };
+            self.position = LogPosition {
+                zxid: header.last_zxid,
+                chain: header.chain,
+            };
             self.marked = false;
             return Ok(ScanStep::Batch(header, frame));
         }
     }
 
-    /// Returns the local header of the intact frame at the current offset, or the reason why there is none.
-    fn header_here<D: Disk>(&self, reader: &mut SegmentReader<'_, D>) -> Result<Result<LocalHeader, ScanEnd>, ScanFault> {
+    /// Returns the local header of the intact frame at the current offset, or the reason why there
+    /// is none.
+    fn header_here<D: Disk>(
+        &self,
+        reader: &mut SegmentReader<'_, D>,
+    ) -> Result<Result<LocalHeader, ScanEnd>, ScanFault> {
         if self.offset + BLOCK > reader.bytes() {
             return Ok(Err(ScanEnd::Clean));
         }
         let block = reader.view(self.offset, BLOCK_BYTES)?;
         let Some(local) = LocalHeader::decode(block) else {
             let clean = block.iter().all(|byte| *byte == 0);
-            return Ok(Err(if clean { ScanEnd::Clean } else { ScanEnd::Garbage }));
+            return Ok(Err(if clean {
+                ScanEnd::Clean
+            } else {
+                ScanEnd::Garbage
+            }));
         };
         if !local.belongs(&self.segment, self.offset) {
             return Ok(Err(ScanEnd::Stale));
@@ -253,10 +334,16 @@ impl SegmentScan {
             if self.offset == FIRST_FRAME {
                 return Ok(Err(ScanEnd::Torn));
             }
-            return Err(self.fault(ScanFaultKind::Inconsistent("a frame is longer than its segment")));
+            return Err(self.fault(ScanFaultKind::Inconsistent(
+                "a frame is longer than its segment",
+            )));
         }
         let frame = reader.view(self.offset, local.frame_bytes() as usize)?;
-        Ok(if local.body_intact(frame) { Ok(local) } else { Err(ScanEnd::Torn) })
+        Ok(if local.body_intact(frame) {
+            Ok(local)
+        } else {
+            Err(ScanEnd::Torn)
+        })
     }
 
     fn check_follows(&self, header: &BatchHeader, frame_bytes: u64) -> Result<(), ScanFault> {
@@ -278,11 +365,13 @@ impl SegmentScan {
         Ok(())
     }
 
-    /// Searches the rest of the segment for evidence that the log cannot end at the current offset. Evidence is a frame of this generation
-    /// that records a later offset as durable, one at the wrong offset, or the header of the next segment. The last two are misdirected
-    /// writes, which may have overwritten durable data.
+    /// Searches the rest of the segment for evidence that the log cannot end at the current offset.
+    /// Evidence is a frame of this generation that records a later offset as durable, one at the
+    /// wrong offset, or the header of the next segment. The last two are misdirected writes, which
+    /// may have overwritten durable data.
     ///
-    /// If there is no evidence, returns the offsets of the frames that were written together with the missing one.
+    /// If there is no evidence, returns the offsets of the frames that were written together with
+    /// the missing one.
     pub(super) fn find_later_frames<D: Disk>(
         &self,
         reader: &mut SegmentReader<'_, D>,
@@ -290,16 +379,22 @@ impl SegmentScan {
         let (mut offset, mut orphans) = (self.offset, Vec::new());
         while offset + BLOCK <= reader.bytes() {
             let block = reader.view(offset, BLOCK_BYTES)?;
-            if let Some(local) = LocalHeader::decode(block).filter(|local| local.is_of(&self.segment)) {
+            if let Some(local) =
+                LocalHeader::decode(block).filter(|local| local.is_of(&self.segment))
+            {
                 if local.at.offset != offset {
-                    return Ok(Err("a misdirected write left a frame at the wrong offset, here or later in the segment"));
+                    return Ok(Err(
+                        "a misdirected write left a frame at the wrong offset, here or later in the segment",
+                    ));
                 }
                 if local.durable_upto > self.place() {
                     return Ok(Err("a later frame records this data as durable"));
                 }
                 orphans.push(offset);
             } else if self.segment.is_continued_by(block) {
-                return Ok(Err("a misdirected write left the next segment's header here or later in the segment"));
+                return Ok(Err(
+                    "a misdirected write left the next segment's header here or later in the segment",
+                ));
             }
             offset += BLOCK;
         }
@@ -316,7 +411,10 @@ pub(super) fn any_headers<D: Disk>(
     while offset + BLOCK <= reader.bytes() {
         let block = reader.view(offset, BLOCK_BYTES)?;
         if let Some(local) = LocalHeader::decode(block).filter(|local| local.at.offset == offset) {
-            found(local, BatchHeader::decode(&block[LOCAL_HEADER_BYTES..]).ok());
+            found(
+                local,
+                BatchHeader::decode(&block[LOCAL_HEADER_BYTES..]).ok(),
+            );
         }
         offset += BLOCK;
     }

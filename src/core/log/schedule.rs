@@ -1,23 +1,28 @@
 //! Decides when a snapshot is due.
 //!
-//! A snapshot costs as much as the tree is large, so a large tree waits until its log has about that size too. Each such server draws its
-//! threshold anew for every snapshot, so that the voters do not write theirs together. Under heavy load it also rests between snapshots.
+//! A snapshot costs as much as the tree is large, so a large tree waits until its log has about
+//! that size too. Each such server draws its threshold anew for every snapshot, so that the voters
+//! do not write theirs together. Under heavy load it also rests between snapshots.
 
 use super::config::LogConfig;
 use super::verify::LogGrowth;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// A snapshot is also due when the log, including frame padding, reaches this multiple of the payload threshold.
+/// A snapshot is also due when the log, including frame padding, reaches this multiple of the
+/// payload threshold.
 const PADDING_FACTOR: u64 = 8;
 /// A log whose transactions average this size is replayed about as fast as a snapshot is loaded.
 const LARGE_TXN_BYTES: u64 = 4 << 10;
-/// Such a log may grow to this multiple of the last snapshot, as far as [`PADDING_FACTOR`] and the disk allow.
+/// Such a log may grow to this multiple of the last snapshot, as far as [`PADDING_FACTOR`] and the
+/// disk allow.
 const LARGE_TXNS_LOG_FACTOR: u64 = 4;
 /// A snapshot up to this size may be larger than the log that it makes obsolete.
 const SMALL_SNAPSHOT_BYTES: u64 = 8 << 20;
-/// The rest after a large snapshot, as a multiple of its duration. Snapshots then take at most a tenth of the time.
+/// The rest after a large snapshot, as a multiple of its duration. Snapshots then take at most a
+/// tenth of the time.
 const REST_FACTOR: u64 = 9;
-/// The rest ends early when the log reaches this multiple of the threshold, which bounds the time of a restart.
+/// The rest ends early when the log reaches this multiple of the threshold, which bounds the time
+/// of a restart.
 const RESTING_LOG_FACTOR: u64 = 2;
 
 /// What the schedule needs to know about the files.
@@ -36,7 +41,8 @@ pub(super) struct SnapshotSchedule {
     /// A random number that selects the threshold.
     draw: u64,
     since: LogGrowth,
-    /// The start of the snapshot in progress, and the log growth before it, which is restored if that snapshot is cancelled.
+    /// The start of the snapshot in progress, and the log growth before it, which is restored if
+    /// that snapshot is cancelled.
     running: Option<(u64, LogGrowth)>,
     rested_at_ms: u64,
 }
@@ -44,7 +50,14 @@ pub(super) struct SnapshotSchedule {
 impl SnapshotSchedule {
     pub(super) fn new(config: LogConfig, since: LogGrowth, seed: u128) -> SnapshotSchedule {
         let draw = xxh3_64_with_seed(&seed.to_le_bytes(), 0);
-        SnapshotSchedule { config, payload_bytes_max: u64::MAX, draw, since, running: None, rested_at_ms: 0 }
+        SnapshotSchedule {
+            config,
+            payload_bytes_max: u64::MAX,
+            draw,
+            since,
+            running: None,
+            rested_at_ms: 0,
+        }
     }
 
     pub(super) fn limit_payload(&mut self, bytes: u64) {
@@ -66,17 +79,33 @@ impl SnapshotSchedule {
 
     /// Call only if [`SnapshotSchedule::may_start`].
     pub(super) fn is_due(&self, facts: SnapshotFacts, now_ms: u64) -> bool {
-        let (LogGrowth { payload_bytes, frame_bytes, txns }, config) = (self.since, &self.config);
+        let (
+            LogGrowth {
+                payload_bytes,
+                frame_bytes,
+                txns,
+            },
+            config,
+        ) = (self.since, &self.config);
         let (last_bytes, bytes_min) = (facts.last_bytes, config.snapshot_payload_bytes);
         let is_resting = now_ms < self.rested_at_ms && last_bytes > bytes_min && facts.may_grow;
         let drawn_bytes = last_bytes - self.draw % (last_bytes / 2 + 1);
-        let due_bytes = (bytes_min.max(drawn_bytes) * if is_resting { RESTING_LOG_FACTOR } else { 1 }).min(self.payload_bytes_max);
+        let due_bytes = (bytes_min.max(drawn_bytes)
+            * if is_resting { RESTING_LOG_FACTOR } else { 1 })
+        .min(self.payload_bytes_max);
         // The log reaches back to the second newest snapshot.
         let capacity_bytes = u64::from(config.slots_for_fallback) * facts.segment_bytes / 2;
-        let extended_bytes = (LARGE_TXNS_LOG_FACTOR * last_bytes).min(bytes_min.saturating_mul(PADDING_FACTOR)).min(capacity_bytes);
+        let extended_bytes = (LARGE_TXNS_LOG_FACTOR * last_bytes)
+            .min(bytes_min.saturating_mul(PADDING_FACTOR))
+            .min(capacity_bytes);
         let has_large_txns = payload_bytes / txns >= LARGE_TXN_BYTES;
         let is_small = last_bytes <= bytes_min.min(SMALL_SNAPSHOT_BYTES.max(payload_bytes));
-        payload_bytes >= if has_large_txns { due_bytes.max(extended_bytes.min(self.payload_bytes_max)) } else { due_bytes }
+        payload_bytes
+            >= if has_large_txns {
+                due_bytes.max(extended_bytes.min(self.payload_bytes_max))
+            } else {
+                due_bytes
+            }
             || frame_bytes / PADDING_FACTOR >= due_bytes
             || (is_small && txns >= config.snapshot_txns)
     }
@@ -107,16 +136,36 @@ impl SnapshotSchedule {
 mod tests {
     use super::*;
 
-    const LARGE: SnapshotFacts = SnapshotFacts { last_bytes: 4000 << 20, segment_bytes: 64 << 20, may_grow: true };
+    const LARGE: SnapshotFacts = SnapshotFacts {
+        last_bytes: 4000 << 20,
+        segment_bytes: 64 << 20,
+        may_grow: true,
+    };
 
     fn schedule(seed: u128) -> SnapshotSchedule {
-        SnapshotSchedule::new(LogConfig { slots_for_fallback: 999, ..LogConfig::default() }, LogGrowth::default(), seed)
+        SnapshotSchedule::new(
+            LogConfig {
+                slots_for_fallback: 999,
+                ..LogConfig::default()
+            },
+            LogGrowth::default(),
+            seed,
+        )
     }
 
     /// Returns the payload in MiB at which a snapshot is due.
-    fn due_mib(schedule: &mut SnapshotSchedule, facts: SnapshotFacts, txn_bytes: u64, now_ms: u64) -> u64 {
+    fn due_mib(
+        schedule: &mut SnapshotSchedule,
+        facts: SnapshotFacts,
+        txn_bytes: u64,
+        now_ms: u64,
+    ) -> u64 {
         let is_due = |mib: &u64| {
-            schedule.since = LogGrowth { payload_bytes: mib << 20, frame_bytes: mib << 20, txns: (mib << 20) / txn_bytes };
+            schedule.since = LogGrowth {
+                payload_bytes: mib << 20,
+                frame_bytes: mib << 20,
+                txns: (mib << 20) / txn_bytes,
+            };
             schedule.is_due(facts, now_ms)
         };
         (1..).find(is_due).unwrap()
@@ -124,10 +173,23 @@ mod tests {
 
     #[test]
     fn servers_with_a_large_tree_draw_different_thresholds() {
-        let mut thresholds: Vec<u64> = (0..100).map(|seed| due_mib(&mut schedule(seed), LARGE, 300, 0)).collect();
+        let mut thresholds: Vec<u64> = (0..100)
+            .map(|seed| due_mib(&mut schedule(seed), LARGE, 300, 0))
+            .collect();
         thresholds.sort_unstable();
-        assert!((2000..2200).contains(&thresholds[0]) && (3800..=4000).contains(&thresholds[99]), "{thresholds:?}");
-        assert!((0..9).all(|seed| due_mib(&mut schedule(seed), SnapshotFacts { last_bytes: 60 << 20, ..LARGE }, 300, 0) == 64));
+        assert!(
+            (2000..2200).contains(&thresholds[0]) && (3800..=4000).contains(&thresholds[99]),
+            "{thresholds:?}"
+        );
+        assert!((0..9).all(|seed| due_mib(
+            &mut schedule(seed),
+            SnapshotFacts {
+                last_bytes: 60 << 20,
+                ..LARGE
+            },
+            300,
+            0
+        ) == 64));
     }
 
     #[test]
@@ -137,7 +199,18 @@ mod tests {
         schedule.on_finished(6000);
         let rested_mib = due_mib(&mut schedule, LARGE, 300, 51_000);
         assert!(due_mib(&mut schedule, LARGE, 300, 50_999).abs_diff(2 * rested_mib) <= 1);
-        assert_eq!(due_mib(&mut schedule, SnapshotFacts { may_grow: false, ..LARGE }, 300, 6000), rested_mib);
+        assert_eq!(
+            due_mib(
+                &mut schedule,
+                SnapshotFacts {
+                    may_grow: false,
+                    ..LARGE
+                },
+                300,
+                6000
+            ),
+            rested_mib
+        );
     }
 
     #[test]
@@ -146,6 +219,9 @@ mod tests {
         schedule.limit_payload(100 << 20);
         schedule.on_started(0);
         schedule.on_finished(5000);
-        assert_eq!([300, 1 << 20].map(|txn_bytes| due_mib(&mut schedule, LARGE, txn_bytes, 5000)), [100, 100]);
+        assert_eq!(
+            [300, 1 << 20].map(|txn_bytes| due_mib(&mut schedule, LARGE, txn_bytes, 5000)),
+            [100, 100]
+        );
     }
 }

@@ -1,7 +1,8 @@
 //! Determines which segment files make up the log, from their headers alone.
 //!
-//! The header with the highest generation is the end of the log, and each header names the generation of its predecessor. Every slot
-//! outside that chain is blank: never used, disconnected from the chain, truncated, or below the superblock's log floor.
+//! The header with the highest generation is the end of the log, and each header names the
+//! generation of its predecessor. Every slot outside that chain is blank: never used, disconnected
+//! from the chain, truncated, or below the superblock's log floor.
 
 use super::disk::Disk;
 use super::error::{RecoveryError, corrupt, io, to_recovery_error};
@@ -29,33 +30,72 @@ pub(super) struct SegmentSlots {
 }
 
 impl SegmentSlots {
-    pub(super) fn read<D: Disk>(disk: &D, superblock: &Superblock) -> Result<SegmentSlots, RecoveryError> {
+    pub(super) fn read<D: Disk>(
+        disk: &D,
+        superblock: &Superblock,
+    ) -> Result<SegmentSlots, RecoveryError> {
         assert!(superblock.slots <= SLOTS_MAX);
         let count = count_slots(disk, superblock)?;
         // Start at the log floor, so that the next floor is higher than all earlier ones.
         let generation = superblock.log_floor;
-        let mut slots =
-            SegmentSlots { run: Vec::new(), blank: Vec::new(), released: Vec::new(), unreadable: Vec::new(), generation, count };
+        let mut slots = SegmentSlots {
+            run: Vec::new(),
+            blank: Vec::new(),
+            released: Vec::new(),
+            unreadable: Vec::new(),
+            generation,
+            count,
+        };
         let mut headers = BTreeMap::new();
         for slot in 0..count {
-            let Some(header) = slots.read_one(disk, superblock, slot)? else { continue };
+            let Some(header) = slots.read_one(disk, superblock, slot)? else {
+                continue;
+            };
             if headers.insert(header.generation, header).is_some() {
-                return Err(corrupt(disk, slot, 0, header.base.zxid, "two segments have the same generation"));
+                return Err(corrupt(
+                    disk,
+                    slot,
+                    0,
+                    header.base.zxid,
+                    "two segments have the same generation",
+                ));
             }
         }
         slots.link_segments(headers);
         Ok(slots)
     }
 
-    /// Returns the slot's header if the segment may be part of the log. Otherwise records the slot as blank or unreadable.
-    fn read_one<D: Disk>(&mut self, disk: &D, superblock: &Superblock, slot: u32) -> Result<Option<SegmentHeader>, RecoveryError> {
+    /// Returns the slot's header if the segment may be part of the log. Otherwise records the slot
+    /// as blank or unreadable.
+    fn read_one<D: Disk>(
+        &mut self,
+        disk: &D,
+        superblock: &Superblock,
+        slot: u32,
+    ) -> Result<Option<SegmentHeader>, RecoveryError> {
         let name = file_name(slot);
-        let opened = SegmentReader::open(disk, slot, superblock.segment_bytes).map_err(|e| io(disk, &name, 0, e))?;
+        let opened = SegmentReader::open(disk, slot, superblock.segment_bytes)
+            .map_err(|e| io(disk, &name, 0, e))?;
         let Some(mut reader) = opened else {
-            let exists = disk.open(&name).map_err(|e| io(disk, &name, 0, e))?.is_some();
-            return Err(corrupt(disk, slot, 0, Zxid::ZERO, if exists { "the file has the wrong length" } else { "the file is missing" }));
+            let exists = disk
+                .open(&name)
+                .map_err(|e| io(disk, &name, 0, e))?
+                .is_some();
+            return Err(corrupt(
+                disk,
+                slot,
+                0,
+                Zxid::ZERO,
+                if exists {
+                    "the file has the wrong length"
+                } else {
+                    "the file is missing"
+                },
+            ));
         };
-        let blocks = reader.view(0, 2 * BLOCK_BYTES).map_err(|fault| to_recovery_error(disk, slot, Zxid::ZERO, fault))?;
+        let blocks = reader
+            .view(0, 2 * BLOCK_BYTES)
+            .map_err(|fault| to_recovery_error(disk, slot, Zxid::ZERO, fault))?;
         let Some(header) = SegmentHeader::decode(&blocks[..BLOCK_BYTES]) else {
             let is_released = release::is_marked(blocks, slot);
             self.released.extend(is_released.then_some(slot));
@@ -68,10 +108,15 @@ impl SegmentSlots {
         };
         self.generation = self.generation.max(header.generation);
         if header.server != superblock.server {
-            return Err(RecoveryError::Foreign { path: disk.path(&name), what: "another server" });
+            return Err(RecoveryError::Foreign {
+                path: disk.path(&name),
+                what: "another server",
+            });
         }
         // A discarded segment may be from before this server joined its ensemble.
-        if header.generation < superblock.log_floor && !falconer_wire::mutant!(ReplacedSegmentsComeBack) {
+        if header.generation < superblock.log_floor
+            && !falconer_wire::mutant!(ReplacedSegmentsComeBack)
+        {
             // The header of another slot may have overwritten that of a current segment.
             if header.slot == slot {
                 self.blank.push(slot)
@@ -81,10 +126,16 @@ impl SegmentSlots {
             return Ok(None);
         }
         if header.cluster != superblock.cluster {
-            return Err(RecoveryError::Foreign { path: disk.path(&name), what: "another server or ensemble" });
+            return Err(RecoveryError::Foreign {
+                path: disk.path(&name),
+                what: "another server or ensemble",
+            });
         }
         if header.slot != slot {
-            return Err(RecoveryError::Foreign { path: disk.path(&name), what: "another slot: it was renamed or copied" });
+            return Err(RecoveryError::Foreign {
+                path: disk.path(&name),
+                what: "another slot: it was renamed or copied",
+            });
         }
         Ok(Some(header))
     }
@@ -94,11 +145,17 @@ impl SegmentSlots {
         while let Some(header) = next {
             self.run.push(header);
             let before = headers.get(&header.previous);
-            let continues = before.is_some_and(|before| before.sequence.checked_add(1) == Some(header.sequence));
-            next = if continues { headers.remove(&header.previous) } else { None };
+            let continues = before
+                .is_some_and(|before| before.sequence.checked_add(1) == Some(header.sequence));
+            next = if continues {
+                headers.remove(&header.previous)
+            } else {
+                None
+            };
         }
         self.run.reverse();
-        self.blank.extend(headers.into_values().map(|header| header.slot));
+        self.blank
+            .extend(headers.into_values().map(|header| header.slot));
     }
 
     /// Returns the index of the segment that holds, or would hold, the batch after `zxid`.
@@ -107,14 +164,20 @@ impl SegmentSlots {
     }
 }
 
-/// Counts the slots up to the last one in use. A slot is used only after the superblock counts it, so a further file is normally blank and
-/// still being preallocated. If it has a header, the superblock is older than the log.
+/// Counts the slots up to the last one in use. A slot is used only after the superblock counts it,
+/// so a further file is normally blank and still being preallocated. If it has a header, the
+/// superblock is older than the log.
 fn count_slots<D: Disk>(disk: &D, superblock: &Superblock) -> Result<u32, RecoveryError> {
     let mut count = superblock.slots;
     for name in disk.list().map_err(|e| io(disk, "", 0, e))? {
-        let Some(slot) = slot_of(&name).filter(|slot| *slot >= count) else { continue };
+        let Some(slot) = slot_of(&name).filter(|slot| *slot >= count) else {
+            continue;
+        };
         let start = read_start(disk, &name).map_err(|e| io(disk, &name, 0, e))?;
-        if start.and_then(|blocks| SegmentHeader::decode(&blocks[..BLOCK_BYTES])).is_some_and(|header| header.slot == slot) {
+        if start
+            .and_then(|blocks| SegmentHeader::decode(&blocks[..BLOCK_BYTES]))
+            .is_some_and(|header| header.slot == slot)
+        {
             count = slot + 1;
         }
     }

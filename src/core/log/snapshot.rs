@@ -1,5 +1,5 @@
-//! The format of the files `snapshot.<zxid>`: the state at one batch boundary as a sequence of checksummed chunks. The chunk contents are
-//! defined by `tree` and are opaque here.
+//! The format of the files `snapshot.<zxid>`: the state at one batch boundary as a sequence of
+//! checksummed chunks. The chunk contents are defined by `tree` and are opaque here.
 //!
 //! ```text
 //! header   64   magic u32   format u32   cluster u128   zxid u64   chain u128   zeros   crc32c u32 (at 60)
@@ -7,8 +7,9 @@
 //!               payload
 //! trailer  64   magic u32   zero u32     chunks u64     payload bytes u64   digest u128 over all before   zeros   crc32c u32 (at 60)
 //! ```
-//! A snapshot is written under its final name and takes effect only when the superblock references it. Each chunk is verified before it is
-//! passed on, but the file as a whole is known to be valid only once its trailer has been checked.
+//! A snapshot is written under its final name and takes effect only when the superblock references
+//! it. Each chunk is verified before it is passed on, but the file as a whole is known to be valid
+//! only once its trailer has been checked.
 
 pub mod stream;
 
@@ -56,7 +57,9 @@ pub fn file_name(zxid: Zxid) -> String {
 /// Returns the zxid in a snapshot file name, or `None` for any other name.
 pub fn zxid_of(name: &str) -> Option<Zxid> {
     let digits = name.strip_prefix("snapshot.")?;
-    (digits.len() == 16).then(|| Zxid::from_hex(digits).ok()).flatten()
+    (digits.len() == 16)
+        .then(|| Zxid::from_hex(digits).ok())
+        .flatten()
 }
 
 /// The reason why a file is not the expected snapshot.
@@ -72,7 +75,9 @@ pub enum SnapshotFileError {
     Chunk(u32),
     #[error("the snapshot trailer is missing or does not match the contents")]
     Trailer,
-    #[error("the file differs from the snapshot that the superblock references or the peer announced")]
+    #[error(
+        "the file differs from the snapshot that the superblock references or the peer announced"
+    )]
     Other,
     /// A received chunk has the wrong offset or length. The value is the expected offset.
     #[error("a snapshot chunk is out of order or too long: expected data at byte {0}")]
@@ -85,7 +90,8 @@ fn get<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
     bytes[at..at + N].try_into().expect("a fixed-size range")
 }
 
-/// Encodes chunks into the file format. It does no I/O: it appends to a buffer that the caller drains.
+/// Encodes chunks into the file format. It does no I/O: it appends to a buffer that the caller
+/// drains.
 pub struct SnapshotFileEncoder {
     position: LogPosition,
     hash: Xxh3,
@@ -105,7 +111,13 @@ impl SnapshotFileEncoder {
         header[32..48].copy_from_slice(&position.chain.to_le_bytes());
         let crc = crc32c(&header[..60]);
         header[60..64].copy_from_slice(&crc.to_le_bytes());
-        let mut encoder = SnapshotFileEncoder { position, hash: Xxh3::new(), chunks: 0, payload_bytes: 0, bytes: 0 };
+        let mut encoder = SnapshotFileEncoder {
+            position,
+            hash: Xxh3::new(),
+            chunks: 0,
+            payload_bytes: 0,
+            bytes: 0,
+        };
         encoder.emit(&header, out);
         encoder
     }
@@ -118,7 +130,10 @@ impl SnapshotFileEncoder {
 
     /// Appends a chunk of at most [`CHUNK_BYTES_MAX`] bytes. Loading preserves chunk boundaries.
     pub fn chunk(&mut self, payload: &[u8], out: &mut Vec<u8>) {
-        assert!(payload.len() <= CHUNK_BYTES_MAX, "the snapshot chunk is too large");
+        assert!(
+            payload.len() <= CHUNK_BYTES_MAX,
+            "the snapshot chunk is too large"
+        );
         let mut header = [0; CHUNK_HEADER_BYTES];
         header[0..4].copy_from_slice(&CHUNK_MAGIC.to_le_bytes());
         header[4..8].copy_from_slice(&self.chunks.to_le_bytes());
@@ -142,12 +157,16 @@ impl SnapshotFileEncoder {
         let crc = crc32c(&trailer[..60]);
         trailer[60..64].copy_from_slice(&crc.to_le_bytes());
         self.emit(&trailer, out);
-        SnapshotPointer { position: self.position, bytes: self.bytes, digest }
+        SnapshotPointer {
+            position: self.position,
+            bytes: self.bytes,
+            digest,
+        }
     }
 }
 
-/// A snapshot file being written on the background thread. Dropping it unfinished leaves an unreferenced file; [`SnapshotFile::abandon`]
-/// removes the file.
+/// A snapshot file being written on the background thread. Dropping it unfinished leaves an
+/// unreferenced file; [`SnapshotFile::abandon`] removes the file.
 pub struct SnapshotFile<D: Disk> {
     disk: D,
     file: D::File,
@@ -164,7 +183,14 @@ impl<D: Disk> SnapshotFile<D> {
         let file = disk.create(&name)?;
         let mut pending = Vec::with_capacity(2 * WRITE_BYTES);
         let encoder = SnapshotFileEncoder::new(cluster, position, &mut pending);
-        Ok(SnapshotFile { disk, file, name, encoder, pending, written: 0 })
+        Ok(SnapshotFile {
+            disk,
+            file,
+            name,
+            encoder,
+            pending,
+            written: 0,
+        })
     }
 
     /// Returns the number of bytes encoded so far, for rate limiting.
@@ -175,17 +201,24 @@ impl<D: Disk> SnapshotFile<D> {
     /// Adds one chunk.
     pub fn push(&mut self, payload: &[u8]) -> Result<(), Errno> {
         self.encoder.chunk(payload, &mut self.pending);
-        if self.pending.len() < WRITE_BYTES { Ok(()) } else { self.flush() }
+        if self.pending.len() < WRITE_BYTES {
+            Ok(())
+        } else {
+            self.flush()
+        }
     }
 
-    /// Writes, syncs and reads back the pending bytes, then drops them from the page cache. A snapshot is as large as the tree and rarely
-    /// read, and reusing a few pages is cheaper than allocating pages for all of it.
+    /// Writes, syncs and reads back the pending bytes, then drops them from the page cache. A
+    /// snapshot is as large as the tree and rarely read, and reusing a few pages is cheaper than
+    /// allocating pages for all of it.
     fn flush(&mut self) -> Result<(), Errno> {
-        self.disk.write_at(&self.file, self.written, &self.pending)?;
+        self.disk
+            .write_at(&self.file, self.written, &self.pending)?;
         self.disk.sync(&self.file)?;
         let mut read = vec![0; READ_BACK_BYTES];
         for chunk in self.pending.chunks(READ_BACK_BYTES) {
-            self.disk.read_at(&self.file, self.written, &mut read[..chunk.len()])?;
+            self.disk
+                .read_at(&self.file, self.written, &mut read[..chunk.len()])?;
             if read[..chunk.len()] != *chunk {
                 return Err(Errno::EIO);
             }
@@ -195,7 +228,8 @@ impl<D: Disk> SnapshotFile<D> {
         self.disk.forget_cache(&self.file)
     }
 
-    /// Writes the trailer and syncs the directory. The journal must not be notified before this succeeds.
+    /// Writes the trailer and syncs the directory. The journal must not be notified before this
+    /// succeeds.
     pub fn finish(mut self) -> Result<SnapshotPointer, Errno> {
         let pointer = self.encoder.finish(&mut self.pending);
         self.flush()?;
@@ -210,7 +244,8 @@ impl<D: Disk> SnapshotFile<D> {
     }
 }
 
-/// Returns the cluster id and position from a snapshot's header. Only [`read`] verifies the rest of the file.
+/// Returns the cluster id and position from a snapshot's header. Only [`read`] verifies the rest of
+/// the file.
 pub fn describe<D: Disk>(disk: &D, name: &str) -> Result<(u128, LogPosition), SnapshotFileError> {
     let file = disk.open(name)?.ok_or(SnapshotFileError::Missing)?;
     if disk.len(&file)? < 2 * END_BYTES as u64 {
@@ -222,8 +257,9 @@ pub fn describe<D: Disk>(disk: &D, name: &str) -> Result<(u128, LogPosition), Sn
     Ok((cluster, decode_header(&header, cluster)?))
 }
 
-/// Reads and verifies a snapshot, passes each chunk to `on_chunk` and returns the snapshot's pointer. `progress` receives the size of each
-/// chunk read. The chunks are valid only if this returns `Ok`.
+/// Reads and verifies a snapshot, passes each chunk to `on_chunk` and returns the snapshot's
+/// pointer. `progress` receives the size of each chunk read. The chunks are valid only if this
+/// returns `Ok`.
 pub fn read<D: Disk>(
     disk: &D,
     name: &str,
@@ -257,10 +293,20 @@ pub(super) struct SnapshotReader {
 impl SnapshotReader {
     pub(super) fn new(cluster: u128, bytes: u64) -> SnapshotReader {
         let (offset, hash) = (END_BYTES as u64, Xxh3::new());
-        SnapshotReader { cluster, bytes, position: None, offset, hash, chunks: 0, payload_bytes: 0, chunk: Vec::new() }
+        SnapshotReader {
+            cluster,
+            bytes,
+            position: None,
+            offset,
+            hash,
+            chunks: 0,
+            payload_bytes: 0,
+            chunk: Vec::new(),
+        }
     }
 
-    /// Passes the payloads of the next chunks to `on_chunk`, as far as they lie within the first `written` bytes.
+    /// Passes the payloads of the next chunks to `on_chunk`, as far as they lie within the first
+    /// `written` bytes.
     pub(super) fn read_until<D: Disk>(
         &mut self,
         disk: &D,
@@ -268,7 +314,11 @@ impl SnapshotReader {
         written: u64,
         mut on_chunk: impl FnMut(&[u8]),
     ) -> Result<(), SnapshotFileError> {
-        let end = self.bytes.checked_sub(END_BYTES as u64).filter(|end| *end >= END_BYTES as u64).ok_or(SnapshotFileError::Trailer)?;
+        let end = self
+            .bytes
+            .checked_sub(END_BYTES as u64)
+            .filter(|end| *end >= END_BYTES as u64)
+            .ok_or(SnapshotFileError::Trailer)?;
         if self.position.is_none() && written >= END_BYTES as u64 {
             let mut header = [0; END_BYTES];
             disk.read_at(file, 0, &mut header)?;
@@ -276,8 +326,13 @@ impl SnapshotReader {
             self.hash.update(&header);
         }
         while self.offset < end && self.offset + CHUNK_HEADER_BYTES as u64 <= written {
-            let (payload_at, mut header) = (self.offset + CHUNK_HEADER_BYTES as u64, [0; CHUNK_HEADER_BYTES]);
-            let left = end.checked_sub(payload_at).ok_or(SnapshotFileError::Chunk(self.chunks))?;
+            let (payload_at, mut header) = (
+                self.offset + CHUNK_HEADER_BYTES as u64,
+                [0; CHUNK_HEADER_BYTES],
+            );
+            let left = end
+                .checked_sub(payload_at)
+                .ok_or(SnapshotFileError::Chunk(self.chunks))?;
             disk.read_at(file, self.offset, &mut header)?;
             let len = chunk_len(&header, self.chunks, left)?;
             if payload_at + len as u64 > written {
@@ -285,24 +340,41 @@ impl SnapshotReader {
             }
             self.chunk.resize(len, 0);
             disk.read_at(file, payload_at, &mut self.chunk)?;
-            if crc32c_append(crc32c(&header[..12]), &self.chunk) != u32::from_le_bytes(get(&header, 12)) {
+            if crc32c_append(crc32c(&header[..12]), &self.chunk)
+                != u32::from_le_bytes(get(&header, 12))
+            {
                 return Err(SnapshotFileError::Chunk(self.chunks));
             }
             self.hash.update(&header);
             self.hash.update(&self.chunk);
-            (self.offset, self.chunks, self.payload_bytes) = (payload_at + len as u64, self.chunks + 1, self.payload_bytes + len as u64);
+            (self.offset, self.chunks, self.payload_bytes) = (
+                payload_at + len as u64,
+                self.chunks + 1,
+                self.payload_bytes + len as u64,
+            );
             on_chunk(&self.chunk);
         }
         Ok(())
     }
 
     /// Verifies the trailer. Call after reading the whole file.
-    pub(super) fn finish<D: Disk>(&self, disk: &D, file: &D::File) -> Result<SnapshotPointer, SnapshotFileError> {
-        let position = self.position.filter(|_| self.offset + END_BYTES as u64 == self.bytes).ok_or(SnapshotFileError::Trailer)?;
+    pub(super) fn finish<D: Disk>(
+        &self,
+        disk: &D,
+        file: &D::File,
+    ) -> Result<SnapshotPointer, SnapshotFileError> {
+        let position = self
+            .position
+            .filter(|_| self.offset + END_BYTES as u64 == self.bytes)
+            .ok_or(SnapshotFileError::Trailer)?;
         let (mut trailer, digest) = ([0; END_BYTES], self.hash.digest128());
         disk.read_at(file, self.offset, &mut trailer)?;
         check_trailer(&trailer, self.chunks, self.payload_bytes, digest)?;
-        Ok(SnapshotPointer { position, bytes: self.bytes, digest })
+        Ok(SnapshotPointer {
+            position,
+            bytes: self.bytes,
+            digest,
+        })
     }
 }
 
@@ -325,12 +397,26 @@ pub(super) struct SnapshotVerifier {
 }
 
 impl SnapshotVerifier {
-    pub(super) fn new(cluster: u128, pointer: SnapshotPointer) -> Result<SnapshotVerifier, SnapshotFileError> {
+    pub(super) fn new(
+        cluster: u128,
+        pointer: SnapshotPointer,
+    ) -> Result<SnapshotVerifier, SnapshotFileError> {
         if pointer.bytes < 2 * END_BYTES as u64 {
             return Err(SnapshotFileError::Trailer);
         }
         let (hash, head) = (Xxh3::new(), Vec::new());
-        Ok(SnapshotVerifier { cluster, pointer, passed: 0, hash, chunks: 0, payload_bytes: 0, head, left: 0, crc: 0, expected_crc: 0 })
+        Ok(SnapshotVerifier {
+            cluster,
+            pointer,
+            passed: 0,
+            hash,
+            chunks: 0,
+            payload_bytes: 0,
+            head,
+            left: 0,
+            crc: 0,
+            expected_crc: 0,
+        })
     }
 
     /// Returns the number of bytes processed.
@@ -341,7 +427,11 @@ impl SnapshotVerifier {
     /// Processes the next bytes. The file is verified once `pointer.bytes` have been processed.
     pub(super) fn pass(&mut self, mut bytes: &[u8]) -> Result<(), SnapshotFileError> {
         while !bytes.is_empty() {
-            let len = if self.left > 0 { self.payload(bytes)? } else { self.header_bytes(bytes)? };
+            let len = if self.left > 0 {
+                self.payload(bytes)?
+            } else {
+                self.header_bytes(bytes)?
+            };
             self.passed += len as u64;
             bytes = &bytes[len..];
         }
@@ -372,13 +462,19 @@ impl SnapshotVerifier {
     fn header_bytes(&mut self, bytes: &[u8]) -> Result<usize, SnapshotFileError> {
         let start = self.passed - self.head.len() as u64;
         let end = self.pointer.bytes - END_BYTES as u64;
-        let whole = if start == 0 || start == end { END_BYTES } else { CHUNK_HEADER_BYTES };
+        let whole = if start == 0 || start == end {
+            END_BYTES
+        } else {
+            CHUNK_HEADER_BYTES
+        };
         let part = &bytes[..(whole - self.head.len()).min(bytes.len())];
         self.head.extend_from_slice(part);
         if self.head.len() == whole {
             let head = std::mem::take(&mut self.head);
             match start {
-                0 if decode_header(&head, self.cluster)? != self.pointer.position => return Err(SnapshotFileError::Other),
+                0 if decode_header(&head, self.cluster)? != self.pointer.position => {
+                    return Err(SnapshotFileError::Other);
+                }
                 0 => self.hash.update(&head),
                 _ if start == end => self.end(&head)?,
                 _ => self.begin_chunk(&head, end.checked_sub(start + whole as u64))?,
@@ -387,9 +483,14 @@ impl SnapshotVerifier {
         Ok(part.len())
     }
 
-    /// Starts a chunk. `capacity` is the maximum payload length, or `None` if even the chunk header overlaps the trailer.
+    /// Starts a chunk. `capacity` is the maximum payload length, or `None` if even the chunk header
+    /// overlaps the trailer.
     fn begin_chunk(&mut self, head: &[u8], capacity: Option<u64>) -> Result<(), SnapshotFileError> {
-        self.left = chunk_len(head, self.chunks, capacity.ok_or(SnapshotFileError::Chunk(self.chunks))?)?;
+        self.left = chunk_len(
+            head,
+            self.chunks,
+            capacity.ok_or(SnapshotFileError::Chunk(self.chunks))?,
+        )?;
         self.hash.update(head);
         (self.crc, self.expected_crc) = (crc32c(&head[..12]), u32::from_le_bytes(get(head, 12)));
         self.end_chunk()
@@ -398,35 +499,57 @@ impl SnapshotVerifier {
     fn end(&self, trailer: &[u8]) -> Result<(), SnapshotFileError> {
         let digest = self.hash.digest128();
         check_trailer(trailer, self.chunks, self.payload_bytes, digest)?;
-        if digest == self.pointer.digest { Ok(()) } else { Err(SnapshotFileError::Other) }
+        if digest == self.pointer.digest {
+            Ok(())
+        } else {
+            Err(SnapshotFileError::Other)
+        }
     }
 }
 
 fn decode_header(header: &[u8], cluster: u128) -> Result<LogPosition, SnapshotFileError> {
-    let intact = u32::from_le_bytes(get(header, 0)) == HEADER_MAGIC && u32::from_le_bytes(get(header, 60)) == crc32c(&header[..60]);
+    let intact = u32::from_le_bytes(get(header, 0)) == HEADER_MAGIC
+        && u32::from_le_bytes(get(header, 60)) == crc32c(&header[..60]);
     if !intact {
         return Err(SnapshotFileError::Header);
     }
     match u32::from_le_bytes(get(header, 4)) {
         FORMAT if u128::from_le_bytes(get(header, 8)) != cluster => Err(SnapshotFileError::Header),
-        FORMAT => Ok(LogPosition { zxid: Zxid(u64::from_le_bytes(get(header, 24))), chain: u128::from_le_bytes(get(header, 32)) }),
+        FORMAT => Ok(LogPosition {
+            zxid: Zxid(u64::from_le_bytes(get(header, 24))),
+            chain: u128::from_le_bytes(get(header, 32)),
+        }),
         newer => Err(SnapshotFileError::Format(newer)),
     }
 }
 
 fn chunk_len(header: &[u8], index: u32, left: u64) -> Result<usize, SnapshotFileError> {
     let len = u32::from_le_bytes(get(header, 8)) as usize;
-    let sane = u32::from_le_bytes(get(header, 0)) == CHUNK_MAGIC && u32::from_le_bytes(get(header, 4)) == index;
-    if sane && len <= CHUNK_BYTES_MAX && len as u64 <= left { Ok(len) } else { Err(SnapshotFileError::Chunk(index)) }
+    let sane = u32::from_le_bytes(get(header, 0)) == CHUNK_MAGIC
+        && u32::from_le_bytes(get(header, 4)) == index;
+    if sane && len <= CHUNK_BYTES_MAX && len as u64 <= left {
+        Ok(len)
+    } else {
+        Err(SnapshotFileError::Chunk(index))
+    }
 }
 
-fn check_trailer(trailer: &[u8], chunks: u32, payload_bytes: u64, digest: u128) -> Result<(), SnapshotFileError> {
+fn check_trailer(
+    trailer: &[u8],
+    chunks: u32,
+    payload_bytes: u64,
+    digest: u128,
+) -> Result<(), SnapshotFileError> {
     let matches = u32::from_le_bytes(get(trailer, 0)) == TRAILER_MAGIC
         && u32::from_le_bytes(get(trailer, 60)) == crc32c(&trailer[..60])
         && u64::from_le_bytes(get(trailer, 8)) == u64::from(chunks)
         && u64::from_le_bytes(get(trailer, 16)) == payload_bytes
         && u128::from_le_bytes(get(trailer, 24)) == digest;
-    if matches { Ok(()) } else { Err(SnapshotFileError::Trailer) }
+    if matches {
+        Ok(())
+    } else {
+        Err(SnapshotFileError::Trailer)
+    }
 }
 
 #[cfg(test)]
@@ -435,7 +558,15 @@ mod tests {
     use crate::testing::disk::SimDisk;
 
     fn write(disk: &SimDisk, chunks: &[&[u8]]) -> SnapshotPointer {
-        let mut file = SnapshotFile::create(disk, 5, LogPosition { zxid: Zxid::new(1, 7), chain: 9 }).unwrap();
+        let mut file = SnapshotFile::create(
+            disk,
+            5,
+            LogPosition {
+                zxid: Zxid::new(1, 7),
+                chain: 9,
+            },
+        )
+        .unwrap();
         for chunk in chunks {
             file.push(chunk).unwrap();
         }
@@ -450,7 +581,14 @@ mod tests {
         assert_eq!(pointer.file_name(), "snapshot.0000000100000007");
         let mut chunks = Vec::new();
         let mut bytes = 0;
-        let read = read(&disk, &pointer.file_name(), 5, |c| chunks.push(c.to_vec()), |b| bytes += b).unwrap();
+        let read = read(
+            &disk,
+            &pointer.file_name(),
+            5,
+            |c| chunks.push(c.to_vec()),
+            |b| bytes += b,
+        )
+        .unwrap();
         assert_eq!(read, pointer);
         assert_eq!(bytes + 2 * END_BYTES as u64, pointer.bytes);
         assert_eq!(chunks, [b"one".to_vec(), vec![], large, b"four".to_vec()]);
@@ -462,13 +600,19 @@ mod tests {
         let pointer = write(&disk, &[b"some state", b"and more"]);
         for at in 0..pointer.bytes {
             disk.flip(&pointer.file_name(), at, 1 << (at % 8));
-            assert!(read(&disk, &pointer.file_name(), 5, |_| (), |_| ()).is_err(), "byte {at}");
+            assert!(
+                read(&disk, &pointer.file_name(), 5, |_| (), |_| ()).is_err(),
+                "byte {at}"
+            );
             disk.flip(&pointer.file_name(), at, 1 << (at % 8));
         }
         for len in 0..pointer.bytes {
             let copy = disk.fork();
             copy.cut(&pointer.file_name(), len);
-            assert!(read(&copy, &pointer.file_name(), 5, |_| (), |_| ()).is_err(), "length {len}");
+            assert!(
+                read(&copy, &pointer.file_name(), 5, |_| (), |_| ()).is_err(),
+                "length {len}"
+            );
         }
         assert!(read(&disk, &pointer.file_name(), 5, |_| (), |_| ()).is_ok());
     }
@@ -476,14 +620,25 @@ mod tests {
     #[test]
     fn an_unreadable_chunk_fails_at_once() {
         let disk = SimDisk::new(1);
-        let mut file = SnapshotFile::create(&disk, 5, LogPosition { zxid: Zxid::new(1, 7), chain: 9 }).unwrap();
+        let mut file = SnapshotFile::create(
+            &disk,
+            5,
+            LogPosition {
+                zxid: Zxid::new(1, 7),
+                chain: 9,
+            },
+        )
+        .unwrap();
         disk.strike_read((WRITE_BYTES / READ_BACK_BYTES) as u64);
         assert_eq!(file.push(&vec![3; WRITE_BYTES]), Err(Errno::EIO));
     }
 
     #[test]
     fn the_zxid_is_parsed_from_the_file_name() {
-        assert_eq!(zxid_of("snapshot.00000001000000ff"), Some(Zxid::new(1, 0xff)));
+        assert_eq!(
+            zxid_of("snapshot.00000001000000ff"),
+            Some(Zxid::new(1, 0xff))
+        );
         assert_eq!((zxid_of("snapshot.1"), zxid_of("log.0000")), (None, None));
     }
 }

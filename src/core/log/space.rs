@@ -1,7 +1,9 @@
-//! Disk space management for the log: slot allocation, segment reuse, snapshot retention and the background jobs for them.
+//! Disk space management for the log: slot allocation, segment reuse, snapshot retention and the
+//! background jobs for them.
 //!
-//! One job runs at a time; the event loop executes it and reports the result. A segment is reused only after the record that makes it
-//! obsolete is on stable storage: a superblock, or the header of the segment that follows a truncation.
+//! One job runs at a time; the event loop executes it and reports the result. A segment is reused
+//! only after the record that makes it obsolete is on stable storage: a superblock, or the header
+//! of the segment that follows a truncation.
 
 use super::disk::Errno;
 use super::error::DiskFailure;
@@ -26,10 +28,11 @@ pub use super::config::LogConfig;
 
 /// Number of slots kept ready for rotation.
 const READY_SLOTS: usize = 2;
-/// Without a free slot the log waits, so the next segment is zero-filled in steps this many times as large, which need fewer fsyncs.
+/// Without a free slot the log waits, so the next segment is zero-filled in steps this many times
+/// as large, which need fewer fsyncs.
 const URGENT_PREPARE_FACTOR: u64 = 32;
-/// Even beyond `LogConfig::slots_for_peers`, lagging peers may retain this multiple of the snapshot's size: the log that grows while a
-/// learner fetches and loads it.
+/// Even beyond `LogConfig::slots_for_peers`, lagging peers may retain this multiple of the
+/// snapshot's size: the log that grows while a learner fetches and loads it.
 const PEER_LOG_FACTOR: u64 = 2;
 
 /// Delay before repeating a write that the server cannot continue without.
@@ -49,9 +52,11 @@ pub(super) struct LogSpace {
     superblock: Superblock,
     /// Segments of the log, oldest first. The last is the one being written.
     segments: VecDeque<LogSegment>,
-    /// True if the last segment was truncated. It accepts no more frames, and the truncated ones stay in the file.
+    /// True if the last segment was truncated. It accepts no more frames, and the truncated ones
+    /// stay in the file.
     sealed: bool,
-    /// Slots of truncated segments. Recovery would still use them until the next segment header is durable, so they must not be reused.
+    /// Slots of truncated segments. Recovery would still use them until the next segment header is
+    /// durable, so they must not be reused.
     truncated: Vec<u32>,
     /// Sequence number for the next segment if `segments` is empty.
     sequence: u64,
@@ -87,7 +92,8 @@ pub(super) struct LogSpace {
     snapshots: VecDeque<Zxid>,
     remove: VecDeque<Zxid>,
     pub schedule: SnapshotSchedule,
-    /// True if a snapshot is due immediately: recovery could not use the newest one, or the last attempt found the disk full.
+    /// True if a snapshot is due immediately: recovery could not use the newest one, or the last
+    /// attempt found the disk full.
     overdue: bool,
     segment_refused: bool,
     snapshot_refused: bool,
@@ -96,7 +102,10 @@ pub(super) struct LogSpace {
 
 impl LogSpace {
     pub(super) fn new(recovered: &RecoveredLog, config: LogConfig, seed: u128) -> LogSpace {
-        assert!(config.snapshots_retained > 0, "at least one snapshot must be retained");
+        assert!(
+            config.snapshots_retained > 0,
+            "at least one snapshot must be retained"
+        );
         LogSpace {
             config,
             seed,
@@ -105,7 +114,12 @@ impl LogSpace {
             sealed: false,
             truncated: Vec::new(),
             sequence: 1,
-            blank: recovered.blank.iter().copied().filter(|slot| !recovered.released.contains(slot)).collect(),
+            blank: recovered
+                .blank
+                .iter()
+                .copied()
+                .filter(|slot| !recovered.released.contains(slot))
+                .collect(),
             released: recovered.released.iter().copied().collect(),
             refilling: None,
             room: DiskRoom::default(),
@@ -143,12 +157,18 @@ impl LogSpace {
 
     /// Returns the segment being written.
     pub(super) fn current(&self) -> Option<&SegmentHeader> {
-        self.segments.back().filter(|_| !self.sealed).map(|segment| &segment.header)
+        self.segments
+            .back()
+            .filter(|_| !self.sealed)
+            .map(|segment| &segment.header)
     }
 
     /// Returns the segment before the newest one.
     pub(super) fn previous(&self) -> Option<&SegmentHeader> {
-        self.segments.iter().nth_back(1).map(|segment| &segment.header)
+        self.segments
+            .iter()
+            .nth_back(1)
+            .map(|segment| &segment.header)
     }
 
     /// Returns the position at which the oldest segment starts.
@@ -158,31 +178,48 @@ impl LogSpace {
 
     /// Returns the zxid of the superblock's snapshot.
     pub(super) fn floor(&self) -> Zxid {
-        self.superblock.snapshot.map_or(Zxid::ZERO, |s| s.position.zxid)
+        self.superblock
+            .snapshot
+            .map_or(Zxid::ZERO, |s| s.position.zxid)
     }
 
-    /// Returns the zxid that recovery would start from if the newest snapshot were unreadable. Zero means the empty state.
+    /// Returns the zxid that recovery would start from if the newest snapshot were unreadable. Zero
+    /// means the empty state.
     fn fallback(&self) -> Zxid {
         let before = self.snapshots.iter().rev().nth(1).copied();
         // A snapshot that replaced the log has no fallback.
-        before.unwrap_or(if self.superblock.log_floor > 0 { self.floor() } else { Zxid::ZERO })
+        before.unwrap_or(if self.superblock.log_floor > 0 {
+            self.floor()
+        } else {
+            Zxid::ZERO
+        })
     }
 
-    /// Returns the number of usable slots: the blank ones, plus up to `READY_SLOTS` segments that lie entirely before the snapshot.
+    /// Returns the number of usable slots: the blank ones, plus up to `READY_SLOTS` segments that
+    /// lie entirely before the snapshot.
     pub(super) fn available(&self) -> usize {
         self.slots_before(self.floor())
     }
 
     /// Counts the blank slots, plus up to `READY_SLOTS` segments that hold nothing after `zxid`.
     fn slots_before(&self, zxid: Zxid) -> usize {
-        let superfluous = self.segments.iter().skip(1).take(READY_SLOTS).take_while(|next| next.header.base.zxid <= zxid);
+        let superfluous = self
+            .segments
+            .iter()
+            .skip(1)
+            .take(READY_SLOTS)
+            .take_while(|next| next.header.base.zxid <= zxid);
         self.blank.len() + superfluous.count()
     }
 
-    /// Allocates the next segment. It prefers a blank slot to the oldest obsolete segment, to retain as much history as possible.
+    /// Allocates the next segment. It prefers a blank slot to the oldest obsolete segment, to
+    /// retain as much history as possible.
     pub(super) fn take(&mut self, base: LogPosition) -> SegmentHeader {
         assert!(self.available() > 0, "the journal is not ready");
-        let slot = self.blank.pop_first().unwrap_or_else(|| self.segments.pop_front().expect("available").header.slot);
+        let slot = self
+            .blank
+            .pop_first()
+            .unwrap_or_else(|| self.segments.pop_front().expect("available").header.slot);
         self.generation += 1;
         let mut salted = [0; 24];
         salted[..16].copy_from_slice(&self.seed.to_le_bytes());
@@ -203,20 +240,31 @@ impl LogSpace {
         header
     }
 
-    /// Records that the newest segment's header is durable, which frees the slots of truncated segments.
+    /// Records that the newest segment's header is durable, which frees the slots of truncated
+    /// segments.
     pub(super) fn begun(&mut self) {
         self.blank.extend(self.truncated.drain(..));
     }
 
     /// Truncates the log so that it ends at `to`.
     pub(super) fn truncate(&mut self, to: LogPosition) {
-        assert!(to.zxid >= self.floor(), "cannot truncate the log before the snapshot");
         assert!(
-            self.unreferenced_snapshot.is_none_or(|pointer| pointer.position.zxid <= to.zxid),
+            to.zxid >= self.floor(),
+            "cannot truncate the log before the snapshot"
+        );
+        assert!(
+            self.unreferenced_snapshot
+                .is_none_or(|pointer| pointer.position.zxid <= to.zxid),
             "cannot truncate the log before a completed snapshot"
         );
-        while let Some(last) = self.segments.pop_back_if(|last| last.header.base.zxid >= to.zxid) {
-            assert!(last.header.base.zxid > to.zxid || last.header.base == to, "the truncation point is not in this log");
+        while let Some(last) = self
+            .segments
+            .pop_back_if(|last| last.header.base.zxid >= to.zxid)
+        {
+            assert!(
+                last.header.base.zxid > to.zxid || last.header.base == to,
+                "the truncation point is not in this log"
+            );
             self.truncated.push(last.header.slot);
             self.sequence = last.header.sequence;
         }
@@ -225,11 +273,18 @@ impl LogSpace {
 
     /// Records that the frame at `offset` of the current segment follows the batch `after`.
     pub(super) fn note(&mut self, after: LogPosition, offset: u64) {
-        self.segments.back_mut().expect("a segment is being written").note(after, offset);
+        self.segments
+            .back_mut()
+            .expect("a segment is being written")
+            .note(after, offset);
     }
 
     pub(super) fn reader_map(&self, durable: LogPosition) -> LogReaderMap {
-        LogReaderMap { segments: self.segments.iter().cloned().collect(), segment_bytes: self.segment_bytes(), durable }
+        LogReaderMap {
+            segments: self.segments.iter().cloned().collect(),
+            segment_bytes: self.segment_bytes(),
+            durable,
+        }
     }
 
     /// See `Journal::retain`.
@@ -255,22 +310,34 @@ impl LogSpace {
     }
 
     fn last_snapshot_bytes(&self) -> u64 {
-        self.superblock.snapshot.map_or(0, |snapshot| snapshot.bytes)
+        self.superblock
+            .snapshot
+            .map_or(0, |snapshot| snapshot.bytes)
     }
 
     fn next_snapshot_bytes(&self) -> u64 {
         self.tree_bytes.max(self.last_snapshot_bytes())
     }
 
-    /// Returns whether another segment leaves room for the retained snapshots and the one being written.
+    /// Returns whether another segment leaves room for the retained snapshots and the one being
+    /// written.
     fn may_grow(&self) -> bool {
-        let missing = self.config.snapshots_retained.saturating_sub(self.snapshots.len()) as u64 + 1;
-        !self.snapshot_refused && self.room.fits(self.segment_bytes(), missing.saturating_mul(self.next_snapshot_bytes()))
+        let missing = self
+            .config
+            .snapshots_retained
+            .saturating_sub(self.snapshots.len()) as u64
+            + 1;
+        !self.snapshot_refused
+            && self.room.fits(
+                self.segment_bytes(),
+                missing.saturating_mul(self.next_snapshot_bytes()),
+            )
     }
 
     /// Returns whether the log takes space that the next snapshot needs.
     fn starves_snapshots(&self) -> bool {
-        let is_short = self.snapshot_refused || !self.schedule.is_running() && !self.room.fits(0, self.next_snapshot_bytes());
+        let is_short = self.snapshot_refused
+            || !self.schedule.is_running() && !self.room.fits(0, self.next_snapshot_bytes());
         is_short && self.room.holds_snapshots
     }
 
@@ -281,18 +348,26 @@ impl LogSpace {
 
     /// Returns the number of segments that lie entirely before the snapshot.
     fn obsolete_segments(&self) -> usize {
-        self.segments.partition_point(|segment| segment.header.base.zxid <= self.floor()).saturating_sub(1)
+        self.segments
+            .partition_point(|segment| segment.header.base.zxid <= self.floor())
+            .saturating_sub(1)
     }
 
     /// See `Journal::retain_history`.
     pub(super) fn retain_history(&mut self, keep_ms: u64, bytes_max: u64) {
-        self.history = HistoryRetention::new(keep_ms, (bytes_max / self.segment_bytes()).min(SLOTS_MAX.into()) as u32);
+        self.history = HistoryRetention::new(
+            keep_ms,
+            (bytes_max / self.segment_bytes()).min(SLOTS_MAX.into()) as u32,
+        );
     }
 
-    /// Returns the zxids from which the log can be applied, in order: 0 if it is complete, and those of the snapshots.
+    /// Returns the zxids from which the log can be applied, in order: 0 if it is complete, and
+    /// those of the snapshots.
     pub(super) fn history_starts(&self) -> impl Iterator<Item = Zxid> {
         let base = self.base().map_or(self.floor(), |base| base.zxid);
-        std::iter::once(Zxid::ZERO).chain(self.snapshots.iter().copied()).filter(move |zxid| *zxid >= base)
+        std::iter::once(Zxid::ZERO)
+            .chain(self.snapshots.iter().copied())
+            .filter(move |zxid| *zxid >= base)
     }
 
     /// Counts an appended batch towards the next snapshot.
@@ -300,24 +375,36 @@ impl LogSpace {
         self.schedule.growth_mut().add(batch, frame_bytes);
     }
 
-    /// Returns whether a snapshot is due. None starts while removals are pending, because one might target the new file's name.
+    /// Returns whether a snapshot is due. None starts while removals are pending, because one might
+    /// target the new file's name.
     pub(super) fn wants_snapshot(&self, now_ms: u64) -> bool {
         let refused = self.snapshot_refused && now_ms < self.retry_at_ms;
-        let removing = !self.remove.is_empty() || matches!(self.job, Some(LogJob::RemoveSnapshot { .. }));
+        let removing =
+            !self.remove.is_empty() || matches!(self.job, Some(LogJob::RemoveSnapshot { .. }));
         if !self.schedule.may_start() || self.install.is_some() || refused || removing {
             return false;
         }
-        let facts =
-            SnapshotFacts { last_bytes: self.last_snapshot_bytes(), segment_bytes: self.segment_bytes(), may_grow: self.may_grow() };
-        self.overdue || self.schedule.is_due(facts, now_ms) || (self.segment_refused && self.available() == 0)
+        let facts = SnapshotFacts {
+            last_bytes: self.last_snapshot_bytes(),
+            segment_bytes: self.segment_bytes(),
+            may_grow: self.may_grow(),
+        };
+        self.overdue
+            || self.schedule.is_due(facts, now_ms)
+            || (self.segment_refused && self.available() == 0)
     }
 
     /// Records that the local snapshot is complete, synced and verified.
     pub(super) fn snapshot_written(&mut self, pointer: SnapshotPointer, now_ms: u64) {
-        assert!(self.schedule.is_running() && self.unreferenced_snapshot.is_none(), "no snapshot is being written");
+        assert!(
+            self.schedule.is_running() && self.unreferenced_snapshot.is_none(),
+            "no snapshot is being written"
+        );
         self.snapshot_refused = false;
         match self.install {
-            None if pointer.position.zxid > self.floor() => self.unreferenced_snapshot = Some(pointer),
+            None if pointer.position.zxid > self.floor() => {
+                self.unreferenced_snapshot = Some(pointer)
+            }
             _ => self.discard_superseded(pointer, now_ms),
         }
     }
@@ -325,7 +412,8 @@ impl LogSpace {
     /// Discards a local snapshot that a peer's snapshot has superseded.
     fn discard_superseded(&mut self, pointer: SnapshotPointer, now_ms: u64) {
         self.schedule.on_finished(now_ms);
-        let names = [self.install, self.superblock.snapshot].map(|named| named.map(|p| p.position.zxid));
+        let names =
+            [self.install, self.superblock.snapshot].map(|named| named.map(|p| p.position.zxid));
         if !names.contains(&Some(pointer.position.zxid)) {
             self.remove.push_back(pointer.position.zxid);
         }
@@ -334,23 +422,43 @@ impl LogSpace {
     /// See `Journal::receivable`.
     pub(super) fn receivable(&self, pointer: &SnapshotPointer) -> bool {
         let zxid = pointer.position.zxid;
-        let named_like_ours = self.unreferenced_snapshot.is_some_and(|own| own.position.zxid == zxid);
-        zxid > self.floor() && !named_like_ours && !self.remove.contains(&zxid) && self.job != Some(LogJob::RemoveSnapshot { zxid })
+        let named_like_ours = self
+            .unreferenced_snapshot
+            .is_some_and(|own| own.position.zxid == zxid);
+        zxid > self.floor()
+            && !named_like_ours
+            && !self.remove.contains(&zxid)
+            && self.job != Some(LogJob::RemoveSnapshot { zxid })
     }
 
     /// See `Journal::install`.
     pub(super) fn install(&mut self, pointer: SnapshotPointer) {
-        assert!(self.install.is_none(), "a snapshot is already being installed");
-        assert!(pointer.position.zxid >= self.floor(), "cannot install a snapshot older than the current one");
+        assert!(
+            self.install.is_none(),
+            "a snapshot is already being installed"
+        );
+        assert!(
+            pointer.position.zxid >= self.floor(),
+            "cannot install a snapshot older than the current one"
+        );
         self.install = Some(pointer);
     }
 
     /// See `Journal::promise`. Returns true if the promise is already durable.
     pub(super) fn promise(&mut self, promise: EpochPromise, log_is_empty: bool) -> bool {
         let last = self.promise.unwrap_or(self.superblock.promise());
-        assert!(promise.epoch >= last.epoch, "the promised epoch must not decrease");
-        assert!(promise.cluster == last.cluster || log_is_empty, "cannot change the cluster id of a non-empty log");
-        if self.promise.is_none() && !matches!(self.job, Some(LogJob::WriteSuperblock(_))) && promise == last {
+        assert!(
+            promise.epoch >= last.epoch,
+            "the promised epoch must not decrease"
+        );
+        assert!(
+            promise.cluster == last.cluster || log_is_empty,
+            "cannot change the cluster id of a non-empty log"
+        );
+        if self.promise.is_none()
+            && !matches!(self.job, Some(LogJob::WriteSuperblock(_)))
+            && promise == last
+        {
             return true;
         }
         self.promise = Some(promise);
@@ -360,7 +468,9 @@ impl LogSpace {
     /// See `Journal::remember`.
     pub(super) fn remember(&mut self, disks: &[AckWatermark]) {
         let seen = self.seen.insert(Default::default());
-        seen.iter_mut().zip(disks).for_each(|(seen, disk)| *seen = *disk);
+        seen.iter_mut()
+            .zip(disks)
+            .for_each(|(seen, disk)| *seen = *disk);
     }
 
     /// Returns whether the watermarks are durable and no superblock write is in flight.
@@ -370,15 +480,22 @@ impl LogSpace {
 
     /// Returns whether the log is about to be replaced, which blocks appends.
     pub(super) fn switching(&self) -> bool {
-        self.install.is_some() || self.promise.is_some_and(|promise| promise.cluster != self.superblock.cluster)
+        self.install.is_some()
+            || self
+                .promise
+                .is_some_and(|promise| promise.cluster != self.superblock.cluster)
     }
 
     /// Returns whether no snapshot exists or is in progress.
     pub(super) fn without_snapshot(&self) -> bool {
-        self.superblock.snapshot.is_none() && self.unreferenced_snapshot.is_none() && self.install.is_none() && !self.schedule.is_running()
+        self.superblock.snapshot.is_none()
+            && self.unreferenced_snapshot.is_none()
+            && self.install.is_none()
+            && !self.schedule.is_running()
     }
 
-    /// Handles a snapshot that failed because the disk is full: removes all but the newest snapshot and schedules a retry.
+    /// Handles a snapshot that failed because the disk is full: removes all but the newest snapshot
+    /// and schedules a retry.
     pub(super) fn snapshot_refused(&mut self, now_ms: u64) {
         self.schedule.on_cancelled();
         self.sent = None;
@@ -389,7 +506,9 @@ impl LogSpace {
     }
 
     pub(super) fn low(&self) -> bool {
-        self.snapshot_refused || (self.segment_refused && self.available() < READY_SLOTS) || self.is_reserve_in_use
+        self.snapshot_refused
+            || (self.segment_refused && self.available() < READY_SLOTS)
+            || self.is_reserve_in_use
     }
 
     /// Returns the time of the next retry after a full disk.
@@ -407,92 +526,186 @@ impl LogSpace {
     pub(super) fn start_due_job(&mut self, durable_zxid: Zxid, now_ms: u64) -> Option<LogJob> {
         if self.job.is_none() {
             self.job = self.next_job(durable_zxid, now_ms);
-        } else if self.repeat_at_ms.take_if(|at_ms| *at_ms <= now_ms).is_none() {
+        } else if self
+            .repeat_at_ms
+            .take_if(|at_ms| *at_ms <= now_ms)
+            .is_none()
+        {
             return None;
         }
         self.job.clone()
     }
 
     fn next_job(&mut self, durable_zxid: Zxid, now_ms: u64) -> Option<LogJob> {
-        let arrived = self.unreferenced_snapshot.filter(|pointer| pointer.position.zxid <= durable_zxid && self.install.is_none());
+        let arrived = self
+            .unreferenced_snapshot
+            .filter(|pointer| pointer.position.zxid <= durable_zxid && self.install.is_none());
         let prepared = self.prepared == self.segment_bytes();
-        if prepared || arrived.is_some() || self.install.is_some() || self.promise.is_some() || self.seen.is_some() {
+        if prepared
+            || arrived.is_some()
+            || self.install.is_some()
+            || self.promise.is_some()
+            || self.seen.is_some()
+        {
             let slots = self.superblock.slots + u32::from(prepared);
             let snapshot = self.install.or(arrived).or(self.superblock.snapshot);
-            let next = self.superblock.successor().promising(self.promise.unwrap_or(self.superblock.promise()));
+            let next = self
+                .superblock
+                .successor()
+                .promising(self.promise.unwrap_or(self.superblock.promise()));
             let mut log_floor = self.superblock.log_floor;
             if self.switching() {
                 // The new floor is above every existing segment and every earlier floor.
                 self.generation += 1;
-                log_floor = if falconer_wire::mutant!(SnapshotKeepsOldLog) { log_floor } else { self.generation };
+                log_floor = if falconer_wire::mutant!(SnapshotKeepsOldLog) {
+                    log_floor
+                } else {
+                    self.generation
+                };
             }
             let seen = self.seen.take().unwrap_or(self.superblock.seen);
-            return Some(LogJob::WriteSuperblock(Box::new(Superblock { slots, snapshot, log_floor, seen, ..next })));
+            return Some(LogJob::WriteSuperblock(Box::new(Superblock {
+                slots,
+                snapshot,
+                log_floor,
+                seen,
+                ..next
+            })));
         }
         if let Some(zxid) = self.remove.pop_front() {
             return Some(LogJob::RemoveSnapshot { zxid });
         }
-        let freeing = self.release_slot().or_else(|| self.remove_oldest_snapshot());
-        freeing.or_else(|| self.wants_slot(now_ms).then(|| self.prepare_slot()).flatten())
+        let freeing = self
+            .release_slot()
+            .or_else(|| self.remove_oldest_snapshot());
+        freeing.or_else(|| {
+            self.wants_slot(now_ms)
+                .then(|| self.prepare_slot())
+                .flatten()
+        })
     }
 
-    /// Gives up an old snapshot before a needed segment or the next snapshot fails for lack of its space.
+    /// Gives up an old snapshot before a needed segment or the next snapshot fails for lack of its
+    /// space.
     fn remove_oldest_snapshot(&mut self) -> Option<LogJob> {
         let is_short = match self.available() < READY_SLOTS {
-            true => self.room.holds_snapshots && !self.room.fits(self.segment_bytes() - self.prepared, self.next_snapshot_bytes()),
+            true => {
+                self.room.holds_snapshots
+                    && !self.room.fits(
+                        self.segment_bytes() - self.prepared,
+                        self.next_snapshot_bytes(),
+                    )
+            }
             false => self.starves_snapshots(),
         };
-        // A snapshot is overdue if the current one is corrupt, and an older one then holds the state.
+        // A snapshot is overdue if the current one is corrupt, and an older one then holds the
+        // state.
         let has_spare = self.snapshots.len() > 1 && !self.overdue;
-        self.snapshots.pop_front_if(|_| is_short && has_spare).map(|zxid| LogJob::RemoveSnapshot { zxid })
+        self.snapshots
+            .pop_front_if(|_| is_short && has_spare)
+            .map(|zxid| LogJob::RemoveSnapshot { zxid })
     }
 
-    /// Gives up a blank slot or the oldest segment if a snapshot needs the space, and the log can do without.
+    /// Gives up a blank slot or the oldest segment if a snapshot needs the space, and the log can
+    /// do without.
     fn release_slot(&mut self) -> Option<LogJob> {
-        let has_surplus = self.allocated_slots() > self.config.slots && self.blank.len() + self.obsolete_segments() > READY_SLOTS;
+        let has_surplus = self.allocated_slots() > self.config.slots
+            && self.blank.len() + self.obsolete_segments() > READY_SLOTS;
         if !has_surplus || !self.starves_snapshots() {
             return None;
         }
         falconer_wire::mark!("log segment released for a snapshot");
-        let slot = self.blank.pop_last().or_else(|| self.segments.pop_front().map(|segment| segment.header.slot))?;
+        let slot = self
+            .blank
+            .pop_last()
+            .or_else(|| self.segments.pop_front().map(|segment| segment.header.slot))?;
         self.released.insert(slot);
         Some(LogJob::release(slot))
     }
 
     /// Returns whether the log needs another slot, or should have one to keep history.
     fn wants_slot(&self, now_ms: u64) -> bool {
-        // Truncated slots become free only once a new segment starts, which itself needs one free slot.
-        let few_before = |zxid| self.slots_before(zxid) == 0 || self.slots_before(zxid) + self.truncated.len() < READY_SLOTS;
-        let (slots, kept) = (self.allocated_slots(), self.retained.map_or(self.floor(), |after| after.min(self.floor())));
+        // Truncated slots become free only once a new segment starts, which itself needs one free
+        // slot.
+        let few_before = |zxid| {
+            self.slots_before(zxid) == 0
+                || self.slots_before(zxid) + self.truncated.len() < READY_SLOTS
+        };
+        let (slots, kept) = (
+            self.allocated_slots(),
+            self.retained
+                .map_or(self.floor(), |after| after.min(self.floor())),
+        );
         let peer_slots = PEER_LOG_FACTOR * self.last_snapshot_bytes() / self.segment_bytes();
-        let for_peers = (slots < self.config.slots_for_peers || (self.obsolete_segments() as u64) < peer_slots) && few_before(kept);
+        let for_peers = (slots < self.config.slots_for_peers
+            || (self.obsolete_segments() as u64) < peer_slots)
+            && few_before(kept);
         let for_fallback = slots < self.config.slots_for_fallback && few_before(self.fallback());
-        let for_history =
-            slots < self.history.slots_max() && self.history.retained_from(self.history_starts(), now_ms).is_some_and(few_before);
-        let is_needed = slots < self.config.slots || few_before(self.floor()) || self.prepared > 0 || self.refilling.is_some();
+        let for_history = slots < self.history.slots_max()
+            && self
+                .history
+                .retained_from(self.history_starts(), now_ms)
+                .is_some_and(few_before);
+        let is_needed = slots < self.config.slots
+            || few_before(self.floor())
+            || self.prepared > 0
+            || self.refilling.is_some();
         let is_refused = self.segment_refused && now_ms < self.retry_at_ms;
         !is_refused && (is_needed || (for_peers || for_fallback || for_history) && self.may_grow())
     }
 
-    /// Returns the next step in refilling a released slot, or else in adding one. The host refuses a new file while its reserve is in use.
+    /// Returns the next step in refilling a released slot, or else in adding one. The host refuses
+    /// a new file while its reserve is in use.
     fn prepare_slot(&self) -> Option<LogJob> {
-        let step = self.config.prepare_bytes.saturating_mul(if self.available() == 0 { URGENT_PREPARE_FACTOR } else { 1 });
-        let released = self.released.first().filter(|_| self.prepared == 0 && !self.is_reserve_in_use);
-        let (slot, bytes, from) = match self.refilling.or(released.map(|slot| (*slot, release::KEPT_BYTES))) {
+        let step = self
+            .config
+            .prepare_bytes
+            .saturating_mul(if self.available() == 0 {
+                URGENT_PREPARE_FACTOR
+            } else {
+                1
+            });
+        let released = self
+            .released
+            .first()
+            .filter(|_| self.prepared == 0 && !self.is_reserve_in_use);
+        let (slot, bytes, from) = match self
+            .refilling
+            .or(released.map(|slot| (*slot, release::KEPT_BYTES)))
+        {
             Some((slot, from)) => (slot, 0, from),
             None => (self.superblock.slots, self.segment_bytes(), self.prepared),
         };
-        (slot < SLOTS_MAX).then(|| LogJob::PrepareSegment { slot, bytes, from, to: self.segment_bytes().min(from.saturating_add(step)) })
+        (slot < SLOTS_MAX).then(|| LogJob::PrepareSegment {
+            slot,
+            bytes,
+            from,
+            to: self.segment_bytes().min(from.saturating_add(step)),
+        })
     }
 
     /// Handles the result of the running job. An error is fatal.
-    pub(super) fn job_done(&mut self, result: Result<(), Errno>, now_ms: u64) -> Result<SuperblockChanges, DiskFailure> {
+    pub(super) fn job_done(
+        &mut self,
+        result: Result<(), Errno>,
+        now_ms: u64,
+    ) -> Result<SuperblockChanges, DiskFailure> {
         let job = self.job.take().expect("a job is running");
         let was_refused = std::mem::take(&mut self.is_job_refused);
         match (&job, result) {
             // A slot that could not be released is still obsolete.
-            (LogJob::PrepareSegment { bytes: 0, to: 0, .. }, result) if !result.is_err_and(Errno::is_failure) => {}
-            (&LogJob::PrepareSegment { slot, bytes: 0, to, .. }, Ok(())) => {
+            (
+                LogJob::PrepareSegment {
+                    bytes: 0, to: 0, ..
+                },
+                result,
+            ) if !result.is_err_and(Errno::is_failure) => {}
+            (
+                &LogJob::PrepareSegment {
+                    slot, bytes: 0, to, ..
+                },
+                Ok(()),
+            ) => {
                 self.segment_refused = false;
                 self.refilling = (to < self.segment_bytes()).then_some((slot, to));
                 if self.refilling.is_none() {
@@ -509,15 +722,24 @@ impl LogSpace {
                 (self.prepared, self.refilling) = (0, None);
                 self.retry_at_ms = now_ms + self.config.retry_ms;
             }
-            (LogJob::WriteSuperblock(written), Ok(())) => return Ok(self.on_superblock_written(**written, now_ms)),
+            (LogJob::WriteSuperblock(written), Ok(())) => {
+                return Ok(self.on_superblock_written(**written, now_ms));
+            }
             (LogJob::RemoveSnapshot { .. }, Ok(())) => {}
             (_, Err(errno)) if !errno.is_failure() => {
                 if !was_refused {
                     tracing::warn!(path = job.file_name(), error = %errno, "cannot update a data file; retrying");
                 }
-                (self.job, self.repeat_at_ms, self.is_job_refused) = (Some(job), Some(now_ms + REPEAT_MS), true);
+                (self.job, self.repeat_at_ms, self.is_job_refused) =
+                    (Some(job), Some(now_ms + REPEAT_MS), true);
             }
-            (_, Err(errno)) => return Err(DiskFailure { file: job.file_name(), offset: 0, errno }),
+            (_, Err(errno)) => {
+                return Err(DiskFailure {
+                    file: job.file_name(),
+                    offset: 0,
+                    errno,
+                });
+            }
         }
         Ok(SuperblockChanges::default())
     }
@@ -532,13 +754,16 @@ impl LogSpace {
         if written.log_floor > before.log_floor {
             self.discard_log();
         }
-        let installed = self.install.take_if(|pointer| written.log_floor > before.log_floor && written.snapshot == Some(*pointer));
+        let installed = self.install.take_if(|pointer| {
+            written.log_floor > before.log_floor && written.snapshot == Some(*pointer)
+        });
         if let Some(pointer) = installed {
             *self.schedule.growth_mut() = LogGrowth::default();
             if let Some(own) = self.unreferenced_snapshot.take() {
                 self.discard_superseded(own, now_ms);
             }
-            // A refused local snapshot is not retried after this one, so nothing else would clear the flag.
+            // A refused local snapshot is not retried after this one, so nothing else would clear
+            // the flag.
             (self.sent, self.snapshot_refused) = (None, false);
             self.on_snapshot_referenced(pointer, 1, now_ms);
         } else if let Some(pointer) = written.snapshot.filter(|new| Some(*new) != before.snapshot) {
@@ -546,36 +771,52 @@ impl LogSpace {
             self.schedule.on_finished(now_ms);
             self.on_snapshot_referenced(pointer, self.config.snapshots_retained, now_ms);
         }
-        let requested = self.promise.take_if(|promise| *promise == written.promise());
-        let promised = requested.or(Some(written.promise()).filter(|promise| *promise != before.promise()));
-        SuperblockChanges { promised, installed }
+        let requested = self
+            .promise
+            .take_if(|promise| *promise == written.promise());
+        let promised =
+            requested.or(Some(written.promise()).filter(|promise| *promise != before.promise()));
+        SuperblockChanges {
+            promised,
+            installed,
+        }
     }
 
-    /// Records that the superblock references a new snapshot, and keeps only the newest `count` and those of the retained history.
+    /// Records that the superblock references a new snapshot, and keeps only the newest `count` and
+    /// those of the retained history.
     fn on_snapshot_referenced(&mut self, pointer: SnapshotPointer, count: usize, now_ms: u64) {
         self.overdue = false;
         self.snapshots.retain(|zxid| *zxid != pointer.position.zxid);
         self.snapshots.push_back(pointer.position.zxid);
         self.history.on_snapshot(&self.snapshots, now_ms);
         let retained_from = self.history.retained_from(self.history_starts(), now_ms);
-        let for_history = retained_from.map_or(0, |from| self.snapshots.iter().filter(|zxid| **zxid >= from).count());
+        let for_history = retained_from.map_or(0, |from| {
+            self.snapshots.iter().filter(|zxid| **zxid >= from).count()
+        });
         self.retain(count.max(for_history.min(self.history.snapshots_max())));
     }
 
     /// Frees all segments after the log floor has risen above them.
     fn discard_log(&mut self) {
-        self.blank.extend(self.segments.drain(..).map(|segment| segment.header.slot));
+        self.blank
+            .extend(self.segments.drain(..).map(|segment| segment.header.slot));
         self.begun();
         self.sealed = false;
         self.sequence = 1;
     }
 
-    /// Keeps the newest `count` snapshots, and the one that a learner is fetching while the log continues it and the disk has room.
+    /// Keeps the newest `count` snapshots, and the one that a learner is fetching while the log
+    /// continues it and the disk has room.
     fn retain(&mut self, count: usize) {
-        let sent = self.sent.filter(|zxid| self.base().is_some_and(|base| base.zxid <= *zxid) && self.may_grow());
-        let (kept, removed): (Vec<Zxid>, Vec<Zxid>) =
-            self.snapshots.drain(..self.snapshots.len().saturating_sub(count)).partition(|zxid| Some(*zxid) == sent);
+        let sent = self
+            .sent
+            .filter(|zxid| self.base().is_some_and(|base| base.zxid <= *zxid) && self.may_grow());
+        let (kept, removed): (Vec<Zxid>, Vec<Zxid>) = self
+            .snapshots
+            .drain(..self.snapshots.len().saturating_sub(count))
+            .partition(|zxid| Some(*zxid) == sent);
         self.remove.extend(removed);
-        kept.into_iter().for_each(|zxid| self.snapshots.push_front(zxid));
+        kept.into_iter()
+            .for_each(|zxid| self.snapshots.push_front(zxid));
     }
 }

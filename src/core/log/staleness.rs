@@ -1,7 +1,9 @@
-//! Detects data files that are intact but come from different points in time, such as a log directory restored from an old copy.
+//! Detects data files that are intact but come from different points in time, such as a log
+//! directory restored from an old copy.
 //!
-//! The superblock and the log constrain each other. An epoch is promised and a slot is counted before the log uses them, and a watermark
-//! is written only after the log has reached it. A complete old copy of all files cannot be detected here.
+//! The superblock and the log constrain each other. An epoch is promised and a slot is counted
+//! before the log uses them, and a watermark is written only after the log has reached it. A
+//! complete old copy of all files cannot be detected here.
 
 use super::directory::read_superblock;
 use super::disk::Disk;
@@ -14,35 +16,62 @@ use super::superblock::Superblock;
 use falconer_wire::zxid::Zxid;
 
 impl LogCorruption {
-    /// Reads the log without this segment file and the later ones, if none of them has a header and the rest is intact. Segment files are
-    /// only ever added, so that is the state of an old copy. A server must not start from it: the files may have held its newest writes.
+    /// Reads the log without this segment file and the later ones, if none of them has a header and
+    /// the rest is intact. Segment files are only ever added, so that is the state of an old copy.
+    /// A server must not start from it: the files may have held its newest writes.
     #[doc(hidden)]
     pub fn inspect_as_old_copy<D: Disk>(&self, disk: &D) -> Option<RecoveredLog> {
-        let (superblock, spare) = read_superblock(disk).ok().filter(|_| self.slot >= SLOTS_AT_FORMAT)?;
+        let (superblock, spare) = read_superblock(disk)
+            .ok()
+            .filter(|_| self.slot >= SLOTS_AT_FORMAT)?;
         match SegmentReader::open(disk, self.slot, superblock.segment_bytes) {
-            Ok(None) => inspect_with(disk, (Superblock { slots: self.slot, ..superblock }, spare), None, usize::MAX).ok(),
+            Ok(None) => inspect_with(
+                disk,
+                (
+                    Superblock {
+                        slots: self.slot,
+                        ..superblock
+                    },
+                    spare,
+                ),
+                None,
+                usize::MAX,
+            )
+            .ok(),
             Ok(Some(_)) | Err(_) => None,
         }
     }
 }
 
 impl RecoveredLog {
-    /// Returns whether the superblock is older than the log. It may then lack promises that this server has made.
+    /// Returns whether the superblock is older than the log. It may then lack promises that this
+    /// server has made.
     #[doc(hidden)]
     pub fn has_stale_superblock(&self) -> bool {
-        self.superblock.promised_epoch < self.tail.zxid.epoch() || self.superblock.slots < self.slots
+        self.superblock.promised_epoch < self.tail.zxid.epoch()
+            || self.superblock.slots < self.slots
     }
 
-    /// Returns the highest zxid that the other files prove this server to have acknowledged, if the log ends before it.
+    /// Returns the highest zxid that the other files prove this server to have acknowledged, if the
+    /// log ends before it.
     #[doc(hidden)]
     pub fn lost_writes<D: Disk>(&self, disk: &D) -> Option<Zxid> {
         let superblock = &self.superblock;
-        let watermarks = superblock.seen.iter().filter(|seen| seen.incarnation == superblock.incarnation).map(|seen| seen.zxid);
-        // With peers, a snapshot may be ahead of the log: it comes from the leader, or the other servers committed its last batches.
+        let watermarks = superblock
+            .seen
+            .iter()
+            .filter(|seen| seen.incarnation == superblock.incarnation)
+            .map(|seen| seen.zxid);
+        // With peers, a snapshot may be ahead of the log: it comes from the leader, or the other
+        // servers committed its last batches.
         let is_proof = |zxid: &Zxid| {
             !superblock.has_seen_peers()
-                && snapshot::describe(disk, &snapshot::file_name(*zxid)).is_ok_and(|(cluster, _)| cluster == superblock.cluster)
+                && snapshot::describe(disk, &snapshot::file_name(*zxid))
+                    .is_ok_and(|(cluster, _)| cluster == superblock.cluster)
         };
-        watermarks.chain(self.garbage.iter().copied().filter(is_proof)).max().filter(|zxid| self.hole.is_none() && *zxid > self.tail.zxid)
+        watermarks
+            .chain(self.garbage.iter().copied().filter(is_proof))
+            .max()
+            .filter(|zxid| self.hole.is_none() && *zxid > self.tail.zxid)
     }
 }

@@ -1,8 +1,9 @@
-//! The files `superblock` and `superblock.copy`: the server's identity, its promise, the current snapshot, the number of segments and the
-//! log floor.
+//! The files `superblock` and `superblock.copy`: the server's identity, its promise, the current
+//! snapshot, the number of segments and the log floor.
 //!
-//! Each file holds four copies of one block. The files are overwritten in place, one after the other with an fsync after each. One is
-//! therefore always intact, so no rename is needed and either file may be lost.
+//! Each file holds four copies of one block. The files are overwritten in place, one after the
+//! other with an fsync after each. One is therefore always intact, so no rename is needed and
+//! either file may be lost.
 //!
 //! ```text
 //!   0 magic u64   8 version u32  12 zero u32   16 checksum u128 over the first 512 bytes with this field zero
@@ -12,8 +13,9 @@
 //! 168 promised to u64    176 log floor u64       184 member u32          188 after damage u32
 //! 192 founds u32          196 seen, 12 times: server u16, incarnation u128, zxid u64
 //! ```
-//! All fields are in the first 512 bytes, which disks write atomically. After a torn write a copy is old, new or permanently invalid, and a
-//! later torn write cannot complete an abandoned one. Conflicting copies, or no intact copy at all, are errors.
+//! All fields are in the first 512 bytes, which disks write atomically. After a torn write a copy
+//! is old, new or permanently invalid, and a later torn write cannot complete an abandoned one.
+//! Conflicting copies, or no intact copy at all, are errors.
 
 use super::disk::{Disk, Errno};
 use super::snapshot::SnapshotPointer;
@@ -33,7 +35,8 @@ pub const COPIES: usize = 4;
 const SECTOR_BYTES: usize = 512;
 const MAGIC: u64 = u64::from_le_bytes(*b"FALCONER");
 
-/// A server's durable promise to a leader. It survives any crash once it has been reported as durable.
+/// A server's durable promise to a leader. It survives any crash once it has been reported as
+/// durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct EpochPromise {
     /// The server follows no leader of a lower epoch. Never decreases.
@@ -42,13 +45,16 @@ pub struct EpochPromise {
     pub to: u64,
     /// The ensemble's id. It changes only while the history is empty.
     pub cluster: u128,
-    /// True if this server's promises and acknowledgements count towards a quorum. False for a new disk until it is admitted.
+    /// True if this server's promises and acknowledgements count towards a quorum. False for a new
+    /// disk until it is admitted.
     pub member: bool,
-    /// The protocol [`version`] used by this or an earlier epoch. A release that cannot read it rejects the directory. Never decreases.
+    /// The protocol [`version`] used by this or an earlier epoch. A release that cannot read it
+    /// rejects the directory. Never decreases.
     pub version: u16,
 }
 
-/// An acknowledgement watermark: a disk has acknowledged everything up to `zxid`, which is committed.
+/// An acknowledgement watermark: a disk has acknowledged everything up to `zxid`, which is
+/// committed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct AckWatermark {
     /// The server that owns the disk.
@@ -79,7 +85,8 @@ pub struct Superblock {
     pub parent: u128,
     pub cluster: u128,
     pub server: u64,
-    /// The disk id. Formatting generates a new one, so a wiped server is not mistaken for the one that made earlier promises.
+    /// The disk id. Formatting generates a new one, so a wiped server is not mistaken for the one
+    /// that made earlier promises.
     pub incarnation: u128,
     pub promised_epoch: u32,
     /// The server that the epoch was promised to.
@@ -88,7 +95,8 @@ pub struct Superblock {
     pub member: bool,
     /// See [`EpochPromise::version`].
     pub version: u16,
-    /// True if the directory replaced a corrupt one. The ensemble then has a history, even if this directory is empty.
+    /// True if the directory replaced a corrupt one. The ensemble then has a history, even if this
+    /// directory is empty.
     pub after_damage: bool,
     /// True if an operator asked to bootstrap a new ensemble. Ignored once there is a history.
     pub founds: bool,
@@ -156,7 +164,11 @@ impl Superblock {
         out[184..188].copy_from_slice(&u32::from(self.member).to_le_bytes());
         out[188..192].copy_from_slice(&u32::from(self.after_damage).to_le_bytes());
         out[192..196].copy_from_slice(&u32::from(self.founds).to_le_bytes());
-        for (seen, out) in self.seen.iter().zip(out[SEEN_AT..].chunks_exact_mut(SEEN_BYTES)) {
+        for (seen, out) in self
+            .seen
+            .iter()
+            .zip(out[SEEN_AT..].chunks_exact_mut(SEEN_BYTES))
+        {
             out[0..2].copy_from_slice(&seen.server.to_le_bytes());
             out[2..18].copy_from_slice(&seen.incarnation.to_le_bytes());
             out[18..26].copy_from_slice(&seen.zxid.0.to_le_bytes());
@@ -166,22 +178,35 @@ impl Superblock {
     }
 
     fn decode(block: &[u8]) -> Result<Option<Superblock>, SuperblockError> {
-        let intact = u64::from_le_bytes(get(block, 0)) == MAGIC && u128::from_le_bytes(get(block, 16)) == checksum(block);
+        let intact = u64::from_le_bytes(get(block, 0)) == MAGIC
+            && u128::from_le_bytes(get(block, 16)) == checksum(block);
         if !intact {
             return Ok(None);
         }
         let written = u32::from_le_bytes(get(block, 8));
-        let known = u16::try_from(written).ok().filter(|known| *known >= version::OLDEST && version::usable_up_to(*known) == *known);
+        let known = u16::try_from(written)
+            .ok()
+            .filter(|known| *known >= version::OLDEST && version::usable_up_to(*known) == *known);
         let version = known.ok_or(SuperblockError::Version(written))?;
         let snapshot = (u32::from_le_bytes(get(block, 116)) != 0).then(|| SnapshotPointer {
-            position: LogPosition { zxid: Zxid(u64::from_le_bytes(get(block, 120))), chain: u128::from_le_bytes(get(block, 128)) },
+            position: LogPosition {
+                zxid: Zxid(u64::from_le_bytes(get(block, 120))),
+                chain: u128::from_le_bytes(get(block, 128)),
+            },
             bytes: u64::from_le_bytes(get(block, 144)),
             digest: u128::from_le_bytes(get(block, 152)),
         });
         let seen = |index| {
             let at = SEEN_AT + index * SEEN_BYTES;
-            let (incarnation, zxid) = (u128::from_le_bytes(get(block, at + 2)), Zxid(u64::from_le_bytes(get(block, at + 18))));
-            AckWatermark { server: u16::from_le_bytes(get(block, at)), incarnation, zxid }
+            let (incarnation, zxid) = (
+                u128::from_le_bytes(get(block, at + 2)),
+                Zxid(u64::from_le_bytes(get(block, at + 18))),
+            );
+            AckWatermark {
+                server: u16::from_le_bytes(get(block, at)),
+                incarnation,
+                zxid,
+            }
         };
         Ok(Some(Superblock {
             sequence: u64::from_le_bytes(get(block, 48)),
@@ -210,43 +235,86 @@ impl Superblock {
         u128::from_le_bytes(get(&block, 16))
     }
 
-    /// Returns a copy with the next sequence number and this superblock as its parent, for the caller to modify.
+    /// Returns a copy with the next sequence number and this superblock as its parent, for the
+    /// caller to modify.
     pub fn successor(&self) -> Superblock {
-        Superblock { sequence: self.sequence + 1, parent: self.checksum(), ..*self }
+        Superblock {
+            sequence: self.sequence + 1,
+            parent: self.checksum(),
+            ..*self
+        }
     }
 
     /// Returns the recorded promise.
     pub fn promise(&self) -> EpochPromise {
-        let Superblock { promised_epoch: epoch, promised_to: to, cluster, member, version, .. } = *self;
-        EpochPromise { epoch, to, cluster, member, version }
+        let Superblock {
+            promised_epoch: epoch,
+            promised_to: to,
+            cluster,
+            member,
+            version,
+            ..
+        } = *self;
+        EpochPromise {
+            epoch,
+            to,
+            cluster,
+            member,
+            version,
+        }
     }
 
-    /// Returns whether the watermarks name another disk, which means that this server is or was part of an ensemble.
+    /// Returns whether the watermarks name another disk, which means that this server is or was
+    /// part of an ensemble.
     #[doc(hidden)]
     pub fn has_seen_peers(&self) -> bool {
-        self.seen.iter().any(|seen| seen.is_used() && seen.incarnation != self.incarnation)
+        self.seen
+            .iter()
+            .any(|seen| seen.is_used() && seen.incarnation != self.incarnation)
     }
 
-    /// Returns the id that the directory is bound to, if any. [`Superblock::server`] is 0 both for member 0 and for a server that began
-    /// standalone without an id. Once such a server has peers, its own watermark tells its id.
+    /// Returns the id that the directory is bound to, if any. [`Superblock::server`] is 0 both for
+    /// member 0 and for a server that began standalone without an id. Once such a server has peers,
+    /// its own watermark tells its id.
     #[doc(hidden)]
     pub fn bound_id(&self) -> Option<u64> {
-        let own = self.seen.iter().find(|seen| seen.is_used() && seen.incarnation == self.incarnation && self.has_seen_peers());
-        if self.server > 0 { Some(self.server) } else { own.map(|seen| seen.server.into()) }
+        let own = self.seen.iter().find(|seen| {
+            seen.is_used() && seen.incarnation == self.incarnation && self.has_seen_peers()
+        });
+        if self.server > 0 {
+            Some(self.server)
+        } else {
+            own.map(|seen| seen.server.into())
+        }
     }
 
     /// Returns a copy with a different promise.
     pub fn promising(self, promise: EpochPromise) -> Superblock {
-        let EpochPromise { epoch, to, cluster, member, version } = promise;
-        Superblock { promised_epoch: epoch, promised_to: to, cluster, member, version, ..self }
+        let EpochPromise {
+            epoch,
+            to,
+            cluster,
+            member,
+            version,
+        } = promise;
+        Superblock {
+            promised_epoch: epoch,
+            promised_to: to,
+            cluster,
+            member,
+            version,
+            ..self
+        }
     }
 
-    /// Reads both files. Returns the current superblock and the index in [`FILES`] of the first file that holds it, or `None` if neither
-    /// file exists.
+    /// Reads both files. Returns the current superblock and the index in [`FILES`] of the first
+    /// file that holds it, or `None` if neither file exists.
     pub fn read<D: Disk>(disk: &D) -> Result<Option<(Superblock, usize)>, SuperblockError> {
         let (mut copies, mut there) = (Vec::with_capacity(FILES.len() * COPIES), false);
         for (index, name) in FILES.iter().enumerate() {
-            let Some(file) = disk.open(name)? else { continue };
+            let Some(file) = disk.open(name)? else {
+                continue;
+            };
             there = true;
             let mut all = AlignedBuf::with_capacity(COPIES * BLOCK_BYTES);
             if disk.len(&file)? < all.len() as u64 {
@@ -260,11 +328,18 @@ impl Superblock {
         if !there {
             return Ok(None);
         }
-        let best = copies.iter().copied().reduce(|best, next| if next.0.sequence > best.0.sequence { next } else { best });
+        let best = copies.iter().copied().reduce(|best, next| {
+            if next.0.sequence > best.0.sequence {
+                next
+            } else {
+                best
+            }
+        });
         let (best, index) = best.ok_or(SuperblockError::Lost)?;
         for (copy, _) in &copies {
             let forked = copy.sequence == best.sequence && *copy != best;
-            let orphaned = copy.sequence.checked_add(1) == Some(best.sequence) && copy.checksum() != best.parent;
+            let orphaned = copy.sequence.checked_add(1) == Some(best.sequence)
+                && copy.checksum() != best.parent;
             if forked || orphaned {
                 return Err(SuperblockError::Fork(copy.sequence));
             }
@@ -272,11 +347,13 @@ impl Superblock {
         Ok(Some((best, index)))
     }
 
-    /// Writes and syncs one file, then the other, recreating a missing file. `spare` is the index of the file written last, which keeps the
-    /// copy that was read until its replacement is durable.
+    /// Writes and syncs one file, then the other, recreating a missing file. `spare` is the index
+    /// of the file written last, which keeps the copy that was read until its replacement is
+    /// durable.
     pub fn write<D: Disk>(&self, disk: &D, spare: usize) -> Result<(), Errno> {
         let mut all = AlignedBuf::with_capacity(COPIES * BLOCK_BYTES);
-        all.chunks_exact_mut(BLOCK_BYTES).for_each(|block| self.encode(block));
+        all.chunks_exact_mut(BLOCK_BYTES)
+            .for_each(|block| self.encode(block));
         for name in [FILES[1 - spare], FILES[spare]] {
             let found = disk.open(name)?;
             let is_new = found.is_none();
@@ -326,7 +403,14 @@ mod tests {
             boot: 5,
             segment_bytes: 6,
             slots: 7,
-            snapshot: Some(SnapshotPointer { position: LogPosition { zxid: Zxid(8), chain: 9 }, bytes: 10, digest: 11 }),
+            snapshot: Some(SnapshotPointer {
+                position: LogPosition {
+                    zxid: Zxid(8),
+                    chain: 9,
+                },
+                bytes: 10,
+                digest: 11,
+            }),
             seen: std::array::from_fn(|n| AckWatermark {
                 server: 14 * u16::from(n == 0),
                 incarnation: 15 * u128::from(n == 0),
@@ -360,26 +444,51 @@ mod tests {
             (184, 1 | 1 << 32),
             (192, 1 | 14 << 32 | 15 << 48),
         ];
-        fields.iter().for_each(|(at, value)| expected[*at..at + 8].copy_from_slice(&value.to_le_bytes()));
+        fields
+            .iter()
+            .for_each(|(at, value)| expected[*at..at + 8].copy_from_slice(&value.to_le_bytes()));
         let sum = xxh3_128(&expected[..SECTOR_BYTES]).to_le_bytes();
         expected[16..32].copy_from_slice(&sum);
         assert_eq!(block, expected);
         assert_eq!(Superblock::decode(&block), Ok(Some(first())));
-        let promise = EpochPromise { epoch: 5, to: 6, cluster: 7, member: false, version: 1 };
+        let promise = EpochPromise {
+            epoch: 5,
+            to: 6,
+            cluster: 7,
+            member: false,
+            version: 1,
+        };
         assert_eq!(first().promising(promise).promise(), promise);
     }
 
     #[test]
     fn a_newer_format_is_rejected() {
         let disk = SimDisk::new(1);
-        Superblock { version: version::NEWEST + 1, ..first() }.write(&disk, 1).unwrap();
-        assert_eq!(Superblock::read(&disk), Err(SuperblockError::Version(u32::from(version::NEWEST) + 1)));
-        Superblock { version: version::OLDEST, ..first() }.write(&disk, 1).unwrap();
+        Superblock {
+            version: version::NEWEST + 1,
+            ..first()
+        }
+        .write(&disk, 1)
+        .unwrap();
+        assert_eq!(
+            Superblock::read(&disk),
+            Err(SuperblockError::Version(u32::from(version::NEWEST) + 1))
+        );
+        Superblock {
+            version: version::OLDEST,
+            ..first()
+        }
+        .write(&disk, 1)
+        .unwrap();
         assert!(Superblock::read(&disk).is_ok());
     }
 
     fn flip(disk: &SimDisk, copy: usize, byte: usize) {
-        disk.flip(FILES[copy / COPIES], (copy % COPIES * BLOCK_BYTES + byte) as u64, 1);
+        disk.flip(
+            FILES[copy / COPIES],
+            (copy % COPIES * BLOCK_BYTES + byte) as u64,
+            1,
+        );
     }
 
     #[test]
@@ -388,11 +497,18 @@ mod tests {
         assert_eq!(Superblock::read(&disk), Ok(None));
         first().write(&disk, 1).unwrap();
         assert_eq!(Superblock::read(&disk), Ok(Some((first(), 0))));
-        let second = Superblock { boot: 6, ..first().successor() };
+        let second = Superblock {
+            boot: 6,
+            ..first().successor()
+        };
         second.write(&disk, 0).unwrap();
         assert_eq!(Superblock::read(&disk), Ok(Some((second, 0))));
         (0..8).for_each(|copy| flip(&disk, copy, SECTOR_BYTES));
-        assert_eq!(Superblock::read(&disk), Ok(Some((second, 0))), "only the first sector is significant");
+        assert_eq!(
+            Superblock::read(&disk),
+            Ok(Some((second, 0))),
+            "only the first sector is significant"
+        );
         (0..7).for_each(|copy| flip(&disk, copy, 100));
         assert_eq!(Superblock::read(&disk), Ok(Some((second, 1))));
         flip(&disk, 7, 500);
@@ -411,13 +527,19 @@ mod tests {
                 } else {
                     disk.cut(name, 9)
                 }
-                let (_, spare) = Superblock::read(&disk).unwrap().expect("the other file is intact");
+                let (_, spare) = Superblock::read(&disk)
+                    .unwrap()
+                    .expect("the other file is intact");
                 next.write(&disk, spare).unwrap();
                 disk.power_on_worst();
                 for lost in FILES {
                     let half = disk.fork();
                     half.remove(lost).unwrap();
-                    assert_eq!(Superblock::read(&half).unwrap().unwrap().0, next, "{name} was corrupt, {lost} is missing");
+                    assert_eq!(
+                        Superblock::read(&half).unwrap().unwrap().0,
+                        next,
+                        "{name} was corrupt, {lost} is missing"
+                    );
                 }
             }
         }
@@ -428,12 +550,19 @@ mod tests {
         for at in 1..=4 {
             let disk = SimDisk::new(1);
             first().write(&disk, 1).unwrap();
-            let second = Superblock { boot: 6, ..first().successor() };
+            let second = Superblock {
+                boot: 6,
+                ..first().successor()
+            };
             disk.strike(disk.ops() + at, DiskFault::PowerCut);
             assert!(second.write(&disk, 0).is_err());
             disk.power_on_worst();
             let (found, _) = Superblock::read(&disk).unwrap().unwrap();
-            assert_eq!(found, if at <= 2 { first() } else { second }, "operation {at}");
+            assert_eq!(
+                found,
+                if at <= 2 { first() } else { second },
+                "operation {at}"
+            );
         }
     }
 
@@ -442,7 +571,9 @@ mod tests {
         for good in 0..8 {
             let disk = SimDisk::new(1);
             first().write(&disk, 1).unwrap();
-            (0..8).filter(|copy| *copy != good).for_each(|copy| flip(&disk, copy, 100));
+            (0..8)
+                .filter(|copy| *copy != good)
+                .for_each(|copy| flip(&disk, copy, 100));
             let (found, spare) = Superblock::read(&disk).unwrap().unwrap();
             disk.strike(disk.ops() + 2, DiskFault::PowerCut);
             assert!(found.successor().write(&disk, spare).is_err());
@@ -457,10 +588,18 @@ mod tests {
         first().write(&disk, 1).unwrap();
         let file = disk.open(FILE_NAME).unwrap().unwrap();
         let mut block = AlignedBuf::with_capacity(BLOCK_BYTES);
-        Superblock { server: 99, ..first() }.encode(&mut block);
+        Superblock {
+            server: 99,
+            ..first()
+        }
+        .encode(&mut block);
         disk.write_at(&file, 0, &block).unwrap();
         assert_eq!(Superblock::read(&disk), Err(SuperblockError::Fork(1)));
-        Superblock { parent: 99, ..first().successor() }.encode(&mut block);
+        Superblock {
+            parent: 99,
+            ..first().successor()
+        }
+        .encode(&mut block);
         disk.write_at(&file, 0, &block).unwrap();
         assert_eq!(Superblock::read(&disk), Err(SuperblockError::Fork(1)));
     }
@@ -468,7 +607,10 @@ mod tests {
     #[test]
     fn the_maximum_sequence_number_wins_over_a_lower_one() {
         let disk = SimDisk::new(1);
-        let before = Superblock { sequence: u64::MAX - 1, ..first() };
+        let before = Superblock {
+            sequence: u64::MAX - 1,
+            ..first()
+        };
         before.write(&disk, 1).unwrap();
         let last = before.successor();
         let file = disk.open(FILE_NAME).unwrap().unwrap();

@@ -1,11 +1,14 @@
 //! Scans the log from the snapshot to its end and checks that the end is legitimate. Read-only.
 //!
-//! Segments older than the snapshot are also scanned, for lagging peers. Corrupt ones are dropped, because recovery does not need them. A
-//! starting server scans only the last few, and a peer that lags further gets the snapshot. The others are verified when they are read.
+//! Segments older than the snapshot are also scanned, for lagging peers. Corrupt ones are dropped,
+//! because recovery does not need them. A starting server scans only the last few, and a peer that
+//! lags further gets the snapshot. The others are verified when they are read.
 
 use super::disk::Disk;
 use super::error::{RecoveryError, corrupt, io, to_recovery_error};
-use super::scan::{LogSegment, ScanEnd, ScanFault, ScanStep, SegmentReader, SegmentScan, any_headers};
+use super::scan::{
+    LogSegment, ScanEnd, ScanFault, ScanStep, SegmentReader, SegmentScan, any_headers,
+};
 use super::segment::{FIRST_FRAME, SegmentHeader, file_name};
 use super::superblock::Superblock;
 use falconer_wire::batch::{BatchHeader, LogPosition};
@@ -44,13 +47,18 @@ pub(super) struct ScannedLog {
     pub positions: Vec<LogPosition>,
 }
 
-pub(super) fn open<'d, D: Disk>(disk: &'d D, superblock: &Superblock, slot: u32) -> Result<SegmentReader<'d, D>, RecoveryError> {
-    let opened = SegmentReader::open(disk, slot, superblock.segment_bytes).map_err(|e| io(disk, &file_name(slot), 0, e))?;
+pub(super) fn open<'d, D: Disk>(
+    disk: &'d D,
+    superblock: &Superblock,
+    slot: u32,
+) -> Result<SegmentReader<'d, D>, RecoveryError> {
+    let opened = SegmentReader::open(disk, slot, superblock.segment_bytes)
+        .map_err(|e| io(disk, &file_name(slot), 0, e))?;
     Ok(opened.expect("the segment's header was just read"))
 }
 
-/// Verifies checksums and the hash chain across the segments in `run`. `floor` is the snapshot's position, or the start of the history.
-/// `on_frame` receives each batch after it.
+/// Verifies checksums and the hash chain across the segments in `run`. `floor` is the snapshot's
+/// position, or the start of the history. `on_frame` receives each batch after it.
 pub(super) fn scan_log<D: Disk>(
     disk: &D,
     superblock: &Superblock,
@@ -71,14 +79,29 @@ pub(super) fn scan_log<D: Disk>(
         positions: vec![run.first().map_or(floor, |first| first.base)],
     };
     for (index, header) in run.iter().enumerate() {
-        log.segment(disk, superblock, header, run.get(index + 1), floor, &mut on_frame)?;
+        log.segment(
+            disk,
+            superblock,
+            header,
+            run.get(index + 1),
+            floor,
+            &mut on_frame,
+        )?;
     }
     // The superblock's snapshot was taken from this log too, even if its file is unusable.
-    let mut snapshots = std::iter::once(floor).chain(superblock.snapshot.map(|pointer| pointer.position));
-    match (snapshots.find(|position| !log.positions.contains(position)), run.last()) {
+    let mut snapshots =
+        std::iter::once(floor).chain(superblock.snapshot.map(|pointer| pointer.position));
+    match (
+        snapshots.find(|position| !log.positions.contains(position)),
+        run.last(),
+    ) {
         (Some(position), Some(last)) => {
             let is_short = log.tail.zxid < position.zxid;
-            let why = if is_short { "the log ends before the snapshot" } else { "the log and the snapshot have different histories" };
+            let why = if is_short {
+                "the log ends before the snapshot"
+            } else {
+                "the log and the snapshot have different histories"
+            };
             Err(corrupt(disk, last.slot, log.end, log.tail.zxid, why))
         }
         _ => Ok(log),
@@ -100,7 +123,10 @@ impl ScannedLog {
         let mut scan = SegmentScan::new(*header, next.map(|next| next.base));
         let mut segment = LogSegment::new(*header);
         let end = loop {
-            match scan.next(&mut reader).map_err(|fault| to_recovery_error(disk, slot, scan.position.zxid, fault))? {
+            match scan
+                .next(&mut reader)
+                .map_err(|fault| to_recovery_error(disk, slot, scan.position.zxid, fault))?
+            {
                 ScanStep::End(end) => break end,
                 ScanStep::Batch(batch, frame) => {
                     if batch.first_zxid > floor.zxid {
@@ -114,15 +140,16 @@ impl ScannedLog {
             }
         };
         self.orphans = check_end(disk, &mut reader, &scan, end, next.is_some(), slot)?;
-        (self.tail, self.end, self.marked, self.vouched) = (scan.position, scan.offset, scan.marked, scan.vouched);
+        (self.tail, self.end, self.marked, self.vouched) =
+            (scan.position, scan.offset, scan.marked, scan.vouched);
         let torn = next.is_none() && matches!(end, ScanEnd::Torn | ScanEnd::Garbage);
         self.cut = torn.then(|| (disk.path(&file_name(slot)), scan.offset));
         self.segments.push(segment);
         Ok(())
     }
 
-    /// Prepends segments older than the snapshot, back to the first unreadable one. Scans at most `scanned_max` of them. Returns the slots of the
-    /// segments left out.
+    /// Prepends segments older than the snapshot, back to the first unreadable one. Scans at most
+    /// `scanned_max` of them. Returns the slots of the segments left out.
     pub(super) fn reach_back<D: Disk>(
         &mut self,
         disk: &D,
@@ -139,12 +166,19 @@ impl ScannedLog {
             self.segments.insert(0, segment);
             self.positions.splice(0..1, ends);
         }
-        self.segments.splice(0..0, older[..unscanned].iter().copied().map(LogSegment::unscanned));
+        self.segments.splice(
+            0..0,
+            older[..unscanned]
+                .iter()
+                .copied()
+                .map(LogSegment::unscanned),
+        );
         Vec::new()
     }
 }
 
-/// Reads a segment older than the snapshot and returns its batch boundaries from its base to `until`, or `None` if it is unreadable.
+/// Reads a segment older than the snapshot and returns its batch boundaries from its base to
+/// `until`, or `None` if it is unreadable.
 fn read_older<D: Disk>(
     disk: &D,
     superblock: &Superblock,
@@ -166,8 +200,9 @@ fn read_older<D: Disk>(
     }
 }
 
-/// Checks that a segment's frames may end here. An inner segment must reach the base of the next. In the last segment, no later frame may
-/// record anything beyond this point as durable. Returns the offsets of the later frames.
+/// Checks that a segment's frames may end here. An inner segment must reach the base of the next.
+/// In the last segment, no later frame may record anything beyond this point as durable. Returns
+/// the offsets of the later frames.
 fn check_end<D: Disk>(
     disk: &D,
     reader: &mut SegmentReader<'_, D>,
@@ -181,16 +216,25 @@ fn check_end<D: Disk>(
         return Ok(Vec::new());
     }
     if in_the_middle {
-        return Err(corrupt(disk, slot, scan.offset, after, "the batch that precedes the next segment is missing"));
+        return Err(corrupt(
+            disk,
+            slot,
+            scan.offset,
+            after,
+            "the batch that precedes the next segment is missing",
+        ));
     }
-    match scan.find_later_frames(reader).map_err(|fault: ScanFault| to_recovery_error(disk, slot, after, fault))? {
+    match scan
+        .find_later_frames(reader)
+        .map_err(|fault: ScanFault| to_recovery_error(disk, slot, after, fault))?
+    {
         Err(why) => Err(corrupt(disk, slot, scan.offset, after, why)),
         Ok(orphans) => Ok(orphans),
     }
 }
 
-/// Checks that a slot with an unreadable header is blank. A header torn at the start of reuse has no frames of its generation, so a frame
-/// newer than every known segment proves corruption.
+/// Checks that a slot with an unreadable header is blank. A header torn at the start of reuse has
+/// no frames of its generation, so a frame newer than every known segment proves corruption.
 pub(super) fn check_no_hidden_frames<D: Disk>(
     disk: &D,
     superblock: &Superblock,
@@ -199,12 +243,20 @@ pub(super) fn check_no_hidden_frames<D: Disk>(
     tail_zxid: Zxid,
 ) -> Result<(), RecoveryError> {
     let mut reader = open(disk, superblock, slot)?;
-    let last = last.map_or(superblock.log_floor.saturating_sub(1), |header| header.generation);
+    let last = last.map_or(superblock.log_floor.saturating_sub(1), |header| {
+        header.generation
+    });
     let mut hidden = false;
     any_headers(&mut reader, |local, _| hidden |= local.generation > last)
         .map_err(|fault| to_recovery_error(disk, slot, tail_zxid, fault))?;
     if hidden {
-        return Err(corrupt(disk, slot, 0, tail_zxid, "the segment contains batches but its header is unreadable"));
+        return Err(corrupt(
+            disk,
+            slot,
+            0,
+            tail_zxid,
+            "the segment contains batches but its header is unreadable",
+        ));
     }
     Ok(())
 }

@@ -15,7 +15,8 @@ pub enum LogWriteBuffer {
     Batches(Arc<[Arc<Batch>]>, Arc<AlignedBuf>),
     /// A segment header or a durability mark.
     Block(Arc<AlignedBuf>),
-    /// Consecutive batches, and their concatenated frames once [`LogWriteBuffer::bytes`] has needed them.
+    /// Consecutive batches, and their concatenated frames once [`LogWriteBuffer::bytes`] has needed
+    /// them.
     Vectored(Arc<[Arc<Batch>]>, Arc<OnceLock<AlignedBuf>>),
 }
 
@@ -23,7 +24,9 @@ impl LogWriteBuffer {
     pub(super) fn of(batches: &[Arc<Batch>]) -> LogWriteBuffer {
         match batches {
             [one] => LogWriteBuffer::Batch(one.clone()),
-            _ if batches.len() <= PARTS_MAX => LogWriteBuffer::Vectored(batches.into(), Arc::default()),
+            _ if batches.len() <= PARTS_MAX => {
+                LogWriteBuffer::Vectored(batches.into(), Arc::default())
+            }
             _ => LogWriteBuffer::Batches(batches.into(), Arc::new(join(batches))),
         }
     }
@@ -40,7 +43,9 @@ impl LogWriteBuffer {
     /// Returns the buffers of a vectored write. They do not move while this value exists.
     pub fn parts(&self) -> Vec<&[u8]> {
         match self {
-            LogWriteBuffer::Vectored(batches, _) => batches.iter().map(|batch| batch.frame()).collect(),
+            LogWriteBuffer::Vectored(batches, _) => {
+                batches.iter().map(|batch| batch.frame()).collect()
+            }
             _ => vec![self.bytes()],
         }
     }
@@ -64,7 +69,10 @@ impl LogWriteBuffer {
 
 fn join(batches: &[Arc<Batch>]) -> AlignedBuf {
     let frames = batches.iter().map(|batch| batch.frame());
-    let (mut bytes, mut end) = (AlignedBuf::with_capacity(frames.clone().map(<[u8]>::len).sum()), 0);
+    let (mut bytes, mut end) = (
+        AlignedBuf::with_capacity(frames.clone().map(<[u8]>::len).sum()),
+        0,
+    );
     for frame in frames {
         bytes[end..end + frame.len()].copy_from_slice(frame);
         end += frame.len();

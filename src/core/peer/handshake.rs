@@ -1,5 +1,6 @@
-//! The peer handshake. Both sides introduce themselves and then prove that they know the peer secret, the dialler first. The proofs and
-//! session keys cover both Hello messages, including their nonces, so they cannot be replayed on another connection.
+//! The peer handshake. Both sides introduce themselves and then prove that they know the peer
+//! secret, the dialler first. The proofs and session keys cover both Hello messages, including
+//! their nonces, so they cannot be replayed on another connection.
 //!
 //! ```text
 //! dialler ── Hello ──> listener ── Hello ──> dialler ── Proof ──> listener ── Proof ──> dialler
@@ -8,10 +9,12 @@
 //! Proof 68    "FPRF" | MAC 32 | MAC 32 with the old secret, or the first MAC repeated
 //! Refusal 8   "FREF" | code u16 | 0 u16; may replace any other message and ends the connection
 //! ```
-//! The listener sends its proof only after verifying the dialler's, so connecting yields no material for guessing the secret. With a
-//! secret or certificates, the handshake runs inside TLS and is bound to that session. It never reads past its last message.
+//! The listener sends its proof only after verifying the dialler's, so connecting yields no
+//! material for guessing the secret. With a secret or certificates, the handshake runs inside TLS
+//! and is bound to that session. It never reads past its last message.
 //!
-//! The listener's Hello may carry an [`IdVerdict`]. The handshake then completes, which authenticates it, but neither side keeps the link.
+//! The listener's Hello may carry an [`IdVerdict`]. The handshake then completes, which
+//! authenticates it, but neither side keeps the link.
 
 use super::duplicates::{IdHolders, IdVerdict};
 use super::mac::{FrameMac, SessionKeys};
@@ -45,7 +48,8 @@ pub struct PeerHello {
     pub has_history: bool,
     /// Random, and different after every restart.
     pub incarnation: u128,
-    /// The protocol version ([`falconer_wire::version`]) that it believes its ensemble uses, and the newest version that it can read.
+    /// The protocol version ([`falconer_wire::version`]) that it believes its ensemble uses, and
+    /// the newest version that it can read.
     pub uses: u16,
     pub reads: u16,
 }
@@ -68,8 +72,15 @@ pub struct TlsBinding {
 const TLS_RECORDS: [[u8; 2]; 2] = [[0x16, 3], [0x15, 3]];
 
 enum HandshakeRole {
-    Dials { peer: u16, is_probe: bool },
-    Listens { known: Vec<u16>, takes_new: bool, unreachable: Vec<u16> },
+    Dials {
+        peer: u16,
+        is_probe: bool,
+    },
+    Listens {
+        known: Vec<u16>,
+        takes_new: bool,
+        unreachable: Vec<u16>,
+    },
 }
 
 /// The state machine for one side of a handshake.
@@ -87,11 +98,22 @@ pub struct PeerHandshake {
     verdict: Option<IdVerdict>,
 }
 
-fn hello(me: &PeerHello, to: u16, secret: &PeerSecretKey, nonce: &[u8; 32], flags: u16) -> [u8; HELLO_BYTES] {
-    let flags = flags | if me.has_history { HAS_HISTORY } else { 0 } | if secret.is_shared() { HAS_SECRET } else { 0 };
+fn hello(
+    me: &PeerHello,
+    to: u16,
+    secret: &PeerSecretKey,
+    nonce: &[u8; 32],
+    flags: u16,
+) -> [u8; HELLO_BYTES] {
+    let flags = flags
+        | if me.has_history { HAS_HISTORY } else { 0 }
+        | if secret.is_shared() { HAS_SECRET } else { 0 };
     let mut bytes = [0; HELLO_BYTES];
     bytes[0..4].copy_from_slice(HELLO);
-    for (at, field) in [me.reads, me.uses, flags, me.server, to].into_iter().enumerate() {
+    for (at, field) in [me.reads, me.uses, flags, me.server, to]
+        .into_iter()
+        .enumerate()
+    {
         bytes[4 + 2 * at..6 + 2 * at].copy_from_slice(&field.to_le_bytes());
     }
     bytes[16..32].copy_from_slice(&me.cluster.to_le_bytes());
@@ -109,20 +131,68 @@ fn u128_at(bytes: &[u8], at: usize) -> u128 {
 }
 
 impl PeerHandshake {
-    /// Starts a handshake with `peer` and appends the first message to `out`. `nonce` must be random.
-    pub fn dial(me: PeerHello, peer: u16, secret: PeerSecretKey, nonce: [u8; 32], out: &mut Vec<u8>) -> PeerHandshake {
-        PeerHandshake::new(HandshakeRole::Dials { peer, is_probe: false }, me, secret, nonce).greet(peer, 0, out)
+    /// Starts a handshake with `peer` and appends the first message to `out`. `nonce` must be
+    /// random.
+    pub fn dial(
+        me: PeerHello,
+        peer: u16,
+        secret: PeerSecretKey,
+        nonce: [u8; 32],
+        out: &mut Vec<u8>,
+    ) -> PeerHandshake {
+        PeerHandshake::new(
+            HandshakeRole::Dials {
+                peer,
+                is_probe: false,
+            },
+            me,
+            secret,
+            nonce,
+        )
+        .greet(peer, 0, out)
     }
 
-    /// Like [`PeerHandshake::dial`], but only asks `peer` whether another process holds this server's id.
+    /// Like [`PeerHandshake::dial`], but only asks `peer` whether another process holds this
+    /// server's id.
     #[doc(hidden)]
-    pub fn probe(me: PeerHello, peer: u16, secret: PeerSecretKey, nonce: [u8; 32], out: &mut Vec<u8>) -> PeerHandshake {
-        PeerHandshake::new(HandshakeRole::Dials { peer, is_probe: true }, me, secret, nonce).greet(peer, PROBES, out)
+    pub fn probe(
+        me: PeerHello,
+        peer: u16,
+        secret: PeerSecretKey,
+        nonce: [u8; 32],
+        out: &mut Vec<u8>,
+    ) -> PeerHandshake {
+        PeerHandshake::new(
+            HandshakeRole::Dials {
+                peer,
+                is_probe: true,
+            },
+            me,
+            secret,
+            nonce,
+        )
+        .greet(peer, PROBES, out)
     }
 
-    fn new(role: HandshakeRole, me: PeerHello, secret: PeerSecretKey, nonce: [u8; 32]) -> PeerHandshake {
+    fn new(
+        role: HandshakeRole,
+        me: PeerHello,
+        secret: PeerSecretKey,
+        nonce: [u8; 32],
+    ) -> PeerHandshake {
         let (own, holders) = ([0; HELLO_BYTES], IdHolders::default());
-        PeerHandshake { role, me, secret, nonce, within: None, own, theirs: None, input: Vec::new(), holders, verdict: None }
+        PeerHandshake {
+            role,
+            me,
+            secret,
+            nonce,
+            within: None,
+            own,
+            theirs: None,
+            input: Vec::new(),
+            holders,
+            verdict: None,
+        }
     }
 
     fn greet(mut self, peer: u16, flags: u16, out: &mut Vec<u8>) -> PeerHandshake {
@@ -136,13 +206,42 @@ impl PeerHandshake {
     }
 
     /// Starts the handshake of an accepted connection. Only the ids in `known` are accepted.
-    pub fn listen(me: PeerHello, known: Vec<u16>, secret: PeerSecretKey, nonce: [u8; 32]) -> PeerHandshake {
-        PeerHandshake::new(HandshakeRole::Listens { known, takes_new: false, unreachable: Vec::new() }, me, secret, nonce)
+    pub fn listen(
+        me: PeerHello,
+        known: Vec<u16>,
+        secret: PeerSecretKey,
+        nonce: [u8; 32],
+    ) -> PeerHandshake {
+        PeerHandshake::new(
+            HandshakeRole::Listens {
+                known,
+                takes_new: false,
+                unreachable: Vec::new(),
+            },
+            me,
+            secret,
+            nonce,
+        )
     }
 
-    /// Like [`PeerHandshake::listen`], but also accepts unknown ids. The caller must ensure that the credentials imply admission.
-    pub fn listen_to_new(me: PeerHello, known: Vec<u16>, secret: PeerSecretKey, nonce: [u8; 32]) -> PeerHandshake {
-        PeerHandshake::new(HandshakeRole::Listens { known, takes_new: true, unreachable: Vec::new() }, me, secret, nonce)
+    /// Like [`PeerHandshake::listen`], but also accepts unknown ids. The caller must ensure that
+    /// the credentials imply admission.
+    pub fn listen_to_new(
+        me: PeerHello,
+        known: Vec<u16>,
+        secret: PeerSecretKey,
+        nonce: [u8; 32],
+    ) -> PeerHandshake {
+        PeerHandshake::new(
+            HandshakeRole::Listens {
+                known,
+                takes_new: true,
+                unreachable: Vec::new(),
+            },
+            me,
+            secret,
+            nonce,
+        )
     }
 
     /// Tells a listener which processes have links with it.
@@ -151,7 +250,8 @@ impl PeerHandshake {
         self.holders = holders;
     }
 
-    /// After a successful handshake, returns the reason why the connection must not be used as a link.
+    /// After a successful handshake, returns the reason why the connection must not be used as a
+    /// link.
     #[doc(hidden)]
     pub fn id_verdict(&self) -> Option<IdVerdict> {
         self.verdict
@@ -188,17 +288,29 @@ impl PeerHandshake {
         self.theirs.as_ref().map(|(theirs, _)| theirs.server)
     }
 
-    /// Returns the refusal that is due if both servers have data, and the peer's Hello claims another cluster.
+    /// Returns the refusal that is due if both servers have data, and the peer's Hello claims
+    /// another cluster.
     #[doc(hidden)]
     pub fn cluster_mismatch(&self) -> Option<HandshakeRefusal> {
         let (peer, _) = self.theirs.as_ref()?;
         let differs = peer.has_history && self.me.has_history && peer.cluster != self.me.cluster;
-        differs.then_some(HandshakeRefusal::Cluster { ours: self.me.cluster, theirs: peer.cluster })
+        differs.then_some(HandshakeRefusal::Cluster {
+            ours: self.me.cluster,
+            theirs: peer.cluster,
+        })
     }
 
-    /// Consumes at most [`PeerHandshake::wanted`] bytes and appends any response, including a refusal, to `out`.
-    pub fn receive(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Result<Option<HandshakeOutcome>, HandshakeRefusal> {
-        assert!(bytes.len() <= self.wanted(), "the caller reads at most `wanted` bytes");
+    /// Consumes at most [`PeerHandshake::wanted`] bytes and appends any response, including a
+    /// refusal, to `out`.
+    pub fn receive(
+        &mut self,
+        bytes: &[u8],
+        out: &mut Vec<u8>,
+    ) -> Result<Option<HandshakeOutcome>, HandshakeRefusal> {
+        assert!(
+            bytes.len() <= self.wanted(),
+            "the caller reads at most `wanted` bytes"
+        );
         self.input.extend_from_slice(bytes);
         let result = self.step(out);
         if let Err(refusal) = result
@@ -215,38 +327,84 @@ impl PeerHandshake {
         let expected = if self.theirs.is_none() { HELLO } else { PROOF };
         let seen = self.input.len().min(4);
         if self.input[..seen] != expected[..seen] && self.input[..seen] != REFUSAL[..seen] {
-            let is_tls = self.within.is_none() && TLS_RECORDS.iter().any(|start| self.input.starts_with(start));
-            return Err(if is_tls { HandshakeRefusal::Encrypted } else { HandshakeRefusal::Stranger });
+            let is_tls = self.within.is_none()
+                && TLS_RECORDS
+                    .iter()
+                    .any(|start| self.input.starts_with(start));
+            return Err(if is_tls {
+                HandshakeRefusal::Encrypted
+            } else {
+                HandshakeRefusal::Stranger
+            });
         }
         if self.wanted() > 0 {
             return Ok(None);
         }
         let input = std::mem::take(&mut self.input);
         match input.first_chunk::<4>() {
-            Some(HELLO) => self.hello(input.as_slice().try_into().expect("a whole Hello"), out).map(|()| None),
-            Some(PROOF) => self.proof(input[4..].as_chunks().0.try_into().expect("a whole Proof"), out).map(Some),
+            Some(HELLO) => self
+                .hello(input.as_slice().try_into().expect("a whole Hello"), out)
+                .map(|()| None),
+            Some(PROOF) => self
+                .proof(
+                    input[4..].as_chunks().0.try_into().expect("a whole Proof"),
+                    out,
+                )
+                .map(Some),
             _ => Err(HandshakeRefusal::from_code(u16_at(&input, 4))),
         }
     }
 
-    fn hello(&mut self, bytes: &[u8; HELLO_BYTES], out: &mut Vec<u8>) -> Result<(), HandshakeRefusal> {
-        let (reads, uses, flags, to) = (u16_at(bytes, 4), u16_at(bytes, 6), u16_at(bytes, 8), u16_at(bytes, 12));
+    fn hello(
+        &mut self,
+        bytes: &[u8; HELLO_BYTES],
+        out: &mut Vec<u8>,
+    ) -> Result<(), HandshakeRefusal> {
+        let (reads, uses, flags, to) = (
+            u16_at(bytes, 4),
+            u16_at(bytes, 6),
+            u16_at(bytes, 8),
+            u16_at(bytes, 12),
+        );
         if reads < self.me.uses {
-            return Err(HandshakeRefusal::TooOld { reads, uses: self.me.uses });
+            return Err(HandshakeRefusal::TooOld {
+                reads,
+                uses: self.me.uses,
+            });
         }
         if uses > self.me.reads {
-            return Err(HandshakeRefusal::TooNew { uses, reads: self.me.reads });
+            return Err(HandshakeRefusal::TooNew {
+                uses,
+                reads: self.me.reads,
+            });
         }
         let server = u16_at(bytes, 10);
-        let (cluster, has_history, incarnation) = (u128_at(bytes, 16), flags & HAS_HISTORY != 0, u128_at(bytes, 32));
-        let theirs = PeerHello { server, cluster, has_history, incarnation, uses, reads };
+        let (cluster, has_history, incarnation) = (
+            u128_at(bytes, 16),
+            flags & HAS_HISTORY != 0,
+            u128_at(bytes, 32),
+        );
+        let theirs = PeerHello {
+            server,
+            cluster,
+            has_history,
+            incarnation,
+            uses,
+            reads,
+        };
         self.theirs = Some((theirs, *bytes));
         // First, so that every later refusal concerns a peer with a trusted server certificate.
-        if let Some(TlsBinding { vouched: Err(bad), .. }) = &self.within {
+        if let Some(TlsBinding {
+            vouched: Err(bad), ..
+        }) = &self.within
+        {
             return Err(HandshakeRefusal::Certificate(*bad));
         }
         self.verdict = match self.role {
-            HandshakeRole::Listens { .. } => self.holders.verdict(server, incarnation).or((flags & PROBES != 0).then_some(IdVerdict::Free)),
+            HandshakeRole::Listens { .. } => self
+                .holders
+                .verdict(server, incarnation)
+                .or((flags & PROBES != 0).then_some(IdVerdict::Free)),
             HandshakeRole::Dials { .. } => [IdVerdict::Free, IdVerdict::Held, IdVerdict::InUse]
                 .into_iter()
                 .find(|verdict| flags >> VERDICT_SHIFT & 3 == *verdict as u16),
@@ -259,11 +417,15 @@ impl PeerHandshake {
             _ => {}
         }
         match self.role {
-            HandshakeRole::Listens { .. } => {
-                self.send_hello(server, self.verdict.map_or(0, |verdict| verdict as u16) << VERDICT_SHIFT, out)
-            }
+            HandshakeRole::Listens { .. } => self.send_hello(
+                server,
+                self.verdict.map_or(0, |verdict| verdict as u16) << VERDICT_SHIFT,
+                out,
+            ),
             // Release 0.2.0 and older know no probes, and would replace the holder's link.
-            HandshakeRole::Dials { is_probe: true, .. } if self.verdict.is_none() => return Err(HandshakeRefusal::Stranger),
+            HandshakeRole::Dials { is_probe: true, .. } if self.verdict.is_none() => {
+                return Err(HandshakeRefusal::Stranger);
+            }
             HandshakeRole::Dials { .. } => self.prove(out),
         }
         Ok(())
@@ -273,58 +435,104 @@ impl PeerHandshake {
     fn check_ids(&self, from: u16, to: u16) -> Result<(), HandshakeRefusal> {
         let me = self.me.server;
         match &self.role {
-            HandshakeRole::Dials { peer, .. } if from != *peer => Err(HandshakeRefusal::NotDialled { wanted: *peer, found: from }),
+            HandshakeRole::Dials { peer, .. } if from != *peer => {
+                Err(HandshakeRefusal::NotDialled {
+                    wanted: *peer,
+                    found: from,
+                })
+            }
             _ if to != me => Err(HandshakeRefusal::NotMe(to)),
             _ if from == me => Err(HandshakeRefusal::Mine(from)),
             // An unknown server may dial in either direction, because no member dials it.
             _ if self.is_accepted_unknown(from) => Ok(()),
-            HandshakeRole::Listens { known, .. } if !known.contains(&from) => Err(HandshakeRefusal::Unknown(from)),
-            HandshakeRole::Listens { unreachable, .. } if from < me && !unreachable.contains(&from) && self.verdict.is_none() => {
+            HandshakeRole::Listens { known, .. } if !known.contains(&from) => {
+                Err(HandshakeRefusal::Unknown(from))
+            }
+            HandshakeRole::Listens { unreachable, .. }
+                if from < me && !unreachable.contains(&from) && self.verdict.is_none() =>
+            {
                 Err(HandshakeRefusal::Direction(from))
             }
             _ => Ok(()),
         }
     }
 
-    /// Returns true if `from` is unknown and may continue. One of another cluster may, because its proof leads to a more useful refusal.
+    /// Returns true if `from` is unknown and may continue. One of another cluster may, because its
+    /// proof leads to a more useful refusal.
     fn is_accepted_unknown(&self, from: u16) -> bool {
-        let HandshakeRole::Listens { known, takes_new, .. } = &self.role else { return false };
-        !known.contains(&from) && from != NO_SERVER && (*takes_new || self.cluster_mismatch().is_some())
+        let HandshakeRole::Listens {
+            known, takes_new, ..
+        } = &self.role
+        else {
+            return false;
+        };
+        !known.contains(&from)
+            && from != NO_SERVER
+            && (*takes_new || self.cluster_mismatch().is_some())
     }
 
     fn check_certificate_name(&self, from: u16) -> Result<(), HandshakeRefusal> {
         match self.within.as_ref().map(|session| &session.vouched) {
-            // An unknown server has no address to compare with. The link is verified again when the membership lists it.
+            // An unknown server has no address to compare with. The link is verified again when the
+            // membership lists it.
             Some(Ok(_)) if self.is_accepted_unknown(from) => Ok(()),
-            Some(Ok(servers)) if !servers.contains(&from) => Err(HandshakeRefusal::Certificate(BadCertificate::Name)),
+            Some(Ok(servers)) if !servers.contains(&from) => {
+                Err(HandshakeRefusal::Certificate(BadCertificate::Name))
+            }
             _ => Ok(()),
         }
     }
 
     /// Hashes both Hello messages, the dialler's first, and the channel binding.
     fn transcript(&self) -> [u8; 32] {
-        let theirs = &self.theirs.as_ref().expect("both Hello messages were exchanged").1;
+        let theirs = &self
+            .theirs
+            .as_ref()
+            .expect("both Hello messages were exchanged")
+            .1;
         let (first, second) = match self.role {
             HandshakeRole::Dials { .. } => (&self.own, theirs),
             HandshakeRole::Listens { .. } => (theirs, &self.own),
         };
-        let binding = self.within.as_ref().map_or(&[][..], |session| &session.binding);
-        *blake3::Hasher::new().update(first).update(second).update(binding).finalize().as_bytes()
+        let binding = self
+            .within
+            .as_ref()
+            .map_or(&[][..], |session| &session.binding);
+        *blake3::Hasher::new()
+            .update(first)
+            .update(second)
+            .update(binding)
+            .finalize()
+            .as_bytes()
     }
 
     /// Returns the labels of this side and of the peer in proofs.
     fn sides(&self) -> (&'static str, &'static str) {
-        if matches!(self.role, HandshakeRole::Dials { .. }) { ("dials", "listens") } else { ("listens", "dials") }
+        if matches!(self.role, HandshakeRole::Dials { .. }) {
+            ("dials", "listens")
+        } else {
+            ("listens", "dials")
+        }
     }
 
     fn prove(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(PROOF);
-        self.secret.prove(self.sides().0, &self.transcript()).iter().for_each(|mac| out.extend_from_slice(mac.as_bytes()));
+        self.secret
+            .prove(self.sides().0, &self.transcript())
+            .iter()
+            .for_each(|mac| out.extend_from_slice(mac.as_bytes()));
     }
 
-    fn proof(&mut self, macs: &[[u8; 32]; 2], out: &mut Vec<u8>) -> Result<HandshakeOutcome, HandshakeRefusal> {
+    fn proof(
+        &mut self,
+        macs: &[[u8; 32]; 2],
+        out: &mut Vec<u8>,
+    ) -> Result<HandshakeOutcome, HandshakeRefusal> {
         let transcript = self.transcript();
-        self.secret = self.secret.matching_secret(self.sides().1, &transcript, macs).ok_or(HandshakeRefusal::SecretWrong)?;
+        self.secret = self
+            .secret
+            .matching_secret(self.sides().1, &transcript, macs)
+            .ok_or(HandshakeRefusal::SecretWrong)?;
         let (peer, _) = self.theirs.expect("a Proof comes after a Hello");
         // Compared only after the proof, which authenticates the cluster id.
         if let Some(refusal) = self.cluster_mismatch() {
@@ -334,13 +542,31 @@ impl PeerHandshake {
             self.prove(out);
         }
         if self.within.is_some() {
-            return Ok(HandshakeOutcome { peer, keys: SessionKeys { send: FrameMac::within_tls(), receive: FrameMac::within_tls() } });
+            return Ok(HandshakeOutcome {
+                peer,
+                keys: SessionKeys {
+                    send: FrameMac::within_tls(),
+                    receive: FrameMac::within_tls(),
+                },
+            });
         }
-        let towards_listener = FrameMac::new(self.secret.session_key("falconer peer link 1: from who dialled", &transcript));
-        let towards_dialler = FrameMac::new(self.secret.session_key("falconer peer link 1: to who dialled", &transcript));
+        let towards_listener = FrameMac::new(
+            self.secret
+                .session_key("falconer peer link 1: from who dialled", &transcript),
+        );
+        let towards_dialler = FrameMac::new(
+            self.secret
+                .session_key("falconer peer link 1: to who dialled", &transcript),
+        );
         let keys = match self.role {
-            HandshakeRole::Dials { .. } => SessionKeys { send: towards_listener, receive: towards_dialler },
-            HandshakeRole::Listens { .. } => SessionKeys { send: towards_dialler, receive: towards_listener },
+            HandshakeRole::Dials { .. } => SessionKeys {
+                send: towards_listener,
+                receive: towards_dialler,
+            },
+            HandshakeRole::Listens { .. } => SessionKeys {
+                send: towards_dialler,
+                receive: towards_listener,
+            },
         };
         Ok(HandshakeOutcome { peer, keys })
     }

@@ -1,5 +1,6 @@
-//! Frame authentication. Each frame ends with a MAC over a counter and its bytes, keyed per connection and direction, so a frame that is
-//! modified, dropped, replayed, reordered or reflected fails verification. Frames are not encrypted here. Inside TLS the MAC is all zeros.
+//! Frame authentication. Each frame ends with a MAC over a counter and its bytes, keyed per
+//! connection and direction, so a frame that is modified, dropped, replayed, reordered or reflected
+//! fails verification. Frames are not encrypted here. Inside TLS the MAC is all zeros.
 //!
 //! ```text
 //! batch u32 | length u32 | kind u8, fields | batch | MAC 32        length: of kind, fields and batch
@@ -11,10 +12,12 @@ pub const MAC_BYTES: usize = 32;
 /// The head of a keepalive frame: a message of length 0.
 pub const PING: &[u8] = &[0; 4];
 
-/// BLAKE3 hashes 16 chunks of 1 KiB in parallel, but only if it gets them in one piece that starts at a multiple of this size.
+/// BLAKE3 hashes 16 chunks of 1 KiB in parallel, but only if it gets them in one piece that starts
+/// at a multiple of this size.
 const GROUP_BYTES: usize = 16 << 10;
 
-/// Computes or verifies the MACs of one direction. Each frame must be passed exactly once, in order.
+/// Computes or verifies the MACs of one direction. Each frame must be passed exactly once, in
+/// order.
 pub struct FrameMac {
     /// `None` inside TLS.
     key: Option<[u8; 32]>,
@@ -31,15 +34,25 @@ pub struct SessionKeys {
 
 impl FrameMac {
     pub(super) fn new(key: [u8; 32]) -> FrameMac {
-        FrameMac { key: Some(key), counter: 0, first_group: Vec::new() }
+        FrameMac {
+            key: Some(key),
+            counter: 0,
+            first_group: Vec::new(),
+        }
     }
 
     pub(super) fn within_tls() -> FrameMac {
-        FrameMac { key: None, counter: 0, first_group: Vec::new() }
+        FrameMac {
+            key: None,
+            counter: 0,
+            first_group: Vec::new(),
+        }
     }
 
     fn next(&mut self, parts: &[&[u8]]) -> blake3::Hash {
-        let Some(key) = &self.key else { return blake3::Hash::from_bytes([0; MAC_BYTES]) };
+        let Some(key) = &self.key else {
+            return blake3::Hash::from_bytes([0; MAC_BYTES]);
+        };
         let group = &mut self.first_group;
         group.clear();
         group.extend_from_slice(&self.counter.to_le_bytes());
@@ -47,8 +60,11 @@ impl FrameMac {
         let mut gathered_bytes = 0;
         for part in parts {
             let taken = part.len().min(GROUP_BYTES - group.len());
-            // glibc copies more with `rep movsb`, which is very slow on AMD CPUs if both sides have almost the same page offset.
-            part[..taken].chunks(2048).for_each(|chunk| group.extend_from_slice(chunk));
+            // glibc copies more with `rep movsb`, which is very slow on AMD CPUs if both sides have
+            // almost the same page offset.
+            part[..taken]
+                .chunks(2048)
+                .for_each(|chunk| group.extend_from_slice(chunk));
             gathered_bytes += taken;
         }
         if group.len() < GROUP_BYTES {
@@ -75,8 +91,13 @@ impl FrameMac {
     }
 }
 
-/// Returns the prefix and the MAC that frame a message. `head` is the message's length and fields, which `batch` follows.
-pub fn frame_around(frame_mac: &mut FrameMac, head: &[u8], batch: &[u8]) -> ([u8; 4], [u8; MAC_BYTES]) {
+/// Returns the prefix and the MAC that frame a message. `head` is the message's length and fields,
+/// which `batch` follows.
+pub fn frame_around(
+    frame_mac: &mut FrameMac,
+    head: &[u8],
+    batch: &[u8],
+) -> ([u8; 4], [u8; MAC_BYTES]) {
     let before = (batch.len() as u32).to_le_bytes();
     let mac = frame_mac.seal(&[&before, head, batch]);
     (before, mac)
@@ -88,12 +109,28 @@ mod tests {
 
     #[test]
     fn the_mac_covers_the_counter_and_all_parts_however_they_are_split() {
-        let (key, bytes) = ([7; 32], (0..3 * GROUP_BYTES).map(|at| (at % 251) as u8).collect::<Vec<u8>>());
+        let (key, bytes) = (
+            [7; 32],
+            (0..3 * GROUP_BYTES)
+                .map(|at| (at % 251) as u8)
+                .collect::<Vec<u8>>(),
+        );
         let mut mac = FrameMac::new(key);
-        let splits = [(0, 0), (4, 50), (4, GROUP_BYTES - 8), (GROUP_BYTES - 8, GROUP_BYTES), (GROUP_BYTES, bytes.len()), (9, bytes.len())];
+        let splits = [
+            (0, 0),
+            (4, 50),
+            (4, GROUP_BYTES - 8),
+            (GROUP_BYTES - 8, GROUP_BYTES),
+            (GROUP_BYTES, bytes.len()),
+            (9, bytes.len()),
+        ];
         for (counter, (middle, end)) in (0u64..).zip(splits) {
-            let expected = blake3::keyed_hash(&key, &[&counter.to_le_bytes(), &bytes[..end]].concat());
-            assert_eq!(mac.seal(&[&bytes[..middle], &[], &bytes[middle..end]]), *expected.as_bytes());
+            let expected =
+                blake3::keyed_hash(&key, &[&counter.to_le_bytes(), &bytes[..end]].concat());
+            assert_eq!(
+                mac.seal(&[&bytes[..middle], &[], &bytes[middle..end]]),
+                *expected.as_bytes()
+            );
         }
     }
 }

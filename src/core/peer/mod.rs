@@ -1,12 +1,13 @@
-//! The peer link protocol without I/O: the handshake that authenticates two servers, the MAC on each frame, and the receive buffers.
-//! docs/internals/peer-protocol.md describes the wire format and the threat model.
+//! The peer link protocol without I/O: the handshake that authenticates two servers, the MAC on
+//! each frame, and the receive buffers. docs/internals/peer-protocol.md describes the wire format
+//! and the threat model.
 //!
 //! ```text
 //! connection ── PeerHandshake ──> a FrameMac for each direction
 //! bytes ──> FrameReceiver ──> PeerFrame: fields, and a batch in the buffer that the log will write
 //! ```
-//! There is no socket, clock or randomness here; nonces are inputs. TLS encrypts the frames if the servers have a peer secret or
-//! certificates.
+//! There is no socket, clock or randomness here; nonces are inputs. TLS encrypts the frames if the
+//! servers have a peer secret or certificates.
 
 mod duplicates;
 mod handshake;

@@ -1,7 +1,8 @@
 //! The send queue of a link, which keeps heartbeats from waiting behind bulk data.
 //!
-//! Each send takes a limited amount of bulk data, and the limit follows the speed of the link. A larger message is split into fragments.
-//! Heartbeats, acknowledgements and other urgent messages overtake queued bulk data, even between two fragments. All other order is kept.
+//! Each send takes a limited amount of bulk data, and the limit follows the speed of the link. A
+//! larger message is split into fragments. Heartbeats, acknowledgements and other urgent messages
+//! overtake queued bulk data, even between two fragments. All other order is kept.
 //!
 //! Consecutive small bulk messages, such as forwarded writes, share one frame and thus one MAC.
 //!
@@ -51,9 +52,22 @@ impl SendQueue {
     /// Creates the queue for a peer that supports protocol versions up to `version`.
     pub fn new(version: u16) -> SendQueue {
         let is_prioritized = version >= version::LINK_EXTENSIONS && !mutant!(HeartbeatsWaitForData);
-        let send_bytes = if is_prioritized { SEND_BYTES_MIN } else { SEND_BYTES_MAX };
+        let send_bytes = if is_prioritized {
+            SEND_BYTES_MIN
+        } else {
+            SEND_BYTES_MAX
+        };
         let messages = VecDeque::new();
-        SendQueue { is_prioritized, messages, bulk_from: 0, fragmented: None, bytes: 0, send_bytes, sent_ms: None, was_full: false }
+        SendQueue {
+            is_prioritized,
+            messages,
+            bulk_from: 0,
+            fragmented: None,
+            bytes: 0,
+            send_bytes,
+            sent_ms: None,
+            was_full: false,
+        }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -75,9 +89,17 @@ impl SendQueue {
     }
 
     fn insert(&mut self, priority: Priority, message: EncodedPeerMessage) {
-        let priority = if self.is_prioritized { priority } else { Priority::Ordered };
+        let priority = if self.is_prioritized {
+            priority
+        } else {
+            Priority::Ordered
+        };
         self.bytes += message.bytes();
-        let index = if priority == Priority::Urgent { self.bulk_from } else { self.messages.len() };
+        let index = if priority == Priority::Urgent {
+            self.bulk_from
+        } else {
+            self.messages.len()
+        };
         self.messages.insert(index, (priority, message));
         if priority != Priority::Bulk {
             self.bulk_from = index + 1;
@@ -86,12 +108,18 @@ impl SendQueue {
 
     /// Reports that the last send is still in flight.
     pub fn on_send_pending(&mut self, now_ms: u64) {
-        if self.sent_ms.take_if(|sent_ms| now_ms >= *sent_ms + SLOW_SEND_MS).is_some() && self.is_prioritized {
+        if self
+            .sent_ms
+            .take_if(|sent_ms| now_ms >= *sent_ms + SLOW_SEND_MS)
+            .is_some()
+            && self.is_prioritized
+        {
             self.send_bytes = (self.send_bytes / 4).max(SEND_BYTES_MIN);
         }
     }
 
-    /// Takes at most `count_max` messages and fragments for the next send. The previous send must have completed.
+    /// Takes at most `count_max` messages and fragments for the next send. The previous send must
+    /// have completed.
     pub fn take(&mut self, count_max: usize, now_ms: u64) -> Vec<EncodedPeerMessage> {
         if self.sent_ms.replace(now_ms).is_some() && self.was_full {
             self.send_bytes = (2 * self.send_bytes).min(SEND_BYTES_MAX);
@@ -107,7 +135,9 @@ impl SendQueue {
                     self.fragmented = Some((self.pop(), 4));
                     continue;
                 }
-                _ if self.is_bundled(0) && self.is_bundled(1) => self.next_bundle(BUNDLE_BYTES.min(self.send_bytes - bytes)),
+                _ if self.is_bundled(0) && self.is_bundled(1) => {
+                    self.next_bundle(BUNDLE_BYTES.min(self.send_bytes - bytes))
+                }
                 _ => self.pop(),
             };
             bytes += message.bytes();
@@ -136,7 +166,10 @@ impl SendQueue {
         }
         let length = head.len() as u32 - 4;
         head[..4].copy_from_slice(&length.to_le_bytes());
-        EncodedPeerMessage { head: Arc::new(head), batch: None }
+        EncodedPeerMessage {
+            head: Arc::new(head),
+            batch: None,
+        }
     }
 
     fn next_fragment(&mut self, bytes_max: usize) -> EncodedPeerMessage {
@@ -144,12 +177,22 @@ impl SendQueue {
         let (to, head_bytes) = (message.bytes().min(from + bytes_max), message.head.len());
         let is_last = to == message.bytes();
         let in_head = &message.head[from.min(head_bytes)..to.min(head_bytes)];
-        let in_batch = &message.batch_bytes()[from.saturating_sub(head_bytes)..to.saturating_sub(head_bytes)];
+        let in_batch =
+            &message.batch_bytes()[from.saturating_sub(head_bytes)..to.saturating_sub(head_bytes)];
         let length = (2 + (to - from) as u32).to_le_bytes();
-        let head = [&length[..], &[FRAGMENT, u8::from(is_last)], in_head, in_batch].concat();
+        let head = [
+            &length[..],
+            &[FRAGMENT, u8::from(is_last)],
+            in_head,
+            in_batch,
+        ]
+        .concat();
         self.bytes -= to - from;
         self.fragmented = (!is_last).then_some((message, to));
-        EncodedPeerMessage { head: Arc::new(head), batch: None }
+        EncodedPeerMessage {
+            head: Arc::new(head),
+            batch: None,
+        }
     }
 }
 
@@ -160,15 +203,29 @@ pub struct Reassembly {
 }
 
 impl Reassembly {
-    /// Passes the messages that `frame` is, holds or completes to `deliver`. Returns false if it is only part of a message.
-    pub fn on_frame(&mut self, frame: PeerFrame, mut deliver: impl FnMut(PeerFrame)) -> Result<bool, PeerFrameError> {
+    /// Passes the messages that `frame` is, holds or completes to `deliver`. Returns false if it is
+    /// only part of a message.
+    pub fn on_frame(
+        &mut self,
+        frame: PeerFrame,
+        mut deliver: impl FnMut(PeerFrame),
+    ) -> Result<bool, PeerFrameError> {
         match (frame.fields.split_first(), &frame.batch) {
-            (Some((&FRAGMENT, _)), _) => return Ok(self.on_fragment(&frame)?.map(deliver).is_some()),
+            (Some((&FRAGMENT, _)), _) => {
+                return Ok(self.on_fragment(&frame)?.map(deliver).is_some());
+            }
             (Some((&BUNDLE, mut rest)), None) => {
                 while !rest.is_empty() {
-                    let message = rest.split_first_chunk().and_then(|(len, rest)| rest.split_at_checked(u32::from_le_bytes(*len) as usize));
-                    let (fields, after) = message.filter(|(fields, _)| !fields.is_empty()).ok_or(PeerFrameError::Shape)?;
-                    deliver(PeerFrame { fields: fields.to_vec(), batch: None });
+                    let message = rest.split_first_chunk().and_then(|(len, rest)| {
+                        rest.split_at_checked(u32::from_le_bytes(*len) as usize)
+                    });
+                    let (fields, after) = message
+                        .filter(|(fields, _)| !fields.is_empty())
+                        .ok_or(PeerFrameError::Shape)?;
+                    deliver(PeerFrame {
+                        fields: fields.to_vec(),
+                        batch: None,
+                    });
                     rest = after;
                 }
             }
@@ -178,16 +235,23 @@ impl Reassembly {
     }
 
     fn on_fragment(&mut self, frame: &PeerFrame) -> Result<Option<PeerFrame>, PeerFrameError> {
-        let ([_, last @ (0 | 1), bytes @ ..], None) = (&frame.fields[..], &frame.batch) else { return Err(PeerFrameError::Shape) };
+        let ([_, last @ (0 | 1), bytes @ ..], None) = (&frame.fields[..], &frame.batch) else {
+            return Err(PeerFrameError::Shape);
+        };
         if self.fields.len() + bytes.len() > PEER_FRAME_BYTES_MAX {
             return Err(PeerFrameError::Length(self.fields.len() + bytes.len()));
         }
-        // Moving a large message as it grows would stall the event loop. Reserved pages are only allocated on first use.
+        // Moving a large message as it grows would stall the event loop. Reserved pages are only
+        // allocated on first use.
         if self.fields.len() > SEND_BYTES_MAX {
-            self.fields.reserve_exact(PEER_FRAME_BYTES_MAX - self.fields.len());
+            self.fields
+                .reserve_exact(PEER_FRAME_BYTES_MAX - self.fields.len());
         }
         self.fields.extend_from_slice(bytes);
-        Ok((*last == 1).then(|| PeerFrame { fields: std::mem::take(&mut self.fields), batch: None }))
+        Ok((*last == 1).then(|| PeerFrame {
+            fields: std::mem::take(&mut self.fields),
+            batch: None,
+        }))
     }
 }
 
@@ -198,78 +262,152 @@ mod tests {
     use falconer_wire::zxid::Zxid;
 
     fn heartbeat(round: u64) -> EncodedPeerMessage {
-        EncodedPeerMessage::new(&PeerMessage::Append { epoch: 1, committed: Zxid::ZERO, round, batch: None })
+        EncodedPeerMessage::new(&PeerMessage::Append {
+            epoch: 1,
+            committed: Zxid::ZERO,
+            round,
+            batch: None,
+        })
     }
 
     fn bulk(bytes: usize) -> EncodedPeerMessage {
         let submit: Vec<u8> = (0..bytes).map(|at| (at % 251) as u8).collect();
-        EncodedPeerMessage::new(&PeerMessage::Forward { epoch: 1, boot: 1, shard: 0, submit: &submit })
+        EncodedPeerMessage::new(&PeerMessage::Forward {
+            epoch: 1,
+            boot: 1,
+            shard: 0,
+            submit: &submit,
+        })
     }
 
     /// Makes one slow send, and returns the fields of the messages that it completes.
     fn send(queue: &mut SendQueue, receiver: &mut Reassembly) -> Vec<Vec<u8>> {
-        let frames = queue.take(100, 0).into_iter().map(|message| PeerFrame { fields: message.to_frame()[4..].to_vec(), batch: None });
+        let frames = queue.take(100, 0).into_iter().map(|message| PeerFrame {
+            fields: message.to_frame()[4..].to_vec(),
+            batch: None,
+        });
         queue.on_send_pending(SLOW_SEND_MS);
         let mut messages = Vec::new();
-        frames.for_each(|frame| _ = receiver.on_frame(frame, |message| messages.push(message.fields)).unwrap());
+        frames.for_each(|frame| {
+            _ = receiver
+                .on_frame(frame, |message| messages.push(message.fields))
+                .unwrap()
+        });
         messages
     }
 
     fn drain(queue: &mut SendQueue, receiver: &mut Reassembly) -> Vec<Vec<u8>> {
-        std::iter::from_fn(|| (!queue.is_empty()).then(|| send(queue, receiver))).flatten().collect()
+        std::iter::from_fn(|| (!queue.is_empty()).then(|| send(queue, receiver)))
+            .flatten()
+            .collect()
     }
 
     fn fields(messages: &[&EncodedPeerMessage]) -> Vec<Vec<u8>> {
-        messages.iter().map(|message| message.head[4..].to_vec()).collect()
+        messages
+            .iter()
+            .map(|message| message.head[4..].to_vec())
+            .collect()
     }
 
     #[test]
     fn a_heartbeat_overtakes_a_partly_sent_message_but_no_ordered_one() {
-        let (mut queue, mut receiver) = (SendQueue::new(version::LINK_EXTENSIONS), Reassembly::default());
-        let (large, small, ordered) = (bulk(300_000), bulk(10), EncodedPeerMessage::new(&PeerMessage::StepDown { heir: 0 }));
+        let (mut queue, mut receiver) = (
+            SendQueue::new(version::LINK_EXTENSIONS),
+            Reassembly::default(),
+        );
+        let (large, small, ordered) = (
+            bulk(300_000),
+            bulk(10),
+            EncodedPeerMessage::new(&PeerMessage::StepDown { heir: 0 }),
+        );
         queue.push(large.clone());
         assert!(send(&mut queue, &mut receiver).is_empty());
-        [&small, &heartbeat(1), &ordered, &bulk(11), &heartbeat(2)].into_iter().for_each(|message| queue.push(message.clone()));
+        [&small, &heartbeat(1), &ordered, &bulk(11), &heartbeat(2)]
+            .into_iter()
+            .for_each(|message| queue.push(message.clone()));
         assert!(send(&mut queue, &mut receiver) == fields(&[&heartbeat(1)]));
-        assert!(drain(&mut queue, &mut receiver) == fields(&[&large, &small, &ordered, &heartbeat(2), &bulk(11)]));
+        assert!(
+            drain(&mut queue, &mut receiver)
+                == fields(&[&large, &small, &ordered, &heartbeat(2), &bulk(11)])
+        );
     }
 
     #[test]
     fn an_older_release_gets_whole_messages_in_order() {
         let mut queue = SendQueue::new(version::NEWEST);
-        [bulk(300_000), heartbeat(1)].into_iter().for_each(|message| queue.push(message));
-        assert!(fields(&queue.take(100, 0).iter().collect::<Vec<_>>()) == fields(&[&bulk(300_000), &heartbeat(1)]));
+        [bulk(300_000), heartbeat(1)]
+            .into_iter()
+            .for_each(|message| queue.push(message));
+        assert!(
+            fields(&queue.take(100, 0).iter().collect::<Vec<_>>())
+                == fields(&[&bulk(300_000), &heartbeat(1)])
+        );
     }
 
     #[test]
     fn a_fast_link_soon_sends_large_messages_whole() {
         let mut queue = SendQueue::new(version::LINK_EXTENSIONS);
         (0..6).for_each(|_| queue.push(bulk(1 << 20)));
-        let sends: Vec<_> = std::iter::from_fn(|| (!queue.is_empty()).then(|| queue.take(100, 0))).collect();
-        assert!(sends.len() < 10 && sends.last().unwrap().iter().all(|message| message.head[4] != FRAGMENT));
+        let sends: Vec<_> =
+            std::iter::from_fn(|| (!queue.is_empty()).then(|| queue.take(100, 0))).collect();
+        assert!(
+            sends.len() < 10
+                && sends
+                    .last()
+                    .unwrap()
+                    .iter()
+                    .all(|message| message.head[4] != FRAGMENT)
+        );
     }
 
     #[test]
     fn small_messages_share_frames_except_for_an_older_release() {
-        let messages: Vec<_> = (0..1000).map(|index| bulk(if index == 500 { 5000 } else { index % 50 })).collect();
+        let messages: Vec<_> = (0..1000)
+            .map(|index| bulk(if index == 500 { 5000 } else { index % 50 }))
+            .collect();
         let filled = |version| {
             let mut queue = SendQueue::new(version);
-            messages.iter().for_each(|message| queue.push(message.clone()));
+            messages
+                .iter()
+                .for_each(|message| queue.push(message.clone()));
             queue
         };
         assert_eq!(filled(version::LINK_EXTENSIONS).take(2000, 0).len(), 3);
         assert_eq!(filled(version::NEWEST).take(2000, 0).len(), 1000);
-        assert!(drain(&mut filled(version::LINK_EXTENSIONS), &mut Reassembly::default()) == fields(&messages.iter().collect::<Vec<_>>()));
+        assert!(
+            drain(
+                &mut filled(version::LINK_EXTENSIONS),
+                &mut Reassembly::default()
+            ) == fields(&messages.iter().collect::<Vec<_>>())
+        );
     }
 
     #[test]
     fn malformed_and_endless_fragments_are_rejected() {
-        let frame = |fields: Vec<u8>| PeerFrame { fields, batch: None };
-        for bad in [vec![FRAGMENT], vec![FRAGMENT, 2, 0], vec![BUNDLE, 1], vec![BUNDLE, 0, 0, 0, 0], vec![BUNDLE, 2, 0, 0, 0, 9]] {
-            assert_eq!(Reassembly::default().on_frame(frame(bad), drop), Err(PeerFrameError::Shape));
+        let frame = |fields: Vec<u8>| PeerFrame {
+            fields,
+            batch: None,
+        };
+        for bad in [
+            vec![FRAGMENT],
+            vec![FRAGMENT, 2, 0],
+            vec![BUNDLE, 1],
+            vec![BUNDLE, 0, 0, 0, 0],
+            vec![BUNDLE, 2, 0, 0, 0, 9],
+        ] {
+            assert_eq!(
+                Reassembly::default().on_frame(frame(bad), drop),
+                Err(PeerFrameError::Shape)
+            );
         }
-        let (mut receiver, half) = (Reassembly::default(), [vec![FRAGMENT], vec![0; PEER_FRAME_BYTES_MAX / 2 + 2]].concat());
+        let (mut receiver, half) = (
+            Reassembly::default(),
+            [vec![FRAGMENT], vec![0; PEER_FRAME_BYTES_MAX / 2 + 2]].concat(),
+        );
         assert_eq!(receiver.on_frame(frame(half.clone()), drop), Ok(false));
-        assert!(matches!(receiver.on_frame(frame(half), drop), Err(PeerFrameError::Length(_))));
+        assert!(matches!(
+            receiver.on_frame(frame(half), drop),
+            Err(PeerFrameError::Length(_))
+        ));
     }
 }

@@ -1,8 +1,10 @@
-//! State machine for the receiving side of a peer link. It provides the buffers for the next read and yields frames with a valid MAC.
+//! State machine for the receiving side of a peer link. It provides the buffers for the next read
+//! and yields frames with a valid MAC.
 //!
-//! A batch is read directly into the buffer that the log will write. Only bytes that arrive together with preceding small frames are
-//! copied: at most [`PEER_READ_AHEAD_BYTES`], and a few bytes each in a stream of batches. Frame lengths are checked before allocating,
-//! and nothing is accepted after an invalid frame.
+//! A batch is read directly into the buffer that the log will write. Only bytes that arrive
+//! together with preceding small frames are copied: at most [`PEER_READ_AHEAD_BYTES`], and a few
+//! bytes each in a stream of batches. Frame lengths are checked before allocating, and nothing is
+//! accepted after an invalid frame.
 
 use super::mac::{FrameMac, MAC_BYTES};
 use falconer_wire::limits::{PEER_FRAME_BYTES_MAX, PEER_READ_AHEAD_BYTES, PEER_RECORDS_BYTES};
@@ -53,8 +55,14 @@ impl PartialFrame {
     /// Returns the unfilled parts of the buffers, in order.
     fn rest_mut(&mut self) -> [&mut [u8]; 2] {
         let filled = self.filled;
-        let (in_fields, in_batch) = (filled.min(self.fields.len()), filled.saturating_sub(self.fields.len()));
-        let batch = self.batch.as_mut().map_or(&mut [][..], |batch| &mut batch.bytes_mut()[in_batch..]);
+        let (in_fields, in_batch) = (
+            filled.min(self.fields.len()),
+            filled.saturating_sub(self.fields.len()),
+        );
+        let batch = self
+            .batch
+            .as_mut()
+            .map_or(&mut [][..], |batch| &mut batch.bytes_mut()[in_batch..]);
         [&mut self.fields[in_fields..], batch]
     }
 
@@ -70,7 +78,8 @@ impl PartialFrame {
     }
 }
 
-/// Buffers for the next read on a link. Owns its memory, because a kernel operation may hold it while in flight.
+/// Buffers for the next read on a link. Owns its memory, because a kernel operation may hold it
+/// while in flight.
 pub struct ReceiveBuffers {
     partial: Option<PartialFrame>,
     link: Vec<u8>,
@@ -98,7 +107,13 @@ impl ReceiveBuffers {
     /// Wraps a single buffer for bytes that are not frames, such as TLS records.
     pub fn plain(mut memory: Vec<u8>) -> ReceiveBuffers {
         memory.resize(PEER_RECORDS_BYTES, 0);
-        ReceiveBuffers { partial: None, start: 0, end: 0, until: memory.len(), link: memory }
+        ReceiveBuffers {
+            partial: None,
+            start: 0,
+            end: 0,
+            until: memory.len(),
+            link: memory,
+        }
     }
 
     /// Returns the buffer passed to [`ReceiveBuffers::plain`].
@@ -124,8 +139,19 @@ pub struct FrameReceiver {
 
 impl FrameReceiver {
     pub fn new(frame_mac: FrameMac) -> FrameReceiver {
-        let buffers = ReceiveBuffers { partial: None, link: vec![0; PEER_READ_AHEAD_BYTES], start: 0, end: 0, until: 0 };
-        FrameReceiver { frame_mac, buffers: Some(buffers), frames: VecDeque::new(), failed: None }
+        let buffers = ReceiveBuffers {
+            partial: None,
+            link: vec![0; PEER_READ_AHEAD_BYTES],
+            start: 0,
+            end: 0,
+            until: 0,
+        };
+        FrameReceiver {
+            frame_mac,
+            buffers: Some(buffers),
+            frames: VecDeque::new(),
+            failed: None,
+        }
     }
 
     /// Takes the buffers for the next read. Return them with [`FrameReceiver::filled`].
@@ -142,7 +168,11 @@ impl FrameReceiver {
     }
 
     /// Takes the buffers back after a read of `bytes` bytes and parses the complete frames.
-    pub fn filled(&mut self, mut buffers: ReceiveBuffers, mut bytes: usize) -> Result<(), PeerFrameError> {
+    pub fn filled(
+        &mut self,
+        mut buffers: ReceiveBuffers,
+        mut bytes: usize,
+    ) -> Result<(), PeerFrameError> {
         if let Some(partial) = &mut buffers.partial {
             let into_partial = bytes.min(partial.missing());
             partial.filled += into_partial;
@@ -177,7 +207,9 @@ impl FrameReceiver {
 
     /// Whether part of a frame has been received. Call between reads.
     pub fn is_within_frame(&self) -> bool {
-        self.buffers.as_ref().is_some_and(|buffers| buffers.partial.is_some() || buffers.start < buffers.end)
+        self.buffers
+            .as_ref()
+            .is_some_and(|buffers| buffers.partial.is_some() || buffers.start < buffers.end)
     }
 
     /// Returns the next message. Pings are dropped.
@@ -198,15 +230,30 @@ impl FrameReceiver {
     }
 
     /// Completes a frame that has its own buffers, if its MAC has arrived.
-    fn read_partial(&mut self, buffers: &mut ReceiveBuffers, partial: PartialFrame) -> Result<bool, PeerFrameError> {
+    fn read_partial(
+        &mut self,
+        buffers: &mut ReceiveBuffers,
+        partial: PartialFrame,
+    ) -> Result<bool, PeerFrameError> {
         let there = &buffers.link[buffers.start..buffers.end];
-        let Some(mac) = there.first_chunk::<MAC_BYTES>().filter(|_| partial.missing() == 0) else {
+        let Some(mac) = there
+            .first_chunk::<MAC_BYTES>()
+            .filter(|_| partial.missing() == 0)
+        else {
             buffers.partial = Some(partial);
             return Ok(false);
         };
-        let PartialFrame { lengths, fields, batch, .. } = partial;
+        let PartialFrame {
+            lengths,
+            fields,
+            batch,
+            ..
+        } = partial;
         let batch_bytes = batch.as_ref().map_or(&[][..], RawBatch::bytes);
-        if !self.frame_mac.verify(&[&lengths, &fields, batch_bytes], mac) {
+        if !self
+            .frame_mac
+            .verify(&[&lengths, &fields, batch_bytes], mac)
+        {
             return Err(PeerFrameError::Seal);
         }
         buffers.start += MAC_BYTES;
@@ -214,38 +261,59 @@ impl FrameReceiver {
         Ok(true)
     }
 
-    /// Parses a frame that lies entirely in the link buffer, or allocates the buffers for one that cannot.
+    /// Parses a frame that lies entirely in the link buffer, or allocates the buffers for one that
+    /// cannot.
     fn read_small(&mut self, buffers: &mut ReceiveBuffers) -> Result<bool, PeerFrameError> {
         let there = &buffers.link[buffers.start..buffers.end];
-        let Some((lengths, rest)) = there.split_first_chunk::<LENGTHS_BYTES>() else { return Ok(false) };
+        let Some((lengths, rest)) = there.split_first_chunk::<LENGTHS_BYTES>() else {
+            return Ok(false);
+        };
         let (batch, len) = check_lengths(lengths)?;
         if batch > 0 || LENGTHS_BYTES + len + MAC_BYTES > PEER_READ_AHEAD_BYTES {
             let batch = (batch > 0).then(|| RawBatch::with_room(batch));
             let fields = vec![0; len - batch.as_ref().map_or(0, |batch| batch.bytes().len())];
-            let mut partial = PartialFrame { lengths: *lengths, fields, batch, filled: 0 };
+            let mut partial = PartialFrame {
+                lengths: *lengths,
+                fields,
+                batch,
+                filled: 0,
+            };
             let moved = partial.take(rest);
             buffers.start += LENGTHS_BYTES + moved;
             buffers.partial = Some(partial);
             return Ok(true);
         }
-        let Some((fields, rest)) = rest.split_at_checked(len) else { return Ok(false) };
-        let Some(mac) = rest.first_chunk::<MAC_BYTES>() else { return Ok(false) };
+        let Some((fields, rest)) = rest.split_at_checked(len) else {
+            return Ok(false);
+        };
+        let Some(mac) = rest.first_chunk::<MAC_BYTES>() else {
+            return Ok(false);
+        };
         if !self.frame_mac.verify(&[lengths, fields], mac) {
             return Err(PeerFrameError::Seal);
         }
         if len > 0 {
-            self.frames.push_back(PeerFrame { fields: fields.to_vec(), batch: None });
+            self.frames.push_back(PeerFrame {
+                fields: fields.to_vec(),
+                batch: None,
+            });
         }
         buffers.start += LENGTHS_BYTES + len + MAC_BYTES;
         Ok(true)
     }
 }
 
-/// Returns the lengths of the batch and of the whole message. A batch is always preceded by a message kind.
+/// Returns the lengths of the batch and of the whole message. A batch is always preceded by a
+/// message kind.
 fn check_lengths(lengths: &[u8; LENGTHS_BYTES]) -> Result<(usize, usize), PeerFrameError> {
-    let [batch, len] = [0, 4].map(|at| u32::from_le_bytes(lengths[at..at + 4].try_into().expect("four bytes")) as usize);
+    let [batch, len] = [0, 4]
+        .map(|at| u32::from_le_bytes(lengths[at..at + 4].try_into().expect("four bytes")) as usize);
     if len > PEER_FRAME_BYTES_MAX {
         return Err(PeerFrameError::Length(len));
     }
-    if batch > 0 && batch >= len { Err(PeerFrameError::Shape) } else { Ok((batch, len)) }
+    if batch > 0 && batch >= len {
+        Err(PeerFrameError::Shape)
+    } else {
+        Ok((batch, len))
+    }
 }

@@ -1,12 +1,14 @@
-//! Reasons for rejecting a peer connection: a message with a remedy for the log, and a numeric code for the peer.
-//! The code reveals nothing that the peer could not find out by itself.
+//! Reasons for rejecting a peer connection: a message with a remedy for the log, and a numeric code
+//! for the peer. The code reveals nothing that the peer could not find out by itself.
 
 use falconer_auth::tls::BadCertificate;
 
 /// The reason why a handshake failed. In the messages, "it" is the peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum HandshakeRefusal {
-    #[error("it does not speak the peer protocol; check that this is the peer port of a Falconer server")]
+    #[error(
+        "it does not speak the peer protocol; check that this is the peer port of a Falconer server"
+    )]
     Stranger,
     #[error(
         "its release is too old: it reads version {reads}, but this ensemble uses version {uses}; install the same release as on the other servers"
@@ -22,9 +24,13 @@ pub enum HandshakeRefusal {
     Unknown(u16),
     #[error("it claims this server's id {0}; give every server a unique id")]
     Mine(u16),
-    #[error("it expected server {0} at this address; check the address of server {0} in its configuration")]
+    #[error(
+        "it expected server {0} at this address; check the address of server {0} in its configuration"
+    )]
     NotMe(u16),
-    #[error("found server {found} at the address of server {wanted}; check the address of server {wanted}")]
+    #[error(
+        "found server {found} at the address of server {wanted}; check the address of server {wanted}"
+    )]
     NotDialled { wanted: u16, found: u16 },
     #[error("server {0} dialled, but only the server with the higher id may dial")]
     Direction(u16),
@@ -32,9 +38,13 @@ pub enum HandshakeRefusal {
     Encrypted,
     #[error("{0}")]
     Certificate(BadCertificate),
-    #[error("it has no peer secret, but this server has one; give all servers the same peerSecretFile")]
+    #[error(
+        "it has no peer secret, but this server has one; give all servers the same peerSecretFile"
+    )]
     SecretMissing,
-    #[error("it has a peer secret, but this server has none; give all servers the same peerSecretFile")]
+    #[error(
+        "it has a peer secret, but this server has none; give all servers the same peerSecretFile"
+    )]
     SecretUnexpected,
     #[error("its peer secret differs from this server's; give all servers the same peerSecretFile")]
     SecretWrong,
@@ -50,7 +60,9 @@ pub enum HandshakeRefusal {
 /// The reason that the peer gave for rejecting this server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RemoteRefusal {
-    #[error("the releases are incompatible, and its log says which is too old; install the same release as on the other servers")]
+    #[error(
+        "the releases are incompatible, and its log says which is too old; install the same release as on the other servers"
+    )]
     Version,
     #[error(
         "this server is not in its membership; restart it with a server list that has this server or, with reconfigEnabled, run `falconer members add`"
@@ -60,7 +72,9 @@ pub enum RemoteRefusal {
     NotMe,
     #[error("it has the same id as this server")]
     Mine,
-    #[error("the peer secrets differ, or only one server has one; give all servers the same peerSecretFile")]
+    #[error(
+        "the peer secrets differ, or only one server has one; give all servers the same peerSecretFile"
+    )]
     Secret,
     #[error("it belongs to another cluster, and both have data")]
     Cluster,
@@ -73,7 +87,8 @@ pub enum RemoteRefusal {
 }
 
 impl HandshakeRefusal {
-    /// Returns the code to send, or `None` if the other end is not the expected server or has already refused.
+    /// Returns the code to send, or `None` if the other end is not the expected server or has
+    /// already refused.
     pub(super) fn code(self) -> Option<u16> {
         Some(match self {
             HandshakeRefusal::Stranger
@@ -84,7 +99,9 @@ impl HandshakeRefusal {
             HandshakeRefusal::Unknown(_) => 2,
             HandshakeRefusal::NotMe(_) => 3,
             HandshakeRefusal::Mine(_) => 4,
-            HandshakeRefusal::SecretMissing | HandshakeRefusal::SecretUnexpected | HandshakeRefusal::SecretWrong => 5,
+            HandshakeRefusal::SecretMissing
+            | HandshakeRefusal::SecretUnexpected
+            | HandshakeRefusal::SecretWrong => 5,
             HandshakeRefusal::Cluster { .. } => 6,
             HandshakeRefusal::Direction(_) => 7,
             HandshakeRefusal::Certificate(_) => 8,

@@ -12,7 +12,13 @@ pub struct PeerAddress {
 
 impl From<&Member> for PeerAddress {
     fn from(server: &Member) -> PeerAddress {
-        PeerAddress { server: server.id, places: server.places().map(|(host, port)| (host.to_owned(), port)).collect() }
+        PeerAddress {
+            server: server.id,
+            places: server
+                .places()
+                .map(|(host, port)| (host.to_owned(), port))
+                .collect(),
+        }
     }
 }
 
@@ -23,8 +29,8 @@ pub struct ReplicationView<'a> {
     pub membership: Option<&'a Members>,
     /// The newest membership that a peer has announced.
     pub reported: Option<&'a Members>,
-    /// A membership whose new voters must catch up first: that of an authorized reconfig request on the leader, or an edited server list
-    /// that the voters which it keeps run with.
+    /// A membership whose new voters must catch up first: that of an authorized reconfig request on
+    /// the leader, or an edited server list that the voters which it keeps run with.
     pub requested: Option<&'a Members>,
     /// The leader that this server follows.
     pub leader: Option<u16>,
@@ -34,10 +40,14 @@ pub struct ReplicationView<'a> {
 }
 
 impl<'a> ReplicationView<'a> {
-    /// Returns the line at which peers dial `server` if its own list omits it: the committed one, or else the newest in its log.
+    /// Returns the line at which peers dial `server` if its own list omits it: the committed one,
+    /// or else the newest in its log.
     #[doc(hidden)]
     pub fn line_of(&self, server: u16, committed: Option<&'a Members>) -> Option<&'a Member> {
-        committed.into_iter().chain(self.membership).find_map(|members| members.get(server))
+        committed
+            .into_iter()
+            .chain(self.membership)
+            .find_map(|members| members.get(server))
     }
 }
 
@@ -48,13 +58,16 @@ pub struct Roster {
     configured: Vec<PeerAddress>,
     /// `configured` has changed since the last update.
     is_edited: bool,
-    /// Reconfiguration is disabled, so the file is current: it admits servers, and its addresses replace those of the membership.
+    /// Reconfiguration is disabled, so the file is current: it admits servers, and its addresses
+    /// replace those of the membership.
     is_authoritative: bool,
-    /// This server started without data and has not served yet. It replays obsolete memberships, so the file admits servers.
+    /// This server started without data and has not served yet. It replays obsolete memberships, so
+    /// the file admits servers.
     is_joining: bool,
     /// The peers in the committed membership, or in the configuration file until there is one.
     members: Vec<PeerAddress>,
-    /// See [`ReplicationView`]. `reported` is kept only while this server has no leader and its own membership is older.
+    /// See [`ReplicationView`]. `reported` is kept only while this server has no leader and its own
+    /// membership is older.
     newest: Option<Members>,
     reported: Option<Members>,
     requested: Option<Members>,
@@ -64,7 +77,12 @@ pub struct Roster {
 }
 
 impl Roster {
-    pub fn new(own: u16, configured: Vec<PeerAddress>, is_authoritative: bool, has_history: bool) -> Roster {
+    pub fn new(
+        own: u16,
+        configured: Vec<PeerAddress>,
+        is_authoritative: bool,
+        has_history: bool,
+    ) -> Roster {
         let (members, newest, reported, requested) = (configured.clone(), None, None, None);
         let is_joining = !has_history;
         Roster {
@@ -98,7 +116,9 @@ impl Roster {
     pub fn update(&mut self, view: &ReplicationView<'_>) -> bool {
         let version = |members: Option<&Members>| members.map_or(0, |members| members.version);
         let is_wanted = !view.serving || self.reported.is_some();
-        let reported = view.reported.filter(|reported| is_wanted && reported.version > version(view.membership));
+        let reported = view
+            .reported
+            .filter(|reported| is_wanted && reported.version > version(view.membership));
         let changed = std::mem::take(&mut self.is_edited)
             || view.serving && self.is_joining
             || version(view.membership) != version(self.newest.as_ref())
@@ -106,34 +126,59 @@ impl Roster {
             || view.requested != self.requested.as_ref();
         self.serving = view.serving;
         if changed {
-            (self.newest, self.reported, self.requested) = (view.membership.cloned(), reported.cloned(), view.requested.cloned());
+            (self.newest, self.reported, self.requested) = (
+                view.membership.cloned(),
+                reported.cloned(),
+                view.requested.cloned(),
+            );
             self.is_joining &= !view.serving;
             self.verification_due = true;
         }
         changed
     }
 
-    /// Returns true once after each change. Waits until the server is serving, because catching up replays obsolete addresses.
+    /// Returns true once after each change. Waits until the server is serving, because catching up
+    /// replays obsolete addresses.
     pub fn take_verification_due(&mut self) -> bool {
         self.serving && std::mem::take(&mut self.verification_due)
     }
 
-    /// Returns the peers of all sources, each with all of its addresses. A wildcard address is kept only if there is no other.
+    /// Returns the peers of all sources, each with all of its addresses. A wildcard address is kept
+    /// only if there is no other.
     pub fn peers(&self) -> Vec<PeerAddress> {
-        let logged = [&self.newest, &self.reported, &self.requested].into_iter().flatten().flat_map(Members::servers);
+        let logged = [&self.newest, &self.reported, &self.requested]
+            .into_iter()
+            .flatten()
+            .flat_map(Members::servers);
         let mut peers: Vec<PeerAddress> = Vec::new();
-        for server in self.members.iter().cloned().chain(logged.map(PeerAddress::from)).filter(|server| server.server != self.own) {
+        for server in self
+            .members
+            .iter()
+            .cloned()
+            .chain(logged.map(PeerAddress::from))
+            .filter(|server| server.server != self.own)
+        {
             add(&mut peers, server);
         }
-        for server in self.configured.iter().filter(|_| !mutant!(DialsOldAddresses)) {
+        for server in self
+            .configured
+            .iter()
+            .filter(|_| !mutant!(DialsOldAddresses))
+        {
             if self.is_authoritative {
                 peers.retain(|peer| peer.server != server.server);
             }
-            if self.is_authoritative || self.is_joining || peers.iter().any(|peer| peer.server == server.server) {
+            if self.is_authoritative
+                || self.is_joining
+                || peers.iter().any(|peer| peer.server == server.server)
+            {
                 add(&mut peers, server.clone());
             }
         }
-        for peer in peers.iter_mut().filter(|peer| peer.places.iter().any(|(host, _)| !is_wildcard(host))) {
+        for peer in peers
+            .iter_mut()
+            .filter(|peer| peer.places.iter().any(|(host, _)| !is_wildcard(host)))
+        {
             peer.places.retain(|(host, _)| !is_wildcard(host));
         }
         peers.sort_by_key(|peer| peer.server);
@@ -142,7 +187,9 @@ impl Roster {
 }
 
 fn add(peers: &mut Vec<PeerAddress>, server: PeerAddress) {
-    let Some(peer) = peers.iter_mut().find(|peer| peer.server == server.server) else { return peers.push(server) };
+    let Some(peer) = peers.iter_mut().find(|peer| peer.server == server.server) else {
+        return peers.push(server);
+    };
     for place in server.places {
         if !peer.places.contains(&place) {
             peer.places.push(place);
@@ -159,21 +206,46 @@ mod tests {
     }
 
     /// Returns the roster of server 1 with the given peers in its file, and `membership` committed.
-    fn roster(file: &[(u16, &str)], is_authoritative: bool, has_history: bool, membership: &Members) -> Roster {
-        let file = file.iter().map(|(server, host)| PeerAddress { server: *server, places: vec![((*host).into(), 1)] });
+    fn roster(
+        file: &[(u16, &str)],
+        is_authoritative: bool,
+        has_history: bool,
+        membership: &Members,
+    ) -> Roster {
+        let file = file.iter().map(|(server, host)| PeerAddress {
+            server: *server,
+            places: vec![((*host).into(), 1)],
+        });
         let mut roster = Roster::new(1, file.collect(), is_authoritative, has_history);
         roster.set_members(membership.servers().iter().map(PeerAddress::from).collect());
         roster
     }
 
     fn hosts(roster: &Roster) -> String {
-        let peer = |peer: PeerAddress| format!("{}={}", peer.server, peer.places.into_iter().map(|(host, _)| host).collect::<String>());
-        roster.peers().into_iter().map(peer).collect::<Vec<_>>().join(" ")
+        let peer = |peer: PeerAddress| {
+            format!(
+                "{}={}",
+                peer.server,
+                peer.places
+                    .into_iter()
+                    .map(|(host, _)| host)
+                    .collect::<String>()
+            )
+        };
+        roster
+            .peers()
+            .into_iter()
+            .map(peer)
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 
     #[test]
     fn an_authoritative_file_admits_servers_and_replaces_addresses() {
-        let (file, current) = ([(2, "x"), (4, "d")], members("server.1=a:1:2,server.2=b:1:2,server.3=c:1:2,version=5"));
+        let (file, current) = (
+            [(2, "x"), (4, "d")],
+            members("server.1=a:1:2,server.2=b:1:2,server.3=c:1:2,version=5"),
+        );
         assert_eq!(hosts(&roster(&file, true, true, &current)), "2=x 3=c 4=d");
         assert_eq!(hosts(&roster(&file, false, true, &current)), "2=bx 3=c");
     }
@@ -181,22 +253,48 @@ mod tests {
     #[test]
     fn a_wildcard_address_is_the_last_resort() {
         let current = members("server.1=a:1:2,server.2=0.0.0.0:1:2,server.3=[::]:1:2,version=5");
-        assert_eq!(hosts(&roster(&[(2, "b")], false, true, &current)), "2=b 3=::");
+        assert_eq!(
+            hosts(&roster(&[(2, "b")], false, true, &current)),
+            "2=b 3=::"
+        );
     }
 
     #[test]
     fn a_reported_membership_applies_only_if_newer_and_until_the_log_catches_up() {
         let own = members("server.1=a:1:2,server.2=b:1:2,version=5");
-        let (older, newer) = (members("server.1=a:1:2,server.3=c:1:2,version=4"), members("server.1=a:1:2,server.4=d:1:2,version=6"));
+        let (older, newer) = (
+            members("server.1=a:1:2,server.3=c:1:2,version=4"),
+            members("server.1=a:1:2,server.4=d:1:2,version=6"),
+        );
         let mut roster = roster(&[], false, true, &own);
-        let view = ReplicationView { membership: Some(&own), ..ReplicationView::default() };
-        roster.update(&ReplicationView { reported: Some(&older), ..view });
+        let view = ReplicationView {
+            membership: Some(&own),
+            ..ReplicationView::default()
+        };
+        roster.update(&ReplicationView {
+            reported: Some(&older),
+            ..view
+        });
         assert_eq!(hosts(&roster), "2=b", "server 3 was removed");
-        assert!(!roster.update(&ReplicationView { reported: Some(&newer), serving: true, ..view }), "this server has a leader");
-        assert!(roster.update(&ReplicationView { reported: Some(&newer), ..view }));
+        assert!(
+            !roster.update(&ReplicationView {
+                reported: Some(&newer),
+                serving: true,
+                ..view
+            }),
+            "this server has a leader"
+        );
+        assert!(roster.update(&ReplicationView {
+            reported: Some(&newer),
+            ..view
+        }));
         assert_eq!(hosts(&roster), "2=b 4=d");
         let newest = members("server.1=a:1:2,server.5=e:1:2,version=7");
-        roster.update(&ReplicationView { membership: Some(&newest), reported: Some(&newer), ..view });
+        roster.update(&ReplicationView {
+            membership: Some(&newest),
+            reported: Some(&newer),
+            ..view
+        });
         assert_eq!(hosts(&roster), "2=b 5=e");
     }
 
@@ -204,22 +302,41 @@ mod tests {
     fn the_configuration_file_applies_until_an_empty_server_has_caught_up() {
         let replayed = members("server.1=a:1:2,server.2=b:1:2,version=1");
         let mut roster = roster(&[(4, "d")], false, false, &replayed);
-        let view = ReplicationView { membership: Some(&replayed), has_history: true, ..ReplicationView::default() };
+        let view = ReplicationView {
+            membership: Some(&replayed),
+            has_history: true,
+            ..ReplicationView::default()
+        };
         roster.update(&view);
         assert_eq!(hosts(&roster), "2=b 4=d");
-        assert!(roster.update(&ReplicationView { serving: true, ..view }));
+        assert!(roster.update(&ReplicationView {
+            serving: true,
+            ..view
+        }));
         assert_eq!(hosts(&roster), "2=b");
     }
 
     #[test]
     fn a_requested_membership_adds_peers_until_it_lapses() {
-        let (own, requested) = (members("server.1=a:1:2,server.2=b:1:2,version=5"), members("server.2=x:1:2,server.3=c:1:2"));
+        let (own, requested) = (
+            members("server.1=a:1:2,server.2=b:1:2,version=5"),
+            members("server.2=x:1:2,server.3=c:1:2"),
+        );
         let mut roster = roster(&[], false, true, &own);
-        let view = ReplicationView { membership: Some(&own), ..ReplicationView::default() };
-        roster.update(&ReplicationView { requested: Some(&requested), ..view });
+        let view = ReplicationView {
+            membership: Some(&own),
+            ..ReplicationView::default()
+        };
+        roster.update(&ReplicationView {
+            requested: Some(&requested),
+            ..view
+        });
         assert_eq!(hosts(&roster), "2=bx 3=c");
         assert!(!roster.take_verification_due(), "not while catching up");
-        let serving = ReplicationView { serving: true, ..view };
+        let serving = ReplicationView {
+            serving: true,
+            ..view
+        };
         assert!(roster.update(&serving) && !roster.update(&serving));
         assert_eq!(hosts(&roster), "2=b");
         assert!(roster.take_verification_due() && !roster.take_verification_due());

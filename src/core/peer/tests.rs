@@ -1,4 +1,5 @@
-//! Runs both sides of a link in memory. Covers every refusal, and frames that are modified, replayed, dropped, reordered or reflected.
+//! Runs both sides of a link in memory. Covers every refusal, and frames that are modified,
+//! replayed, dropped, reordered or reflected.
 
 use super::*;
 use falconer_auth::tls::BadCertificate;
@@ -9,7 +10,14 @@ use proptest::prelude::*;
 const CLUSTER: u128 = 0xfeed;
 
 fn us(server: u16) -> PeerHello {
-    PeerHello { server, cluster: CLUSTER, has_history: true, incarnation: 100 + u128::from(server), uses: 1, reads: 2 }
+    PeerHello {
+        server,
+        cluster: CLUSTER,
+        has_history: true,
+        incarnation: 100 + u128::from(server),
+        uses: 1,
+        reads: 2,
+    }
 }
 
 fn secret() -> PeerSecretKey {
@@ -26,14 +34,21 @@ struct Side {
 
 impl Side {
     fn new(handshake: PeerHandshake) -> Side {
-        Side { handshake, outcome: None, read: 0 }
+        Side {
+            handshake,
+            outcome: None,
+            read: 0,
+        }
     }
 
-    /// Consumes as much of `bytes` as the handshake wants, in chunks of `chunk` bytes, and returns the response.
+    /// Consumes as much of `bytes` as the handshake wants, in chunks of `chunk` bytes, and returns
+    /// the response.
     fn hear(&mut self, bytes: &mut Vec<u8>, chunk: usize) -> Vec<u8> {
         let mut out = Vec::new();
         while self.outcome.is_none() && !bytes.is_empty() {
-            let taken: Vec<u8> = bytes.drain(..self.handshake.wanted().min(chunk).min(bytes.len())).collect();
+            let taken: Vec<u8> = bytes
+                .drain(..self.handshake.wanted().min(chunk).min(bytes.len()))
+                .collect();
             self.read += taken.len();
             self.outcome = self.handshake.receive(&taken, &mut out).transpose();
         }
@@ -41,8 +56,14 @@ impl Side {
     }
 }
 
-/// Runs a handshake, letting `meddle` modify each message in transit. Returns the dialler and the listener.
-fn exchange(dials: PeerHandshake, first: Vec<u8>, listens: PeerHandshake, meddle: &mut dyn FnMut(usize, &mut Vec<u8>)) -> [Side; 2] {
+/// Runs a handshake, letting `meddle` modify each message in transit. Returns the dialler and the
+/// listener.
+fn exchange(
+    dials: PeerHandshake,
+    first: Vec<u8>,
+    listens: PeerHandshake,
+    meddle: &mut dyn FnMut(usize, &mut Vec<u8>),
+) -> [Side; 2] {
     let mut sides = [Side::new(listens), Side::new(dials)];
     let mut message = first;
     for step in 0..6 {
@@ -68,22 +89,38 @@ fn run_handshake(
 ) -> [Option<Result<PeerHello, HandshakeRefusal>>; 2] {
     let (dials, first) = dial(me, peer, own);
     let listens = PeerHandshake::listen(other, vec![1, 2, 3], theirs, [8; 32]);
-    exchange(dials, first, listens, &mut |_, _| {}).map(|side| side.outcome.map(|outcome| outcome.map(|e| e.peer)))
+    exchange(dials, first, listens, &mut |_, _| {})
+        .map(|side| side.outcome.map(|outcome| outcome.map(|e| e.peer)))
 }
 
 /// Returns the session keys of the dialler and of the listener.
 fn session() -> (SessionKeys, SessionKeys) {
     let (dials, first) = dial(us(2), 1, secret());
-    let [dials, listens] = exchange(dials, first, PeerHandshake::listen(us(1), vec![2], secret(), [8; 32]), &mut |_, _| {});
-    (dials.outcome.unwrap().ok().unwrap().keys, listens.outcome.unwrap().ok().unwrap().keys)
+    let [dials, listens] = exchange(
+        dials,
+        first,
+        PeerHandshake::listen(us(1), vec![2], secret(), [8; 32]),
+        &mut |_, _| {},
+    );
+    (
+        dials.outcome.unwrap().ok().unwrap().keys,
+        listens.outcome.unwrap().ok().unwrap().keys,
+    )
 }
 
 #[test]
 fn two_servers_complete_the_handshake() {
     for secret in [secret(), PeerSecretKey::none()] {
-        assert_eq!(run_handshake(us(2), 1, secret.clone(), us(1), secret), [Some(Ok(us(1))), Some(Ok(us(2)))]);
+        assert_eq!(
+            run_handshake(us(2), 1, secret.clone(), us(1), secret),
+            [Some(Ok(us(1))), Some(Ok(us(2)))]
+        );
     }
-    let fresh = PeerHello { has_history: false, cluster: 5, ..us(2) };
+    let fresh = PeerHello {
+        has_history: false,
+        cluster: 5,
+        ..us(2)
+    };
     assert_eq!(
         run_handshake(fresh, 1, secret(), us(1), secret()),
         [Some(Ok(us(1))), Some(Ok(fresh))],
@@ -91,12 +128,22 @@ fn two_servers_complete_the_handshake() {
     );
 }
 
-/// Adjacent releases connect until the ensemble switches to a version that only the newer one reads.
+/// Adjacent releases connect until the ensemble switches to a version that only the newer one
+/// reads.
 #[test]
 fn an_older_release_is_accepted_until_the_ensemble_upgrades() {
-    let older = |server| PeerHello { reads: 1, ..us(server) };
-    let gone_over = |server| PeerHello { uses: 2, ..us(server) };
-    assert_eq!(run_handshake(older(2), 1, secret(), us(1), secret()), [Some(Ok(us(1))), Some(Ok(older(2)))]);
+    let older = |server| PeerHello {
+        reads: 1,
+        ..us(server)
+    };
+    let gone_over = |server| PeerHello {
+        uses: 2,
+        ..us(server)
+    };
+    assert_eq!(
+        run_handshake(older(2), 1, secret(), us(1), secret()),
+        [Some(Ok(us(1))), Some(Ok(older(2)))]
+    );
     assert_eq!(
         run_handshake(gone_over(2), 1, secret(), us(1), secret()),
         [Some(Ok(us(1))), Some(Ok(gone_over(2)))],
@@ -104,27 +151,67 @@ fn an_older_release_is_accepted_until_the_ensemble_upgrades() {
     );
     let told = Some(Err(HandshakeRefusal::ByPeer(RemoteRefusal::Version)));
     let too_old = Some(Err(HandshakeRefusal::TooOld { reads: 1, uses: 2 }));
-    assert_eq!(run_handshake(older(2), 1, secret(), gone_over(1), secret()), [told, too_old]);
+    assert_eq!(
+        run_handshake(older(2), 1, secret(), gone_over(1), secret()),
+        [told, too_old]
+    );
     let too_new = Some(Err(HandshakeRefusal::TooNew { uses: 2, reads: 1 }));
-    assert_eq!(run_handshake(gone_over(2), 1, secret(), older(1), secret()), [told, too_new]);
+    assert_eq!(
+        run_handshake(gone_over(2), 1, secret(), older(1), secret()),
+        [told, too_new]
+    );
 }
 
 #[test]
 fn every_rejection_is_distinct_and_reported_to_the_peer() {
     let by_peer = |told| Some(Err(HandshakeRefusal::ByPeer(told)));
-    let stray = PeerHello { cluster: 5, ..us(2) };
+    let stray = PeerHello {
+        cluster: 5,
+        ..us(2)
+    };
     let wrong = PeerSecretKey::new(b"another secret of some length", None);
     let cases = [
-        (run_handshake(us(9), 1, secret(), us(1), secret()), HandshakeRefusal::Unknown(9), RemoteRefusal::Unknown),
-        (run_handshake(us(1), 1, secret(), us(1), secret()), HandshakeRefusal::Mine(1), RemoteRefusal::Mine),
-        (run_handshake(us(3), 1, secret(), us(2), secret()), HandshakeRefusal::NotMe(1), RemoteRefusal::NotMe),
-        (run_handshake(us(1), 2, secret(), us(2), secret()), HandshakeRefusal::Direction(1), RemoteRefusal::Direction),
-        (run_handshake(us(2), 1, wrong, us(1), secret()), HandshakeRefusal::SecretWrong, RemoteRefusal::Secret),
-        (run_handshake(us(2), 1, PeerSecretKey::none(), us(1), secret()), HandshakeRefusal::SecretMissing, RemoteRefusal::Secret),
-        (run_handshake(us(2), 1, secret(), us(1), PeerSecretKey::none()), HandshakeRefusal::SecretUnexpected, RemoteRefusal::Secret),
+        (
+            run_handshake(us(9), 1, secret(), us(1), secret()),
+            HandshakeRefusal::Unknown(9),
+            RemoteRefusal::Unknown,
+        ),
+        (
+            run_handshake(us(1), 1, secret(), us(1), secret()),
+            HandshakeRefusal::Mine(1),
+            RemoteRefusal::Mine,
+        ),
+        (
+            run_handshake(us(3), 1, secret(), us(2), secret()),
+            HandshakeRefusal::NotMe(1),
+            RemoteRefusal::NotMe,
+        ),
+        (
+            run_handshake(us(1), 2, secret(), us(2), secret()),
+            HandshakeRefusal::Direction(1),
+            RemoteRefusal::Direction,
+        ),
+        (
+            run_handshake(us(2), 1, wrong, us(1), secret()),
+            HandshakeRefusal::SecretWrong,
+            RemoteRefusal::Secret,
+        ),
+        (
+            run_handshake(us(2), 1, PeerSecretKey::none(), us(1), secret()),
+            HandshakeRefusal::SecretMissing,
+            RemoteRefusal::Secret,
+        ),
+        (
+            run_handshake(us(2), 1, secret(), us(1), PeerSecretKey::none()),
+            HandshakeRefusal::SecretUnexpected,
+            RemoteRefusal::Secret,
+        ),
         (
             run_handshake(stray, 1, secret(), us(1), secret()),
-            HandshakeRefusal::Cluster { ours: CLUSTER, theirs: 5 },
+            HandshakeRefusal::Cluster {
+                ours: CLUSTER,
+                theirs: 5,
+            },
             RemoteRefusal::Cluster,
         ),
     ];
@@ -144,29 +231,64 @@ fn the_dialler_also_rejects() {
                 change(bytes)
             }
         };
-        exchange(dials, first, listens, meddle).map(|side| side.outcome.map(|outcome| outcome.map(|e| e.peer)))
+        exchange(dials, first, listens, meddle)
+            .map(|side| side.outcome.map(|outcome| outcome.map(|e| e.peer)))
     };
     let other = response(&|bytes| bytes[10] = 2);
-    assert_eq!(other, [Some(Err(HandshakeRefusal::NotDialled { wanted: 1, found: 2 })), None]);
+    assert_eq!(
+        other,
+        [
+            Some(Err(HandshakeRefusal::NotDialled {
+                wanted: 1,
+                found: 2
+            })),
+            None
+        ]
+    );
     let later = response(&|bytes| bytes[4..8].copy_from_slice(&[9, 0, 8, 0]));
     assert_eq!(
         later,
-        [Some(Err(HandshakeRefusal::TooNew { uses: 8, reads: 2 })), Some(Err(HandshakeRefusal::ByPeer(RemoteRefusal::Version)))]
+        [
+            Some(Err(HandshakeRefusal::TooNew { uses: 8, reads: 2 })),
+            Some(Err(HandshakeRefusal::ByPeer(RemoteRefusal::Version)))
+        ]
     );
-    assert_eq!(response(&|bytes| *bytes = b"HTTP/1.1 400 Bad Request".to_vec())[0], Some(Err(HandshakeRefusal::Stranger)));
-    assert_eq!(response(&|bytes| *bytes = b"FREF\x63\0\0\0".to_vec())[0], Some(Err(HandshakeRefusal::ByPeer(RemoteRefusal::Other(99)))));
+    assert_eq!(
+        response(&|bytes| *bytes = b"HTTP/1.1 400 Bad Request".to_vec())[0],
+        Some(Err(HandshakeRefusal::Stranger))
+    );
+    assert_eq!(
+        response(&|bytes| *bytes = b"FREF\x63\0\0\0".to_vec())[0],
+        Some(Err(HandshakeRefusal::ByPeer(RemoteRefusal::Other(99))))
+    );
 }
 
 #[test]
 fn input_from_an_unauthenticated_peer_is_bounded() {
-    for garbage in [&b"GET / HTTP/1.1\r\n"[..], &[0; 500], &[0xff; 500], b"FPRF................................."] {
+    for garbage in [
+        &b"GET / HTTP/1.1\r\n"[..],
+        &[0; 500],
+        &[0xff; 500],
+        b"FPRF.................................",
+    ] {
         let mut side = Side::new(PeerHandshake::listen(us(1), vec![2], secret(), [8; 32]));
-        assert!(side.hear(&mut garbage.to_vec(), 100).is_empty(), "no response to another protocol");
-        assert!(matches!(side.outcome, Some(Err(HandshakeRefusal::Stranger))));
+        assert!(
+            side.hear(&mut garbage.to_vec(), 100).is_empty(),
+            "no response to another protocol"
+        );
+        assert!(matches!(
+            side.outcome,
+            Some(Err(HandshakeRefusal::Stranger))
+        ));
         assert!(side.read <= HANDSHAKE_BYTES_MAX);
     }
     let (dials, first) = dial(us(2), 1, secret());
-    let [dials, listens] = exchange(dials, first, PeerHandshake::listen(us(1), vec![2], secret(), [8; 32]), &mut |_, _| {});
+    let [dials, listens] = exchange(
+        dials,
+        first,
+        PeerHandshake::listen(us(1), vec![2], secret(), [8; 32]),
+        &mut |_, _| {},
+    );
     assert!(dials.read <= HANDSHAKE_BYTES_MAX && listens.read == HANDSHAKE_BYTES_MAX);
 }
 
@@ -184,7 +306,10 @@ fn a_handshake_cannot_be_replayed() {
     for mut message in received {
         replay.hear(&mut message, 80);
     }
-    assert!(matches!(replay.outcome, Some(Err(HandshakeRefusal::SecretWrong))));
+    assert!(matches!(
+        replay.outcome,
+        Some(Err(HandshakeRefusal::SecretWrong))
+    ));
 }
 
 #[test]
@@ -195,7 +320,10 @@ fn a_reflected_proof_is_rejected() {
     PeerHandshake::dial(us(1), 2, secret(), [7; 32], &mut mirror);
     let mut proof = dials.hear(&mut mirror, 80);
     dials.hear(&mut proof, 80);
-    assert!(matches!(dials.outcome, Some(Err(HandshakeRefusal::SecretWrong))));
+    assert!(matches!(
+        dials.outcome,
+        Some(Err(HandshakeRefusal::SecretWrong))
+    ));
 }
 
 #[test]
@@ -213,9 +341,18 @@ fn no_bit_of_a_handshake_can_be_changed() {
                     }
                 }
             });
-            let established = sides.iter().filter(|side| matches!(side.outcome, Some(Ok(_)))).count();
-            assert!(established == usize::from(step == 3), "bit {bit} of message {step}");
-            assert!(sides.iter().all(|side| !matches!(side.outcome, Some(Ok(_))) || side.handshake.claimed() == Some(2)));
+            let established = sides
+                .iter()
+                .filter(|side| matches!(side.outcome, Some(Ok(_))))
+                .count();
+            assert!(
+                established == usize::from(step == 3),
+                "bit {bit} of message {step}"
+            );
+            assert!(
+                sides.iter().all(|side| !matches!(side.outcome, Some(Ok(_)))
+                    || side.handshake.claimed() == Some(2))
+            );
         }
     }
 }
@@ -223,20 +360,57 @@ fn no_bit_of_a_handshake_can_be_changed() {
 #[test]
 fn the_handshake_is_bound_to_the_tls_certificate_and_session() {
     let meet = |bindings: [u8; 2], vouched: Result<Vec<u16>, BadCertificate>| {
-        let ((mut dials, first), mut listens) = (dial(us(2), 1, secret()), PeerHandshake::listen(us(1), vec![2, 3], secret(), [8; 32]));
-        dials.within(TlsBinding { binding: [bindings[0]; 32], vouched: Ok(vec![1]) });
-        listens.within(TlsBinding { binding: [bindings[1]; 32], vouched });
-        exchange(dials, first, listens, &mut |_, _| {}).map(|side| side.outcome.map(|outcome| outcome.map(|e| e.peer)))
+        let ((mut dials, first), mut listens) = (
+            dial(us(2), 1, secret()),
+            PeerHandshake::listen(us(1), vec![2, 3], secret(), [8; 32]),
+        );
+        dials.within(TlsBinding {
+            binding: [bindings[0]; 32],
+            vouched: Ok(vec![1]),
+        });
+        listens.within(TlsBinding {
+            binding: [bindings[1]; 32],
+            vouched,
+        });
+        exchange(dials, first, listens, &mut |_, _| {})
+            .map(|side| side.outcome.map(|outcome| outcome.map(|e| e.peer)))
     };
-    assert_eq!(meet([5, 5], Ok(vec![2, 3])), [Some(Ok(us(1))), Some(Ok(us(2)))]);
+    assert_eq!(
+        meet([5, 5], Ok(vec![2, 3])),
+        [Some(Ok(us(1))), Some(Ok(us(2)))]
+    );
     let by_peer = |told| Some(Err(HandshakeRefusal::ByPeer(told)));
-    assert_eq!(meet([5, 6], Ok(vec![2])), [by_peer(RemoteRefusal::Secret), Some(Err(HandshakeRefusal::SecretWrong))], "a relayed proof");
-    for (vouched, bad) in [(Ok(vec![3]), BadCertificate::Name), (Err(BadCertificate::Expired), BadCertificate::Expired)] {
-        assert_eq!(meet([5, 5], vouched), [by_peer(RemoteRefusal::Certificate), Some(Err(HandshakeRefusal::Certificate(bad)))]);
+    assert_eq!(
+        meet([5, 6], Ok(vec![2])),
+        [
+            by_peer(RemoteRefusal::Secret),
+            Some(Err(HandshakeRefusal::SecretWrong))
+        ],
+        "a relayed proof"
+    );
+    for (vouched, bad) in [
+        (Ok(vec![3]), BadCertificate::Name),
+        (Err(BadCertificate::Expired), BadCertificate::Expired),
+    ] {
+        assert_eq!(
+            meet([5, 5], vouched),
+            [
+                by_peer(RemoteRefusal::Certificate),
+                Some(Err(HandshakeRefusal::Certificate(bad)))
+            ]
+        );
     }
-    let mut plain = Side::new(PeerHandshake::listen(us(1), vec![2], PeerSecretKey::none(), [8; 32]));
+    let mut plain = Side::new(PeerHandshake::listen(
+        us(1),
+        vec![2],
+        PeerSecretKey::none(),
+        [8; 32],
+    ));
     plain.hear(&mut vec![0x16, 3, 1, 2, 0, 1, 0, 1], 100);
-    assert!(matches!(plain.outcome, Some(Err(HandshakeRefusal::Encrypted))));
+    assert!(matches!(
+        plain.outcome,
+        Some(Err(HandshakeRefusal::Encrypted))
+    ));
 }
 
 // ---- frames
@@ -252,7 +426,10 @@ impl Sent {
     fn new(fields: &[u8], batch: &[u8]) -> Sent {
         let mut head = ((fields.len() + batch.len()) as u32).to_le_bytes().to_vec();
         head.extend_from_slice(fields);
-        Sent { head, batch: batch.to_vec() }
+        Sent {
+            head,
+            batch: batch.to_vec(),
+        }
     }
 
     fn sealed(&self, seal: &mut FrameMac) -> Vec<u8> {
@@ -262,12 +439,20 @@ impl Sent {
 
     fn frame(&self) -> PeerFrame {
         let batch = (!self.batch.is_empty()).then(|| RawBatch::copy_of(&self.batch));
-        PeerFrame { fields: self.head[4..].to_vec(), batch }
+        PeerFrame {
+            fields: self.head[4..].to_vec(),
+            batch,
+        }
     }
 }
 
-/// Feeds all bytes to the receiver, cycling through the chunk sizes in `chunks`. Returns the frames and the error, if any.
-fn deliver(receiver: &mut FrameReceiver, mut bytes: &[u8], chunks: &[usize]) -> (Vec<PeerFrame>, Option<PeerFrameError>) {
+/// Feeds all bytes to the receiver, cycling through the chunk sizes in `chunks`. Returns the frames
+/// and the error, if any.
+fn deliver(
+    receiver: &mut FrameReceiver,
+    mut bytes: &[u8],
+    chunks: &[usize],
+) -> (Vec<PeerFrame>, Option<PeerFrameError>) {
     let (mut frames, mut bad) = (Vec::new(), None);
     for chunk in chunks.iter().copied().cycle() {
         let mut buffers = receiver.room();
@@ -277,7 +462,10 @@ fn deliver(receiver: &mut FrameReceiver, mut bytes: &[u8], chunks: &[usize]) -> 
             part[..count].copy_from_slice(&bytes[filled..filled + count]);
             (filled, left) = (filled + count, left - count);
         }
-        assert!(filled > 0 || bytes.is_empty(), "a buffer is always available");
+        assert!(
+            filled > 0 || bytes.is_empty(),
+            "a buffer is always available"
+        );
         bytes = &bytes[filled..];
         bad = receiver.filled(buffers, filled).err();
         frames.extend(std::iter::from_fn(|| receiver.next_frame()));
@@ -292,7 +480,9 @@ fn any_message() -> impl Strategy<Value = Sent> {
     let fields = prop_oneof![8 => 1..200usize, 1 => (PEER_READ_AHEAD_BYTES - 100)..(PEER_READ_AHEAD_BYTES + 100), 1 => 30_000..40_000usize];
     let batch = prop_oneof![3 => Just(0), 3 => 1..5000usize, 1 => 10_000..70_000usize];
     (fields, batch, any::<u8>()).prop_map(|(fields, batch, salt)| {
-        let bytes: Vec<u8> = (0..fields + batch).map(|i| (i as u8).wrapping_mul(31).wrapping_add(salt)).collect();
+        let bytes: Vec<u8> = (0..fields + batch)
+            .map(|i| (i as u8).wrapping_mul(31).wrapping_add(salt))
+            .collect();
         Sent::new(&bytes[..fields], &bytes[fields..])
     })
 }
@@ -320,7 +510,8 @@ proptest! {
         let mut bytes = sealed.concat();
         let at = at.index(bytes.len());
         bytes[at] ^= 1 << bit;
-        // A modified length can make the receiver wait for more bytes, which a live link would deliver.
+        // A modified length can make the receiver wait for more bytes, which a live link would
+        // deliver.
         let (frames, _) = deliver(&mut FrameReceiver::new(to.receive), &bytes, &[chunk]);
         let mut ends = sealed.iter().scan(0, |end, frame| { *end += frame.len(); Some(*end) });
         let whole = ends.position(|end| at < end).unwrap();
@@ -331,22 +522,46 @@ proptest! {
 
 #[test]
 fn frames_cannot_be_replayed_dropped_reordered_or_reflected() {
-    let messages = [Sent::new(b"first", b""), Sent::new(b"second", &[7; 5000]), Sent::new(b"third", b"")];
+    let messages = [
+        Sent::new(b"first", b""),
+        Sent::new(b"second", &[7; 5000]),
+        Sent::new(b"third", b""),
+    ];
     let read = |order: &[usize]| {
         let (mut from, to) = session();
-        let sealed: Vec<Vec<u8>> = messages.iter().map(|message| message.sealed(&mut from.send)).collect();
-        let bytes: Vec<u8> = order.iter().flat_map(|index| sealed[*index].clone()).collect();
+        let sealed: Vec<Vec<u8>> = messages
+            .iter()
+            .map(|message| message.sealed(&mut from.send))
+            .collect();
+        let bytes: Vec<u8> = order
+            .iter()
+            .flat_map(|index| sealed[*index].clone())
+            .collect();
         let (frames, bad) = deliver(&mut FrameReceiver::new(to.receive), &bytes, &[usize::MAX]);
         (bad, frames.len())
     };
     assert_eq!(read(&[0, 1, 2]), (None, 3));
-    for (order, good) in [(&[0, 0][..], 1), (&[0, 2], 1), (&[1, 0, 2], 0), (&[0, 1, 1], 2), (&[2], 0), (&[0, 1, 0], 2)] {
+    for (order, good) in [
+        (&[0, 0][..], 1),
+        (&[0, 2], 1),
+        (&[1, 0, 2], 0),
+        (&[0, 1, 1], 2),
+        (&[2], 0),
+        (&[0, 1, 0], 2),
+    ] {
         let (bad, frames) = read(order);
-        assert_eq!((bad, frames), (Some(PeerFrameError::Seal), good), "{order:?}");
+        assert_eq!(
+            (bad, frames),
+            (Some(PeerFrameError::Seal), good),
+            "{order:?}"
+        );
     }
     let (mut from, _) = session();
     let back = messages[0].sealed(&mut from.send);
-    assert_eq!(deliver(&mut FrameReceiver::new(from.receive), &back, &[99]).1, Some(PeerFrameError::Seal));
+    assert_eq!(
+        deliver(&mut FrameReceiver::new(from.receive), &back, &[99]).1,
+        Some(PeerFrameError::Seal)
+    );
 }
 
 #[test]
@@ -366,11 +581,24 @@ fn pings_yield_no_message_but_advance_the_sequence() {
         let (before, mac) = frame_around(seal, PING, &[]);
         [&before, PING, &mac].concat()
     };
-    let bytes = [ping(&mut from.send), Sent::new(b"a", b"").sealed(&mut from.send), ping(&mut from.send)].concat();
+    let bytes = [
+        ping(&mut from.send),
+        Sent::new(b"a", b"").sealed(&mut from.send),
+        ping(&mut from.send),
+    ]
+    .concat();
     let mut receiver = FrameReceiver::new(to.receive);
-    assert_eq!(deliver(&mut receiver, &bytes, &[3]), (vec![Sent::new(b"a", b"").frame()], None));
+    assert_eq!(
+        deliver(&mut receiver, &bytes, &[3]),
+        (vec![Sent::new(b"a", b"").frame()], None)
+    );
     let bytes = ping(&mut from.send);
-    assert!(deliver(&mut receiver, &[&bytes[..], &bytes].concat(), &[1000]).1.is_some(), "a ping cannot be repeated either");
+    assert!(
+        deliver(&mut receiver, &[&bytes[..], &bytes].concat(), &[1000])
+            .1
+            .is_some(),
+        "a ping cannot be repeated either"
+    );
 }
 
 #[test]
@@ -380,8 +608,14 @@ fn invalid_lengths_are_rejected_before_allocating() {
         deliver(&mut FrameReceiver::new(session().1.receive), &bytes, &[100]).1
     };
     let max = PEER_FRAME_BYTES_MAX as u32;
-    assert_eq!(lengths(0, max + 1), Some(PeerFrameError::Length(PEER_FRAME_BYTES_MAX + 1)));
-    assert_eq!(lengths(u32::MAX, u32::MAX), Some(PeerFrameError::Length(u32::MAX as usize)));
+    assert_eq!(
+        lengths(0, max + 1),
+        Some(PeerFrameError::Length(PEER_FRAME_BYTES_MAX + 1))
+    );
+    assert_eq!(
+        lengths(u32::MAX, u32::MAX),
+        Some(PeerFrameError::Length(u32::MAX as usize))
+    );
     assert_eq!(lengths(10, 10), Some(PeerFrameError::Shape));
     assert_eq!(lengths(1, 0), Some(PeerFrameError::Shape));
     assert_eq!(lengths(max - 1, max), None);
@@ -390,8 +624,13 @@ fn invalid_lengths_are_rejected_before_allocating() {
 #[test]
 fn batches_are_received_into_log_buffers() {
     let (mut from, to) = session();
-    let messages: Vec<Sent> = (0..10).map(|i| Sent::new(&[i; 21], &[i; 200_000])).collect();
-    let bytes: Vec<u8> = messages.iter().flat_map(|message| message.sealed(&mut from.send)).collect();
+    let messages: Vec<Sent> = (0..10)
+        .map(|i| Sent::new(&[i; 21], &[i; 200_000]))
+        .collect();
+    let bytes: Vec<u8> = messages
+        .iter()
+        .flat_map(|message| message.sealed(&mut from.send))
+        .collect();
     let mut receiver = FrameReceiver::new(to.receive);
     let (mut at, mut moved) = (0, 0);
     while at < bytes.len() {
@@ -407,5 +646,9 @@ fn batches_are_received_into_log_buffers() {
     }
     let frames: Vec<PeerFrame> = std::iter::from_fn(|| receiver.next_frame()).collect();
     assert!(frames == messages.iter().map(Sent::frame).collect::<Vec<_>>());
-    assert!(moved <= PEER_READ_AHEAD_BYTES + 10 * 150, "{moved} of {} bytes were moved", bytes.len());
+    assert!(
+        moved <= PEER_READ_AHEAD_BYTES + 10 * 150,
+        "{moved} of {} bytes were moved",
+        bytes.len()
+    );
 }

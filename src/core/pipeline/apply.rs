@@ -1,8 +1,9 @@
 //! Applies committed batches to the `TreeState`, strictly in order.
 //!
-//! Most are applied inline. A batch that changes very many nodes would stall reads on the pipeline's core, so the `TreeState` is lent to a
-//! background thread for it. Until it returns, the pipeline pauses while the shard on its core keeps running. The same applies while a
-//! leader validates such a transaction.
+//! Most are applied inline. A batch that changes very many nodes would stall reads on the
+//! pipeline's core, so the `TreeState` is lent to a background thread for it. Until it returns, the
+//! pipeline pauses while the shard on its core keeps running. The same applies while a leader
+//! validates such a transaction.
 
 use super::work::{BackgroundTask, TaskResult};
 use super::{Pipeline, PipelineConfig, PipelineEffect, ShardMessage};
@@ -26,7 +27,13 @@ pub struct LargeBatch {
 impl LargeBatch {
     /// Applies the batch. Returns the new `TreeState` and the results.
     pub fn apply(mut self) -> (Box<TreeState>, CommittedBatch) {
-        let committed = CommittedBatch::apply(&mut self.state, self.batch, self.config.boot, self.config.server, Some(&self.feed));
+        let committed = CommittedBatch::apply(
+            &mut self.state,
+            self.batch,
+            self.config.boot,
+            self.config.server,
+            Some(&self.feed),
+        );
         (self.state, committed.timed(self.times))
     }
 }
@@ -53,10 +60,17 @@ impl Pipeline {
         if self.is_busy() {
             return;
         }
-        let Some(check) = self.sequencer.next_check() else { return };
+        let Some(check) = self.sequencer.next_check() else {
+            return;
+        };
         if self.config.large_step_nodes.is_some() {
             self.effects
-                .push_back(PipelineEffect::Work(BackgroundTask::Check(Box::new(ValidationTask { state: self.tree.lend(), check }))));
+                .push_back(PipelineEffect::Work(BackgroundTask::Check(Box::new(
+                    ValidationTask {
+                        state: self.tree.lend(),
+                        check,
+                    },
+                ))));
         } else {
             self.sequencer.checked(check.run(self.tree.view()));
         }
@@ -68,7 +82,8 @@ impl Pipeline {
         self.publish_unapplied();
     }
 
-    /// Applies a committed batch and publishes it to the shards, now or when a background thread finishes.
+    /// Applies a committed batch and publishes it to the shards, now or when a background thread
+    /// finishes.
     pub(super) fn publish(&mut self, batch: Arc<Batch>, times: Option<BatchTimes>) {
         if self.try_stage(&batch, times) {
             return;
@@ -77,27 +92,46 @@ impl Pipeline {
             self.unapplied.push_back(batch);
         } else if batch.replaces_tree() {
             self.begin_replacement(batch);
-        } else if self.config.large_step_nodes.is_some_and(|nodes| nodes_of_steps(self.tree.state(), &batch) >= nodes) {
+        } else if self
+            .config
+            .large_step_nodes
+            .is_some_and(|nodes| nodes_of_steps(self.tree.state(), &batch) >= nodes)
+        {
             self.unapplied.push_back(batch.clone());
-            let step = LargeBatch { state: self.tree.lend(), batch, times, config: self.config, feed: self.feed.clone() };
-            self.effects.push_back(PipelineEffect::Work(BackgroundTask::Apply(step)));
+            let step = LargeBatch {
+                state: self.tree.lend(),
+                batch,
+                times,
+                config: self.config,
+                feed: self.feed.clone(),
+            };
+            self.effects
+                .push_back(PipelineEffect::Work(BackgroundTask::Apply(step)));
         } else {
-            let committed = self.tree.apply(batch, self.config.boot, self.config.server, &self.feed);
-            self.shard_messages.push_back(ShardMessage::Batch(Arc::new(committed.timed(times))));
+            let committed =
+                self.tree
+                    .apply(batch, self.config.boot, self.config.server, &self.feed);
+            self.shard_messages
+                .push_back(ShardMessage::Batch(Arc::new(committed.timed(times))));
         }
     }
 
     /// Returns the committed batches not yet delivered to the shards, in order.
     pub fn untold(&self) -> impl Iterator<Item = &Arc<Batch>> {
-        let applied = self
-            .shard_messages
-            .iter()
-            .filter_map(|message| if let ShardMessage::Batch(committed) = message { committed.batch() } else { None });
-        applied.chain(self.apply_stage.in_flight()).chain(&self.unapplied)
+        let applied = self.shard_messages.iter().filter_map(|message| {
+            if let ShardMessage::Batch(committed) = message {
+                committed.batch()
+            } else {
+                None
+            }
+        });
+        applied
+            .chain(self.apply_stage.in_flight())
+            .chain(&self.unapplied)
     }
 
-    /// Returns whether the pipeline waits for the background thread that has the `TreeState`. If so, iterations do nothing until the next
-    /// [`Pipeline::on_task_done`].
+    /// Returns whether the pipeline waits for the background thread that has the `TreeState`. If
+    /// so, iterations do nothing until the next [`Pipeline::on_task_done`].
     pub fn is_busy(&self) -> bool {
         self.tree.is_lent() && !self.apply_stage.overlaps()
     }
@@ -115,11 +149,14 @@ impl Pipeline {
 
     /// Publishes a batch that was applied in the background, then the batches queued behind it.
     pub(super) fn publish_and_continue(&mut self, committed: CommittedBatch) {
-        self.shard_messages.push_back(ShardMessage::Batch(Arc::new(committed)));
+        self.shard_messages
+            .push_back(ShardMessage::Batch(Arc::new(committed)));
         self.publish_unapplied();
     }
 
     pub(super) fn publish_unapplied(&mut self) {
-        std::mem::take(&mut self.unapplied).into_iter().for_each(|batch| self.publish(batch, None));
+        std::mem::take(&mut self.unapplied)
+            .into_iter()
+            .for_each(|batch| self.publish(batch, None));
     }
 }

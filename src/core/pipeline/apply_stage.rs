@@ -1,8 +1,11 @@
-//! The apply stage: applies committed batches on another thread while the pipeline orders the next ones.
+//! The apply stage: applies committed batches on another thread while the pipeline orders the next
+//! ones.
 //!
-//! The pipeline lends the `TreeState` with the first large batch and then streams every batch to it. Meanwhile the sequencer validates
-//! against the last view that came back, and its overlay covers all later transactions. Under light load the state is recalled, because two
-//! thread switches take longer than applying a small batch. It is also recalled for work that needs more than a view.
+//! The pipeline lends the `TreeState` with the first large batch and then streams every batch to
+//! it. Meanwhile the sequencer validates against the last view that came back, and its overlay
+//! covers all later transactions. Under light load the state is recalled, because two thread
+//! switches take longer than applying a small batch. It is also recalled for work that needs more
+//! than a view.
 //!
 //! ```text
 //! Home ── large batch ──> Streaming ── recall ──> Returning ── StageResult with the state ──> Home
@@ -30,7 +33,10 @@ pub struct ApplyStageConfig {
 impl Default for ApplyStageConfig {
     fn default() -> ApplyStageConfig {
         // About 64 writes of 100 bytes, and about 20 ms of work.
-        ApplyStageConfig { batch_bytes_min: 16 << 10, backlog_bytes_max: 8 << 20 }
+        ApplyStageConfig {
+            batch_bytes_min: 16 << 10,
+            backlog_bytes_max: 8 << 20,
+        }
     }
 }
 
@@ -54,7 +60,10 @@ enum Step {
 pub struct StageResult(Outcome);
 
 enum Outcome {
-    Applied { committed: Arc<CommittedBatch>, memory_bytes: usize },
+    Applied {
+        committed: Arc<CommittedBatch>,
+        memory_bytes: usize,
+    },
     Returned(Box<TreeState>),
 }
 
@@ -62,10 +71,23 @@ impl StageTask {
     /// Runs the task. `held` keeps the state between the tasks of a stream.
     pub(super) fn run(self, held: &mut Option<Box<TreeState>>) -> StageResult {
         StageResult(match self.0 {
-            Step::Apply { state, batch, times, boot, server, feed } => {
-                let state = held.get_or_insert_with(|| state.expect("the first task of a stream carries the state"));
-                let committed = Arc::new(apply_batch(state, batch, boot, server, &feed).timed(times));
-                Outcome::Applied { committed, memory_bytes: state.memory_bytes() }
+            Step::Apply {
+                state,
+                batch,
+                times,
+                boot,
+                server,
+                feed,
+            } => {
+                let state = held.get_or_insert_with(|| {
+                    state.expect("the first task of a stream carries the state")
+                });
+                let committed =
+                    Arc::new(apply_batch(state, batch, boot, server, &feed).timed(times));
+                Outcome::Applied {
+                    committed,
+                    memory_bytes: state.memory_bytes(),
+                }
             }
             Step::Return => Outcome::Returned(held.take().expect("only a lent state is recalled")),
         })
@@ -98,7 +120,10 @@ pub(super) struct ApplyStage {
 impl ApplyStage {
     /// Returns whether the state is lent to the stage and the pipeline may keep running.
     pub(super) fn overlaps(&self) -> bool {
-        self.phase == Phase::Streaming && self.config.is_some_and(|config| self.in_flight_bytes < config.backlog_bytes_max)
+        self.phase == Phase::Streaming
+            && self
+                .config
+                .is_some_and(|config| self.in_flight_bytes < config.backlog_bytes_max)
     }
 
     pub(super) fn in_flight(&self) -> impl Iterator<Item = &Arc<Batch>> {
@@ -127,17 +152,25 @@ impl Pipeline {
         self.apply_stage.phase == Phase::Streaming
     }
 
-    /// Sends the next committed batch to the stage. Returns false if the caller must apply or queue it.
+    /// Sends the next committed batch to the stage. Returns false if the caller must apply or queue
+    /// it.
     pub(super) fn try_stage(&mut self, batch: &Arc<Batch>, times: Option<BatchTimes>) -> bool {
-        let Some(config) = self.apply_stage.config else { return false };
+        let Some(config) = self.apply_stage.config else {
+            return false;
+        };
         if batch.replaces_tree() || !self.unapplied.is_empty() {
             self.recall_state();
             return false;
         }
-        let (stage, is_large) = (&mut self.apply_stage, batch.bytes().len() >= config.batch_bytes_min);
+        let (stage, is_large) = (
+            &mut self.apply_stage,
+            batch.bytes().len() >= config.batch_bytes_min,
+        );
         let state = match stage.phase {
             Phase::Streaming => None,
-            Phase::Home if is_large && !stage.is_reserved && !self.tree.is_lent() => Some(self.tree.lend()),
+            Phase::Home if is_large && !stage.is_reserved && !self.tree.is_lent() => {
+                Some(self.tree.lend())
+            }
             Phase::Home | Phase::Returning => return false,
         };
         stage.phase = Phase::Streaming;
@@ -145,15 +178,24 @@ impl Pipeline {
         stage.in_flight_bytes += batch.bytes().len();
         stage.in_flight.push_back(batch.clone());
         let (boot, server, feed) = (self.config.boot, self.config.server, self.feed.clone());
-        self.send_to_stage(Step::Apply { state, batch: batch.clone(), times, boot, server, feed });
+        self.send_to_stage(Step::Apply {
+            state,
+            batch: batch.clone(),
+            times,
+            boot,
+            server,
+            feed,
+        });
         true
     }
 
     fn send_to_stage(&mut self, step: Step) {
-        self.effects.push_back(PipelineEffect::Work(BackgroundTask::Stage(StageTask(step))));
+        self.effects
+            .push_back(PipelineEffect::Work(BackgroundTask::Stage(StageTask(step))));
     }
 
-    /// Asks the stage for the state, if it has it. The pipeline pauses until the state is back, and keeps it until the next tick.
+    /// Asks the stage for the state, if it has it. The pipeline pauses until the state is back, and
+    /// keeps it until the next tick.
     pub(super) fn recall_state(&mut self) {
         if self.apply_stage.phase == Phase::Streaming {
             (self.apply_stage.phase, self.apply_stage.is_reserved) = (Phase::Returning, true);
@@ -174,11 +216,20 @@ impl Pipeline {
             Outcome::Applied { .. } if self.installing.is_some() => {
                 falconer_wire::mark!("staged batch discarded for a peer snapshot");
             }
-            Outcome::Applied { committed, memory_bytes } => {
+            Outcome::Applied {
+                committed,
+                memory_bytes,
+            } => {
                 let stage = &mut self.apply_stage;
-                stage.in_flight_bytes -= stage.in_flight.pop_front().expect("every result has its batch").bytes().len();
+                stage.in_flight_bytes -= stage
+                    .in_flight
+                    .pop_front()
+                    .expect("every result has its batch")
+                    .bytes()
+                    .len();
                 self.tree.advance(&committed, memory_bytes);
-                self.shard_messages.push_back(ShardMessage::Batch(committed));
+                self.shard_messages
+                    .push_back(ShardMessage::Batch(committed));
             }
             Outcome::Returned(state) => {
                 falconer_wire::mark!("apply stage returns the tree");
@@ -186,7 +237,11 @@ impl Pipeline {
                 self.tree.take_back(state, None);
                 // The tick does the work for which the state was recalled.
                 self.next_tick_ms = 0;
-                if self.installing.is_some() { self.swap_when_ready() } else { self.publish_unapplied() }
+                if self.installing.is_some() {
+                    self.swap_when_ready()
+                } else {
+                    self.publish_unapplied()
+                }
             }
         }
     }

@@ -1,6 +1,8 @@
-//! The source of online backups: the tree as of the last committed batch in snapshot format, and the committed batches in the log.
+//! The source of online backups: the tree as of the last committed batch in snapshot format, and
+//! the committed batches in the log.
 //!
-//! The pipeline captures a view and a log position once; a thread that may block does all the reading. Uncommitted data is never included.
+//! The pipeline captures a view and a log position once; a thread that may block does all the
+//! reading. Uncommitted data is never included.
 
 use crate::feed::ArchiveSource;
 use crate::log::disk::Disk;
@@ -30,15 +32,36 @@ pub struct BackupSource {
 }
 
 impl BackupSource {
-    /// Releases the view, and describes the files to the change feed's archive. `hash_seed`: see [`crate::tree::TreeState::with_seed`].
+    /// Releases the view, and describes the files to the change feed's archive. `hash_seed`: see
+    /// [`crate::tree::TreeState::with_seed`].
     pub fn into_archive_source(self, hash_seed: u64, free_memory_bytes: u64) -> ArchiveSource {
-        let BackupSource { cluster, log, log_base, position, snapshot_zxid, .. } = self;
-        ArchiveSource { cluster, log, log_base, committed: position, snapshot_zxid, hash_seed, free_memory_bytes }
+        let BackupSource {
+            cluster,
+            log,
+            log_base,
+            position,
+            snapshot_zxid,
+            ..
+        } = self;
+        ArchiveSource {
+            cluster,
+            log,
+            log_base,
+            committed: position,
+            snapshot_zxid,
+            hash_seed,
+            free_memory_bytes,
+        }
     }
 
-    /// Streams a snapshot file in chunks until `take` returns false. Releases the view as early as possible.
+    /// Streams a snapshot file in chunks until `take` returns false. Releases the view as early as
+    /// possible.
     pub fn snapshot(self, mut take: impl FnMut(Vec<u8>) -> bool) {
-        let (mut walk, mut chunk, mut out) = (SnapshotEncoder::new(self.view), Vec::with_capacity(2 * CHUNK_BYTES), Vec::new());
+        let (mut walk, mut chunk, mut out) = (
+            SnapshotEncoder::new(self.view),
+            Vec::with_capacity(2 * CHUNK_BYTES),
+            Vec::new(),
+        );
         let mut encoder = SnapshotFileEncoder::new(self.cluster, self.position, &mut out);
         let mut more = true;
         while more {
@@ -55,13 +78,23 @@ impl BackupSource {
     }
 
     /// Streams the batches after `after`, concatenated in wire format, until `take` returns false.
-    pub fn batches<D: Disk>(&self, disk: &D, after: LogPosition, take: impl FnMut(Vec<u8>) -> bool) -> Result<(), LogReadError> {
+    pub fn batches<D: Disk>(
+        &self,
+        disk: &D,
+        after: LogPosition,
+        take: impl FnMut(Vec<u8>) -> bool,
+    ) -> Result<(), LogReadError> {
         stream_batches(disk, &self.log, after, self.position, take)
     }
 
     /// Like [`BackupSource::batches`], but releases the view first.
     #[doc(hidden)]
-    pub fn into_batches<D: Disk>(self, disk: &D, after: LogPosition, take: impl FnMut(Vec<u8>) -> bool) -> Result<(), LogReadError> {
+    pub fn into_batches<D: Disk>(
+        self,
+        disk: &D,
+        after: LogPosition,
+        take: impl FnMut(Vec<u8>) -> bool,
+    ) -> Result<(), LogReadError> {
         drop(self.view);
         stream_batches(disk, &self.log, after, self.position, take)
     }

@@ -1,9 +1,12 @@
-//! The group-commit window: keeps a small batch open for a moment, so that more writes share one log write.
+//! The group-commit window: keeps a small batch open for a moment, so that more writes share one
+//! log write.
 //!
-//! The clients that a commit releases usually write again at once. The window waits for them, but not longer than its limit. A single
-//! client is never delayed, because the batch that holds its write is already as large as expected.
+//! The clients that a commit releases usually write again at once. The window waits for them, but
+//! not longer than its limit. A single client is never delayed, because the batch that holds its
+//! write is already as large as expected.
 
-/// A batch of this many transactions is never held. Its log write costs little per transaction, and waiting would idle the disk.
+/// A batch of this many transactions is never held. Its log write costs little per transaction, and
+/// waiting would idle the disk.
 const TXNS_MAX: usize = 128;
 
 /// Decides whether the open batch waits for more transactions.
@@ -19,10 +22,14 @@ pub(super) struct CommitWindow {
 
 impl CommitWindow {
     pub(super) fn new(limit_us: u64) -> CommitWindow {
-        CommitWindow { limit_us, ..CommitWindow::default() }
+        CommitWindow {
+            limit_us,
+            ..CommitWindow::default()
+        }
     }
 
-    /// Records that a batch of `committed` transactions was committed while `open` others waited for the log.
+    /// Records that a batch of `committed` transactions was committed while `open` others waited
+    /// for the log.
     pub(super) fn on_commit(&mut self, committed: usize, open: usize) {
         let in_flight = committed + open;
         // The last few clients would hold up all others.
@@ -75,7 +82,10 @@ mod tests {
     fn the_limit_bounds_the_wait() {
         let mut window = CommitWindow::new(500);
         window.on_commit(64, 0);
-        assert!(!window.holds(0, 0), "the wait starts with the first transaction");
+        assert!(
+            !window.holds(0, 0),
+            "the wait starts with the first transaction"
+        );
         assert!(window.holds(1, 1000) && window.holds(2, 1499));
         assert!(!window.holds(2, 1500) && !window.holds(3, 1501));
     }

@@ -4,8 +4,9 @@
 //! stored, verified ──> Journal switches ──> every core closes its clients ─┐
 //!                              └──> its tree is loaded ────────────────────┴──> every core swaps ──> the sequencer resumes
 //! ```
-//! Nothing is published between the switch and the last swap, so no client sees two histories. The snapshot is loaded on a background
-//! thread, because the pipeline must keep sending heartbeats. If memory allows, verification has loaded it already.
+//! Nothing is published between the switch and the last swap, so no client sees two histories. The
+//! snapshot is loaded on a background thread, because the pipeline must keep sending heartbeats. If
+//! memory allows, verification has loaded it already.
 
 use super::work::BackgroundTask;
 use super::{AppliedTree, ClockReading, CoreControl, Pipeline, PipelineEffect, ShardMessage};
@@ -15,7 +16,8 @@ use crate::tree::TreeState;
 /// Progress of a snapshot installation.
 pub(super) struct SnapshotInstall {
     pointer: SnapshotPointer,
-    /// Number of cores that have closed their clients, and number that have switched to the new view.
+    /// Number of cores that have closed their clients, and number that have switched to the new
+    /// view.
     evicted: usize,
     swapped: usize,
     /// Set once the snapshot is loaded.
@@ -25,23 +27,41 @@ pub(super) struct SnapshotInstall {
 impl Pipeline {
     /// Starts the installation after the journal has switched to the snapshot.
     pub(super) fn begin_install(&mut self, pointer: SnapshotPointer) {
-        assert!(self.installing.is_none(), "the sequencer fetches one snapshot at a time");
+        assert!(
+            self.installing.is_none(),
+            "the sequencer fetches one snapshot at a time"
+        );
         // The snapshot already includes these batches.
-        self.shard_messages.retain(|message| !matches!(message, ShardMessage::Batch(_)));
+        self.shard_messages
+            .retain(|message| !matches!(message, ShardMessage::Batch(_)));
         if !self.unapplied.is_empty() {
             falconer_wire::mark!("peer snapshot preempts a tree replacement");
             self.unapplied.clear();
         }
         self.recall_state();
         self.apply_stage.abandon();
-        self.installing = Some(SnapshotInstall { pointer, evicted: 0, swapped: 0, state: None });
-        if !self.sequencer.can_load_beside(self.tree.memory_bytes(), pointer.bytes) {
+        self.installing = Some(SnapshotInstall {
+            pointer,
+            evicted: 0,
+            swapped: 0,
+            state: None,
+        });
+        if !self
+            .sequencer
+            .can_load_beside(self.tree.memory_bytes(), pointer.bytes)
+        {
             // The journal has switched, so the next run loads only the new tree.
             return self.effects.push_back(PipelineEffect::StartAgain);
         }
-        self.effects.push_back(PipelineEffect::TellAll(CoreControl::Evict));
+        self.effects
+            .push_back(PipelineEffect::TellAll(CoreControl::Evict));
         let (cluster, hash_seed) = (self.journal.superblock().cluster, self.config.hash_seed);
-        self.effects.push_back(PipelineEffect::Work(BackgroundTask::Load { pointer, cluster, hash_seed }));
+        self.effects
+            .push_back(PipelineEffect::Work(BackgroundTask::Load {
+                pointer,
+                cluster,
+                hash_seed,
+            }));
     }
 
     /// Returns whether a peer's snapshot is being installed.
@@ -50,7 +70,9 @@ impl Pipeline {
     }
 
     fn installing(&mut self) -> &mut SnapshotInstall {
-        self.installing.as_mut().expect("a snapshot is being installed")
+        self.installing
+            .as_mut()
+            .expect("a snapshot is being installed")
     }
 
     /// Reports that a core has closed its client connections.
@@ -71,14 +93,25 @@ impl Pipeline {
     /// Swaps the tree once no client reads the old one and the new one is loaded.
     pub(super) fn swap_when_ready(&mut self) {
         let (cores, is_busy) = (self.config.cores, self.is_busy());
-        let SnapshotInstall { pointer, evicted, state, .. } = self.installing();
+        let SnapshotInstall {
+            pointer,
+            evicted,
+            state,
+            ..
+        } = self.installing();
         if *evicted < cores || is_busy {
             return;
         }
-        let (position, Some(state)) = (pointer.position, state.take()) else { return };
+        let (position, Some(state)) = (pointer.position, state.take()) else {
+            return;
+        };
         self.tree = AppliedTree::new(*state, position);
-        self.feed.set_loaded_at(self.journal.superblock().cluster, position);
-        self.effects.push_back(PipelineEffect::TellAll(CoreControl::Swap(self.tree.view().clone())));
+        self.feed
+            .set_loaded_at(self.journal.superblock().cluster, position);
+        self.effects
+            .push_back(PipelineEffect::TellAll(CoreControl::Swap(
+                self.tree.view().clone(),
+            )));
     }
 
     /// Reports that a core has switched to the new view.

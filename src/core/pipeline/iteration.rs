@@ -1,9 +1,10 @@
-//! The write pipeline: connects the sequencer, which orders writes, to the journal, which stores them, and applies commits to the
-//! `TreeState`.
+//! The write pipeline: connects the sequencer, which orders writes, to the journal, which stores
+//! them, and applies commits to the `TreeState`.
 //!
-//! It runs on exactly one core. In every loop iteration the host calls [`Pipeline::on_log_written`] for each completed log write,
-//! [`Pipeline::on_task_done`] and similar methods for messages from other threads, and [`Pipeline::run_iteration`] once its shard has
-//! applied what was published. After each call the host executes the effects and delivers the shard messages.
+//! It runs on exactly one core. In every loop iteration the host calls [`Pipeline::on_log_written`]
+//! for each completed log write, [`Pipeline::on_task_done`] and similar methods for messages from
+//! other threads, and [`Pipeline::run_iteration`] once its shard has applied what was published.
+//! After each call the host executes the effects and delivers the shard messages.
 
 use super::apply_stage::ApplyStage;
 use super::commit_window::CommitWindow;
@@ -12,7 +13,10 @@ use super::integrity::IntegrityChecks;
 use super::receive::LoadPermit;
 use super::stopping::ShutdownStage;
 use super::work::{BackgroundTask, SnapshotSource, TaskResult};
-use super::{AppliedTree, BackupSource, BatchTimeline, ClockReading, PeerEvent, PipelineEffect, PipelineInputs, ShardMessage};
+use super::{
+    AppliedTree, BackupSource, BatchTimeline, ClockReading, PeerEvent, PipelineEffect,
+    PipelineInputs, ShardMessage,
+};
 use crate::feed::FeedHub;
 use crate::handoff::message::{SubmitRequest, ToSequencer};
 use crate::integrity::{IntegrityConfig, is_digest_frame};
@@ -29,11 +33,14 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Maximum requests taken from one shard per loop iteration. Preparing one takes about a microsecond.
+/// Maximum requests taken from one shard per loop iteration. Preparing one takes about a
+/// microsecond.
 const REQUESTS_PER_ITERATION: usize = 256;
-/// The same while the log is idle. A burst then starts its first write early, and the rest of it is ordered while the disk works.
+/// The same while the log is idle. A burst then starts its first write early, and the rest of it is
+/// ordered while the disk works.
 const REQUESTS_BEFORE_FIRST_WRITE: usize = 96;
-/// Requests whose nodes are prefetched together. More would not stay in the first-level cache until they are ordered.
+/// Requests whose nodes are prefetched together. More would not stay in the first-level cache until
+/// they are ordered.
 const REQUESTS_PER_PREFETCH: usize = 32;
 /// Such a group ends early once its multis have this many operations.
 const OPERATIONS_PER_PREFETCH: usize = 32;
@@ -54,8 +61,8 @@ pub struct PipelineConfig {
     pub tick_ms: u64,
     /// A secret for [`crate::tree::TreeState::with_seed`].
     pub hash_seed: u64,
-    /// Number of changed nodes from which a batch is applied on a background thread, which then also validates large requests. `None` if
-    /// this core has no clients to delay.
+    /// Number of changed nodes from which a batch is applied on a background thread, which then
+    /// also validates large requests. `None` if this core has no clients to delay.
     pub large_step_nodes: Option<u64>,
 }
 
@@ -81,13 +88,15 @@ pub struct Pipeline {
     /// Set while a peer's snapshot is being installed.
     pub(super) installing: Option<SnapshotInstall>,
     load_permit: LoadPermit,
-    /// Committed batches waiting for a background thread, which is validating a request or applying the first of them.
+    /// Committed batches waiting for a background thread, which is validating a request or applying
+    /// the first of them.
     pub(super) unapplied: VecDeque<Arc<Batch>>,
     pub(super) apply_stage: ApplyStage,
     commit_window: CommitWindow,
     timeline: BatchTimeline,
     pub(super) next_tick_ms: u64,
-    /// When the log was last maintained, unless an event has changed something since. Iterations that only serve reads then skip it.
+    /// When the log was last maintained, unless an event has changed something since. Iterations
+    /// that only serve reads then skip it.
     maintained_ms: Option<u64>,
     /// The applied zxid at the last tick.
     compacted_at: Zxid,
@@ -99,7 +108,12 @@ pub struct Pipeline {
 }
 
 impl Pipeline {
-    pub fn new(config: PipelineConfig, tree: AppliedTree, mut sequencer: Sequencer, journal: Journal) -> Pipeline {
+    pub fn new(
+        config: PipelineConfig,
+        tree: AppliedTree,
+        mut sequencer: Sequencer,
+        journal: Journal,
+    ) -> Pipeline {
         sequencer.restore_admissions(tree.state());
         Pipeline {
             config,
@@ -179,19 +193,27 @@ impl Pipeline {
             cluster: journal.superblock().cluster,
             log: journal.reader_map(),
             log_base: journal.log_base(),
-            snapshot_zxid: journal.superblock().snapshot.map(|snapshot| snapshot.position.zxid),
+            snapshot_zxid: journal
+                .superblock()
+                .snapshot
+                .map(|snapshot| snapshot.position.zxid),
         })
     }
 
     /// Starts a leadership transfer on an operator's command, and returns whether it has begun.
     #[doc(hidden)]
-    pub fn move_leadership(&mut self, to: crate::zab::priority::LeadershipMove, now: ClockReading) -> bool {
+    pub fn move_leadership(
+        &mut self,
+        to: crate::zab::priority::LeadershipMove,
+        now: ClockReading,
+    ) -> bool {
         let has_begun = self.sequencer.move_leadership(to, now.ms);
         self.drain_effects(now);
         has_begun
     }
 
-    /// Ends a local session of this server on an operator's request. Returns false if there is no such session.
+    /// Ends a local session of this server on an operator's request. Returns false if there is no
+    /// such session.
     pub fn end_local_session(&mut self, session: i64, now: ClockReading) -> bool {
         let ended = self.sequencer.end_if_local(session);
         self.drain_effects(now);
@@ -204,7 +226,8 @@ impl Pipeline {
         self.effects.pop_front()
     }
 
-    /// Returns the next message for the shards. Call [`Pipeline::pop_shard_message`] after delivering it; until then it blocks all later messages.
+    /// Returns the next message for the shards. Call [`Pipeline::pop_shard_message`] after
+    /// delivering it; until then it blocks all later messages.
     pub fn next_shard_message(&self) -> Option<&ShardMessage> {
         self.shard_messages.front()
     }
@@ -234,8 +257,9 @@ impl Pipeline {
         self.journal.set_disk_room(room);
     }
 
-    /// Keeps the tree within `bytes`, which the host derives from the memory that the process really uses. Ignored while a background
-    /// thread has the tree or builds another, whose memory is not counted yet.
+    /// Keeps the tree within `bytes`, which the host derives from the memory that the process
+    /// really uses. Ignored while a background thread has the tree or builds another, whose memory
+    /// is not counted yet.
     pub fn cap_tree_bytes(&mut self, bytes: usize, now: ClockReading) {
         if self.installing.is_none() && self.unapplied.is_empty() && !self.is_busy() {
             self.sequencer.cap_tree_bytes(bytes);
@@ -246,23 +270,32 @@ impl Pipeline {
     /// Reports the completion of a log write.
     pub fn on_log_written(&mut self, op: LogWriteId, result: Result<(), Errno>, now: ClockReading) {
         self.timeline.write_ended(now.us);
-        self.journal.on_written(op, result, now.ms, &mut self.journal_effects);
+        self.journal
+            .on_written(op, result, now.ms, &mut self.journal_effects);
         self.drain_effects(now);
     }
 
     /// Runs one loop iteration: orders the new requests and starts the next log write.
     pub fn run_iteration(&mut self, inputs: &mut impl PipelineInputs, now: ClockReading) {
         if self.is_busy() {
-            // A batch that was sent ahead must not wait for the tree, or its wait counts as a lag of the disk and deposes this leader.
-            let is_log_behind = self.leads() && self.sequencer.zab().appended().zxid > self.journal.appended().zxid;
+            // A batch that was sent ahead must not wait for the tree, or its wait counts as a lag
+            // of the disk and deposes this leader.
+            let is_log_behind =
+                self.leads() && self.sequencer.zab().appended().zxid > self.journal.appended().zxid;
             if is_log_behind && !falconer_wire::mutant!(BusyLeaderLeavesLogIdle) {
                 self.append(now);
             }
             self.sequencer.keep_alive(now.ms);
             return self.drain_effects(now);
         }
-        self.sequencer.begin_iteration(std::iter::from_fn(|| inputs.next_receiving()), now.ms);
-        self.sequencer.view_applied(self.tree.view(), self.tree.memory_bytes(), now.ms, now.wall_ms);
+        self.sequencer
+            .begin_iteration(std::iter::from_fn(|| inputs.next_receiving()), now.ms);
+        self.sequencer.view_applied(
+            self.tree.view(),
+            self.tree.memory_bytes(),
+            now.ms,
+            now.wall_ms,
+        );
         self.release_old_versions();
         self.take_peer_events(inputs, now);
         self.advance_shutdown(now);
@@ -272,7 +305,8 @@ impl Pipeline {
         self.tick(now);
         self.drain_effects(now);
         self.check_long_request();
-        self.sequencer.hold_open_batch(self.commit_window.holds(self.sequencer.open_txns(), now.us));
+        self.sequencer
+            .hold_open_batch(self.commit_window.holds(self.sequencer.open_txns(), now.us));
         self.append(now);
         self.sequencer.flush(now.ms);
         self.drain_effects(now);
@@ -292,7 +326,10 @@ impl Pipeline {
             PinPressure::High => self.tree.view().recall_older_views(),
             PinPressure::Exhausted => self.tree.view().revoke_older_views(),
         }
-        if self.writing.as_ref().is_some_and(|writing| writing.keep_going.load(Ordering::Relaxed))
+        if self
+            .writing
+            .as_ref()
+            .is_some_and(|writing| writing.keep_going.load(Ordering::Relaxed))
             && self.sequencer.pinned.take_snapshot_abort()
         {
             self.cancel_snapshot();
@@ -302,7 +339,11 @@ impl Pipeline {
     fn take_peer_events(&mut self, inputs: &mut impl PipelineInputs, now: ClockReading) {
         let mut prefetched = 0;
         while let Some(event) = inputs.next_news() {
-            prefetched = if prefetched > 1 { prefetched - 1 } else { self.prefetch_forwarded(inputs) };
+            prefetched = if prefetched > 1 {
+                prefetched - 1
+            } else {
+                self.prefetch_forwarded(inputs)
+            };
             self.maintained_ms = None;
             match event {
                 PeerEvent::Up { peer, version } => {
@@ -315,8 +356,17 @@ impl Pipeline {
                 }
                 PeerEvent::Message { peer, frame } => {
                     let taken = match frame.batch {
-                        None if is_digest_frame(&frame.fields) => self.on_digest_frame(peer, &frame.fields, now),
-                        batch => self.sequencer.peer_frame(peer, &frame.fields, batch, self.tree.view(), now.ms, now.wall_ms),
+                        None if is_digest_frame(&frame.fields) => {
+                            self.on_digest_frame(peer, &frame.fields, now)
+                        }
+                        batch => self.sequencer.peer_frame(
+                            peer,
+                            &frame.fields,
+                            batch,
+                            self.tree.view(),
+                            now.ms,
+                            now.wall_ms,
+                        ),
                     };
                     if taken.is_none() {
                         inputs.refuse(peer, "received a malformed message");
@@ -326,9 +376,17 @@ impl Pipeline {
         }
     }
 
-    /// Prefetches the nodes of the next writes that followers have forwarded. Returns how many events that covers.
+    /// Prefetches the nodes of the next writes that followers have forwarded. Returns how many
+    /// events that covers.
     fn prefetch_forwarded(&self, inputs: &impl PipelineInputs) -> usize {
-        let Some(mut prefetch) = self.tree.view().prefetch().filter(|_| self.sequencer.proposes()) else { return REQUESTS_PER_PREFETCH };
+        let Some(mut prefetch) = self
+            .tree
+            .view()
+            .prefetch()
+            .filter(|_| self.sequencer.proposes())
+        else {
+            return REQUESTS_PER_PREFETCH;
+        };
         let (mut messages, mut operations) = (0, 0);
         inputs.peek_messages(REQUESTS_PER_PREFETCH, |fields| {
             if operations >= OPERATIONS_PER_PREFETCH {
@@ -344,9 +402,12 @@ impl Pipeline {
         messages
     }
 
-    /// Returns whether requests are accepted in this iteration. They are not while earlier messages wait for space in the shards' rings.
+    /// Returns whether requests are accepted in this iteration. They are not while earlier messages
+    /// wait for space in the shards' rings.
     pub fn admits(&self) -> bool {
-        self.stage != ShutdownStage::Leaving && self.shard_messages.is_empty() && self.sequencer.admits()
+        self.stage != ShutdownStage::Leaving
+            && self.shard_messages.is_empty()
+            && self.sequencer.admits()
     }
 
     fn take_requests(&mut self, inputs: &mut impl PipelineInputs, now: ClockReading) {
@@ -355,17 +416,33 @@ impl Pipeline {
         }
         let is_log_idle = self.journal.ready() && self.sequencer.open_txns() == 0;
         for shard in 0..self.config.cores {
-            let mut left = if is_log_idle { REQUESTS_BEFORE_FIRST_WRITE } else { REQUESTS_PER_ITERATION };
+            let mut left = if is_log_idle {
+                REQUESTS_BEFORE_FIRST_WRITE
+            } else {
+                REQUESTS_PER_ITERATION
+            };
             while left > 0 && self.sequencer.admits() {
                 let count = self.prefetch_group(inputs, shard, left.min(REQUESTS_PER_PREFETCH));
-                left = if self.take_group(inputs, shard, count, now) { left - count } else { 0 };
+                left = if self.take_group(inputs, shard, count, now) {
+                    left - count
+                } else {
+                    0
+                };
             }
         }
     }
 
-    /// Prefetches the nodes of up to `most` requests of one shard. Returns how many requests to order next.
+    /// Prefetches the nodes of up to `most` requests of one shard. Returns how many requests to
+    /// order next.
     fn prefetch_group(&self, inputs: &mut impl PipelineInputs, shard: usize, most: usize) -> usize {
-        let Some(mut prefetch) = self.tree.view().prefetch().filter(|_| self.sequencer.proposes()) else { return most };
+        let Some(mut prefetch) = self
+            .tree
+            .view()
+            .prefetch()
+            .filter(|_| self.sequencer.proposes())
+        else {
+            return most;
+        };
         let (mut requests, mut operations) = (0, 0);
         inputs.peek(shard, most, |record| {
             if operations >= OPERATIONS_PER_PREFETCH {
@@ -378,15 +455,34 @@ impl Pipeline {
                 operations += prefetch.add_write(submit.opcode, submit.body);
             }
         });
-        if operations >= OPERATIONS_PER_PREFETCH { requests } else { most }
+        if operations >= OPERATIONS_PER_PREFETCH {
+            requests
+        } else {
+            most
+        }
     }
 
     /// Orders up to `count` requests of one shard, and returns whether there were that many.
-    fn take_group(&mut self, inputs: &mut impl PipelineInputs, shard: usize, mut count: usize, now: ClockReading) -> bool {
-        let Pipeline { sequencer, tree, .. } = self;
+    fn take_group(
+        &mut self,
+        inputs: &mut impl PipelineInputs,
+        shard: usize,
+        mut count: usize,
+        now: ClockReading,
+    ) -> bool {
+        let Pipeline {
+            sequencer, tree, ..
+        } = self;
         inputs.requests(shard, count, |record| {
             let (lookups, record) = ShardLookups::split(record);
-            sequencer.on_shard_record(shard as u16, &ToSequencer::decode(record), lookups.as_ref(), tree.view(), now.ms, now.wall_ms);
+            sequencer.on_shard_record(
+                shard as u16,
+                &ToSequencer::decode(record),
+                lookups.as_ref(),
+                tree.view(),
+                now.ms,
+                now.wall_ms,
+            );
             count -= 1;
             sequencer.admits()
         });
@@ -399,12 +495,20 @@ impl Pipeline {
 
     fn tick(&mut self, now: ClockReading) {
         // A standalone server has no replication deadlines; only the regular tick applies.
-        let due = now.ms >= self.tick_due_ms() || self.sequencer.has_more() || !self.config.alone && now.ms >= self.sequencer.deadline_ms();
+        let due = now.ms >= self.tick_due_ms()
+            || self.sequencer.has_more()
+            || !self.config.alone && now.ms >= self.sequencer.deadline_ms();
         let stopped = self.stage == ShutdownStage::Leaving && self.config.alone;
         if due && self.begun && !stopped {
             self.next_tick_ms = (now.ms + 1).next_multiple_of(self.config.tick_ms);
-            self.feed.update_stats(|stats| stats.oldest = self.journal.history_base());
-            self.sequencer.view_tick(self.tree.view(), self.tree.state_if_home(), now.ms, now.wall_ms);
+            self.feed
+                .update_stats(|stats| stats.oldest = self.journal.history_base());
+            self.sequencer.view_tick(
+                self.tree.view(),
+                self.tree.state_if_home(),
+                now.ms,
+                now.wall_ms,
+            );
             self.tick_stage(self.sequencer.is_reaping_due(now.ms));
             if self.installing.is_none() && self.shard_messages.is_empty() && !self.tree.is_lent() {
                 self.compact(now);
@@ -412,11 +516,14 @@ impl Pipeline {
         }
     }
 
-    /// Compacts the tree. Under load each batch does part of that work; when idle, the next tick is brought forward.
+    /// Compacts the tree. Under load each batch does part of that work; when idle, the next tick is
+    /// brought forward.
     fn compact(&mut self, now: ClockReading) {
-        let is_idle = std::mem::replace(&mut self.compacted_at, self.tree.position().zxid) == self.compacted_at;
+        let is_idle = std::mem::replace(&mut self.compacted_at, self.tree.position().zxid)
+            == self.compacted_at;
         if let Some(committed) = self.tree.compact(is_idle) {
-            self.shard_messages.push_back(ShardMessage::Batch(Arc::new(committed)));
+            self.shard_messages
+                .push_back(ShardMessage::Batch(Arc::new(committed)));
             if is_idle {
                 self.next_tick_ms = self.next_tick_ms.min(now.ms + IDLE_COMPACTION_MS);
             }
@@ -431,8 +538,16 @@ impl Pipeline {
         while self.journal.ready()
             && let Some(batch) = self.sequencer.next_batch()
         {
-            assert!(self.installing.is_none(), "no batch of the old log remains while a snapshot is installed");
-            let Pipeline { journal, sequencer, journal_effects: wanted, .. } = self;
+            assert!(
+                self.installing.is_none(),
+                "no batch of the old log remains while a snapshot is installed"
+            );
+            let Pipeline {
+                journal,
+                sequencer,
+                journal_effects: wanted,
+                ..
+            } = self;
             for batch in journal.append(batch, |bytes| sequencer.next_batch_within(bytes), wanted) {
                 self.timeline.ordered(&batch, self.leads(), now.us);
                 self.sequencer.on_appended(batch, now.ms);
@@ -443,24 +558,35 @@ impl Pipeline {
 
     /// Writes the durability marker, updates log retention and starts a snapshot if one is due.
     fn maintain_log(&mut self, now: ClockReading) {
-        if self.journal.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= now.ms) {
+        if self
+            .journal
+            .deadline_ms()
+            .is_some_and(|deadline_ms| deadline_ms <= now.ms)
+        {
             self.journal.tick(now.ms, &mut self.journal_effects);
             self.drain_effects(now);
         }
-        self.journal.observe(self.tree.memory_bytes().saturating_sub(self.tree.view().pinned_bytes()) as u64, now.ms);
+        self.journal.observe(
+            self.tree
+                .memory_bytes()
+                .saturating_sub(self.tree.view().pinned_bytes()) as u64,
+            now.ms,
+        );
         if self.installing.is_some() {
             return;
         }
         let snapshot = self.journal.superblock().snapshot;
         self.sequencer.log_kept(self.journal.log_base(), snapshot);
         self.journal.retain(self.sequencer.held_by_others());
-        self.journal.retain_snapshot(self.sequencer.zab().oldest_snapshot_sent());
+        self.journal
+            .retain_snapshot(self.sequencer.zab().oldest_snapshot_sent());
         // Only committed batches are applied; a follower's log may hold more.
         let from_zxid = self.journal.durable().zxid.min(self.sequencer.committed());
         let floor = snapshot.map_or(Zxid::ZERO, |s| s.position.zxid);
         // Under load the apply stage never catches up with the log.
         let applied = self.tree.position().zxid;
-        let has_come = (applied >= from_zxid || self.apply_stage.is_applying()) && from_zxid.min(applied) > floor;
+        let has_come = (applied >= from_zxid || self.apply_stage.is_applying())
+            && from_zxid.min(applied) > floor;
         let may = self.stage == ShutdownStage::Running
             && self.integrity.allows_snapshot()
             && self.sequencer.pinned.pressure() != PinPressure::Exhausted;
@@ -474,18 +600,36 @@ impl Pipeline {
         // A diverged server must find out before a peer fetches this snapshot.
         self.integrity.compare_soon();
         let still = Arc::new(AtomicBool::new(true));
-        self.writing = Some(SnapshotInProgress { keep_going: still.clone(), since_ms: now.ms });
-        let (view, position, cluster) = (self.tree.view().clone(), self.tree.position(), self.journal.superblock().cluster);
-        self.effects.push_back(PipelineEffect::Work(BackgroundTask::Snapshot(SnapshotSource { view, position, cluster, still })));
+        self.writing = Some(SnapshotInProgress {
+            keep_going: still.clone(),
+            since_ms: now.ms,
+        });
+        let (view, position, cluster) = (
+            self.tree.view().clone(),
+            self.tree.position(),
+            self.journal.superblock().cluster,
+        );
+        self.effects
+            .push_back(PipelineEffect::Work(BackgroundTask::Snapshot(
+                SnapshotSource {
+                    view,
+                    position,
+                    cluster,
+                    still,
+                },
+            )));
     }
 
     pub(super) fn cancel_snapshot(&self) {
-        self.writing.iter().for_each(|writing| writing.keep_going.store(false, Ordering::Relaxed));
+        self.writing
+            .iter()
+            .for_each(|writing| writing.keep_going.store(false, Ordering::Relaxed));
     }
 
     // ---- between the sequencer and the journal
 
-    /// Routes effects between the sequencer and the journal until both are idle, and queues the remaining ones for the host.
+    /// Routes effects between the sequencer and the journal until both are idle, and queues the
+    /// remaining ones for the host.
     #[inline]
     pub(super) fn drain_effects(&mut self, now: ClockReading) {
         if self.sequencer.has_effects() || !self.journal_effects.is_empty() {
@@ -503,7 +647,9 @@ impl Pipeline {
                 return;
             }
             let mut wanted = std::mem::take(&mut self.journal_effects);
-            wanted.drain(..).for_each(|effect| self.on_journal_effect(effect, now));
+            wanted
+                .drain(..)
+                .for_each(|effect| self.on_journal_effect(effect, now));
             if self.journal_effects.is_empty() {
                 self.journal_effects = wanted;
             }
@@ -512,31 +658,53 @@ impl Pipeline {
 
     fn on_journal_effect(&mut self, effect: log::JournalEffect, now: ClockReading) {
         match effect {
-            log::JournalEffect::Write { op, slot, offset, frame } => {
+            log::JournalEffect::Write {
+                op,
+                slot,
+                offset,
+                frame,
+            } => {
                 self.timeline.write_begins(now.us);
-                self.effects.push_back(PipelineEffect::Write { op, slot, offset, frame });
+                self.effects.push_back(PipelineEffect::Write {
+                    op,
+                    slot,
+                    offset,
+                    frame,
+                });
             }
             log::JournalEffect::Durable(position) => {
                 self.timeline.durable(position.zxid, now.us);
                 self.sequencer.on_durable(position, now.ms);
             }
-            log::JournalEffect::Background(job) => self.effects.push_back(PipelineEffect::Work(BackgroundTask::Job(job))),
+            log::JournalEffect::Background(job) => self
+                .effects
+                .push_back(PipelineEffect::Work(BackgroundTask::Job(job))),
             log::JournalEffect::Promised(promise) => self.sequencer.promised(promise, now.ms),
             log::JournalEffect::Installed(pointer) => self.begin_install(pointer),
-            log::JournalEffect::Fatal(failure) => self.effects.push_back(PipelineEffect::Fatal(failure)),
+            log::JournalEffect::Fatal(failure) => {
+                self.effects.push_back(PipelineEffect::Fatal(failure))
+            }
         }
     }
 
     fn on_sequencer_effect(&mut self, effect: SequencerEffect, now: ClockReading) {
         match effect {
             SequencerEffect::Publish(batch) => {
-                assert!(self.installing.is_none(), "nothing is published while a snapshot is installed");
-                self.commit_window.on_commit(batch.txns().len(), self.sequencer.open_txns());
+                assert!(
+                    self.installing.is_none(),
+                    "nothing is published while a snapshot is installed"
+                );
+                self.commit_window
+                    .on_commit(batch.txns().len(), self.sequencer.open_txns());
                 let times = self.timeline.committed(&batch, self.leads(), now.us);
                 self.publish(batch, times);
             }
-            SequencerEffect::Down { shard, message } => self.shard_messages.push_back(ShardMessage::Answer { shard, message }),
-            SequencerEffect::Members(members) => self.effects.push_back(PipelineEffect::Members(members)),
+            SequencerEffect::Down { shard, message } => self
+                .shard_messages
+                .push_back(ShardMessage::Answer { shard, message }),
+            SequencerEffect::Members(members) => {
+                self.effects.push_back(PipelineEffect::Members(members))
+            }
             SequencerEffect::Replication(effect) => self.on_replication_effect(effect, now),
         }
     }
@@ -547,40 +715,77 @@ impl Pipeline {
             zab::ZabEffect::Send { peer, message } => PipelineEffect::Send { peer, message },
             zab::ZabEffect::Disconnect { peer, why } => PipelineEffect::Disconnect { peer, why },
             zab::ZabEffect::SetAside => PipelineEffect::SetAside,
-            zab::ZabEffect::Remember(disks) => return self.journal.remember(&disks, &mut self.journal_effects),
-            zab::ZabEffect::Find { peer, missing } => {
-                PipelineEffect::Work(BackgroundTask::Find { log: self.journal.reader_map(), peer, missing })
+            zab::ZabEffect::Remember(disks) => {
+                return self.journal.remember(&disks, &mut self.journal_effects);
             }
-            zab::ZabEffect::Fill { hole, batches } => PipelineEffect::Work(BackgroundTask::Fill { hole, batches }),
-            zab::ZabEffect::Promise(promise) => return self.journal.promise(promise, &mut self.journal_effects),
-            zab::ZabEffect::Truncate(to) => return self.journal.truncate(to, &mut self.journal_effects),
-            zab::ZabEffect::Feed { after, token } => {
-                PipelineEffect::Work(BackgroundTask::Feed { log: self.journal.reader_map(), after, token })
+            zab::ZabEffect::Find { peer, missing } => PipelineEffect::Work(BackgroundTask::Find {
+                log: self.journal.reader_map(),
+                peer,
+                missing,
+            }),
+            zab::ZabEffect::Fill { hole, batches } => {
+                PipelineEffect::Work(BackgroundTask::Fill { hole, batches })
             }
-            zab::ZabEffect::ReadSnapshot { peer, pointer, offset } => {
+            zab::ZabEffect::Promise(promise) => {
+                return self.journal.promise(promise, &mut self.journal_effects);
+            }
+            zab::ZabEffect::Truncate(to) => {
+                return self.journal.truncate(to, &mut self.journal_effects);
+            }
+            zab::ZabEffect::Feed { after, token } => PipelineEffect::Work(BackgroundTask::Feed {
+                log: self.journal.reader_map(),
+                after,
+                token,
+            }),
+            zab::ZabEffect::ReadSnapshot {
+                peer,
+                pointer,
+                offset,
+            } => {
                 if offset == 0 {
                     self.timeline.snapshot_sent();
                 }
-                PipelineEffect::Work(BackgroundTask::ReadPiece { peer, pointer, cluster, offset })
+                PipelineEffect::Work(BackgroundTask::ReadPiece {
+                    peer,
+                    pointer,
+                    cluster,
+                    offset,
+                })
             }
-            zab::ZabEffect::WriteSnapshot { pointer, offset, bytes, last } => {
+            zab::ZabEffect::WriteSnapshot {
+                pointer,
+                offset,
+                bytes,
+                last,
+            } => {
                 if !self.prepare_to_receive(&pointer) {
                     return self.sequencer.snapshot_wrote(pointer, None, now.ms);
                 }
                 if offset == 0 {
                     tracing::info!(zxid = %pointer.position.zxid, size_mib = pointer.bytes >> 20, "fetching the leader's snapshot");
-                    let fits = self.sequencer.can_load_beside(self.tree.memory_bytes(), pointer.bytes);
-                    self.load_permit.set(fits.then_some((pointer, self.config.hash_seed)));
+                    let fits = self
+                        .sequencer
+                        .can_load_beside(self.tree.memory_bytes(), pointer.bytes);
+                    self.load_permit
+                        .set(fits.then_some((pointer, self.config.hash_seed)));
                 }
-                PipelineEffect::Work(BackgroundTask::StorePiece { pointer, cluster, offset, bytes, last })
+                PipelineEffect::Work(BackgroundTask::StorePiece {
+                    pointer,
+                    cluster,
+                    offset,
+                    bytes,
+                    last,
+                })
             }
-            zab::ZabEffect::Commit(_) | zab::ZabEffect::Change(_) => unreachable!("the sequencer handles commits and role changes"),
+            zab::ZabEffect::Commit(_) | zab::ZabEffect::Change(_) => {
+                unreachable!("the sequencer handles commits and role changes")
+            }
         };
         self.effects.push_back(effect);
     }
 
-    /// Returns whether a chunk of the leader's snapshot can be stored. A local snapshot in progress is obsolete and could have the same
-    /// file name, so it is cancelled and must finish first.
+    /// Returns whether a chunk of the leader's snapshot can be stored. A local snapshot in progress
+    /// is obsolete and could have the same file name, so it is cancelled and must finish first.
     fn prepare_to_receive(&mut self, pointer: &SnapshotPointer) -> bool {
         if self.writing.is_some() {
             falconer_wire::mark!("local snapshot abandoned for a peer snapshot");
@@ -595,7 +800,10 @@ impl Pipeline {
     pub fn on_task_done(&mut self, done: TaskResult, now: ClockReading) {
         self.maintained_ms = None;
         match done {
-            TaskResult::Job(result) => self.journal.background_done(result, now.ms, &mut self.journal_effects),
+            TaskResult::Job(result) => {
+                self.journal
+                    .background_done(result, now.ms, &mut self.journal_effects)
+            }
             TaskResult::SnapshotWritten(result) => {
                 if let Some(writing) = self.writing.take() {
                     self.timeline.snapshot(now.ms - writing.since_ms);
@@ -604,35 +812,65 @@ impl Pipeline {
                         self.integrity.on_snapshot_verified(now.ms);
                     }
                 }
-                self.journal.snapshot_written(result, now.ms, &mut self.journal_effects);
+                self.journal
+                    .snapshot_written(result, now.ms, &mut self.journal_effects);
             }
             TaskResult::SnapshotCancelled => {
-                if self.writing.take().is_some_and(|writing| writing.keep_going.load(Ordering::Relaxed)) {
+                if self
+                    .writing
+                    .take()
+                    .is_some_and(|writing| writing.keep_going.load(Ordering::Relaxed))
+                {
                     self.integrity.on_snapshot_rejected();
                 }
                 self.journal.snapshot_cancelled();
             }
-            TaskResult::SnapshotReceived(pointer) if self.sequencer.can_load_beside(self.tree.memory_bytes(), pointer.bytes) => {
-                let (cluster, hash_seed) = (self.journal.superblock().cluster, self.config.hash_seed);
-                self.effects.push_back(PipelineEffect::Work(BackgroundTask::Verify { pointer, cluster, hash_seed }));
+            TaskResult::SnapshotReceived(pointer)
+                if self
+                    .sequencer
+                    .can_load_beside(self.tree.memory_bytes(), pointer.bytes) =>
+            {
+                let (cluster, hash_seed) =
+                    (self.journal.superblock().cluster, self.config.hash_seed);
+                self.effects
+                    .push_back(PipelineEffect::Work(BackgroundTask::Verify {
+                        pointer,
+                        cluster,
+                        hash_seed,
+                    }));
             }
-            TaskResult::SnapshotReceived(pointer) | TaskResult::SnapshotVerified(pointer) if self.journal.receivable(&pointer) => {
+            TaskResult::SnapshotReceived(pointer) | TaskResult::SnapshotVerified(pointer)
+                if self.journal.receivable(&pointer) =>
+            {
                 self.journal.install(pointer, &mut self.journal_effects)
             }
             TaskResult::SnapshotReceived(pointer) | TaskResult::SnapshotVerified(pointer) => {
                 self.sequencer.snapshot_wrote(pointer, None, now.ms)
             }
-            TaskResult::PieceStored { pointer, end } => self.sequencer.snapshot_wrote(pointer, end, now.ms),
-            TaskResult::PieceRead { peer, pointer, offset, bytes } => {
-                self.sequencer.snapshot_read(peer, pointer, offset, bytes.as_deref(), now.ms)
+            TaskResult::PieceStored { pointer, end } => {
+                self.sequencer.snapshot_wrote(pointer, end, now.ms)
             }
+            TaskResult::PieceRead {
+                peer,
+                pointer,
+                offset,
+                bytes,
+            } => self
+                .sequencer
+                .snapshot_read(peer, pointer, offset, bytes.as_deref(), now.ms),
             TaskResult::Loaded(state) => self.on_loaded(state),
             TaskResult::Applied((state, committed)) => self.on_applied(state, committed),
             TaskResult::Staged(result) => self.on_staged(result),
             TaskResult::Checked(done) => self.on_validated(done.0, done.1),
             TaskResult::Replaced(made) => self.on_replaced(made),
-            TaskResult::Fed { token, batches } => self.sequencer.on_batches_read(token, batches, now.ms),
-            TaskResult::Found { peer, missing, batch } => self.sequencer.found(peer, missing, batch, now.ms),
+            TaskResult::Fed { token, batches } => {
+                self.sequencer.on_batches_read(token, batches, now.ms)
+            }
+            TaskResult::Found {
+                peer,
+                missing,
+                batch,
+            } => self.sequencer.found(peer, missing, batch, now.ms),
             TaskResult::Filled => self.effects.push_back(PipelineEffect::StartAgain),
         }
         self.drain_effects(now);
@@ -645,26 +883,37 @@ impl Pipeline {
 
     // ---- deadlines
 
-    /// Returns when the batch that waits for more transactions is due. [`Pipeline::deadline_ms`] includes this time, rounded up.
+    /// Returns when the batch that waits for more transactions is due. [`Pipeline::deadline_ms`]
+    /// includes this time, rounded up.
     pub fn commit_window_end_us(&self) -> Option<u64> {
         self.commit_window.end_us().filter(|_| !self.is_busy())
     }
 
-    /// Returns when the next iteration is due if no event arrives. A deadline that has already passed is waiting for a completion, and is
-    /// checked again after `timeout_ms`.
+    /// Returns when the next iteration is due if no event arrives. A deadline that has already
+    /// passed is waiting for a completion, and is checked again after `timeout_ms`.
     pub fn deadline_ms(&self, now: ClockReading, timeout_ms: u64) -> u64 {
         if self.is_busy() {
             return now.ms + timeout_ms;
         }
         let later = |ms: u64| if ms > now.ms { ms } else { now.ms + timeout_ms };
         // Nothing is due before `begin`, which wakes the loop itself.
-        let tick_ms = if self.begun { self.tick_due_ms() } else { now.ms + self.config.tick_ms };
-        let sequencer_ms = (!self.config.alone && self.begun).then(|| later(self.sequencer.deadline_ms()));
+        let tick_ms = if self.begun {
+            self.tick_due_ms()
+        } else {
+            now.ms + self.config.tick_ms
+        };
+        let sequencer_ms =
+            (!self.config.alone && self.begun).then(|| later(self.sequencer.deadline_ms()));
         let window_ms = self.commit_window.end_us().map(|us| us.div_ceil(1000));
-        let first = [sequencer_ms, window_ms, self.sequencer.pinned.pause_end_ms(), self.journal.deadline_ms().map(later)]
-            .into_iter()
-            .flatten()
-            .min();
+        let first = [
+            sequencer_ms,
+            window_ms,
+            self.sequencer.pinned.pause_end_ms(),
+            self.journal.deadline_ms().map(later),
+        ]
+        .into_iter()
+        .flatten()
+        .min();
         first.map_or(tick_ms, |ms| ms.min(tick_ms))
     }
 }

@@ -1,4 +1,5 @@
-//! Loads a `TreeState` from the data directory: a snapshot, then the log after it. Modifies no file; the caller decides how much to replay.
+//! Loads a `TreeState` from the data directory: a snapshot, then the log after it. Modifies no
+//! file; the caller decides how much to replay.
 
 use crate::log::disk::Disk;
 use crate::log::recovery::{RecoveredLog, RecoveryError};
@@ -21,7 +22,8 @@ pub enum LoadError {
     Records(#[from] SnapshotLoadError),
 }
 
-/// Loads the `TreeState` up to zxid `until`. `seed`: see [`TreeState::with_seed`]. `report` is called with the bytes read so far.
+/// Loads the `TreeState` up to zxid `until`. `seed`: see [`TreeState::with_seed`]. `report` is
+/// called with the bytes read so far.
 pub fn load_state<D: Disk>(
     disk: &D,
     recovered: &RecoveredLog,
@@ -31,13 +33,22 @@ pub fn load_state<D: Disk>(
 ) -> Result<TreeState, LoadError> {
     let state = if recovered.snapshot.is_some() {
         let mut loader = SnapshotLoader::with_seed(true, seed);
-        recovered.load_snapshot(disk, |chunk| loader.push(chunk), |bytes, _total| report(bytes))?;
+        recovered.load_snapshot(
+            disk,
+            |chunk| loader.push(chunk),
+            |bytes, _total| report(bytes),
+        )?;
         loader.finish()?
     } else {
         TreeState::with_seed(true, seed)
     };
     let mut replayer = LogReplayer::new(state);
-    recovered.replay(disk, until, |batch| replayer.apply(batch), |bytes, _total| report(bytes))?;
+    recovered.replay(
+        disk,
+        until,
+        |batch| replayer.apply(batch),
+        |bytes, _total| report(bytes),
+    )?;
     Ok(replayer.finish())
 }
 
@@ -61,11 +72,22 @@ pub(super) fn read_snapshot<D: Disk>(
     progress: impl FnMut(u64),
 ) -> Result<SnapshotLoader, LoadError> {
     let mut loader = SnapshotLoader::with_seed(true, seed);
-    let read = snapshot::read(disk, &pointer.file_name(), cluster, |chunk| loader.push(chunk), progress)?;
-    if read == *pointer { Ok(loader) } else { Err(LoadError::Other) }
+    let read = snapshot::read(
+        disk,
+        &pointer.file_name(),
+        cluster,
+        |chunk| loader.push(chunk),
+        progress,
+    )?;
+    if read == *pointer {
+        Ok(loader)
+    } else {
+        Err(LoadError::Other)
+    }
 }
 
-/// Applies the next batch of the log without producing responses or watch events. [`LogReplayer`] is faster for many batches.
+/// Applies the next batch of the log without producing responses or watch events. [`LogReplayer`]
+/// is faster for many batches.
 pub fn replay(state: &mut TreeState, batch: &Batch) {
     state.replay_unsettled(batch, false);
     state.settle();

@@ -1,12 +1,13 @@
-//! The composition of a server's state machines. Every host (the runtime, the simulator) runs it and only executes its effects.
+//! The composition of a server's state machines. Every host (the runtime, the simulator) runs it
+//! and only executes its effects.
 //!
 //! ```text
 //! one loop iteration on the pipeline's core, see [`Pipeline`]:
 //!   completed log writes ── apply and publish what they commit ── this core's shard applies it
 //!   ── background completions ── peer events ── requests ── next log write ── messages, snapshots
 //! ```
-//! No clocks, files, sockets or threads are used here: time is an argument, disks are behind [`crate::log::disk::Disk`], and everything
-//! else is an [`PipelineEffect`].
+//! No clocks, files, sockets or threads are used here: time is an argument, disks are behind
+//! [`crate::log::disk::Disk`], and everything else is an [`PipelineEffect`].
 
 mod apply;
 mod apply_stage;
@@ -59,10 +60,19 @@ pub struct ClockReading {
 
 /// An action that the host performs for the pipeline, in the order emitted.
 pub enum PipelineEffect {
-    /// Write the frame to the slot's file, durably (O_DSYNC), then call [`Pipeline::on_log_written`]. A short write is an error.
-    Write { op: LogWriteId, slot: u32, offset: u64, frame: LogWriteBuffer },
+    /// Write the frame to the slot's file, durably (O_DSYNC), then call
+    /// [`Pipeline::on_log_written`]. A short write is an error.
+    Write {
+        op: LogWriteId,
+        slot: u32,
+        offset: u64,
+        frame: LogWriteBuffer,
+    },
     /// Send a message on the link to `peer`.
-    Send { peer: u16, message: EncodedPeerMessage },
+    Send {
+        peer: u16,
+        message: EncodedPeerMessage,
+    },
     /// The new membership. Keep links to these servers.
     Members(Members),
     /// Close the link to `peer`. A new one may be established at once.
@@ -73,13 +83,15 @@ pub enum PipelineEffect {
     TellAll(CoreControl),
     /// The disk has lost acknowledged data: quarantine its files and restart without them.
     SetAside,
-    /// Restart from the disk: the log has been repaired, or a snapshot being installed does not fit in memory next to the old tree.
+    /// Restart from the disk: the log has been repaired, or a snapshot being installed does not fit
+    /// in memory next to the old tree.
     StartAgain,
     /// Exit the process: the server must send nothing more that depends on this disk.
     Fatal(DiskFailure),
 }
 
-/// A message from the pipeline to the shards. All form one sequence, so a response emitted before a batch is delivered before it.
+/// A message from the pipeline to the shards. All form one sequence, so a response emitted before a
+/// batch is delivered before it.
 #[derive(Clone)]
 pub enum ShardMessage {
     Answer {
@@ -93,18 +105,21 @@ pub enum ShardMessage {
 /// An infrequent control message to all cores.
 #[derive(Clone)]
 pub enum CoreControl {
-    /// The tree is about to be replaced: close all client connections, then call [`Pipeline::evicted`].
+    /// The tree is about to be replaced: close all client connections, then call
+    /// [`Pipeline::evicted`].
     Evict,
     /// Switch to this view, then call [`Pipeline::swapped`].
     Swap(Arc<TreeView>),
-    /// The server is stopping: accept nothing new, complete the requests in flight and close, then call [`Pipeline::answered`].
+    /// The server is stopping: accept nothing new, complete the requests in flight and close, then
+    /// call [`Pipeline::answered`].
     Leave,
 }
 
 /// An event on a link to another server.
 #[derive(Debug)]
 pub enum PeerEvent {
-    /// A new link, on which nothing has been sent or received. The peer supports protocol versions up to `version`.
+    /// A new link, on which nothing has been sent or received. The peer supports protocol versions
+    /// up to `version`.
     Up {
         peer: u16,
         version: u16,
@@ -123,7 +138,9 @@ pub enum PeerEvent {
 impl PeerEvent {
     pub fn peer(&self) -> u16 {
         match self {
-            PeerEvent::Up { peer, .. } | PeerEvent::Down { peer, .. } | PeerEvent::Message { peer, .. } => *peer,
+            PeerEvent::Up { peer, .. }
+            | PeerEvent::Down { peer, .. }
+            | PeerEvent::Message { peer, .. } => *peer,
         }
     }
 }
@@ -136,14 +153,17 @@ pub trait PipelineInputs {
     fn next_receiving(&mut self) -> Option<u16> {
         None
     }
-    /// Passes the fields of the messages among the next `max` peer events to `see`. May skip messages.
+    /// Passes the fields of the messages among the next `max` peer events to `see`. May skip
+    /// messages.
     #[doc(hidden)]
     fn peek_messages(&self, _max: usize, _see: impl FnMut(&[u8])) {}
     /// Closes a link at once and discards its remaining events.
     fn refuse(&mut self, peer: u16, why: &'static str);
-    /// Passes up to `max` of the next records of a shard's ring to `see` without consuming them. May skip records.
+    /// Passes up to `max` of the next records of a shard's ring to `see` without consuming them.
+    /// May skip records.
     fn peek(&self, shard: usize, max: usize, see: impl FnMut(&[u8]));
-    /// Passes up to `max` records of a shard's ring to `take`, in order, until it returns false. That last record is consumed too.
+    /// Passes up to `max` records of a shard's ring to `take`, in order, until it returns false.
+    /// That last record is consumed too.
     fn requests(&mut self, shard: usize, max: usize, take: impl FnMut(&[u8]) -> bool);
 }
 

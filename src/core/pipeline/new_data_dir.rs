@@ -1,6 +1,8 @@
-//! Initializes an empty data directory with an existing tree, from an import, a backup or a surviving server.
+//! Initializes an empty data directory with an existing tree, from an import, a backup or a
+//! surviving server.
 //!
-//! The directory counts as empty until it is sealed, which is possible only after its snapshot has been loaded successfully.
+//! The directory counts as empty until it is sealed, which is possible only after its snapshot has
+//! been loaded successfully.
 
 use super::load::{LoadError, load_snapshot};
 use crate::log::disk::{Disk, Errno};
@@ -13,12 +15,14 @@ use falconer_wire::batch::{BatchBuilder, LogPosition};
 use falconer_wire::txn::{Op, Origin, Txn};
 use falconer_wire::zxid::Zxid;
 
-/// Gap between the old epoch and the new one. Clients may have seen later epochs than the tree's, and would be rejected without it. It also
-/// makes old servers that return by mistake reject clients of the new ensemble.
+/// Gap between the old epoch and the new one. Clients may have seen later epochs than the tree's,
+/// and would be rejected without it. It also makes old servers that return by mistake reject
+/// clients of the new ensemble.
 pub const EPOCH_JUMP: u32 = 4096;
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// Identity and starting position of a new data directory. Servers with the same cluster id and position form one ensemble.
+/// Identity and starting position of a new data directory. Servers with the same cluster id and
+/// position form one ensemble.
 pub struct NewDataDir {
     pub server: u64,
     pub cluster: u128,
@@ -62,25 +66,55 @@ impl UnsealedDataDir {
 }
 
 impl NewDataDir {
-    /// Writes the snapshot to a prepared directory with `write`, and verifies it by loading it as a server would.
+    /// Writes the snapshot to a prepared directory with `write`, and verifies it by loading it as a
+    /// server would.
     pub fn store_and_load<'d, D: Disk>(
         &self,
         disk: &'d D,
         local: LocalOptions,
         write: impl FnOnce(&mut SnapshotFile<&'d D>) -> Result<(), Errno>,
     ) -> Result<(UnsealedDataDir, TreeState), StoreError> {
-        let NewDataDir { server, cluster, position, epoch } = *self;
-        let LocalOptions { incarnation, segment_bytes, hash_seed } = local;
-        let format = FormatOptions { cluster, server, incarnation, segment_bytes, member: true, after_damage: false, founds: false };
+        let NewDataDir {
+            server,
+            cluster,
+            position,
+            epoch,
+        } = *self;
+        let LocalOptions {
+            incarnation,
+            segment_bytes,
+            hash_seed,
+        } = local;
+        let format = FormatOptions {
+            cluster,
+            server,
+            incarnation,
+            segment_bytes,
+            member: true,
+            after_damage: false,
+            founds: false,
+        };
         let mut file = SnapshotFile::create(disk, cluster, position)?;
         write(&mut file)?;
         let snapshot = file.finish()?;
         let state = load_snapshot(disk, &snapshot, cluster, hash_seed, |_| ())?;
-        Ok((UnsealedDataDir { format, epoch, snapshot }, state))
+        Ok((
+            UnsealedDataDir {
+                format,
+                epoch,
+                snapshot,
+            },
+            state,
+        ))
     }
 
     /// Runs [`NewDataDir::store_and_load`] with the contents of `state`.
-    pub fn store_state<D: Disk>(&self, disk: &D, local: LocalOptions, state: &mut TreeState) -> Result<UnsealedDataDir, StoreError> {
+    pub fn store_state<D: Disk>(
+        &self,
+        disk: &D,
+        local: LocalOptions,
+        state: &mut TreeState,
+    ) -> Result<UnsealedDataDir, StoreError> {
         let view = state.publish();
         let (stored, _) = self.store_and_load(disk, local, |file| {
             let (mut walk, mut chunk, mut more) = (SnapshotEncoder::new(view), Vec::new(), true);
@@ -98,7 +132,18 @@ impl NewDataDir {
 /// Applies `op` to `state` as a transaction that belongs to no session.
 pub fn apply(state: &mut TreeState, time_ms: i64, op: Op<'_>) {
     let mut builder = BatchBuilder::default();
-    let txn = Txn { zxid: state.applied().next(), time_ms, session: 0, origin: Origin::default(), op };
-    builder.push(&txn).expect("a small transaction fits in an empty batch");
-    super::load::replay(state, &builder.close(0, Zxid::ZERO, 0, AlignedBuf::with_capacity(0)));
+    let txn = Txn {
+        zxid: state.applied().next(),
+        time_ms,
+        session: 0,
+        origin: Origin::default(),
+        op,
+    };
+    builder
+        .push(&txn)
+        .expect("a small transaction fits in an empty batch");
+    super::load::replay(
+        state,
+        &builder.close(0, Zxid::ZERO, 0, AlignedBuf::with_capacity(0)),
+    );
 }

@@ -1,4 +1,5 @@
-//! Stores a peer's snapshot on a background thread, and loads its tree. If memory allows, nodes are loaded as their chunks arrive.
+//! Stores a peer's snapshot on a background thread, and loads its tree. If memory allows, nodes are
+//! loaded as their chunks arrive.
 
 use super::load::{LoadError, read_snapshot};
 use super::work::{FatalDiskError, TaskResult, report_leftover};
@@ -10,7 +11,8 @@ use crate::tree::TreeState;
 use crate::tree::snapshot::{JobRunner, SnapshotLoader, run_in_order};
 use std::sync::{Arc, Mutex};
 
-/// Connects a pipeline to the worker of its snapshot lane. It names the snapshot whose tree fits beside the current one, with its hash seed.
+/// Connects a pipeline to the worker of its snapshot lane. It names the snapshot whose tree fits
+/// beside the current one, with its hash seed.
 #[doc(hidden)]
 #[derive(Clone, Default)]
 pub struct LoadPermit(Arc<Mutex<Option<(SnapshotPointer, u64)>>>);
@@ -21,7 +23,11 @@ impl LoadPermit {
     }
 
     fn hash_seed_for(&self, pointer: SnapshotPointer) -> Option<u64> {
-        self.0.lock().expect("lock poisoned").filter(|(permitted, _)| *permitted == pointer).map(|(_, hash_seed)| hash_seed)
+        self.0
+            .lock()
+            .expect("lock poisoned")
+            .filter(|(permitted, _)| *permitted == pointer)
+            .map(|(_, hash_seed)| hash_seed)
     }
 }
 
@@ -41,7 +47,15 @@ pub(super) struct SnapshotReceiver<D: Disk + Clone> {
 impl<D: Disk + Clone> SnapshotReceiver<D> {
     pub(super) fn new(disk: D) -> SnapshotReceiver<D> {
         let permit = LoadPermit::default();
-        SnapshotReceiver { disk, permit, run_jobs: run_in_order, incoming: None, loader: None, verified: None, rejected: None }
+        SnapshotReceiver {
+            disk,
+            permit,
+            run_jobs: run_in_order,
+            incoming: None,
+            loader: None,
+            verified: None,
+            rejected: None,
+        }
     }
 
     /// Frees the nodes of a transfer that may never end. If it does, its file is read again.
@@ -58,8 +72,18 @@ impl<D: Disk + Clone> SnapshotReceiver<D> {
         last: bool,
     ) -> Result<TaskResult, FatalDiskError> {
         let bad = match self.add(pointer, cluster, offset, bytes) {
-            Ok(end) if !last => return Ok(TaskResult::PieceStored { pointer, end: Some(end) }),
-            Ok(_) => match self.incoming.take().expect("a chunk was just stored").finish() {
+            Ok(end) if !last => {
+                return Ok(TaskResult::PieceStored {
+                    pointer,
+                    end: Some(end),
+                });
+            }
+            Ok(_) => match self
+                .incoming
+                .take()
+                .expect("a chunk was just stored")
+                .finish()
+            {
                 Ok(pointer) => return Ok(TaskResult::SnapshotReceived(pointer)),
                 Err(bad) => bad,
             },
@@ -68,30 +92,59 @@ impl<D: Disk + Clone> SnapshotReceiver<D> {
         // Unless the disk has failed, the snapshot is fetched again.
         match bad {
             SnapshotFileError::Io(errno) if errno.is_failure() => {
-                return Err(DiskFailure { file: pointer.file_name(), offset: 0, errno }.into());
+                return Err(DiskFailure {
+                    file: pointer.file_name(),
+                    offset: 0,
+                    errno,
+                }
+                .into());
             }
             // The chunks that were queued behind a failed one.
             SnapshotFileError::Misplaced(_) => {}
-            _ => tracing::warn!(offset, error = %bad, "cannot store the leader's snapshot; fetching it again"),
+            _ => {
+                tracing::warn!(offset, error = %bad, "cannot store the leader's snapshot; fetching it again")
+            }
         }
         self.abandon();
         Ok(TaskResult::PieceStored { pointer, end: None })
     }
 
     /// Stores a chunk and returns the offset of the next one.
-    fn add(&mut self, pointer: SnapshotPointer, cluster: u128, offset: u64, bytes: &[u8]) -> Result<u64, SnapshotFileError> {
+    fn add(
+        &mut self,
+        pointer: SnapshotPointer,
+        cluster: u128,
+        offset: u64,
+        bytes: &[u8],
+    ) -> Result<u64, SnapshotFileError> {
         if offset == 0 {
             self.abandon();
-            self.incoming = Some(IncomingSnapshot::create(self.disk.clone(), cluster, pointer)?);
-            self.loader = self.permit.hash_seed_for(pointer).map(|hash_seed| (pointer, SnapshotLoader::with_seed(true, hash_seed)));
+            self.incoming = Some(IncomingSnapshot::create(
+                self.disk.clone(),
+                cluster,
+                pointer,
+            )?);
+            self.loader = self
+                .permit
+                .hash_seed_for(pointer)
+                .map(|hash_seed| (pointer, SnapshotLoader::with_seed(true, hash_seed)));
         }
-        let file = self.incoming.as_mut().filter(|file| file.pointer() == pointer).ok_or(SnapshotFileError::Misplaced(0))?;
+        let file = self
+            .incoming
+            .as_mut()
+            .filter(|file| file.pointer() == pointer)
+            .ok_or(SnapshotFileError::Misplaced(0))?;
         file.write(offset, bytes)?;
-        file.read_back(|records| self.loader.iter_mut().for_each(|(_, loader)| loader.push(records)))?;
+        file.read_back(|records| {
+            self.loader
+                .iter_mut()
+                .for_each(|(_, loader)| loader.push(records))
+        })?;
         Ok(file.received())
     }
 
-    /// Removes the partial file. Call before a local snapshot is written, which may get the same name.
+    /// Removes the partial file. Call before a local snapshot is written, which may get the same
+    /// name.
     pub(super) fn abandon(&mut self) {
         self.release_memory();
         if let Some(file) = self.incoming.take() {
@@ -99,8 +152,14 @@ impl<D: Disk + Clone> SnapshotReceiver<D> {
         }
     }
 
-    /// Loads a received snapshot before it replaces the log. Its checksums prove only that it is what the sender wrote.
-    pub(super) fn verify(&mut self, pointer: SnapshotPointer, cluster: u128, hash_seed: u64) -> Result<TaskResult, FatalDiskError> {
+    /// Loads a received snapshot before it replaces the log. Its checksums prove only that it is
+    /// what the sender wrote.
+    pub(super) fn verify(
+        &mut self,
+        pointer: SnapshotPointer,
+        cluster: u128,
+        hash_seed: u64,
+    ) -> Result<TaskResult, FatalDiskError> {
         match self.build_tree(pointer, cluster, hash_seed) {
             Ok(state) => {
                 self.verified = Some((pointer, state));
@@ -119,14 +178,34 @@ impl<D: Disk + Clone> SnapshotReceiver<D> {
     }
 
     /// Returns the tree of an installed snapshot.
-    pub(super) fn load(&mut self, pointer: SnapshotPointer, cluster: u128, hash_seed: u64) -> Result<TaskResult, FatalDiskError> {
-        let verified = self.verified.take().filter(|(verified, _)| *verified == pointer).map(|(_, state)| state);
+    pub(super) fn load(
+        &mut self,
+        pointer: SnapshotPointer,
+        cluster: u128,
+        hash_seed: u64,
+    ) -> Result<TaskResult, FatalDiskError> {
+        let verified = self
+            .verified
+            .take()
+            .filter(|(verified, _)| *verified == pointer)
+            .map(|(_, state)| state);
         let state = verified.map_or_else(|| self.build_tree(pointer, cluster, hash_seed), Ok);
-        state.map(TaskResult::Loaded).map_err(|error| self.load_failure(pointer, error))
+        state
+            .map(TaskResult::Loaded)
+            .map_err(|error| self.load_failure(pointer, error))
     }
 
-    fn build_tree(&mut self, pointer: SnapshotPointer, cluster: u128, hash_seed: u64) -> Result<Box<TreeState>, LoadError> {
-        let loader = match self.loader.take().filter(|(loaded, _)| *loaded == pointer && self.incoming.is_none()) {
+    fn build_tree(
+        &mut self,
+        pointer: SnapshotPointer,
+        cluster: u128,
+        hash_seed: u64,
+    ) -> Result<Box<TreeState>, LoadError> {
+        let loader = match self
+            .loader
+            .take()
+            .filter(|(loaded, _)| *loaded == pointer && self.incoming.is_none())
+        {
             Some((_, loader)) => {
                 falconer_wire::mark!("peer snapshot loaded while it arrived");
                 loader
@@ -137,6 +216,9 @@ impl<D: Disk + Clone> SnapshotReceiver<D> {
     }
 
     fn load_failure(&self, pointer: SnapshotPointer, error: LoadError) -> FatalDiskError {
-        FatalDiskError::Load { path: self.disk.path(&pointer.file_name()), error }
+        FatalDiskError::Load {
+            path: self.disk.path(&pointer.file_name()),
+            error,
+        }
     }
 }

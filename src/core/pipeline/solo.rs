@@ -1,13 +1,17 @@
-//! A single-threaded standalone server for tests, fuzz targets and benchmarks. It runs the production pipeline and shards, with clients
-//! represented as byte strings. Log writes complete when the caller says so and are not stored. Run the steps one at a time, or all of them
-//! with [`SoloServer::settle`]:
+//! A single-threaded standalone server for tests, fuzz targets and benchmarks. It runs the
+//! production pipeline and shards, with clients represented as byte strings. Log writes complete
+//! when the caller says so and are not stored. Run the steps one at a time, or all of them with
+//! [`SoloServer::settle`]:
 //!
 //! ```text
 //! receive ── prepare ── publish ── apply ── act
 //! ```
 
 use super::work::{BackgroundTask, TaskResult};
-use super::{AppliedTree, ClockReading, PeerEvent, Pipeline, PipelineConfig, PipelineEffect, PipelineInputs, ShardMessage};
+use super::{
+    AppliedTree, ClockReading, PeerEvent, Pipeline, PipelineConfig, PipelineEffect, PipelineInputs,
+    ShardMessage,
+};
 use crate::conn_id::ConnId;
 use crate::feed::{FeedConfig, FeedHub};
 use crate::handoff::committed::CommittedBatch;
@@ -109,13 +113,19 @@ impl PipelineInputs for &mut [SoloSubmitQueue] {
 
     fn peek(&self, shard: usize, max: usize, mut see: impl FnMut(&[u8])) {
         let SoloSubmitQueue { records, taken } = &self[shard];
-        std::iter::successors(next_record(&records[*taken..]), |(_, rest)| next_record(rest)).take(max).for_each(|(record, _)| see(record));
+        std::iter::successors(next_record(&records[*taken..]), |(_, rest)| {
+            next_record(rest)
+        })
+        .take(max)
+        .for_each(|(record, _)| see(record));
     }
 
     fn requests(&mut self, shard: usize, max: usize, mut take: impl FnMut(&[u8]) -> bool) {
         let SoloSubmitQueue { records, taken } = &mut self[shard];
         for _ in 0..max {
-            let Some((record, rest)) = next_record(&records[*taken..]) else { return };
+            let Some((record, rest)) = next_record(&records[*taken..]) else {
+                return;
+            };
             *taken = records.len() - rest.len();
             if !take(record) {
                 return;
@@ -128,7 +138,11 @@ impl PipelineInputs for &mut [SoloSubmitQueue] {
 fn run_without_disk(task: BackgroundTask) -> TaskResult {
     match task {
         BackgroundTask::Job(_) => TaskResult::Job(Ok(())),
-        BackgroundTask::Snapshot(cut) => TaskResult::SnapshotWritten(Ok(SnapshotPointer { position: cut.position, bytes: 0, digest: 0 })),
+        BackgroundTask::Snapshot(cut) => TaskResult::SnapshotWritten(Ok(SnapshotPointer {
+            position: cut.position,
+            bytes: 0,
+            digest: 0,
+        })),
         BackgroundTask::Check(check) => check.run(),
         BackgroundTask::Apply(step) => TaskResult::Applied(step.apply()),
         BackgroundTask::Replace(replacement) => TaskResult::Replaced(replacement.make()),
@@ -138,11 +152,29 @@ fn run_without_disk(task: BackgroundTask) -> TaskResult {
 
 impl SoloServer {
     pub fn start(config: SoloConfig) -> SoloServer {
-        let SoloConfig { cluster, replica, node, mut state, keeps_batches } = config;
+        let SoloConfig {
+            cluster,
+            replica,
+            node,
+            mut state,
+            keeps_batches,
+        } = config;
         let view = state.publish();
-        let shards: Vec<_> =
-            (0..node.shards).map(|k| Shard::new(ShardConfig { shard: k as u16, ..replica.clone() }, view.clone())).collect();
-        let tail = LogPosition { zxid: state.applied(), chain: 0 };
+        let shards: Vec<_> = (0..node.shards)
+            .map(|k| {
+                Shard::new(
+                    ShardConfig {
+                        shard: k as u16,
+                        ..replica.clone()
+                    },
+                    view.clone(),
+                )
+            })
+            .collect();
+        let tail = LogPosition {
+            zxid: state.applied(),
+            chain: 0,
+        };
         let found = RecoveredLog::nothing(cluster, replica.server, tail);
         let start = ZabStartState {
             promise: found.promise(),
@@ -151,16 +183,32 @@ impl SoloServer {
             ..ZabStartState::fresh(cluster)
         };
         let (cores, large_step_nodes) = (shards.len(), Some(LARGE_STEP_NODES));
-        let pipeline =
-            PipelineConfig { boot: node.boot, server: replica.server, cores, alone: true, tick_ms: 1, hash_seed: 0, large_step_nodes };
+        let pipeline = PipelineConfig {
+            boot: node.boot,
+            server: replica.server,
+            cores,
+            alone: true,
+            tick_ms: 1,
+            hash_seed: 0,
+            large_step_nodes,
+        };
         let journal = Journal::new(&found, LogConfig::default(), 0);
         let mut server = SoloServer {
-            pipeline: Pipeline::new(pipeline, AppliedTree::new(state, tail), Sequencer::new(node, start, 0), journal),
+            pipeline: Pipeline::new(
+                pipeline,
+                AppliedTree::new(state, tail),
+                Sequencer::new(node, start, 0),
+                journal,
+            ),
             submitted: shards.iter().map(|_| SoloSubmitQueue::default()).collect(),
             published: vec![VecDeque::new(); cores],
             shards,
             learners: None,
-            now: ClockReading { ms: 0, us: 0, wall_ms: WALL_MS },
+            now: ClockReading {
+                ms: 0,
+                us: 0,
+                wall_ms: WALL_MS,
+            },
             write: None,
             batches: keeps_batches.then(Vec::new),
             received: HashMap::new(),
@@ -181,7 +229,9 @@ impl SoloServer {
     pub(crate) fn set_feed(&mut self, config: FeedConfig) {
         let hub = Arc::new(FeedHub::new(config));
         self.pipeline.set_feed(hub.clone());
-        self.shards.iter_mut().for_each(|shard| shard.set_feed(hub.clone()));
+        self.shards
+            .iter_mut()
+            .for_each(|shard| shard.set_feed(hub.clone()));
     }
 
     /// Accepts ZooKeeper learners on the last core, which must have no clients.
@@ -200,18 +250,38 @@ impl SoloServer {
     /// Opens a connection. A session created on it gets `entropy` as its password.
     pub fn accept(&mut self, shard: usize, entropy: [u8; 16]) -> SoloClient {
         let peer = "127.0.0.1:5000".parse().expect("an address");
-        let conn = self.shards[shard].accept(peer, ConnectionCounts::default(), entropy).expect("no limit is reached");
+        let conn = self.shards[shard]
+            .accept(peer, ConnectionCounts::default(), entropy)
+            .expect("no limit is reached");
         SoloClient { shard, conn }
     }
 
-    /// Creates a session (if `session` is 0) or resumes one. Returns its id, or 0 if the handshake is rejected.
-    pub fn shake_hands(&mut self, client: SoloClient, session: i64, password: &[u8; 16], timeout_ms: i32) -> i64 {
+    /// Creates a session (if `session` is 0) or resumes one. Returns its id, or 0 if the handshake
+    /// is rejected.
+    pub fn shake_hands(
+        &mut self,
+        client: SoloClient,
+        session: i64,
+        password: &[u8; 16],
+        timeout_ms: i32,
+    ) -> i64 {
         let mut frame = Vec::new();
-        ConnectRequest { protocol_version: 0, last_zxid_seen: 0, timeout_ms, session, password, read_only: Some(false) }.encode(&mut frame);
+        ConnectRequest {
+            protocol_version: 0,
+            last_zxid_seen: 0,
+            timeout_ms,
+            session,
+            password,
+            read_only: Some(false),
+        }
+        .encode(&mut frame);
         self.receive(client, &frame);
         self.settle();
         let answer = self.take_received(client);
-        answer.get(4..).and_then(|record| ConnectResponse::decode(record).ok()).map_or(0, |response| response.session)
+        answer
+            .get(4..)
+            .and_then(|record| ConnectResponse::decode(record).ok())
+            .map_or(0, |response| response.session)
     }
 
     /// Delivers bytes from a client. They are dropped if the connection is paused or closed.
@@ -267,10 +337,12 @@ impl SoloServer {
         self.turn();
     }
 
-    /// Runs a pipeline iteration, and another whenever the `TreeState` returns from a background task.
+    /// Runs a pipeline iteration, and another whenever the `TreeState` returns from a background
+    /// task.
     fn turn(&mut self) {
         loop {
-            self.pipeline.run_iteration(&mut &mut self.submitted[..], self.now);
+            self.pipeline
+                .run_iteration(&mut &mut self.submitted[..], self.now);
             let was_busy = self.pipeline.is_busy();
             self.execute_effects();
             if !was_busy || self.pipeline.is_busy() {
@@ -298,12 +370,21 @@ impl SoloServer {
     /// Applies the published batches on one shard. Returns whether there were any.
     pub fn apply(&mut self, shard: usize) -> bool {
         let had_commits = !self.published[shard].is_empty();
-        if let Some(learners) = self.learners.as_mut().filter(|_| shard + 1 == self.shards.len()) {
-            self.published[shard].iter().for_each(|committed| learners.apply(committed));
+        if let Some(learners) = self
+            .learners
+            .as_mut()
+            .filter(|_| shard + 1 == self.shards.len())
+        {
+            self.published[shard]
+                .iter()
+                .for_each(|committed| learners.apply(committed));
         }
         for committed in self.published[shard].drain(..) {
             self.shards[shard].apply(&committed);
-            if let Some(batch) = Arc::into_inner(committed).and_then(CommittedBatch::into_batch).and_then(Arc::into_inner) {
+            if let Some(batch) = Arc::into_inner(committed)
+                .and_then(CommittedBatch::into_batch)
+                .and_then(Arc::into_inner)
+            {
                 self.pipeline.recycle(batch);
             }
         }
@@ -346,8 +427,12 @@ impl SoloServer {
         loop {
             self.prepare();
             let moved = self.commit() | self.act();
-            let has_submits = self.learners.as_mut().is_some_and(|learners| !learners.submits().is_empty());
-            let takes_more = !self.pipeline.is_busy() && !self.submitted.iter().all(SoloSubmitQueue::is_empty);
+            let has_submits = self
+                .learners
+                .as_mut()
+                .is_some_and(|learners| !learners.submits().is_empty());
+            let takes_more =
+                !self.pipeline.is_busy() && !self.submitted.iter().all(SoloSubmitQueue::is_empty);
             if !moved && !has_submits && !takes_more && self.pipeline.sequencer().serves() {
                 return;
             }
@@ -358,13 +443,22 @@ impl SoloServer {
     pub fn without_background(&mut self, meanwhile: impl FnOnce(&mut SoloServer)) {
         self.stalled = Some(Vec::new());
         meanwhile(self);
-        self.stalled.take().into_iter().flatten().for_each(|task| self.pipeline.on_task_done(run_without_disk(task), self.now));
+        self.stalled
+            .take()
+            .into_iter()
+            .flatten()
+            .for_each(|task| self.pipeline.on_task_done(run_without_disk(task), self.now));
         self.settle();
     }
 
-    /// Advances the clock and ticks the shards. The pipeline sees the new time in its next iteration.
+    /// Advances the clock and ticks the shards. The pipeline sees the new time in its next
+    /// iteration.
     pub fn pass(&mut self, ms: u64) {
-        self.now = ClockReading { ms: self.now.ms + ms, us: self.now.us + ms * 1000, wall_ms: self.now.wall_ms + ms as i64 };
+        self.now = ClockReading {
+            ms: self.now.ms + ms,
+            us: self.now.us + ms * 1000,
+            wall_ms: self.now.wall_ms + ms as i64,
+        };
         for shard in &mut self.shards {
             shard.begin_iteration(self.now.us);
             shard.tick();
@@ -387,16 +481,26 @@ impl SoloServer {
             ShardAction::Flush(conn) if self.not_reading.contains(&client(conn)) => {}
             ShardAction::Flush(conn) => {
                 let bytes = self.shards[shard].take_output(conn);
-                self.received.entry(client(conn)).or_default().extend_from_slice(&bytes);
+                self.received
+                    .entry(client(conn))
+                    .or_default()
+                    .extend_from_slice(&bytes);
                 self.shards[shard].sent(conn, bytes);
             }
             ShardAction::Close(conn) => {
                 let bytes = self.shards[shard].take_last_output(conn);
-                self.received.entry(client(conn)).or_default().extend_from_slice(&bytes);
+                self.received
+                    .entry(client(conn))
+                    .or_default()
+                    .extend_from_slice(&bytes);
                 self.hang_up(client(conn));
             }
-            ShardAction::Kerberos(conn) => self.tokens.push_back((client(conn), self.shards[shard].kerberos_token(conn))),
-            ShardAction::FourLetter(conn, ..) => self.shards[shard].four_letter_answer(conn, "imok".into()),
+            ShardAction::Kerberos(conn) => self
+                .tokens
+                .push_back((client(conn), self.shards[shard].kerberos_token(conn))),
+            ShardAction::FourLetter(conn, ..) => {
+                self.shards[shard].four_letter_answer(conn, "imok".into())
+            }
             ShardAction::Pause(conn) => {
                 self.paused.insert(client(conn));
             }
@@ -411,8 +515,12 @@ impl SoloServer {
         while let Some(effect) = self.pipeline.next_effect() {
             match effect {
                 PipelineEffect::Write { op, .. } => self.write = Some(op),
-                PipelineEffect::Work(task) if let Some(stalled) = &mut self.stalled => stalled.push(task),
-                PipelineEffect::Work(task) => self.pipeline.on_task_done(run_without_disk(task), self.now),
+                PipelineEffect::Work(task) if let Some(stalled) = &mut self.stalled => {
+                    stalled.push(task)
+                }
+                PipelineEffect::Work(task) => {
+                    self.pipeline.on_task_done(run_without_disk(task), self.now)
+                }
                 PipelineEffect::Members(_) => {}
                 _ => unreachable!("a standalone server has no peers, and this disk never fails"),
             }
@@ -420,12 +528,18 @@ impl SoloServer {
         while let Some(message) = self.pipeline.next_shard_message() {
             match message {
                 ShardMessage::Answer { shard, message } => match &mut self.learners {
-                    Some(learners) if usize::from(*shard) + 1 == self.shards.len() => learners.down(*message),
+                    Some(learners) if usize::from(*shard) + 1 == self.shards.len() => {
+                        learners.down(*message)
+                    }
                     _ => self.shards[usize::from(*shard)].on_sequencer_message(*message),
                 },
                 ShardMessage::Batch(committed) => {
-                    self.published.iter_mut().for_each(|waiting| waiting.push_back(committed.clone()));
-                    self.batches.iter_mut().for_each(|batches| batches.extend(committed.batch().cloned()));
+                    self.published
+                        .iter_mut()
+                        .for_each(|waiting| waiting.push_back(committed.clone()));
+                    self.batches
+                        .iter_mut()
+                        .for_each(|batches| batches.extend(committed.batch().cloned()));
                 }
             }
             self.pipeline.pop_shard_message();

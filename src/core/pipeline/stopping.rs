@@ -1,7 +1,8 @@
 //! Graceful shutdown of a server.
 //!
-//! A leader first transfers leadership, because once its clients reconnect to the other servers an election would queue behind them. While
-//! it drains client requests, the server orders, forwards and commits as usual. Then it accepts nothing more and marks the log as durable.
+//! A leader first transfers leadership, because once its clients reconnect to the other servers an
+//! election would queue behind them. While it drains client requests, the server orders, forwards
+//! and commits as usual. Then it accepts nothing more and marks the log as durable.
 //!
 //! ```text
 //! Running ── stop ──> HandingOver ── it follows, or HAND_OVER_MS ──> Answering ── all cores drained, or ANSWERS_MS ──> Leaving ── settled
@@ -12,9 +13,11 @@
 use super::{ClockReading, CoreControl, Pipeline, PipelineEffect};
 use crate::zab::RoleStatus;
 
-/// Maximum time after the stop for completing client requests. Long enough for an election and the requests queued behind it.
+/// Maximum time after the stop for completing client requests. Long enough for an election and the
+/// requests queued behind it.
 pub const ANSWERS_MS: u64 = 2000;
-/// The part of that time allowed for a leadership transfer. It is short because the other servers may be stopping too.
+/// The part of that time allowed for a leadership transfer. It is short because the other servers
+/// may be stopping too.
 const LEADER_TRANSFER_MS: u64 = 100;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -39,8 +42,12 @@ impl Pipeline {
     }
 
     fn dismiss_clients(&mut self, stopped_ms: u64) {
-        self.stage = ShutdownStage::Answering { stopped_ms, cores_left: self.config.cores };
-        self.effects.push_back(PipelineEffect::TellAll(CoreControl::Leave));
+        self.stage = ShutdownStage::Answering {
+            stopped_ms,
+            cores_left: self.config.cores,
+        };
+        self.effects
+            .push_back(PipelineEffect::TellAll(CoreControl::Leave));
     }
 
     /// Reports that a core has completed all requests and closed its connections.
@@ -52,12 +59,22 @@ impl Pipeline {
     }
 
     pub(super) fn advance_shutdown(&mut self, now: ClockReading) {
-        let follows = || matches!(self.sequencer.role_status(), RoleStatus::Following { serving: true, .. });
+        let follows = || {
+            matches!(
+                self.sequencer.role_status(),
+                RoleStatus::Following { serving: true, .. }
+            )
+        };
         match self.stage {
-            ShutdownStage::HandingOver { stopped_ms } if follows() || now.ms >= stopped_ms + LEADER_TRANSFER_MS => {
+            ShutdownStage::HandingOver { stopped_ms }
+                if follows() || now.ms >= stopped_ms + LEADER_TRANSFER_MS =>
+            {
                 self.dismiss_clients(stopped_ms)
             }
-            ShutdownStage::Answering { stopped_ms, cores_left } if cores_left == 0 || now.ms >= stopped_ms + ANSWERS_MS => {
+            ShutdownStage::Answering {
+                stopped_ms,
+                cores_left,
+            } if cores_left == 0 || now.ms >= stopped_ms + ANSWERS_MS => {
                 self.stage = ShutdownStage::Leaving;
                 self.sequencer.leave();
             }
@@ -65,10 +82,13 @@ impl Pipeline {
         }
     }
 
-    /// After [`Pipeline::stop`], returns whether shutdown is complete: a leader has committed its proposals and notified its followers, all
-    /// shard messages are delivered, and the log is marked as durable.
+    /// After [`Pipeline::stop`], returns whether shutdown is complete: a leader has committed its
+    /// proposals and notified its followers, all shard messages are delivered, and the log is
+    /// marked as durable.
     pub fn is_settled(&self) -> bool {
-        let written = self.journal.ready() && self.journal.durable() == self.journal.appended() && self.journal.is_written_down();
+        let written = self.journal.ready()
+            && self.journal.durable() == self.journal.appended()
+            && self.journal.is_written_down();
         let quiet = self.journal.deadline_ms().is_none() || self.journal.space_low();
         self.stage == ShutdownStage::Leaving
             && written

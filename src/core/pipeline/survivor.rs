@@ -1,7 +1,9 @@
-//! Turns the data of one server into the start of a new ensemble, after a majority is permanently lost.
+//! Turns the data of one server into the start of a new ensemble, after a majority is permanently
+//! lost.
 //!
-//! The new history has the server's whole log, committed or not, and a membership of this server alone. The other servers join it like new
-//! ones. It has a new cluster id (`peer::lineage`), so a server that still has its old data is rejected.
+//! The new history has the server's whole log, committed or not, and a membership of this server
+//! alone. The other servers join it like new ones. It has a new cluster id (`peer::lineage`), so a
+//! server that still has its old data is rejected.
 
 use super::load::{LoadError, load_state};
 use super::new_data_dir::{EPOCH_JUMP, NewDataDir, apply};
@@ -26,11 +28,24 @@ pub struct Survivor {
 }
 
 impl Survivor {
-    /// Loads the whole log: a server learns only afterwards that a write it has logged was acknowledged to the client.
-    pub fn load<D: Disk>(disk: &D, found: &RecoveredLog, hash_seed: u64) -> Result<Survivor, LoadError> {
-        let until = if mutant!(RecoversOnlyKnownCommits) { found.committed } else { found.tail.zxid };
+    /// Loads the whole log: a server learns only afterwards that a write it has logged was
+    /// acknowledged to the client.
+    pub fn load<D: Disk>(
+        disk: &D,
+        found: &RecoveredLog,
+        hash_seed: u64,
+    ) -> Result<Survivor, LoadError> {
+        let until = if mutant!(RecoversOnlyKnownCommits) {
+            found.committed
+        } else {
+            found.tail.zxid
+        };
         let state = load_state(disk, found, until, hash_seed, |_| ())?;
-        Ok(Survivor { state, cluster: found.superblock.cluster, epoch: found.superblock.promised_epoch.max(found.tail.zxid.epoch()) })
+        Ok(Survivor {
+            state,
+            cluster: found.superblock.cluster,
+            epoch: found.superblock.promised_epoch.max(found.tail.zxid.epoch()),
+        })
     }
 
     pub fn state(&self) -> &TreeState {
@@ -42,18 +57,55 @@ impl Survivor {
         Members::parse(self.state.members()?).ok()
     }
 
-    /// Returns the identity and the tree of an ensemble whose only voter is `server`. `cluster` and `chain` must be random.
-    pub fn into_new_ensemble(mut self, server: u16, cluster: u128, chain: u128, time_ms: i64) -> (NewDataDir, TreeState) {
+    /// Returns the identity and the tree of an ensemble whose only voter is `server`. `cluster` and
+    /// `chain` must be random.
+    pub fn into_new_ensemble(
+        mut self,
+        server: u16,
+        cluster: u128,
+        chain: u128,
+        time_ms: i64,
+    ) -> (NewDataDir, TreeState) {
         if let Some(members) = self.members() {
-            // The server may never have been added to the membership. Any address will do then, since no peer connects to it.
-            let own = members.get(server).cloned().unwrap_or_else(|| Member::new(server, "localhost".into(), PEER_PORT));
-            let own = Member { observer: false, weight: 1, group: 0, ..own };
-            let list = Members::new(vec![own], self.state.applied().next().0).expect("one voter is enough").to_string();
+            // The server may never have been added to the membership. Any address will do then,
+            // since no peer connects to it.
+            let own = members
+                .get(server)
+                .cloned()
+                .unwrap_or_else(|| Member::new(server, "localhost".into(), PEER_PORT));
+            let own = Member {
+                observer: false,
+                weight: 1,
+                group: 0,
+                ..own
+            };
+            let list = Members::new(vec![own], self.state.applied().next().0)
+                .expect("one voter is enough")
+                .to_string();
             apply(&mut self.state, time_ms, Op::Members { text: &list });
         }
-        let cluster = if mutant!(RecoveryKeepsClusterId) { self.cluster } else { rebuilt_from(self.cluster, cluster) };
-        let epoch = if mutant!(RecoveryReusesEpochs) { self.epoch } else { self.epoch.saturating_add(EPOCH_JUMP) };
-        let position = LogPosition { zxid: self.state.applied(), chain };
-        (NewDataDir { server: server.into(), cluster, position, epoch }, self.state)
+        let cluster = if mutant!(RecoveryKeepsClusterId) {
+            self.cluster
+        } else {
+            rebuilt_from(self.cluster, cluster)
+        };
+        let epoch = if mutant!(RecoveryReusesEpochs) {
+            self.epoch
+        } else {
+            self.epoch.saturating_add(EPOCH_JUMP)
+        };
+        let position = LogPosition {
+            zxid: self.state.applied(),
+            chain,
+        };
+        (
+            NewDataDir {
+                server: server.into(),
+                cluster,
+                position,
+                epoch,
+            },
+            self.state,
+        )
     }
 }

@@ -1,4 +1,5 @@
-//! Scenario tests of a two-shard server without sockets or disk. The test decides when a batch becomes durable.
+//! Scenario tests of a two-shard server without sockets or disk. The test decides when a batch
+//! becomes durable.
 
 mod limits;
 mod quota;
@@ -58,11 +59,22 @@ impl Default for ScenarioSetup {
     fn default() -> ScenarioSetup {
         let word_argument = |word, _: &[u8]| (word == *b"ruok").then_some(0);
         ScenarioSetup {
-            shard_config: ShardConfig { connections_per_address_max: 3, word_argument, ..ShardConfig::default() },
-            prepare: PrepareConfig { extended_types_enabled: true, enforce_quota: true, ..PrepareConfig::default() },
+            shard_config: ShardConfig {
+                connections_per_address_max: 3,
+                word_argument,
+                ..ShardConfig::default()
+            },
+            prepare: PrepareConfig {
+                extended_types_enabled: true,
+                enforce_quota: true,
+                ..PrepareConfig::default()
+            },
             members: MembersConfig::default(),
             local: LocalSessionConfig::default(),
-            reap: ReapConfig { interval_ms: 1000, ..ReapConfig::default() },
+            reap: ReapConfig {
+                interval_ms: 1000,
+                ..ReapConfig::default()
+            },
             state: || TreeState::new(false),
             counter_max: u32::MAX / 2,
             tree_bytes_max: usize::MAX,
@@ -76,7 +88,16 @@ impl SoloServer {
     }
 
     fn with(setup: ScenarioSetup) -> SoloServer {
-        let ScenarioSetup { mut shard_config, mut prepare, members, local, reap, state, counter_max, tree_bytes_max } = setup;
+        let ScenarioSetup {
+            mut shard_config,
+            mut prepare,
+            members,
+            local,
+            reap,
+            state,
+            counter_max,
+            tree_bytes_max,
+        } = setup;
         shard_config.auth.digest_enabled = true;
         prepare.auth = shard_config.auth.clone();
         prepare.lists_members = members.configured.is_some();
@@ -89,7 +110,13 @@ impl SoloServer {
             tree_bytes_max,
             ..SequencerConfig::alone(shard_config.server, 2)
         };
-        let mut server = SoloServer::start(SoloConfig { cluster: 1, replica: shard_config, node, state: state(), keeps_batches: true });
+        let mut server = SoloServer::start(SoloConfig {
+            cluster: 1,
+            replica: shard_config,
+            node,
+            state: state(),
+            keeps_batches: true,
+        });
         server.shards[1].enable_write_lookups();
         server
     }
@@ -114,7 +141,10 @@ impl SoloServer {
         while let Some((len, tail)) = rest.split_first_chunk::<4>() {
             let (frame, tail) = tail.split_at(u32::from_be_bytes(*len) as usize);
             let mut reader = JuteReader::new(frame);
-            frames.push((ReplyHeader::decode(&mut reader).unwrap(), reader.rest().to_vec()));
+            frames.push((
+                ReplyHeader::decode(&mut reader).unwrap(),
+                reader.rest().to_vec(),
+            ));
             rest = tail;
         }
         frames
@@ -150,19 +180,34 @@ fn create(path: &str) -> Request<'_> {
 }
 
 fn create_as(path: &str, mode: CreateMode) -> Request<'_> {
-    Request::Create(CreateRequest { path: path.into(), data: Some(b"d"), acl: OPEN_ACL, mode })
+    Request::Create(CreateRequest {
+        path: path.into(),
+        data: Some(b"d"),
+        acl: OPEN_ACL,
+        mode,
+    })
 }
 
 fn get(path: &str, watch: bool) -> Request<'_> {
-    Request::GetData { path: path.into(), watch }
+    Request::GetData {
+        path: path.into(),
+        watch,
+    }
 }
 
 fn set(path: &str, version: i32) -> Request<'_> {
-    Request::SetData { path: path.into(), data: Some(b"new"), version }
+    Request::SetData {
+        path: path.into(),
+        data: Some(b"new"),
+        version,
+    }
 }
 
 fn delete(path: &str) -> Request<'_> {
-    Request::Delete { path: path.into(), version: -1 }
+    Request::Delete {
+        path: path.into(),
+        version: -1,
+    }
 }
 
 #[test]
@@ -170,9 +215,15 @@ fn a_write_is_seen_by_every_shard_once_it_is_answered() {
     let mut server = SoloServer::new();
     let (one, two) = (server.session(0), server.session(1));
     let (header, body) = server.call(one, &create("/a"));
-    assert_eq!((header.err, JuteReader::new(&body).utf8()), (Code::OK, Ok("/a")));
+    assert_eq!(
+        (header.err, JuteReader::new(&body).utf8()),
+        (Code::OK, Ok("/a"))
+    );
     let (header, body) = server.call(two, &get("/a", false));
-    assert_eq!((header.err, JuteReader::new(&body).buffer()), (Code::OK, Ok(Some(&b"d"[..]))));
+    assert_eq!(
+        (header.err, JuteReader::new(&body).buffer()),
+        (Code::OK, Ok(Some(&b"d"[..])))
+    );
     assert_eq!(server.err(two, &create("/a")), Code::NODE_EXISTS);
 }
 
@@ -180,7 +231,13 @@ fn a_write_is_seen_by_every_shard_once_it_is_answered() {
 fn reads_wait_only_for_their_own_sessions_writes() {
     let mut server = SoloServer::new();
     let (one, two) = (server.session(0), server.session(0));
-    for (xid, request) in [(10, create("/a")), (11, get("/a", false)), (12, set("/a", 0)), (13, Request::Ping), (14, get("/a", false))] {
+    for (xid, request) in [
+        (10, create("/a")),
+        (11, get("/a", false)),
+        (12, set("/a", 0)),
+        (13, Request::Ping),
+        (14, get("/a", false)),
+    ] {
         server.send(one, xid, &request);
     }
     server.send(two, 20, &get("/a", false));
@@ -189,9 +246,21 @@ fn reads_wait_only_for_their_own_sessions_writes() {
     assert_eq!(server.frames(two)[0].0.err, Code::NO_NODE);
     server.settle();
     let frames = server.frames(one);
-    assert_eq!(frames.iter().map(|f| (f.0.xid, f.0.err)).collect::<Vec<_>>(), [10, 11, 12, -2, 14].map(|xid| (xid, Code::OK)));
-    assert!(frames.windows(2).all(|w| w[0].0.zxid <= w[1].0.zxid), "zxids never go back");
-    assert_eq!(JuteReader::new(&frames[4].1).buffer(), Ok(Some(&b"new"[..])));
+    assert_eq!(
+        frames
+            .iter()
+            .map(|f| (f.0.xid, f.0.err))
+            .collect::<Vec<_>>(),
+        [10, 11, 12, -2, 14].map(|xid| (xid, Code::OK))
+    );
+    assert!(
+        frames.windows(2).all(|w| w[0].0.zxid <= w[1].0.zxid),
+        "zxids never go back"
+    );
+    assert_eq!(
+        JuteReader::new(&frames[4].1).buffer(),
+        Ok(Some(&b"new"[..]))
+    );
 }
 
 #[test]
@@ -203,9 +272,18 @@ fn sequential_names_and_stats_count_creations() {
     let (_, body) = server.call(one, &create_as("/q/n-", CreateMode::PersistentSequential));
     assert_eq!(JuteReader::new(&body).utf8(), Ok("/q/n-0000000001"));
     server.call(one, &delete("/q/x"));
-    let (_, body) = server.call(one, &Request::Exists { path: "/q".into(), watch: false });
+    let (_, body) = server.call(
+        one,
+        &Request::Exists {
+            path: "/q".into(),
+            watch: false,
+        },
+    );
     let stat = Stat::decode(&mut JuteReader::new(&body)).unwrap();
-    assert_eq!((stat.cversion, stat.num_children, stat.data_length), (3, 1, 1));
+    assert_eq!(
+        (stat.cversion, stat.num_children, stat.data_length),
+        (3, 1, 1)
+    );
 }
 
 #[test]
@@ -228,7 +306,13 @@ fn errors_are_checked_in_zookeepers_order() {
         (set("/e", 7), Code::BAD_VERSION),
         (set("bad", 0), Code::BAD_ARGUMENTS),
         (get("bad", false), Code::NO_NODE),
-        (Request::Exists { path: "/a\0".into(), watch: false }, Code::BAD_ARGUMENTS),
+        (
+            Request::Exists {
+                path: "/a\0".into(),
+                watch: false,
+            },
+            Code::BAD_ARGUMENTS,
+        ),
     ] {
         assert_eq!(server.err(one, &request), expected, "{request:?}");
     }
@@ -238,7 +322,16 @@ fn errors_are_checked_in_zookeepers_order() {
 fn events_come_before_the_reply_that_shows_the_change() {
     let mut server = SoloServer::new();
     let (one, two) = (server.session(0), server.session(1));
-    assert_eq!(server.err(two, &Request::Exists { path: "/w".into(), watch: true }), Code::NO_NODE);
+    assert_eq!(
+        server.err(
+            two,
+            &Request::Exists {
+                path: "/w".into(),
+                watch: true
+            }
+        ),
+        Code::NO_NODE
+    );
     server.send(one, 5, &create("/w"));
     server.prepare();
     server.commit();
@@ -246,8 +339,14 @@ fn events_come_before_the_reply_that_shows_the_change() {
     server.send(two, 7, &set("/w", -1));
     server.settle();
     let frames = server.frames(two);
-    let kinds: Vec<(i32, i32)> = frames.iter().map(|f| (f.0.xid, JuteReader::new(&f.1).i32().unwrap())).collect();
-    assert_eq!((kinds[0], kinds[1].0, kinds[2], kinds[3].0), ((-1, 1), 6, (-1, 3), 7));
+    let kinds: Vec<(i32, i32)> = frames
+        .iter()
+        .map(|f| (f.0.xid, JuteReader::new(&f.1).i32().unwrap()))
+        .collect();
+    assert_eq!(
+        (kinds[0], kinds[1].0, kinds[2], kinds[3].0),
+        ((-1, 1), 6, (-1, 3), 7)
+    );
 }
 
 #[test]
@@ -260,13 +359,32 @@ fn a_multi_is_all_or_nothing() {
         create_as("/m/s-", CreateMode::PersistentSequential),
         set("/m", 0),
     ]);
-    assert_eq!(server.err(one, &Request::Multi(MultiOps::from_encoded(&raw).unwrap())), Code::OK);
+    assert_eq!(
+        server.err(one, &Request::Multi(MultiOps::from_encoded(&raw).unwrap())),
+        Code::OK
+    );
     assert_eq!(server.err(one, &get("/m/s-0000000001", false)), Code::OK);
     let raw = MultiOps::encode_ops(&[create("/n"), set("/m", 9), delete("/m/s-0000000001")]);
     let (header, body) = server.call(one, &Request::Multi(MultiOps::from_encoded(&raw).unwrap()));
     let mut reader = JuteReader::new(&body);
-    let codes: Vec<Code> = (0..3).map(|_| (reader.i32(), reader.bool(), reader.i32(), Code(reader.i32().unwrap())).3).collect();
-    assert_eq!((header.err, codes), (Code::OK, vec![Code::OK, Code::BAD_VERSION, Code::RUNTIME_INCONSISTENCY]));
+    let codes: Vec<Code> = (0..3)
+        .map(|_| {
+            (
+                reader.i32(),
+                reader.bool(),
+                reader.i32(),
+                Code(reader.i32().unwrap()),
+            )
+                .3
+        })
+        .collect();
+    assert_eq!(
+        (header.err, codes),
+        (
+            Code::OK,
+            vec![Code::OK, Code::BAD_VERSION, Code::RUNTIME_INCONSISTENCY]
+        )
+    );
     assert_eq!(server.err(one, &create("/n")), Code::OK);
 }
 
@@ -284,7 +402,11 @@ fn an_idle_session_expires_with_its_ephemerals() {
         notifications.extend(server.frames(two));
     }
     assert!(server.is_closed(one) && !server.is_closed(two));
-    assert_eq!(notifications.iter().filter(|f| f.0.xid == -1).count(), 1, "the watch fired once");
+    assert_eq!(
+        notifications.iter().filter(|f| f.0.xid == -1).count(),
+        1,
+        "the watch fired once"
+    );
     assert_eq!(server.err(two, &get("/mine", false)), Code::NO_NODE);
 }
 
@@ -294,7 +416,10 @@ fn a_session_moves_and_its_old_connection_closes() {
     let (one, session) = server.connect(0, 0, [0; 16]);
     server.call(one, &create_as("/mine", CreateMode::Ephemeral));
     let (stranger, refused) = server.connect(1, session, [9; 16]);
-    assert_eq!((refused, server.is_closed(stranger), server.is_closed(one)), (0, true, false));
+    assert_eq!(
+        (refused, server.is_closed(stranger), server.is_closed(one)),
+        (0, true, false)
+    );
     server.send(one, 3, &set("/mine", -1));
     let (two, moved) = server.connect(1, session, [1; 16]);
     assert_eq!((moved, server.is_closed(one)), (session, true));
@@ -322,17 +447,49 @@ fn a_deleted_parent_is_seen_through_a_closing_session() {
 fn containers_and_ttl_nodes_are_deleted_when_due() {
     let mut server = SoloServer::new();
     let one = server.session(0);
-    let record = |path: &'static str, mode| CreateRequest { path: path.into(), data: None, acl: OPEN_ACL, mode };
-    server.call(one, &Request::CreateContainer(record("/c", CreateMode::Container)));
-    server.call(one, &Request::CreateTtl(record("/t", CreateMode::Ttl), 1500));
+    let record = |path: &'static str, mode| CreateRequest {
+        path: path.into(),
+        data: None,
+        acl: OPEN_ACL,
+        mode,
+    };
+    server.call(
+        one,
+        &Request::CreateContainer(record("/c", CreateMode::Container)),
+    );
+    server.call(
+        one,
+        &Request::CreateTtl(record("/t", CreateMode::Ttl), 1500),
+    );
     server.call(one, &create("/c/x"));
     server.wait(1000);
-    assert_eq!((server.err(one, &get("/c", false)), server.err(one, &get("/t", false))), (Code::OK, Code::OK));
+    assert_eq!(
+        (
+            server.err(one, &get("/c", false)),
+            server.err(one, &get("/t", false))
+        ),
+        (Code::OK, Code::OK)
+    );
     server.call(one, &delete("/c/x"));
     server.wait(1000);
-    assert_eq!((server.err(one, &get("/c", false)), server.err(one, &get("/t", false))), (Code::NO_NODE, Code::NO_NODE));
-    assert_eq!(server.err(one, &Request::CreateTtl(record("/t", CreateMode::Persistent), 100)), Code::BAD_ARGUMENTS);
-    assert_eq!(server.err(one, &Request::CreateTtl(record("/t", CreateMode::Ttl), 0)), Code::BAD_ARGUMENTS);
+    assert_eq!(
+        (
+            server.err(one, &get("/c", false)),
+            server.err(one, &get("/t", false))
+        ),
+        (Code::NO_NODE, Code::NO_NODE)
+    );
+    assert_eq!(
+        server.err(
+            one,
+            &Request::CreateTtl(record("/t", CreateMode::Persistent), 100)
+        ),
+        Code::BAD_ARGUMENTS
+    );
+    assert_eq!(
+        server.err(one, &Request::CreateTtl(record("/t", CreateMode::Ttl), 0)),
+        Code::BAD_ARGUMENTS
+    );
 }
 
 #[test]
@@ -345,11 +502,17 @@ fn malformed_input_affects_only_its_sender() {
     assert_eq!(server.frames(bad)[0].0.err, Code::MARSHALLING_ERROR);
     server.shards[0].receive(bad.conn, &[0, 0, 0, 8, 0, 0, 0, 9, 0, 0, 0, 77]);
     server.settle();
-    assert_eq!((server.frames(bad)[0].0.err, server.is_closed(bad)), (Code::UNIMPLEMENTED, true));
+    assert_eq!(
+        (server.frames(bad)[0].0.err, server.is_closed(bad)),
+        (Code::UNIMPLEMENTED, true)
+    );
     let greedy = server.session(0);
     server.shards[0].receive(greedy.conn, &[0x7f, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 1]);
     server.settle();
-    assert_eq!((server.frames(greedy)[0].0.xid, server.is_closed(greedy)), (3, true));
+    assert_eq!(
+        (server.frames(greedy)[0].0.xid, server.is_closed(greedy)),
+        (3, true)
+    );
     assert_eq!(server.err(good, &Request::Ping), Code::OK);
 }
 

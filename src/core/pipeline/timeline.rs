@@ -1,4 +1,5 @@
-//! Per-batch timestamps, from which the fsync, quorum and commit latency metrics are derived. They never affect behaviour.
+//! Per-batch timestamps, from which the fsync, quorum and commit latency metrics are derived. They
+//! never affect behaviour.
 
 use crate::handoff::committed::BatchTimes;
 use crate::timing::Log;
@@ -32,25 +33,43 @@ impl BatchTimeline {
     /// Records that the batch was passed to the log. `leads`: this server proposed it.
     pub fn ordered(&mut self, batch: &Batch, leads: bool, now_us: u64) {
         let txns = batch.txns().len() as u64;
-        *(if leads { &mut self.log.proposed } else { &mut self.log.received }) += txns;
+        *(if leads {
+            &mut self.log.proposed
+        } else {
+            &mut self.log.received
+        }) += txns;
         self.log.sizes.record(batch.frame().len() as u64);
         self.begin(batch.position().zxid, now_us);
     }
 
     fn begin(&mut self, zxid: Zxid, now_us: u64) {
         if self.in_flight.len() < BATCHES_MAX {
-            self.in_flight.push_back(BatchTimes { zxid, ordered_us: now_us, ..BatchTimes::default() });
+            self.in_flight.push_back(BatchTimes {
+                zxid,
+                ordered_us: now_us,
+                ..BatchTimes::default()
+            });
         }
     }
 
     pub fn durable(&mut self, zxid: Zxid, now_us: u64) {
-        let fresh = self.in_flight.iter_mut().rev().skip_while(|batch| batch.zxid > zxid).take_while(|batch| batch.durable_us == 0);
+        let fresh = self
+            .in_flight
+            .iter_mut()
+            .rev()
+            .skip_while(|batch| batch.zxid > zxid)
+            .take_while(|batch| batch.durable_us == 0);
         fresh.for_each(|batch| batch.durable_us = now_us);
     }
 
-    /// Records the commit and returns the batch's times, if known. `leads`: this server proposed it.
+    /// Records the commit and returns the batch's times, if known. `leads`: this server proposed
+    /// it.
     pub fn committed(&mut self, batch: &Batch, leads: bool, now_us: u64) -> Option<BatchTimes> {
-        *(if leads { &mut self.log.committed } else { &mut self.log.learned }) += batch.txns().len() as u64;
+        *(if leads {
+            &mut self.log.committed
+        } else {
+            &mut self.log.learned
+        }) += batch.txns().len() as u64;
         self.end(batch.position().zxid, now_us)
     }
 
@@ -92,14 +111,40 @@ mod tests {
     fn each_batch_has_its_times() {
         let mut timeline = BatchTimeline::default();
         timeline.write_begins(10);
-        [(1, 10), (5, 11), (9, 30)].into_iter().for_each(|(zxid, now_us)| timeline.begin(Zxid(zxid), now_us));
+        [(1, 10), (5, 11), (9, 30)]
+            .into_iter()
+            .for_each(|(zxid, now_us)| timeline.begin(Zxid(zxid), now_us));
         timeline.write_ended(50);
         timeline.durable(Zxid(5), 50);
-        let times = |zxid, ordered_us, durable_us| BatchTimes { zxid: Zxid(zxid), ordered_us, durable_us, committed_us: 90 };
+        let times = |zxid, ordered_us, durable_us| BatchTimes {
+            zxid: Zxid(zxid),
+            ordered_us,
+            durable_us,
+            committed_us: 90,
+        };
         let ended = [1, 5, 9, 10].map(|zxid| timeline.end(Zxid(zxid), 90));
-        assert_eq!(ended, [Some(times(1, 10, 50)), Some(times(5, 11, 50)), Some(times(9, 30, 0)), None]);
-        assert_eq!([times(5, 11, 50), times(9, 30, 0)].map(|batch| batch.log_and_quorum_us()), [(39, 40), (60, 0)]);
+        assert_eq!(
+            ended,
+            [
+                Some(times(1, 10, 50)),
+                Some(times(5, 11, 50)),
+                Some(times(9, 30, 0)),
+                None
+            ]
+        );
+        assert_eq!(
+            [times(5, 11, 50), times(9, 30, 0)].map(|batch| batch.log_and_quorum_us()),
+            [(39, 40), (60, 0)]
+        );
         let log = timeline.log();
-        assert_eq!((log.syncs.count(), log.syncs.sum_us(), log.quorums.sum_us(), log.commits.sum_us()), (1, 40, 80, 219));
+        assert_eq!(
+            (
+                log.syncs.count(),
+                log.syncs.sum_us(),
+                log.quorums.sum_us(),
+                log.commits.sum_us()
+            ),
+            (1, 40, 80, 219)
+        );
     }
 }

@@ -14,7 +14,13 @@ const PARTS_PER_BATCH: usize = 2;
 const PARTS_PER_TICK: usize = 64;
 
 /// Applies a batch, after a share of the compaction work.
-pub(super) fn apply_batch(state: &mut TreeState, batch: Arc<Batch>, boot: u32, server: u16, feed: &FeedHub) -> CommittedBatch {
+pub(super) fn apply_batch(
+    state: &mut TreeState,
+    batch: Arc<Batch>,
+    boot: u32,
+    server: u16,
+    feed: &FeedHub,
+) -> CommittedBatch {
     state.compact(PARTS_PER_BATCH, false);
     CommittedBatch::apply(state, batch, boot, server, Some(feed))
 }
@@ -34,24 +40,41 @@ pub struct AppliedTree {
 
 impl AppliedTree {
     pub fn new(mut state: TreeState, position: LogPosition) -> AppliedTree {
-        assert_eq!(state.applied(), position.zxid, "the state is at the given log position");
-        AppliedTree { view: state.publish(), state: Some(Box::new(state)), lent_bytes: 0, position, history: DigestHistory::default() }
+        assert_eq!(
+            state.applied(),
+            position.zxid,
+            "the state is at the given log position"
+        );
+        AppliedTree {
+            view: state.publish(),
+            state: Some(Box::new(state)),
+            lent_bytes: 0,
+            position,
+            history: DigestHistory::default(),
+        }
     }
 
     pub fn state(&self) -> &TreeState {
-        self.state.as_ref().expect("the state is not read while it is lent")
+        self.state
+            .as_ref()
+            .expect("the state is not read while it is lent")
     }
 
     pub(super) fn state_mut(&mut self) -> &mut TreeState {
-        self.state.as_mut().expect("the state is not modified while it is lent")
+        self.state
+            .as_mut()
+            .expect("the state is not modified while it is lent")
     }
 
     /// See [`TreeState::memory_bytes`].
     pub fn memory_bytes(&self) -> usize {
-        self.state.as_ref().map_or(self.lent_bytes, |state| state.memory_bytes())
+        self.state
+            .as_ref()
+            .map_or(self.lent_bytes, |state| state.memory_bytes())
     }
 
-    /// Lends the state to a thread that validates a request or applies a batch. The view and position are unchanged.
+    /// Lends the state to a thread that validates a request or applies a batch. The view and
+    /// position are unchanged.
     pub(super) fn lend(&mut self) -> Box<TreeState> {
         self.lent_bytes = self.memory_bytes();
         self.state.take().expect("the state is not already lent")
@@ -62,9 +85,15 @@ impl AppliedTree {
         self.state.as_deref()
     }
 
-    /// Moves the view and the position past a batch that another thread has applied to the lent state.
+    /// Moves the view and the position past a batch that another thread has applied to the lent
+    /// state.
     pub(super) fn advance(&mut self, committed: &CommittedBatch, memory_bytes: usize) {
-        self.move_to(committed.batch().expect("the state was lent to apply a batch").position());
+        self.move_to(
+            committed
+                .batch()
+                .expect("the state was lent to apply a batch")
+                .position(),
+        );
         (self.view, self.lent_bytes) = (committed.view().clone(), memory_bytes);
     }
 
@@ -90,7 +119,11 @@ impl AppliedTree {
 
     /// Returns the digest as of a recent batch.
     pub(super) fn digest_at(&self, position: LogPosition) -> Option<u128> {
-        if position == self.position { self.view.digest() } else { self.history.at(position) }
+        if position == self.position {
+            self.view.digest()
+        } else {
+            self.history.at(position)
+        }
     }
 
     /// Moves to the position of the next batch. Call before replacing the view.
@@ -102,7 +135,13 @@ impl AppliedTree {
     }
 
     /// Applies a batch: see [`CommittedBatch::apply`].
-    pub(super) fn apply(&mut self, batch: Arc<Batch>, boot: u32, server: u16, feed: &FeedHub) -> CommittedBatch {
+    pub(super) fn apply(
+        &mut self,
+        batch: Arc<Batch>,
+        boot: u32,
+        server: u16,
+        feed: &FeedHub,
+    ) -> CommittedBatch {
         self.move_to(batch.position());
         let committed = apply_batch(self.state_mut(), batch, boot, server, feed);
         self.view = committed.view().clone();
@@ -110,11 +149,19 @@ impl AppliedTree {
     }
 
     /// Applies a replacement batch, given the new `TreeState` or the error from building it.
-    pub(super) fn replace(&mut self, made: Result<TreeState, SnapshotLoadError>, batch: Arc<Batch>) -> CommittedBatch {
+    pub(super) fn replace(
+        &mut self,
+        made: Result<TreeState, SnapshotLoadError>,
+        batch: Arc<Batch>,
+    ) -> CommittedBatch {
         let before = self.view.clone();
         self.move_to(batch.position());
         let result = self.state_mut().take_on(made, batch.position().zxid);
-        assert_eq!(self.state().applied(), self.position.zxid, "the new state was built for this batch");
+        assert_eq!(
+            self.state().applied(),
+            self.position.zxid,
+            "the new state was built for this batch"
+        );
         let committed = CommittedBatch::replaced(self.state_mut(), before, batch, result);
         self.view = committed.view().clone();
         committed

@@ -1,8 +1,8 @@
-//! Blocking work for background threads: journal jobs, writing and loading snapshots, and reading old batches and snapshot chunks for
-//! peers.
+//! Blocking work for background threads: journal jobs, writing and loading snapshots, and reading
+//! old batches and snapshot chunks for peers.
 //!
-//! A [`LaneWorker`] runs the tasks of one [`TaskLane`] in order and reports each result as a [`TaskResult`]. The pipeline decides what to
-//! run. Evidence of an unreliable disk is fatal.
+//! A [`LaneWorker`] runs the tasks of one [`TaskLane`] in order and reports each result as a
+//! [`TaskResult`]. The pipeline decides what to run. Evidence of an unreliable disk is fatal.
 
 use super::apply::{LargeBatch, ValidationTask};
 use super::apply_stage::{StageResult, StageTask};
@@ -41,7 +41,8 @@ pub enum BackgroundTask {
         bytes: Vec<u8>,
         last: bool,
     },
-    /// Load a received snapshot to see that it is sound, and keep the tree for [`BackgroundTask::Load`].
+    /// Load a received snapshot to see that it is sound, and keep the tree for
+    /// [`BackgroundTask::Load`].
     Verify {
         pointer: SnapshotPointer,
         cluster: u128,
@@ -98,9 +99,11 @@ pub enum TaskResult {
     Job(Result<(), Errno>),
     /// Writing a local snapshot has finished or failed.
     SnapshotWritten(Result<SnapshotPointer, Errno>),
-    /// The snapshot was cancelled, or else the tree failed verification. The partial file is removed.
+    /// The snapshot was cancelled, or else the tree failed verification. The partial file is
+    /// removed.
     SnapshotCancelled,
-    /// `end`: the offset of the next chunk, or `None` if storing failed and the partial file was discarded.
+    /// `end`: the offset of the next chunk, or `None` if storing failed and the partial file was
+    /// discarded.
     PieceStored {
         pointer: SnapshotPointer,
         end: Option<u64>,
@@ -135,8 +138,8 @@ pub enum TaskResult {
     Filled,
 }
 
-/// A queue of tasks that run in order, independently of other lanes. A promise thus waits only for short journal jobs, and a peer never
-/// waits for a local snapshot.
+/// A queue of tasks that run in order, independently of other lanes. A promise thus waits only for
+/// short journal jobs, and a peer never waits for a local snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum TaskLane {
     Journal,
@@ -146,7 +149,12 @@ pub enum TaskLane {
 }
 
 impl TaskLane {
-    pub const ALL: [TaskLane; 4] = [TaskLane::Journal, TaskLane::Snapshots, TaskLane::Peers, TaskLane::Tree];
+    pub const ALL: [TaskLane; 4] = [
+        TaskLane::Journal,
+        TaskLane::Snapshots,
+        TaskLane::Peers,
+        TaskLane::Tree,
+    ];
 
     pub fn name(self) -> &'static str {
         match self {
@@ -162,8 +170,12 @@ impl BackgroundTask {
     pub fn lane(&self) -> TaskLane {
         match self {
             BackgroundTask::Job(_) | BackgroundTask::Fill { .. } => TaskLane::Journal,
-            BackgroundTask::Feed { .. } | BackgroundTask::ReadPiece { .. } | BackgroundTask::Find { .. } => TaskLane::Peers,
-            BackgroundTask::Check(_) | BackgroundTask::Apply(_) | BackgroundTask::Stage(_) => TaskLane::Tree,
+            BackgroundTask::Feed { .. }
+            | BackgroundTask::ReadPiece { .. }
+            | BackgroundTask::Find { .. } => TaskLane::Peers,
+            BackgroundTask::Check(_) | BackgroundTask::Apply(_) | BackgroundTask::Stage(_) => {
+                TaskLane::Tree
+            }
             _ => TaskLane::Snapshots,
         }
     }
@@ -177,7 +189,12 @@ pub enum FatalDiskError {
     #[error(transparent)]
     Log(#[from] LogReadError),
     #[error("cannot read snapshot {path} at byte {offset} for server {peer}: {bad}")]
-    Snapshot { path: String, bad: SnapshotFileError, offset: u64, peer: u16 },
+    Snapshot {
+        path: String,
+        bad: SnapshotFileError,
+        offset: u64,
+        peer: u16,
+    },
     /// Loading failed although the snapshot was verified after it was received.
     #[error("cannot load the leader's snapshot {path}, which was just verified: {error}")]
     Load { path: String, error: LoadError },
@@ -194,7 +211,8 @@ impl FatalDiskError {
     }
 }
 
-/// Logs that a partial snapshot still takes space. The superblock does not name the file, so the next startup removes it.
+/// Logs that a partial snapshot still takes space. The superblock does not name the file, so the
+/// next startup removes it.
 pub(super) fn report_leftover(removal: Result<(), Errno>) {
     if let Err(errno) = removal {
         tracing::warn!(error = %errno, "cannot remove a partial snapshot");
@@ -223,7 +241,8 @@ impl<D: Disk + Clone> LaneWorker<D> {
         }
     }
 
-    /// Lets this worker load a peer's snapshot while it arrives, and finish it with `run_jobs`. See [`super::Pipeline::set_load_permit`].
+    /// Lets this worker load a peer's snapshot while it arrives, and finish it with `run_jobs`. See
+    /// [`super::Pipeline::set_load_permit`].
     #[doc(hidden)]
     pub fn enable_fast_loads(&mut self, permit: LoadPermit, run_jobs: JobRunner) {
         (self.receiver.permit, self.receiver.run_jobs) = (permit, run_jobs);
@@ -240,22 +259,49 @@ impl<D: Disk + Clone> LaneWorker<D> {
         Ok(match task {
             BackgroundTask::Job(job) => TaskResult::Job(job.run(&self.disk)),
             BackgroundTask::Snapshot(cut) => self.write(cut),
-            BackgroundTask::StorePiece { pointer, cluster, offset, bytes, last } => {
-                self.receiver.store(pointer, cluster, offset, &bytes, last)?
-            }
-            BackgroundTask::Verify { pointer, cluster, hash_seed } => self.receiver.verify(pointer, cluster, hash_seed)?,
-            BackgroundTask::Load { pointer, cluster, hash_seed } => self.receiver.load(pointer, cluster, hash_seed)?,
+            BackgroundTask::StorePiece {
+                pointer,
+                cluster,
+                offset,
+                bytes,
+                last,
+            } => self
+                .receiver
+                .store(pointer, cluster, offset, &bytes, last)?,
+            BackgroundTask::Verify {
+                pointer,
+                cluster,
+                hash_seed,
+            } => self.receiver.verify(pointer, cluster, hash_seed)?,
+            BackgroundTask::Load {
+                pointer,
+                cluster,
+                hash_seed,
+            } => self.receiver.load(pointer, cluster, hash_seed)?,
             BackgroundTask::Check(check) => check.run(),
             BackgroundTask::Apply(step) => TaskResult::Applied(step.apply()),
             BackgroundTask::Stage(task) => TaskResult::Staged(task.run(&mut self.staged)),
             BackgroundTask::Replace(replacement) => TaskResult::Replaced(replacement.make()),
-            BackgroundTask::Feed { log, after, token } => TaskResult::Fed { token, batches: self.feed(&log, after)? },
-            BackgroundTask::ReadPiece { peer, pointer, cluster, offset } => {
-                TaskResult::PieceRead { peer, pointer, offset, bytes: self.read(peer, &pointer, cluster, offset)? }
-            }
-            BackgroundTask::Find { log, peer, missing } => {
-                TaskResult::Found { peer, missing, batch: repair::find(&self.disk, &log, missing)? }
-            }
+            BackgroundTask::Feed { log, after, token } => TaskResult::Fed {
+                token,
+                batches: self.feed(&log, after)?,
+            },
+            BackgroundTask::ReadPiece {
+                peer,
+                pointer,
+                cluster,
+                offset,
+            } => TaskResult::PieceRead {
+                peer,
+                pointer,
+                offset,
+                bytes: self.read(peer, &pointer, cluster, offset)?,
+            },
+            BackgroundTask::Find { log, peer, missing } => TaskResult::Found {
+                peer,
+                missing,
+                batch: repair::find(&self.disk, &log, missing)?,
+            },
             BackgroundTask::Fill { hole, batches } => {
                 repair::fill(&self.disk, &hole, batches).map_err(|errno| hole.failure(errno))?;
                 TaskResult::Filled
@@ -271,7 +317,11 @@ impl<D: Disk + Clone> LaneWorker<D> {
             Ok(file) => file,
             Err(errno) => return TaskResult::SnapshotWritten(Err(errno)),
         };
-        let (mut walk, mut chunk, mut more) = (SnapshotEncoder::new(cut.view), Vec::with_capacity(CHUNK_BYTES * 2), true);
+        let (mut walk, mut chunk, mut more) = (
+            SnapshotEncoder::new(cut.view),
+            Vec::with_capacity(CHUNK_BYTES * 2),
+            true,
+        );
         let mut scrub = TreeScrub::default();
         while more {
             chunk.clear();
@@ -288,7 +338,10 @@ impl<D: Disk + Clone> LaneWorker<D> {
             let pushed = if wanted { file.push(&chunk) } else { Ok(()) };
             if !wanted || pushed.is_err() {
                 report_leftover(file.abandon());
-                return pushed.map_or_else(|errno| TaskResult::SnapshotWritten(Err(errno)), |()| TaskResult::SnapshotCancelled);
+                return pushed.map_or_else(
+                    |errno| TaskResult::SnapshotWritten(Err(errno)),
+                    |()| TaskResult::SnapshotCancelled,
+                );
             }
         }
         // Let the tree free the memory that only this view retains.
@@ -298,7 +351,11 @@ impl<D: Disk + Clone> LaneWorker<D> {
 
     // ---- for peers
 
-    fn feed(&self, log: &LogReaderMap, after: LogPosition) -> Result<Option<Vec<Batch>>, LogReadError> {
+    fn feed(
+        &self,
+        log: &LogReaderMap,
+        after: LogPosition,
+    ) -> Result<Option<Vec<Batch>>, LogReadError> {
         match feed::read(&self.disk, log, after, FEED_BYTES) {
             Ok(batches) => Ok(Some(batches)),
             Err(LogReadError::Gone) => Ok(None),
@@ -306,15 +363,29 @@ impl<D: Disk + Clone> LaneWorker<D> {
         }
     }
 
-    fn read(&mut self, peer: u16, pointer: &SnapshotPointer, cluster: u128, offset: u64) -> Result<Option<Vec<u8>>, FatalDiskError> {
+    fn read(
+        &mut self,
+        peer: u16,
+        pointer: &SnapshotPointer,
+        cluster: u128,
+        offset: u64,
+    ) -> Result<Option<Vec<u8>>, FatalDiskError> {
         let mut bytes = vec![0; self.piece_bytes];
-        match self.outgoing.read(&self.disk, cluster, peer, pointer, offset, &mut bytes) {
+        match self
+            .outgoing
+            .read(&self.disk, cluster, peer, pointer, offset, &mut bytes)
+        {
             Ok(len) => {
                 bytes.truncate(len);
                 Ok(Some(bytes))
             }
             Err(SnapshotFileError::Missing) => Ok(None),
-            Err(bad) => Err(FatalDiskError::Snapshot { path: self.disk.path(&pointer.file_name()), bad, offset, peer }),
+            Err(bad) => Err(FatalDiskError::Snapshot {
+                path: self.disk.path(&pointer.file_name()),
+                bad,
+                offset,
+                peer,
+            }),
         }
     }
 }

@@ -1,9 +1,10 @@
 //! Node lookups that a shard performs for the sequencer.
 //!
-//! A lookup does not need the total order unless the node changes in the meantime, which is rare. A shard can therefore attach the nodes of a
-//! write to its record, as they are in the shard's view. The sequencer's overlay holds all changes that are not applied, and
-//! [`AppliedChanges`] covers those between the shard's view and the sequencer's. If neither has the path, the shard's result is current.
-//! Otherwise the sequencer ignores it.
+//! A lookup does not need the total order unless the node changes in the meantime, which is rare. A
+//! shard can therefore attach the nodes of a write to its record, as they are in the shard's view.
+//! The sequencer's overlay holds all changes that are not applied, and [`AppliedChanges`] covers
+//! those between the shard's view and the sequencer's. If neither has the path, the shard's result
+//! is current. Otherwise the sequencer ignores it.
 //!
 //! ```text
 //! record    kind u32 | bytes of the changes u32 | zxid of the view u64 | changes | the submit record
@@ -47,7 +48,8 @@ impl NodeLookup<'_> {
     }
 }
 
-/// The lookups for one change. A sequential node has the name that follows from this result for its parent.
+/// The lookups for one change. A sequential node has the name that follows from this result for its
+/// parent.
 #[derive(Clone, Copy, Default)]
 pub(super) struct ChangeLookups<'a> {
     pub parent: Option<NodeLookup<'a>>,
@@ -81,15 +83,25 @@ impl<'a> ShardLookups<'a> {
         out[start + 4..start + 8].copy_from_slice(&bytes.to_le_bytes());
     }
 
-    /// Splits a record from a shard into its lookups, if it has any, and the rest. Panics if the prefix is malformed.
+    /// Splits a record from a shard into its lookups, if it has any, and the rest. Panics if the
+    /// prefix is malformed.
     #[inline]
     pub(crate) fn split(record: &'a [u8]) -> (Option<ShardLookups<'a>>, &'a [u8]) {
-        let Some((header, rest)) = record.split_first_chunk::<HEADER_BYTES>().filter(|_| record[..4] == WITH_LOOKUPS.to_le_bytes()) else {
+        let Some((header, rest)) = record
+            .split_first_chunk::<HEADER_BYTES>()
+            .filter(|_| record[..4] == WITH_LOOKUPS.to_le_bytes())
+        else {
             return (None, record);
         };
         let word = |index: usize| u64::from_le_bytes(header.as_chunks().0[index]);
         let (changes, rest) = rest.split_at((word(0) >> 32) as usize);
-        (Some(ShardLookups { as_of: Zxid(word(1)), changes }), rest)
+        (
+            Some(ShardLookups {
+                as_of: Zxid(word(1)),
+                changes,
+            }),
+            rest,
+        )
     }
 
     /// Returns whether the shard has looked up every change of a multi with `count` of them.
@@ -100,7 +112,10 @@ impl<'a> ShardLookups<'a> {
     /// Takes the lookups of the request's next change.
     #[inline]
     pub(super) fn next_change(&mut self) -> ChangeLookups<'a> {
-        ChangeLookups { parent: self.next_node(), node: self.next_node() }
+        ChangeLookups {
+            parent: self.next_node(),
+            node: self.next_node(),
+        }
     }
 
     #[inline]
@@ -110,11 +125,17 @@ impl<'a> ShardLookups<'a> {
             ABSENT => None,
             _ => {
                 let fields;
-                (fields, self.changes) = self.changes.split_first_chunk().expect("the prefix has the fields of each node that exists");
+                (fields, self.changes) = self
+                    .changes
+                    .split_first_chunk()
+                    .expect("the prefix has the fields of each node that exists");
                 Some(fields)
             }
         };
-        Some(NodeLookup { as_of: self.as_of, fields })
+        Some(NodeLookup {
+            as_of: self.as_of,
+            fields,
+        })
     }
 }
 
@@ -122,20 +143,33 @@ fn encode_change(view: &TreeView, change: &Request<'_>, out: &mut Vec<u8>) {
     let (path, parent, is_sequential) = match change {
         Request::SetData { path, .. } | Request::Check { path, .. } => (path, None, false),
         Request::Delete { path, .. } => (path, paths::parent(path), false),
-        Request::Create(create) | Request::Create2(create) | Request::CreateContainer(create) | Request::CreateTtl(create, _) => {
-            (&create.path, paths::parent(&create.path), create.mode.is_sequential())
-        }
+        Request::Create(create)
+        | Request::Create2(create)
+        | Request::CreateContainer(create)
+        | Request::CreateTtl(create, _) => (
+            &create.path,
+            paths::parent(&create.path),
+            create.mode.is_sequential(),
+        ),
         _ => return out.extend_from_slice(&[SKIPPED; 2]),
     };
     let mut look_up = |path: Option<&str>| {
-        let found = path.filter(|path| !path.starts_with(SYSTEM_PREFIX)).map(|path| view.find(path));
+        let found = path
+            .filter(|path| !path.starts_with(SYSTEM_PREFIX))
+            .map(|path| view.find(path));
         out.push(found.map_or(SKIPPED, |node| node.map_or(ABSENT, |_| FOUND)));
-        let (node, acl) = found.flatten().map(|node| (NodeView::of(node), node.acl_id()))?;
+        let (node, acl) = found
+            .flatten()
+            .map(|node| (NodeView::of(node), node.acl_id()))?;
         out.extend_from_slice(encode_node(&node, acl).as_flattened());
         Some(node.creates)
     };
     match look_up(parent) {
-        creates if is_sequential => look_up(creates.map(|creates| paths::sequential(path, creates)).as_deref()),
+        creates if is_sequential => look_up(
+            creates
+                .map(|creates| paths::sequential(path, creates))
+                .as_deref(),
+        ),
         _ => look_up(Some(path)),
     };
 }
@@ -159,7 +193,10 @@ fn encode_node(node: &NodeView, acl: AclId) -> [[u8; 8]; NODE_WORDS] {
 #[inline]
 fn decode_node(fields: &NodeFields) -> NodeView {
     let word = |index: usize| u64::from_le_bytes(fields.as_chunks().0[index]);
-    let (low, high) = (|index| word(index) as u32, |index| (word(index) >> 32) as u32);
+    let (low, high) = (
+        |index| word(index) as u32,
+        |index| (word(index) >> 32) as u32,
+    );
     NodeView {
         czxid: Zxid(word(0)),
         mzxid: Zxid(word(1)),
@@ -176,19 +213,22 @@ fn decode_node(fields: &NodeFields) -> NodeView {
     }
 }
 
-/// With 500 changes between the two views, 6% of the lookups are repeated needlessly. A larger table would not stay in the cache.
+/// With 500 changes between the two views, 6% of the lookups are repeated needlessly. A larger
+/// table would not stay in the cache.
 const SLOTS: usize = 8192;
 
 /// An upper bound on the zxid of each path's last change that has left the overlay.
 #[derive(Default)]
 pub(super) struct AppliedChanges {
-    /// The bound for all paths. It covers changes that have no overlay entry per node, and those from before `by_path` existed.
+    /// The bound for all paths. It covers changes that have no overlay entry per node, and those
+    /// from before `by_path` existed.
     all: Zxid,
     /// Allocated only once a shard sends lookups.
     by_path: Option<Box<PathBounds>>,
 }
 
-/// Changes leave the overlay in numbered steps. When a number is reused its zxid grows, so it remains a bound for the earlier step.
+/// Changes leave the overlay in numbered steps. When a number is reused its zxid grows, so it
+/// remains a bound for the earlier step.
 struct PathBounds {
     /// By path hash, the step of the last change.
     steps: [u8; SLOTS],
@@ -198,11 +238,16 @@ struct PathBounds {
 }
 
 impl AppliedChanges {
-    /// Starts recording, unless it has started already. The overlay holds all changes after `applied`.
+    /// Starts recording, unless it has started already. The overlay holds all changes after
+    /// `applied`.
     #[inline]
     pub(super) fn start(&mut self, applied: Zxid) {
         if self.by_path.is_none() {
-            self.by_path = Some(Box::new(PathBounds { steps: [0; SLOTS], zxids: [Zxid::ZERO; 256], step: 0 }));
+            self.by_path = Some(Box::new(PathBounds {
+                steps: [0; SLOTS],
+                zxids: [Zxid::ZERO; 256],
+                step: 0,
+            }));
             self.all = self.all.max(applied);
         }
     }
@@ -226,9 +271,14 @@ impl AppliedChanges {
     /// Returns whether no change to the path with this hash is recorded after `zxid`.
     #[inline]
     pub(super) fn is_unchanged_since(&self, hash: u64, zxid: Zxid) -> bool {
-        let Some(PathBounds { steps, zxids, step }) = self.by_path.as_deref() else { return false };
+        let Some(PathBounds { steps, zxids, step }) = self.by_path.as_deref() else {
+            return false;
+        };
         let is_before = |step: u8| zxids[usize::from(step)] <= zxid;
-        self.all <= zxid && (is_before(*step) || is_before(steps[hash as usize % SLOTS]) || mutant!(TrustsStaleLookups))
+        self.all <= zxid
+            && (is_before(*step)
+                || is_before(steps[hash as usize % SLOTS])
+                || mutant!(TrustsStaleLookups))
     }
 }
 
@@ -244,7 +294,10 @@ mod tests {
         changes.record(Zxid(6), [1].into_iter());
         for applied in (7..1000).map(Zxid) {
             changes.record(applied, [2].into_iter());
-            assert!(!changes.is_unchanged_since(1, Zxid(5)) && !changes.is_unchanged_since(2, Zxid(applied.0 - 1)));
+            assert!(
+                !changes.is_unchanged_since(1, Zxid(5))
+                    && !changes.is_unchanged_since(2, Zxid(applied.0 - 1))
+            );
             assert!(changes.is_unchanged_since(2, applied));
         }
         assert!(changes.is_unchanged_since(1, Zxid(990)));

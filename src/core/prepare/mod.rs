@@ -1,7 +1,8 @@
 //! Validates writes and turns them into changes.
 //!
-//! Performs the checks of ZooKeeper's PrepRequestProcessor in the same order, against the `TreeState` plus the overlay of proposed changes.
-//! There is one function per kind of write. The result goes into the batch unchanged; nothing is applied here.
+//! Performs the checks of ZooKeeper's PrepRequestProcessor in the same order, against the
+//! `TreeState` plus the overlay of proposed changes. There is one function per kind of write. The
+//! result goes into the batch unchanged; nothing is applied here.
 
 pub(crate) mod extension_writes;
 pub(crate) mod lookups;
@@ -47,7 +48,8 @@ pub struct PrepareConfig {
     pub hash_key: u64,
 }
 
-/// How much the changes of a multi may exceed its request. The rest of a transaction is reserved for its own fields.
+/// How much the changes of a multi may exceed its request. The rest of a transaction is reserved
+/// for its own fields.
 const MULTI_GROWTH_BYTES_MAX: usize = TXN_GROWTH_BYTES_MAX - (64 << 10);
 
 /// Minimum interval between warnings about writes that exceed a limit, over all limits.
@@ -67,7 +69,13 @@ pub struct RequestContext<'a> {
 }
 
 impl<'a> RequestContext<'a> {
-    pub fn new(state: &'a TreeView, session: i64, ids: &'a Identities, zxid: Zxid, time_ms: i64) -> RequestContext<'a> {
+    pub fn new(
+        state: &'a TreeView,
+        session: i64,
+        ids: &'a Identities,
+        zxid: Zxid,
+        time_ms: i64,
+    ) -> RequestContext<'a> {
         RequestContext {
             state,
             session,
@@ -90,17 +98,28 @@ fn next_version(current: i32) -> i32 {
 }
 
 fn check_version(current: i32, expected: i32) -> Result<i32, Code> {
-    if expected == -1 || expected == current { Ok(next_version(current)) } else { Err(Code::BAD_VERSION) }
+    if expected == -1 || expected == current {
+        Ok(next_version(current))
+    } else {
+        Err(Code::BAD_VERSION)
+    }
 }
 
 /// Returns the parent of the path in a create or delete, or BADARGUMENTS.
 pub(crate) fn parent_of(path: &str) -> Result<&str, Code> {
     // "/" counts as its own parent here; later checks reject it.
-    let parent = if path == paths::ROOT { Some(paths::ROOT) } else { paths::parent(path) };
-    parent.filter(|_| memchr::memchr(0, path.as_bytes()).is_none()).ok_or(Code::BAD_ARGUMENTS)
+    let parent = if path == paths::ROOT {
+        Some(paths::ROOT)
+    } else {
+        paths::parent(path)
+    };
+    parent
+        .filter(|_| memchr::memchr(0, path.as_bytes()).is_none())
+        .ok_or(Code::BAD_ARGUMENTS)
 }
 
-/// A NUL in the path takes precedence over other errors. No node has such a path, so only failed requests need to look for one.
+/// A NUL in the path takes precedence over other errors. No node has such a path, so only failed
+/// requests need to look for one.
 #[cold]
 fn unless_nul(path: &str, code: Code) -> Code {
     parent_of(path).err().unwrap_or(code)
@@ -121,7 +140,11 @@ pub struct Preparer {
 
 impl Preparer {
     pub fn new(config: PrepareConfig) -> Preparer {
-        Preparer { overlay: Overlay::new(config.hash_key), config, ..Preparer::default() }
+        Preparer {
+            overlay: Overlay::new(config.hash_key),
+            config,
+            ..Preparer::default()
+        }
     }
 
     /// Returns the node as it will be once all proposals are applied.
@@ -131,13 +154,27 @@ impl Preparer {
 
     /// Like [`Preparer::view`], but uses the shard's `lookup` of the node if that is still current.
     #[inline(always)]
-    fn view_keyed(&self, context: &RequestContext<'_>, key: OverlayKey<'_>, lookup: Option<NodeLookup<'_>>) -> Option<NodeView> {
+    fn view_keyed(
+        &self,
+        context: &RequestContext<'_>,
+        key: OverlayKey<'_>,
+        lookup: Option<NodeLookup<'_>>,
+    ) -> Option<NodeView> {
         if let Some(proposed) = self.overlay.get_keyed(key) {
             return proposed.cloned();
         }
-        if let Some(lookup) = lookup.filter(|lookup| self.overlay.applied_changes.is_unchanged_since(key.hash, lookup.as_of)) {
+        if let Some(lookup) = lookup.filter(|lookup| {
+            self.overlay
+                .applied_changes
+                .is_unchanged_since(key.hash, lookup.as_of)
+        }) {
             falconer_wire::mark!("write validated against a shard's lookup");
-            debug_assert_eq!(lookup.node(), self.look_up(context, key), "a shard's lookup of {} is stale", key.path);
+            debug_assert_eq!(
+                lookup.node(),
+                self.look_up(context, key),
+                "a shard's lookup of {} is stale",
+                key.path
+            );
             return lookup.node();
         }
         self.look_up(context, key)
@@ -154,46 +191,79 @@ impl Preparer {
 
     /// Lets the validation of a request use the lookups that its shard has performed.
     #[inline]
-    pub(crate) fn offer_lookups<'r>(&mut self, context: &mut RequestContext<'r>, lookups: ShardLookups<'r>) {
+    pub(crate) fn offer_lookups<'r>(
+        &mut self,
+        context: &mut RequestContext<'r>,
+        lookups: ShardLookups<'r>,
+    ) {
         self.overlay.applied_changes.start(context.state.applied());
         context.lookups = lookups;
     }
 
-    /// Records that transaction `zxid` changes nodes without being validated here. Nothing may be proposed until it is applied.
+    /// Records that transaction `zxid` changes nodes without being validated here. Nothing may be
+    /// proposed until it is applied.
     pub(crate) fn bypassed_by(&mut self, zxid: Zxid) {
         self.overlay.applied_changes.record_for_all(zxid);
     }
 
     /// Returns NOAUTH unless the client has one of the permissions on the node.
-    pub(crate) fn require(&self, context: &RequestContext<'_>, node: &NodeView, need: i32) -> Result<(), Code> {
+    pub(crate) fn require(
+        &self,
+        context: &RequestContext<'_>,
+        node: &NodeView,
+        need: i32,
+    ) -> Result<(), Code> {
         self.require_of(context, &node.acl, need)
     }
 
-    pub(crate) fn require_of(&self, context: &RequestContext<'_>, acl: &AclView, need: i32) -> Result<(), Code> {
+    pub(crate) fn require_of(
+        &self,
+        context: &RequestContext<'_>,
+        acl: &AclView,
+        need: i32,
+    ) -> Result<(), Code> {
         if matches!(acl, AclView::Interned(AclId::OPEN)) {
             return Ok(());
         }
-        let allowed = context.acl_cache.permits(&self.config.auth, acl.list(context.state), need, context.ids);
+        let allowed = context.acl_cache.permits(
+            &self.config.auth,
+            acl.list(context.state),
+            need,
+            context.ids,
+        );
         if allowed { Ok(()) } else { Err(Code::NO_AUTH) }
     }
 
     /// Whether the client is an operator according to the root ACL as proposed so far.
     pub(crate) fn is_owner(&self, context: &RequestContext<'_>) -> bool {
-        let root = self.view(context, paths::ROOT).expect("a system node always exists");
+        let root = self
+            .view(context, paths::ROOT)
+            .expect("a system node always exists");
         acl::is_owner(root.acl.list(context.state), context.ids)
     }
 
-    fn fix_acl<'r>(&mut self, context: &RequestContext<'r>, list: &AclList<'r>) -> Result<StoredAcl<'r>, Code> {
+    fn fix_acl<'r>(
+        &mut self,
+        context: &RequestContext<'r>,
+        list: &AclList<'r>,
+    ) -> Result<StoredAcl<'r>, Code> {
         if list.is_open() {
             return Ok(None);
         }
         if let Some(at) = list.null_id_at() {
             let before = acl::fix_acl(&self.config.auth, list.iter().take(at), context.ids);
-            return Err(if at == 0 || before.is_ok() { Code::MARSHALLING_ERROR } else { Code::INVALID_ACL });
+            return Err(if at == 0 || before.is_ok() {
+                Code::MARSHALLING_ERROR
+            } else {
+                Code::INVALID_ACL
+            });
         }
         let fixed = acl::fix_acl(&self.config.auth, list.iter(), context.ids).map_err(|bad| {
             if bad == AclError::TooLong {
-                self.warn(context, "write rejected: ACL exceeds acl_entries_max or acl_bytes_max");
+                self.warn(
+                    context,
+                    "write rejected: ACL exceeds acl_entries_max or acl_bytes_max",
+                );
             }
             Code::INVALID_ACL
         })?;
@@ -222,12 +292,23 @@ impl Preparer {
 
     /// Moves the proposals into the returned value, leaving only the settings and statistics.
     pub fn take(&mut self) -> Preparer {
-        std::mem::replace(self, Preparer { quotas: self.quotas.usage_only(), rules: self.rules, ..Preparer::new(self.config.clone()) })
+        std::mem::replace(
+            self,
+            Preparer {
+                quotas: self.quotas.usage_only(),
+                rules: self.rules,
+                ..Preparer::new(self.config.clone())
+            },
+        )
     }
 
     /// Validates a single change or a multi, and records its effects in the overlay.
     #[inline]
-    pub fn decide<'r>(&mut self, context: &RequestContext<'r>, request: &Request<'r>) -> PrepareOutcome<'r> {
+    pub fn decide<'r>(
+        &mut self,
+        context: &RequestContext<'r>,
+        request: &Request<'r>,
+    ) -> PrepareOutcome<'r> {
         match request {
             Request::Multi(ops) => PrepareOutcome::Multi(self.multi(context, ops)),
             other => PrepareOutcome::Change(self.change(context, other)),
@@ -235,7 +316,11 @@ impl Preparer {
     }
 
     /// Validates one change and records it in the overlay.
-    pub fn change<'r>(&mut self, context: &RequestContext<'r>, request: &Request<'r>) -> Result<PlannedChange<'r>, Code> {
+    pub fn change<'r>(
+        &mut self,
+        context: &RequestContext<'r>,
+        request: &Request<'r>,
+    ) -> Result<PlannedChange<'r>, Code> {
         self.change_with(context, request, &{ context.lookups }.next_change())
     }
 
@@ -248,10 +333,18 @@ impl Preparer {
         match request {
             Request::Create(create) => self.create(context, found, opcode::CREATE, create, -1),
             Request::Create2(create) => self.create(context, found, opcode::CREATE2, create, -1),
-            Request::CreateContainer(create) => self.create(context, found, opcode::CREATE_CONTAINER, create, -1),
-            Request::CreateTtl(create, ttl_ms) => self.create(context, found, opcode::CREATE_TTL, create, *ttl_ms),
+            Request::CreateContainer(create) => {
+                self.create(context, found, opcode::CREATE_CONTAINER, create, -1)
+            }
+            Request::CreateTtl(create, ttl_ms) => {
+                self.create(context, found, opcode::CREATE_TTL, create, *ttl_ms)
+            }
             Request::Delete { path, version } => self.delete(context, found, path, *version),
-            Request::SetData { path, data, version } => self.set_data(context, found, path, *data, *version),
+            Request::SetData {
+                path,
+                data,
+                version,
+            } => self.set_data(context, found, path, *data, *version),
             Request::SetAcl { path, acl, version } => self.set_acl(context, path, acl, *version),
             Request::Check { path, version } => self.check(context, found, path, *version),
             Request::Extension(extension) => self.extension(context, extension),
@@ -275,7 +368,9 @@ impl Preparer {
         let requested = &create.path;
         let parent_key = self.overlay.key(parent_of(requested)?);
         let acl = self.fix_acl(context, &create.acl)?;
-        let mut parent = self.view_keyed(context, parent_key, found.parent).ok_or(Code::NO_NODE)?;
+        let mut parent = self
+            .view_keyed(context, parent_key, found.parent)
+            .ok_or(Code::NO_NODE)?;
         self.require(context, &parent, perm::CREATE)?;
         let path = match create.mode.is_sequential() {
             true if parent.creates > self.rules.sequence_max => return Err(Code::SYSTEM_ERROR),
@@ -286,33 +381,60 @@ impl Preparer {
             return Err(Code::BAD_ARGUMENTS);
         }
         let key = self.overlay.key(&path);
-        let has_same_name =
-            !create.mode.is_sequential() || found.parent.and_then(|then| then.node()).is_some_and(|then| then.creates == parent.creates);
-        if self.view_keyed(context, key, found.node.filter(|_| has_same_name)).is_some() {
+        let has_same_name = !create.mode.is_sequential()
+            || found
+                .parent
+                .and_then(|then| then.node())
+                .is_some_and(|then| then.creates == parent.creates);
+        if self
+            .view_keyed(context, key, found.node.filter(|_| has_same_name))
+            .is_some()
+        {
             return Err(Code::NODE_EXISTS);
         }
         if is_session(parent.owner) {
             return Err(Code::NO_CHILDREN_FOR_EPHEMERALS);
         }
-        if create.mode.is_ephemeral() && self.exceeds_ephemeral_limit(context.state, context.session, 1, paths::weight(&path)) {
-            self.warn(context, "create rejected: the session has reached the limit on ephemeral nodes");
+        if create.mode.is_ephemeral()
+            && self.exceeds_ephemeral_limit(context.state, context.session, 1, paths::weight(&path))
+        {
+            self.warn(
+                context,
+                "create rejected: the session has reached the limit on ephemeral nodes",
+            );
             return Err(Code::SYSTEM_ERROR);
         }
         let data_bytes = create.data.map_or(0, <[u8]>::len);
-        let growth = QuotaDelta { nodes: 1, bytes: data_bytes as i64 };
+        let growth = QuotaDelta {
+            nodes: 1,
+            bytes: data_bytes as i64,
+        };
         self.check_quota(context, &path, growth)?;
         self.grow(context, &path, growth);
         let owner = owner.raw();
-        parent.creates =
-            if falconer_wire::mutant!(SequenceFromChildCount) { parent.num_children } else { parent.creates.saturating_add(1) };
+        parent.creates = if falconer_wire::mutant!(SequenceFromChildCount) {
+            parent.num_children
+        } else {
+            parent.creates.saturating_add(1)
+        };
         parent.num_children += 1;
         parent.pzxid = context.zxid;
         let parent_creates = parent.creates;
-        // The parent keeps its ACL interned until this change is applied, and the child does from then on.
-        let is_inherited =
-            acl.as_ref().is_some_and(|acl| is_acl(parent.acl.list(context.state), acl.iter().map(|a| (a.perms as i32, a.scheme, a.id))));
-        let acl_view = if is_inherited { parent.acl.clone() } else { proposed_acl(&acl) };
-        self.overlay.set_keyed(parent_key, context.zxid, Some(parent));
+        // The parent keeps its ACL interned until this change is applied, and the child does from
+        // then on.
+        let is_inherited = acl.as_ref().is_some_and(|acl| {
+            is_acl(
+                parent.acl.list(context.state),
+                acl.iter().map(|a| (a.perms as i32, a.scheme, a.id)),
+            )
+        });
+        let acl_view = if is_inherited {
+            parent.acl.clone()
+        } else {
+            proposed_acl(&acl)
+        };
+        self.overlay
+            .set_keyed(parent_key, context.zxid, Some(parent));
         let node = NodeView {
             version: 0,
             aversion: 0,
@@ -329,11 +451,25 @@ impl Preparer {
         };
         self.overlay.set_keyed(key, context.zxid, Some(node));
         let with_stat = op != opcode::CREATE;
-        Ok(PlannedChange::Create { path, data: create.data, acl, owner, parent_creates, with_stat })
+        Ok(PlannedChange::Create {
+            path,
+            data: create.data,
+            acl,
+            owner,
+            parent_creates,
+            with_stat,
+        })
     }
 
-    /// Returns whether `count` nodes would take the session over its ephemeral weight limit. Proposed nodes are assumed to weigh the same.
-    fn exceeds_ephemeral_limit(&self, state: &TreeView, session: i64, count: usize, weight: u32) -> bool {
+    /// Returns whether `count` nodes would take the session over its ephemeral weight limit.
+    /// Proposed nodes are assumed to weigh the same.
+    fn exceeds_ephemeral_limit(
+        &self,
+        state: &TreeView,
+        session: i64,
+        count: usize,
+        weight: u32,
+    ) -> bool {
         let coming = (count + self.overlay.changes_owned_by(session)) * weight as usize;
         cost::weight_owned(state, session) as usize + coming > self.rules.ephemeral_weight_max
     }
@@ -356,7 +492,8 @@ impl Preparer {
         Ok(PlannedChange::Delete { path: path.clone() })
     }
 
-    /// Returns the parent and the node, if the path and the parent's ACL allow the client to delete the node.
+    /// Returns the parent and the node, if the path and the parent's ACL allow the client to delete
+    /// the node.
     #[inline(always)]
     fn deletable<'p>(
         &self,
@@ -364,12 +501,23 @@ impl Preparer {
         found: &ChangeLookups<'_>,
         path: &'p str,
     ) -> Result<[(OverlayKey<'p>, NodeView); 2], Code> {
-        let parent = paths::parent(path).filter(|_| !paths::is_special(path)).ok_or(Code::BAD_ARGUMENTS)?;
+        let parent = paths::parent(path)
+            .filter(|_| !paths::is_special(path))
+            .ok_or(Code::BAD_ARGUMENTS)?;
         let (parent_key, key) = (self.overlay.key(parent), self.overlay.key(path));
         let fail = |code| unless_nul(path, code);
-        let parent = self.view_keyed(context, parent_key, found.parent).ok_or_else(|| fail(Code::NO_NODE))?;
+        let parent = self
+            .view_keyed(context, parent_key, found.parent)
+            .ok_or_else(|| fail(Code::NO_NODE))?;
         self.require(context, &parent, perm::DELETE).map_err(fail)?;
-        Ok([(parent_key, parent), (key, self.view_keyed(context, key, found.node).ok_or_else(|| fail(Code::NO_NODE))?)])
+        Ok([
+            (parent_key, parent),
+            (
+                key,
+                self.view_keyed(context, key, found.node)
+                    .ok_or_else(|| fail(Code::NO_NODE))?,
+            ),
+        ])
     }
 
     /// Records the deletion of a node and updates its parent.
@@ -381,7 +529,11 @@ impl Preparer {
 
     /// Decrements the child count of the node's parent.
     pub(crate) fn leave_parent(&mut self, context: &RequestContext<'_>, path: &str) {
-        self.lose_children(context, parent_of(path).expect("a node's path has a parent"), 1);
+        self.lose_children(
+            context,
+            parent_of(path).expect("a node's path has a parent"),
+            1,
+        );
     }
 
     fn lose_children(&mut self, context: &RequestContext<'_>, path: &str, children: u32) {
@@ -390,7 +542,13 @@ impl Preparer {
     }
 
     #[inline(always)]
-    fn set_with_fewer_children(&mut self, context: &RequestContext<'_>, key: OverlayKey<'_>, mut parent: NodeView, children: u32) {
+    fn set_with_fewer_children(
+        &mut self,
+        context: &RequestContext<'_>,
+        key: OverlayKey<'_>,
+        mut parent: NodeView,
+        children: u32,
+    ) {
         parent.num_children -= children;
         parent.pzxid = parent.pzxid.max(context.zxid);
         self.overlay.set_keyed(key, context.zxid, Some(parent));
@@ -399,8 +557,17 @@ impl Preparer {
     /// Releases the node's quota usage.
     fn shrink(&mut self, context: &RequestContext<'_>, path: &str) {
         if self.enforces_quotas(context.state) {
-            let bytes = self.view(context, path).map_or(0, |node| node.data_bytes as i64);
-            self.grow(context, path, QuotaDelta { nodes: -1, bytes: -bytes });
+            let bytes = self
+                .view(context, path)
+                .map_or(0, |node| node.data_bytes as i64);
+            self.grow(
+                context,
+                path,
+                QuotaDelta {
+                    nodes: -1,
+                    bytes: -bytes,
+                },
+            );
         }
     }
 
@@ -418,14 +585,21 @@ impl Preparer {
             return Err(Code::BAD_ARGUMENTS);
         }
         let data_bytes = data.map_or(0, <[u8]>::len);
-        let growth = QuotaDelta { nodes: 0, bytes: data_bytes as i64 - node.data_bytes as i64 };
+        let growth = QuotaDelta {
+            nodes: 0,
+            bytes: data_bytes as i64 - node.data_bytes as i64,
+        };
         self.check_quota(context, path, growth)?;
         node.version = check_version(node.version, version)?;
         self.grow(context, path, growth);
         (node.mzxid, node.mtime_ms, node.data_bytes) = (context.zxid, context.time_ms, data_bytes);
         let version = node.version;
         self.overlay.set_data_keyed(key, context.zxid, node);
-        Ok(PlannedChange::SetData { path: path.clone(), data, version })
+        Ok(PlannedChange::SetData {
+            path: path.clone(),
+            data,
+            version,
+        })
     }
 
     /// Returns whether any quota is enforced, which is rarely the case.
@@ -433,8 +607,17 @@ impl Preparer {
         self.config.enforce_quota && state.has_quotas()
     }
 
-    fn check_quota(&mut self, context: &RequestContext<'_>, path: &str, growth: QuotaDelta) -> Result<(), Code> {
-        if self.enforces_quotas(context.state) { self.quotas.check(context, path, growth) } else { Ok(()) }
+    fn check_quota(
+        &mut self,
+        context: &RequestContext<'_>,
+        path: &str,
+        growth: QuotaDelta,
+    ) -> Result<(), Code> {
+        if self.enforces_quotas(context.state) {
+            self.quotas.check(context, path, growth)
+        } else {
+            Ok(())
+        }
     }
 
     fn grow(&mut self, context: &RequestContext<'_>, path: &str, growth: QuotaDelta) {
@@ -466,7 +649,11 @@ impl Preparer {
         node.acl = proposed_acl(&acl);
         let aversion = node.aversion;
         self.overlay.set(path, context.zxid, Some(node));
-        Ok(PlannedChange::SetAcl { path: path.clone(), acl, aversion })
+        Ok(PlannedChange::SetAcl {
+            path: path.clone(),
+            acl,
+            aversion,
+        })
     }
 
     fn check<'r>(
@@ -481,7 +668,12 @@ impl Preparer {
         Ok(PlannedChange::Check)
     }
 
-    pub(crate) fn existing(&self, context: &RequestContext<'_>, path: &str, need: i32) -> Result<NodeView, Code> {
+    pub(crate) fn existing(
+        &self,
+        context: &RequestContext<'_>,
+        path: &str,
+        need: i32,
+    ) -> Result<NodeView, Code> {
         self.existing_keyed(context, self.overlay.key(path), None, need)
     }
 
@@ -494,30 +686,48 @@ impl Preparer {
         need: i32,
     ) -> Result<NodeView, Code> {
         // An existing node has a valid path, so only a missing one needs validating.
-        let missing = || if self.rules.is_valid_path(key.path) { Code::NO_NODE } else { Code::BAD_ARGUMENTS };
+        let missing = || {
+            if self.rules.is_valid_path(key.path) {
+                Code::NO_NODE
+            } else {
+                Code::BAD_ARGUMENTS
+            }
+        };
         let node = self.view_keyed(context, key, lookup).ok_or_else(missing)?;
         self.require(context, &node, need)?;
         Ok(node)
     }
 
     /// Validates a multi: either all its changes are recorded, or none.
-    fn multi<'r>(&mut self, context: &RequestContext<'r>, ops: &wire::MultiOps<'r>) -> Result<Vec<PlannedChange<'r>>, Vec<Code>> {
+    fn multi<'r>(
+        &mut self,
+        context: &RequestContext<'r>,
+        ops: &wire::MultiOps<'r>,
+    ) -> Result<Vec<PlannedChange<'r>>, Vec<Code>> {
         self.overlay.begin();
         self.quotas.begin();
         let mut planned = Vec::with_capacity(ops.count);
         let (mut lookups, mut ahead) = (context.lookups, ops.node_writes());
         let prefetches = !lookups.cover(ops.count);
-        let (mut bytes, bytes_max) = (0, ops.encoded_bytes().max(self.rules.multi_bytes) + MULTI_GROWTH_BYTES_MAX);
+        let (mut bytes, bytes_max) = (
+            0,
+            ops.encoded_bytes().max(self.rules.multi_bytes) + MULTI_GROWTH_BYTES_MAX,
+        );
         let outcome = ops.iter().try_for_each(|request| {
             if prefetches {
                 context.state.prefetch_in_request(&mut ahead, planned.len());
             }
-            let change = self.change_with(context, &as_in_multi(request), &lookups.next_change())?;
+            let change =
+                self.change_with(context, &as_in_multi(request), &lookups.next_change())?;
             bytes += change.bytes_max();
             self.weight_removed += change.weight_removed();
-            // Many small operations, or an expanded `auth` ACL in each, can make the transaction larger than the request.
+            // Many small operations, or an expanded `auth` ACL in each, can make the transaction
+            // larger than the request.
             if bytes > bytes_max {
-                self.warn(context, "multi rejected: exceeds the maximum transaction size");
+                self.warn(
+                    context,
+                    "multi rejected: exceeds the maximum transaction size",
+                );
                 return Err(Code::BAD_ARGUMENTS);
             }
             if self.weight_removed > self.rules.removed_weight_max {
@@ -534,7 +744,10 @@ impl Preparer {
         self.overlay.take_back();
         self.quotas.take_back();
         let not_attempted = repeat_n(Code::RUNTIME_INCONSISTENCY, ops.count - planned.len() - 1);
-        Err(repeat_n(Code::OK, planned.len()).chain([code]).chain(not_attempted).collect())
+        Err(repeat_n(Code::OK, planned.len())
+            .chain([code])
+            .chain(not_attempted)
+            .collect())
     }
 
     /// Records the deletion of the session's ephemeral nodes, both applied and proposed.
@@ -549,7 +762,9 @@ impl Preparer {
                 _ => families.push((parent.to_owned(), 1)),
             }
             if self.enforces_quotas(context.state) {
-                freed.add(context.state, path, || self.view(context, path).map_or(0, |node| node.data_bytes));
+                freed.add(context.state, path, || {
+                    self.view(context, path).map_or(0, |node| node.data_bytes)
+                });
             }
         };
         proposed.iter().for_each(|path| remove_one(path));
@@ -561,14 +776,23 @@ impl Preparer {
         if families.is_empty() {
             return;
         }
-        families.into_iter().for_each(|(parent, children)| self.lose_children(context, &parent, children));
+        families
+            .into_iter()
+            .for_each(|(parent, children)| self.lose_children(context, &parent, children));
         self.quotas.free(context, freed);
-        proposed.iter().for_each(|path| self.overlay.set(path, context.zxid, None));
+        proposed
+            .iter()
+            .for_each(|path| self.overlay.set(path, context.zxid, None));
         self.overlay.end_session(context.session, context.zxid);
     }
 
-    /// Plans the deletion of an unused container or expired TTL node. Returns `None` if a proposed change keeps it alive.
-    pub fn reap<'r>(&mut self, context: &RequestContext<'r>, path: &'r str) -> Option<PlannedChange<'r>> {
+    /// Plans the deletion of an unused container or expired TTL node. Returns `None` if a proposed
+    /// change keeps it alive.
+    pub fn reap<'r>(
+        &mut self,
+        context: &RequestContext<'r>,
+        path: &'r str,
+    ) -> Option<PlannedChange<'r>> {
         let node = self.view(context, path)?;
         let due = match NodeOwner::of(node.owner) {
             NodeOwner::None | NodeOwner::Session(_) => false,
@@ -579,15 +803,20 @@ impl Preparer {
             return None;
         }
         self.remove(context, path);
-        Some(PlannedChange::Delete { path: Cow::Borrowed(path) })
+        Some(PlannedChange::Delete {
+            path: Cow::Borrowed(path),
+        })
     }
 }
 
-/// Within a multi, the mode of a create can change its opcode and thus its effect and response. Container mode always does, and createTTL
-/// without a TTL mode is a plain create (ZooKeeper's MultiOperationRecord and Op).
+/// Within a multi, the mode of a create can change its opcode and thus its effect and response.
+/// Container mode always does, and createTTL without a TTL mode is a plain create (ZooKeeper's
+/// MultiOperationRecord and Op).
 fn as_in_multi(request: Request<'_>) -> Request<'_> {
     match request {
-        Request::Create(create) | Request::Create2(create) | Request::CreateTtl(create, _) if create.mode == CreateMode::Container => {
+        Request::Create(create) | Request::Create2(create) | Request::CreateTtl(create, _)
+            if create.mode == CreateMode::Container =>
+        {
             Request::CreateContainer(create)
         }
         Request::CreateTtl(create, _) if !create.mode.has_ttl() => Request::Create(create),
@@ -596,12 +825,19 @@ fn as_in_multi(request: Request<'_>) -> Request<'_> {
 }
 
 fn proposed_acl(acl: &StoredAcl<'_>) -> AclView {
-    let Some(list) = acl else { return AclView::Interned(AclId::OPEN) };
-    let owned = list.iter().map(|a| Acl { perms: a.perms as i32, scheme: a.scheme.into(), id: a.id.into() });
+    let Some(list) = acl else {
+        return AclView::Interned(AclId::OPEN);
+    };
+    let owned = list.iter().map(|a| Acl {
+        perms: a.perms as i32,
+        scheme: a.scheme.into(),
+        id: a.id.into(),
+    });
     AclView::Proposed(Arc::from_iter(owned))
 }
 
-/// Validates a create mode against its opcode: TTL nodes need createTTL and the feature enabled, and their TTL must be in range.
+/// Validates a create mode against its opcode: TTL nodes need createTTL and the feature enabled,
+/// and their TTL must be in range.
 fn check_mode(op: i32, mode: CreateMode, ttl_ms: i64, ttl_enabled: bool) -> Result<(), Code> {
     if mode.has_ttl() && !ttl_enabled {
         return Err(Code::UNIMPLEMENTED);
@@ -609,10 +845,15 @@ fn check_mode(op: i32, mode: CreateMode, ttl_ms: i64, ttl_enabled: bool) -> Resu
     let right_opcode = mode.has_ttl() == (op == opcode::CREATE_TTL);
     let right_ttl = !mode.has_ttl() || (1..=TTL_MS_MAX).contains(&ttl_ms);
     let known = !matches!(mode, CreateMode::Unknown(_));
-    if known && right_opcode && right_ttl { Ok(()) } else { Err(Code::BAD_ARGUMENTS) }
+    if known && right_opcode && right_ttl {
+        Ok(())
+    } else {
+        Err(Code::BAD_ARGUMENTS)
+    }
 }
 
-/// Returns the new node's owner. Only the createContainer opcode creates containers, and it does so regardless of the mode.
+/// Returns the new node's owner. Only the createContainer opcode creates containers, and it does so
+/// regardless of the mode.
 fn owner_of(op: i32, mode: CreateMode, session: i64, ttl_ms: i64) -> NodeOwner {
     match mode {
         _ if op == opcode::CREATE_CONTAINER => NodeOwner::Container,

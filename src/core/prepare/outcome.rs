@@ -51,26 +51,42 @@ impl PlannedChange<'_> {
         let of_acl = |acl: &StoredAcl<'_>| acl.as_ref().map_or(0, |list| acl::stored_bytes(list));
         FIXED
             + match self {
-                PlannedChange::Create { path, data, acl, .. } => path.len() + data.map_or(0, <[u8]>::len) + of_acl(acl),
-                PlannedChange::Delete { path, .. } | PlannedChange::DeleteTree { path, .. } | PlannedChange::CreateSkipped { path } => {
-                    path.len()
+                PlannedChange::Create {
+                    path, data, acl, ..
+                } => path.len() + data.map_or(0, <[u8]>::len) + of_acl(acl),
+                PlannedChange::Delete { path, .. }
+                | PlannedChange::DeleteTree { path, .. }
+                | PlannedChange::CreateSkipped { path } => path.len(),
+                PlannedChange::SetData { path, data, .. } => {
+                    path.len() + data.map_or(0, <[u8]>::len)
                 }
-                PlannedChange::SetData { path, data, .. } => path.len() + data.map_or(0, <[u8]>::len),
                 PlannedChange::SetAcl { path, acl, .. } => path.len() + of_acl(acl),
                 PlannedChange::Check | PlannedChange::DeleteSkipped => 0,
             }
     }
 
-    /// Returns the [`paths::weight`] of a recursive removal: applying it costs as much as that many deletes.
+    /// Returns the [`paths::weight`] of a recursive removal: applying it costs as much as that many
+    /// deletes.
     pub(super) fn weight_removed(&self) -> usize {
-        if let PlannedChange::DeleteTree { weight, .. } = self { *weight } else { 0 }
+        if let PlannedChange::DeleteTree { weight, .. } = self {
+            *weight
+        } else {
+            0
+        }
     }
 
     /// Returns the change in its transaction form.
     #[inline(always)]
     pub fn change(&self) -> Change<'_> {
         match self {
-            PlannedChange::Create { path, data, acl, owner, parent_creates, with_stat } => Change::Create {
+            PlannedChange::Create {
+                path,
+                data,
+                acl,
+                owner,
+                parent_creates,
+                with_stat,
+            } => Change::Create {
                 path,
                 path_hash: paths::hash(path),
                 data: *data,
@@ -79,15 +95,35 @@ impl PlannedChange<'_> {
                 parent_creates: *parent_creates,
                 with_stat: *with_stat,
             },
-            PlannedChange::Delete { path } => Change::Delete { path, path_hash: paths::hash(path) },
-            PlannedChange::SetData { path, data, version } => {
-                Change::SetData { path, path_hash: paths::hash(path), data: *data, version: *version }
-            }
-            PlannedChange::SetAcl { path, acl, aversion } => {
-                Change::SetAcl { path, path_hash: paths::hash(path), acl: acl.clone(), aversion: *aversion }
-            }
+            PlannedChange::Delete { path } => Change::Delete {
+                path,
+                path_hash: paths::hash(path),
+            },
+            PlannedChange::SetData {
+                path,
+                data,
+                version,
+            } => Change::SetData {
+                path,
+                path_hash: paths::hash(path),
+                data: *data,
+                version: *version,
+            },
+            PlannedChange::SetAcl {
+                path,
+                acl,
+                aversion,
+            } => Change::SetAcl {
+                path,
+                path_hash: paths::hash(path),
+                acl: acl.clone(),
+                aversion: *aversion,
+            },
             PlannedChange::Check => Change::Check,
-            PlannedChange::DeleteTree { path, .. } => Change::DeleteTree { path, path_hash: paths::hash(path) },
+            PlannedChange::DeleteTree { path, .. } => Change::DeleteTree {
+                path,
+                path_hash: paths::hash(path),
+            },
             PlannedChange::CreateSkipped { path } => Change::CreateSkipped { path },
             PlannedChange::DeleteSkipped => Change::DeleteSkipped,
         }
@@ -108,16 +144,26 @@ impl PrepareOutcome<'_> {
         match self {
             PrepareOutcome::Change(Ok(planned)) => Op::Change(planned.change()),
             PrepareOutcome::Change(Err(code)) => Op::Error { code: *code },
-            PrepareOutcome::Multi(Ok(planned)) => Op::Multi(planned.iter().map(PlannedChange::change).collect()),
-            PrepareOutcome::Multi(Err(codes)) => Op::MultiError { codes: codes.clone() },
+            PrepareOutcome::Multi(Ok(planned)) => {
+                Op::Multi(planned.iter().map(PlannedChange::change).collect())
+            }
+            PrepareOutcome::Multi(Err(codes)) => Op::MultiError {
+                codes: codes.clone(),
+            },
         }
     }
 
     /// See [`crate::cost::nodes_of_steps`].
     pub fn nodes(&self) -> u64 {
         match self {
-            PrepareOutcome::Change(planned) => planned.as_ref().map_or(0, PlannedChange::weight_removed) as u64,
-            PrepareOutcome::Multi(planned) => planned.iter().flatten().map(|change| change.weight_removed().max(1) as u64).sum(),
+            PrepareOutcome::Change(planned) => {
+                planned.as_ref().map_or(0, PlannedChange::weight_removed) as u64
+            }
+            PrepareOutcome::Multi(planned) => planned
+                .iter()
+                .flatten()
+                .map(|change| change.weight_removed().max(1) as u64)
+                .sum(),
         }
     }
 }

@@ -1,5 +1,5 @@
-//! The overlay of proposed but unapplied changes, which `prepare` consults before the `TreeState`. An entry stays until the `TreeState` has
-//! applied its transaction.
+//! The overlay of proposed but unapplied changes, which `prepare` consults before the `TreeState`.
+//! An entry stays until the `TreeState` has applied its transaction.
 
 use super::lookups::AppliedChanges;
 use super::removals::BulkRemovals;
@@ -76,7 +76,8 @@ impl NodeView {
         }
     }
 
-    /// Returns the Stat that a client will see once all proposals are applied, with ZooKeeper's cversion.
+    /// Returns the Stat that a client will see once all proposals are applied, with ZooKeeper's
+    /// cversion.
     pub fn stat(&self) -> Stat {
         Stat {
             czxid: self.czxid.into(),
@@ -84,9 +85,15 @@ impl NodeView {
             ctime: self.ctime_ms,
             mtime: self.mtime_ms,
             version: self.version,
-            cversion: (self.creates as i32).wrapping_mul(2).wrapping_sub(self.num_children as i32),
+            cversion: (self.creates as i32)
+                .wrapping_mul(2)
+                .wrapping_sub(self.num_children as i32),
             aversion: self.aversion,
-            ephemeral_owner: if let NodeOwner::Session(id) = NodeOwner::of(self.owner) { id } else { 0 },
+            ephemeral_owner: if let NodeOwner::Session(id) = NodeOwner::of(self.owner) {
+                id
+            } else {
+                0
+            },
             data_length: self.data_bytes as i32,
             num_children: self.num_children as i32,
             pzxid: self.pzxid.into(),
@@ -119,11 +126,16 @@ struct OverlayEntry {
 impl OverlayEntry {
     /// Returns the session that owns the node, if it is ephemeral.
     fn session(&self) -> Option<i64> {
-        if let NodeOwner::Session(session) = NodeOwner::of(self.node.as_ref()?.owner) { Some(session) } else { None }
+        if let NodeOwner::Session(session) = NodeOwner::of(self.node.as_ref()?.owner) {
+            Some(session)
+        } else {
+            None
+        }
     }
 }
 
-/// Entries in zxid order, numbered consecutively since creation. They are added and removed only at the ends, which stay in cache.
+/// Entries in zxid order, numbered consecutively since creation. They are added and removed only at
+/// the ends, which stay in cache.
 #[derive(Default)]
 struct OverlayQueue {
     queue: VecDeque<OverlayEntry>,
@@ -159,7 +171,9 @@ impl OverlayQueue {
 
     /// Drops the paths before that of the first entry, once they are most of the buffer.
     fn drop_unused_paths(&mut self) {
-        let unused = self.queue.front().map_or(self.paths.len(), |step| step.path.start - self.dropped_bytes);
+        let unused = self.queue.front().map_or(self.paths.len(), |step| {
+            step.path.start - self.dropped_bytes
+        });
         if unused >= self.paths.len() / 4 * 3 {
             self.paths.drain(..unused);
             self.dropped_bytes += unused;
@@ -174,7 +188,8 @@ const RETAINED_PATH_BYTES: usize = 128 * RETAINED_CAPACITY;
 /// Proposed changes by path.
 #[derive(Default)]
 pub struct Overlay {
-    /// Secret seed for path hashes, because clients can find any number of collisions of [`crate::tree::path::hash`].
+    /// Secret seed for path hashes, because clients can find any number of collisions of
+    /// [`crate::tree::path::hash`].
     pub(super) key: u64,
     steps: OverlayQueue,
     /// The number of each path's newest entry.
@@ -185,8 +200,8 @@ pub struct Overlay {
     removals: BulkRemovals,
     /// All paths in order. Built on the first subtree query and kept until the overlay is empty.
     sorted: Option<BTreeSet<Box<str>>>,
-    /// The zxids of the entries that set data, by the hash of the parent's path, and the number of the first entry that is not included. Built
-    /// on demand and kept until an entry is dropped.
+    /// The zxids of the entries that set data, by the hash of the parent's path, and the number of
+    /// the first entry that is not included. Built on demand and kept until an entry is dropped.
     sets_by_parent: Option<(IdMap<u64, Vec<Zxid>>, u64)>,
     /// While a multi is being prepared, the number of its first entry.
     multi_from: Option<u64>,
@@ -195,29 +210,40 @@ pub struct Overlay {
 
 impl Overlay {
     pub fn new(key: u64) -> Overlay {
-        Overlay { key, ..Overlay::default() }
+        Overlay {
+            key,
+            ..Overlay::default()
+        }
     }
 
     #[inline]
     pub(super) fn key<'p>(&self, path: &'p str) -> OverlayKey<'p> {
-        OverlayKey { path, hash: xxh3_64_with_seed(path.as_bytes(), self.key) }
+        OverlayKey {
+            path,
+            hash: xxh3_64_with_seed(path.as_bytes(), self.key),
+        }
     }
 
-    /// Returns `None` if the overlay has nothing for `path`, and `Some(None)` if its deletion is proposed.
+    /// Returns `None` if the overlay has nothing for `path`, and `Some(None)` if its deletion is
+    /// proposed.
     pub fn get(&self, path: &str) -> Option<Option<&NodeView>> {
         self.get_keyed(self.key(path))
     }
 
     #[inline]
     pub(super) fn get_keyed(&self, key: OverlayKey<'_>) -> Option<Option<&NodeView>> {
-        match self.newest.find(key.hash, |number| self.steps.is_of(*number, key)) {
+        match self
+            .newest
+            .find(key.hash, |number| self.steps.is_of(*number, key))
+        {
             _ if falconer_wire::mutant!(PreparesAgainstStateAlone) => None,
             Some(number) => Some(self.steps.get(*number).node.as_ref()),
             None => self.removals.cover(key.path).then_some(None),
         }
     }
 
-    /// Returns whether a node of the `TreeState` that has no overlay entry is deleted by the proposed close of its `owner` session.
+    /// Returns whether a node of the `TreeState` that has no overlay entry is deleted by the
+    /// proposed close of its `owner` session.
     pub fn is_owner_closing(&self, owner: i64) -> bool {
         self.removals.take(owner)
     }
@@ -233,10 +259,24 @@ impl Overlay {
 
     #[inline(always)]
     pub(super) fn set_keyed(&mut self, key: OverlayKey<'_>, zxid: Zxid, node: Option<NodeView>) {
-        let (before, end) = (self.index_next(key), self.steps.dropped_bytes + self.steps.paths.len());
-        let step = OverlayEntry { zxid, hash: key.hash, path: end - key.path.len()..end, is_newest: true, sets_data: false, before, node };
+        let (before, end) = (
+            self.index_next(key),
+            self.steps.dropped_bytes + self.steps.paths.len(),
+        );
+        let step = OverlayEntry {
+            zxid,
+            hash: key.hash,
+            path: end - key.path.len()..end,
+            is_newest: true,
+            sets_data: false,
+            before,
+            node,
+        };
         if let Some(session) = step.session() {
-            self.owned.entry(session).or_default().push_back(self.steps.next_number());
+            self.owned
+                .entry(session)
+                .or_default()
+                .push_back(self.steps.next_number());
         }
         self.steps.queue.push_back(step);
     }
@@ -245,26 +285,56 @@ impl Overlay {
     #[inline]
     pub(super) fn set_data_keyed(&mut self, key: OverlayKey<'_>, zxid: Zxid, node: NodeView) {
         self.set_keyed(key, zxid, Some(node));
-        self.steps.queue.back_mut().expect("an entry was just added").sets_data = true;
+        self.steps
+            .queue
+            .back_mut()
+            .expect("an entry was just added")
+            .sets_data = true;
     }
 
-    /// Returns how many proposed setData of the children of `parent` have a zxid of at least `from`.
+    /// Returns how many proposed setData of the children of `parent` have a zxid of at least
+    /// `from`.
     pub(super) fn child_sets(&mut self, parent: &str, from: Zxid) -> u32 {
-        let (mut sets, next) = self.sets_by_parent.take().unwrap_or((IdMap::default(), self.steps.first));
-        for step in (next..self.steps.next_number()).map(|number| self.steps.get(number)).filter(|step| step.sets_data) {
+        let (mut sets, next) = self
+            .sets_by_parent
+            .take()
+            .unwrap_or((IdMap::default(), self.steps.first));
+        for step in (next..self.steps.next_number())
+            .map(|number| self.steps.get(number))
+            .filter(|step| step.sets_data)
+        {
             let path = self.steps.path(step);
-            sets.entry(self.key(crate::tree::path::parent(path).unwrap_or(path)).hash).or_default().push(step.zxid);
+            sets.entry(
+                self.key(crate::tree::path::parent(path).unwrap_or(path))
+                    .hash,
+            )
+            .or_default()
+            .push(step.zxid);
         }
-        let count = sets.get(&self.key(parent).hash).map_or(0, |zxids| zxids.len() - zxids.partition_point(|zxid| *zxid < from));
+        let count = sets.get(&self.key(parent).hash).map_or(0, |zxids| {
+            zxids.len() - zxids.partition_point(|zxid| *zxid < from)
+        });
         self.sets_by_parent = Some((sets, self.steps.next_number()));
         count as u32
     }
 
     /// Stores and indexes the path of the next entry. Returns its [`OverlayEntry::before`].
     fn index_next(&mut self, key: OverlayKey<'_>) -> u32 {
-        let (number, Overlay { steps, newest, sorted, .. }) = (self.steps.next_number(), self);
+        let (
+            number,
+            Overlay {
+                steps,
+                newest,
+                sorted,
+                ..
+            },
+        ) = (self.steps.next_number(), self);
         steps.paths.push_str(key.path);
-        match newest.entry(key.hash, |other| steps.is_of(*other, key), |other| steps.get(*other).hash) {
+        match newest.entry(
+            key.hash,
+            |other| steps.is_of(*other, key),
+            |other| steps.get(*other).hash,
+        ) {
             Entry::Occupied(mut entry) => {
                 let before = std::mem::replace(entry.get_mut(), number);
                 steps.get_mut(before).is_newest = false;
@@ -278,7 +348,8 @@ impl Overlay {
         }
     }
 
-    /// Records that `zxid` deletes `top` and its descendants. `nodes`: an upper bound on their number in the `TreeState`.
+    /// Records that `zxid` deletes `top` and its descendants. `nodes`: an upper bound on their
+    /// number in the `TreeState`.
     pub fn remove_subtree(&mut self, top: &str, zxid: Zxid, nodes: usize) {
         for proposed in self.subtree(top) {
             self.set(&proposed, zxid, None);
@@ -311,24 +382,37 @@ impl Overlay {
     pub fn take_back(&mut self) {
         self.removals.take_back();
         self.sets_by_parent = None;
-        for number in (self.multi_from.take().expect("take_back follows begin")..self.steps.next_number()).rev() {
+        for number in (self.multi_from.take().expect("take_back follows begin")
+            ..self.steps.next_number())
+            .rev()
+        {
             let step = self.steps.queue.pop_back().expect("counted");
             self.forget_owned(&step, VecDeque::pop_back);
             if step.before == 0 {
                 self.forget_path(&step, number);
             } else {
                 let before = number - u64::from(step.before);
-                *self.newest.find_mut(step.hash, |newest| *newest == number).expect("the popped entry is the newest of its path") = before;
+                *self
+                    .newest
+                    .find_mut(step.hash, |newest| *newest == number)
+                    .expect("the popped entry is the newest of its path") = before;
                 self.steps.get_mut(before).is_newest = true;
             }
-            self.steps.paths.truncate(step.path.start - self.steps.dropped_bytes);
+            self.steps
+                .paths
+                .truncate(step.path.start - self.steps.dropped_bytes);
         }
     }
 
     /// Drops the entries up to `zxid`, which the `TreeState` has applied.
     pub fn applied(&mut self, zxid: Zxid) {
         // Entries are large, so they are dropped in place.
-        if self.steps.queue.front().is_some_and(|step| step.zxid <= zxid) {
+        if self
+            .steps
+            .queue
+            .front()
+            .is_some_and(|step| step.zxid <= zxid)
+        {
             let (mut queue, first) = (std::mem::take(&mut self.steps.queue), self.steps.first);
             for step in queue.iter().take_while(|step| step.zxid <= zxid) {
                 self.forget_owned(step, VecDeque::pop_front);
@@ -336,7 +420,8 @@ impl Overlay {
                 self.steps.first += 1;
             }
             let dropped = ..(self.steps.first - first) as usize;
-            self.applied_changes.record(zxid, queue.range(dropped).map(|step| step.hash));
+            self.applied_changes
+                .record(zxid, queue.range(dropped).map(|step| step.hash));
             queue.drain(dropped);
             self.steps.queue = queue;
             self.steps.drop_unused_paths();
@@ -356,23 +441,34 @@ impl Overlay {
     #[inline]
     fn forget_path(&mut self, step: &OverlayEntry, number: u64) {
         if step.is_newest {
-            self.newest.find_entry(step.hash, |newest| *newest == number).expect("the newest entry of a path is indexed").remove();
-            self.sorted.as_mut().map(|sorted| sorted.remove(self.steps.path(step)));
+            self.newest
+                .find_entry(step.hash, |newest| *newest == number)
+                .expect("the newest entry of a path is indexed")
+                .remove();
+            self.sorted
+                .as_mut()
+                .map(|sorted| sorted.remove(self.steps.path(step)));
         }
     }
 
     /// Removes a dropped entry from its session's list. `pop` selects the end at which it is.
     #[inline]
     fn forget_owned(&mut self, step: &OverlayEntry, pop: fn(&mut VecDeque<u64>) -> Option<u64>) {
-        let Some(session) = step.session() else { return };
-        let numbers = self.owned.get_mut(&session).expect("every entry of a session is indexed");
+        let Some(session) = step.session() else {
+            return;
+        };
+        let numbers = self
+            .owned
+            .get_mut(&session)
+            .expect("every entry of a session is indexed");
         pop(numbers);
         if numbers.is_empty() {
             self.owned.remove(&session);
         }
     }
 
-    /// Returns an upper bound on the number of paths with an entry plus the nodes of the `TreeState` in removed subtrees.
+    /// Returns an upper bound on the number of paths with an entry plus the nodes of the
+    /// `TreeState` in removed subtrees.
     pub fn len(&self) -> usize {
         self.newest.len() + self.removals.nodes()
     }
@@ -380,20 +476,32 @@ impl Overlay {
     /// Returns the paths at or below `root` that have an entry, in order.
     fn within(&mut self, root: &str) -> impl Iterator<Item = &str> {
         let Overlay { steps, sorted, .. } = self;
-        let sorted =
-            sorted.get_or_insert_with(|| steps.queue.iter().filter(|step| step.is_newest).map(|step| steps.path(step).into()).collect());
+        let sorted = sorted.get_or_insert_with(|| {
+            steps
+                .queue
+                .iter()
+                .filter(|step| step.is_newest)
+                .map(|step| steps.path(step).into())
+                .collect()
+        });
         // '0' comes right after '/'.
         let (from, to) = (format!("{root}/"), format!("{root}0"));
         let below = sorted.range::<str, _>((Included(from.as_str()), Excluded(to.as_str())));
-        sorted.get(root).into_iter().chain(below).map(|path| &**path)
+        sorted
+            .get(root)
+            .into_iter()
+            .chain(below)
+            .map(|path| &**path)
     }
 
-    /// Returns whether the subtree at `root` may differ from the `TreeState`. A bulk removal is covered, since it also changes the parent.
+    /// Returns whether the subtree at `root` may differ from the `TreeState`. A bulk removal is
+    /// covered, since it also changes the parent.
     pub fn may_touch(&mut self, root: &str) -> bool {
         !self.is_empty() && self.within(root).next().is_some()
     }
 
-    /// Returns the paths of the proposed nodes at or below `root`, in order. Takes time proportional to the entries in that subtree.
+    /// Returns the paths of the proposed nodes at or below `root`, in order. Takes time
+    /// proportional to the entries in that subtree.
     pub fn subtree(&mut self, root: &str) -> Vec<String> {
         let mut paths: Vec<String> = self.within(root).map(str::to_owned).collect();
         paths.retain(|path| matches!(self.get(path), Some(Some(_))));
@@ -405,10 +513,19 @@ impl Overlay {
         self.owned.get(&session).map_or(0, VecDeque::len)
     }
 
-    /// Returns the sorted paths of the session's proposed nodes. Takes time proportional to their number.
+    /// Returns the sorted paths of the session's proposed nodes. Takes time proportional to their
+    /// number.
     pub fn owned_by(&self, session: i64) -> Vec<String> {
-        let steps = self.owned.get(&session).into_iter().flatten().map(|number| self.steps.get(*number));
-        let mut paths: Vec<String> = steps.filter(|step| step.is_newest).map(|step| self.steps.path(step).to_owned()).collect();
+        let steps = self
+            .owned
+            .get(&session)
+            .into_iter()
+            .flatten()
+            .map(|number| self.steps.get(*number));
+        let mut paths: Vec<String> = steps
+            .filter(|step| step.is_newest)
+            .map(|step| self.steps.path(step).to_owned())
+            .collect();
         paths.sort_unstable();
         paths
     }
@@ -448,7 +565,10 @@ mod tests {
         overlay.set("/b", Zxid(11), node(2));
         overlay.set("/a", Zxid(12), None);
         overlay.applied(Zxid(11));
-        assert_eq!((version(&overlay, "/a"), version(&overlay, "/b")), (Some(None), None));
+        assert_eq!(
+            (version(&overlay, "/a"), version(&overlay, "/b")),
+            (Some(None), None)
+        );
         overlay.applied(Zxid(12));
         assert!(overlay.is_empty());
     }
@@ -457,14 +577,25 @@ mod tests {
     fn lookup_by_owner_and_by_subtree() {
         let mut overlay = Overlay::default();
         let paths = ["/a", "/a/b", "/a/b/c", "/a-", "/a0", "/ab"];
-        (1..).zip(paths).for_each(|(zxid, path)| overlay.set(path, Zxid(zxid), node(1)));
-        assert_eq!((overlay.owned_by(7).len(), overlay.owned_by(8).len()), (6, 0));
+        (1..)
+            .zip(paths)
+            .for_each(|(zxid, path)| overlay.set(path, Zxid(zxid), node(1)));
+        assert_eq!(
+            (overlay.owned_by(7).len(), overlay.owned_by(8).len()),
+            (6, 0)
+        );
         assert_eq!(overlay.subtree("/a"), ["/a", "/a/b", "/a/b/c"]);
         overlay.set("/a/b", Zxid(7), None);
         overlay.set("/a/d", Zxid(8), node(1));
         assert_eq!(overlay.subtree("/a"), ["/a", "/a/b/c", "/a/d"]);
         overlay.applied(Zxid(5));
-        assert_eq!((overlay.subtree("/a"), overlay.owned_by(7)), (vec!["/a/d".to_owned()], vec!["/a/d".to_owned(), "/ab".to_owned()]));
+        assert_eq!(
+            (overlay.subtree("/a"), overlay.owned_by(7)),
+            (
+                vec!["/a/d".to_owned()],
+                vec!["/a/d".to_owned(), "/ab".to_owned()]
+            )
+        );
         overlay.applied(Zxid(8));
         assert!(overlay.is_empty() && overlay.owned.is_empty() && overlay.sorted.is_none());
     }
@@ -472,9 +603,18 @@ mod tests {
     #[test]
     fn the_capacity_of_a_long_multi_is_released() {
         let mut overlay = Overlay::default();
-        (0..3 * RETAINED_CAPACITY).map(|n| format!("/{n}")).for_each(|path| overlay.set(&path, Zxid(1), node(1)));
+        (0..3 * RETAINED_CAPACITY)
+            .map(|n| format!("/{n}"))
+            .for_each(|path| overlay.set(&path, Zxid(1), node(1)));
         overlay.applied(Zxid(1));
-        assert!(overlay.steps.queue.capacity().max(overlay.newest.capacity()) <= RETAINED_CAPACITY);
+        assert!(
+            overlay
+                .steps
+                .queue
+                .capacity()
+                .max(overlay.newest.capacity())
+                <= RETAINED_CAPACITY
+        );
         overlay.set("/a", Zxid(2), node(3));
         assert_eq!(version(&overlay, "/a"), Some(Some(3)));
     }
@@ -488,8 +628,14 @@ mod tests {
         overlay.set("/b", Zxid(11), node(1));
         overlay.set("/b", Zxid(11), node(2));
         overlay.take_back();
-        assert_eq!((version(&overlay, "/a"), version(&overlay, "/b")), (Some(Some(1)), None));
-        assert_eq!((overlay.owned_by(7), overlay.changes_owned_by(7)), (vec!["/a".to_owned()], 1));
+        assert_eq!(
+            (version(&overlay, "/a"), version(&overlay, "/b")),
+            (Some(Some(1)), None)
+        );
+        assert_eq!(
+            (overlay.owned_by(7), overlay.changes_owned_by(7)),
+            (vec!["/a".to_owned()], 1)
+        );
         overlay.begin();
         overlay.set("/a", Zxid(11), None);
         overlay.keep();

@@ -1,7 +1,8 @@
 //! Quota enforcement.
 //!
-//! A write's growth is checked against the innermost quota, on top of both applied and proposed usage, so that writes in flight cannot
-//! overshoot a hard limit. A limit takes effect when its node is applied. The `TreeState` maintains the stats nodes.
+//! A write's growth is checked against the innermost quota, on top of both applied and proposed
+//! usage, so that writes in flight cannot overshoot a hard limit. A limit takes effect when its
+//! node is applied. The `TreeState` maintains the stats nodes.
 
 use super::RequestContext;
 use crate::tree::TreeView;
@@ -25,7 +26,10 @@ impl QuotaDelta {
     }
 
     fn minus(self) -> QuotaDelta {
-        QuotaDelta { nodes: -self.nodes, bytes: -self.bytes }
+        QuotaDelta {
+            nodes: -self.nodes,
+            bytes: -self.bytes,
+        }
     }
 }
 
@@ -50,7 +54,10 @@ impl<'s> FreedQuota<'s> {
     /// Adds the deletion of the node at `path`.
     pub fn add(&mut self, state: &'s TreeView, path: &str, data_bytes: impl FnOnce() -> usize) {
         if let Some(top) = state.quota_top(path) {
-            self.0.entry(top).or_default().add(QuotaDelta { nodes: -1, bytes: -(data_bytes() as i64) });
+            self.0.entry(top).or_default().add(QuotaDelta {
+                nodes: -1,
+                bytes: -(data_bytes() as i64),
+            });
         }
     }
 }
@@ -58,18 +65,46 @@ impl<'s> FreedQuota<'s> {
 impl QuotaEnforcer {
     /// Returns a copy with the statistics but no proposals.
     pub fn usage_only(&self) -> QuotaEnforcer {
-        QuotaEnforcer { refused: self.refused.clone(), ..QuotaEnforcer::default() }
+        QuotaEnforcer {
+            refused: self.refused.clone(),
+            ..QuotaEnforcer::default()
+        }
     }
 
-    /// Returns QUOTAEXCEEDED if `growth` at `path` exceeds a hard limit; exceeding a soft limit is only logged. As in ZooKeeper, a hard
-    /// limit overrides the soft one, and a data change that leaves the subtree over its limit is rejected even if it shrinks the node.
-    pub fn check(&mut self, context: &RequestContext<'_>, path: &str, growth: QuotaDelta) -> Result<(), Code> {
-        let Some(quota) = context.state.quota(path) else { return Ok(()) };
-        let proposed = self.sums.get(quota.top).copied().filter(|_| !falconer_wire::mutant!(QuotaIgnoresProposals)).unwrap_or_default();
+    /// Returns QUOTAEXCEEDED if `growth` at `path` exceeds a hard limit; exceeding a soft limit is
+    /// only logged. As in ZooKeeper, a hard limit overrides the soft one, and a data change that
+    /// leaves the subtree over its limit is rejected even if it shrinks the node.
+    pub fn check(
+        &mut self,
+        context: &RequestContext<'_>,
+        path: &str,
+        growth: QuotaDelta,
+    ) -> Result<(), Code> {
+        let Some(quota) = context.state.quota(path) else {
+            return Ok(());
+        };
+        let proposed = self
+            .sums
+            .get(quota.top)
+            .copied()
+            .filter(|_| !falconer_wire::mutant!(QuotaIgnoresProposals))
+            .unwrap_or_default();
         let (limits, used) = (quota.limits, quota.used);
         let checks = [
-            ("count", growth.nodes, used.count.saturating_add(proposed.nodes), limits.count, limits.count_hard),
-            ("bytes", growth.bytes, used.bytes.saturating_add(proposed.bytes), limits.bytes, limits.bytes_hard),
+            (
+                "count",
+                growth.nodes,
+                used.count.saturating_add(proposed.nodes),
+                limits.count,
+                limits.count_hard,
+            ),
+            (
+                "bytes",
+                growth.bytes,
+                used.bytes.saturating_add(proposed.bytes),
+                limits.bytes,
+                limits.bytes_hard,
+            ),
         ];
         for (what, grown, now, soft, hard) in checks {
             let limit = if hard > -1 { hard } else { soft };
@@ -97,20 +132,27 @@ impl QuotaEnforcer {
 
     /// Discards all proposals.
     pub fn reset(&mut self) {
-        *self = QuotaEnforcer { refused: std::mem::take(&mut self.refused), ..QuotaEnforcer::default() };
+        *self = QuotaEnforcer {
+            refused: std::mem::take(&mut self.refused),
+            ..QuotaEnforcer::default()
+        };
     }
 
     /// Records a proposed change at `path`.
     pub fn proposed(&mut self, context: &RequestContext<'_>, path: &str, growth: QuotaDelta) {
         if let Some(quota) = context.state.quota(path) {
             self.sums.entry(quota.top.into()).or_default().add(growth);
-            self.order.push_back((context.zxid, quota.top.into(), growth));
+            self.order
+                .push_back((context.zxid, quota.top.into(), growth));
         }
     }
 
     /// Records a proposed bulk deletion.
     pub fn free(&mut self, context: &RequestContext<'_>, freed: FreedQuota<'_>) {
-        freed.0.into_iter().for_each(|(top, growth)| self.proposed(context, top, growth));
+        freed
+            .0
+            .into_iter()
+            .for_each(|(top, growth)| self.proposed(context, top, growth));
     }
 
     /// Starts a multi, whose proposals can be rolled back.
@@ -121,7 +163,10 @@ impl QuotaEnforcer {
     /// Rolls back the proposals made since `begin`.
     pub fn take_back(&mut self) {
         while self.order.len() > self.mark {
-            let (_, top, growth) = self.order.pop_back().expect("the queue is longer than the mark");
+            let (_, top, growth) = self
+                .order
+                .pop_back()
+                .expect("the queue is longer than the mark");
             self.subtract_pending(top, growth);
         }
     }

@@ -1,7 +1,8 @@
 //! Proposed bulk removals: subtrees, and sessions with their ephemeral nodes.
 //!
-//! Each is one record instead of one overlay entry per node, which avoids adding and removing up to a hundred thousand entries. The records
-//! apply to the nodes of the `TreeState`; the overlay's own entries take precedence.
+//! Each is one record instead of one overlay entry per node, which avoids adding and removing up to
+//! a hundred thousand entries. The records apply to the nodes of the `TreeState`; the overlay's own
+//! entries take precedence.
 
 use crate::id_map::IdMap;
 use falconer_wire::zxid::Zxid;
@@ -33,7 +34,10 @@ impl BulkRemovals {
             return;
         }
         let below = format!("{top}/");
-        let within = self.subtrees.range::<str, _>((Included(&*below), Unbounded)).take_while(|(other, _)| other.starts_with(&below));
+        let within = self
+            .subtrees
+            .range::<str, _>((Included(&*below), Unbounded))
+            .take_while(|(other, _)| other.starts_with(&below));
         let within: Vec<Box<str>> = within.map(|(other, _)| other.clone()).collect();
         within.into_iter().for_each(|other| self.set(other, None));
         self.set(below.into(), Some(SubtreeRemoval { zxid, nodes }));
@@ -44,7 +48,8 @@ impl BulkRemovals {
             Some(removal) => self.subtrees.insert(top.clone(), removal),
             None => self.subtrees.remove(&top),
         };
-        self.nodes = self.nodes + removal.map_or(0, |removal| removal.nodes) - old.map_or(0, |removal| removal.nodes);
+        self.nodes = self.nodes + removal.map_or(0, |removal| removal.nodes)
+            - old.map_or(0, |removal| removal.nodes);
         if let Some(undo) = &mut self.undo {
             undo.push((top, old));
         }
@@ -58,7 +63,11 @@ impl BulkRemovals {
     /// Returns whether `path` is below a removed node.
     #[inline]
     pub(crate) fn cover(&self, path: &str) -> bool {
-        let before = || self.subtrees.range::<str, _>((Unbounded, Included(path))).next_back();
+        let before = || {
+            self.subtrees
+                .range::<str, _>((Unbounded, Included(path)))
+                .next_back()
+        };
         !self.subtrees.is_empty() && before().is_some_and(|(top, _)| path.starts_with(&**top))
     }
 
@@ -111,17 +120,33 @@ mod tests {
         let mut removals = BulkRemovals::default();
         removals.remove_below("/a/b", Zxid(5), 10);
         removals.remove_below("/a/b-", Zxid(6), 1);
-        let covered =
-            |removals: &BulkRemovals| ["/a/b/c", "/a/b/c/d", "/a/b-/c", "/a/b", "/a/b0", "/a/c", "/a"].map(|path| removals.cover(path));
-        assert_eq!(covered(&removals), [true, true, true, false, false, false, false]);
+        let covered = |removals: &BulkRemovals| {
+            [
+                "/a/b/c", "/a/b/c/d", "/a/b-/c", "/a/b", "/a/b0", "/a/c", "/a",
+            ]
+            .map(|path| removals.cover(path))
+        };
+        assert_eq!(
+            covered(&removals),
+            [true, true, true, false, false, false, false]
+        );
         removals.begin();
         removals.remove_below("/a", Zxid(7), 20);
         removals.remove_below("/a/c", Zxid(8), 5);
-        assert_eq!((covered(&removals), removals.nodes()), ([true, true, true, true, true, true, false], 20));
+        assert_eq!(
+            (covered(&removals), removals.nodes()),
+            ([true, true, true, true, true, true, false], 20)
+        );
         removals.take_back();
-        assert_eq!((covered(&removals), removals.nodes()), ([true, true, true, false, false, false, false], 11));
+        assert_eq!(
+            (covered(&removals), removals.nodes()),
+            ([true, true, true, false, false, false, false], 11)
+        );
         removals.applied(Zxid(5));
-        assert_eq!((covered(&removals), removals.nodes()), ([false, false, true, false, false, false, false], 1));
+        assert_eq!(
+            (covered(&removals), removals.nodes()),
+            ([false, false, true, false, false, false, false], 1)
+        );
         removals.end_session(9, Zxid(8));
         assert!(removals.take(9) && !removals.take(0));
         removals.applied(Zxid(8));

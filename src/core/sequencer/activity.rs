@@ -18,7 +18,14 @@ pub(super) struct SessionActivity {
 
 impl SessionActivity {
     pub(super) fn new(shards: usize) -> SessionActivity {
-        SessionActivity { sessions: BTreeSet::new(), drained_ms: vec![0; shards], received: None, reported: 0, reported_ms: 0, epoch: 0 }
+        SessionActivity {
+            sessions: BTreeSet::new(),
+            drained_ms: vec![0; shards],
+            received: None,
+            reported: 0,
+            reported_ms: 0,
+            epoch: 0,
+        }
     }
 
     pub(super) fn touch(&mut self, session: i64) {
@@ -30,22 +37,40 @@ impl SessionActivity {
         *drained = (*drained).max(at_ms);
     }
 
-    /// Returns a report for the leader if every shard has drained its sockets since a heartbeat arrived. The leader does not wait
-    /// indefinitely for that, so active sessions are reported with the previous round after `delay_ms_max`.
-    pub(super) fn report(&mut self, epoch: u32, round: u64, delay_ms_max: u64, now_ms: u64) -> Option<(u64, Vec<i64>)> {
+    /// Returns a report for the leader if every shard has drained its sockets since a heartbeat
+    /// arrived. The leader does not wait indefinitely for that, so active sessions are reported
+    /// with the previous round after `delay_ms_max`.
+    pub(super) fn report(
+        &mut self,
+        epoch: u32,
+        round: u64,
+        delay_ms_max: u64,
+        now_ms: u64,
+    ) -> Option<(u64, Vec<i64>)> {
         if std::mem::replace(&mut self.epoch, epoch) != epoch {
             (self.received, self.reported) = (None, 0);
         }
         if round != self.reported && self.received.is_none() {
             self.received = Some((round, now_ms));
         }
-        match self.received.take_if(|(_, at_ms)| self.drained_ms.iter().all(|drained_ms| *drained_ms >= *at_ms)) {
+        match self.received.take_if(|(_, at_ms)| {
+            self.drained_ms
+                .iter()
+                .all(|drained_ms| *drained_ms >= *at_ms)
+        }) {
             Some((round, _)) => self.reported = round,
             None if !self.sessions.is_empty() && now_ms >= self.reported_ms + delay_ms_max => {}
             None => return None,
         }
         self.reported_ms = now_ms;
         let sessions = std::mem::take(&mut self.sessions);
-        Some((self.reported, if mutant!(FollowerReadsIgnored) { Vec::new() } else { sessions.into_iter().collect() }))
+        Some((
+            self.reported,
+            if mutant!(FollowerReadsIgnored) {
+                Vec::new()
+            } else {
+                sessions.into_iter().collect()
+            },
+        ))
     }
 }

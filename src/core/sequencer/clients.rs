@@ -1,9 +1,10 @@
 //! The identities of clients whose requests this server orders or forwards.
 //!
-//! A connection sends its identities once, not with every request. The leader tracks all clients; any other server tracks its own and sends
-//! their identities once to each leader. Identities belong to the connection that owns the session and never apply to another connection of
-//! that session. If they have been evicted, the request is not evaluated: the connection closes, and the client's next connection sends
-//! them again.
+//! A connection sends its identities once, not with every request. The leader tracks all clients;
+//! any other server tracks its own and sends their identities once to each leader. Identities
+//! belong to the connection that owns the session and never apply to another connection of that
+//! session. If they have been evicted, the request is not evaluated: the connection closes, and the
+//! client's next connection sends them again.
 
 use crate::acl::identities::Identities;
 use crate::id_map::IdMap;
@@ -16,11 +17,12 @@ use std::sync::Arc;
 #[derive(Default)]
 pub(super) struct ClientIdentities {
     by_session: IdMap<i64, ClientIdentity>,
-    /// The same sessions ordered by encoded size. When the budget is exceeded, the largest are evicted first.
+    /// The same sessions ordered by encoded size. When the budget is exceeded, the largest are
+    /// evicted first.
     by_bytes: BTreeSet<(usize, i64)>,
     bytes: usize,
-    /// Connections, by session, that are about to close because a request arrived after their identities were evicted. Their later requests
-    /// must not be executed either.
+    /// Connections, by session, that are about to close because a request arrived after their
+    /// identities were evicted. Their later requests must not be executed either.
     dropped: IdMap<i64, Origin>,
     /// Incremented whenever the leader is lost.
     leader_generation: u32,
@@ -36,7 +38,8 @@ struct ClientIdentity {
     logged_ms: Option<i64>,
 }
 
-/// Interval after which a client's identity is logged again, because old log segments are eventually deleted.
+/// Interval after which a client's identity is logged again, because old log segments are
+/// eventually deleted.
 const IDENTITY_RELOG_MS: i64 = 3_600_000;
 
 impl ClientIdentity {
@@ -45,7 +48,8 @@ impl ClientIdentity {
     }
 
     fn is_due_for_log(&self, now_ms: i64) -> bool {
-        self.logged_ms.is_none_or(|logged_ms| now_ms.saturating_sub(logged_ms) >= IDENTITY_RELOG_MS)
+        self.logged_ms
+            .is_none_or(|logged_ms| now_ms.saturating_sub(logged_ms) >= IDENTITY_RELOG_MS)
     }
 }
 
@@ -54,7 +58,15 @@ impl ClientIdentities {
     pub(super) fn insert(&mut self, session: i64, origin: &Origin, ids: Identities) {
         self.remove(session);
         let bytes = ids.encoded().len();
-        self.by_session.insert(session, ClientIdentity { origin: *origin, ids: Arc::new(ids), sent_to: None, logged_ms: None });
+        self.by_session.insert(
+            session,
+            ClientIdentity {
+                origin: *origin,
+                ids: Arc::new(ids),
+                sent_to: None,
+                logged_ms: None,
+            },
+        );
         self.by_bytes.insert((bytes, session));
         self.bytes += bytes;
         while self.bytes > IDENTITIES_ALL_BYTES_MAX
@@ -74,13 +86,19 @@ impl ClientIdentities {
 
     #[inline]
     pub(super) fn get(&self, session: i64, origin: &Origin) -> Option<&Arc<Identities>> {
-        self.by_session.get(&session).filter(|client| client.is(origin)).map(|client| &client.ids)
+        self.by_session
+            .get(&session)
+            .filter(|client| client.is(origin))
+            .map(|client| &client.ids)
     }
 
-    /// Returns whether the connection's identities are known, and not [due to be logged](ClientIdentities::is_due_for_log).
+    /// Returns whether the connection's identities are known, and not [due to be
+    /// logged](ClientIdentities::is_due_for_log).
     #[inline]
     pub(super) fn is_logged(&self, session: i64, origin: &Origin, now_ms: i64) -> bool {
-        self.by_session.get(&session).is_some_and(|client| client.is(origin) && !client.is_due_for_log(now_ms))
+        self.by_session
+            .get(&session)
+            .is_some_and(|client| client.is(origin) && !client.is_due_for_log(now_ms))
     }
 
     /// Marks the connection as closing because its identities are unknown.
@@ -89,18 +107,31 @@ impl ClientIdentities {
     }
 
     pub(super) fn is_dropped(&self, session: i64, origin: &Origin) -> bool {
-        self.dropped.get(&session).is_some_and(|dropped| dropped.is_connection_of(origin))
+        self.dropped
+            .get(&session)
+            .is_some_and(|dropped| dropped.is_connection_of(origin))
     }
 
-    /// Returns the client's identities if the current leader has not received them yet, and marks them as sent.
-    pub(super) fn unsent_identities(&mut self, session: i64, origin: &Origin) -> Option<Arc<Identities>> {
-        let client = self.by_session.get_mut(&session).filter(|client| client.is(origin))?;
-        (client.sent_to.replace(self.leader_generation) != Some(self.leader_generation)).then(|| client.ids.clone())
+    /// Returns the client's identities if the current leader has not received them yet, and marks
+    /// them as sent.
+    pub(super) fn unsent_identities(
+        &mut self,
+        session: i64,
+        origin: &Origin,
+    ) -> Option<Arc<Identities>> {
+        let client = self
+            .by_session
+            .get_mut(&session)
+            .filter(|client| client.is(origin))?;
+        (client.sent_to.replace(self.leader_generation) != Some(self.leader_generation))
+            .then(|| client.ids.clone())
     }
 
     /// Returns whether the client's identity is due to be logged, and if so marks it as logged.
     pub(super) fn is_due_for_log(&mut self, session: i64, now_ms: i64) -> bool {
-        let Some(client) = self.by_session.get_mut(&session) else { return false };
+        let Some(client) = self.by_session.get_mut(&session) else {
+            return false;
+        };
         let needs_update = client.is_due_for_log(now_ms);
         if needs_update {
             client.logged_ms = Some(now_ms);
@@ -119,7 +150,8 @@ impl ClientIdentities {
         self.keep(|client| client.origin.server == server);
     }
 
-    /// Drops the clients of a disconnected server, which resends their identities to the next leader.
+    /// Drops the clients of a disconnected server, which resends their identities to the next
+    /// leader.
     pub(super) fn forget_server(&mut self, server: u16) {
         self.keep(|client| client.origin.server != server);
     }
@@ -132,19 +164,29 @@ impl ClientIdentities {
 
     /// Drops all clients. Called when all sessions have ended.
     pub(super) fn forget_all(&mut self) {
-        *self = ClientIdentities { leader_generation: self.leader_generation, ..ClientIdentities::default() };
+        *self = ClientIdentities {
+            leader_generation: self.leader_generation,
+            ..ClientIdentities::default()
+        };
     }
 
-    /// Drops a session that `server` reports as ended, provided its client was connected to that server.
+    /// Drops a session that `server` reports as ended, provided its client was connected to that
+    /// server.
     pub(super) fn forget_of(&mut self, server: u16, session: i64) {
-        if self.by_session.get(&session).is_some_and(|client| client.origin.server == server) {
+        if self
+            .by_session
+            .get(&session)
+            .is_some_and(|client| client.origin.server == server)
+        {
             self.forget(session);
         }
     }
 
     /// Returns whether the current leader has received the identities of the session's client.
     pub(super) fn is_sent(&self, session: i64) -> bool {
-        self.by_session.get(&session).is_some_and(|client| client.sent_to == Some(self.leader_generation))
+        self.by_session
+            .get(&session)
+            .is_some_and(|client| client.sent_to == Some(self.leader_generation))
     }
 
     /// Drops a session that has ended or moved.
@@ -169,14 +211,24 @@ mod tests {
 
     #[test]
     fn the_largest_identities_are_evicted_first() {
-        let (origin, ids) = (Origin::default(), |bytes| Identities::new(vec![AuthId { scheme: "digest".into(), id: "i".repeat(bytes) }]));
+        let (origin, ids) = (Origin::default(), |bytes| {
+            Identities::new(vec![AuthId {
+                scheme: "digest".into(),
+                id: "i".repeat(bytes),
+            }])
+        });
         let mut clients = ClientIdentities::default();
         (1..9).for_each(|session| clients.insert(-session, &origin, ids(100)));
         let most = (IDENTITIES_ALL_BYTES_MAX / 60_000) as i64;
         (0..=most).for_each(|session| clients.insert(session, &origin, ids(60_000)));
         assert!((1..9).all(|session| clients.identities(-session, &origin).is_some()));
-        let known = (0..=most).filter(|session| clients.identities(*session, &origin).is_some()).count() as i64;
-        assert!(known >= most - 1 && clients.bytes <= IDENTITIES_ALL_BYTES_MAX, "{known} of {most}");
+        let known = (0..=most)
+            .filter(|session| clients.identities(*session, &origin).is_some())
+            .count() as i64;
+        assert!(
+            known >= most - 1 && clients.bytes <= IDENTITIES_ALL_BYTES_MAX,
+            "{known} of {most}"
+        );
         clients.insert(-1, &origin, ids(7));
         (-9..=most).for_each(|session| clients.forget(session));
         assert!(clients.bytes == 0 && clients.by_bytes.is_empty());

@@ -4,7 +4,9 @@ use super::{LocalSessionConfig, MembersConfig};
 use crate::prepare::PrepareConfig;
 use crate::zab::ZabConfig;
 use crate::zab::quorum::Ensemble;
-use falconer_wire::limits::{FORWARDED_BYTES_MAX, LARGE_STEP_NODES, PARKED_BYTES_MAX, PROPOSED_BYTES_MAX};
+use falconer_wire::limits::{
+    FORWARDED_BYTES_MAX, LARGE_STEP_NODES, PARKED_BYTES_MAX, PROPOSED_BYTES_MAX,
+};
 
 /// Configuration of the sequencer.
 #[derive(Clone, Debug)]
@@ -90,6 +92,10 @@ pub struct ReapConfig {
 
 impl Default for ReapConfig {
     fn default() -> ReapConfig {
-        ReapConfig { interval_ms: 60_000, per_minute_max: 10_000, never_used_ms: 0 }
+        ReapConfig {
+            interval_ms: 60_000,
+            per_minute_max: 10_000,
+            never_used_ms: 0,
+        }
     }
 }

@@ -1,4 +1,5 @@
-//! The state that a sequencer keeps across role changes. The handlers of the leader and of local sessions borrow it.
+//! The state that a sequencer keeps across role changes. The handlers of the leader and of local
+//! sessions borrow it.
 
 use super::SequencerConfig;
 use super::clients::ClientIdentities;
@@ -59,7 +60,11 @@ pub(super) struct SequencerContext {
 }
 
 impl SequencerContext {
-    pub(super) fn new(config: SequencerConfig, start: ZabStartState, now_ms: u64) -> SequencerContext {
+    pub(super) fn new(
+        config: SequencerConfig,
+        start: ZabStartState,
+        now_ms: u64,
+    ) -> SequencerContext {
         let zab = Zab::new(config.zab.clone(), start, now_ms);
         let (tail, mut outbox) = (zab.appended(), Outbox::new(config.shards));
         if let Some(members) = &config.members.known {
@@ -67,7 +72,10 @@ impl SequencerContext {
         }
         SequencerContext {
             // An ensemble member stays closed to clients until it has a leader.
-            gate: ClientGate::new(zab.is_alone() && config.members.configured.is_none(), now_ms),
+            gate: ClientGate::new(
+                zab.is_alone() && config.members.configured.is_none(),
+                now_ms,
+            ),
             lists: ServerLists::new(config.zab.server, &config.members, tail.zxid > Zxid::ZERO),
             leaving: false,
             outbox,
@@ -96,7 +104,8 @@ impl SequencerContext {
         self.validation.is_some() || !self.proposals.is_replicated()
     }
 
-    /// Returns whether every proposal is logged and committed, and no reconfiguration is in progress.
+    /// Returns whether every proposal is logged and committed, and no reconfiguration is in
+    /// progress.
     pub(super) fn is_drained(&self, leader: Option<&Leader>) -> bool {
         leader.is_none_or(|leader| leader.reconfig.is_none())
             && !self.holds_proposals()
@@ -111,18 +120,26 @@ impl SequencerContext {
 
     /// Returns whether another request fits within the forwarding limit.
     pub(super) fn has_forward_capacity(&self) -> bool {
-        self.in_flight.forwarded.bytes() < self.config.waiting.forwarded_bytes_max || mutant!(ForwardsWithoutEnd)
+        self.in_flight.forwarded.bytes() < self.config.waiting.forwarded_bytes_max
+            || mutant!(ForwardsWithoutEnd)
     }
 
-    /// Returns whether requests are kept until their outcome is known. A standalone server saves that cost, because it loses the
-    /// leadership only if its disk stalls while it renews the epoch.
+    /// Returns whether requests are kept until their outcome is known. A standalone server saves
+    /// that cost, because it loses the leadership only if its disk stalls while it renews the
+    /// epoch.
     pub(super) fn tracks_requests(&self) -> bool {
         self.config.members.configured.is_some()
     }
 
     /// Returns the origin of a request from a local shard.
     pub(super) fn origin(&self, shard: u16, submit: &SubmitRequest<'_>) -> Origin {
-        Origin { conn: submit.conn.0, sequence: submit.sequence, boot: self.config.boot, server: self.server(), shard }
+        Origin {
+            conn: submit.conn.0,
+            sequence: submit.sequence,
+            boot: self.config.boot,
+            server: self.server(),
+            shard,
+        }
     }
 
     /// Returns the zxid of the next transaction.
@@ -131,15 +148,35 @@ impl SequencerContext {
         if last.counter() >= self.config.counter_max {
             self.zab.renew_soon();
         }
-        assert!(last.counter() < u32::MAX, "the epoch is renewed before its counter overflows");
+        assert!(
+            last.counter() < u32::MAX,
+            "the epoch is renewed before its counter overflows"
+        );
         last.next()
     }
 
-    pub(super) fn propose(&mut self, zxid: Zxid, time_ms: i64, session: i64, origin: &Origin, op: Op<'_>) {
-        self.proposals.push(&Txn { zxid, time_ms, session, origin: *origin, op }, &self.zab);
+    pub(super) fn propose(
+        &mut self,
+        zxid: Zxid,
+        time_ms: i64,
+        session: i64,
+        origin: &Origin,
+        op: Op<'_>,
+    ) {
+        self.proposals.push(
+            &Txn {
+                zxid,
+                time_ms,
+                session,
+                origin: *origin,
+                op,
+            },
+            &self.zab,
+        );
     }
 
-    /// Discards proposals that have not reached the log, and resets the overlay, which logged ones do not need.
+    /// Discards proposals that have not reached the log, and resets the overlay, which logged ones
+    /// do not need.
     pub(super) fn drop_proposals(&mut self) {
         self.proposals.clear();
         self.owners.clear();
@@ -148,12 +185,27 @@ impl SequencerContext {
         self.prepare.reset();
     }
 
-    /// Records the client's identities for this and later requests. Ignores a connection that has lost its session, whose requests can
-    /// arrive after those of the new owner. `is_local`: the session exists on the request's server even if it is not global.
-    pub(super) fn record_identities(&mut self, origin: &Origin, submit: &SubmitRequest<'_>, ids: &[u8], state: &TreeView, is_local: bool) {
-        let owns = self.owners.owner(submit.session, state).map_or(is_local, |owner| owner.is_connection_of(origin));
+    /// Records the client's identities for this and later requests. Ignores a connection that has
+    /// lost its session, whose requests can arrive after those of the new owner. `is_local`: the
+    /// session exists on the request's server even if it is not global.
+    pub(super) fn record_identities(
+        &mut self,
+        origin: &Origin,
+        submit: &SubmitRequest<'_>,
+        ids: &[u8],
+        state: &TreeView,
+        is_local: bool,
+    ) {
+        let owns = self
+            .owners
+            .owner(submit.session, state)
+            .map_or(is_local, |owner| owner.is_connection_of(origin));
         if !self.owners.is_closing(submit.session) && (owns || mutant!(TrustsAnotherConnection)) {
-            self.clients.insert(submit.session, origin, Identities::decode(ids).expect("identities were validated on arrival"));
+            self.clients.insert(
+                submit.session,
+                origin,
+                Identities::decode(ids).expect("identities were validated on arrival"),
+            );
         }
     }
 }

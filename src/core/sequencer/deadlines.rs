@@ -1,7 +1,8 @@
 //! Session expiry deadlines.
 //!
-//! They run on *session time*, which excludes periods in which the event loop did not run (a stopped process, a frozen machine). A session
-//! is due only after its shard or server reports having drained its sockets past the deadline. The caller closes due sessions.
+//! They run on *session time*, which excludes periods in which the event loop did not run (a
+//! stopped process, a frozen machine). A session is due only after its shard or server reports
+//! having drained its sockets past the deadline. The caller closes due sessions.
 
 use crate::id_map::IdMap;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,7 +41,8 @@ pub struct SessionDeadlines {
 }
 
 impl SessionDeadlines {
-    /// `gap_ms`: an event loop pause longer than this does not count toward timeouts. ZooKeeper's tickTime is a good value.
+    /// `gap_ms`: an event loop pause longer than this does not count toward timeouts. ZooKeeper's
+    /// tickTime is a good value.
     pub fn new(shards: usize, gap_ms: u64) -> SessionDeadlines {
         SessionDeadlines {
             timers: IdMap::default(),
@@ -68,11 +70,20 @@ impl SessionDeadlines {
         self.remove(session);
         let timeout_ms = timeout_ms.max(0) as u64;
         let deadline_ms = session_ms + timeout_ms;
-        self.timers.insert(session, SessionTimer { timeout_ms, deadline_ms, queued_ms: deadline_ms, holder });
+        self.timers.insert(
+            session,
+            SessionTimer {
+                timeout_ms,
+                deadline_ms,
+                queued_ms: deadline_ms,
+                holder,
+            },
+        );
         self.queue.insert((deadline_ms, session));
     }
 
-    /// Extends the deadline of an active session. Unknown sessions have closed in the meantime and are ignored.
+    /// Extends the deadline of an active session. Unknown sessions have closed in the meantime and
+    /// are ignored.
     pub fn touch(&mut self, session: i64, holder: SessionHolder, session_ms: u64) {
         if let Some(timer) = self.timers.get_mut(&session).filter(|t| t.holder == holder) {
             timer.deadline_ms = timer.deadline_ms.max(session_ms + timer.timeout_ms);
@@ -90,18 +101,28 @@ impl SessionDeadlines {
         *reported = (*reported).max(at_ms);
     }
 
-    /// Returns the time up to which `holder` has read all client input. A disconnected server cannot delay expiry.
-    fn drained_ms(&self, holder: SessionHolder, session_ms: u64, is_linked: &impl Fn(u16) -> bool) -> u64 {
+    /// Returns the time up to which `holder` has read all client input. A disconnected server
+    /// cannot delay expiry.
+    fn drained_ms(
+        &self,
+        holder: SessionHolder,
+        session_ms: u64,
+        is_linked: &impl Fn(u16) -> bool,
+    ) -> u64 {
         match holder {
             SessionHolder::Shard(shard) => self.reported_ms[usize::from(shard)],
-            SessionHolder::Server(server) if is_linked(server) => self.servers_reported_ms.get(&server).copied().unwrap_or(0),
+            SessionHolder::Server(server) if is_linked(server) => {
+                self.servers_reported_ms.get(&server).copied().unwrap_or(0)
+            }
             SessionHolder::Server(_) | SessionHolder::Unassigned => session_ms,
         }
     }
 
     /// Returns each session with the real time at which it is due unless it is touched.
     pub fn all(&self) -> impl Iterator<Item = (i64, u64)> {
-        self.timers.iter().map(|(session, timer)| (*session, timer.deadline_ms + self.paused_ms))
+        self.timers
+            .iter()
+            .map(|(session, timer)| (*session, timer.deadline_ms + self.paused_ms))
     }
 
     pub fn remove(&mut self, session: i64) {
@@ -110,16 +131,23 @@ impl SessionDeadlines {
         }
     }
 
-    /// Returns a session that is due at session time `session_ms`. It is returned again until it is removed. `is_linked`: whether a server
-    /// currently follows this one.
+    /// Returns a session that is due at session time `session_ms`. It is returned again until it is
+    /// removed. `is_linked`: whether a server currently follows this one.
     pub fn due(&mut self, session_ms: u64, is_linked: impl Fn(u16) -> bool) -> Option<i64> {
         let mut waiting_for_report = Vec::new();
         let mut found = None;
-        while let Some(&(queued_ms, session)) = self.queue.first().filter(|(queued_ms, _)| *queued_ms <= session_ms) {
+        while let Some(&(queued_ms, session)) = self
+            .queue
+            .first()
+            .filter(|(queued_ms, _)| *queued_ms <= session_ms)
+        {
             self.queue.remove(&(queued_ms, session));
             let holder = self.timers[&session].holder;
             let drained_ms = self.drained_ms(holder, session_ms, &is_linked);
-            let timer = self.timers.get_mut(&session).expect("every queued session has a timer");
+            let timer = self
+                .timers
+                .get_mut(&session)
+                .expect("every queued session has a timer");
             timer.queued_ms = timer.deadline_ms;
             if timer.deadline_ms <= session_ms && drained_ms < timer.deadline_ms {
                 waiting_for_report.push((timer.deadline_ms, session));
@@ -141,7 +169,12 @@ mod tests {
     use super::*;
 
     fn due(deadlines: &mut SessionDeadlines, session_ms: u64) -> Vec<i64> {
-        std::iter::from_fn(|| deadlines.due(session_ms, |_| true).inspect(|&s| deadlines.remove(s))).collect()
+        std::iter::from_fn(|| {
+            deadlines
+                .due(session_ms, |_| true)
+                .inspect(|&s| deadlines.remove(s))
+        })
+        .collect()
     }
 
     #[test]
@@ -203,7 +236,11 @@ mod tests {
         let mut d = SessionDeadlines::new(1, 1000);
         d.turn(0);
         d.start(1, 100, SessionHolder::Server(2), 0);
-        assert_eq!(d.due(150, |_| true), None, "the server has not reported yet");
+        assert_eq!(
+            d.due(150, |_| true),
+            None,
+            "the server has not reported yet"
+        );
         d.report(SessionHolder::Server(2), 99);
         assert_eq!(d.due(150, |_| true), None);
         assert_eq!(d.due(150, |_| false), Some(1), "its link is down");

@@ -1,4 +1,5 @@
-//! Handles the loss of a leader and the arrival of the next: what becomes of the requests in flight, and whether clients may stay.
+//! Handles the loss of a leader and the arrival of the next: what becomes of the requests in
+//! flight, and whether clients may stay.
 
 use super::Sequencer;
 use super::context::SequencerContext;
@@ -9,12 +10,18 @@ use falconer_wire::mutant;
 
 impl Sequencer {
     pub(super) fn on_role_change(&mut self, change: RoleChange, now_ms: u64) {
-        if change != RoleChange::Lost && self.ctx.zab.version() >= falconer_wire::version::LARGE_TRANSACTIONS {
+        if change != RoleChange::Lost
+            && self.ctx.zab.version() >= falconer_wire::version::LARGE_TRANSACTIONS
+        {
             self.ctx.outbox.send_to_shards(FromSequencer::LargeRequests);
         }
         match change {
             RoleChange::Lead { epoch } => {
-                self.leader = Some(Leader::begin_epoch(self.leader.take(), &mut self.ctx, epoch));
+                self.leader = Some(Leader::begin_epoch(
+                    self.leader.take(),
+                    &mut self.ctx,
+                    epoch,
+                ));
                 self.ctx.gate.on_epoch(epoch);
                 self.ctx.on_leader_found(self.leader.is_some());
             }
@@ -24,7 +31,8 @@ impl Sequencer {
                 self.ctx.resume(leader);
             }
             RoleChange::Lost => {
-                self.ctx.on_leader_lost(self.leader.take().is_some(), now_ms);
+                self.ctx
+                    .on_leader_lost(self.leader.take().is_some(), now_ms);
                 self.release_held();
             }
         }
@@ -32,8 +40,8 @@ impl Sequencer {
 }
 
 impl SequencerContext {
-    /// Handles the loss of the leader, whether this server or another. Client connections stay open: the next leader's history decides the
-    /// outcome of the requests in flight.
+    /// Handles the loss of the leader, whether this server or another. Client connections stay
+    /// open: the next leader's history decides the outcome of the requests in flight.
     fn on_leader_lost(&mut self, was_leader: bool, now_ms: u64) {
         let me = self.server();
         if was_leader {
@@ -46,10 +54,16 @@ impl SequencerContext {
         }
         self.clients.on_leader_lost();
         self.parked.keep_only(me);
-        self.in_flight.on_leader_lost(self.zab.take_leader_failure());
+        self.in_flight
+            .on_leader_lost(self.zab.take_leader_failure());
         self.gate.on_leader_lost(now_ms);
-        // A standalone server does not track its requests, so it cannot resubmit those that the leader had yet to answer.
-        if self.zab.is_alone() && !self.tracks_requests() && !self.leaving && !mutant!(StandaloneLosesResponses) {
+        // A standalone server does not track its requests, so it cannot resubmit those that the
+        // leader had yet to answer.
+        if self.zab.is_alone()
+            && !self.tracks_requests()
+            && !self.leaving
+            && !mutant!(StandaloneLosesResponses)
+        {
             self.abandon_in_flight();
         }
         if mutant!(ForgetsRequestsUnderWay) {
@@ -57,7 +71,8 @@ impl SequencerContext {
         }
     }
 
-    /// On loss of leadership, drops the uncommitted batches that were sent ahead. Committed ones still go into the local log.
+    /// On loss of leadership, drops the uncommitted batches that were sent ahead. Committed ones
+    /// still go into the local log.
     fn drop_ahead(&mut self) {
         if let Some(first) = self.proposals.discard_ahead(self.zab.committed()) {
             falconer_wire::mark!("unlogged proposals discarded on loss of leadership");
@@ -65,8 +80,9 @@ impl SequencerContext {
         }
     }
 
-    /// Abandons this server's requests in flight because their outcome cannot be determined. Their connections close. A new leader keeps
-    /// the requests that its followers have forwarded, because they wait for the responses.
+    /// Abandons this server's requests in flight because their outcome cannot be determined. Their
+    /// connections close. A new leader keeps the requests that its followers have forwarded,
+    /// because they wait for the responses.
     pub(super) fn abandon_in_flight(&mut self) {
         falconer_wire::mark!("requests in flight abandoned");
         self.in_flight.undecided.clear();
@@ -78,20 +94,34 @@ impl SequencerContext {
         self.outbox.send_to_shards(self.gate.route());
     }
 
-    /// Called once this server has the history of `leader`. Requests missing from it were never executed and are resubmitted before all
-    /// others. If the same remote server leads again, it may still have them queued, so they are abandoned instead.
+    /// Called once this server has the history of `leader`. Requests missing from it were never
+    /// executed and are resubmitted before all others. If the same remote server leads again, it
+    /// may still have them queued, so they are abandoned instead.
     pub(super) fn resume(&mut self, leader: u16) {
         if !self.in_flight.undecided.is_empty() {
-            if self.in_flight.last_leader == leader && leader != self.server() && !mutant!(AskedAgainTooSoon) {
-                falconer_wire::mark!("requests in flight abandoned because the same server leads again");
+            if self.in_flight.last_leader == leader
+                && leader != self.server()
+                && !mutant!(AskedAgainTooSoon)
+            {
+                falconer_wire::mark!(
+                    "requests in flight abandoned because the same server leads again"
+                );
                 self.abandon_in_flight();
-            } else if self.in_flight.undecided.has_exhausted_resends() && !mutant!(ResendsWithoutLimit) {
+            } else if self.in_flight.undecided.has_exhausted_resends()
+                && !mutant!(ResendsWithoutLimit)
+            {
                 falconer_wire::mark!("requests in flight abandoned after two leader crashes");
-                tracing::warn!("two leaders in a row failed with the same request in flight; failing it instead of resending it");
+                tracing::warn!(
+                    "two leaders in a row failed with the same request in flight; failing it instead of resending it"
+                );
                 self.abandon_in_flight();
             } else {
                 falconer_wire::mark!("requests in flight resubmitted to the next leader");
-                let requests = self.in_flight.undecided.take(self.server(), self.config.boot, self.zab.version());
+                let requests = self.in_flight.undecided.take(
+                    self.server(),
+                    self.config.boot,
+                    self.zab.version(),
+                );
                 self.parked.push_front(requests);
             }
         }
@@ -107,22 +137,32 @@ impl SequencerContext {
     }
 
     pub(super) fn report_quorum(&mut self, is_leader: bool) {
-        if let Some(message) = self.gate.update_quorum(is_leader, || self.zab.reaches_quorum()) {
+        if let Some(message) = self
+            .gate
+            .update_quorum(is_leader, || self.zab.reaches_quorum())
+        {
             self.outbox.send_to_shards(message);
         }
     }
 
-    /// Closes the server to clients if for `leaderless_ms` it has had no leader, or its log has accepted nothing from the leader. Their
-    /// writes cannot complete here, so they should connect to another server.
+    /// Closes the server to clients if for `leaderless_ms` it has had no leader, or its log has
+    /// accepted nothing from the leader. Their writes cannot complete here, so they should connect
+    /// to another server.
     pub(super) fn close_to_clients_if_stalled(&mut self, is_leader: bool, now_ms: u64) {
-        let (leaderless_ms, stalls_ms) = (self.gate.leaderless_ms(now_ms), self.zab.log_stalls_ms());
+        let (leaderless_ms, stalls_ms) =
+            (self.gate.leaderless_ms(now_ms), self.zab.log_stalls_ms());
         if leaderless_ms.is_none() && stalls_ms == 0 {
             return self.on_leader_found(is_leader);
         }
-        if leaderless_ms.unwrap_or(0).max(stalls_ms) >= self.config.leaderless_ms && self.gate.close() {
+        if leaderless_ms.unwrap_or(0).max(stalls_ms) >= self.config.leaderless_ms
+            && self.gate.close()
+        {
             if leaderless_ms.is_none() {
                 falconer_wire::mark!("follower with a stalled log disconnects its clients");
-                tracing::warn!(stalled_ms = stalls_ms, "log writes are stalled; disconnecting clients");
+                tracing::warn!(
+                    stalled_ms = stalls_ms,
+                    "log writes are stalled; disconnecting clients"
+                );
             }
             self.parked.clear();
             self.in_flight.undecided.clear();

@@ -7,17 +7,25 @@ use falconer_wire::zxid::Zxid;
 pub(super) struct ClientGate {
     is_open: bool,
     leaderless_since_ms: Option<u64>,
-    /// Incremented when the requests in flight are abandoned. Requests that carry an older one are ignored.
+    /// Incremented when the requests in flight are abandoned. Requests that carry an older one are
+    /// ignored.
     generation: u32,
     is_quorum_lost: bool,
-    /// The start of the first epoch since startup. Until it is applied, the tree may lack writes that this server has acknowledged.
+    /// The start of the first epoch since startup. Until it is applied, the tree may lack writes
+    /// that this server has acknowledged.
     current_from: Option<Zxid>,
 }
 
 impl ClientGate {
     pub(super) fn new(is_open: bool, now_ms: u64) -> ClientGate {
         let current_from = is_open.then_some(Zxid::ZERO);
-        ClientGate { is_open, leaderless_since_ms: Some(now_ms), generation: 0, is_quorum_lost: false, current_from }
+        ClientGate {
+            is_open,
+            leaderless_since_ms: Some(now_ms),
+            generation: 0,
+            is_quorum_lost: false,
+            current_from,
+        }
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -39,11 +47,15 @@ impl ClientGate {
 
     /// Returns how long the server has been without a leader, or `None` if it has one.
     pub(super) fn leaderless_ms(&self, now_ms: u64) -> Option<u64> {
-        self.leaderless_since_ms.map(|since_ms| now_ms.saturating_sub(since_ms))
+        self.leaderless_since_ms
+            .map(|since_ms| now_ms.saturating_sub(since_ms))
     }
 
     pub(super) fn route(&self) -> FromSequencer {
-        FromSequencer::Route { number: self.generation, open: self.is_open }
+        FromSequencer::Route {
+            number: self.generation,
+            open: self.is_open,
+        }
     }
 
     pub(super) fn on_leader_lost(&mut self, now_ms: u64) {
@@ -56,14 +68,20 @@ impl ClientGate {
         !std::mem::replace(&mut self.is_open, true)
     }
 
-    /// Returns a message for the shards when the quorum is lost, and when there is a leader with a quorum again. An election among
-    /// connected voters is not a loss, so it turns no client read-only.
-    pub(super) fn update_quorum(&mut self, is_leader: bool, reaches_quorum: impl FnOnce() -> bool) -> Option<FromSequencer> {
+    /// Returns a message for the shards when the quorum is lost, and when there is a leader with a
+    /// quorum again. An election among connected voters is not a loss, so it turns no client
+    /// read-only.
+    pub(super) fn update_quorum(
+        &mut self,
+        is_leader: bool,
+        reaches_quorum: impl FnOnce() -> bool,
+    ) -> Option<FromSequencer> {
         let is_lost = match self.leaderless_since_ms {
             Some(_) => self.is_quorum_lost || !reaches_quorum(),
             None => is_leader && !reaches_quorum(),
         };
-        (std::mem::replace(&mut self.is_quorum_lost, is_lost) != is_lost).then_some(FromSequencer::Quorum { is_lost })
+        (std::mem::replace(&mut self.is_quorum_lost, is_lost) != is_lost)
+            .then_some(FromSequencer::Quorum { is_lost })
     }
 
     pub(super) fn abandon_requests(&mut self) {

@@ -1,6 +1,7 @@
 //! Committed batches that wait for the responses that precede them.
 //!
-//! A relayed observer gets commits from its relay but responses from the leader, so either can overtake the other.
+//! A relayed observer gets commits from its relay but responses from the leader, so either can
+//! overtake the other.
 
 use super::context::SequencerContext;
 use falconer_wire::batch::Batch;
@@ -15,7 +16,12 @@ pub(super) struct HeldCommits {
 
 impl HeldCommits {
     /// Returns the batch if it can be published at once, and holds it otherwise.
-    pub(super) fn admit(&mut self, batch: Arc<Batch>, ctx: &SequencerContext, is_leader: bool) -> Option<Arc<Batch>> {
+    pub(super) fn admit(
+        &mut self,
+        batch: Arc<Batch>,
+        ctx: &SequencerContext,
+        is_leader: bool,
+    ) -> Option<Arc<Batch>> {
         if self.batches.is_empty() && !awaits_responses(&batch, ctx, is_leader) {
             return Some(batch);
         }
@@ -25,8 +31,14 @@ impl HeldCommits {
     }
 
     /// Returns the oldest batch if it no longer waits for a response.
-    pub(super) fn pop_ready(&mut self, ctx: &SequencerContext, is_leader: bool) -> Option<Arc<Batch>> {
-        self.batches.front().filter(|batch| !awaits_responses(batch, ctx, is_leader))?;
+    pub(super) fn pop_ready(
+        &mut self,
+        ctx: &SequencerContext,
+        is_leader: bool,
+    ) -> Option<Arc<Batch>> {
+        self.batches
+            .front()
+            .filter(|batch| !awaits_responses(batch, ctx, is_leader))?;
         self.batches.pop_front()
     }
 
@@ -35,7 +47,12 @@ impl HeldCommits {
     }
 
     pub(super) fn assert_invariants(&self, committed: Zxid) {
-        assert!(self.batches.back().is_none_or(|batch| batch.position().zxid <= committed), "only committed batches are held");
+        assert!(
+            self.batches
+                .back()
+                .is_none_or(|batch| batch.position().zxid <= committed),
+            "only committed batches are held"
+        );
     }
 }
 

@@ -1,7 +1,9 @@
-//! Follows this server's requests from the moment they are sent to a leader, which may be this server, until their outcome is known.
+//! Follows this server's requests from the moment they are sent to a leader, which may be this
+//! server, until their outcome is known.
 //!
-//! A request is *forwarded* until its transaction is published or its response is released. If the leader is lost first, it is *undecided*
-//! until the next leader's history shows whether it was executed. `waiting` has both queues.
+//! A request is *forwarded* until its transaction is published or its response is released. If the
+//! leader is lost first, it is *undecided* until the next leader's history shows whether it was
+//! executed. `waiting` has both queues.
 
 use super::outbox::{Outbox, ShardResponse};
 use super::waiting::{ForwardedRequests, UndecidedRequests};
@@ -20,8 +22,8 @@ pub(super) struct RequestsInFlight {
     boot: u32,
     pub forwarded: ForwardedRequests,
     pub undecided: UndecidedRequests,
-    /// The leader's responses that wait for a commit. If the leader is lost first, the request's outcome is as unknown as that of the
-    /// requests before it.
+    /// The leader's responses that wait for a commit. If the leader is lost first, the request's
+    /// outcome is as unknown as that of the requests before it.
     pub tentative: VecDeque<ShardResponse>,
     /// The most recent leader.
     pub last_leader: u16,
@@ -30,7 +32,14 @@ pub(super) struct RequestsInFlight {
 impl RequestsInFlight {
     pub(super) fn new(server: u16, boot: u32) -> RequestsInFlight {
         let (forwarded, undecided, tentative) = Default::default();
-        RequestsInFlight { server, boot, forwarded, undecided, tentative, last_leader: 0 }
+        RequestsInFlight {
+            server,
+            boot,
+            forwarded,
+            undecided,
+            tentative,
+            last_leader: 0,
+        }
     }
 
     fn is_own(&self, origin: &ArchivedOrigin) -> bool {
@@ -39,13 +48,20 @@ impl RequestsInFlight {
 
     /// Returns whether the connection whose latest request is `last` has any in flight.
     pub(super) fn has_any_up_to(&self, last: &Origin) -> bool {
-        self.forwarded.has(last.shard, last.conn, last.sequence) || self.undecided.has_any_of(last.shard, last.conn)
+        self.forwarded.has(last.shard, last.conn, last.sequence)
+            || self.undecided.has_any_of(last.shard, last.conn)
     }
 
     /// Releases the leader's responses that depend only on committed transactions.
     pub(super) fn release_tentative(&mut self, committed: Zxid, outbox: &mut Outbox) {
-        while let Some(response) = self.tentative.pop_front_if(|response| response.after <= committed) {
-            if self.forwarded.done(response.shard, response.conn, response.sequence) {
+        while let Some(response) = self
+            .tentative
+            .pop_front_if(|response| response.after <= committed)
+        {
+            if self
+                .forwarded
+                .done(response.shard, response.conn, response.sequence)
+            {
                 outbox.respond(response);
             }
         }
@@ -59,8 +75,9 @@ impl RequestsInFlight {
         self.undecided.add(&mut self.forwarded);
     }
 
-    /// Returns whether the batch contains a request of this server whose predecessor has no response yet. A connection's responses arrive
-    /// in order, so only the immediate predecessor is checked.
+    /// Returns whether the batch contains a request of this server whose predecessor has no
+    /// response yet. A connection's responses arrive in order, so only the immediate predecessor is
+    /// checked.
     pub(super) fn awaits_responses(&self, batch: &Batch) -> bool {
         if self.forwarded.is_empty() || mutant!(AnswersAreOvertaken) {
             return false;
@@ -71,9 +88,18 @@ impl RequestsInFlight {
             let (shard, conn) = (origin.shard.to_native(), origin.conn.to_native());
             let number = origin.sequence.to_native() & Origin::REQUEST_NUMBERS;
             let before = number.checked_sub(1).unwrap_or(Origin::REQUEST_NUMBERS - 1);
-            let is_open = |sequence| self.forwarded.has(shard, conn, sequence) && !self.has_tentative_response(shard, conn, sequence);
-            let flags = [0, Origin::BEHIND_READS, Origin::BEHIND_READS | Origin::FOLLOWS_SUBMIT];
-            let waits = is_ours && !here.contains(&(shard, conn, before)) && flags.iter().any(|flags| is_open(before | flags));
+            let is_open = |sequence| {
+                self.forwarded.has(shard, conn, sequence)
+                    && !self.has_tentative_response(shard, conn, sequence)
+            };
+            let flags = [
+                0,
+                Origin::BEHIND_READS,
+                Origin::BEHIND_READS | Origin::FOLLOWS_SUBMIT,
+            ];
+            let waits = is_ours
+                && !here.contains(&(shard, conn, before))
+                && flags.iter().any(|flags| is_open(before | flags));
             if is_ours {
                 here.insert((shard, conn, number));
             }
@@ -83,7 +109,9 @@ impl RequestsInFlight {
 
     /// Returns whether the response has arrived and only waits for a commit.
     fn has_tentative_response(&self, shard: u16, conn: u64, sequence: u32) -> bool {
-        self.tentative.iter().any(|response| (response.shard, response.conn, response.sequence) == (shard, conn, sequence))
+        self.tentative.iter().any(|response| {
+            (response.shard, response.conn, response.sequence) == (shard, conn, sequence)
+        })
     }
 
     /// Removes the requests that the batch commits from `forwarded`.
@@ -93,12 +121,17 @@ impl RequestsInFlight {
         }
         for origin in batch.txns().map(|txn| &txn.origin) {
             if self.is_own(origin) {
-                self.forwarded.done(origin.shard.to_native(), origin.conn.to_native(), origin.sequence.to_native());
+                self.forwarded.done(
+                    origin.shard.to_native(),
+                    origin.conn.to_native(),
+                    origin.sequence.to_native(),
+                );
             }
         }
     }
 
-    /// Resolves undecided requests that appear in the batch, and reconstructs the lost responses that preceded them.
+    /// Resolves undecided requests that appear in the batch, and reconstructs the lost responses
+    /// that preceded them.
     pub(super) fn resolve_undecided(&mut self, batch: &Batch, outbox: &mut Outbox) {
         if self.undecided.is_empty() || mutant!(RequestsHappenTwice) {
             return;
@@ -108,17 +141,36 @@ impl RequestsInFlight {
             if !self.is_own(origin) {
                 continue;
             }
-            let (shard, conn, after) = (origin.shard.to_native(), origin.conn.to_native(), txn.zxid.to_native().previous());
-            for (sequence, record) in self.undecided.found(shard, conn, origin.sequence.to_native()) {
-                let ToSequencer::Submit(submit) = ToSequencer::decode(&record) else { unreachable!("only submits are forwarded") };
+            let (shard, conn, after) = (
+                origin.shard.to_native(),
+                origin.conn.to_native(),
+                txn.zxid.to_native().previous(),
+            );
+            for (sequence, record) in self
+                .undecided
+                .found(shard, conn, origin.sequence.to_native())
+            {
+                let ToSequencer::Submit(submit) = ToSequencer::decode(&record) else {
+                    unreachable!("only submits are forwarded")
+                };
                 let what = match submit.opcode {
                     // The later transaction proves that the leader was still leading.
                     opcode::SYNC | op::BARRIER => SequencerResponse::Synced,
-                    LEAD | op::LEADS => SequencerResponse::Refused { code: Code::RECONFIG_IN_PROGRESS },
+                    LEAD | op::LEADS => SequencerResponse::Refused {
+                        code: Code::RECONFIG_IN_PROGRESS,
+                    },
                     // A write without a transaction was rejected.
-                    _ => SequencerResponse::Refused { code: Code::SYSTEM_ERROR },
+                    _ => SequencerResponse::Refused {
+                        code: Code::SYSTEM_ERROR,
+                    },
                 };
-                outbox.respond(ShardResponse { shard, conn, sequence, after, what });
+                outbox.respond(ShardResponse {
+                    shard,
+                    conn,
+                    sequence,
+                    after,
+                    what,
+                });
             }
         }
     }

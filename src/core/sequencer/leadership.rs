@@ -1,6 +1,8 @@
-//! The state that exists only while this server leads. It survives an epoch renewal, and is dropped when the leadership is lost.
+//! The state that exists only while this server leads. It survives an epoch renewal, and is dropped
+//! when the leadership is lost.
 //!
-//! Its handlers borrow the `SequencerContext`. They are in `ordering`, `sessions`, `responses`, `members` and `replacement`.
+//! Its handlers borrow the `SequencerContext`. They are in `ordering`, `sessions`, `responses`,
+//! `members` and `replacement`.
 
 use super::context::{Now, SequencerContext};
 use super::deadlines::SessionDeadlines;
@@ -32,11 +34,13 @@ pub(super) struct Leader {
     pub deadlines: SessionDeadlines,
     /// Responses that wait for a quorum to confirm this leadership, in request order.
     pub barriers: VecDeque<BarrierResponse>,
-    /// Upgraded local sessions of other servers: the server, and the zxid of the upgrade, which it may not have seen yet.
+    /// Upgraded local sessions of other servers: the server, and the zxid of the upgrade, which it
+    /// may not have seen yet.
     pub upgraded: IdMap<i64, (u16, Zxid)>,
     pub reconfig: Option<PendingReconfig>,
-    /// The membership of the last authorized reconfig request of this epoch, if it failed because its new voters had not caught up. The
-    /// request admits them, so that they can catch up before the retry.
+    /// The membership of the last authorized reconfig request of this epoch, if it failed because
+    /// its new voters had not caught up. The request admits them, so that they can catch up before
+    /// the retry.
     pub requested: Option<Members>,
     /// The zxid of a proposed restore, which replaces the whole tree.
     pub replacing: Option<Zxid>,
@@ -52,7 +56,8 @@ impl Leader {
     /// Returns whether transactions may be proposed.
     pub(super) fn proposes(&self, ctx: &SequencerContext) -> bool {
         // The replication layer does not report a leader as leading while it renews its epoch.
-        let leads = matches!(ctx.zab.role_status(), RoleStatus::Leading { .. }) || mutant!(ProposesWhileRenewing);
+        let leads = matches!(ctx.zab.role_status(), RoleStatus::Leading { .. })
+            || mutant!(ProposesWhileRenewing);
         leads
             && (self.accepts_requests() || mutant!(ProposesBeforeApplied))
             && !ctx.zab.wants_renewal()
@@ -68,12 +73,21 @@ impl Leader {
             && !ctx.leaving
     }
 
-    /// Starts the leadership, or renews the `previous` one, and proposes (e,0). Nothing is served before that is committed.
-    pub(super) fn begin_epoch(previous: Option<Box<Leader>>, ctx: &mut SequencerContext, epoch: u32) -> Box<Leader> {
+    /// Starts the leadership, or renews the `previous` one, and proposes (e,0). Nothing is served
+    /// before that is committed.
+    pub(super) fn begin_epoch(
+        previous: Option<Box<Leader>>,
+        ctx: &mut SequencerContext,
+        epoch: u32,
+    ) -> Box<Leader> {
         let mut leader = match previous {
             Some(mut leader) => {
                 assert!(epoch > leader.epoch, "a renewal moves to a later epoch");
-                let stage = if leader.stage == EpochStage::Starting { EpochStage::Starting } else { EpochStage::Renewing };
+                let stage = if leader.stage == EpochStage::Starting {
+                    EpochStage::Starting
+                } else {
+                    EpochStage::Renewing
+                };
                 (leader.epoch, leader.stage, leader.requested) = (epoch, stage, None);
                 leader
             }
@@ -91,8 +105,19 @@ impl Leader {
         };
         ctx.drop_proposals();
         leader.adopt_pending_reconfig(ctx);
-        let op = Op::NewEpoch { leader: ctx.server() };
-        ctx.proposals.begin_epoch(&Txn { zxid: Zxid::begin(epoch), time_ms: 0, session: 0, origin: Origin::default(), op }, &ctx.zab);
+        let op = Op::NewEpoch {
+            leader: ctx.server(),
+        };
+        ctx.proposals.begin_epoch(
+            &Txn {
+                zxid: Zxid::begin(epoch),
+                time_ms: 0,
+                session: 0,
+                origin: Origin::default(),
+                op,
+            },
+            &ctx.zab,
+        );
         leader
     }
 
@@ -112,9 +137,17 @@ impl Leader {
         if self.stage == EpochStage::Started && self.proposes(ctx) {
             self.stage = EpochStage::Serving;
             // First, because nothing may follow a membership until it is committed.
-            if ctx.zab.version() >= falconer_wire::version::KEEPER_CVERSION && !now.state.counts_child_sets() {
+            if ctx.zab.version() >= falconer_wire::version::KEEPER_CVERSION
+                && !now.state.counts_child_sets()
+            {
                 let zxid = ctx.next_zxid();
-                ctx.propose(zxid, now.wall_ms, 0, &Origin::default(), crate::tree::child_sets::start_counting());
+                ctx.propose(
+                    zxid,
+                    now.wall_ms,
+                    0,
+                    &Origin::default(),
+                    crate::tree::child_sets::start_counting(),
+                );
             }
             self.propose_initial_members(ctx, now.state, now.wall_ms);
         }

@@ -6,13 +6,17 @@ use falconer_wire::limits::FRAME_BYTES_BASIC_MAX;
 use falconer_wire::mutant;
 
 impl Sequencer {
-    /// Starts a loop iteration, in which part of a message has arrived from each of the peers in `receiving`.
+    /// Starts a loop iteration, in which part of a message has arrived from each of the peers in
+    /// `receiving`.
     pub(crate) fn begin_iteration(&mut self, receiving: impl Iterator<Item = u16>, now_ms: u64) {
         self.ctx.zab.begin_iteration(now_ms);
-        receiving.filter(|_| !mutant!(OnlyWholeMessagesCount)).for_each(|peer| self.ctx.zab.on_partial_message(peer, now_ms));
+        receiving
+            .filter(|_| !mutant!(OnlyWholeMessagesCount))
+            .for_each(|peer| self.ctx.zab.on_partial_message(peer, now_ms));
     }
 
-    /// Sends a heartbeat or an acknowledgement, if one is due, while a background thread holds up the loop iterations.
+    /// Sends a heartbeat or an acknowledgement, if one is due, while a background thread holds up
+    /// the loop iterations.
     pub(crate) fn keep_alive(&mut self, now_ms: u64) {
         if !mutant!(BusyServerFallsSilent) {
             self.ctx.zab.keep_alive(now_ms);
@@ -32,9 +36,11 @@ impl Sequencer {
 }
 
 impl SequencerContext {
-    /// Keeps the ensemble patient until a large request of this server has committed, which takes long on a slow link.
+    /// Keeps the ensemble patient until a large request of this server has committed, which takes
+    /// long on a slow link.
     pub(super) fn announce_large_request_in_flight(&mut self, now_ms: u64) {
-        let may_be_large = self.in_flight.forwarded.bytes() > FRAME_BYTES_BASIC_MAX && self.zab.may_announce_large_request(now_ms);
+        let may_be_large = self.in_flight.forwarded.bytes() > FRAME_BYTES_BASIC_MAX
+            && self.zab.may_announce_large_request(now_ms);
         if may_be_large && self.in_flight.forwarded.longest_bytes() > FRAME_BYTES_BASIC_MAX {
             self.zab.announce_large_request(now_ms);
         }

@@ -1,8 +1,9 @@
 //! Local sessions: sessions that only this server knows, because they own no ephemeral nodes.
 //!
-//! They never appear in the log. This server creates, times and ends them, and attaches their details to each write. A request that creates
-//! an ephemeral node upgrades the session to a global one: the leader proposes it with the same id, password and timeout just before the
-//! request. Once an upgrade may be in flight, only the leader can move the session to another connection.
+//! They never appear in the log. This server creates, times and ends them, and attaches their
+//! details to each write. A request that creates an ephemeral node upgrades the session to a global
+//! one: the leader proposes it with the same id, password and timeout just before the request. Once
+//! an upgrade may be in flight, only the leader can move the session to another connection.
 
 use super::SequencerConfig;
 use super::context::SequencerContext;
@@ -10,7 +11,9 @@ use super::deadlines::{SessionDeadlines, SessionHolder};
 use super::outbox::ShardResponse;
 use super::owners::PendingSessionOwner;
 use crate::conn_id::ConnId;
-use crate::handoff::message::{FromSequencer, LocalSessionInfo, SequencerResponse, SessionParams, SubmitRequest, op};
+use crate::handoff::message::{
+    FromSequencer, LocalSessionInfo, SequencerResponse, SessionParams, SubmitRequest, op,
+};
 use crate::id_map::IdMap;
 use crate::tree::TreeView;
 use crate::tree::owner::is_session;
@@ -28,7 +31,8 @@ use falconer_wire::zxid::Zxid;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LocalSessionConfig {
     pub enabled: bool,
-    /// Whether creating an ephemeral node upgrades a local session to a global one. If false, the request is rejected.
+    /// Whether creating an ephemeral node upgrades a local session to a global one. If false, the
+    /// request is rejected.
     pub upgrading: bool,
     /// Maximum number of local and global sessions on this server; 0 for no limit.
     pub sessions_max: usize,
@@ -52,12 +56,18 @@ pub(super) struct LocalSessions {
     as_of: Zxid,
 }
 
-/// Marks local session ids, in the byte below the server id. No transaction generates such an id before epoch 0xff0000.
+/// Marks local session ids, in the byte below the server id. No transaction generates such an id
+/// before epoch 0xff0000.
 const LOCAL_SESSION_TAG: i64 = 0xff << 48;
 
 impl LocalSessions {
     pub(super) fn new(shards: usize, gap_ms: u64) -> LocalSessions {
-        LocalSessions { by_id: IdMap::default(), deadlines: SessionDeadlines::new(shards, gap_ms), ids_issued: 0, as_of: Zxid::ZERO }
+        LocalSessions {
+            by_id: IdMap::default(),
+            deadlines: SessionDeadlines::new(shards, gap_ms),
+            ids_issued: 0,
+            as_of: Zxid::ZERO,
+        }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -69,11 +79,17 @@ impl LocalSessions {
         self.deadlines.all()
     }
 
-    /// Returns a new id. `is_taken` misses a session of an earlier run whose upgrade is not applied here yet, so all bits of the random
-    /// `boot` keep the runs apart: the lower half precedes the counter, and the upper half decides where that starts.
+    /// Returns a new id. `is_taken` misses a session of an earlier run whose upgrade is not applied
+    /// here yet, so all bits of the random `boot` keep the runs apart: the lower half precedes the
+    /// counter, and the upper half decides where that starts.
     fn next_id(&mut self, server: u16, boot: u32, is_taken: impl Fn(i64) -> bool) -> i64 {
-        let run = i64::from(server & 0x7f) << 56 | LOCAL_SESSION_TAG | i64::from(boot & 0xffff) << 32;
-        let first = if mutant!(LocalIdsIgnoreHalfOfRun) { 0 } else { boot & !0xffff };
+        let run =
+            i64::from(server & 0x7f) << 56 | LOCAL_SESSION_TAG | i64::from(boot & 0xffff) << 32;
+        let first = if mutant!(LocalIdsIgnoreHalfOfRun) {
+            0
+        } else {
+            boot & !0xffff
+        };
         loop {
             self.ids_issued = self.ids_issued.wrapping_add(1);
             let id = run | i64::from(first.wrapping_add(self.ids_issued));
@@ -93,9 +109,12 @@ impl LocalSessions {
     ) -> SequencerResponse {
         let most = config.local.sessions_max;
         if most > 0 && state.session_count() + self.len() >= most {
-            return SequencerResponse::Refused { code: Code::QUOTA_EXCEEDED };
+            return SequencerResponse::Refused {
+                code: Code::QUOTA_EXCEEDED,
+            };
         }
-        let mut terms = SessionParams::decode(submit.body).expect("the shard encodes valid session parameters");
+        let mut terms =
+            SessionParams::decode(submit.body).expect("the shard encodes valid session parameters");
         let session = self.next_id(origin.server, config.boot, |id| state.session(id).is_some());
         if config.zookeeper_passwords {
             terms.password = zookeeper::password(session);
@@ -113,8 +132,20 @@ impl LocalSessions {
     /// Makes `owner` the session's connection and restarts its timeout.
     fn own(&mut self, id: i64, terms: SessionParams, owner: Origin, now_ms: u64) {
         let session_ms = self.deadlines.turn(now_ms);
-        self.deadlines.start(id, terms.timeout_ms, SessionHolder::Shard(owner.shard), session_ms);
-        self.by_id.insert(id, LocalSession { params: terms, owner, upgrade_pending: false });
+        self.deadlines.start(
+            id,
+            terms.timeout_ms,
+            SessionHolder::Shard(owner.shard),
+            session_ms,
+        );
+        self.by_id.insert(
+            id,
+            LocalSession {
+                params: terms,
+                owner,
+                upgrade_pending: false,
+            },
+        );
     }
 
     fn remove(&mut self, id: i64) -> Option<LocalSession> {
@@ -123,19 +154,27 @@ impl LocalSessions {
     }
 
     fn is_owned_by(&self, id: i64, origin: &Origin) -> bool {
-        self.by_id.get(&id).is_some_and(|session| session.owner.is_connection_of(origin))
+        self.by_id
+            .get(&id)
+            .is_some_and(|session| session.owner.is_connection_of(origin))
     }
 
-    /// Returns the session if it can move without the leader: it is known here, the password matches and no upgrade is pending.
+    /// Returns the session if it can move without the leader: it is known here, the password
+    /// matches and no upgrade is pending.
     fn may_move(&self, id: i64, password: &[u8; 16]) -> Option<&LocalSession> {
-        self.by_id.get(&id).filter(|session| !session.upgrade_pending && same_secret(&session.params.password, password))
+        self.by_id.get(&id).filter(|session| {
+            !session.upgrade_pending && same_secret(&session.params.password, password)
+        })
     }
 
     /// Records activity of the client. Returns false if the leader must be notified as well.
     pub(super) fn touch(&mut self, id: i64, shard: u16, now_ms: u64) -> bool {
-        let Some(session) = self.by_id.get(&id) else { return false };
+        let Some(session) = self.by_id.get(&id) else {
+            return false;
+        };
         let session_ms = self.deadlines.turn(now_ms);
-        self.deadlines.touch(id, SessionHolder::Shard(shard), session_ms);
+        self.deadlines
+            .touch(id, SessionHolder::Shard(shard), session_ms);
         !session.upgrade_pending
     }
 
@@ -149,17 +188,33 @@ impl LocalSessions {
         if self.by_id.is_empty() || mutant!(UpgradeGoesUnnoticed) {
             return Vec::new();
         }
-        let begun = batch.txns().filter(|txn| matches!(txn.op, ArchivedOp::CreateSession { .. }));
+        let begun = batch
+            .txns()
+            .filter(|txn| matches!(txn.op, ArchivedOp::CreateSession { .. }));
         let upgraded = begun.filter_map(|txn| {
             let (id, at) = (txn.session.to_native(), txn.zxid.to_native());
-            self.remove(id).map(|session| (id, PendingSessionOwner { at, owner: session.owner, password: session.params.password }))
+            self.remove(id).map(|session| {
+                (
+                    id,
+                    PendingSessionOwner {
+                        at,
+                        owner: session.owner,
+                        password: session.params.password,
+                    },
+                )
+            })
         });
         upgraded.collect()
     }
 
-    /// Returns the session details that the leader needs for this request. If `upgrades` is set and the request creates an ephemeral
-    /// node, marks the session's upgrade as pending.
-    fn session_details(&mut self, origin: &Origin, submit: &SubmitRequest<'_>, upgrades: bool) -> Option<LocalSessionInfo> {
+    /// Returns the session details that the leader needs for this request. If `upgrades` is set and
+    /// the request creates an ephemeral node, marks the session's upgrade as pending.
+    fn session_details(
+        &mut self,
+        origin: &Origin,
+        submit: &SubmitRequest<'_>,
+        upgrades: bool,
+    ) -> Option<LocalSessionInfo> {
         let session = self.by_id.get_mut(&submit.session)?;
         if submit.opcode != op::ATTACH_SESSION && !session.owner.is_connection_of(origin) {
             return None;
@@ -167,13 +222,20 @@ impl LocalSessions {
         if submit.opcode != op::ATTACH_SESSION && submit.sequence != Origin::NO_REQUEST {
             session.owner.sequence = submit.sequence;
         }
-        let makes_ephemeral = || Request::decode(submit.opcode, submit.body).is_ok_and(|request| request.makes_ephemeral());
+        let makes_ephemeral = || {
+            Request::decode(submit.opcode, submit.body)
+                .is_ok_and(|request| request.makes_ephemeral())
+        };
         session.upgrade_pending |= upgrades && makes_ephemeral();
-        Some(LocalSessionInfo { terms: session.params, as_of: self.as_of })
+        Some(LocalSessionInfo {
+            terms: session.params,
+            as_of: self.as_of,
+        })
     }
 
-    /// Attaches the local session's details to a request for the leader. With local sessions disabled the request is unchanged; it may
-    /// already carry a local session of a ZooKeeper learner.
+    /// Attaches the local session's details to a request for the leader. With local sessions
+    /// disabled the request is unchanged; it may already carry a local session of a ZooKeeper
+    /// learner.
     pub(super) fn with_details<'s>(
         &mut self,
         config: &LocalSessionConfig,
@@ -183,10 +245,14 @@ impl LocalSessions {
         if !config.enabled {
             return *submit;
         }
-        SubmitRequest { local: self.session_details(origin, submit, config.upgrading), ..*submit }
+        SubmitRequest {
+            local: self.session_details(origin, submit, config.upgrading),
+            ..*submit
+        }
     }
 
-    /// Creates, moves or closes a local session. Returns false if the request must go to the leader.
+    /// Creates, moves or closes a local session. Returns false if the request must go to the
+    /// leader.
     pub(super) fn handle(
         &mut self,
         ctx: &mut SequencerContext,
@@ -196,20 +262,40 @@ impl LocalSessions {
         now_ms: u64,
     ) -> bool {
         let what = match submit.opcode {
-            op::CREATE_SESSION if ctx.gate.is_starting(state.applied()) && !falconer_wire::mutant!(LocalSessionStartsEarly) => {
+            op::CREATE_SESSION
+                if ctx.gate.is_starting(state.applied())
+                    && !falconer_wire::mutant!(LocalSessionStartsEarly) =>
+            {
                 SequencerResponse::Drop
             }
             op::CREATE_SESSION => self.create(&ctx.config, origin, submit, state, now_ms),
             op::ATTACH_SESSION => {
-                let terms = SessionParams::decode(submit.body).expect("the shard encodes valid session parameters");
-                match self.may_move(submit.session, &terms.password).map(|session| session.owner) {
-                    // A move has no transaction, so reads and a close would overtake those writes. The client connects again.
-                    Some(before) if ctx.in_flight.has_any_up_to(&before) && !mutant!(LocalMoveOvertakesWrites) => SequencerResponse::Drop,
+                let terms = SessionParams::decode(submit.body)
+                    .expect("the shard encodes valid session parameters");
+                match self
+                    .may_move(submit.session, &terms.password)
+                    .map(|session| session.owner)
+                {
+                    // A move has no transaction, so reads and a close would overtake those writes.
+                    // The client connects again.
+                    Some(before)
+                        if ctx.in_flight.has_any_up_to(&before)
+                            && !mutant!(LocalMoveOvertakesWrites) =>
+                    {
+                        SequencerResponse::Drop
+                    }
                     Some(before) => {
-                        let message = FromSequencer::Left { session: submit.session, ended: false, asker: None };
+                        let message = FromSequencer::Left {
+                            session: submit.session,
+                            ended: false,
+                            asker: None,
+                        };
                         ctx.outbox.send_to_shard(before.shard, message);
                         self.own(submit.session, terms, *origin, now_ms);
-                        SequencerResponse::Attached { session: submit.session, terms }
+                        SequencerResponse::Attached {
+                            session: submit.session,
+                            terms,
+                        }
                     }
                     // A read-only client, and there is no leader to look its session up.
                     None if !ctx.gate.is_open() => SequencerResponse::Drop,
@@ -223,7 +309,13 @@ impl LocalSessions {
             }
             _ => return false,
         };
-        ctx.outbox.respond(ShardResponse { shard: origin.shard, conn: origin.conn, sequence: origin.sequence, after: Zxid::ZERO, what });
+        ctx.outbox.respond(ShardResponse {
+            shard: origin.shard,
+            conn: origin.conn,
+            sequence: origin.sequence,
+            after: Zxid::ZERO,
+            what,
+        });
         true
     }
 
@@ -234,24 +326,44 @@ impl LocalSessions {
             && let RoleStatus::Following { serving: true, .. } = ctx.zab.role_status()
         {
             let no_conn = ConnId(u64::MAX);
-            let submit =
-                SubmitRequest { conn: no_conn, sequence: 0, route: 0, opcode: op::FORGET, session, local: None, ids: None, body: &[] };
+            let submit = SubmitRequest {
+                conn: no_conn,
+                sequence: 0,
+                route: 0,
+                opcode: op::FORGET,
+                session,
+                local: None,
+                ids: None,
+                body: &[],
+            };
             ctx.zab.forward(ctx.config.boot, 0, &submit.record());
         }
         ctx.clients.forget(session);
         for shard in 0..ctx.config.shards as u16 {
-            let requester = requester.filter(|origin| origin.shard == shard).map(|origin| ConnId(origin.conn));
-            ctx.outbox.send_to_shard(shard, FromSequencer::Left { session, ended: true, asker: requester });
+            let requester = requester
+                .filter(|origin| origin.shard == shard)
+                .map(|origin| ConnId(origin.conn));
+            ctx.outbox.send_to_shard(
+                shard,
+                FromSequencer::Left {
+                    session,
+                    ended: true,
+                    asker: requester,
+                },
+            );
         }
     }
 
-    /// Ends all local sessions, because the tree was replaced or it is unknown whether they were upgraded.
+    /// Ends all local sessions, because the tree was replaced or it is unknown whether they were
+    /// upgraded.
     pub(super) fn end_all(&mut self, ctx: &mut SequencerContext) {
         let all: Vec<i64> = self.by_id.keys().copied().collect();
-        all.into_iter().for_each(|session| self.end(ctx, session, None));
+        all.into_iter()
+            .for_each(|session| self.end(ctx, session, None));
     }
 
-    /// Expires local sessions. None expires while the server is closed to clients, since they cannot reach it.
+    /// Expires local sessions. None expires while the server is closed to clients, since they
+    /// cannot reach it.
     pub(super) fn expire(&mut self, ctx: &mut SequencerContext, now_ms: u64) {
         if !ctx.gate.is_open() || self.by_id.is_empty() {
             return;
@@ -264,7 +376,10 @@ impl LocalSessions {
 
     /// Ends `session`, and returns true, if it is local and no upgrade is in flight.
     pub(super) fn end_if_local(&mut self, ctx: &mut SequencerContext, session: i64) -> bool {
-        let is_local = self.by_id.get(&session).is_some_and(|session| !session.upgrade_pending);
+        let is_local = self
+            .by_id
+            .get(&session)
+            .is_some_and(|session| !session.upgrade_pending);
         if is_local {
             self.end(ctx, session, None);
         }

@@ -1,8 +1,9 @@
 //! Ensemble membership and leadership transfer.
 //!
-//! The first leader logs the membership from its configuration. After that, clients change it with reconfig or, if that is disabled,
-//! operators edit the configuration (`server_lists`). Requests get ZooKeeper's checks in ZooKeeper's order. The replication layer decides
-//! when a membership takes effect.
+//! The first leader logs the membership from its configuration. After that, clients change it with
+//! reconfig or, if that is disabled, operators edit the configuration (`server_lists`). Requests
+//! get ZooKeeper's checks in ZooKeeper's order. The replication layer decides when a membership
+//! takes effect.
 
 use super::context::SequencerContext;
 use super::leadership::Leader;
@@ -46,10 +47,18 @@ pub struct MembersConfig {
 }
 
 impl MembersConfig {
-    /// Returns the membership in effect at startup and the zxid that established it. `server`: this server's id.
+    /// Returns the membership in effect at startup and the zxid that established it. `server`: this
+    /// server's id.
     pub fn at_start(&self, server: u16) -> (Ensemble, Zxid) {
-        let list = self.known.as_ref().filter(|_| self.configured.is_some()).or(self.configured.as_ref());
-        list.map_or_else(|| (Ensemble::alone(server), Zxid::ZERO), |members| (Ensemble::from(members), Zxid(members.version)))
+        let list = self
+            .known
+            .as_ref()
+            .filter(|_| self.configured.is_some())
+            .or(self.configured.as_ref());
+        list.map_or_else(
+            || (Ensemble::alone(server), Zxid::ZERO),
+            |members| (Ensemble::from(members), Zxid(members.version)),
+        )
     }
 }
 
@@ -58,10 +67,22 @@ impl Sequencer {
     pub fn replication_view(&self, has_history: bool) -> ReplicationView<'_> {
         let role = self.ctx.zab.role_status();
         ReplicationView {
-            membership: self.ctx.zab.logged_members().or(self.ctx.lists.membership()),
+            membership: self
+                .ctx
+                .zab
+                .logged_members()
+                .or(self.ctx.lists.membership()),
             reported: self.ctx.lists.reported(),
-            requested: self.leader.as_deref().and_then(|leader| leader.requested.as_ref()).or(self.ctx.lists.upcoming()),
-            leader: if let RoleStatus::Following { leader, .. } = role { Some(leader) } else { None },
+            requested: self
+                .leader
+                .as_deref()
+                .and_then(|leader| leader.requested.as_ref())
+                .or(self.ctx.lists.upcoming()),
+            leader: if let RoleStatus::Following { leader, .. } = role {
+                Some(leader)
+            } else {
+                None
+            },
             has_history,
             serving: self.serves(),
         }
@@ -101,7 +122,12 @@ impl Sequencer {
 
 impl Leader {
     /// Proposes this leader's configured membership if the ensemble has none logged yet.
-    pub(super) fn propose_initial_members(&mut self, ctx: &mut SequencerContext, state: &TreeView, wall_ms: i64) {
+    pub(super) fn propose_initial_members(
+        &mut self,
+        ctx: &mut SequencerContext,
+        state: &TreeView,
+        wall_ms: i64,
+    ) {
         if state.members().is_none()
             && let Some(members) = ctx.lists.initial_membership(ctx.zab.is_alone())
         {
@@ -111,10 +137,26 @@ impl Leader {
     }
 
     /// Proposes the configured server list, and returns true, if enough servers run with it.
-    pub(super) fn propose_configured_members(&mut self, ctx: &mut SequencerContext, wall_ms: i64) -> bool {
-        let next = ctx.lists.next_membership(|server| ctx.zab.has_caught_up(server));
-        let is_readable = |next: &&Members| ctx.lists.membership().is_none_or(|current| ctx.zab.are_ids_readable(next, current));
-        let Some(members) = next.filter(is_readable).filter(|_| self.proposes(ctx)).cloned() else { return false };
+    pub(super) fn propose_configured_members(
+        &mut self,
+        ctx: &mut SequencerContext,
+        wall_ms: i64,
+    ) -> bool {
+        let next = ctx
+            .lists
+            .next_membership(|server| ctx.zab.has_caught_up(server));
+        let is_readable = |next: &&Members| {
+            ctx.lists
+                .membership()
+                .is_none_or(|current| ctx.zab.are_ids_readable(next, current))
+        };
+        let Some(members) = next
+            .filter(is_readable)
+            .filter(|_| self.proposes(ctx))
+            .cloned()
+        else {
+            return false;
+        };
         falconer_wire::mark!("edited server list proposed");
         tracing::info!(members = %members.in_one_line(), "applying the configured server list");
         let zxid = ctx.next_zxid();
@@ -136,20 +178,33 @@ impl Leader {
             return Err(Code::UNIMPLEMENTED);
         }
         let current = context.state.members().ok_or(Code::RECONFIG_IN_PROGRESS)?;
-        let current = Members::parse(current).expect("membership was validated before it was proposed");
+        let current =
+            Members::parse(current).expect("membership was validated before it was proposed");
         if wanted.version != -1 && wanted.version as u64 != current.version {
             return Err(Code::BAD_VERSION);
         }
         let members = requested_members(wanted, &current)
             .map_err(|bad| bad.to_string())
-            .and_then(|members| members.servers().iter().try_for_each(check_hosts).map(|()| members))
+            .and_then(|members| {
+                members
+                    .servers()
+                    .iter()
+                    .try_for_each(check_hosts)
+                    .map(|()| members)
+            })
             .and_then(|members| {
                 // A wildcard stays only for a server that no list names, as in ZooKeeper.
-                let servers = members.servers().iter().map(|server| ctx.lists.with_dialable_peer_address(server));
+                let servers = members
+                    .servers()
+                    .iter()
+                    .map(|server| ctx.lists.with_dialable_peer_address(server));
                 Members::new(servers.collect(), members.version).map_err(|bad| bad.to_string())
             });
         let members = members.map_err(|bad| {
-            ctx.prepare.warn(context, &format!("reconfig rejected: invalid membership: {bad}"));
+            ctx.prepare.warn(
+                context,
+                &format!("reconfig rejected: invalid membership: {bad}"),
+            );
             Code::BAD_ARGUMENTS
         })?;
         if !ctx.zab.are_ids_readable(&members, &current) {
@@ -169,8 +224,9 @@ impl Leader {
         Ok(members)
     }
 
-    /// Handles a request to transfer leadership, which needs the same permission as reconfig. A leader that steps down does not respond.
-    /// Instead the next leader is asked whether it is the requested one ([`op::LEADS`]).
+    /// Handles a request to transfer leadership, which needs the same permission as reconfig. A
+    /// leader that steps down does not respond. Instead the next leader is asked whether it is the
+    /// requested one ([`op::LEADS`]).
     pub(super) fn on_transfer_leadership(
         &mut self,
         ctx: &mut SequencerContext,
@@ -179,14 +235,28 @@ impl Leader {
         state: &TreeView,
         wall_ms: i64,
     ) {
-        let Some(ids) = self.identities_or_drop(ctx, submit.session, origin) else { return };
-        let Ok(Request::Extension(ExtensionRequest::Lead { server })) = Request::decode(LEAD, submit.body) else {
+        let Some(ids) = self.identities_or_drop(ctx, submit.session, origin) else {
+            return;
+        };
+        let Ok(Request::Extension(ExtensionRequest::Lead { server })) =
+            Request::decode(LEAD, submit.body)
+        else {
             unreachable!("request was validated on arrival")
         };
         let zxid = ctx.next_zxid();
-        let may = ctx.prepare.existing(&RequestContext::new(state, submit.session, &ids, zxid, wall_ms), CONFIG, perm::WRITE);
+        let may = ctx.prepare.existing(
+            &RequestContext::new(state, submit.session, &ids, zxid, wall_ms),
+            CONFIG,
+            perm::WRITE,
+        );
         if may.is_err() {
-            return self.respond(ctx, origin, SequencerResponse::Refused { code: Code::NO_AUTH });
+            return self.respond(
+                ctx,
+                origin,
+                SequencerResponse::Refused {
+                    code: Code::NO_AUTH,
+                },
+            );
         }
         let server = u16::try_from(server).unwrap_or(NO_SERVER);
         if server == ctx.server() || mutant!(NamesLeaderTooEarly) {
@@ -195,26 +265,51 @@ impl Leader {
         }
         if submit.opcode == op::LEADS {
             falconer_wire::mark!("leadership transfer elected a different server");
-            return self.respond(ctx, origin, SequencerResponse::Refused { code: Code::RECONFIG_IN_PROGRESS });
+            return self.respond(
+                ctx,
+                origin,
+                SequencerResponse::Refused {
+                    code: Code::RECONFIG_IN_PROGRESS,
+                },
+            );
         }
         match ctx.zab.hand_over(server) {
             TransferOutcome::Begun => self.transfer = Some(*origin),
-            TransferOutcome::Unable => self.respond(ctx, origin, SequencerResponse::Refused { code: Code::NEW_CONFIG_NO_QUORUM }),
-            TransferOutcome::TooSoon => self.respond(ctx, origin, SequencerResponse::Refused { code: Code::RECONFIG_IN_PROGRESS }),
+            TransferOutcome::Unable => self.respond(
+                ctx,
+                origin,
+                SequencerResponse::Refused {
+                    code: Code::NEW_CONFIG_NO_QUORUM,
+                },
+            ),
+            TransferOutcome::TooSoon => self.respond(
+                ctx,
+                origin,
+                SequencerResponse::Refused {
+                    code: Code::RECONFIG_IN_PROGRESS,
+                },
+            ),
         }
     }
 
-    /// Fails the transfer request if its target did not catch up in time. This server stays leader and accepts a new request.
+    /// Fails the transfer request if its target did not catch up in time. This server stays leader
+    /// and accepts a new request.
     pub(super) fn resolve_aborted_transfer(&mut self, ctx: &mut SequencerContext) {
         if !ctx.zab.is_yielding()
             && let Some(origin) = self.transfer.take()
         {
-            self.respond(ctx, &origin, SequencerResponse::Refused { code: Code::RECONFIG_IN_PROGRESS });
+            self.respond(
+                ctx,
+                &origin,
+                SequencerResponse::Refused {
+                    code: Code::RECONFIG_IN_PROGRESS,
+                },
+            );
         }
     }
 
-    /// Proposes a membership whose version is `zxid`, in a batch of its own so that the replication layer can find it. `context`: session and
-    /// origin of the request.
+    /// Proposes a membership whose version is `zxid`, in a batch of its own so that the replication
+    /// layer can find it. `context`: session and origin of the request.
     pub(super) fn propose_members(
         &mut self,
         ctx: &mut SequencerContext,
@@ -226,25 +321,47 @@ impl Leader {
         members.version = zxid.0;
         let text = members.to_string();
         ctx.proposals.close(&ctx.zab);
-        ctx.propose(zxid, wall_ms, 0, &Origin::default(), Op::Members { text: &text });
+        ctx.propose(
+            zxid,
+            wall_ms,
+            0,
+            &Origin::default(),
+            Op::Members { text: &text },
+        );
         ctx.proposals.close(&ctx.zab);
-        self.reconfig = Some(PendingReconfig { zxid, requester: context });
+        self.reconfig = Some(PendingReconfig {
+            zxid,
+            requester: context,
+        });
     }
 
-    /// Adopts a possibly uncommitted membership change from the log, which a new leader must complete.
+    /// Adopts a possibly uncommitted membership change from the log, which a new leader must
+    /// complete.
     pub(super) fn adopt_pending_reconfig(&mut self, ctx: &SequencerContext) {
         if self.reconfig.is_none() && ctx.zab.changes_members() {
-            self.reconfig = Some(PendingReconfig { zxid: ctx.zab.members_version(), requester: None });
+            self.reconfig = Some(PendingReconfig {
+                zxid: ctx.zab.members_version(),
+                requester: None,
+            });
         }
     }
 
-    /// Proposes `MembersSettled` once the pending membership is applied. It tells servers that know the change only from their logs that
-    /// they no longer need the removed servers, and it completes the client's request.
-    pub(super) fn complete_reconfig(&mut self, ctx: &mut SequencerContext, applied: Zxid, wall_ms: i64) {
+    /// Proposes `MembersSettled` once the pending membership is applied. It tells servers that know
+    /// the change only from their logs that they no longer need the removed servers, and it
+    /// completes the client's request.
+    pub(super) fn complete_reconfig(
+        &mut self,
+        ctx: &mut SequencerContext,
+        applied: Zxid,
+        wall_ms: i64,
+    ) {
         if ctx.zab.wants_renewal() || !matches!(ctx.zab.role_status(), RoleStatus::Leading { .. }) {
             return;
         }
-        if let Some(PendingReconfig { requester: context, .. }) = self.reconfig.take_if(|changing| changing.zxid <= applied) {
+        if let Some(PendingReconfig {
+            requester: context, ..
+        }) = self.reconfig.take_if(|changing| changing.zxid <= applied)
+        {
             let (session, origin) = context.unwrap_or_default();
             let zxid = ctx.next_zxid();
             ctx.propose(zxid, wall_ms, session, &origin, Op::MembersSettled);
@@ -261,28 +378,56 @@ impl SequencerContext {
 
     /// Adopts the membership of a state loaded from a snapshot.
     pub(super) fn adopt_members_of(&mut self, state: &TreeView) {
-        let Some(members) = state.members().and_then(|text| Members::parse(text).ok()) else { return };
-        self.zab.take_list(VersionedMembership { since: Zxid(members.version), ensemble: Ensemble::from(&members) });
+        let Some(members) = state.members().and_then(|text| Members::parse(text).ok()) else {
+            return;
+        };
+        self.zab.take_list(VersionedMembership {
+            since: Zxid(members.version),
+            ensemble: Ensemble::from(&members),
+        });
         self.on_members_committed(members);
     }
 
-    /// With reconfiguration disabled, a reconfig can only confirm an edited list, which this returns. It must name the current version, remove
-    /// the same voters and change nothing else, so that no client confirms a wrong file by accident.
+    /// With reconfiguration disabled, a reconfig can only confirm an edited list, which this
+    /// returns. It must name the current version, remove the same voters and change nothing else,
+    /// so that no client confirms a wrong file by accident.
     ///
-    /// The list is an operator's own, so the right to administer the root suffices. An ensemble without ACLs then needs no super user.
-    fn validate_confirmation(&self, context: &RequestContext<'_>, wanted: &ReconfigRequest<'_>) -> Result<Members, Code> {
-        let ((list, removed), current) = self.lists.unconfirmed().zip(self.lists.membership()).ok_or(Code::RECONFIG_DISABLED)?;
+    /// The list is an operator's own, so the right to administer the root suffices. An ensemble
+    /// without ACLs then needs no super user.
+    fn validate_confirmation(
+        &self,
+        context: &RequestContext<'_>,
+        wanted: &ReconfigRequest<'_>,
+    ) -> Result<Members, Code> {
+        let ((list, removed), current) = self
+            .lists
+            .unconfirmed()
+            .zip(self.lists.membership())
+            .ok_or(Code::RECONFIG_DISABLED)?;
         let requested = requested_members(wanted, current).map_err(|_| Code::RECONFIG_DISABLED)?;
-        let stays = |server: &&Member| list.get(server.id).is_some() || !removed.contains(&server.id) && requested.get(server.id).is_some();
+        let stays = |server: &&Member| {
+            list.get(server.id).is_some()
+                || !removed.contains(&server.id) && requested.get(server.id).is_some()
+        };
         let is_deliberate = wanted.version != -1 || mutant!(ConfirmsByAccident);
-        if !is_deliberate || !current.servers().iter().filter(stays).eq(requested.servers()) {
+        if !is_deliberate
+            || !current
+                .servers()
+                .iter()
+                .filter(stays)
+                .eq(requested.servers())
+        {
             return Err(Code::RECONFIG_DISABLED);
         }
         if wanted.version != -1 && wanted.version as u64 != current.version {
             return Err(Code::BAD_VERSION);
         }
-        self.prepare.existing(context, CONFIG, perm::WRITE).or_else(|_| self.prepare.existing(context, "/", perm::ADMIN))?;
-        if !self.zab.are_ids_readable(list, current) || !self.zab.could_commit(&Ensemble::from(list)) {
+        self.prepare
+            .existing(context, CONFIG, perm::WRITE)
+            .or_else(|_| self.prepare.existing(context, "/", perm::ADMIN))?;
+        if !self.zab.are_ids_readable(list, current)
+            || !self.zab.could_commit(&Ensemble::from(list))
+        {
             return Err(Code::NEW_CONFIG_NO_QUORUM);
         }
         tracing::info!(members = %list.in_one_line(), "a client has confirmed the configured server list");
@@ -290,7 +435,10 @@ impl SequencerContext {
     }
 }
 
-fn requested_members(wanted: &ReconfigRequest<'_>, current: &Members) -> Result<Members, MembershipError> {
+fn requested_members(
+    wanted: &ReconfigRequest<'_>,
+    current: &Members,
+) -> Result<Members, MembershipError> {
     match &wanted.members {
         Some(all) => Members::parse(all),
         None => current.changed(wanted.joining.as_deref(), wanted.leaving.as_deref()),

@@ -1,7 +1,8 @@
 //! Keeps the leader from committing more than any member of the ensemble can hold in memory.
 //!
-//! Each server announces its limits on every link, and the leader enforces the lowest among the members. A member that is down must
-//! apply the same writes later, so its last announcement stays in force. Release 0.1.0 announces nothing.
+//! Each server announces its limits on every link, and the leader enforces the lowest among the
+//! members. A member that is down must apply the same writes later, so its last announcement stays
+//! in force. Release 0.1.0 announces nothing.
 
 use crate::tree::TreeView;
 use crate::zab::message::{EncodedPeerMessage, PeerDecodeError};
@@ -11,7 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A loaded tree takes at most about this many times the size of its snapshot.
 const SNAPSHOT_EXPANSION: usize = 2;
-/// Restarting to free the old tree is worthwhile if that takes at least this fraction of the memory.
+/// Restarting to free the old tree is worthwhile if that takes at least this fraction of the
+/// memory.
 const WORTH_FREEING_DIVISOR: usize = 8;
 
 /// The memory that one server has for trees.
@@ -30,21 +32,35 @@ pub struct MemoryLimits {
 impl MemoryLimits {
     /// The message kind, which no `PeerMessage` uses.
     pub const KIND: u8 = 29;
-    const UNLIMITED: MemoryLimits = MemoryLimits { tree_bytes: usize::MAX, peak_bytes: usize::MAX };
+    const UNLIMITED: MemoryLimits = MemoryLimits {
+        tree_bytes: usize::MAX,
+        peak_bytes: usize::MAX,
+    };
 
     fn encode(self) -> EncodedPeerMessage {
         EncodedPeerMessage::extension(
             MemoryLimits::KIND,
-            &[&(self.tree_bytes as u64).to_le_bytes(), &(self.peak_bytes as u64).to_le_bytes()],
+            &[
+                &(self.tree_bytes as u64).to_le_bytes(),
+                &(self.peak_bytes as u64).to_le_bytes(),
+            ],
         )
     }
 
     /// Decodes a frame without its length prefix.
     fn decode(fields: &[u8]) -> Result<MemoryLimits, PeerDecodeError> {
-        let [MemoryLimits::KIND, numbers @ ..] = fields else { return Err(PeerDecodeError::Shape) };
-        let ([tree, peak], []) = numbers.as_chunks::<8>() else { return Err(PeerDecodeError::Shape) };
-        let bytes = |number: &[u8; 8]| usize::try_from(u64::from_le_bytes(*number)).unwrap_or(usize::MAX);
-        Ok(MemoryLimits { tree_bytes: bytes(tree), peak_bytes: bytes(peak) })
+        let [MemoryLimits::KIND, numbers @ ..] = fields else {
+            return Err(PeerDecodeError::Shape);
+        };
+        let ([tree, peak], []) = numbers.as_chunks::<8>() else {
+            return Err(PeerDecodeError::Shape);
+        };
+        let bytes =
+            |number: &[u8; 8]| usize::try_from(u64::from_le_bytes(*number)).unwrap_or(usize::MAX);
+        Ok(MemoryLimits {
+            tree_bytes: bytes(tree),
+            peak_bytes: bytes(peak),
+        })
     }
 }
 
@@ -54,7 +70,8 @@ pub(super) struct EnsembleMemory {
     own: MemoryLimits,
     /// The configured limit of the tree, which `own` is below while the process is short of memory.
     configured_tree_bytes: usize,
-    /// What the rest of the process leaves for the tree and its old versions, as the host last measured it.
+    /// What the rest of the process leaves for the tree and its old versions, as the host last
+    /// measured it.
     available_bytes: usize,
     /// Peers whose latest link accepts announcements.
     listeners: BTreeSet<u16>,
@@ -69,7 +86,10 @@ impl EnsembleMemory {
     pub(super) fn new(server: u16, tree_bytes: usize) -> EnsembleMemory {
         EnsembleMemory {
             server,
-            own: MemoryLimits { tree_bytes, ..MemoryLimits::UNLIMITED },
+            own: MemoryLimits {
+                tree_bytes,
+                ..MemoryLimits::UNLIMITED
+            },
             configured_tree_bytes: tree_bytes,
             available_bytes: usize::MAX,
             listeners: BTreeSet::new(),
@@ -89,18 +109,28 @@ impl EnsembleMemory {
         self.is_full
     }
 
-    /// Returns the memory that is left for old versions: the unused part of the tree's limit, and a third of that limit from the clients' share.
+    /// Returns the memory that is left for old versions: the unused part of the tree's limit, and a
+    /// third of that limit from the clients' share.
     pub(super) fn spare_bytes(&self) -> usize {
-        let with_clients = self.configured_tree_bytes.saturating_add(self.configured_tree_bytes / 3);
-        with_clients.min(self.own.peak_bytes).min(self.available_bytes).saturating_sub(self.live_bytes)
+        let with_clients = self
+            .configured_tree_bytes
+            .saturating_add(self.configured_tree_bytes / 3);
+        with_clients
+            .min(self.own.peak_bytes)
+            .min(self.available_bytes)
+            .saturating_sub(self.live_bytes)
     }
 
     pub(super) fn can_load_beside(&self, tree_bytes: usize, snapshot_bytes: u64) -> bool {
-        let (needed, max) = ((snapshot_bytes as usize).saturating_mul(SNAPSHOT_EXPANSION), self.own.peak_bytes);
+        let (needed, max) = (
+            (snapshot_bytes as usize).saturating_mul(SNAPSHOT_EXPANSION),
+            self.own.peak_bytes,
+        );
         tree_bytes.saturating_add(needed) <= max || tree_bytes < max / WORTH_FREEING_DIVISOR
     }
 
-    /// Forgets the limits of the peer's previous run, and returns the announcement to send on the new link.
+    /// Forgets the limits of the peer's previous run, and returns the announcement to send on the
+    /// new link.
     pub(super) fn on_peer_up(&mut self, peer: u16, version: u16) -> Option<EncodedPeerMessage> {
         self.peers.remove(&peer);
         self.listeners.remove(&peer);
@@ -110,12 +140,17 @@ impl EnsembleMemory {
         })
     }
 
-    pub(super) fn on_announcement(&mut self, peer: u16, fields: &[u8]) -> Result<(), PeerDecodeError> {
+    pub(super) fn on_announcement(
+        &mut self,
+        peer: u16,
+        fields: &[u8],
+    ) -> Result<(), PeerDecodeError> {
         self.peers.insert(peer, MemoryLimits::decode(fields)?);
         Ok(())
     }
 
-    /// Keeps the tree within `bytes` as well as its configured limit. Returns the announcements to send.
+    /// Keeps the tree within `bytes` as well as its configured limit. Returns the announcements to
+    /// send.
     pub(super) fn set_available_bytes(&mut self, bytes: usize) -> Vec<(u16, EncodedPeerMessage)> {
         self.available_bytes = bytes;
         let (old, new) = (self.own.tree_bytes, bytes.min(self.configured_tree_bytes));
@@ -123,36 +158,83 @@ impl EnsembleMemory {
             return Vec::new();
         }
         if old == self.configured_tree_bytes {
-            tracing::warn!(tree_limit_mib = new >> 20, "the process is short of memory; lowering the limit of the tree");
+            tracing::warn!(
+                tree_limit_mib = new >> 20,
+                "the process is short of memory; lowering the limit of the tree"
+            );
         } else if new == self.configured_tree_bytes {
-            tracing::info!(tree_limit_mib = new >> 20, "the limit of the tree is back at its configured value");
+            tracing::info!(
+                tree_limit_mib = new >> 20,
+                "the limit of the tree is back at its configured value"
+            );
         }
         self.own.tree_bytes = new;
-        self.listeners.iter().map(|peer| (*peer, self.own.encode())).collect()
+        self.listeners
+            .iter()
+            .map(|peer| (*peer, self.own.encode()))
+            .collect()
     }
 
-    /// Returns the lowest value of a limit among this server and the members, and the server that has it.
+    /// Returns the lowest value of a limit among this server and the members, and the server that
+    /// has it.
     fn lowest(&self, members: Option<&Members>, limit: fn(&MemoryLimits) -> usize) -> (usize, u16) {
-        let is_member = |peer: u16| members.is_some_and(|members| members.get(peer).is_some()) || mutant!(RemovedServerLimitsTree);
+        let is_member = |peer: u16| {
+            members.is_some_and(|members| members.get(peer).is_some())
+                || mutant!(RemovedServerLimitsTree)
+        };
         let peers = self.peers.iter().filter(|(peer, _)| is_member(**peer));
-        peers.map(|(peer, limits)| (limit(limits), *peer)).fold((limit(&self.own), self.server), Ord::min)
+        peers
+            .map(|(peer, limits)| (limit(limits), *peer))
+            .fold((limit(&self.own), self.server), Ord::min)
     }
 
-    pub(super) fn on_applied(&mut self, live_bytes: usize, pinned_bytes: usize, members: Option<&Members>) {
+    pub(super) fn on_applied(
+        &mut self,
+        live_bytes: usize,
+        pinned_bytes: usize,
+        members: Option<&Members>,
+    ) {
         (self.live_bytes, self.pinned_bytes) = (live_bytes, pinned_bytes);
         let (max, server) = self.lowest(members, |limits| limits.tree_bytes);
-        let (tree_mib, is_full) = (live_bytes >> 20, live_bytes + if mutant!(PinnedVersionsFillTree) { pinned_bytes } else { 0 } > max);
+        let (tree_mib, is_full) = (
+            live_bytes >> 20,
+            live_bytes
+                + if mutant!(PinnedVersionsFillTree) {
+                    pinned_bytes
+                } else {
+                    0
+                }
+                > max,
+        );
         match (std::mem::replace(&mut self.is_full, is_full), is_full) {
-            (false, true) => tracing::warn!(tree_mib, server, "tree memory exceeds limits.tree_bytes_max; rejecting writes that grow it"),
-            (true, false) => tracing::info!(tree_mib, "tree memory is below its limit; writes are accepted again"),
+            (false, true) => tracing::warn!(
+                tree_mib,
+                server,
+                "tree memory exceeds limits.tree_bytes_max; rejecting writes that grow it"
+            ),
+            (true, false) => tracing::info!(
+                tree_mib,
+                "tree memory is below its limit; writes are accepted again"
+            ),
             _ => {}
         }
     }
 
-    /// Returns whether every member can build the tree that `session` has staged, next to the current one. `pending`: the size of the
-    /// proposals that are not applied yet, which may be further parts.
-    pub(super) fn can_afford_replacement(&self, state: &TreeView, session: i64, pending: usize, members: Option<&Members>) -> bool {
-        let needed = self.live_bytes + self.pinned_bytes + pending + state.replacement_bytes(session) + SNAPSHOT_EXPANSION * pending;
+    /// Returns whether every member can build the tree that `session` has staged, next to the
+    /// current one. `pending`: the size of the proposals that are not applied yet, which may be
+    /// further parts.
+    pub(super) fn can_afford_replacement(
+        &self,
+        state: &TreeView,
+        session: i64,
+        pending: usize,
+        members: Option<&Members>,
+    ) -> bool {
+        let needed = self.live_bytes
+            + self.pinned_bytes
+            + pending
+            + state.replacement_bytes(session)
+            + SNAPSHOT_EXPANSION * pending;
         let (max, server) = self.lowest(members, |limits| limits.peak_bytes);
         if needed > max {
             tracing::warn!(
@@ -172,7 +254,10 @@ mod tests {
 
     #[test]
     fn only_a_complete_announcement_decodes() {
-        let limits = MemoryLimits { tree_bytes: 3 << 20, peak_bytes: usize::MAX };
+        let limits = MemoryLimits {
+            tree_bytes: 3 << 20,
+            peak_bytes: usize::MAX,
+        };
         let fields = &limits.encode().to_frame()[4..];
         assert_eq!(MemoryLimits::decode(fields), Ok(limits));
         assert!((0..fields.len()).all(|len| MemoryLimits::decode(&fields[..len]).is_err()));

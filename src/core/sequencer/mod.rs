@@ -1,13 +1,15 @@
 //! The sequencer: the state machine that orders writes on the pipeline core.
 //!
-//! On a leader, requests arrive from shards and followers. `prepare` turns each into a transaction with the next zxid, transactions collect
-//! in the open batch, and batches that are durable on a quorum are published. On a follower, the sequencer forwards requests to the leader
-//! and publishes what the leader commits. Without a leader, requests wait in a bounded queue.
+//! On a leader, requests arrive from shards and followers. `prepare` turns each into a transaction
+//! with the next zxid, transactions collect in the open batch, and batches that are durable on a
+//! quorum are published. On a follower, the sequencer forwards requests to the leader and publishes
+//! what the leader commits. Without a leader, requests wait in a bounded queue.
 //!
-//! Replication is delegated to `zab`, even on a standalone server. The sequencer does no I/O and reads no clock: it returns effects.
+//! Replication is delegated to `zab`, even on a standalone server. The sequencer does no I/O and
+//! reads no clock: it returns effects.
 //!
-//! [`Sequencer`] receives the inputs. It passes them to the `Leader`, while this server is one, or to `LocalSessions`. Their handlers
-//! borrow the `SequencerContext`.
+//! [`Sequencer`] receives the inputs. It passes them to the `Leader`, while this server is one, or
+//! to `LocalSessions`. Their handlers borrow the `SequencerContext`.
 
 mod activity;
 mod clients;
@@ -119,7 +121,8 @@ impl Sequencer {
         }
     }
 
-    /// Panics if the state of the sequencer or of replication is inconsistent. Call between the steps of the pipeline.
+    /// Panics if the state of the sequencer or of replication is inconsistent. Call between the
+    /// steps of the pipeline.
     #[doc(hidden)]
     pub fn assert_invariants(&self) {
         self.ctx.zab.assert_invariants();
@@ -128,16 +131,28 @@ impl Sequencer {
         self.ctx.in_flight.forwarded.assert_invariants();
         match (self.leader.as_deref(), self.ctx.zab.role_status()) {
             (Some(leader), RoleStatus::Leading { epoch, established }) => {
-                assert_eq!((leader.epoch, self.ctx.proposals.last().epoch()), (epoch, epoch), "a leader proposes in its own epoch");
-                assert!(established || !leader.accepts_requests(), "a leader serves only once (e,0) is committed");
+                assert_eq!(
+                    (leader.epoch, self.ctx.proposals.last().epoch()),
+                    (epoch, epoch),
+                    "a leader proposes in its own epoch"
+                );
+                assert!(
+                    established || !leader.accepts_requests(),
+                    "a leader serves only once (e,0) is committed"
+                );
             }
             (Some(_), RoleStatus::Following { .. }) | (None, RoleStatus::Leading { .. }) => {
                 panic!("the sequencer has missed a role change")
             }
             // This includes a leader that renews its epoch.
-            (_, RoleStatus::Looking | RoleStatus::Following { .. }) => assert!(!self.ctx.holds_proposals(), "only a leader proposes"),
+            (_, RoleStatus::Looking | RoleStatus::Following { .. }) => {
+                assert!(!self.ctx.holds_proposals(), "only a leader proposes")
+            }
         }
-        assert!(self.ctx.pacing != LargeTxnPacing::Free || self.ctx.parked.deferred_bytes() == 0, "only pacing defers requests");
+        assert!(
+            self.ctx.pacing != LargeTxnPacing::Free || self.ctx.parked.deferred_bytes() == 0,
+            "only pacing defers requests"
+        );
         self.held.assert_invariants(self.ctx.zab.committed());
     }
 
@@ -146,7 +161,9 @@ impl Sequencer {
     /// Returns whether requests can be processed, as the leader or by forwarding to one.
     pub fn serves(&self) -> bool {
         match self.ctx.zab.role_status() {
-            RoleStatus::Leading { .. } => self.leader.as_deref().is_some_and(Leader::accepts_requests),
+            RoleStatus::Leading { .. } => {
+                self.leader.as_deref().is_some_and(Leader::accepts_requests)
+            }
             RoleStatus::Following { serving, .. } => serving,
             RoleStatus::Looking => false,
         }
@@ -157,13 +174,15 @@ impl Sequencer {
         self.serves() && self.ctx.gate.is_open()
     }
 
-    /// Returns whether this server is ready: it accepts clients, and the ensemble can rely on it if another server fails. Every signal of
-    /// readiness derives from this. A server that still replays past memberships cannot know yet whether it is a voter.
+    /// Returns whether this server is ready: it accepts clients, and the ensemble can rely on it if
+    /// another server fails. Every signal of readiness derives from this. A server that still
+    /// replays past memberships cannot know yet whether it is a voter.
     pub fn has_started(&self) -> bool {
         self.has_caught_up() && !self.ctx.zab.awaits_vote()
     }
 
-    /// Whether this server serves and its disk is admitted, so that it no longer replays past memberships.
+    /// Whether this server serves and its disk is admitted, so that it no longer replays past
+    /// memberships.
     #[doc(hidden)]
     pub fn has_caught_up(&self) -> bool {
         self.takes_clients() && !self.ctx.zab.awaits_admission()
@@ -181,22 +200,35 @@ impl Sequencer {
     /// See [`Zab::no_leader_reason`].
     pub fn no_leader_reason(&self) -> Option<String> {
         let obstacle = self.ctx.zab.no_leader_reason()?;
-        let is_new = |members: &&Members| members.get(self.ctx.server()).is_none() && self.ctx.zab.appended().zxid == Zxid::ZERO;
+        let is_new = |members: &&Members| {
+            members.get(self.ctx.server()).is_none() && self.ctx.zab.appended().zxid == Zxid::ZERO
+        };
         if let Some(members) = self.ctx.lists.reported().filter(is_new) {
-            let ids: Vec<String> = members.servers().iter().map(|server| server.id.to_string()).collect();
+            let ids: Vec<String> = members
+                .servers()
+                .iter()
+                .map(|server| server.id.to_string())
+                .collect();
             return Some(format!(
                 "this new server waits for the leader of the current members, servers {}. A quorum of them must be running, and must \
                  admit this server by an edited server list or `falconer members add`",
                 ids.join(", ")
             ));
         }
-        Some(match self.ctx.lists.pending().filter(|_| self.conflict().is_none()) {
-            Some(_) => format!(
-                "{obstacle}. The edited server list needs a quorum of the current voters too. If they are gone for good, rebuild the \
+        Some(
+            match self
+                .ctx
+                .lists
+                .pending()
+                .filter(|_| self.conflict().is_none())
+            {
+                Some(_) => format!(
+                    "{obstacle}. The edited server list needs a quorum of the current voters too. If they are gone for good, rebuild the \
                  ensemble with `falconer recover --from-this-server`"
-            ),
-            None => obstacle,
-        })
+                ),
+                None => obstacle,
+            },
+        )
     }
 
     /// Returns the committed writes that this server has and the ensemble has lost.
@@ -214,7 +246,8 @@ impl Sequencer {
         self.ctx.zab.missing()
     }
 
-    /// Returns whether a batch in the local log ends at `position`, with the same zxid and chain hash.
+    /// Returns whether a batch in the local log ends at `position`, with the same zxid and chain
+    /// hash.
     pub fn has(&self, position: LogPosition) -> bool {
         self.ctx.zab.has(position)
     }
@@ -237,7 +270,10 @@ impl Sequencer {
     pub fn stats(&self) -> SequencerStats {
         SequencerStats {
             epoch: self.ctx.zab.epoch(),
-            barriers_waiting: self.leader.as_deref().map_or(0, |leader| leader.barriers.len()),
+            barriers_waiting: self
+                .leader
+                .as_deref()
+                .map_or(0, |leader| leader.barriers.len()),
             learners: self.ctx.zab.learners(),
         }
     }
@@ -247,17 +283,20 @@ impl Sequencer {
         self.local.len()
     }
 
-    /// Returns the number of sessions that this server has expired since startup, as leader or as owner of a local session.
+    /// Returns the number of sessions that this server has expired since startup, as leader or as
+    /// owner of a local session.
     pub fn sessions_expired(&self) -> u64 {
         self.ctx.expired
     }
 
-    /// Returns the number of writes rejected by quotas while leading, by first path component, since startup.
+    /// Returns the number of writes rejected by quotas while leading, by first path component,
+    /// since startup.
     pub fn quota_refusals(&self) -> &BTreeMap<String, u64> {
         self.ctx.prepare.quotas.refused()
     }
 
-    /// Returns false if the caller must stop reading the shards' rings until the disk or the leader catches up, or a leader is elected.
+    /// Returns false if the caller must stop reading the shards' rings until the disk or the leader
+    /// catches up, or a leader is elected.
     pub fn admits(&self) -> bool {
         self.ctx.has_proposal_capacity()
             && self.ctx.has_forward_capacity()
@@ -285,10 +324,14 @@ impl Sequencer {
         self.ctx.zab.deadline_ms()
     }
 
-    /// Returns each session with the time (on the `now_ms` clock) at which it expires unless it is touched. Only the leader knows this for
-    /// global sessions.
+    /// Returns each session with the time (on the `now_ms` clock) at which it expires unless it is
+    /// touched. Only the leader knows this for global sessions.
     pub fn session_expiries(&self) -> impl Iterator<Item = (i64, u64)> {
-        self.leader.as_deref().into_iter().flat_map(|leader| leader.deadlines.all()).chain(self.local.expiries())
+        self.leader
+            .as_deref()
+            .into_iter()
+            .flat_map(|leader| leader.deadlines.all())
+            .chain(self.local.expiries())
     }
 
     // ---- inputs
@@ -298,8 +341,8 @@ impl Sequencer {
         self.ctx.zab.transfer_before_shutdown()
     }
 
-    /// Begins shutdown: nothing more is proposed. Once all proposals have committed, a leader notifies its followers so that they need not
-    /// wait for a timeout.
+    /// Begins shutdown: nothing more is proposed. Once all proposals have committed, a leader
+    /// notifies its followers so that they need not wait for a timeout.
     pub fn leave(&mut self) {
         self.ctx.leaving = true;
         self.ctx.zab.remember_disks();
@@ -310,20 +353,41 @@ impl Sequencer {
         self.local.end_if_local(&mut self.ctx, session)
     }
 
-    /// Reports whether the local disk is low on space. Writes that grow the tree are rejected if too few disks have space.
+    /// Reports whether the local disk is low on space. Writes that grow the tree are rejected if
+    /// too few disks have space.
     pub fn set_space_low(&mut self, space_low: bool) {
         self.ctx.zab.set_full(space_low);
     }
 
-    /// Reports how far `state` has been applied. Call before `on_shard_message` in every loop iteration.
+    /// Reports how far `state` has been applied. Call before `on_shard_message` in every loop
+    /// iteration.
     pub fn applied(&mut self, state: &TreeState, now_ms: u64, wall_ms: i64) {
         self.view_applied(state, state.memory_bytes(), now_ms, wall_ms);
     }
 
     /// Like [`Sequencer::applied`], for a view of a tree that uses `memory_bytes`.
-    pub(crate) fn view_applied(&mut self, state: &TreeView, memory_bytes: usize, now_ms: u64, wall_ms: i64) {
-        let (zxid, now) = (state.applied(), Now { state, ms: now_ms, wall_ms });
-        self.ctx.prepare.applied(if mutant!(ForgetsUnappliedCommits) { zxid.max(self.ctx.zab.committed()) } else { zxid });
+    pub(crate) fn view_applied(
+        &mut self,
+        state: &TreeView,
+        memory_bytes: usize,
+        now_ms: u64,
+        wall_ms: i64,
+    ) {
+        let (zxid, now) = (
+            state.applied(),
+            Now {
+                state,
+                ms: now_ms,
+                wall_ms,
+            },
+        );
+        self.ctx
+            .prepare
+            .applied(if mutant!(ForgetsUnappliedCommits) {
+                zxid.max(self.ctx.zab.committed())
+            } else {
+                zxid
+            });
         self.ctx.pause_if_applied(zxid, now_ms);
         if let Some(leader) = &mut self.leader {
             leader.complete_replacement(&self.ctx, state, now_ms);
@@ -336,16 +400,33 @@ impl Sequencer {
             leader.advance_epoch(&mut self.ctx, now);
             leader.resolve_aborted_transfer(&mut self.ctx);
         }
-        let (live_bytes, pinned_bytes) = (memory_bytes.saturating_sub(state.pinned_bytes()), state.pinned_bytes());
-        self.ctx.memory.on_applied(live_bytes, pinned_bytes, self.ctx.lists.membership());
+        let (live_bytes, pinned_bytes) = (
+            memory_bytes.saturating_sub(state.pinned_bytes()),
+            state.pinned_bytes(),
+        );
+        self.ctx
+            .memory
+            .on_applied(live_bytes, pinned_bytes, self.ctx.lists.membership());
         // Even without a background job, the writes in flight pin what they replace.
-        let spare_bytes = self.ctx.memory.spare_bytes().max(self.ctx.config.waiting.proposed_bytes_max);
-        self.pinned.update(live_bytes, pinned_bytes, spare_bytes, now_ms);
+        let spare_bytes = self
+            .ctx
+            .memory
+            .spare_bytes()
+            .max(self.ctx.config.waiting.proposed_bytes_max);
+        self.pinned
+            .update(live_bytes, pinned_bytes, spare_bytes, now_ms);
         self.unpark(now);
     }
 
     /// Handles one record from a shard's ring.
-    pub fn on_shard_message(&mut self, shard: u16, message: ToSequencer<'_>, state: &TreeView, now_ms: u64, wall_ms: i64) {
+    pub fn on_shard_message(
+        &mut self,
+        shard: u16,
+        message: ToSequencer<'_>,
+        state: &TreeView,
+        now_ms: u64,
+        wall_ms: i64,
+    ) {
         self.on_shard_record(shard, &message, None, state, now_ms, wall_ms);
     }
 
@@ -361,7 +442,16 @@ impl Sequencer {
     ) {
         match *message {
             ToSequencer::Submit(ref submit) if submit.route != self.ctx.gate.generation() => {}
-            ToSequencer::Submit(ref submit) => self.on_request(shard, submit, lookups, Now { state, ms: now_ms, wall_ms }),
+            ToSequencer::Submit(ref submit) => self.on_request(
+                shard,
+                submit,
+                lookups,
+                Now {
+                    state,
+                    ms: now_ms,
+                    wall_ms,
+                },
+            ),
             ToSequencer::Touch { session } if self.local.touch(session, shard, now_ms) => {}
             ToSequencer::Touch { session } => match self.leader.as_deref_mut() {
                 Some(Leader { deadlines, .. }) => {
@@ -389,32 +479,52 @@ impl Sequencer {
         self.view_tick(state, Some(state), now_ms, wall_ms);
     }
 
-    /// Returns whether the next tick would delete container and TTL nodes, which only the `TreeState` indexes.
+    /// Returns whether the next tick would delete container and TTL nodes, which only the
+    /// `TreeState` indexes.
     pub(crate) fn is_reaping_due(&self, now_ms: u64) -> bool {
         now_ms >= self.next_reap_ms && self.proposes()
     }
 
     /// Like [`Sequencer::tick`]. Without `indexed`, reaping is postponed.
-    pub(crate) fn view_tick(&mut self, state: &TreeView, indexed: Option<&TreeState>, now_ms: u64, wall_ms: i64) {
+    pub(crate) fn view_tick(
+        &mut self,
+        state: &TreeView,
+        indexed: Option<&TreeState>,
+        now_ms: u64,
+        wall_ms: i64,
+    ) {
         self.ctx.announce_large_request_in_flight(now_ms);
         self.ctx.zab.tick(now_ms);
         self.drain_zab_effects(now_ms);
         self.ctx.report_quorum(self.leader.is_some());
-        self.ctx.close_to_clients_if_stalled(self.leader.is_some(), now_ms);
+        self.ctx
+            .close_to_clients_if_stalled(self.leader.is_some(), now_ms);
         self.local.expire(&mut self.ctx, now_ms);
         self.ctx.expiry = ExpiryBacklog::None;
         if now_ms >= self.pause_end_ms() {
             self.ctx.allow_large_txn();
         }
-        let Some(leader) = self.leader.as_deref_mut().filter(|leader| leader.proposes(&self.ctx)) else { return };
-        let now = Now { state, ms: now_ms, wall_ms };
+        let Some(leader) = self
+            .leader
+            .as_deref_mut()
+            .filter(|leader| leader.proposes(&self.ctx))
+        else {
+            return;
+        };
+        let now = Now {
+            state,
+            ms: now_ms,
+            wall_ms,
+        };
         leader.limit_wait_for_reports(&self.ctx, now_ms);
         leader.expire(&mut self.ctx, now);
         self.ctx.admit_servers(wall_ms);
         if leader.propose_configured_members(&mut self.ctx, wall_ms) {
             return;
         }
-        if let Some(indexed) = indexed.filter(|_| now_ms >= self.next_reap_ms && !self.ctx.ends_large_session()) {
+        if let Some(indexed) =
+            indexed.filter(|_| now_ms >= self.next_reap_ms && !self.ctx.ends_large_session())
+        {
             self.next_reap_ms = now_ms + self.ctx.config.reap.interval_ms;
             self.ctx.reap(indexed, wall_ms);
         }
@@ -429,15 +539,19 @@ impl Sequencer {
 
     // ---- memory
 
-    /// Limits the memory of the tree together with its old versions, or with a new tree while a restore or a peer's snapshot replaces it.
-    /// Call before the first link comes up.
+    /// Limits the memory of the tree together with its old versions, or with a new tree while a
+    /// restore or a peer's snapshot replaces it. Call before the first link comes up.
     pub fn set_peak_bytes_max(&mut self, bytes: usize) {
         self.ctx.memory.set_peak_bytes_max(bytes);
     }
 
     /// Keeps the tree within `bytes` as well as its configured limit, and announces a change.
     pub(crate) fn cap_tree_bytes(&mut self, bytes: usize) {
-        self.ctx.memory.set_available_bytes(bytes).into_iter().for_each(|(peer, message)| self.ctx.outbox.send_to_peer(peer, message));
+        self.ctx
+            .memory
+            .set_available_bytes(bytes)
+            .into_iter()
+            .for_each(|(peer, message)| self.ctx.outbox.send_to_peer(peer, message));
     }
 
     /// Whether writes that could grow the tree are rejected for lack of memory on some member.
@@ -454,7 +568,9 @@ impl Sequencer {
 
     /// Returns whether transactions may be proposed.
     pub fn proposes(&self) -> bool {
-        self.leader.as_ref().is_some_and(|leader| leader.proposes(&self.ctx))
+        self.leader
+            .as_ref()
+            .is_some_and(|leader| leader.proposes(&self.ctx))
     }
 
     // ---- the log
@@ -474,7 +590,11 @@ impl Sequencer {
         if self.ctx.proposals.first_ahead().is_some() || self.pinned.pause_end_ms().is_some() {
             return self.ctx.proposals.pop_ahead();
         }
-        let batch = if self.leader.is_some() { self.ctx.proposals.pop(&self.ctx.zab) } else { self.ctx.zab.next_batch() }?;
+        let batch = if self.leader.is_some() {
+            self.ctx.proposals.pop(&self.ctx.zab)
+        } else {
+            self.ctx.zab.next_batch()
+        }?;
         self.pinned.charge(batch.bytes().len());
         Some(batch)
     }
@@ -486,7 +606,11 @@ impl Sequencer {
             None if self.leader.is_none() => self.ctx.zab.next_frame_bytes()?,
             None => self.ctx.proposals.first_closed()?.frame().len(),
         };
-        if frame_bytes as u64 <= bytes { self.next_batch() } else { None }
+        if frame_bytes as u64 <= bytes {
+            self.next_batch()
+        } else {
+            None
+        }
     }
 
     /// Reports that the log has accepted the batch.
@@ -497,13 +621,20 @@ impl Sequencer {
         }
     }
 
-    /// While the local log is busy, sends a batch to the followers as soon as the previous one commits, so that a slow leader disk does not
-    /// stall the ensemble. The replication layer limits how far the disk may lag.
+    /// While the local log is busy, sends a batch to the followers as soon as the previous one
+    /// commits, so that a slow leader disk does not stall the ensemble. The replication layer
+    /// limits how far the disk may lag.
     fn send_ahead(&mut self, now_ms: u64) {
         let alone = self.ctx.zab.is_alone();
         let follows_up = |zab: &Zab| zab.appended().zxid <= zab.committed() && !zab.disk_lags();
-        while self.leader.is_some() && !alone && follows_up(&self.ctx.zab) && self.pinned.pause_end_ms().is_none() {
-            let Some(batch) = self.ctx.proposals.send_ahead(&self.ctx.zab) else { return };
+        while self.leader.is_some()
+            && !alone
+            && follows_up(&self.ctx.zab)
+            && self.pinned.pause_end_ms().is_none()
+        {
+            let Some(batch) = self.ctx.proposals.send_ahead(&self.ctx.zab) else {
+                return;
+            };
             falconer_wire::mark!("batch replicated before the leader logs it");
             self.pinned.charge(batch.bytes().len());
             self.ctx.zab.on_appended(batch);
@@ -523,7 +654,8 @@ impl Sequencer {
         self.drain_zab_effects(now_ms);
     }
 
-    /// Reports the log's base and current snapshot, which change when the journal switches snapshots or drops segments.
+    /// Reports the log's base and current snapshot, which change when the journal switches
+    /// snapshots or drops segments.
     pub fn log_kept(&mut self, base: LogPosition, snapshot: Option<SnapshotPointer>) {
         self.ctx.zab.log_kept(base, snapshot);
     }

@@ -12,7 +12,8 @@ use std::sync::Arc;
 
 /// An action that the sequencer asks its caller to perform.
 pub enum SequencerEffect {
-    /// A committed batch for all shards to apply. Responses that precede it have already been emitted.
+    /// A committed batch for all shards to apply. Responses that precede it have already been
+    /// emitted.
     Publish(Arc<Batch>),
     Down {
         shard: u16,
@@ -20,11 +21,13 @@ pub enum SequencerEffect {
     },
     /// The new membership. The host keeps connections to these servers.
     Members(Members),
-    /// A log or network effect of the replication layer. Never a commit or a role change, which the sequencer handles itself.
+    /// A log or network effect of the replication layer. Never a commit or a role change, which the
+    /// sequencer handles itself.
     Replication(ZabEffect),
 }
 
-/// The response to a request of a local shard. It is valid once everything up to `after` is committed.
+/// The response to a request of a local shard. It is valid once everything up to `after` is
+/// committed.
 pub(super) struct ShardResponse {
     pub shard: u16,
     pub conn: u64,
@@ -40,7 +43,10 @@ pub(super) struct Outbox {
 
 impl Outbox {
     pub(super) fn new(shards: usize) -> Outbox {
-        Outbox { effects: VecDeque::new(), shards: shards as u16 }
+        Outbox {
+            effects: VecDeque::new(),
+            shards: shards as u16,
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -56,7 +62,10 @@ impl Outbox {
     }
 
     pub(super) fn send_to_peer(&mut self, peer: u16, message: EncodedPeerMessage) {
-        self.push(SequencerEffect::Replication(ZabEffect::Send { peer, message }));
+        self.push(SequencerEffect::Replication(ZabEffect::Send {
+            peer,
+            message,
+        }));
     }
 
     pub(super) fn send_to_shard(&mut self, shard: u16, message: FromSequencer) {
@@ -67,7 +76,24 @@ impl Outbox {
         (0..self.shards).for_each(|shard| self.send_to_shard(shard, message));
     }
 
-    pub(super) fn respond(&mut self, ShardResponse { shard, conn, sequence, after, what }: ShardResponse) {
-        self.send_to_shard(shard, FromSequencer::Answer { conn: ConnId(conn), sequence, after, what });
+    pub(super) fn respond(
+        &mut self,
+        ShardResponse {
+            shard,
+            conn,
+            sequence,
+            after,
+            what,
+        }: ShardResponse,
+    ) {
+        self.send_to_shard(
+            shard,
+            FromSequencer::Answer {
+                conn: ConnId(conn),
+                sequence,
+                after,
+                what,
+            },
+        );
     }
 }

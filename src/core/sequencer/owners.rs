@@ -1,4 +1,5 @@
-//! Tracks which connection owns each global session, including the changes that are proposed but not yet applied to the `TreeState`.
+//! Tracks which connection owns each global session, including the changes that are proposed but
+//! not yet applied to the `TreeState`.
 
 use crate::id_map::IdMap;
 use crate::tree::TreeView;
@@ -10,7 +11,8 @@ use std::cell::Cell;
 pub(super) struct PendingSessionOwner {
     pub at: Zxid,
     pub owner: Origin,
-    /// The client of an upgraded local session knows the password before the local `TreeState` has the session.
+    /// The client of an upgraded local session knows the password before the local `TreeState` has
+    /// the session.
     pub password: [u8; 16],
 }
 
@@ -19,7 +21,8 @@ pub(super) struct SessionOwners {
     /// The zxid at which each session is closed.
     closing: IdMap<i64, Zxid>,
     moved: IdMap<i64, PendingSessionOwner>,
-    /// Caches the last lookup (session, applied zxid, owner), because a session's requests arrive in bursts.
+    /// Caches the last lookup (session, applied zxid, owner), because a session's requests arrive
+    /// in bursts.
     last: Cell<Option<((i64, Zxid), Origin)>>,
 }
 
@@ -30,12 +33,24 @@ impl SessionOwners {
             return Some(moved.owner);
         }
         let key = (session, state.applied());
-        let cached = self.last.get().filter(|(last, _)| *last == key).map(|(_, owner)| owner);
-        cached.or_else(|| state.session(session).map(|s| s.owner).inspect(|owner| self.last.set(Some((key, *owner)))))
+        let cached = self
+            .last
+            .get()
+            .filter(|(last, _)| *last == key)
+            .map(|(_, owner)| owner);
+        cached.or_else(|| {
+            state
+                .session(session)
+                .map(|s| s.owner)
+                .inspect(|owner| self.last.set(Some((key, *owner))))
+        })
     }
 
     pub(super) fn password(&self, session: i64, state: &TreeView) -> Option<[u8; 16]> {
-        self.moved.get(&session).map(|moved| moved.password).or_else(|| state.session(session).map(|s| s.password))
+        self.moved
+            .get(&session)
+            .map(|moved| moved.password)
+            .or_else(|| state.session(session).map(|s| s.password))
     }
 
     #[inline]

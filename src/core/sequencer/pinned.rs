@@ -1,14 +1,17 @@
-//! The budget for old versions of the tree, which snapshots, backups, scrubs and feeds pin while writes replace their nodes.
+//! The budget for old versions of the tree, which snapshots, backups, scrubs and feeds pin while
+//! writes replace their nodes.
 //!
-//! Once half of the budget is used, old views are recalled and batches are paced, as by a slow disk. The rate is proportional to what is
-//! left, so a job that reads at the assumed speed finishes before the budget runs out. If it does run out, the jobs are aborted. No write fails.
+//! Once half of the budget is used, old views are recalled and batches are paced, as by a slow
+//! disk. The rate is proportional to what is left, so a job that reads at the assumed speed
+//! finishes before the budget runs out. If it does run out, the jobs are aborted. No write fails.
 
 /// The assumed speed of a job that reads the whole tree.
 const JOB_BYTES_PER_MS: usize = 100 << 10;
 const JOB_MS_MIN: usize = 2500;
 /// The longest pause after one batch.
 const PAUSE_US_MAX: u64 = 250_000;
-/// Each aborted snapshot halves the rate. After this many, a snapshot may exceed the budget, because the log grows until one completes.
+/// Each aborted snapshot halves the rate. After this many, a snapshot may exceed the budget,
+/// because the log grows until one completes.
 const SNAPSHOT_ABORTS_MAX: u32 = 4;
 
 /// How much of the budget is used.
@@ -31,7 +34,13 @@ pub(crate) struct PinnedBudget {
 }
 
 impl PinnedBudget {
-    pub(super) fn update(&mut self, live_bytes: usize, pinned_bytes: usize, budget_bytes: usize, now_ms: u64) {
+    pub(super) fn update(
+        &mut self,
+        live_bytes: usize,
+        pinned_bytes: usize,
+        budget_bytes: usize,
+        now_ms: u64,
+    ) {
         self.now_ms = now_ms;
         if pinned_bytes <= budget_bytes / 2 {
             (self.pressure, self.paid_until_us) = (PinPressure::Low, 0);
@@ -45,9 +54,14 @@ impl PinnedBudget {
                 "pacing writes until old versions are released"
             );
         }
-        self.pressure = if pinned_bytes > budget_bytes { PinPressure::Exhausted } else { PinPressure::High };
+        self.pressure = if pinned_bytes > budget_bytes {
+            PinPressure::Exhausted
+        } else {
+            PinPressure::High
+        };
         let job_ms = (live_bytes / JOB_BYTES_PER_MS).max(JOB_MS_MIN) << self.snapshot_aborts;
-        self.bytes_per_s = (budget_bytes.saturating_sub(pinned_bytes) * 1000 / job_ms).max(1) as u64;
+        self.bytes_per_s =
+            (budget_bytes.saturating_sub(pinned_bytes) * 1000 / job_ms).max(1) as u64;
     }
 
     pub(crate) fn pressure(&self) -> PinPressure {
@@ -66,12 +80,16 @@ impl PinnedBudget {
         }
     }
 
-    /// Returns whether the snapshot in progress must be aborted, and if so slows writes further for the next one.
+    /// Returns whether the snapshot in progress must be aborted, and if so slows writes further for
+    /// the next one.
     pub(crate) fn take_snapshot_abort(&mut self) -> bool {
-        let aborts = self.pressure == PinPressure::Exhausted && self.snapshot_aborts < SNAPSHOT_ABORTS_MAX;
+        let aborts =
+            self.pressure == PinPressure::Exhausted && self.snapshot_aborts < SNAPSHOT_ABORTS_MAX;
         if aborts {
             falconer_wire::mark!("snapshot aborted for pinned versions");
-            tracing::warn!("restarting a snapshot: writes have replaced more of the tree than fits in memory beside it");
+            tracing::warn!(
+                "restarting a snapshot: writes have replaced more of the tree than fits in memory beside it"
+            );
             self.snapshot_aborts += 1;
         }
         aborts
@@ -88,7 +106,8 @@ mod tests {
 
     const MIB: usize = 1 << 20;
 
-    /// Overwrites a tree of 280 MiB as fast as `budget` allows, beside a snapshot. Returns the pinned bytes if it completes.
+    /// Overwrites a tree of 280 MiB as fast as `budget` allows, beside a snapshot. Returns the
+    /// pinned bytes if it completes.
     fn snapshot(budget: &mut PinnedBudget, takes_ms: u64) -> Option<usize> {
         let mut pinned = 0;
         for now_ms in 0..takes_ms {
@@ -107,17 +126,30 @@ mod tests {
 
     #[test]
     fn a_snapshot_on_a_slow_disk_completes_within_the_budget() {
-        assert_eq!(snapshot(&mut PinnedBudget::default(), 200), Some(50 * MIB), "the first half is free");
+        assert_eq!(
+            snapshot(&mut PinnedBudget::default(), 200),
+            Some(50 * MIB),
+            "the first half is free"
+        );
         for (takes_ms, aborts) in [(3000, 0), (10_000, 0), (25_000, 2)] {
             let mut budget = PinnedBudget::default();
-            let pinned = std::iter::repeat_with(|| snapshot(&mut budget, takes_ms)).flatten().next();
-            assert!(pinned <= Some(100 * MIB) && budget.snapshot_aborts == aborts, "{takes_ms} ms: {} aborts", budget.snapshot_aborts);
+            let pinned = std::iter::repeat_with(|| snapshot(&mut budget, takes_ms))
+                .flatten()
+                .next();
+            assert!(
+                pinned <= Some(100 * MIB) && budget.snapshot_aborts == aborts,
+                "{takes_ms} ms: {} aborts",
+                budget.snapshot_aborts
+            );
         }
     }
 
     #[test]
     fn a_snapshot_is_not_aborted_forever() {
         let mut budget = PinnedBudget::default();
-        assert_eq!((0..9).position(|_| snapshot(&mut budget, 100_000).is_some()), Some(4));
+        assert_eq!(
+            (0..9).position(|_| snapshot(&mut budget, 100_000).is_some()),
+            Some(4)
+        );
     }
 }

@@ -1,6 +1,8 @@
-//! The leader's transactions on their way into the log: the open batch, closed batches, and those that were replicated ahead of the log.
+//! The leader's transactions on their way into the log: the open batch, closed batches, and those
+//! that were replicated ahead of the log.
 //!
-//! Invariants: zxids and chain hashes continue from batch to batch, and `unpublished_bytes` is the size of the batches in `unpublished`.
+//! Invariants: zxids and chain hashes continue from batch to batch, and `unpublished_bytes` is the
+//! size of the batches in `unpublished`.
 
 use crate::zab::Zab;
 use falconer_wire::aligned::AlignedBuf;
@@ -47,10 +49,31 @@ impl Proposals {
     }
 
     pub(super) fn assert_invariants(&self, zab: &Zab) {
-        assert_eq!(self.unpublished_bytes, self.unpublished.iter().map(|(_, bytes)| bytes).sum::<usize>());
-        assert!(self.ahead.back().is_none_or(|batch| batch.position() == zab.appended()), "batches sent ahead are the last replicated");
-        assert!(self.closed.front().is_none_or(|batch| batch.header().prev_chain == zab.appended().chain), "proposals continue the log");
-        assert!(self.closed.back().is_none_or(|batch| batch.header().chain == self.chain), "the open batch continues the closed ones");
+        assert_eq!(
+            self.unpublished_bytes,
+            self.unpublished
+                .iter()
+                .map(|(_, bytes)| bytes)
+                .sum::<usize>()
+        );
+        assert!(
+            self.ahead
+                .back()
+                .is_none_or(|batch| batch.position() == zab.appended()),
+            "batches sent ahead are the last replicated"
+        );
+        assert!(
+            self.closed
+                .front()
+                .is_none_or(|batch| batch.header().prev_chain == zab.appended().chain),
+            "proposals continue the log"
+        );
+        assert!(
+            self.closed
+                .back()
+                .is_none_or(|batch| batch.header().chain == self.chain),
+            "the open batch continues the closed ones"
+        );
     }
 
     /// Returns the zxid of the last proposed transaction.
@@ -86,7 +109,10 @@ impl Proposals {
 
     /// Starts an epoch with the record `first`, in a batch of its own.
     pub(super) fn begin_epoch(&mut self, first: &Txn<'_>, zab: &Zab) {
-        assert!(self.ahead.is_empty() && self.is_replicated(), "a candidate's log holds all its batches");
+        assert!(
+            self.ahead.is_empty() && self.is_replicated(),
+            "a candidate's log holds all its batches"
+        );
         self.chain = zab.appended().chain;
         self.push(first, zab);
         self.close(zab);
@@ -96,14 +122,20 @@ impl Proposals {
     pub(super) fn push(&mut self, txn: &Txn<'_>, zab: &Zab) {
         if self.open.push(txn) == Err(BatchFull) {
             self.close(zab);
-            self.open.push(txn).expect("the limits guarantee that one transaction fits an empty batch");
+            self.open
+                .push(txn)
+                .expect("the limits guarantee that one transaction fits an empty batch");
         }
         self.last = txn.zxid;
     }
 
     /// Continues with a batch that holds only the transaction `zxid`.
     pub(super) fn push_batch(&mut self, batch: BatchBuilder, zxid: Zxid, zab: &Zab) {
-        assert_eq!(zxid, self.last.next(), "nothing is proposed while a request is validated");
+        assert_eq!(
+            zxid,
+            self.last.next(),
+            "nothing is proposed while a request is validated"
+        );
         self.close(zab);
         (self.open, self.last) = (batch, zxid);
     }
@@ -113,11 +145,17 @@ impl Proposals {
         if self.open.is_empty() {
             return;
         }
-        let spare = self.spares.pop().unwrap_or_else(|| AlignedBuf::with_capacity(BATCH_BYTES_POOLED));
-        let batch = self.open.close(zab.cluster(), zab.committed(), self.chain, spare);
+        let spare = self
+            .spares
+            .pop()
+            .unwrap_or_else(|| AlignedBuf::with_capacity(BATCH_BYTES_POOLED));
+        let batch = self
+            .open
+            .close(zab.cluster(), zab.committed(), self.chain, spare);
         self.chain = batch.header().chain;
         self.unpublished_bytes += batch.frame().len();
-        self.unpublished.push_back((batch.position().zxid, batch.frame().len()));
+        self.unpublished
+            .push_back((batch.position().zxid, batch.frame().len()));
         self.closed.push_back(batch);
     }
 
@@ -138,7 +176,13 @@ impl Proposals {
 
     /// Takes a copy of [`Proposals::first_ahead`] for the log.
     pub(super) fn pop_ahead(&mut self) -> Option<Batch> {
-        Some(self.ahead.pop_front()?.copy(self.spares.pop().unwrap_or_else(|| AlignedBuf::with_capacity(0))))
+        Some(
+            self.ahead.pop_front()?.copy(
+                self.spares
+                    .pop()
+                    .unwrap_or_else(|| AlignedBuf::with_capacity(0)),
+            ),
+        )
     }
 
     pub(super) fn on_published(&mut self, zxid: Zxid) {
@@ -155,10 +199,16 @@ impl Proposals {
         self.unpublished_bytes = 0;
     }
 
-    /// Discards the batches that were sent ahead and are not `committed`, and returns their first zxid.
+    /// Discards the batches that were sent ahead and are not `committed`, and returns their first
+    /// zxid.
     pub(super) fn discard_ahead(&mut self, committed: Zxid) -> Option<Zxid> {
-        let kept = self.ahead.partition_point(|batch| batch.position().zxid <= committed);
-        self.ahead.drain(kept..).next().map(|batch| batch.header().first_zxid)
+        let kept = self
+            .ahead
+            .partition_point(|batch| batch.position().zxid <= committed);
+        self.ahead
+            .drain(kept..)
+            .next()
+            .map(|batch| batch.header().first_zxid)
     }
 
     pub(super) fn recycle(&mut self, batch: Batch) {

@@ -1,7 +1,7 @@
 //! Proposes the replacement of the whole tree on all servers ([`crate::tree::replacement`]).
 //!
-//! Later requests must be validated against the new tree, so nothing more is proposed until it is applied. The ACL of `/` must grant the
-//! caller all permissions by name.
+//! Later requests must be validated against the new tree, so nothing more is proposed until it is
+//! applied. The ACL of `/` must grant the caller all permissions by name.
 
 use super::Sequencer;
 use super::context::SequencerContext;
@@ -21,19 +21,61 @@ impl Sequencer {
 }
 
 impl Leader {
-    pub(super) fn replace(&mut self, ctx: &mut SequencerContext, origin: &Origin, session: i64, state: &TreeView, wall_ms: i64) {
-        let Some(ids) = self.identities_or_drop(ctx, session, origin) else { return };
+    pub(super) fn replace(
+        &mut self,
+        ctx: &mut SequencerContext,
+        origin: &Origin,
+        session: i64,
+        state: &TreeView,
+        wall_ms: i64,
+    ) {
+        let Some(ids) = self.identities_or_drop(ctx, session, origin) else {
+            return;
+        };
         ctx.log_identity(session, &ids, wall_ms);
         let zxid = ctx.next_zxid();
-        if !ctx.prepare.is_owner(&RequestContext::new(state, session, &ids, zxid, wall_ms)) {
-            return ctx.propose(zxid, wall_ms, session, origin, Op::Error { code: Code::NO_AUTH });
+        if !ctx
+            .prepare
+            .is_owner(&RequestContext::new(state, session, &ids, zxid, wall_ms))
+        {
+            return ctx.propose(
+                zxid,
+                wall_ms,
+                session,
+                origin,
+                Op::Error {
+                    code: Code::NO_AUTH,
+                },
+            );
         }
-        let is_unreadable = state.replacement_has_child_sets(session) && !ctx.zab.do_all_read(version::KEEPER_CVERSION);
+        let is_unreadable = state.replacement_has_child_sets(session)
+            && !ctx.zab.do_all_read(version::KEEPER_CVERSION);
         if ctx.zab.version() < version::IDENTITIES_AND_TREES || is_unreadable {
-            return ctx.propose(zxid, wall_ms, session, origin, Op::Error { code: Code::UNIMPLEMENTED });
+            return ctx.propose(
+                zxid,
+                wall_ms,
+                session,
+                origin,
+                Op::Error {
+                    code: Code::UNIMPLEMENTED,
+                },
+            );
         }
-        if !ctx.memory.can_afford_replacement(state, session, ctx.proposals.unpublished_bytes(), ctx.lists.membership()) {
-            return ctx.propose(zxid, wall_ms, session, origin, Op::Error { code: Code::SYSTEM_ERROR });
+        if !ctx.memory.can_afford_replacement(
+            state,
+            session,
+            ctx.proposals.unpublished_bytes(),
+            ctx.lists.membership(),
+        ) {
+            return ctx.propose(
+                zxid,
+                wall_ms,
+                session,
+                origin,
+                Op::Error {
+                    code: Code::SYSTEM_ERROR,
+                },
+            );
         }
         ctx.proposals.close(&ctx.zab);
         ctx.propose(zxid, wall_ms, session, origin, Op::Replace);
@@ -43,8 +85,17 @@ impl Leader {
     }
 
     /// Resumes proposing once this leader's tree replacement has been applied.
-    pub(super) fn complete_replacement(&mut self, ctx: &SequencerContext, state: &TreeView, now_ms: u64) {
-        if self.replacing.take_if(|zxid| *zxid <= state.applied()).is_some() {
+    pub(super) fn complete_replacement(
+        &mut self,
+        ctx: &SequencerContext,
+        state: &TreeView,
+        now_ms: u64,
+    ) {
+        if self
+            .replacing
+            .take_if(|zxid| *zxid <= state.applied())
+            .is_some()
+        {
             self.restart_deadlines(ctx, state, now_ms);
         }
     }

@@ -1,5 +1,5 @@
-//! The sequencer's interface to other servers: their messages, and the effects of the replication layer. Elections, commits and log
-//! truncation are decided by `zab`.
+//! The sequencer's interface to other servers: their messages, and the effects of the replication
+//! layer. Elections, commits and log truncation are decided by `zab`.
 
 use super::context::Now;
 use super::deadlines::SessionHolder;
@@ -29,8 +29,14 @@ impl Sequencer {
 
     /// Reports a new connection to `peer`, which supports protocol versions up to `version`.
     pub fn peer_up(&mut self, peer: u16, version: u16, now_ms: u64) {
-        let announcements = [self.ctx.lists.on_peer_up(peer, version), self.ctx.memory.on_peer_up(peer, version)];
-        announcements.into_iter().flatten().for_each(|message| self.ctx.outbox.send_to_peer(peer, message));
+        let announcements = [
+            self.ctx.lists.on_peer_up(peer, version),
+            self.ctx.memory.on_peer_up(peer, version),
+        ];
+        announcements
+            .into_iter()
+            .flatten()
+            .for_each(|message| self.ctx.outbox.send_to_peer(peer, message));
         self.ctx.zab.peer_up(peer, version, now_ms);
         self.drain_zab_effects(now_ms);
     }
@@ -43,8 +49,8 @@ impl Sequencer {
         self.drain_zab_effects(now_ms);
     }
 
-    /// Handles one frame from `peer`, without its length prefix. A batch in the frame arrives in a separate buffer. Returns `None` if the
-    /// connection must be closed.
+    /// Handles one frame from `peer`, without its length prefix. A batch in the frame arrives in a
+    /// separate buffer. Returns `None` if the connection must be closed.
     pub fn peer_frame(
         &mut self,
         peer: u16,
@@ -66,10 +72,15 @@ impl Sequencer {
                 };
             }
             None if fields.first() == Some(&MemoryLimits::KIND) => {
-                return self.ctx.memory.on_announcement(peer, fields).map_or_else(|bad| bad_peer(peer, &bad), Some);
+                return self
+                    .ctx
+                    .memory
+                    .on_announcement(peer, fields)
+                    .map_or_else(|bad| bad_peer(peer, &bad), Some);
             }
             None if fields.first() == Some(&PriorityAnnouncement::KIND) => {
-                let decoded = PriorityAnnouncement::decode(fields).map(|announcement| self.ctx.zab.on_priority(peer, announcement));
+                let decoded = PriorityAnnouncement::decode(fields)
+                    .map(|announcement| self.ctx.zab.on_priority(peer, announcement));
                 return decoded.map_or_else(|bad| bad_peer(peer, &bad), Some);
             }
             None if fields == [crate::zab::message::LARGE_REQUEST] => {
@@ -83,7 +94,15 @@ impl Sequencer {
             Err(bad) => return bad_peer(peer, &bad),
         };
         if let Some(message) = self.ctx.zab.receive(peer, message, now_ms) {
-            self.peer_message(peer, &message, Now { state, ms: now_ms, wall_ms })?;
+            self.peer_message(
+                peer,
+                &message,
+                Now {
+                    state,
+                    ms: now_ms,
+                    wall_ms,
+                },
+            )?;
         }
         self.drain_zab_effects(now_ms);
         Some(())
@@ -91,26 +110,67 @@ impl Sequencer {
 
     fn peer_message(&mut self, peer: u16, message: &PeerMessage<'_>, now: Now<'_>) -> Option<()> {
         match message {
-            PeerMessage::Forward { boot, shard, submit: record, .. } => {
-                let Some(submit) = SubmitRequest::from_peer(record) else { return bad_peer(peer, &"invalid forwarded request") };
-                if let Some(leader) = self.leader.as_deref_mut().filter(|leader| leader.orders_at_once(&self.ctx)) {
-                    let origin = Origin { conn: submit.conn.0, sequence: submit.sequence, boot: *boot, server: peer, shard: *shard };
+            PeerMessage::Forward {
+                boot,
+                shard,
+                submit: record,
+                ..
+            } => {
+                let Some(submit) = SubmitRequest::from_peer(record) else {
+                    return bad_peer(peer, &"invalid forwarded request");
+                };
+                if let Some(leader) = self
+                    .leader
+                    .as_deref_mut()
+                    .filter(|leader| leader.orders_at_once(&self.ctx))
+                {
+                    let origin = Origin {
+                        conn: submit.conn.0,
+                        sequence: submit.sequence,
+                        boot: *boot,
+                        server: peer,
+                        shard: *shard,
+                    };
                     leader.order(&mut self.ctx, &mut self.local, &origin, &submit, None, now);
-                } else if self.ctx.parked.bytes_of(peer) <= self.ctx.config.waiting.forwarded_bytes_max {
-                    self.park(ParkedRequest::new(peer, *boot, *shard, record.to_vec()), now);
+                } else if self.ctx.parked.bytes_of(peer)
+                    <= self.ctx.config.waiting.forwarded_bytes_max
+                {
+                    self.park(
+                        ParkedRequest::new(peer, *boot, *shard, record.to_vec()),
+                        now,
+                    );
                 } else {
-                    // A follower limits what it forwards, so the excess comes from several attempts to follow.
+                    // A follower limits what it forwards, so the excess comes from several attempts
+                    // to follow.
                     let why = "too many forwarded requests are queued";
-                    self.ctx.outbox.push(SequencerEffect::Replication(ZabEffect::Disconnect { peer, why }));
+                    self.ctx
+                        .outbox
+                        .push(SequencerEffect::Replication(ZabEffect::Disconnect {
+                            peer,
+                            why,
+                        }));
                 }
             }
-            PeerMessage::Answer { boot, shard, conn, sequence, after, code, .. } => {
-                // Ignore responses to requests that are from an earlier run, unknown or already completed.
-                if *boot != self.ctx.config.boot || !self.ctx.in_flight.forwarded.has(*shard, *conn, *sequence) {
+            PeerMessage::Answer {
+                boot,
+                shard,
+                conn,
+                sequence,
+                after,
+                code,
+                ..
+            } => {
+                // Ignore responses to requests that are from an earlier run, unknown or already
+                // completed.
+                if *boot != self.ctx.config.boot
+                    || !self.ctx.in_flight.forwarded.has(*shard, *conn, *sequence)
+                {
                     return Some(());
                 }
                 let what = match code {
-                    ForwardResponseCode::Refused(code) => SequencerResponse::Refused { code: *code },
+                    ForwardResponseCode::Refused(code) => {
+                        SequencerResponse::Refused { code: *code }
+                    }
                     ForwardResponseCode::Drop => SequencerResponse::Drop,
                     ForwardResponseCode::Synced => SequencerResponse::Synced,
                 };
@@ -121,13 +181,21 @@ impl Sequencer {
                     after: *after,
                     what,
                 });
-                self.ctx.in_flight.release_tentative(self.ctx.zab.committed(), &mut self.ctx.outbox);
+                self.ctx
+                    .in_flight
+                    .release_tentative(self.ctx.zab.committed(), &mut self.ctx.outbox);
                 self.release_held();
             }
-            PeerMessage::Touch { round, sessions, .. } => {
-                let Some(Leader { deadlines, .. }) = self.leader.as_deref_mut() else { return Some(()) };
+            PeerMessage::Touch {
+                round, sessions, ..
+            } => {
+                let Some(Leader { deadlines, .. }) = self.leader.as_deref_mut() else {
+                    return Some(());
+                };
                 let session_ms = deadlines.turn(now.ms);
-                sessions.iter().for_each(|session| deadlines.touch(*session, SessionHolder::Server(peer), session_ms));
+                sessions.iter().for_each(|session| {
+                    deadlines.touch(*session, SessionHolder::Server(peer), session_ms)
+                });
                 if let Some(sent_ms) = self.ctx.zab.round_sent_ms(*round) {
                     deadlines.report(SessionHolder::Server(peer), sent_ms);
                 }
@@ -145,23 +213,32 @@ impl Sequencer {
         self.drain_zab_effects(now_ms);
     }
 
-    /// Sends commits, heartbeats, acknowledgements and activity reports. Call at the end of each loop iteration.
+    /// Sends commits, heartbeats, acknowledgements and activity reports. Call at the end of each
+    /// loop iteration.
     pub fn flush(&mut self, now_ms: u64) {
         if self.ctx.zab.wants_renewal() && !self.ctx.holds_proposals() {
             self.ctx.zab.renew(now_ms);
         }
         let leads = matches!(self.ctx.zab.role_status(), RoleStatus::Leading { .. });
-        if self.ctx.leaving && !self.ctx.zab.has_left() && (!leads || self.ctx.is_drained(self.leader.as_deref())) {
+        if self.ctx.leaving
+            && !self.ctx.zab.has_left()
+            && (!leads || self.ctx.is_drained(self.leader.as_deref()))
+        {
             self.ctx.zab.leave(now_ms);
         }
         if self.ctx.zab.is_yielding() && self.ctx.is_drained(self.leader.as_deref()) {
             self.ctx.zab.yield_to_others(now_ms);
         }
-        // A follower that is catching up reports too, because the leader waits for it before expiring its former clients.
+        // A follower that is catching up reports too, because the leader waits for it before
+        // expiring its former clients.
         if let RoleStatus::Following { serving, .. } = self.ctx.zab.role_status()
             && (serving || !mutant!(ExpiryWaitsForCatchUp))
-            && let Some((round, sessions)) =
-                self.touches.report(self.ctx.zab.epoch(), self.ctx.zab.heard_round(), self.ctx.config.tick_ms, now_ms)
+            && let Some((round, sessions)) = self.touches.report(
+                self.ctx.zab.epoch(),
+                self.ctx.zab.heard_round(),
+                self.ctx.config.tick_ms,
+                now_ms,
+            )
         {
             self.ctx.zab.touch(round, sessions);
         }
@@ -174,7 +251,9 @@ impl Sequencer {
         if let Some(leader) = &mut self.leader {
             leader.release_responses(&mut self.ctx, None);
         }
-        self.ctx.in_flight.release_tentative(self.ctx.zab.committed(), &mut self.ctx.outbox);
+        self.ctx
+            .in_flight
+            .release_tentative(self.ctx.zab.committed(), &mut self.ctx.outbox);
         self.drain_zab_effects(now_ms);
     }
 
@@ -203,22 +282,42 @@ impl Sequencer {
     fn publish(&mut self, batch: Arc<Batch>) {
         let zxid = batch.position().zxid;
         if let Some(leader) = &mut self.leader {
-            leader.release_responses(&mut self.ctx, Some(if mutant!(SyncAnsweredLate) { batch.header().first_zxid } else { zxid }));
+            leader.release_responses(
+                &mut self.ctx,
+                Some(if mutant!(SyncAnsweredLate) {
+                    batch.header().first_zxid
+                } else {
+                    zxid
+                }),
+            );
         }
         self.ctx.proposals.on_published(zxid);
-        self.ctx.in_flight.release_tentative(zxid, &mut self.ctx.outbox);
+        self.ctx
+            .in_flight
+            .release_tentative(zxid, &mut self.ctx.outbox);
         let upgraded = self.local.pass(&batch);
         if self.leader.is_none() {
-            // Their clients continue before the local `TreeState` has the sessions. A leader recorded them when it proposed the upgrade.
-            upgraded.into_iter().for_each(|(session, owner)| self.ctx.owners.on_moved(session, owner));
-            // A leader also dropped the identities of closed and moved sessions when it proposed that.
+            // Their clients continue before the local `TreeState` has the sessions. A leader
+            // recorded them when it proposed the upgrade.
+            upgraded
+                .into_iter()
+                .for_each(|(session, owner)| self.ctx.owners.on_moved(session, owner));
+            // A leader also dropped the identities of closed and moved sessions when it proposed
+            // that.
             if !self.ctx.clients.is_empty() {
-                let left = batch.txns().filter(|txn| matches!(txn.op, ArchivedOp::CloseSession | ArchivedOp::AttachSession { .. }));
+                let left = batch.txns().filter(|txn| {
+                    matches!(
+                        txn.op,
+                        ArchivedOp::CloseSession | ArchivedOp::AttachSession { .. }
+                    )
+                });
                 left.for_each(|txn| self.ctx.clients.forget(txn.session.to_native()));
             }
         }
         self.ctx.in_flight.complete_forwarded(&batch);
-        self.ctx.in_flight.resolve_undecided(&batch, &mut self.ctx.outbox);
+        self.ctx
+            .in_flight
+            .resolve_undecided(&batch, &mut self.ctx.outbox);
         if let Some(members) = members_in(&batch) {
             tracing::info!(members = %members.in_one_line(), "ensemble membership committed");
             self.ctx.on_members_committed(members);
@@ -228,7 +327,15 @@ impl Sequencer {
 
     /// Passes the admissions that were replayed into `state` at startup to the replication layer.
     pub(crate) fn restore_admissions(&mut self, state: &TreeState) {
-        self.ctx.zab.restore_admissions(state.admissions().map(|(server, incarnation, zxid)| AckWatermark { server, incarnation, zxid }));
+        self.ctx
+            .zab
+            .restore_admissions(state.admissions().map(|(server, incarnation, zxid)| {
+                AckWatermark {
+                    server,
+                    incarnation,
+                    zxid,
+                }
+            }));
     }
 
     // ---- completions of background work
@@ -240,12 +347,20 @@ impl Sequencer {
     }
 
     /// Completes [`ZabEffect::ReadSnapshot`]. `None`: the file no longer exists.
-    pub fn snapshot_read(&mut self, peer: u16, pointer: SnapshotPointer, offset: u64, bytes: Option<&[u8]>, now_ms: u64) {
+    pub fn snapshot_read(
+        &mut self,
+        peer: u16,
+        pointer: SnapshotPointer,
+        offset: u64,
+        bytes: Option<&[u8]>,
+        now_ms: u64,
+    ) {
         self.ctx.zab.snapshot_read(peer, pointer, offset, bytes);
         self.drain_zab_effects(now_ms);
     }
 
-    /// Completes [`ZabEffect::WriteSnapshot`]. `end`: the offset of the next chunk, or `None` if storing failed.
+    /// Completes [`ZabEffect::WriteSnapshot`]. `end`: the offset of the next chunk, or `None` if
+    /// storing failed.
     pub fn snapshot_wrote(&mut self, pointer: SnapshotPointer, end: Option<u64>, now_ms: u64) {
         match end {
             Some(end) => self.ctx.zab.snapshot_wrote(pointer, end),
@@ -258,7 +373,8 @@ impl Sequencer {
     pub fn installed(&mut self, pointer: SnapshotPointer, now_ms: u64) {
         self.ctx.in_flight.forwarded.clear();
         self.held.clear();
-        // Clients were disconnected. Their latest requests must not be executed without the earlier ones.
+        // Clients were disconnected. Their latest requests must not be executed without the earlier
+        // ones.
         self.ctx.abandon_in_flight();
         // The skipped transactions may have upgraded and closed any local session.
         self.local.end_all(&mut self.ctx);

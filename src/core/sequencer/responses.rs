@@ -1,4 +1,5 @@
-//! The leader's responses that have no transaction. They keep the order of the requests, and a `sync` waits for a leadership check.
+//! The leader's responses that have no transaction. They keep the order of the requests, and a
+//! `sync` waits for a leadership check.
 
 use super::context::SequencerContext;
 use super::leadership::Leader;
@@ -19,27 +20,73 @@ pub(super) struct BarrierResponse {
 
 impl Leader {
     /// Queues a response that has no transaction, in request order.
-    pub(super) fn respond(&mut self, ctx: &mut SequencerContext, origin: &Origin, what: SequencerResponse) {
-        self.barriers.push_back(BarrierResponse { round: 0, origin: *origin, after: ctx.proposals.last(), what });
+    pub(super) fn respond(
+        &mut self,
+        ctx: &mut SequencerContext,
+        origin: &Origin,
+        what: SequencerResponse,
+    ) {
+        self.barriers.push_back(BarrierResponse {
+            round: 0,
+            origin: *origin,
+            after: ctx.proposals.last(),
+            what,
+        });
         self.release_responses(ctx, None);
-        ctx.in_flight.release_tentative(ctx.zab.committed(), &mut ctx.outbox);
+        ctx.in_flight
+            .release_tentative(ctx.zab.committed(), &mut ctx.outbox);
     }
 
-    /// Queues the response to a `sync` until a quorum confirms that this server was still the leader after the request arrived (a read
-    /// index). A later read then sees every acknowledged write. ZooKeeper responds at once, even from a deposed leader.
+    /// Queues the response to a `sync` until a quorum confirms that this server was still the
+    /// leader after the request arrived (a read index). A later read then sees every acknowledged
+    /// write. ZooKeeper responds at once, even from a deposed leader.
     pub(super) fn respond_after_barrier(&mut self, ctx: &mut SequencerContext, origin: &Origin) {
-        let round = if mutant!(SyncWithoutQuorum) { 0 } else { ctx.zab.barrier() };
-        self.barriers.push_back(BarrierResponse { round, origin: *origin, after: ctx.proposals.last(), what: SequencerResponse::Synced });
+        let round = if mutant!(SyncWithoutQuorum) {
+            0
+        } else {
+            ctx.zab.barrier()
+        };
+        self.barriers.push_back(BarrierResponse {
+            round,
+            origin: *origin,
+            after: ctx.proposals.last(),
+            what: SequencerResponse::Synced,
+        });
     }
 
-    /// Releases the responses whose barrier is confirmed, and all that precede transaction `before`, whose commit also proves the barrier.
+    /// Releases the responses whose barrier is confirmed, and all that precede transaction
+    /// `before`, whose commit also proves the barrier.
     pub(super) fn release_responses(&mut self, ctx: &mut SequencerContext, before: Option<Zxid>) {
-        let confirmed = if self.barriers.is_empty() { 0 } else { ctx.zab.confirmed() };
-        let is_due = |p: &mut BarrierResponse| p.round <= confirmed || before.is_some_and(|zxid| p.after < zxid);
-        while let Some(BarrierResponse { origin, after, what, .. }) = self.barriers.pop_front_if(is_due) {
-            let Origin { conn, sequence, server, shard, .. } = origin;
+        let confirmed = if self.barriers.is_empty() {
+            0
+        } else {
+            ctx.zab.confirmed()
+        };
+        let is_due = |p: &mut BarrierResponse| {
+            p.round <= confirmed || before.is_some_and(|zxid| p.after < zxid)
+        };
+        while let Some(BarrierResponse {
+            origin,
+            after,
+            what,
+            ..
+        }) = self.barriers.pop_front_if(is_due)
+        {
+            let Origin {
+                conn,
+                sequence,
+                server,
+                shard,
+                ..
+            } = origin;
             if server == ctx.server() {
-                let response = ShardResponse { shard, conn, sequence, after, what };
+                let response = ShardResponse {
+                    shard,
+                    conn,
+                    sequence,
+                    after,
+                    what,
+                };
                 if ctx.tracks_requests() && !mutant!(AnswersUncommitted) {
                     ctx.in_flight.tentative.push_back(response);
                 } else {

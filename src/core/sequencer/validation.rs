@@ -1,8 +1,9 @@
 //! Off-thread validation of large requests.
 //!
-//! Validating a long multi or a large recursive delete takes tens of milliseconds, which would stall reads on the pipeline's core. The
-//! sequencer hands the request and its `Preparer` to another thread and proposes nothing until both return. If leadership ends in the
-//! meantime, the result is discarded.
+//! Validating a long multi or a large recursive delete takes tens of milliseconds, which would
+//! stall reads on the pipeline's core. The sequencer hands the request and its `Preparer` to
+//! another thread and proposes nothing until both return. If leadership ends in the meantime, the
+//! result is discarded.
 
 use super::Sequencer;
 use crate::acl::identities::Identities;
@@ -49,14 +50,43 @@ pub struct ValidationResult {
 
 impl ValidationJob {
     pub fn run(self, state: &TreeView) -> ValidationResult {
-        let ValidationJob { request: LongRequest { zxid, time_ms, session, origin, ids, owns_nothing, opcode, body }, mut prepare } = self;
+        let ValidationJob {
+            request:
+                LongRequest {
+                    zxid,
+                    time_ms,
+                    session,
+                    origin,
+                    ids,
+                    owns_nothing,
+                    opcode,
+                    body,
+                },
+            mut prepare,
+        } = self;
         prepare.applied(state.applied());
         let mut context = RequestContext::new(state, session, &ids, zxid, time_ms);
         context.owns_nothing = owns_nothing;
-        let decision = prepare.decide(&context, &Request::decode(opcode, &body).expect("request was already decoded once"));
+        let decision = prepare.decide(
+            &context,
+            &Request::decode(opcode, &body).expect("request was already decoded once"),
+        );
         let mut builder = BatchBuilder::default();
-        builder.push(&Txn { zxid, time_ms, session, origin, op: decision.op() }).expect("a transaction fits a batch of its own");
-        ValidationResult { prepare, builder, zxid, nodes: decision.nodes() }
+        builder
+            .push(&Txn {
+                zxid,
+                time_ms,
+                session,
+                origin,
+                op: decision.op(),
+            })
+            .expect("a transaction fits a batch of its own");
+        ValidationResult {
+            prepare,
+            builder,
+            zxid,
+            nodes: decision.nodes(),
+        }
     }
 }
 
@@ -71,16 +101,29 @@ impl Sequencer {
         matches!(self.ctx.validation, Some(ValidationState::Queued(_)))
     }
 
-    /// Takes the request that awaits validation, if any. Call in every loop iteration and pass the result to [`Sequencer::checked`] before
-    /// the next.
+    /// Takes the request that awaits validation, if any. Call in every loop iteration and pass the
+    /// result to [`Sequencer::checked`] before the next.
     pub fn next_check(&mut self) -> Option<ValidationJob> {
-        let ValidationState::Queued(request) = std::mem::replace(self.ctx.validation.as_mut()?, ValidationState::Running) else {
+        let ValidationState::Queued(request) =
+            std::mem::replace(self.ctx.validation.as_mut()?, ValidationState::Running)
+        else {
             return None;
         };
-        Some(ValidationJob { request, prepare: self.ctx.prepare.take() })
+        Some(ValidationJob {
+            request,
+            prepare: self.ctx.prepare.take(),
+        })
     }
 
-    pub fn checked(&mut self, ValidationResult { prepare, builder, zxid, nodes }: ValidationResult) {
+    pub fn checked(
+        &mut self,
+        ValidationResult {
+            prepare,
+            builder,
+            zxid,
+            nodes,
+        }: ValidationResult,
+    ) {
         if self.ctx.validation.take().is_some() {
             self.ctx.begin_if_large(zxid, nodes, false);
             self.ctx.proposals.push_batch(builder, zxid, &self.ctx.zab);

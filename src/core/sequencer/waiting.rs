@@ -1,4 +1,5 @@
-//! Queues of requests that wait for a leader, for the leader's response, or for the next leader's history.
+//! Queues of requests that wait for a leader, for the leader's response, or for the next leader's
+//! history.
 //!
 //! The queues only report their sizes; the sequencer enforces the limits.
 
@@ -11,10 +12,12 @@ use falconer_wire::version::RELAYS;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// How often a request is resent after its leader crashed or hung. The request itself may be the cause, and must not stop every server.
+/// How often a request is resent after its leader crashed or hung. The request itself may be the
+/// cause, and must not stop every server.
 const RESENDS_MAX: u8 = 1;
 
-/// Requests in arrival order that wait for a leader, or for this leader to start or to have capacity.
+/// Requests in arrival order that wait for a leader, or for this leader to start or to have
+/// capacity.
 #[derive(Default)]
 pub(super) struct ParkedRequests {
     requests: VecDeque<ParkedRequest>,
@@ -38,11 +41,20 @@ pub(super) struct ParkedRequest {
 
 impl ParkedRequest {
     pub(super) fn new(server: u16, boot: u32, shard: u16, record: Vec<u8>) -> ParkedRequest {
-        ParkedRequest { server, boot, shard, record, is_large: false, crashes: 0 }
+        ParkedRequest {
+            server,
+            boot,
+            shard,
+            record,
+            is_large: false,
+            crashes: 0,
+        }
     }
 
     pub(super) fn submit(&self) -> SubmitRequest<'_> {
-        let ToSequencer::Submit(submit) = ToSequencer::decode(&self.record) else { unreachable!("only submits are parked") };
+        let ToSequencer::Submit(submit) = ToSequencer::decode(&self.record) else {
+            unreachable!("only submits are parked")
+        };
         submit
     }
 }
@@ -58,8 +70,14 @@ struct DeferredRequests {
 impl ParkedRequests {
     pub(super) fn assert_invariants(&self) {
         let size = |request: &ParkedRequest| request.record.len();
-        assert_eq!(self.deferred.bytes, self.deferred.requests.iter().map(size).sum::<usize>());
-        assert_eq!(self.bytes, self.deferred.bytes + self.requests.iter().map(size).sum::<usize>());
+        assert_eq!(
+            self.deferred.bytes,
+            self.deferred.requests.iter().map(size).sum::<usize>()
+        );
+        assert_eq!(
+            self.bytes,
+            self.deferred.bytes + self.requests.iter().map(size).sum::<usize>()
+        );
         assert_eq!(self.bytes, self.by_server.values().sum::<usize>());
     }
 
@@ -83,7 +101,11 @@ impl ParkedRequests {
 
     /// Moves the deferred requests back to the front of the queue.
     pub(super) fn recall(&mut self) {
-        std::mem::take(&mut self.deferred).requests.into_iter().rev().for_each(|request| self.requests.push_front(request));
+        std::mem::take(&mut self.deferred)
+            .requests
+            .into_iter()
+            .rev()
+            .for_each(|request| self.requests.push_front(request));
     }
 
     pub(super) fn has_deferred(&self, session: i64) -> bool {
@@ -158,20 +180,33 @@ struct ForwardedRequest {
 }
 
 impl ForwardedRequest {
-    /// Re-encodes the request for a new leader with its original identities, since the client may have added more. A leadership transfer
-    /// becomes a query whether the new leader is the target, if the ensemble's protocol `version` supports that.
+    /// Re-encodes the request for a new leader with its original identities, since the client may
+    /// have added more. A leadership transfer becomes a query whether the new leader is the target,
+    /// if the ensemble's protocol `version` supports that.
     fn encode_for_resubmit(self, version: u16) -> Vec<u8> {
-        let ToSequencer::Submit(submit) = ToSequencer::decode(&self.record) else { unreachable!("only submits are forwarded") };
-        let opcode = if submit.opcode == LEAD && version >= RELAYS { op::LEADS } else { submit.opcode };
+        let ToSequencer::Submit(submit) = ToSequencer::decode(&self.record) else {
+            unreachable!("only submits are forwarded")
+        };
+        let opcode = if submit.opcode == LEAD && version >= RELAYS {
+            op::LEADS
+        } else {
+            submit.opcode
+        };
         if self.ids.is_none() && opcode == submit.opcode {
             return self.record;
         }
         let ids = self.ids.as_ref().map(|ids| ids.encoded()).or(submit.ids);
-        SubmitRequest { opcode, ids, ..submit }.record()
+        SubmitRequest {
+            opcode,
+            ids,
+            ..submit
+        }
+        .record()
     }
 }
 
-/// Local requests sent to the leader, which may be this server, for which no transaction or response has arrived.
+/// Local requests sent to the leader, which may be this server, for which no transaction or
+/// response has arrived.
 #[derive(Default)]
 pub(super) struct ForwardedRequests {
     requests: IdMap<(u16, u64, u32), ForwardedRequest>,
@@ -181,27 +216,53 @@ pub(super) struct ForwardedRequests {
 
 impl ForwardedRequests {
     pub(super) fn assert_invariants(&self) {
-        assert_eq!(self.bytes, self.requests.values().map(|request| request.record.len()).sum::<usize>());
+        assert_eq!(
+            self.bytes,
+            self.requests
+                .values()
+                .map(|request| request.record.len())
+                .sum::<usize>()
+        );
     }
 
-    /// Records a request, keyed by shard, connection and sequence number. All marks have the same number, so only a connection's last one
-    /// is kept.
-    pub(super) fn sent(&mut self, shard: u16, conn: u64, sequence: u32, record: Vec<u8>, ids: Option<Arc<Identities>>) {
+    /// Records a request, keyed by shard, connection and sequence number. All marks have the same
+    /// number, so only a connection's last one is kept.
+    pub(super) fn sent(
+        &mut self,
+        shard: u16,
+        conn: u64,
+        sequence: u32,
+        record: Vec<u8>,
+        ids: Option<Arc<Identities>>,
+    ) {
         self.bytes += record.len();
-        let request = ForwardedRequest { number: self.next_number, sequence, record, ids, crashes: 0 };
-        self.bytes -= self.requests.insert((shard, conn, sequence), request).map_or(0, |replaced| replaced.record.len());
+        let request = ForwardedRequest {
+            number: self.next_number,
+            sequence,
+            record,
+            ids,
+            crashes: 0,
+        };
+        self.bytes -= self
+            .requests
+            .insert((shard, conn, sequence), request)
+            .map_or(0, |replaced| replaced.record.len());
         self.next_number += 1;
     }
 
     pub(super) fn on_leader_crash(&mut self) {
-        self.requests.values_mut().for_each(|request| request.crashes = request.crashes.saturating_add(1));
+        self.requests
+            .values_mut()
+            .for_each(|request| request.crashes = request.crashes.saturating_add(1));
     }
 
     /// Carries the crash count of a resubmitted request over to its new entry.
     pub(super) fn inherit_crashes(&mut self, resubmitted: &ParkedRequest) {
         if resubmitted.crashes > 0 {
             let SubmitRequest { conn, sequence, .. } = resubmitted.submit();
-            self.requests.entry((resubmitted.shard, conn.0, sequence)).and_modify(|request| request.crashes = resubmitted.crashes);
+            self.requests
+                .entry((resubmitted.shard, conn.0, sequence))
+                .and_modify(|request| request.crashes = resubmitted.crashes);
         }
     }
 
@@ -231,12 +292,17 @@ impl ForwardedRequests {
 
     /// Returns the size of the largest request, in linear time.
     pub(super) fn longest_bytes(&self) -> usize {
-        self.requests.values().map(|request| request.record.len()).max().unwrap_or(0)
+        self.requests
+            .values()
+            .map(|request| request.record.len())
+            .max()
+            .unwrap_or(0)
     }
 }
 
-/// Requests that were in flight when the leader was lost. Each is either in the next leader's history or was never executed. A leader
-/// preserves each connection's order, so finding one request also resolves those before it.
+/// Requests that were in flight when the leader was lost. Each is either in the next leader's
+/// history or was never executed. A leader preserves each connection's order, so finding one
+/// request also resolves those before it.
 #[derive(Default)]
 pub(super) struct UndecidedRequests {
     /// By shard and connection, oldest first.
@@ -250,7 +316,10 @@ impl UndecidedRequests {
         forwarded.bytes = 0;
         requests.sort_unstable_by_key(|(_, sent)| sent.number);
         for ((shard, conn, _), sent) in requests {
-            self.by_conn.entry((shard, conn)).or_default().push_back(sent);
+            self.by_conn
+                .entry((shard, conn))
+                .or_default()
+                .push_back(sent);
         }
     }
 
@@ -268,26 +337,47 @@ impl UndecidedRequests {
 
     /// Whether a request has been resent as often as it may be.
     pub(super) fn has_exhausted_resends(&self) -> bool {
-        self.by_conn.values().flatten().any(|request| request.crashes > RESENDS_MAX)
+        self.by_conn
+            .values()
+            .flatten()
+            .any(|request| request.crashes > RESENDS_MAX)
     }
 
-    /// Resolves a request that was found in the history. Returns the sequence numbers and records of the connection's earlier requests: the
-    /// old leader responded to them without a transaction, and those responses were lost.
+    /// Resolves a request that was found in the history. Returns the sequence numbers and records
+    /// of the connection's earlier requests: the old leader responded to them without a
+    /// transaction, and those responses were lost.
     pub(super) fn found(&mut self, shard: u16, conn: u64, sequence: u32) -> Vec<(u32, Vec<u8>)> {
-        let Some(requests) = self.by_conn.get_mut(&(shard, conn)) else { return Vec::new() };
-        let Some(at) = requests.iter().position(|sent| sent.sequence == sequence) else { return Vec::new() };
-        // A transaction without a request may be an earlier mark or a session's upgrade, so it says nothing about other requests.
-        let first = if sequence == Origin::NO_REQUEST { at } else { 0 };
-        let before = requests.drain(first..=at).take(at - first).map(|sent| (sent.sequence, sent.record)).collect();
+        let Some(requests) = self.by_conn.get_mut(&(shard, conn)) else {
+            return Vec::new();
+        };
+        let Some(at) = requests.iter().position(|sent| sent.sequence == sequence) else {
+            return Vec::new();
+        };
+        // A transaction without a request may be an earlier mark or a session's upgrade, so it says
+        // nothing about other requests.
+        let first = if sequence == Origin::NO_REQUEST {
+            at
+        } else {
+            0
+        };
+        let before = requests
+            .drain(first..=at)
+            .take(at - first)
+            .map(|sent| (sent.sequence, sent.record))
+            .collect();
         if requests.is_empty() {
             self.by_conn.remove(&(shard, conn));
         }
         before
     }
 
-    /// Takes the remaining requests, in their original order. Call once the new leader's history is known not to contain them.
+    /// Takes the remaining requests, in their original order. Call once the new leader's history is
+    /// known not to contain them.
     pub(super) fn take(&mut self, server: u16, boot: u32, version: u16) -> Vec<ParkedRequest> {
-        let requests = self.by_conn.drain().flat_map(|((shard, _), requests)| requests.into_iter().map(move |sent| (shard, sent)));
+        let requests = self
+            .by_conn
+            .drain()
+            .flat_map(|((shard, _), requests)| requests.into_iter().map(move |sent| (shard, sent)));
         let mut requests: Vec<(u16, ForwardedRequest)> = requests.collect();
         requests.sort_unstable_by_key(|(_, sent)| sent.number);
         let park = |(shard, sent): (u16, ForwardedRequest)| ParkedRequest {
@@ -318,8 +408,11 @@ mod tests {
 
     #[test]
     fn a_mark_in_the_history_does_not_fail_the_write_before_another_mark() {
-        let (mut forwarded, mut undecided) = (ForwardedRequests::default(), UndecidedRequests::default());
-        [Origin::NO_REQUEST, 1, Origin::NO_REQUEST].into_iter().for_each(|sequence| forwarded.sent(0, 7, sequence, vec![0; 10], None));
+        let (mut forwarded, mut undecided) =
+            (ForwardedRequests::default(), UndecidedRequests::default());
+        [Origin::NO_REQUEST, 1, Origin::NO_REQUEST]
+            .into_iter()
+            .for_each(|sequence| forwarded.sent(0, 7, sequence, vec![0; 10], None));
         forwarded.assert_invariants();
         undecided.add(&mut forwarded);
         assert!(undecided.found(0, 7, Origin::NO_REQUEST).is_empty() && !undecided.is_empty());
@@ -331,34 +424,71 @@ mod tests {
         let mut parked = ParkedRequests::default();
         [(1, "one"), (2, "three"), (1, "two")]
             .iter()
-            .for_each(|(server, record)| parked.push(ParkedRequest::new(*server, 1, 0, record.as_bytes().to_vec())));
+            .for_each(|(server, record)| {
+                parked.push(ParkedRequest::new(
+                    *server,
+                    1,
+                    0,
+                    record.as_bytes().to_vec(),
+                ))
+            });
         assert_eq!((parked.bytes(), parked.bytes_of(1)), (11, 6));
         parked.forget(2);
         assert_eq!(parked.bytes(), 6);
-        assert_eq!(parked.pop().map(|request| request.record), Some(b"one".to_vec()));
+        assert_eq!(
+            parked.pop().map(|request| request.record),
+            Some(b"one".to_vec())
+        );
         assert_eq!(parked.bytes(), 3);
     }
 
     #[test]
     fn undecided_requests_are_resolved_or_resubmitted_in_order() {
-        let (mut forwarded, mut undecided) = (ForwardedRequests::default(), UndecidedRequests::default());
+        let (mut forwarded, mut undecided) =
+            (ForwardedRequests::default(), UndecidedRequests::default());
         let record = |conn, sequence, opcode| {
-            let submit =
-                SubmitRequest { conn: ConnId(conn), sequence, route: 0, opcode, session: 1, local: None, ids: None, body: &[0, 0, 0, 3] };
+            let submit = SubmitRequest {
+                conn: ConnId(conn),
+                sequence,
+                route: 0,
+                opcode,
+                session: 1,
+                local: None,
+                ids: None,
+                body: &[0, 0, 0, 3],
+            };
             submit.record()
         };
         for (conn, sequence) in [(7, 1), (8, 1), (7, 2), (7, 3), (8, 2)] {
-            forwarded.sent(0, conn, sequence, record(conn, sequence, opcode::SYNC), None);
+            forwarded.sent(
+                0,
+                conn,
+                sequence,
+                record(conn, sequence, opcode::SYNC),
+                None,
+            );
         }
         forwarded.sent(0, 8, 3, record(8, 3, LEAD), None);
         undecided.add(&mut forwarded);
         assert!(forwarded.is_empty() && forwarded.bytes() == 0);
         assert_eq!(undecided.found(0, 7, 2), [(1, record(7, 1, opcode::SYNC))]);
         assert_eq!(undecided.found(0, 7, 2), []);
-        let again: Vec<Vec<u8>> = undecided.take(1, 1, RELAYS).into_iter().map(|request| request.record).collect();
+        let again: Vec<Vec<u8>> = undecided
+            .take(1, 1, RELAYS)
+            .into_iter()
+            .map(|request| request.record)
+            .collect();
         let sync = opcode::SYNC;
         // A leadership transfer is never executed twice.
-        assert_eq!(again, [record(8, 1, sync), record(7, 3, sync), record(8, 2, sync), record(8, 3, op::LEADS)]);
+        assert_eq!(
+            again,
+            [
+                record(8, 1, sync),
+                record(7, 3, sync),
+                record(8, 2, sync),
+                record(8, 3, op::LEADS)
+            ]
+        );
         assert!(undecided.is_empty());
     }
 }

@@ -1,4 +1,5 @@
-//! The actions that a shard asks its event loop to perform. Flushes of responses go before flushes of watch events, which have a budget.
+//! The actions that a shard asks its event loop to perform. Flushes of responses go before flushes
+//! of watch events, which have a budget.
 
 use super::backlog::CHUNK_BYTES;
 use super::conn::ClientConn;
@@ -6,7 +7,8 @@ use super::connection_table::ConnectionTable;
 use crate::conn_id::ConnId;
 use std::collections::VecDeque;
 
-/// Connections flushed per loop iteration for watch events alone. Each costs about 10 us in the kernel, which delays responses.
+/// Connections flushed per loop iteration for watch events alone. Each costs about 10 us in the
+/// kernel, which delays responses.
 pub(super) const EVENT_FLUSHES_PER_ITERATION: usize = 200;
 /// Sending this many bytes costs as much as flushing one more connection.
 const BYTES_PER_EVENT_FLUSH: usize = 8 << 10;
@@ -35,7 +37,8 @@ pub enum ShardAction {
 #[derive(Default)]
 pub(super) struct ActionQueue {
     actions: VecDeque<ShardAction>,
-    /// Connections with only watch events or backlog to send. Each has `hears_later` set and is listed once.
+    /// Connections with only watch events or backlog to send. Each has `hears_later` set and is
+    /// listed once.
     event_flushes: VecDeque<ConnId>,
     /// The part of `EVENT_FLUSHES_PER_ITERATION` that is spent.
     event_flushes_done: usize,
@@ -61,18 +64,23 @@ impl ActionQueue {
     }
 
     pub(super) fn pop(&mut self, conns: &mut ConnectionTable) -> Option<ShardAction> {
-        self.actions.pop_front().or_else(|| self.next_event_flush(conns))
+        self.actions
+            .pop_front()
+            .or_else(|| self.next_event_flush(conns))
     }
 
     fn next_event_flush(&mut self, conns: &mut ConnectionTable) -> Option<ShardAction> {
         while self.event_flushes_done < EVENT_FLUSHES_PER_ITERATION
             && let Some(id) = self.event_flushes.pop_front()
         {
-            let Some(conn) = conns.get_mut(id) else { continue };
+            let Some(conn) = conns.get_mut(id) else {
+                continue;
+            };
             conn.hears_later = false;
             // The events may already have been sent with a response.
             if conn.wants_flush() {
-                self.event_flushes_done += 1 + conn.unsent().min(CHUNK_BYTES) / BYTES_PER_EVENT_FLUSH;
+                self.event_flushes_done +=
+                    1 + conn.unsent().min(CHUNK_BYTES) / BYTES_PER_EVENT_FLUSH;
                 return Some(ShardAction::Flush(id));
             }
         }
@@ -91,8 +99,13 @@ impl ActionQueue {
 
     /// Keeps the buffer of a completed flush for reuse.
     pub(super) fn recycle_output(&mut self, mut buffer: Vec<u8>) {
-        let bytes_max = if self.spare_outputs.len() < LARGE_SPARES_MAX { CHUNK_BYTES } else { SMALL_SPARE_BYTES_MAX };
-        if self.spare_outputs.len() < EVENT_FLUSHES_PER_ITERATION && buffer.capacity() <= bytes_max {
+        let bytes_max = if self.spare_outputs.len() < LARGE_SPARES_MAX {
+            CHUNK_BYTES
+        } else {
+            SMALL_SPARE_BYTES_MAX
+        };
+        if self.spare_outputs.len() < EVENT_FLUSHES_PER_ITERATION && buffer.capacity() <= bytes_max
+        {
             buffer.clear();
             self.spare_outputs.push(buffer);
         }

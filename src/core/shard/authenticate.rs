@@ -1,6 +1,8 @@
-//! Client authentication by auth packet, certificate and SASL. `acl` and `falconer_auth` verify the credentials.
+//! Client authentication by auth packet, certificate and SASL. `acl` and `falconer_auth` verify the
+//! credentials.
 //!
-//! Responses are sent at once, ahead of pending requests (T16). Super user password attempts are throttled to one per second and address.
+//! Responses are sent at once, ahead of pending requests (T16). Super user password attempts are
+//! throttled to one per second and address.
 
 use super::client_limit::ClientLimit;
 use super::conn::{ClientConn, ConnPhase, KerberosTokenState, SaslState, split_header};
@@ -37,18 +39,39 @@ impl Authenticator {
     }
 
     /// Handles an auth packet or a SASL token.
-    pub(super) fn on_credentials(&mut self, ctx: &mut ShardContext, conn: &mut ClientConn, frame: &[u8]) -> Result<(), WaitReason> {
-        let Some((xid, op, body)) = split_header(frame) else { unreachable!("header was already parsed") };
+    pub(super) fn on_credentials(
+        &mut self,
+        ctx: &mut ShardContext,
+        conn: &mut ClientConn,
+        frame: &[u8],
+    ) -> Result<(), WaitReason> {
+        let Some((xid, op, body)) = split_header(frame) else {
+            unreachable!("header was already parsed")
+        };
         if !ctx.may_serve(conn, frame) {
             return Err(WaitReason::Iteration);
         }
-        if op == opcode::AUTH { self.on_auth_packet(ctx, conn, xid, body) } else { self.on_sasl_token(ctx, conn, xid, body) }?;
+        if op == opcode::AUTH {
+            self.on_auth_packet(ctx, conn, xid, body)
+        } else {
+            self.on_sasl_token(ctx, conn, xid, body)
+        }?;
         ctx.metrics.sample(conn, &conn.ids, frame, 0, 0, ctx.now_us);
         Ok(())
     }
 
-    fn on_auth_packet(&mut self, ctx: &mut ShardContext, conn: &mut ClientConn, xid: i32, body: &[u8]) -> Result<(), WaitReason> {
-        let Ok(Request::Auth { scheme, credentials }) = Request::decode(opcode::AUTH, body) else {
+    fn on_auth_packet(
+        &mut self,
+        ctx: &mut ShardContext,
+        conn: &mut ClientConn,
+        xid: i32,
+        body: &[u8],
+    ) -> Result<(), WaitReason> {
+        let Ok(Request::Auth {
+            scheme,
+            credentials,
+        }) = Request::decode(opcode::AUTH, body)
+        else {
             ctx.close_at_limit(conn, ClientLimit::AuthPacket, "malformed auth packet");
             return Ok(());
         };
@@ -56,19 +79,34 @@ impl Authenticator {
             ctx.check_ensemble_name(conn, xid, credentials.unwrap_or_default());
             return Ok(());
         }
-        let claims_super = scheme == "digest" && acl::claims_super(&ctx.config.auth, credentials.unwrap_or_default());
+        let claims_super = scheme == "digest"
+            && acl::claims_super(&ctx.config.auth, credentials.unwrap_or_default());
         if claims_super {
             self.check_login_throttle(ctx, conn)?;
         }
         // The `ip` scheme ignores credentials; all other schemes require them.
-        let (credentials, address) = (credentials.or((scheme == "ip").then_some(&[])), conn.peer.ip().to_canonical());
-        let verified = credentials.and_then(|credentials| acl::authenticate(&ctx.config.auth, &scheme, credentials, address));
-        if let Err(too_long) = verified.ok_or(None).and_then(|ids| ctx.add_identities(conn, ids).map_err(Some)) {
+        let (credentials, address) = (
+            credentials.or((scheme == "ip").then_some(&[])),
+            conn.peer.ip().to_canonical(),
+        );
+        let verified = credentials.and_then(|credentials| {
+            acl::authenticate(&ctx.config.auth, &scheme, credentials, address)
+        });
+        if let Err(too_long) = verified
+            .ok_or(None)
+            .and_then(|ids| ctx.add_identities(conn, ids).map_err(Some))
+        {
             ctx.audit.on_denied(conn, "addAuth");
             response::reply(&mut conn.output, xid, Zxid::ZERO, Code::AUTH_FAILED);
             let limit = ctx.config.bounds.identities_bytes_max;
-            let detail = too_long.map_or(String::new(), |bytes| format!(": identities take {bytes} bytes, limit is {limit}"));
-            ctx.close_at_limit(conn, ClientLimit::Authentication, format_args!("authentication failed{detail}"));
+            let detail = too_long.map_or(String::new(), |bytes| {
+                format!(": identities take {bytes} bytes, limit is {limit}")
+            });
+            ctx.close_at_limit(
+                conn,
+                ClientLimit::Authentication,
+                format_args!("authentication failed{detail}"),
+            );
             return Ok(());
         }
         if claims_super && !conn.ids.is_super() {
@@ -79,22 +117,40 @@ impl Authenticator {
     }
 
     /// Checks whether the connection's address may attempt a super user login now.
-    fn check_login_throttle(&self, ctx: &ShardContext, conn: &ClientConn) -> Result<(), WaitReason> {
-        self.login_throttle.wait_until_ms(conn.peer.ip(), ctx.now_ms).map_or(Ok(()), |until_ms| Err(WaitReason::Until(until_ms)))
+    fn check_login_throttle(
+        &self,
+        ctx: &ShardContext,
+        conn: &ClientConn,
+    ) -> Result<(), WaitReason> {
+        self.login_throttle
+            .wait_until_ms(conn.peer.ip(), ctx.now_ms)
+            .map_or(Ok(()), |until_ms| Err(WaitReason::Until(until_ms)))
     }
 
     fn on_failed_super_login(&mut self, ctx: &mut ShardContext, conn: &ClientConn) {
         self.login_throttle.wrong(conn.peer.ip(), ctx.now_ms);
-        ctx.metrics.on_limit(ClientLimit::LoginFailures, conn.peer, || "wrong password for the super user".into());
+        ctx.metrics
+            .on_limit(ClientLimit::LoginFailures, conn.peer, || {
+                "wrong password for the super user".into()
+            });
     }
 
-    fn on_sasl_token(&mut self, ctx: &mut ShardContext, conn: &mut ClientConn, xid: i32, body: &[u8]) -> Result<(), WaitReason> {
+    fn on_sasl_token(
+        &mut self,
+        ctx: &mut ShardContext,
+        conn: &mut ClientConn,
+        xid: i32,
+        body: &[u8],
+    ) -> Result<(), WaitReason> {
         let Ok(token) = JuteReader::new(body).buffer() else {
             ctx.close(conn);
             return Ok(());
         };
         let token = token.unwrap_or_default();
-        let (has_users, kerberos) = (!ctx.config.auth.schemes.users.0.is_empty(), ctx.config.auth.schemes.kerberos);
+        let (has_users, kerberos) = (
+            !ctx.config.auth.schemes.users.0.is_empty(),
+            ctx.config.auth.schemes.kerberos,
+        );
         if !has_users && !kerberos {
             send_sasl_response(conn, xid, Code::OK, None);
             return Ok(());
@@ -118,13 +174,18 @@ impl Authenticator {
             self.check_login_throttle(ctx, conn)?;
         }
         let verified = match conn.login.take().map(|login| *login) {
-            Some(SaslState::Challenged(challenge)) => challenge.check(&ctx.config.auth.schemes.users, token),
+            Some(SaslState::Challenged(challenge)) => {
+                challenge.check(&ctx.config.auth.schemes.users, token)
+            }
             _ => None,
         };
         if claims_super && verified.is_none() {
             self.on_failed_super_login(ctx, conn);
         }
-        let accepted = verified.filter(|(user, _)| ctx.add_identities(conn, ctx.config.auth.schemes.of_sasl(user.clone())).is_ok());
+        let accepted = verified.filter(|(user, _)| {
+            ctx.add_identities(conn, ctx.config.auth.schemes.of_sasl(user.clone()))
+                .is_ok()
+        });
         match accepted {
             Some((_, proof)) => send_sasl_response(conn, xid, Code::OK, Some(&proof)),
             None => ctx.reject_sasl(conn, xid, "wrong user name or password"),
@@ -133,7 +194,13 @@ impl Authenticator {
     }
 
     /// Passes the token to the host, because verifying it can block on file I/O.
-    fn request_kerberos_step(&mut self, ctx: &mut ShardContext, conn: &mut ClientConn, xid: i32, token: &[u8]) -> Result<(), WaitReason> {
+    fn request_kerberos_step(
+        &mut self,
+        ctx: &mut ShardContext,
+        conn: &mut ClientConn,
+        xid: i32,
+        token: &[u8],
+    ) -> Result<(), WaitReason> {
         if token.len() > SASL_TOKEN_BYTES_MAX {
             ctx.reject_sasl(conn, xid, "token is too long");
             return Ok(());
@@ -142,18 +209,23 @@ impl Authenticator {
             return Err(WaitReason::Until(ctx.now_ms + TOKEN_RETRY_MS));
         }
         self.kerberos_tokens_in_flight += 1;
-        conn.login = Some(Box::new(SaslState::Kerberos(KerberosTokenState::Asked { xid, bytes: Some(token.to_vec()) })));
+        conn.login = Some(Box::new(SaslState::Kerberos(KerberosTokenState::Asked {
+            xid,
+            bytes: Some(token.to_vec()),
+        })));
         ctx.actions.push(ShardAction::Kerberos(conn.id));
         Ok(())
     }
 }
 
 impl ShardContext {
-    /// Adds identities to the connection. If they would exceed its limit, changes nothing and returns their total size as the error.
+    /// Adds identities to the connection. If they would exceed its limit, changes nothing and
+    /// returns their total size as the error.
     fn add_identities(&mut self, conn: &mut ClientConn, added: Vec<AuthId>) -> Result<(), usize> {
         let ids = conn.ids.with(added);
         let bytes = ids.encoded().len();
-        self.scheduler.charge(conn, bytes as u64 * cost::IDENTITIES_BYTE);
+        self.scheduler
+            .charge(conn, bytes as u64 * cost::IDENTITIES_BYTE);
         if bytes > self.config.bounds.identities_bytes_max {
             return Err(bytes);
         }
@@ -164,15 +236,27 @@ impl ShardContext {
     /// Rejects a request of a connection that lacks the required authentication.
     pub(super) fn reject_unauthenticated(&mut self, conn: &mut ClientConn, xid: i32) {
         self.audit.on_denied(conn, "requestWithoutAuthentication");
-        response::reply(&mut conn.output, xid, Zxid::ZERO, Code::SESSION_CLOSED_REQUIRE_AUTH);
+        response::reply(
+            &mut conn.output,
+            xid,
+            Zxid::ZERO,
+            Code::SESSION_CLOSED_REQUIRE_AUTH,
+        );
         let required = self.config.auth.schemes.required.join(" or ");
-        self.close_at_limit(conn, ClientLimit::Authentication, format_args!("authentication by {required} is required"));
+        self.close_at_limit(
+            conn,
+            ClientLimit::Authentication,
+            format_args!("authentication by {required} is required"),
+        );
     }
 
-    /// Handles the `ensemble` scheme, which adds no identity. An error is fatal to the client, so a mismatch closes the connection without
-    /// a response and the client tries another server.
+    /// Handles the `ensemble` scheme, which adds no identity. An error is fatal to the client, so a
+    /// mismatch closes the connection without a response and the client tries another server.
     fn check_ensemble_name(&mut self, conn: &mut ClientConn, xid: i32, name: &[u8]) {
-        let (schemes, counts) = (&self.config.auth.schemes, &mut self.metrics.stats.ensemble_auth);
+        let (schemes, counts) = (
+            &self.config.auth.schemes,
+            &mut self.metrics.stats.ensemble_auth,
+        );
         if name.is_empty() || schemes.ensembles.is_empty() {
             counts.skip += 1;
         } else if schemes.is_ensemble(name) {
@@ -180,7 +264,11 @@ impl ShardContext {
         } else {
             counts.fail += 1;
             self.audit.on_denied(conn, "addAuth");
-            return self.close_at_limit(conn, ClientLimit::AuthPacket, "ensemble name does not match");
+            return self.close_at_limit(
+                conn,
+                ClientLimit::AuthPacket,
+                "ensemble name does not match",
+            );
         }
         response::reply(&mut conn.output, xid, Zxid::ZERO, Code::OK);
     }
@@ -189,17 +277,30 @@ impl ShardContext {
         let schemes = &self.config.auth.schemes;
         let (required, keep) = (schemes.requires_sasl(), schemes.keep_failed);
         self.audit.on_denied(conn, "sasl");
-        self.metrics.on_limit(ClientLimit::Authentication, conn.peer, || format!("SASL authentication failed: {reason}"));
+        self.metrics
+            .on_limit(ClientLimit::Authentication, conn.peer, || {
+                format!("SASL authentication failed: {reason}")
+            });
         if keep && !required {
             return send_sasl_response(conn, xid, Code::OK, None);
         }
-        send_sasl_response(conn, xid, if required { Code::SESSION_CLOSED_REQUIRE_AUTH } else { Code::AUTH_FAILED }, None);
+        send_sasl_response(
+            conn,
+            xid,
+            if required {
+                Code::SESSION_CLOSED_REQUIRE_AUTH
+            } else {
+                Code::AUTH_FAILED
+            },
+            None,
+        );
         self.close(conn);
     }
 }
 
 impl Shard {
-    /// Adds the identities for a client certificate with this name. Call before the connection's first request.
+    /// Adds the identities for a client certificate with this name. Call before the connection's
+    /// first request.
     pub fn certified(&mut self, id: ConnId, name: String) {
         self.identified(id, self.ctx.config.auth.schemes.of_certificate(name));
     }
@@ -208,20 +309,35 @@ impl Shard {
     pub fn identified(&mut self, id: ConnId, added: Vec<AuthId>) {
         self.with_conn(id, |shard, conn| {
             if shard.ctx.add_identities(conn, added).is_err() {
-                shard.ctx.close_at_limit(conn, ClientLimit::Authentication, "client identity is too long");
+                shard.ctx.close_at_limit(
+                    conn,
+                    ClientLimit::Authentication,
+                    "client identity is too long",
+                );
             }
         });
     }
 
-    /// Removes the `ip` identity. An anonymous HTTP caller may be behind a proxy, so it reads only what everyone may read.
+    /// Removes the `ip` identity. An anonymous HTTP caller may be behind a proxy, so it reads only
+    /// what everyone may read.
     pub fn anonymize(&mut self, id: ConnId) {
-        self.with_conn(id, |_, conn| conn.ids = Rc::new(Identities::new(Vec::new())));
+        self.with_conn(id, |_, conn| {
+            conn.ids = Rc::new(Identities::new(Vec::new()))
+        });
     }
 
-    /// Takes the token to verify. Call once for every [`ShardAction::Kerberos`], even if the connection has since closed.
+    /// Takes the token to verify. Call once for every [`ShardAction::Kerberos`], even if the
+    /// connection has since closed.
     pub fn kerberos_token(&mut self, id: ConnId) -> Vec<u8> {
-        match self.ctx.conns.get_mut(id).and_then(|conn| conn.login.as_deref_mut()) {
-            Some(SaslState::Kerberos(KerberosTokenState::Asked { bytes, .. })) => bytes.take().unwrap_or_default(),
+        match self
+            .ctx
+            .conns
+            .get_mut(id)
+            .and_then(|conn| conn.login.as_deref_mut())
+        {
+            Some(SaslState::Kerberos(KerberosTokenState::Asked { bytes, .. })) => {
+                bytes.take().unwrap_or_default()
+            }
             _ => Vec::new(),
         }
     }
@@ -231,7 +347,11 @@ impl Shard {
         self.authenticator.kerberos_tokens_in_flight -= 1;
         let mut continues = false;
         self.with_conn(id, |shard, conn| {
-            let Some(SaslState::Kerberos(KerberosTokenState::Asked { xid, .. })) = conn.login.take().map(|login| *login) else { return };
+            let Some(SaslState::Kerberos(KerberosTokenState::Asked { xid, .. })) =
+                conn.login.take().map(|login| *login)
+            else {
+                return;
+            };
             if conn.phase == ConnPhase::Closing {
                 return;
             }
@@ -241,9 +361,14 @@ impl Shard {
                     conn.login = Some(Box::new(SaslState::Kerberos(KerberosTokenState::Expected)));
                     continues = true;
                 }
-                KerberosStep::Known(user) => match shard.ctx.add_identities(conn, shard.ctx.config.auth.schemes.of_sasl(user)) {
+                KerberosStep::Known(user) => match shard
+                    .ctx
+                    .add_identities(conn, shard.ctx.config.auth.schemes.of_sasl(user))
+                {
                     Ok(()) => send_sasl_response(conn, xid, Code::OK, None),
-                    Err(_) => shard.ctx.reject_sasl(conn, xid, "principal name is too long"),
+                    Err(_) => shard
+                        .ctx
+                        .reject_sasl(conn, xid, "principal name is too long"),
                 },
                 KerberosStep::Refused(reason) => shard.ctx.reject_sasl(conn, xid, &reason),
             }
@@ -255,9 +380,15 @@ impl Shard {
 
 /// Returns an unpredictable nonce that is unique to this request and connection.
 fn nonce(conn: &ClientConn) -> [u8; 24] {
-    let material = [conn.entropy.as_slice(), &conn.figures.received.to_le_bytes()].concat();
+    let material = [
+        conn.entropy.as_slice(),
+        &conn.figures.received.to_le_bytes(),
+    ]
+    .concat();
     let derived = blake3::derive_key("falconer 2026-12 nonce of SASL", &material);
-    *derived.first_chunk().expect("a 32-byte key has a 24-byte prefix")
+    *derived
+        .first_chunk()
+        .expect("a 32-byte key has a 24-byte prefix")
 }
 
 fn send_sasl_response(conn: &mut ClientConn, xid: i32, err: Code, token: Option<&[u8]>) {

@@ -1,7 +1,8 @@
-//! Queued output that precedes a connection's output buffer: long responses, placeholders for responses that another thread is still
-//! building, and bursts of events.
+//! Queued output that precedes a connection's output buffer: long responses, placeholders for
+//! responses that another thread is still building, and bursts of events.
 //!
-//! It is sent in chunks, so that no loop iteration copies or encrypts much of it. Nothing after a placeholder is sent until it is filled.
+//! It is sent in chunks, so that no loop iteration copies or encrypts much of it. Nothing after a
+//! placeholder is sent until it is filled.
 
 use std::collections::VecDeque;
 
@@ -17,7 +18,8 @@ pub struct OutputBacklog {
     parts: VecDeque<OutputPart>,
     /// Bytes already taken from the first part.
     taken_bytes: usize,
-    /// Total size of all parts. A part counts in full until it is completely taken, because its memory is held that long.
+    /// Total size of all parts. A part counts in full until it is completely taken, because its
+    /// memory is held that long.
     bytes: usize,
     placeholders: usize,
 }
@@ -53,13 +55,21 @@ impl OutputBacklog {
     /// Fills the first placeholder.
     pub fn fill(&mut self, reply: Vec<u8>) {
         (self.placeholders, self.bytes) = (self.placeholders - 1, self.bytes + reply.len());
-        *self.parts.iter_mut().find(|part| part.is_none()).expect("the backlog has a placeholder") = Some(reply);
+        *self
+            .parts
+            .iter_mut()
+            .find(|part| part.is_none())
+            .expect("the backlog has a placeholder") = Some(reply);
     }
 
     /// Drops the first placeholder and everything after it.
     pub fn truncate_at_placeholder(&mut self) {
         while self.has_placeholder() {
-            match self.parts.pop_back().expect("the backlog has a placeholder") {
+            match self
+                .parts
+                .pop_back()
+                .expect("the backlog has a placeholder")
+            {
                 Some(bytes) => self.bytes -= bytes.len(),
                 None => self.placeholders -= 1,
             }
@@ -91,11 +101,22 @@ mod tests {
     #[test]
     fn output_is_ordered_and_stops_at_a_placeholder() {
         let (mut backlog, part) = (OutputBacklog::default(), |byte| Some(vec![byte]));
-        [part(1), None, part(3), None, part(5)].into_iter().for_each(|part| backlog.push(part));
-        assert_eq!((backlog.take(), backlog.take(), backlog.is_ready()), (vec![1], vec![], false));
+        [part(1), None, part(3), None, part(5)]
+            .into_iter()
+            .for_each(|part| backlog.push(part));
+        assert_eq!(
+            (backlog.take(), backlog.take(), backlog.is_ready()),
+            (vec![1], vec![], false)
+        );
         backlog.fill(vec![2; CHUNK_BYTES + 1]);
-        assert_eq!((backlog.take().len(), backlog.bytes()), (CHUNK_BYTES, CHUNK_BYTES + 3));
+        assert_eq!(
+            (backlog.take().len(), backlog.bytes()),
+            (CHUNK_BYTES, CHUNK_BYTES + 3)
+        );
         backlog.truncate_at_placeholder();
-        assert_eq!((backlog.take(), backlog.bytes(), backlog.is_empty()), (vec![2, 3], 0, true));
+        assert_eq!(
+            (backlog.take(), backlog.bytes(), backlog.is_empty()),
+            (vec![2, 3], 0, true)
+        );
     }
 }

@@ -1,14 +1,17 @@
-//! Configurable limits on the resources that clients can hold on a shard, and what happens at each. Their defaults, and the limits that are
-//! not configurable, are in `limits`.
+//! Configurable limits on the resources that clients can hold on a shard, and what happens at each.
+//! Their defaults, and the limits that are not configurable, are in `limits`.
 
 use falconer_wire::limits;
 
-/// The limits of one shard. Those on the bytes of all connections are server-wide if shards share their budgets. Values are in bytes unless the name says otherwise.
+/// The limits of one shard. Those on the bytes of all connections are server-wide if shards share
+/// their budgets. Values are in bytes unless the name says otherwise.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ShardLimits {
-    /// Size of one request of an open session. A larger one is rejected, and its connection closed unless it is a multi.
+    /// Size of one request of an open session. A larger one is rejected, and its connection closed
+    /// unless it is a multi.
     pub frame_bytes_max: usize,
-    /// The same limit for setWatches and setWatches2, if it is higher. A multi above it also closes its connection.
+    /// The same limit for setWatches and setWatches2, if it is higher. A multi above it also closes
+    /// its connection.
     pub set_watches_bytes_max: usize,
     /// Pending requests of one connection. At the limit, the connection is no longer read.
     pub requests_per_connection_max: usize,
@@ -18,31 +21,40 @@ pub struct ShardLimits {
     pub output_bytes_max: usize,
     /// Watch events of one connection not yet passed to its socket. Above the limit, it is closed.
     pub event_bytes_max: usize,
-    /// Encoded identities of one connection. Exceeding the limit fails authentication and closes the connection.
+    /// Encoded identities of one connection. Exceeding the limit fails authentication and closes
+    /// the connection.
     pub identities_bytes_max: usize,
-    /// Partially received requests of all connections. Above the limit, the connection with the largest is closed.
+    /// Partially received requests of all connections. Above the limit, the connection with the
+    /// largest is closed.
     pub unparsed_bytes_max: usize,
-    /// Output and held requests of all connections. Above the limit, each connection may use only [`limits::SMALL_SHARE`].
+    /// Output and held requests of all connections. Above the limit, each connection may use only
+    /// [`limits::SMALL_SHARE`].
     pub queued_bytes_max: usize,
     /// Watches of one connection. More are rejected with SYSTEMERROR.
     pub watches_per_connection_max: usize,
     /// Memory of one connection's watches. More are rejected with SYSTEMERROR.
     pub watch_bytes_per_connection_max: usize,
-    /// Watches of all connections. Each may use three quarters of what the others leave, or [`limits::SMALL_SHARE`].
+    /// Watches of all connections. Each may use three quarters of what the others leave, or
+    /// [`limits::SMALL_SHARE`].
     pub watches_max: usize,
     /// Memory of all connections' watches, enforced like `watches_max`.
     pub watch_bytes_max: usize,
-    /// Sessions of the whole server; 0 for no limit. A handshake for one more is closed without a response.
+    /// Sessions of the whole server; 0 for no limit. A handshake for one more is closed without a
+    /// response.
     pub sessions_max: usize,
     /// Sessions attached through this server from one address, enforced like `sessions_max`.
     pub sessions_per_address_max: usize,
 }
 
 impl ShardLimits {
-    /// Returns the limit on the results of a multiRead. It follows the request limit as far as the memory for responses allows.
+    /// Returns the limit on the results of a multiRead. It follows the request limit as far as the
+    /// memory for responses allows.
     pub(super) fn multi_read_bytes_max(&self) -> usize {
         const FRAMES: usize = limits::MULTI_READ_BYTES_MAX / limits::FRAME_BYTES_MAX;
-        self.frame_bytes_max.saturating_mul(FRAMES).min(self.queued_bytes_max / 2).max(limits::MULTI_READ_BYTES_MAX)
+        self.frame_bytes_max
+            .saturating_mul(FRAMES)
+            .min(self.queued_bytes_max / 2)
+            .max(limits::MULTI_READ_BYTES_MAX)
     }
 
     /// Returns the size limit of one list of names or paths.

@@ -1,7 +1,9 @@
-//! Server-wide budgets that all shards draw on, so that what a client may do does not depend on the number of shards.
+//! Server-wide budgets that all shards draw on, so that what a client may do does not depend on the
+//! number of shards.
 //!
-//! Each shard publishes its usage once per loop iteration, and may use whatever the others leave. A budget can therefore be exceeded by
-//! what the shards add within one iteration. Usage is published in steps of [`SMALL_SHARE`], so ordinary requests write no shared memory.
+//! Each shard publishes its usage once per loop iteration, and may use whatever the others leave. A
+//! budget can therefore be exceeded by what the shards add within one iteration. Usage is published
+//! in steps of [`SMALL_SHARE`], so ordinary requests write no shared memory.
 
 use super::bounds::ShardLimits;
 use crate::id_map::IdMap;
@@ -32,10 +34,17 @@ struct ServerMemory {
 }
 
 impl SharedBudgets {
-    /// Creates budgets under which large requests and responses get only what the tree leaves of `bytes`. `resident_bytes` measures the
-    /// process, and is called only for large writes and the large reads that follow them.
+    /// Creates budgets under which large requests and responses get only what the tree leaves of
+    /// `bytes`. `resident_bytes` measures the process, and is called only for large writes and the
+    /// large reads that follow them.
     pub fn with_memory(bytes: u64, resident_bytes: fn() -> u64) -> SharedBudgets {
-        SharedBudgets { memory: Some(ServerMemory { bytes, resident_bytes }), ..SharedBudgets::default() }
+        SharedBudgets {
+            memory: Some(ServerMemory {
+                bytes,
+                resident_bytes,
+            }),
+            ..SharedBudgets::default()
+        }
     }
 
     pub(super) fn sessions(&self) -> MutexGuard<'_, SessionAddresses> {
@@ -61,21 +70,34 @@ pub(super) struct Budget {
 
 impl Budget {
     fn new(total: usize) -> Budget {
-        Budget { total: total as u64, configured: total as u64, published: 0, elsewhere: 0, other_shards: 0 }
+        Budget {
+            total: total as u64,
+            configured: total as u64,
+            published: 0,
+            elsewhere: 0,
+            other_shards: 0,
+        }
     }
 
-    /// Keeps the total within `bytes` as well as its configured value. Returns whether it has changed.
+    /// Keeps the total within `bytes` as well as its configured value. Returns whether it has
+    /// changed.
     pub(super) fn cap(&mut self, bytes: u64) -> bool {
         std::mem::replace(&mut self.total, bytes.min(self.configured)) != self.total
     }
 
-    /// Publishes this shard's usage and reads that of the others. Returns whether theirs has changed.
+    /// Publishes this shard's usage and reads that of the others. Returns whether theirs has
+    /// changed.
     fn exchange(&mut self, shared: &SharedUsage, own: u64) -> bool {
         let own = own / SMALL_SHARE * SMALL_SHARE;
         if own != self.published {
             // A decrease wraps around, which still yields the correct sum.
-            shared.bytes.fetch_add(own.wrapping_sub(self.published), Relaxed);
-            shared.shards.fetch_add(u64::from(own > 0).wrapping_sub(u64::from(self.published > 0)), Relaxed);
+            shared
+                .bytes
+                .fetch_add(own.wrapping_sub(self.published), Relaxed);
+            shared.shards.fetch_add(
+                u64::from(own > 0).wrapping_sub(u64::from(self.published > 0)),
+                Relaxed,
+            );
             self.published = own;
         }
         let before = self.elsewhere;
@@ -89,10 +111,13 @@ impl Budget {
         self.total.saturating_sub(self.elsewhere)
     }
 
-    /// Returns what this shard may keep if the server must close connections to get down to `target`. A shard below an even share among
-    /// those that use the budget closes none, so that its clients do not pay for those of another.
+    /// Returns what this shard may keep if the server must close connections to get down to
+    /// `target`. A shard below an even share among those that use the budget closes none, so that
+    /// its clients do not pay for those of another.
     pub(super) fn retained(&self, target: u64) -> u64 {
-        target.saturating_sub(self.elsewhere).max(target / (self.other_shards + 1))
+        target
+            .saturating_sub(self.elsewhere)
+            .max(target / (self.other_shards + 1))
     }
 }
 
@@ -107,17 +132,33 @@ pub(super) struct ShardBudgets {
 impl ShardBudgets {
     /// `totals` are the limits of the whole server.
     pub(super) fn new(shared: Arc<SharedBudgets>, totals: &ShardLimits) -> ShardBudgets {
-        let [unparsed, queued, watches] = [totals.unparsed_bytes_max, totals.queued_bytes_max, totals.watch_bytes_max].map(Budget::new);
-        ShardBudgets { shared, unparsed, queued, watches }
+        let [unparsed, queued, watches] = [
+            totals.unparsed_bytes_max,
+            totals.queued_bytes_max,
+            totals.watch_bytes_max,
+        ]
+        .map(Budget::new);
+        ShardBudgets {
+            shared,
+            unparsed,
+            queued,
+            watches,
+        }
     }
 
     pub(super) fn memory_bytes(&self) -> u64 {
-        self.shared.memory.as_ref().map_or(u64::MAX, |memory| memory.bytes)
+        self.shared
+            .memory
+            .as_ref()
+            .map_or(u64::MAX, |memory| memory.bytes)
     }
 
     /// Returns whether the process can grow by `bytes` now.
     pub(super) fn has_free(&self, bytes: u64) -> bool {
-        self.shared.memory.as_ref().is_none_or(|memory| (memory.resident_bytes)() + bytes <= memory.bytes)
+        self.shared
+            .memory
+            .as_ref()
+            .is_none_or(|memory| (memory.resident_bytes)() + bytes <= memory.bytes)
     }
 
     /// Returns the requests and responses that the other shards hold.
@@ -129,9 +170,15 @@ impl ShardBudgets {
         self.shared.reserved_bytes.load(Relaxed)
     }
 
-    /// Reserves memory for a large write if all reservations then fit in `bytes_max`. Otherwise returns what is reserved already.
+    /// Reserves memory for a large write if all reservations then fit in `bytes_max`. Otherwise
+    /// returns what is reserved already.
     pub(super) fn reserve(&self, bytes: u64, bytes_max: u64) -> Result<(), u64> {
-        self.shared.reserved_bytes.try_update(Relaxed, Relaxed, |reserved| Some(reserved + bytes).filter(|all| *all <= bytes_max)).map(drop)
+        self.shared
+            .reserved_bytes
+            .try_update(Relaxed, Relaxed, |reserved| {
+                Some(reserved + bytes).filter(|all| *all <= bytes_max)
+            })
+            .map(drop)
     }
 
     pub(super) fn release(&self, bytes: u64) {
@@ -139,7 +186,9 @@ impl ShardBudgets {
     }
 
     pub(super) fn pace_reads_until(&self, until_ms: u64) {
-        self.shared.reads_paced_until_ms.fetch_max(until_ms, Relaxed);
+        self.shared
+            .reads_paced_until_ms
+            .fetch_max(until_ms, Relaxed);
     }
 
     pub(super) fn reads_paced_until_ms(&self) -> u64 {
@@ -147,14 +196,21 @@ impl ShardBudgets {
     }
 
     /// Publishes this shard's usage. Returns whether that of the other shards has changed.
-    pub(super) fn exchange(&mut self, unparsed_bytes: u64, queued_bytes: u64, watch_bytes: u64) -> bool {
-        self.unparsed.exchange(&self.shared.unparsed, unparsed_bytes)
+    pub(super) fn exchange(
+        &mut self,
+        unparsed_bytes: u64,
+        queued_bytes: u64,
+        watch_bytes: u64,
+    ) -> bool {
+        self.unparsed
+            .exchange(&self.shared.unparsed, unparsed_bytes)
             | self.queued.exchange(&self.shared.queued, queued_bytes)
             | self.watches.exchange(&self.shared.watches, watch_bytes)
     }
 }
 
-/// The number of sessions per client address. A session counts once, for the address that attached to it last.
+/// The number of sessions per client address. A session counts once, for the address that attached
+/// to it last.
 #[derive(Default)]
 pub(super) struct SessionAddresses {
     addresses: IdMap<i64, IpAddr>,
@@ -172,7 +228,10 @@ impl SessionAddresses {
     }
 
     pub(super) fn decrement(&mut self, address: IpAddr) {
-        let count = self.counts.get_mut(&address).expect("every session is counted");
+        let count = self
+            .counts
+            .get_mut(&address)
+            .expect("every session is counted");
         *count -= 1;
         if *count == 0 {
             self.counts.remove(&address);
@@ -181,11 +240,17 @@ impl SessionAddresses {
 
     pub(super) fn insert(&mut self, session: i64, address: IpAddr) {
         self.increment(address);
-        self.addresses.insert(session, address).into_iter().for_each(|previous| self.decrement(previous));
+        self.addresses
+            .insert(session, address)
+            .into_iter()
+            .for_each(|previous| self.decrement(previous));
     }
 
     pub(super) fn remove(&mut self, session: i64) {
-        self.addresses.remove(&session).into_iter().for_each(|address| self.decrement(address));
+        self.addresses
+            .remove(&session)
+            .into_iter()
+            .for_each(|address| self.decrement(address));
     }
 
     /// Returns the number of sessions that are being created.
@@ -204,16 +269,33 @@ mod tests {
     fn a_shard_may_use_what_the_others_leave() {
         let shared = SharedUsage::default();
         let mut shards: Vec<Budget> = (0..64).map(|_| Budget::new(64 << 20)).collect();
-        assert!(shards.iter_mut().all(|shard| !shard.exchange(&shared, SMALL_SHARE - 1)));
-        assert_eq!((shards[0].available(), shards[0].retained(64 * MIB)), (64 * MIB, 64 * MIB));
+        assert!(
+            shards
+                .iter_mut()
+                .all(|shard| !shard.exchange(&shared, SMALL_SHARE - 1))
+        );
+        assert_eq!(
+            (shards[0].available(), shards[0].retained(64 * MIB)),
+            (64 * MIB, 64 * MIB)
+        );
 
         shards[0].exchange(&shared, 60 * MIB);
         assert!(shards[1].exchange(&shared, 6 * MIB) && shards[0].exchange(&shared, 60 * MIB));
-        assert_eq!([0, 1].map(|shard| shards[shard].available()), [58 * MIB, 4 * MIB]);
-        assert_eq!([0, 1].map(|shard| shards[shard].retained(64 * MIB)), [58 * MIB, 32 * MIB], "only the larger user closes connections");
+        assert_eq!(
+            [0, 1].map(|shard| shards[shard].available()),
+            [58 * MIB, 4 * MIB]
+        );
+        assert_eq!(
+            [0, 1].map(|shard| shards[shard].retained(64 * MIB)),
+            [58 * MIB, 32 * MIB],
+            "only the larger user closes connections"
+        );
 
         shards[0].exchange(&shared, 0);
         shards[1].exchange(&shared, 6 * MIB);
-        assert_eq!((shards[1].available(), shards[1].other_shards), (64 * MIB, 0));
+        assert_eq!(
+            (shards[1].available(), shards[1].other_shards),
+            (64 * MIB, 0)
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! The limits that a client can hit, and a throttle that logs at most one line per limit and second.
+//! The limits that a client can hit, and a throttle that logs at most one line per limit and
+//! second.
 
 use std::net::SocketAddr;
 
@@ -45,12 +46,22 @@ impl LimitLogThrottle {
         Some(std::mem::take(skipped))
     }
 
-    pub(super) fn log(&mut self, limit: ClientLimit, peer: SocketAddr, now_ms: u64, message: impl FnOnce() -> String) {
-        let Some(skipped) = self.due(limit, now_ms) else { return };
+    pub(super) fn log(
+        &mut self,
+        limit: ClientLimit,
+        peer: SocketAddr,
+        now_ms: u64,
+        message: impl FnOnce() -> String,
+    ) {
+        let Some(skipped) = self.due(limit, now_ms) else {
+            return;
+        };
         let suppressed = (skipped > 0).then_some(skipped);
         match limit {
             // Ordinary backpressure: the client waits, and nothing is lost.
-            ClientLimit::Pause | ClientLimit::Rate => tracing::info!(address = %peer, suppressed, "{}", message()),
+            ClientLimit::Pause | ClientLimit::Rate => {
+                tracing::info!(address = %peer, suppressed, "{}", message())
+            }
             _ => tracing::warn!(address = %peer, suppressed, "{}", message()),
         }
     }
@@ -60,7 +71,9 @@ impl LimitLogThrottle {
 pub(super) fn other_protocol(first: [u8; 4]) -> Option<&'static str> {
     match &first {
         [0x16, 3, ..] => Some("received a TLS hello on a plaintext port"),
-        b"GET " | b"HEAD" | b"POST" | b"PUT " | b"OPTI" | b"CONN" => Some("received an HTTP request; HTTP is served on admin.port"),
+        b"GET " | b"HEAD" | b"POST" | b"PUT " | b"OPTI" | b"CONN" => {
+            Some("received an HTTP request; HTTP is served on admin.port")
+        }
         b"SSH-" => Some("received an SSH greeting"),
         _ => None,
     }
@@ -72,7 +85,10 @@ mod tests {
 
     #[test]
     fn other_protocols_are_recognized_by_their_first_bytes() {
-        assert!(other_protocol([0x16, 3, 1, 2]).unwrap().contains("TLS") && other_protocol(*b"GET ").unwrap().contains("HTTP"));
+        assert!(
+            other_protocol([0x16, 3, 1, 2]).unwrap().contains("TLS")
+                && other_protocol(*b"GET ").unwrap().contains("HTTP")
+        );
         assert_eq!(other_protocol([0, 0, 0, 45]), None);
     }
 
@@ -83,6 +99,12 @@ mod tests {
         assert_eq!(throttle.due(ClientLimit::Frame, 999), None);
         assert_eq!(throttle.due(ClientLimit::Authentication, 999), Some(0));
         assert_eq!(throttle.due(ClientLimit::Frame, 999), None);
-        assert_eq!((throttle.due(ClientLimit::Frame, 1000), throttle.due(ClientLimit::Frame, 2500)), (Some(2), Some(0)));
+        assert_eq!(
+            (
+                throttle.due(ClientLimit::Frame, 1000),
+                throttle.due(ClientLimit::Frame, 2500)
+            ),
+            (Some(2), Some(0))
+        );
     }
 }

@@ -1,6 +1,7 @@
 //! Handles the pipeline's output: committed batches, and responses that have no transaction.
 //!
-//! Batches are applied in order and none is skipped. A transaction's watch events are sent before its response.
+//! Batches are applied in order and none is skipped. A transaction's watch events are sent before
+//! its response.
 
 use super::Shard;
 use super::reads::ChildListCache;
@@ -13,8 +14,9 @@ use falconer_wire::txn::{ArchivedOp, Origin};
 use std::sync::Arc;
 
 impl Shard {
-    /// Applies a committed batch: sends each transaction's watch events and then its response, and finally advances the view of the tree.
-    /// Responses emitted before the batch must be passed to `on_sequencer_message` first, because some belong between its transactions.
+    /// Applies a committed batch: sends each transaction's watch events and then its response, and
+    /// finally advances the view of the tree. Responses emitted before the batch must be passed to
+    /// `on_sequencer_message` first, because some belong between its transactions.
     pub fn apply(&mut self, committed: &Arc<CommittedBatch>) {
         self.readers.on_batch(&mut self.ctx, committed);
         for (index, (txn, step)) in committed.steps().enumerate() {
@@ -22,31 +24,60 @@ impl Shard {
                 self.advance_view(view);
             }
             let (session, sequence) = (txn.session.to_native(), txn.origin.sequence.to_native());
-            let origin = self.ctx.config.is_origin_of(&txn.origin).then(|| ConnId(txn.origin.conn.to_native()));
+            let origin = self
+                .ctx
+                .config
+                .is_origin_of(&txn.origin)
+                .then(|| ConnId(txn.origin.conn.to_native()));
             let requester = origin.filter(|_| sequence != Origin::NO_REQUEST);
             self.ctx.applied = txn.zxid.to_native();
             match &txn.op {
                 ArchivedOp::CloseSession => self.detach_session(session, true, origin),
                 ArchivedOp::AttachSession { .. } | ArchivedOp::CreateSession { .. } => {
-                    requester.into_iter().for_each(|id| self.ctx.sessions.end_create(id, Some(session)));
+                    requester
+                        .into_iter()
+                        .for_each(|id| self.ctx.sessions.end_create(id, Some(session)));
                     self.detach_session(session, false, origin);
                 }
-                ArchivedOp::NewEpoch { leader } => self.writes.is_on_leader = *leader == self.ctx.config.server,
+                ArchivedOp::NewEpoch { leader } => {
+                    self.writes.is_on_leader = *leader == self.ctx.config.server
+                }
                 _ => {}
             }
-            let notified = if self.watches().is_empty() { 0 } else { self.fire_watches(committed, index) };
+            let notified = if self.watches().is_empty() {
+                0
+            } else {
+                self.fire_watches(committed, index)
+            };
             if self.ctx.audit.is_enabled() {
-                requester.into_iter().for_each(|id| self.ctx.audit.on_applied(id, sequence, &txn.op, step.results));
+                requester.into_iter().for_each(|id| {
+                    self.ctx
+                        .audit
+                        .on_applied(id, sequence, &txn.op, step.results)
+                });
                 if self.ctx.config.shard == 0 && matches!(txn.op, ArchivedOp::CloseSession) {
-                    step.changes.iter().for_each(|change| self.ctx.audit.on_ephemeral_deleted(session, committed.path(change)));
+                    step.changes.iter().for_each(|change| {
+                        self.ctx
+                            .audit
+                            .on_ephemeral_deleted(session, committed.path(change))
+                    });
                 }
             }
             if let Some(id) = requester {
                 self.with_conn(id, |shard, conn| {
                     conn.told = notified;
-                    shard.delivery.respond_after_events(&mut shard.ctx, conn, |ctx, conn| {
-                        shard.completions.complete(ctx, &mut shard.handshakes, conn, txn, step, committed.times())
-                    });
+                    shard
+                        .delivery
+                        .respond_after_events(&mut shard.ctx, conn, |ctx, conn| {
+                            shard.completions.complete(
+                                ctx,
+                                &mut shard.handshakes,
+                                conn,
+                                txn,
+                                step,
+                                committed.times(),
+                            )
+                        });
                 });
             }
             if matches!(txn.op, ArchivedOp::Replace) && step.results[0] == OpResult::Checked {
@@ -73,8 +104,8 @@ impl Shard {
         self.advance_view(committed.view());
     }
 
-    /// Switches to the newer state from another server's snapshot. Closes all connections, because the watch events and responses of the
-    /// skipped transactions are lost.
+    /// Switches to the newer state from another server's snapshot. Closes all connections, because
+    /// the watch events and responses of the skipped transactions are lost.
     pub fn replace_state(&mut self, state: Arc<TreeView>) {
         self.on_tree_replaced();
         self.completions.drop_deferred();
@@ -89,7 +120,8 @@ impl Shard {
         self.ctx.children_cache = ChildListCache::default();
     }
 
-    /// Switches reads to `view` and resumes the connections that received a response, whose next requests must see those writes.
+    /// Switches reads to `view` and resumes the connections that received a response, whose next
+    /// requests must see those writes.
     fn advance_view(&mut self, view: &Arc<TreeView>) {
         self.ctx.state = view.clone();
         self.resume_completed();
@@ -97,18 +129,30 @@ impl Shard {
 
     fn resume_completed(&mut self) {
         while let Some((conns, responses)) = self.completions.take_resumable() {
-            conns.into_iter().for_each(|id| self.with_conn(id, Shard::run));
-            responses.into_iter().for_each(|response| self.release(response));
+            conns
+                .into_iter()
+                .for_each(|id| self.with_conn(id, Shard::run));
+            responses
+                .into_iter()
+                .for_each(|response| self.release(response));
         }
     }
 
-    /// Closes the connection of a session that has ended or moved, unless that connection made the request.
+    /// Closes the connection of a session that has ended or moved, unless that connection made the
+    /// request.
     fn detach_session(&mut self, session: i64, ended: bool, requester: Option<ConnId>) {
         if ended {
             self.ctx.sessions.on_session_ended(session);
             self.readers.replays.on_session_ended(session);
         }
-        let Some(id) = self.ctx.sessions.conn_of(session).filter(|id| requester != Some(*id)) else { return };
+        let Some(id) = self
+            .ctx
+            .sessions
+            .conn_of(session)
+            .filter(|id| requester != Some(*id))
+        else {
+            return;
+        };
         self.with_conn(id, |shard, conn| {
             let reason = if ended { "expired or was closed elsewhere" } else { "moved to another connection" };
             tracing::info!(address = %conn.peer, session = %format_args!("0x{session:x}"), "closing connection: session {reason}");
@@ -121,21 +165,50 @@ impl Shard {
         match message {
             FromSequencer::Route { number, open } => self.on_leader_generation(number, open),
             FromSequencer::Quorum { is_lost } => self.on_quorum_change(is_lost),
-            FromSequencer::LargeRequests => Arc::make_mut(&mut self.ctx.config).bounds.frame_bytes_max = self.configured_frame_bytes,
-            FromSequencer::Left { session, ended, asker } => self.detach_session(session, ended, asker),
+            FromSequencer::LargeRequests => {
+                Arc::make_mut(&mut self.ctx.config).bounds.frame_bytes_max =
+                    self.configured_frame_bytes
+            }
+            FromSequencer::Left {
+                session,
+                ended,
+                asker,
+            } => self.detach_session(session, ended, asker),
             // The leader has rejected a delivery mark.
-            FromSequencer::Answer { conn, sequence: Origin::NO_REQUEST, what, .. } => match what {
-                SequencerResponse::Drop => self.with_conn(conn, |shard, conn| shard.ctx.close(conn)),
+            FromSequencer::Answer {
+                conn,
+                sequence: Origin::NO_REQUEST,
+                what,
+                ..
+            } => match what {
+                SequencerResponse::Drop => {
+                    self.with_conn(conn, |shard, conn| shard.ctx.close(conn))
+                }
                 _ => self.readers.replays.restart_confirmation(conn),
             },
-            FromSequencer::Answer { conn, sequence, after, what } => {
-                self.ctx
-                    .sessions
-                    .end_create(conn, if let SequencerResponse::Attached { session, .. } = what { Some(session) } else { None });
+            FromSequencer::Answer {
+                conn,
+                sequence,
+                after,
+                what,
+            } => {
+                self.ctx.sessions.end_create(
+                    conn,
+                    if let SequencerResponse::Attached { session, .. } = what {
+                        Some(session)
+                    } else {
+                        None
+                    },
+                );
                 if self.ctx.audit.is_enabled() {
                     self.ctx.audit.on_answered(conn, sequence, what);
                 }
-                self.completions.defer(DeferredResponse { conn, sequence, after, what });
+                self.completions.defer(DeferredResponse {
+                    conn,
+                    sequence,
+                    after,
+                    what,
+                });
                 self.release_deferred();
                 self.resume_completed();
             }
@@ -150,13 +223,22 @@ impl Shard {
 
     /// Delivers a due response, unless earlier reads are waiting for the view to advance.
     fn release(&mut self, message: DeferredResponse) {
-        if self.ctx.conns.get(message.conn).is_some_and(|conn| conn.is_held_next()) {
+        if self
+            .ctx
+            .conns
+            .get(message.conn)
+            .is_some_and(|conn| conn.is_held_next())
+        {
             return self.completions.defer_behind_reads(message);
         }
         self.with_conn(message.conn, |shard, conn| {
-            shard.delivery.respond_after_events(&mut shard.ctx, conn, |ctx, conn| {
-                shard.completions.send_deferred(ctx, &mut shard.handshakes, conn, &message)
-            })
+            shard
+                .delivery
+                .respond_after_events(&mut shard.ctx, conn, |ctx, conn| {
+                    shard
+                        .completions
+                        .send_deferred(ctx, &mut shard.handshakes, conn, &message)
+                })
         });
     }
 }

@@ -33,7 +33,8 @@ pub struct ShardConfig {
     /// A connection that has no session after this long is closed.
     pub handshake_timeout_ms: u64,
     pub word_argument: FourLetterArgLen,
-    /// Server-wide limit on outstanding requests, above which connections with pending requests are not read; 0 for no limit.
+    /// Server-wide limit on outstanding requests, above which connections with pending requests are
+    /// not read; 0 for no limit.
     pub requests_outstanding_max: u64,
     /// The server is standalone, so a session unknown here does not exist.
     pub alone: bool,
@@ -47,7 +48,8 @@ pub struct ShardConfig {
     pub membership: String,
     /// Enables the audit log. The value is the user that the server runs as.
     pub audit: Option<String>,
-    /// A random secret, so that clients cannot choose paths that collide in this process's hash tables.
+    /// A random secret, so that clients cannot choose paths that collide in this process's hash
+    /// tables.
     pub hash_key: [u8; 16],
 }
 
@@ -96,12 +98,19 @@ impl ShardConfig {
     }
 
     /// Describes the limit that a new connection would exceed, if any.
-    pub(super) fn exceeded_connection_limit(&self, peer: SocketAddr, counts: ConnectionCounts) -> Option<String> {
+    pub(super) fn exceeded_connection_limit(
+        &self,
+        peer: SocketAddr,
+        counts: ConnectionCounts,
+    ) -> Option<String> {
         let (address_max, total_max) = (self.connections_per_address_max, self.connections_max);
         let is_exempt = self.loopback_exempt && peer.ip().to_canonical().is_loopback();
         if !is_exempt && address_max > 0 && counts.from_address >= address_max {
-            return Some(format!("too many connections from this address (maxClientCnxns {address_max})"));
+            return Some(format!(
+                "too many connections from this address (maxClientCnxns {address_max})"
+            ));
         }
-        (total_max > 0 && counts.total >= total_max).then(|| format!("too many connections (maxCnxns {total_max})"))
+        (total_max > 0 && counts.total >= total_max)
+            .then(|| format!("too many connections (maxCnxns {total_max})"))
     }
 }

@@ -1,6 +1,8 @@
-//! The state of one client connection: framing, handshake phase, the FIFO of pending requests, and output.
+//! The state of one client connection: framing, handshake phase, the FIFO of pending requests, and
+//! output.
 //!
-//! Its memory is bounded: the shard checks `may_execute` before every frame, and the event loop stops receiving when asked to pause.
+//! Its memory is bounded: the shard checks `may_execute` before every frame, and the event loop
+//! stops receiving when asked to pause.
 
 use super::backlog::{CHUNK_BYTES, OutputBacklog, OutputPart};
 use super::bounds::ShardLimits;
@@ -25,7 +27,8 @@ use std::rc::Rc;
 pub enum ConnPhase {
     /// Only a four-letter command or a ConnectRequest is accepted.
     Handshake,
-    /// The client has seen a zxid that is not applied here yet. Its request waits for that zxid, at most until `until_ms`.
+    /// The client has seen a zxid that is not applied here yet. Its request waits for that zxid, at
+    /// most until `until_ms`.
     Parked {
         until_ms: u64,
         request: ConnectParams,
@@ -70,8 +73,14 @@ impl ConnectParams {
 pub enum QueuedRequest {
     /// Submitted to the pipeline; completes when its transaction is applied.
     Submitted(SubmittedRequest),
-    /// Served locally once all earlier requests have completed. Its frame is the next `bytes` of the held bytes.
-    Held { bytes: usize, reply_bytes: usize, ids: Rc<Identities>, at_us: u64 },
+    /// Served locally once all earlier requests have completed. Its frame is the next `bytes` of
+    /// the held bytes.
+    Held {
+        bytes: usize,
+        reply_bytes: usize,
+        ids: Rc<Identities>,
+        at_us: u64,
+    },
 }
 
 /// The state of a SASL exchange in progress.
@@ -84,8 +93,9 @@ pub enum SaslState {
 
 /// The state of a Kerberos token exchange.
 pub enum KerberosTokenState {
-    /// The host is to verify the client's token; `bytes` is `None` once it has taken it. The response uses `xid`. No other request is
-    /// executed meanwhile, because its result may depend on the client's identity.
+    /// The host is to verify the client's token; `bytes` is `None` once it has taken it. The
+    /// response uses `xid`. No other request is executed meanwhile, because its result may depend
+    /// on the client's identity.
     Asked { xid: i32, bytes: Option<Vec<u8>> },
     /// Waiting for the client's next token.
     Expected,
@@ -106,7 +116,8 @@ pub struct SubmittedRequest {
     pub changes_before: u64,
 }
 
-/// Statistics of one connection, for `cons`. The `last_*` fields are meaningless before the first response.
+/// Statistics of one connection, for `cons`. The `last_*` fields are meaningless before the first
+/// response.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct ConnStats {
     pub received: u64,
@@ -118,8 +129,8 @@ pub struct ConnStats {
     pub last_latency_ms: u64,
 }
 
-/// Returns the length of a four-letter command's argument, judging by the bytes received so far, or `None` if the four bytes are not a
-/// command.
+/// Returns the length of a four-letter command's argument, judging by the bytes received so far, or
+/// `None` if the four bytes are not a command.
 pub type FourLetterArgLen = fn([u8; 4], &[u8]) -> Option<usize>;
 
 /// The result of parsing the start of the input.
@@ -156,7 +167,8 @@ pub struct ClientConn {
     /// Sent before `output`.
     pub backlog: OutputBacklog,
     pub output: Vec<u8>,
-    /// Bytes of watch events in `backlog` and `output`. Limited separately, because pausing the connection does not stop events.
+    /// Bytes of watch events in `backlog` and `output`. Limited separately, because pausing the
+    /// connection does not stop events.
     pub event_bytes: usize,
     /// Bytes of responses waiting for earlier watch events.
     pub withheld_bytes: usize,
@@ -171,7 +183,8 @@ pub struct ClientConn {
     /// Work charged to the connection in scheduling round `round`.
     pub turn_work: u64,
     pub round: u64,
-    /// Cost of its writes in the pipeline, and the size of the largest one since it last had none in flight.
+    /// Cost of its writes in the pipeline, and the size of the largest one since it last had none
+    /// in flight.
     pub ordered_work: u64,
     pub write_bytes_max: usize,
     /// Watchers on this shard notified by the last write; estimates the next write's cost.
@@ -200,7 +213,10 @@ pub struct ClientConn {
 
 impl ClientConn {
     pub fn new(id: ConnId, peer: SocketAddr, entropy: [u8; 16], now_ms: u64) -> ClientConn {
-        let ids = vec![AuthId { scheme: "ip".into(), id: peer.ip().to_canonical().to_string() }];
+        let ids = vec![AuthId {
+            scheme: "ip".into(),
+            id: peer.ip().to_canonical().to_string(),
+        }];
         ClientConn {
             id,
             peer,
@@ -247,21 +263,38 @@ impl ClientConn {
     }
 
     /// Parses the frame at the start of `bytes`. `word_argument`: see [`FourLetterArgLen`].
-    pub fn frame<'a>(&self, bytes: &'a [u8], bounds: &ShardLimits, word_argument: FourLetterArgLen) -> InputFrame<'a> {
-        let Some((first, rest)) = bytes.split_first_chunk::<4>() else { return InputFrame::Partial };
+    pub fn frame<'a>(
+        &self,
+        bytes: &'a [u8],
+        bounds: &ShardLimits,
+        word_argument: FourLetterArgLen,
+    ) -> InputFrame<'a> {
+        let Some((first, rest)) = bytes.split_first_chunk::<4>() else {
+            return InputFrame::Partial;
+        };
         if self.phase == ConnPhase::Handshake
             && let Some(len) = word_argument(*first, rest)
         {
-            return rest.get(..len).map_or(InputFrame::Partial, |argument| InputFrame::FourLetter(*first, argument));
+            return rest.get(..len).map_or(InputFrame::Partial, |argument| {
+                InputFrame::FourLetter(*first, argument)
+            });
         }
         let len = i32::from_be_bytes(*first);
-        let header = |at: usize| bytes.get(at..at + 4).map(|b| i32::from_be_bytes(b.try_into().expect("four bytes")));
+        let header = |at: usize| {
+            bytes
+                .get(at..at + 4)
+                .map(|b| i32::from_be_bytes(b.try_into().expect("four bytes")))
+        };
         let max = match (self.phase, header(8)) {
             (ConnPhase::Handshake, _) => HANDSHAKE_BYTES_MAX,
-            // An oversized multi is received whole, because its response has one result per operation.
-            (_, Some(opcode::SET_WATCHES | opcode::SET_WATCHES2 | opcode::MULTI | opcode::MULTI_READ)) => {
-                bounds.set_watches_bytes_max.max(bounds.frame_bytes_max)
-            }
+            // An oversized multi is received whole, because its response has one result per
+            // operation.
+            (
+                _,
+                Some(
+                    opcode::SET_WATCHES | opcode::SET_WATCHES2 | opcode::MULTI | opcode::MULTI_READ,
+                ),
+            ) => bounds.set_watches_bytes_max.max(bounds.frame_bytes_max),
             _ => bounds.frame_bytes_max,
         };
         if len < 0 || len as usize > max {
@@ -270,15 +303,21 @@ impl ClientConn {
             if may_fit && self.phase == ConnPhase::Open && header(8).is_none() {
                 return InputFrame::Partial;
             }
-            return InputFrame::TooLong { len, xid: header(4).filter(|_| self.phase == ConnPhase::Open) };
+            return InputFrame::TooLong {
+                len,
+                xid: header(4).filter(|_| self.phase == ConnPhase::Open),
+            };
         }
-        bytes.get(4..4 + len as usize).map_or(InputFrame::Partial, InputFrame::Whole)
+        bytes
+            .get(4..4 + len as usize)
+            .map_or(InputFrame::Partial, InputFrame::Whole)
     }
 
-    /// Returns whether another request may be executed: the FIFO is within its limits and the output is below `output_bytes`.
+    /// Returns whether another request may be executed: the FIFO is within its limits and the
+    /// output is below `output_bytes`.
     ///
-    /// The responses to held requests already count as output. They cannot wait for the client to read, because they must not observe the
-    /// writes queued after them.
+    /// The responses to held requests already count as output. They cannot wait for the client to
+    /// read, because they must not observe the writes queued after them.
     pub fn may_execute(&self, bounds: &ShardLimits, output_bytes: usize) -> bool {
         !self.is_verifying_token()
             && !self.backlog.has_placeholder()
@@ -292,14 +331,22 @@ impl ClientConn {
         self.reader_heard_ms.is_some()
     }
 
-    /// Returns whether a Kerberos token is being verified, so that the client's identity is not yet known.
+    /// Returns whether a Kerberos token is being verified, so that the client's identity is not yet
+    /// known.
     fn is_verifying_token(&self) -> bool {
-        matches!(self.login.as_deref(), Some(SaslState::Kerberos(KerberosTokenState::Asked { .. })))
+        matches!(
+            self.login.as_deref(),
+            Some(SaslState::Kerberos(KerberosTokenState::Asked { .. }))
+        )
     }
 
     /// Returns the bytes of input that are incomplete or not yet executed.
     pub fn unparsed(&self) -> usize {
-        self.input.len() + self.keeper.as_ref().map_or(0, |stream| stream.undecoded.len())
+        self.input.len()
+            + self
+                .keeper
+                .as_ref()
+                .map_or(0, |stream| stream.undecoded.len())
     }
 
     /// Returns the bytes of output, withheld responses and held requests.
@@ -326,7 +373,9 @@ impl ClientConn {
         self.held = VecDeque::new();
         self.held_reply_bytes = 0;
         self.input = InputBuffer::default();
-        self.keeper.iter_mut().for_each(|stream| stream.undecoded = InputBuffer::default());
+        self.keeper
+            .iter_mut()
+            .for_each(|stream| stream.undecoded = InputBuffer::default());
         if self.backlog.has_placeholder() {
             self.backlog.truncate_at_placeholder();
             self.output = Vec::new();
@@ -352,10 +401,13 @@ impl ClientConn {
         self.event_bytes += frame.len();
     }
 
-    /// Like [`ClientConn::add_event`], but takes the frame's buffer if the output would otherwise need as large a one.
+    /// Like [`ClientConn::add_event`], but takes the frame's buffer if the output would otherwise
+    /// need as large a one.
     pub(super) fn move_event(&mut self, frame: &mut Vec<u8>) {
         let bytes = self.output.len() + frame.len();
-        if bytes <= self.output.capacity() || !(frame.capacity() / 4..=frame.capacity().min(CHUNK_BYTES)).contains(&bytes) {
+        if bytes <= self.output.capacity()
+            || !(frame.capacity() / 4..=frame.capacity().min(CHUNK_BYTES)).contains(&bytes)
+        {
             return self.add_event(frame);
         }
         self.event_bytes += frame.len();
@@ -370,18 +422,32 @@ impl ClientConn {
 
     /// Returns whether the oldest pending request is closeSession.
     pub fn is_close_next(&self) -> bool {
-        matches!(self.pending.front(), Some(QueuedRequest::Submitted(SubmittedRequest { opcode: opcode::CLOSE_SESSION, .. })))
+        matches!(
+            self.pending.front(),
+            Some(QueuedRequest::Submitted(SubmittedRequest {
+                opcode: opcode::CLOSE_SESSION,
+                ..
+            }))
+        )
     }
 
     /// Returns whether there is output to send now and no flush is queued or in flight.
     pub fn wants_flush(&self) -> bool {
-        let has_output = if self.backlog.is_empty() { !self.output.is_empty() } else { self.backlog.is_ready() };
+        let has_output = if self.backlog.is_empty() {
+            !self.output.is_empty()
+        } else {
+            self.backlog.is_ready()
+        };
         has_output && self.in_flight == 0 && !self.flush_queued
     }
 
     /// Takes the next bytes to send and marks them as in flight.
     pub fn take_output(&mut self) -> Vec<u8> {
-        if self.keeper.is_some() { self.take_keeper_output() } else { self.take_frames() }
+        if self.keeper.is_some() {
+            self.take_keeper_output()
+        } else {
+            self.take_frames()
+        }
     }
 
     /// Translates at most one chunk, so that no loop iteration compresses much.
@@ -391,12 +457,20 @@ impl ClientConn {
             self.backlog.push(Some(std::mem::take(&mut self.output)));
         }
         let frames = self.take_frames();
-        self.keeper.as_mut().expect("the caller has checked").framing.encode(&frames)
+        self.keeper
+            .as_mut()
+            .expect("the caller has checked")
+            .framing
+            .encode(&frames)
     }
 
     #[inline]
     fn take_frames(&mut self) -> Vec<u8> {
-        let output = if self.backlog.is_empty() { std::mem::take(&mut self.output) } else { self.backlog.take() };
+        let output = if self.backlog.is_empty() {
+            std::mem::take(&mut self.output)
+        } else {
+            self.backlog.take()
+        };
         (self.flush_queued, self.in_flight) = (false, output.len());
         self.event_bytes = self.event_bytes.saturating_sub(output.len());
         output
@@ -407,8 +481,9 @@ impl ClientConn {
         self.held_reply_bytes
     }
 
-    /// Returns `Some(true)` to pause receiving, `Some(false)` to resume and `None` for no change. Call after executing everything possible:
-    /// if `may_execute` is still true, the input is at most a partial frame, whose remainder must be received.
+    /// Returns `Some(true)` to pause receiving, `Some(false)` to resume and `None` for no change.
+    /// Call after executing everything possible: if `may_execute` is still true, the input is at
+    /// most a partial frame, whose remainder must be received.
     pub fn pause_change(&mut self, may_execute: bool) -> Option<bool> {
         let change = match self.paused {
             false => (!may_execute && self.unparsed() >= INPUT_SLACK_BYTES).then_some(true),
@@ -418,23 +493,41 @@ impl ClientConn {
         change
     }
 
-    /// Holds a frame until all earlier requests have completed. `reply_bytes`: the estimated response size.
+    /// Holds a frame until all earlier requests have completed. `reply_bytes`: the estimated
+    /// response size.
     pub fn hold(&mut self, frame: &[u8], reply_bytes: usize, at_us: u64) {
         self.held.extend(frame);
         self.held_reply_bytes += reply_bytes;
-        self.pending.push_back(QueuedRequest::Held { bytes: frame.len(), reply_bytes, ids: self.ids.clone(), at_us });
+        self.pending.push_back(QueuedRequest::Held {
+            bytes: frame.len(),
+            reply_bytes,
+            ids: self.ids.clone(),
+            at_us,
+        });
     }
 
-    /// Pops the oldest pending request if it is a held one. Returns its frame, identities and arrival time.
+    /// Pops the oldest pending request if it is a held one. Returns its frame, identities and
+    /// arrival time.
     pub fn next_held(&mut self) -> Option<(Vec<u8>, Rc<Identities>, u64)> {
         let mut frame = Vec::new();
-        self.next_held_into(&mut frame).map(|(ids, at_us)| (frame, ids, at_us))
+        self.next_held_into(&mut frame)
+            .map(|(ids, at_us)| (frame, ids, at_us))
     }
 
     /// Like [`ClientConn::next_held`], but replaces the contents of `frame`.
     pub(super) fn next_held_into(&mut self, frame: &mut Vec<u8>) -> Option<(Rc<Identities>, u64)> {
-        let head = self.pending.pop_front_if(|p| matches!(p, QueuedRequest::Held { .. }))?;
-        let QueuedRequest::Held { bytes, reply_bytes, ids, at_us } = head else { unreachable!("only a held request is popped") };
+        let head = self
+            .pending
+            .pop_front_if(|p| matches!(p, QueuedRequest::Held { .. }))?;
+        let QueuedRequest::Held {
+            bytes,
+            reply_bytes,
+            ids,
+            at_us,
+        } = head
+        else {
+            unreachable!("only a held request is popped")
+        };
         self.held_reply_bytes -= reply_bytes;
         frame.clear();
         self.move_held(bytes, frame);
@@ -470,11 +563,13 @@ impl ClientConn {
     pub fn take_sequence(&mut self) -> u32 {
         let sequence = self.next_sequence;
         self.next_sequence = (sequence + 1) % Origin::REQUEST_NUMBERS;
-        // No response is empty, so this tests for held reads. All of them count, because a read can wait behind a response that has no
-        // transaction.
+        // No response is empty, so this tests for held reads. All of them count, because a read can
+        // wait behind a response that has no transaction.
         match self.pending.back() {
             _ if self.held_reply_bytes == 0 => sequence,
-            Some(QueuedRequest::Submitted(_)) => sequence | Origin::BEHIND_READS | Origin::FOLLOWS_SUBMIT,
+            Some(QueuedRequest::Submitted(_)) => {
+                sequence | Origin::BEHIND_READS | Origin::FOLLOWS_SUBMIT
+            }
             _ => sequence | Origin::BEHIND_READS,
         }
     }
@@ -493,13 +588,23 @@ mod tests {
     use falconer_wire::limits::OUTPUT_BYTES_MAX;
 
     fn conn(phase: ConnPhase) -> ClientConn {
-        let mut conn = ClientConn::new(ConnId::new(0, 1), "127.0.0.1:9".parse().unwrap(), [0; 16], 0);
+        let mut conn = ClientConn::new(
+            ConnId::new(0, 1),
+            "127.0.0.1:9".parse().unwrap(),
+            [0; 16],
+            0,
+        );
         conn.phase = phase;
         conn
     }
 
     fn frame(conn: &ClientConn, bytes: &[u8]) -> String {
-        let argument: FourLetterArgLen = |word, _| [(*b"ruok", 0), (*b"stmk", 8)].iter().find(|known| known.0 == word).map(|known| known.1);
+        let argument: FourLetterArgLen = |word, _| {
+            [(*b"ruok", 0), (*b"stmk", 8)]
+                .iter()
+                .find(|known| known.0 == word)
+                .map(|known| known.1)
+        };
         match conn.frame(bytes, &ShardLimits::default(), argument) {
             InputFrame::Whole(b) => format!("whole {}", b.len()),
             other => format!("{other:?}"),
@@ -512,22 +617,46 @@ mod tests {
         assert_eq!(frame(&open, &[0, 0, 0]), "Partial");
         assert_eq!(frame(&open, &[0, 0, 0, 2, 9]), "Partial");
         assert_eq!(frame(&open, &[0, 0, 0, 2, 9, 9, 9]), "whole 2");
-        assert_eq!(frame(&open, b"ruok"), "TooLong { len: 1920298859, xid: None }");
-        assert_eq!(frame(&open, &[0xff, 0, 0, 0]), "TooLong { len: -16777216, xid: None }");
+        assert_eq!(
+            frame(&open, b"ruok"),
+            "TooLong { len: 1920298859, xid: None }"
+        );
+        assert_eq!(
+            frame(&open, &[0xff, 0, 0, 0]),
+            "TooLong { len: -16777216, xid: None }"
+        );
         let long = [0, 0x20, 0, 0, 0, 0, 0, 7, 0, 0, 0, 1];
         assert_eq!(frame(&open, &long[..8]), "Partial");
-        assert_eq!(frame(&open, &long), "TooLong { len: 2097152, xid: Some(7) }");
-        assert_eq!(frame(&open, &[0, 0x20, 0, 0, 0, 0, 0, 7, 0, 0, 0, 101]), "Partial");
+        assert_eq!(
+            frame(&open, &long),
+            "TooLong { len: 2097152, xid: Some(7) }"
+        );
+        assert_eq!(
+            frame(&open, &[0, 0x20, 0, 0, 0, 0, 0, 7, 0, 0, 0, 101]),
+            "Partial"
+        );
     }
 
     #[test]
     fn frames_before_the_handshake_have_a_small_limit() {
         let new = conn(ConnPhase::Handshake);
-        assert_eq!(frame(&new, b"ruok\n"), "FourLetter([114, 117, 111, 107], [])");
+        assert_eq!(
+            frame(&new, b"ruok\n"),
+            "FourLetter([114, 117, 111, 107], [])"
+        );
         assert_eq!(frame(&new, b"stmk\0\0\0\0\0\0\x01"), "Partial");
-        assert_eq!(frame(&new, b"stmk\0\0\0\0\0\0\x01\x02"), "FourLetter([115, 116, 109, 107], [0, 0, 0, 0, 0, 0, 1, 2])");
-        assert_eq!(frame(&new, b"GET / HTTP"), "TooLong { len: 1195725856, xid: None }");
-        assert_eq!(frame(&new, &[0, 0, 0x20, 0]), "TooLong { len: 8192, xid: None }");
+        assert_eq!(
+            frame(&new, b"stmk\0\0\0\0\0\0\x01\x02"),
+            "FourLetter([115, 116, 109, 107], [0, 0, 0, 0, 0, 0, 1, 2])"
+        );
+        assert_eq!(
+            frame(&new, b"GET / HTTP"),
+            "TooLong { len: 1195725856, xid: None }"
+        );
+        assert_eq!(
+            frame(&new, &[0, 0, 0x20, 0]),
+            "TooLong { len: 8192, xid: None }"
+        );
     }
 
     #[test]
@@ -552,6 +681,10 @@ mod tests {
         assert_eq!(conn.pause_change(may(&conn)), Some(true));
         assert_eq!(conn.pause_change(may(&conn)), None);
         conn.in_flight = 0;
-        assert_eq!(conn.pause_change(may(&conn)), Some(false), "the rest of a partial frame must be received");
+        assert_eq!(
+            conn.pause_change(may(&conn)),
+            Some(false),
+            "the rest of a partial frame must be received"
+        );
     }
 }

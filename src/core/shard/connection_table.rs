@@ -1,7 +1,8 @@
 //! The connections of one shard, and the totals of what they hold.
 //!
-//! The shard checks a connection out of the table to work on it. [`ConnectionUsage`] is always the sum over the connections that are
-//! checked in, so the code that changes a connection never adjusts a total.
+//! The shard checks a connection out of the table to work on it. [`ConnectionUsage`] is always the
+//! sum over the connections that are checked in, so the code that changes a connection never
+//! adjusts a total.
 
 use super::conn::{ClientConn, ConnPhase, ConnStats};
 use crate::conn_id::ConnId;
@@ -47,13 +48,20 @@ impl ConnectionTable {
 
     /// Frees the slot of a connection that is checked out.
     pub(super) fn release(&mut self, id: ConnId) {
-        assert!(self.slots[id.slot()].is_none(), "{id:?} is still in the table");
-        self.free.push(ConnId(id.0.wrapping_add(ConnId::new(0, 1).0)));
+        assert!(
+            self.slots[id.slot()].is_none(),
+            "{id:?} is still in the table"
+        );
+        self.free
+            .push(ConnId(id.0.wrapping_add(ConnId::new(0, 1).0)));
     }
 
     #[inline]
     pub(super) fn check_out(&mut self, id: ConnId) -> Option<Box<ClientConn>> {
-        let conn = self.slots.get_mut(id.slot())?.take_if(|conn| conn.id == id)?;
+        let conn = self
+            .slots
+            .get_mut(id.slot())?
+            .take_if(|conn| conn.id == id)?;
         self.usage.update(&conn, |total, own| total - own);
         Some(conn)
     }
@@ -67,24 +75,36 @@ impl ConnectionTable {
     }
 
     pub(super) fn get(&self, id: ConnId) -> Option<&ClientConn> {
-        self.slots.get(id.slot())?.as_deref().filter(|conn| conn.id == id)
+        self.slots
+            .get(id.slot())?
+            .as_deref()
+            .filter(|conn| conn.id == id)
     }
 
     /// Starts loading a connection that is about to be used into the CPU cache.
     #[inline]
     pub(super) fn prefetch(&self, id: ConnId) {
-        self.slots.get(id.slot()).into_iter().flatten().for_each(|conn| prefetch::value::<ClientConn>(conn));
+        self.slots
+            .get(id.slot())
+            .into_iter()
+            .flatten()
+            .for_each(|conn| prefetch::value::<ClientConn>(conn));
     }
 
     /// Borrows a connection in place, for changes that do not affect its usage.
     pub(super) fn get_mut(&mut self, id: ConnId) -> Option<&mut ClientConn> {
-        self.slots.get_mut(id.slot())?.as_deref_mut().filter(|conn| conn.id == id)
+        self.slots
+            .get_mut(id.slot())?
+            .as_deref_mut()
+            .filter(|conn| conn.id == id)
     }
 
     /// Takes a connection's next bytes to send.
     #[inline]
     pub(super) fn take_output(&mut self, id: ConnId) -> Vec<u8> {
-        let Some(conn) = self.get_mut(id) else { return Vec::new() };
+        let Some(conn) = self.get_mut(id) else {
+            return Vec::new();
+        };
         let (before, output, after) = (conn.unsent(), conn.take_output(), conn.unsent());
         self.usage.queued_bytes = self.usage.queued_bytes + after as u64 - before as u64;
         output
@@ -117,18 +137,31 @@ impl ConnectionTable {
     }
 
     /// Returns `bytes` for each connection that is not closing.
-    pub(super) fn sizes(&self, bytes: fn(&ClientConn) -> usize) -> impl Iterator<Item = (usize, ConnId)> {
-        self.iter().filter(|conn| conn.phase != ConnPhase::Closing).map(move |conn| (bytes(conn), conn.id))
+    pub(super) fn sizes(
+        &self,
+        bytes: fn(&ClientConn) -> usize,
+    ) -> impl Iterator<Item = (usize, ConnId)> {
+        self.iter()
+            .filter(|conn| conn.phase != ConnPhase::Closing)
+            .map(move |conn| (bytes(conn), conn.id))
     }
 
     pub(super) fn reset_stats(&mut self) {
-        self.slots.iter_mut().flatten().for_each(|conn| conn.figures = ConnStats::default());
+        self.slots
+            .iter_mut()
+            .flatten()
+            .for_each(|conn| conn.figures = ConnStats::default());
     }
 
     pub(super) fn assert_invariants(&self) {
-        assert_eq!(self.iter().count(), self.count(), "a connection is still checked out");
+        assert_eq!(
+            self.iter().count(),
+            self.count(),
+            "a connection is still checked out"
+        );
         let mut sum = ConnectionUsage::default();
-        self.iter().for_each(|conn| sum.update(conn, |total, own| total + own));
+        self.iter()
+            .for_each(|conn| sum.update(conn, |total, own| total + own));
         assert_eq!(self.usage, sum);
     }
 }

@@ -1,6 +1,7 @@
 //! The life cycle of a shard's connections: accepting, sending output, closing and shutdown.
 //!
-//! A connection is closed whenever the outcome of its requests or the continuity of its watches is unknown.
+//! A connection is closed whenever the outcome of its requests or the continuity of its watches is
+//! unknown.
 
 use super::client_limit::ClientLimit;
 use super::conn::{ClientConn, ConnPhase, QueuedRequest};
@@ -11,23 +12,37 @@ use std::fmt::Display;
 use std::net::{IpAddr, SocketAddr};
 
 impl Shard {
-    /// Registers a new socket. Returns `None` if the caller must close it: a connection limit is reached or the server is stopping.
-    pub fn accept(&mut self, peer: SocketAddr, counts: ConnectionCounts, entropy: [u8; 16]) -> Option<ConnId> {
+    /// Registers a new socket. Returns `None` if the caller must close it: a connection limit is
+    /// reached or the server is stopping.
+    pub fn accept(
+        &mut self,
+        peer: SocketAddr,
+        counts: ConnectionCounts,
+        entropy: [u8; 16],
+    ) -> Option<ConnId> {
         if self.shutdown.is_some() {
             return None;
         }
         if let Some(limit) = self.ctx.config.exceeded_connection_limit(peer, counts) {
-            self.ctx.metrics.on_limit(ClientLimit::Connections, peer, || format!("connection rejected: {limit}"));
+            self.ctx
+                .metrics
+                .on_limit(ClientLimit::Connections, peer, || {
+                    format!("connection rejected: {limit}")
+                });
             return None;
         }
         let id = self.ctx.conns.insert(peer, entropy, self.ctx.now_ms);
-        self.handshakes.set_deadline(id, self.ctx.now_ms + self.ctx.config.handshake_timeout_ms);
+        self.handshakes
+            .set_deadline(id, self.ctx.now_ms + self.ctx.config.handshake_timeout_ms);
         Some(id)
     }
 
-    /// Runs `f` on the connection if it still exists, then schedules a flush of any output. If `f` closes it, the components forget it.
+    /// Runs `f` on the connection if it still exists, then schedules a flush of any output. If `f`
+    /// closes it, the components forget it.
     pub(super) fn with_conn(&mut self, id: ConnId, f: impl FnOnce(&mut Shard, &mut ClientConn)) {
-        let Some(mut conn) = self.ctx.conns.check_out(id) else { return };
+        let Some(mut conn) = self.ctx.conns.check_out(id) else {
+            return;
+        };
         let was_closing = matches!(conn.phase, ConnPhase::Closing);
         f(self, &mut conn);
         if matches!(conn.phase, ConnPhase::Closing) && !was_closing {
@@ -39,7 +54,10 @@ impl Shard {
 
     /// Returns the client's IP address.
     pub fn address_of(&mut self, id: ConnId) -> Option<IpAddr> {
-        self.ctx.conns.get(id).map(|conn| conn.peer.ip().to_canonical())
+        self.ctx
+            .conns
+            .get(id)
+            .map(|conn| conn.peer.ip().to_canonical())
     }
 
     // ---- output
@@ -53,12 +71,19 @@ impl Shard {
 
     /// Returns whether more output follows the bytes in flight.
     pub fn has_output(&self, id: ConnId) -> bool {
-        self.ctx.conns.get(id).is_some_and(|conn| conn.unsent() > conn.in_flight)
+        self.ctx
+            .conns
+            .get(id)
+            .is_some_and(|conn| conn.unsent() > conn.in_flight)
     }
 
-    /// Takes all remaining output of a closing connection, for hosts whose sockets accept any amount.
+    /// Takes all remaining output of a closing connection, for hosts whose sockets accept any
+    /// amount.
     pub fn take_last_output(&mut self, id: ConnId) -> Vec<u8> {
-        std::iter::repeat_with(|| self.take_output(id)).take_while(|chunk| !chunk.is_empty()).flatten().collect()
+        std::iter::repeat_with(|| self.take_output(id))
+            .take_while(|chunk| !chunk.is_empty())
+            .flatten()
+            .collect()
     }
 
     /// Hints that the host is about to report an event of this connection.
@@ -67,7 +92,8 @@ impl Shard {
         self.ctx.conns.prefetch(id);
     }
 
-    /// Reports that the kernel has accepted the bytes from `take_output`, and recycles their buffer.
+    /// Reports that the kernel has accepted the bytes from `take_output`, and recycles their
+    /// buffer.
     pub fn sent(&mut self, id: ConnId, buffer: Vec<u8>) {
         self.ctx.actions.recycle_output(buffer);
         self.with_conn(id, |shard, conn| {
@@ -90,7 +116,9 @@ impl Shard {
 
     /// Reports that the socket is closed.
     pub fn closed(&mut self, id: ConnId) {
-        let Some(mut conn) = self.ctx.conns.check_out(id) else { return };
+        let Some(mut conn) = self.ctx.conns.check_out(id) else {
+            return;
+        };
         self.ctx.release_resources(&mut conn);
         self.forget_conn(&conn);
         self.ctx.conns.release(id);
@@ -112,19 +140,35 @@ impl Shard {
         });
     }
 
-    /// Handles a change of the leader generation or of whether the server is open. The old leader may or may not have ordered the requests
-    /// in flight, so their connections are closed before later requests can overtake them. A new generation does not affect other
-    /// connections.
+    /// Handles a change of the leader generation or of whether the server is open. The old leader
+    /// may or may not have ordered the requests in flight, so their connections are closed before
+    /// later requests can overtake them. A new generation does not affect other connections.
     pub(super) fn on_leader_generation(&mut self, generation: u32, open: bool) {
         let has_changed = self.ctx.submits.set_leader_generation(generation);
         self.ctx.open = open;
-        let is_undecided = |conn: &ClientConn| has_changed && conn.pending.iter().any(|p| matches!(p, QueuedRequest::Submitted(_)));
+        let is_undecided = |conn: &ClientConn| {
+            has_changed
+                && conn
+                    .pending
+                    .iter()
+                    .any(|p| matches!(p, QueuedRequest::Submitted(_)))
+        };
         // Four-letter commands need no leader.
         let is_writable = self.ctx.is_writable();
-        let is_unserved = |conn: &ClientConn| if conn.is_read_only() { is_writable } else { !open && conn.phase != ConnPhase::FourLetter };
+        let is_unserved = |conn: &ClientConn| {
+            if conn.is_read_only() {
+                is_writable
+            } else {
+                !open && conn.phase != ConnPhase::FourLetter
+            }
+        };
         self.close_where(|conn| is_unserved(conn) || is_undecided(conn));
         if has_changed {
-            self.readers.replays.marking_conns().into_iter().for_each(|id| self.with_conn(id, |shard, conn| shard.ctx.close(conn)));
+            self.readers
+                .replays
+                .marking_conns()
+                .into_iter()
+                .for_each(|id| self.with_conn(id, |shard, conn| shard.ctx.close(conn)));
         }
     }
 
@@ -133,10 +177,11 @@ impl Shard {
         self.close_where(|conn| conn.phase != ConnPhase::FourLetter);
     }
 
-    /// Closes `percentage` percent of the open connections, rounded, so that their clients move to other servers. Returns the number
-    /// closed.
+    /// Closes `percentage` percent of the open connections, rounded, so that their clients move to
+    /// other servers. Returns the number closed.
     pub fn shed(&mut self, percentage: usize) -> usize {
-        // Spread the selection evenly, because clients that connected together are often of the same kind.
+        // Spread the selection evenly, because clients that connected together are often of the
+        // same kind.
         let (share_of, mut open) = (|count: usize| (count * percentage + 50) / 100, 0);
         self.close_where(|conn| {
             open += usize::from(conn.phase == ConnPhase::Open);
@@ -144,9 +189,19 @@ impl Shard {
         })
     }
 
-    pub(super) fn close_where(&mut self, mut is_selected: impl FnMut(&ClientConn) -> bool) -> usize {
-        let ids: Vec<ConnId> = self.ctx.conns.iter().filter(|conn| is_selected(conn)).map(|conn| conn.id).collect();
-        ids.iter().for_each(|id| self.with_conn(*id, |shard, conn| shard.ctx.close(conn)));
+    pub(super) fn close_where(
+        &mut self,
+        mut is_selected: impl FnMut(&ClientConn) -> bool,
+    ) -> usize {
+        let ids: Vec<ConnId> = self
+            .ctx
+            .conns
+            .iter()
+            .filter(|conn| is_selected(conn))
+            .map(|conn| conn.id)
+            .collect();
+        ids.iter()
+            .for_each(|id| self.with_conn(*id, |shard, conn| shard.ctx.close(conn)));
         ids.len()
     }
 
@@ -160,12 +215,16 @@ impl Shard {
 
     /// Returns whether shutdown has stopped reading from all connections.
     pub fn is_draining_all(&self) -> bool {
-        self.shutdown.as_ref().is_some_and(|shutdown| shutdown.draining_slots() == self.ctx.conns.slot_count())
+        self.shutdown
+            .as_ref()
+            .is_some_and(|shutdown| shutdown.draining_slots() == self.ctx.conns.slot_count())
     }
 
     /// Stops reading from the connections that are due to close.
     pub(super) fn advance_shutdown(&mut self) {
-        let Some(shutdown) = &mut self.shutdown else { return };
+        let Some(shutdown) = &mut self.shutdown else {
+            return;
+        };
         for slot in shutdown.advance(&self.ctx.conns, self.ctx.config.alone, self.ctx.now_ms) {
             if let Some(id) = self.ctx.conns.id_in_slot(slot) {
                 self.ctx.actions.push(ShardAction::Pause(id));

@@ -1,7 +1,8 @@
 //! The change feed consumers of one shard, at most one per connection.
 //!
-//! A consumer that has caught up is *idle*: it is listed under the common ancestor of its paths and costs nothing until a batch changes a node
-//! there. Its cursor is implicitly at the shard's last batch.
+//! A consumer that has caught up is *idle*: it is listed under the common ancestor of its paths and
+//! costs nothing until a batch changes a node there. Its cursor is implicitly at the shard's last
+//! batch.
 
 use super::readers::{Reader, ReaderQueue};
 use crate::conn_id::ConnId;
@@ -19,7 +20,8 @@ pub(super) const PATH_BYTES_MAX: usize = 4096;
 
 /// Maximum number of paths in one feed.
 pub(super) const PATHS_MAX: usize = 64;
-/// Interval at which the feed mark is repeated, for members that have joined or lost their data since.
+/// Interval at which the feed mark is repeated, for members that have joined or lost their data
+/// since.
 const MARK_EVERY_MS: u64 = 60_000;
 
 /// The nodes that a consumer follows.
@@ -32,27 +34,43 @@ pub(super) struct FeedPaths {
 }
 
 impl FeedPaths {
-    /// A path below another is kept, because an unreadable node between them may hide it from the other.
+    /// A path below another is kept, because an unreadable node between them may hide it from the
+    /// other.
     pub(super) fn new(requested: &[&str], is_recursive: bool) -> FeedPaths {
         let mut paths = requested.to_vec();
         paths.sort_unstable();
         paths.dedup();
         let is_common = |top: &&str| paths.iter().all(|path| path::is_within(path, top));
-        let top = std::iter::successors(Some(paths[0]), |at| path::parent(at)).find(is_common).expect("the root is above every path");
+        let top = std::iter::successors(Some(paths[0]), |at| path::parent(at))
+            .find(is_common)
+            .expect("the root is above every path");
         FeedPaths {
             top: top.into(),
-            several: paths.iter().filter(|_| paths.len() > 1).map(|path| Box::from(*path)).collect(),
+            several: paths
+                .iter()
+                .filter(|_| paths.len() > 1)
+                .map(|path| Box::from(*path))
+                .collect(),
             is_recursive,
         }
     }
 
     pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = &str> {
-        self.several.iter().map(|path| &**path).chain(self.several.is_empty().then_some(&*self.top))
+        self.several
+            .iter()
+            .map(|path| &**path)
+            .chain(self.several.is_empty().then_some(&*self.top))
     }
 
     /// Returns the nearest path through which the consumer follows a node.
     pub(super) fn above(&self, changed: &str) -> Option<&str> {
-        self.iter().rfind(|path| if self.is_recursive { path::is_within(changed, path) } else { changed == *path })
+        self.iter().rfind(|path| {
+            if self.is_recursive {
+                path::is_within(changed, path)
+            } else {
+                changed == *path
+            }
+        })
     }
 
     /// Returns the list of `top` that the consumer joins when it is idle.
@@ -77,12 +95,16 @@ impl FeedMarks {
     }
 
     pub(super) fn on_mark(&mut self, now_ms: u64) {
-        *self = FeedMarks { last_ms: Some(now_ms), has_changes_since: false };
+        *self = FeedMarks {
+            last_ms: Some(now_ms),
+            has_changes_since: false,
+        };
     }
 
     /// Whether a feed that starts now logs a mark.
     pub(super) fn is_stale(&self, now_ms: u64) -> bool {
-        self.last_ms.is_none_or(|last_ms| now_ms >= last_ms + MARK_EVERY_MS)
+        self.last_ms
+            .is_none_or(|last_ms| now_ms >= last_ms + MARK_EVERY_MS)
     }
 
     /// Whether a running feed does. An idle ensemble stays idle.
@@ -103,14 +125,16 @@ pub(super) struct Consumer {
     pub progress_ms: u64,
     /// The position in the last message that had one.
     pub reported: Option<Zxid>,
-    /// The time of the last message, or of the request. It lags while a snapshot is taken too slowly.
+    /// The time of the last message, or of the request. It lags while a snapshot is taken too
+    /// slowly.
     pub sent_ms: u64,
     pub is_idle: bool,
 }
 
 impl Consumer {
     pub(super) fn is_progress_due(&self, zxid: Zxid, now_ms: u64) -> bool {
-        self.reported.is_none_or(|reported| reported != zxid && now_ms >= self.sent_ms + self.progress_ms)
+        self.reported
+            .is_none_or(|reported| reported != zxid && now_ms >= self.sent_ms + self.progress_ms)
     }
 }
 
@@ -135,12 +159,20 @@ pub(super) struct Consumers {
 }
 
 fn find(by_conn: &mut [Option<Box<(ConnId, Consumer)>>], id: ConnId) -> Option<&mut Consumer> {
-    by_conn.get_mut(id.slot())?.as_deref_mut().filter(|(own, _)| *own == id).map(|(_, consumer)| consumer)
+    by_conn
+        .get_mut(id.slot())?
+        .as_deref_mut()
+        .filter(|(own, _)| *own == id)
+        .map(|(_, consumer)| consumer)
 }
 
 #[inline]
 fn prefetch_consumer(by_conn: &[Option<Box<(ConnId, Consumer)>>], id: ConnId) {
-    by_conn.get(id.slot()).into_iter().flatten().for_each(|entry| prefetch::value(&**entry));
+    by_conn
+        .get(id.slot())
+        .into_iter()
+        .flatten()
+        .for_each(|entry| prefetch::value(&**entry));
 }
 
 impl Consumers {
@@ -149,7 +181,10 @@ impl Consumers {
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (ConnId, &Consumer)> {
-        self.by_conn.iter().flatten().map(|entry| (entry.0, &entry.1))
+        self.by_conn
+            .iter()
+            .flatten()
+            .map(|entry| (entry.0, &entry.1))
     }
 
     pub(super) fn get_mut(&mut self, id: ConnId) -> Option<&mut Consumer> {
@@ -167,15 +202,30 @@ impl Consumers {
         let of_path = self.by_path.entry(consumer.paths.top);
         consumer.paths.top = of_path.key().clone();
         of_path.or_default().count += 1;
-        self.by_conn.resize_with(self.by_conn.len().max(id.slot() + 1), || None);
-        assert!(self.by_conn[id.slot()].replace(Box::new((id, consumer))).is_none(), "a connection has one feed");
+        self.by_conn
+            .resize_with(self.by_conn.len().max(id.slot() + 1), || None);
+        assert!(
+            self.by_conn[id.slot()]
+                .replace(Box::new((id, consumer)))
+                .is_none(),
+            "a connection has one feed"
+        );
     }
 
     /// Returns whether the connection had a consumer.
     pub(super) fn remove(&mut self, id: ConnId) -> bool {
-        let Some(entry) = self.by_conn.get_mut(id.slot()).and_then(|entry| entry.take_if(|entry| entry.0 == id)) else { return false };
+        let Some(entry) = self
+            .by_conn
+            .get_mut(id.slot())
+            .and_then(|entry| entry.take_if(|entry| entry.0 == id))
+        else {
+            return false;
+        };
         let (_, consumer) = *entry;
-        let of_path = self.by_path.get_mut(&consumer.paths.top).expect("every consumer is counted");
+        let of_path = self
+            .by_path
+            .get_mut(&consumer.paths.top)
+            .expect("every consumer is counted");
         if consumer.is_idle {
             of_path.idle[consumer.paths.idle_list()].retain(|idle| *idle != id);
             self.idle_count -= 1;
@@ -189,15 +239,33 @@ impl Consumers {
 
     /// Lists a consumer that has caught up.
     pub(super) fn set_idle(&mut self, id: ConnId) {
-        let Some(consumer) = find(&mut self.by_conn, id).filter(|consumer| !consumer.is_idle) else { return };
+        let Some(consumer) = find(&mut self.by_conn, id).filter(|consumer| !consumer.is_idle)
+        else {
+            return;
+        };
         (consumer.is_idle, consumer.ahead) = (true, None);
         self.idle_count += 1;
-        self.by_path.get_mut(&consumer.paths.top).expect("every consumer is counted").idle[consumer.paths.idle_list()].push(id);
+        self.by_path
+            .get_mut(&consumer.paths.top)
+            .expect("every consumer is counted")
+            .idle[consumer.paths.idle_list()]
+        .push(id);
     }
 
-    /// Wakes the idle consumers that a batch may concern. `start`: the position before it. `batch` is `None` if it was not recorded.
-    pub(super) fn on_batch(&mut self, batch: Option<&ChangeBatch>, start: FeedPosition, readers: &mut ReaderQueue) {
-        let Consumers { by_conn, by_path, idle_count, .. } = self;
+    /// Wakes the idle consumers that a batch may concern. `start`: the position before it. `batch`
+    /// is `None` if it was not recorded.
+    pub(super) fn on_batch(
+        &mut self,
+        batch: Option<&ChangeBatch>,
+        start: FeedPosition,
+        readers: &mut ReaderQueue,
+    ) {
+        let Consumers {
+            by_conn,
+            by_path,
+            idle_count,
+            ..
+        } = self;
         let mut wake = |idle: &mut Vec<ConnId>| {
             let count = idle.len();
             idle.iter().for_each(|id| prefetch_consumer(by_conn, *id));
@@ -208,19 +276,42 @@ impl Consumers {
             }
             count
         };
-        // Searching for every change of a very large batch would stall the shard, whereas the consumers' own scans have a budget.
-        let Some(batch) = batch.filter(|batch| !batch.is_restore && batch.changes.len() <= BATCH_TXNS_MAX) else {
-            *idle_count -= by_path.values_mut().flat_map(|of_path| &mut of_path.idle).map(wake).sum::<usize>();
+        // Searching for every change of a very large batch would stall the shard, whereas the
+        // consumers' own scans have a budget.
+        let Some(batch) =
+            batch.filter(|batch| !batch.is_restore && batch.changes.len() <= BATCH_TXNS_MAX)
+        else {
+            *idle_count -= by_path
+                .values_mut()
+                .flat_map(|of_path| &mut of_path.idle)
+                .map(wake)
+                .sum::<usize>();
             return;
         };
         // Few paths are compared with a change faster than its ancestors are looked up.
         if by_path.len() <= SCANNED_PATHS_MAX {
-            for (top, PathConsumers { idle: [plain, recursive], .. }) in by_path {
-                let mut changed = batch.changes.iter().map(|change| batch.path(change)).filter(|changed| path::is_within(changed, top));
+            for (
+                top,
+                PathConsumers {
+                    idle: [plain, recursive],
+                    ..
+                },
+            ) in by_path
+            {
+                let mut changed = batch
+                    .changes
+                    .iter()
+                    .map(|change| batch.path(change))
+                    .filter(|changed| path::is_within(changed, top));
                 while !(plain.is_empty() && recursive.is_empty())
                     && let Some(changed) = changed.next()
                 {
-                    *idle_count -= wake(recursive) + if top.len() == changed.len() { wake(plain) } else { 0 };
+                    *idle_count -= wake(recursive)
+                        + if top.len() == changed.len() {
+                            wake(plain)
+                        } else {
+                            0
+                        };
                 }
             }
             return;
@@ -230,9 +321,20 @@ impl Consumers {
                 return;
             }
             let changed = batch.path(change);
-            for at in std::iter::successors(Some(changed), |at| path::parent(at)).filter(|at| at.len() <= PATH_BYTES_MAX) {
-                if let Some(PathConsumers { idle: [plain, recursive], .. }) = by_path.get_mut(at) {
-                    *idle_count -= wake(recursive) + if at.len() == changed.len() { wake(plain) } else { 0 };
+            for at in std::iter::successors(Some(changed), |at| path::parent(at))
+                .filter(|at| at.len() <= PATH_BYTES_MAX)
+            {
+                if let Some(PathConsumers {
+                    idle: [plain, recursive],
+                    ..
+                }) = by_path.get_mut(at)
+                {
+                    *idle_count -= wake(recursive)
+                        + if at.len() == changed.len() {
+                            wake(plain)
+                        } else {
+                            0
+                        };
                 }
             }
         }
@@ -247,8 +349,17 @@ impl Consumers {
     }
 
     pub(super) fn assert_invariants(&self) {
-        let listed: usize = self.by_path.values().flat_map(|of_path| &of_path.idle).map(Vec::len).sum();
+        let listed: usize = self
+            .by_path
+            .values()
+            .flat_map(|of_path| &of_path.idle)
+            .map(Vec::len)
+            .sum();
         let idle = self.iter().filter(|(_, consumer)| consumer.is_idle).count();
-        assert_eq!((listed, idle), (self.idle_count, self.idle_count), "idle consumers");
+        assert_eq!(
+            (listed, idle),
+            (self.idle_count, self.idle_count),
+            "idle consumers"
+        );
     }
 }

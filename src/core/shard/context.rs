@@ -1,4 +1,5 @@
-//! The state that all handlers of a shard borrow: the view of the tree, the clock, the connections, and the queues for output.
+//! The state that all handlers of a shard borrow: the view of the tree, the clock, the connections,
+//! and the queues for output.
 
 use super::actions::ActionQueue;
 use super::audit::ShardAuditLog;
@@ -61,7 +62,11 @@ pub(super) struct ShardContext {
 }
 
 impl ShardContext {
-    pub(super) fn new(config: ShardConfig, state: Arc<TreeView>, budgets: Arc<SharedBudgets>) -> ShardContext {
+    pub(super) fn new(
+        config: ShardConfig,
+        state: Arc<TreeView>,
+        budgets: Arc<SharedBudgets>,
+    ) -> ShardContext {
         ShardContext {
             keeper: Arc::default(),
             iteration: 0,
@@ -92,19 +97,32 @@ impl ShardContext {
         self.open && !self.quorum_lost
     }
 
-    /// Like [`Shard::with_conn`](super::Shard::with_conn), for an `f` that does not close the connection.
-    pub(super) fn send_to(&mut self, id: ConnId, f: impl FnOnce(&mut ShardContext, &mut ClientConn)) {
-        let Some(mut conn) = self.conns.check_out(id) else { return };
+    /// Like [`Shard::with_conn`](super::Shard::with_conn), for an `f` that does not close the
+    /// connection.
+    pub(super) fn send_to(
+        &mut self,
+        id: ConnId,
+        f: impl FnOnce(&mut ShardContext, &mut ClientConn),
+    ) {
+        let Some(mut conn) = self.conns.check_out(id) else {
+            return;
+        };
         let phase = conn.phase;
         f(self, &mut conn);
-        assert_eq!(conn.phase, phase, "the shard's components must learn of a new phase");
+        assert_eq!(
+            conn.phase, phase,
+            "the shard's components must learn of a new phase"
+        );
         self.actions.queue_flush(&mut conn);
         self.conns.check_in(conn);
     }
 
     /// Returns whether there is time to serve a local request now, and memory for its response.
     pub(super) fn may_serve(&self, conn: &ClientConn, frame: &[u8]) -> bool {
-        let (queued, limit) = (self.conns.queued_bytes_with(conn), self.config.bounds.queued_bytes_max as u64);
+        let (queued, limit) = (
+            self.conns.queued_bytes_with(conn),
+            self.config.bounds.queued_bytes_max as u64,
+        );
         if !self.scheduler.is_round_spent() && queued < limit {
             return true;
         }
@@ -112,11 +130,17 @@ impl ShardContext {
             return false;
         }
         let cost = cost::held_reply_bytes(&self.state, conn.session, frame, 0) as u64;
-        self.scheduler.has_time(conn, cost) && cost::may_take(queued, limit, conn.queued() as u64, cost)
+        self.scheduler.has_time(conn, cost)
+            && cost::may_take(queued, limit, conn.queued() as u64, cost)
     }
 
     #[inline]
-    pub(super) fn read_context<'a>(&'a mut self, watches: &'a mut Watches, conn: &ClientConn, ids: &'a Identities) -> ReadContext<'a> {
+    pub(super) fn read_context<'a>(
+        &'a mut self,
+        watches: &'a mut Watches,
+        conn: &ClientConn,
+        ids: &'a Identities,
+    ) -> ReadContext<'a> {
         self.read_context_and_profile(watches, conn, ids).0
     }
 
@@ -127,24 +151,65 @@ impl ShardContext {
         conn: &ClientConn,
         ids: &'a Identities,
     ) -> (ReadContext<'a>, &'a KeeperProfile) {
-        let context = ReadContext::new(&self.config, &self.state, watches, &mut self.children_cache, ids);
+        let context = ReadContext::new(
+            &self.config,
+            &self.state,
+            watches,
+            &mut self.children_cache,
+            ids,
+        );
         let (work_max, of_keeper) = (self.config.read_work_max, conn.of_keeper);
-        (ReadContext { conn: conn.id, session: conn.session, work_max, of_keeper, ..context }, &self.keeper)
+        (
+            ReadContext {
+                conn: conn.id,
+                session: conn.session,
+                work_max,
+                of_keeper,
+                ..context
+            },
+            &self.keeper,
+        )
     }
 
-    /// Sends a request to the sequencer and queues it on the connection. Its response will contain `echo`.
-    pub(super) fn submit(&mut self, conn: &mut ClientConn, xid: i32, opcode: i32, body: &[u8], echo: &[u8], cost: u64) {
+    /// Sends a request to the sequencer and queues it on the connection. Its response will contain
+    /// `echo`.
+    pub(super) fn submit(
+        &mut self,
+        conn: &mut ClientConn,
+        xid: i32,
+        opcode: i32,
+        body: &[u8],
+        echo: &[u8],
+        cost: u64,
+    ) {
         let (sequence, ids_bytes) = self.submits.push_request(conn, opcode, body);
         if self.audit.is_enabled() {
-            self.audit.on_submitted(conn, sequence, opcode, body, self.now_ms);
+            self.audit
+                .on_submitted(conn, sequence, opcode, body, self.now_ms);
         }
-        conn.write_bytes_max = if conn.ordered_work == 0 { body.len() } else { conn.write_bytes_max.max(body.len()) };
+        conn.write_bytes_max = if conn.ordered_work == 0 {
+            body.len()
+        } else {
+            conn.write_bytes_max.max(body.len())
+        };
         let price = cost + ids_bytes as u64 * cost::IDENTITIES_BYTE;
         let changes_before = self.scheduler.on_submitted(conn, price);
-        conn.submitted(SubmittedRequest { sequence, xid, opcode, at_us: self.now_us, echo_bytes: echo.len(), price, changes_before }, echo);
+        conn.submitted(
+            SubmittedRequest {
+                sequence,
+                xid,
+                opcode,
+                at_us: self.now_us,
+                echo_bytes: echo.len(),
+                price,
+                changes_before,
+            },
+            echo,
+        );
     }
 
-    /// Closes the connection. The components outside the context forget it when [`Shard::with_conn`](super::Shard::with_conn) returns.
+    /// Closes the connection. The components outside the context forget it when
+    /// [`Shard::with_conn`](super::Shard::with_conn) returns.
     pub(super) fn close(&mut self, conn: &mut ClientConn) {
         if conn.phase != ConnPhase::Closing {
             self.release_resources(conn);
@@ -153,11 +218,14 @@ impl ShardContext {
         }
     }
 
-    /// Moves the connection to phase `Closing` and removes it from the context. Pending session activity is still reported.
+    /// Moves the connection to phase `Closing` and removes it from the context. Pending session
+    /// activity is still reported.
     pub(super) fn release_resources(&mut self, conn: &mut ClientConn) {
         conn.phase = ConnPhase::Closing;
         if conn.touched {
-            self.submits.push(ToSequencer::Touch { session: conn.session });
+            self.submits.push(ToSequencer::Touch {
+                session: conn.session,
+            });
         }
         self.sessions.detach(conn);
         self.submits.unstage(conn.id);
@@ -169,8 +237,14 @@ impl ShardContext {
     }
 
     /// Closes a connection that has hit a limit, and counts and logs that.
-    pub(super) fn close_at_limit(&mut self, conn: &mut ClientConn, limit: ClientLimit, reason: impl Display) {
-        self.metrics.on_limit(limit, conn.peer, || format!("closing connection: {reason}"));
+    pub(super) fn close_at_limit(
+        &mut self,
+        conn: &mut ClientConn,
+        limit: ClientLimit,
+        reason: impl Display,
+    ) {
+        self.metrics
+            .on_limit(limit, conn.peer, || format!("closing connection: {reason}"));
         self.close(conn);
     }
 }

@@ -1,8 +1,9 @@
 //! Limits the write work that all shards together have in the pipeline.
 //!
-//! A small write waits for everything already in the pipeline. To keep that delay independent of the number of shards, writes beyond a
-//! connection's small budget need *credit*, which shards borrow from one pool in FIFO order. For an *expensive* write, one that uses a
-//! shard's whole budget, the shard reserves a time slot instead. Small writes never touch the shared state.
+//! A small write waits for everything already in the pipeline. To keep that delay independent of
+//! the number of shards, writes beyond a connection's small budget need *credit*, which shards
+//! borrow from one pool in FIFO order. For an *expensive* write, one that uses a shard's whole
+//! budget, the shard reserves a time slot instead. Small writes never touch the shared state.
 
 use falconer_wire::limits::{LENT_WORK_MAX, ORDERED_WORK_MAX};
 use std::sync::Arc;
@@ -12,7 +13,8 @@ use std::sync::atomic::Ordering::Relaxed;
 /// Minimum amount borrowed at a time: a few hundred small writes.
 const BORROW_MIN: u64 = 500_000;
 
-/// Pipeline time shared by the shards of a server. The atomics protect no memory; they only decide which shard waits.
+/// Pipeline time shared by the shards of a server. The atomics protect no memory; they only decide
+/// which shard waits.
 #[derive(Default, Debug)]
 pub struct CreditPool {
     lent: AtomicU64,
@@ -25,7 +27,8 @@ pub struct CreditPool {
 impl CreditPool {
     fn lend(&self, ticket: u64, work: u64) -> bool {
         let more = |lent| (lent < LENT_WORK_MAX).then_some(lent + work);
-        self.served_ticket.load(Relaxed) == ticket && self.lent.try_update(Relaxed, Relaxed, more).is_ok()
+        self.served_ticket.load(Relaxed) == ticket
+            && self.lent.try_update(Relaxed, Relaxed, more).is_ok()
     }
 }
 
@@ -44,10 +47,14 @@ pub(super) struct CreditAccount {
 
 impl CreditAccount {
     pub(super) fn new(pool: Arc<CreditPool>) -> CreditAccount {
-        CreditAccount { pool, ..CreditAccount::default() }
+        CreditAccount {
+            pool,
+            ..CreditAccount::default()
+        }
     }
 
-    /// Returns whether a write of this cost may be submitted now. If not, the shard joins the queue.
+    /// Returns whether a write of this cost may be submitted now. If not, the shard joins the
+    /// queue.
     pub(super) fn covers(&mut self, cost: u64, now_us: u64) -> bool {
         if cost >= ORDERED_WORK_MAX {
             return self.has_slot(cost, now_us);
@@ -61,9 +68,16 @@ impl CreditAccount {
         self.unspent >= cost
     }
 
-    /// Reserves a slot twice as long as the write's cost, so that the pipeline is free of expensive writes half of the time.
+    /// Reserves a slot twice as long as the write's cost, so that the pipeline is free of expensive
+    /// writes half of the time.
     fn has_slot(&mut self, cost: u64, now_us: u64) -> bool {
-        let reserve = || self.pool.reserved_until_us.update(Relaxed, Relaxed, |until_us| until_us.max(now_us) + 2 * cost / 1000);
+        let reserve = || {
+            self.pool
+                .reserved_until_us
+                .update(Relaxed, Relaxed, |until_us| {
+                    until_us.max(now_us) + 2 * cost / 1000
+                })
+        };
         *self.slot_start_us.get_or_insert_with(reserve) <= now_us
     }
 
@@ -84,12 +98,14 @@ impl CreditAccount {
         }
     }
 
-    /// Records the completion of any write. Writes complete roughly in order, so it hardly matters which of them used credit.
+    /// Records the completion of any write. Writes complete roughly in order, so it hardly matters
+    /// which of them used credit.
     pub(super) fn on_completed(&mut self, cost: u64) {
         self.in_flight = self.in_flight.saturating_sub(cost);
     }
 
-    /// Borrows enough for any waiting write, if this shard is first in the queue and the pool has capacity.
+    /// Borrows enough for any waiting write, if this shard is first in the queue and the pool has
+    /// capacity.
     pub(super) fn claim(&mut self) {
         let Some(ticket) = self.ticket else { return };
         self.return_unused();
@@ -102,13 +118,15 @@ impl CreditAccount {
     /// Returns all credit that is not in flight to the pool.
     pub(super) fn return_unused(&mut self) {
         if self.borrowed > self.in_flight {
-            self.pool.lent.fetch_sub(self.borrowed - self.in_flight, Relaxed);
+            self.pool
+                .lent
+                .fetch_sub(self.borrowed - self.in_flight, Relaxed);
             (self.borrowed, self.unspent) = (self.in_flight, 0);
         }
     }
 
-    /// Returns whether the shard holds a ticket. If so it must not sleep for long, even if its writer is gone: other shards queue behind
-    /// it.
+    /// Returns whether the shard holds a ticket. If so it must not sleep for long, even if its
+    /// writer is gone: other shards queue behind it.
     pub(super) fn has_ticket(&self) -> bool {
         self.ticket.is_some()
     }
@@ -137,7 +155,8 @@ mod tests {
     #[test]
     fn busy_shards_get_equal_shares_of_the_pool() {
         let pool = Arc::<CreditPool>::default();
-        let (mut shards, mut written) = ([(); 16].map(|()| CreditAccount::new(pool.clone())), [0; 16]);
+        let (mut shards, mut written) =
+            ([(); 16].map(|()| CreditAccount::new(pool.clone())), [0; 16]);
         let mut in_flight = std::collections::VecDeque::new();
         for _ in 0..1600 {
             in_flight.extend((0..16).filter(|k| iterate(&mut shards[*k])));
@@ -147,9 +166,14 @@ mod tests {
                 written[k] += 1;
             }
         }
-        assert!(written.iter().all(|count| (95..=105).contains(count)), "{written:?}");
+        assert!(
+            written.iter().all(|count| (95..=105).contains(count)),
+            "{written:?}"
+        );
         // The writers disconnect while their shards are queued.
-        in_flight.into_iter().for_each(|k| shards[k].on_completed(COST));
+        in_flight
+            .into_iter()
+            .for_each(|k| shards[k].on_completed(COST));
         for k in (0..16).cycle().take(16 * 17) {
             shards[k].claim();
             shards[k].return_unused();

@@ -1,6 +1,8 @@
-//! Sends watch events to connections, in order with their responses, and closes connections that cannot keep up.
+//! Sends watch events to connections, in order with their responses, and closes connections that
+//! cannot keep up.
 //!
-//! An event for a node that the connection may not read is audited instead of sent, and still consumes its one-shot watch (T10).
+//! An event for a node that the connection may not read is audited instead of sent, and still
+//! consumes its one-shot watch (T10).
 
 use super::audit::ShardAuditLog;
 use super::client_limit::ClientLimit;
@@ -18,19 +20,35 @@ use crate::watch::PendingWatchEvent;
 use falconer_wire::limits::{ARREARS_BYTES_MAX, SMALL_SHARE, URGENT_EVENT_WORK_MAX};
 use std::sync::Arc;
 
-/// Event work allowed per connection once the iteration's budget is spent: about fifty events, on a few watched paths.
+/// Event work allowed per connection once the iteration's budget is spent: about fifty events, on a
+/// few watched paths.
 const FEW_EVENTS_WORK: u64 = SMALL_SHARE / OVERDUE_MAX;
 const FEW_PATHS: usize = 8;
 
 impl Shard {
-    /// Fires the watches for transaction `step`, now or later. Returns the approximate number of events fired now.
+    /// Fires the watches for transaction `step`, now or later. Returns the approximate number of
+    /// events fired now.
     pub(super) fn fire_watches(&mut self, committed: &Arc<CommittedBatch>, step: usize) -> usize {
         let (zxid, count) = (self.ctx.applied, committed.step(step).changes.len());
         let admitted = self.delivery.admit_changes(count);
-        let changes = ChangeRange { zxid, step, range: 0..admitted };
-        let notified = changes.for_each_event(committed, self, Shard::watches, |shard, event, _| shard.notify_watchers(event));
+        let changes = ChangeRange {
+            zxid,
+            step,
+            range: 0..admitted,
+        };
+        let notified =
+            changes.for_each_event(committed, self, Shard::watches, |shard, event, _| {
+                shard.notify_watchers(event)
+            });
         if admitted < count {
-            self.delivery.defer_changes(committed, ChangeRange { zxid, step, range: admitted..count });
+            self.delivery.defer_changes(
+                committed,
+                ChangeRange {
+                    zxid,
+                    step,
+                    range: admitted..count,
+                },
+            );
         }
         notified
     }
@@ -40,8 +58,20 @@ impl Shard {
         if let Some(fired) = self.delivery.take_fired() {
             for id in &fired.conns {
                 self.with_conn(ConnId(*id), |shard, conn| {
-                    let ShardContext { config, metrics, audit, .. } = &mut shard.ctx;
-                    send_event(conn, event.encoded_as(&fired.frame), &AclResultCache::default(), config, metrics, audit);
+                    let ShardContext {
+                        config,
+                        metrics,
+                        audit,
+                        ..
+                    } = &mut shard.ctx;
+                    send_event(
+                        conn,
+                        event.encoded_as(&fired.frame),
+                        &AclResultCache::default(),
+                        config,
+                        metrics,
+                        audit,
+                    );
                     shard.ctx.enforce_event_limit(conn);
                 });
             }
@@ -52,11 +82,15 @@ impl Shard {
 }
 
 impl WatchDelivery {
-    /// Delivers backlogged events to an idle connection. While the backlog exceeds its memory limit, a connection with more than a few
-    /// events is closed.
+    /// Delivers backlogged events to an idle connection. While the backlog exceeds its memory
+    /// limit, a connection with more than a few events is closed.
     pub(super) fn deliver_backlog(&mut self, ctx: &mut ShardContext, conn: &mut ClientConn) {
         let is_full = self.watches().backlog_bytes() > ARREARS_BYTES_MAX;
-        let work_max = if is_full { SMALL_SHARE } else { ctx.config.event_work_max };
+        let work_max = if is_full {
+            SMALL_SHARE
+        } else {
+            ctx.config.event_work_max
+        };
         if !self.send_backlog(ctx, conn, work_max) && is_full {
             ctx.close_lagging_watcher(conn);
         }
@@ -74,7 +108,10 @@ impl WatchDelivery {
         }
         let (is_caught_up, before) = (self.try_catch_up(ctx, conn), conn.output.len());
         respond(ctx, conn);
-        if is_caught_up || conn.output.len() <= before || falconer_wire::mutant!(RepliesOvertakeEvents) {
+        if is_caught_up
+            || conn.output.len() <= before
+            || falconer_wire::mutant!(RepliesOvertakeEvents)
+        {
             return;
         }
         let response = conn.output.split_off(before);
@@ -83,7 +120,8 @@ impl WatchDelivery {
         }
     }
 
-    /// Tries to deliver the connection's backlog and returns whether that succeeded. If not, the connection is queued.
+    /// Tries to deliver the connection's backlog and returns whether that succeeded. If not, the
+    /// connection is queued.
     #[inline]
     pub(super) fn try_catch_up(&mut self, ctx: &mut ShardContext, conn: &mut ClientConn) -> bool {
         !self.has_backlog() || conn.phase != ConnPhase::Open || self.catch_up_or_wait(ctx, conn)
@@ -94,7 +132,8 @@ impl WatchDelivery {
             false
         } else if ctx.scheduler.is_round_spent() {
             let search = self.watches().search_work(conn.id);
-            (search == 0 || ctx.scheduler.has_time(conn, search)) && self.send_backlog(ctx, conn, FEW_EVENTS_WORK)
+            (search == 0 || ctx.scheduler.has_time(conn, search))
+                && self.send_backlog(ctx, conn, FEW_EVENTS_WORK)
         } else {
             self.send_backlog(ctx, conn, ctx.config.event_work_max)
         };
@@ -104,7 +143,8 @@ impl WatchDelivery {
         is_caught_up
     }
 
-    /// Delivers the connection's backlog or closes it. Used before a response that cannot be delayed.
+    /// Delivers the connection's backlog or closes it. Used before a response that cannot be
+    /// delayed.
     pub(super) fn catch_up_urgently(&mut self, ctx: &mut ShardContext, conn: &mut ClientConn) {
         if self.try_catch_up(ctx, conn) {
             return;
@@ -118,10 +158,21 @@ impl WatchDelivery {
     }
 
     /// Sends backlogged events. Returns true if nothing is left to deliver.
-    fn send_backlog(&mut self, ctx: &mut ShardContext, conn: &mut ClientConn, work_max: u64) -> bool {
-        let ShardContext { config, metrics, audit, .. } = ctx;
-        let (work, is_caught_up) =
-            self.catch_up(conn, work_max, |conn, event, cache| send_event(conn, event, cache, config, metrics, audit));
+    fn send_backlog(
+        &mut self,
+        ctx: &mut ShardContext,
+        conn: &mut ClientConn,
+        work_max: u64,
+    ) -> bool {
+        let ShardContext {
+            config,
+            metrics,
+            audit,
+            ..
+        } = ctx;
+        let (work, is_caught_up) = self.catch_up(conn, work_max, |conn, event, cache| {
+            send_event(conn, event, cache, config, metrics, audit)
+        });
         ctx.scheduler.charge(conn, work);
         ctx.enforce_event_limit(conn);
         is_caught_up || conn.phase == ConnPhase::Closing
@@ -130,16 +181,29 @@ impl WatchDelivery {
 
 impl ShardContext {
     fn close_lagging_watcher(&mut self, conn: &mut ClientConn) {
-        self.close_at_limit(conn, ClientLimit::Events, "watch events cannot be delivered fast enough");
+        self.close_at_limit(
+            conn,
+            ClientLimit::Events,
+            "watch events cannot be delivered fast enough",
+        );
     }
 
-    /// Closes a connection with too many unread events. Backpressure cannot help: events occur even if its requests are not read.
+    /// Closes a connection with too many unread events. Backpressure cannot help: events occur even
+    /// if its requests are not read.
     fn enforce_event_limit(&mut self, conn: &mut ClientConn) {
         let (bounds, bytes) = (&self.config.bounds, conn.event_bytes);
         let is_memory_short = self.conns.queued_bytes_with(conn) > bounds.queued_bytes_max as u64;
-        let limit = if is_memory_short { SMALL_SHARE as usize } else { bounds.event_bytes_max };
+        let limit = if is_memory_short {
+            SMALL_SHARE as usize
+        } else {
+            bounds.event_bytes_max
+        };
         if bytes > limit && conn.phase == ConnPhase::Open {
-            self.close_at_limit(conn, ClientLimit::Events, format_args!("{bytes} bytes of unread watch events, limit is {limit}"));
+            self.close_at_limit(
+                conn,
+                ClientLimit::Events,
+                format_args!("{bytes} bytes of unread watch events, limit is {limit}"),
+            );
         }
     }
 }
@@ -156,7 +220,10 @@ pub(super) fn send_event(
     if conn.phase != ConnPhase::Open {
         return;
     }
-    if event.acl.is_none_or(|acl| cache.permits(&config.auth, acl, perm::READ, &conn.ids)) {
+    if event
+        .acl
+        .is_none_or(|acl| cache.permits(&config.auth, acl, perm::READ, &conn.ids))
+    {
         conn.add_event(event.frame);
         metrics.on_watch_event(event);
     } else if audit.is_enabled() {

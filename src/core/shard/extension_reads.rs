@@ -1,5 +1,6 @@
-//! The extensions that a shard serves from its view: filtered lists, lists with Stats and data, paged child lists, and checks outside a
-//! multi. A child's Stat, data and type are revealed only to clients that may read the child.
+//! The extensions that a shard serves from its view: filtered lists, lists with Stats and data,
+//! paged child lists, and checks outside a multi. A child's Stat, data and type are revealed only
+//! to clients that may read the child.
 
 use super::reads::{ReadContext, ReadResult};
 use crate::cost;
@@ -22,10 +23,20 @@ struct ListColumns {
 }
 
 impl ReadContext<'_> {
-    /// Appends the response record of an extension. `watch`: whether to set the watch that the request asks for.
-    pub(crate) fn extension(&mut self, extension: &ExtensionRequest<'_>, watch: bool, out: &mut Vec<u8>) -> ReadResult {
+    /// Appends the response record of an extension. `watch`: whether to set the watch that the
+    /// request asks for.
+    pub(crate) fn extension(
+        &mut self,
+        extension: &ExtensionRequest<'_>,
+        watch: bool,
+        out: &mut Vec<u8>,
+    ) -> ReadResult {
         let path = match extension {
-            ExtensionRequest::FilteredList { path, filter: ChildFilter::All, .. } => {
+            ExtensionRequest::FilteredList {
+                path,
+                filter: ChildFilter::All,
+                ..
+            } => {
                 self.get_children(path, false, true, out)?;
                 path
             }
@@ -33,25 +44,54 @@ impl ReadContext<'_> {
                 self.list(path, *filter, None, out)?;
                 path
             }
-            ExtensionRequest::ListWithStatsAndData { path, filter, stats, data, .. } => {
-                self.list(path, *filter, Some(ListColumns { stats: *stats, data: *data }), out)?;
+            ExtensionRequest::ListWithStatsAndData {
+                path,
+                filter,
+                stats,
+                data,
+                ..
+            } => {
+                self.list(
+                    path,
+                    *filter,
+                    Some(ListColumns {
+                        stats: *stats,
+                        data: *data,
+                    }),
+                    out,
+                )?;
                 path
             }
             ExtensionRequest::ChildrenPage(page) => {
                 self.page(page, out)?;
                 &page.path
             }
-            ExtensionRequest::CheckNotExists { path, version } => return self.check_not_exists(path, *version),
+            ExtensionRequest::CheckNotExists { path, version } => {
+                return self.check_not_exists(path, *version);
+            }
             ExtensionRequest::TypedStat { path } => {
                 let node = self.readable(path)?;
                 let (stat, _, owner) = node.stat_with_internals();
-                Stat { ephemeral_owner: owner, ..stat }.encode(out);
+                Stat {
+                    ephemeral_owner: owner,
+                    ..stat
+                }
+                .encode(out);
                 return Ok(());
             }
-            ExtensionRequest::CheckStat { path, version, stat } => {
+            ExtensionRequest::CheckStat {
+                path,
+                version,
+                stat,
+            } => {
                 let actual = self.readable(path)?.stat();
-                let matches = (*version == -1 || *version == actual.version) && stat_matches(&actual, stat);
-                return if matches { Ok(()) } else { Err(Code::BAD_VERSION) };
+                let matches =
+                    (*version == -1 || *version == actual.version) && stat_matches(&actual, stat);
+                return if matches {
+                    Ok(())
+                } else {
+                    Err(Code::BAD_VERSION)
+                };
             }
             other => unreachable!("{other:?} is not served by a shard"),
         };
@@ -69,16 +109,31 @@ impl ReadContext<'_> {
         }
     }
 
-    /// Charges for examining more than the names of children, which counts against the size limit of a list.
+    /// Charges for examining more than the names of children, which counts against the size limit
+    /// of a list.
     pub(super) fn visit_children(&self, count: u64) -> ReadResult {
         self.add_work(count * cost::CHILD);
-        if self.spent.get() as usize > self.bounds.list_bytes_max() { Err(Code::BAD_ARGUMENTS) } else { Ok(()) }
+        if self.spent.get() as usize > self.bounds.list_bytes_max() {
+            Err(Code::BAD_ARGUMENTS)
+        } else {
+            Ok(())
+        }
     }
 
-    /// Lists the children that pass the filter. If the list reveals more than names, one unreadable child fails the request.
-    fn list(&self, path: &str, filter: ChildFilter, columns: Option<ListColumns>, out: &mut Vec<u8>) -> ReadResult {
+    /// Lists the children that pass the filter. If the list reveals more than names, one unreadable
+    /// child fails the request.
+    fn list(
+        &self,
+        path: &str,
+        filter: ChildFilter,
+        columns: Option<ListColumns>,
+        out: &mut Vec<u8>,
+    ) -> ReadResult {
         let node = self.readable(path)?;
-        let ListColumns { stats, data } = columns.unwrap_or(ListColumns { stats: false, data: false });
+        let ListColumns { stats, data } = columns.unwrap_or(ListColumns {
+            stats: false,
+            data: false,
+        });
         let reveals_more = filter != ChildFilter::All || stats || data;
         let mut listed: Vec<NodeRef<'_>> = Vec::new();
         let mut bytes = 0;
@@ -94,29 +149,52 @@ impl ReadContext<'_> {
             if reveals_more && !self.may_read(child) {
                 return Err(Code::NO_AUTH);
             }
-            bytes += 4 + child.name().len() + if stats { 68 } else { 0 } + if data { 4 + child.data_bytes() } else { 0 };
+            bytes += 4
+                + child.name().len()
+                + if stats { 68 } else { 0 }
+                + if data { 4 + child.data_bytes() } else { 0 };
             self.check_size(bytes)?;
             listed.push(child);
         }
         jute::write_i32(out, listed.len() as i32);
-        listed.iter().for_each(|child| jute::write_string(out, child.name()));
+        listed
+            .iter()
+            .for_each(|child| jute::write_string(out, child.name()));
         node.stat().encode(out);
         if columns.is_some() {
             jute::write_i32(out, if stats { listed.len() as i32 } else { 0 });
-            listed.iter().filter(|_| stats).for_each(|child| child.stat().encode(out));
+            listed
+                .iter()
+                .filter(|_| stats)
+                .for_each(|child| child.stat().encode(out));
             jute::write_i32(out, if data { listed.len() as i32 } else { 0 });
-            listed.iter().filter(|_| data).for_each(|child| jute::write_buffer(out, child.data()));
+            listed
+                .iter()
+                .filter(|_| data)
+                .for_each(|child| jute::write_buffer(out, child.data()));
         }
         Ok(())
     }
 
-    /// Lists one page of children. The cost depends on the page size, not on the number of children.
+    /// Lists one page of children. The cost depends on the page size, not on the number of
+    /// children.
     fn page(&self, page: &ChildrenPageRequest<'_>, out: &mut Vec<u8>) -> ReadResult {
-        let (Ok(names_max), Ok(bytes_max)) = (usize::try_from(page.names_max), usize::try_from(page.bytes_max)) else {
+        let (Ok(names_max), Ok(bytes_max)) = (
+            usize::try_from(page.names_max),
+            usize::try_from(page.bytes_max),
+        ) else {
             return Err(Code::BAD_ARGUMENTS);
         };
-        let names_max = if names_max == 0 { usize::MAX } else { names_max };
-        let bytes_max = if bytes_max == 0 { PAGE_BYTES_MAX } else { bytes_max.min(PAGE_BYTES_MAX) };
+        let names_max = if names_max == 0 {
+            usize::MAX
+        } else {
+            names_max
+        };
+        let bytes_max = if bytes_max == 0 {
+            PAGE_BYTES_MAX
+        } else {
+            bytes_max.min(PAGE_BYTES_MAX)
+        };
         let node = self.readable(&page.path)?;
         let mark = out.len();
         jute::write_i32(out, 0);
@@ -147,7 +225,8 @@ fn matches_filter(filter: ChildFilter, child: &NodeRef<'_>) -> bool {
     }
 }
 
-/// Returns the result type within a multiRead. Keeper reports a filtered list as getChildren2, which has the same record.
+/// Returns the result type within a multiRead. Keeper reports a filtered list as getChildren2,
+/// which has the same record.
 pub(crate) fn result_type_in_multi_read(extension: &ExtensionRequest<'_>) -> i32 {
     match extension {
         ExtensionRequest::FilteredList { .. } => opcode::GET_CHILDREN2,

@@ -1,5 +1,5 @@
-//! The connections of one shard that have no session yet: their deadlines, and the limit on handshakes in the pipeline. The
-//! handlers are in `connect`.
+//! The connections of one shard that have no session yet: their deadlines, and the limit on
+//! handshakes in the pipeline. The handlers are in `connect`.
 
 use super::conn::{ClientConn, ConnPhase};
 use super::connection_table::ConnectionTable;
@@ -7,9 +7,11 @@ use crate::conn_id::ConnId;
 use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeSet, VecDeque};
 
-/// Maximum handshakes per shard in the pipeline. Established sessions queue behind these and those of all other shards and servers.
+/// Maximum handshakes per shard in the pipeline. Established sessions queue behind these and those
+/// of all other shards and servers.
 const ATTACHING_MAX: usize = 64;
-/// New sessions wait while more than this many are being resumed, because the timeouts of those are running.
+/// New sessions wait while more than this many are being resumed, because the timeouts of those are
+/// running.
 const RESUMING_MANY: usize = 32;
 
 #[derive(Default)]
@@ -30,7 +32,9 @@ impl Handshakes {
 
     /// Pops a connection whose deadline has passed. It may have completed its handshake or closed.
     pub(super) fn pop_expired(&mut self, now_ms: u64) -> Option<ConnId> {
-        self.deadlines.pop_front_if(|(deadline_ms, _)| *deadline_ms <= now_ms).map(|(_, id)| id)
+        self.deadlines
+            .pop_front_if(|(deadline_ms, _)| *deadline_ms <= now_ms)
+            .map(|(_, id)| id)
     }
 
     pub(super) fn park(&mut self, id: ConnId, until_applied: Zxid) {
@@ -52,7 +56,11 @@ impl Handshakes {
 
     /// `session` is 0 for a new session.
     pub(super) fn begin_attaching(&mut self, conn: &mut ClientConn, session: i64) {
-        assert!(matches!(conn.phase, ConnPhase::Handshake | ConnPhase::Parked { .. }), "handshake in phase {:?}", conn.phase);
+        assert!(
+            matches!(conn.phase, ConnPhase::Handshake | ConnPhase::Parked { .. }),
+            "handshake in phase {:?}",
+            conn.phase
+        );
         (conn.phase, conn.session) = (ConnPhase::Attaching, session);
         self.attaching.insert(conn.id);
         self.resuming += usize::from(session != 0);
@@ -66,7 +74,17 @@ impl Handshakes {
     }
 
     pub(super) fn assert_invariants(&self, conns: &ConnectionTable) {
-        let attaching = || conns.iter().filter(|conn| conn.phase == ConnPhase::Attaching);
-        assert_eq!((self.attaching.len(), self.resuming), (attaching().count(), attaching().filter(|conn| conn.session != 0).count()));
+        let attaching = || {
+            conns
+                .iter()
+                .filter(|conn| conn.phase == ConnPhase::Attaching)
+        };
+        assert_eq!(
+            (self.attaching.len(), self.resuming),
+            (
+                attaching().count(),
+                attaching().filter(|conn| conn.session != 0).count()
+            )
+        );
     }
 }

@@ -1,13 +1,14 @@
-//! A connection's buffer of received but unexecuted bytes. Requests are consumed from the front, possibly thousands one by one, and each
-//! byte is moved at most once on average.
+//! A connection's buffer of received but unexecuted bytes. Requests are consumed from the front,
+//! possibly thousands one by one, and each byte is moved at most once on average.
 
 use falconer_wire::limits::FRAME_BYTES_CEILING;
 
-/// Moving more than this would stall the event loop, so capacity for the whole frame or the longest setWatches is reserved at once. Its
-/// pages are only allocated on first use.
+/// Moving more than this would stall the event loop, so capacity for the whole frame or the longest
+/// setWatches is reserved at once. Its pages are only allocated on first use.
 const LONG_BYTES: usize = 2 << 20;
 
-/// The buffer grows towards the length of a partial frame by at most this factor, so that a false length reserves little.
+/// The buffer grows towards the length of a partial frame by at most this factor, so that a false
+/// length reserves little.
 const GROWTH_MAX: usize = 16;
 
 /// Buffered input of one connection.
@@ -45,11 +46,19 @@ impl InputBuffer {
         if more <= self.bytes.spare_capacity_mut().len() {
             return;
         }
-        let frame_bytes = self.waiting().first_chunk().map_or(0, |len| u32::from_be_bytes(*len) as usize).min(FRAME_BYTES_CEILING);
+        let frame_bytes = self
+            .waiting()
+            .first_chunk()
+            .map_or(0, |len| u32::from_be_bytes(*len) as usize)
+            .min(FRAME_BYTES_CEILING);
         if self.bytes.len() > LONG_BYTES {
             self.bytes.reserve(frame_bytes.max(8 * LONG_BYTES));
         } else {
-            self.bytes.reserve(more + frame_bytes.min(GROWTH_MAX * self.waiting().len()).min(LONG_BYTES));
+            self.bytes.reserve(
+                more + frame_bytes
+                    .min(GROWTH_MAX * self.waiting().len())
+                    .min(LONG_BYTES),
+            );
         }
     }
 
@@ -78,7 +87,10 @@ mod tests {
             input.add(chunk);
             moves += usize::from(input.consumed == 0);
         }
-        assert!(taken == all && input.waiting() == all && moves < 3, "{moves}");
+        assert!(
+            taken == all && input.waiting() == all && moves < 3,
+            "{moves}"
+        );
         input.advance(all.len());
         assert!(input.is_empty() && input.bytes.capacity() == 0);
     }

@@ -1,6 +1,7 @@
 //! Inspection for operators, without a client connection: statistics, reads and watch listings.
 //!
-//! A read is served like that of a client with the same identities, but is not recorded. Writes and requests that set a watch are rejected.
+//! A read is served like that of a client with the same identities, but is not recorded. Writes and
+//! requests that set a watch are rejected.
 
 use super::conn::split_header;
 use super::connection_table::ConnectionUsage;
@@ -50,7 +51,12 @@ const WATCHES_MAX: usize = 2000;
 impl Shard {
     #[inline]
     pub fn stats(&self) -> ShardStats {
-        let ConnectionUsage { unparsed_bytes, queued_bytes, held_bytes, outstanding } = *self.ctx.conns.usage();
+        let ConnectionUsage {
+            unparsed_bytes,
+            queued_bytes,
+            held_bytes,
+            outstanding,
+        } = *self.ctx.conns.usage();
         ShardStats {
             connections: self.ctx.conns.count() as u64,
             outstanding,
@@ -76,21 +82,34 @@ impl Shard {
         &self.ctx.metrics.meter
     }
 
-    /// Takes the request samples, slowest writes and most expensive reads recorded since the last call.
+    /// Takes the request samples, slowest writes and most expensive reads recorded since the last
+    /// call.
     pub fn take_samples(&mut self) -> (Vec<RequestSample>, Vec<SlowRequest>) {
         self.ctx.metrics.take_samples()
     }
 
-    /// Serves a request frame (without length prefix) as a client with identities `ids`. The response includes its length prefix.
+    /// Serves a request frame (without length prefix) as a client with identities `ids`. The
+    /// response includes its length prefix.
     pub fn inspect(&mut self, frame: &[u8], ids: Vec<AuthId>) -> Vec<u8> {
         let mut out = Vec::new();
-        let Some((xid, op, body)) = split_header(frame) else { return out };
-        if is_sequenced(op) || Request::decode(op, body).is_ok_and(|request| watches_requested(&request).0 > 0) {
+        let Some((xid, op, body)) = split_header(frame) else {
+            return out;
+        };
+        if is_sequenced(op)
+            || Request::decode(op, body).is_ok_and(|request| watches_requested(&request).0 > 0)
+        {
             response::reply(&mut out, xid, self.ctx.state.applied(), Code::BAD_ARGUMENTS);
             return out;
         }
         let ids = Identities::new(ids);
-        ReadContext::new(&self.ctx.config, &self.ctx.state, self.delivery.watches_mut(), &mut self.ctx.children_cache, &ids).serve(
+        ReadContext::new(
+            &self.ctx.config,
+            &self.ctx.state,
+            self.delivery.watches_mut(),
+            &mut self.ctx.children_cache,
+            &ids,
+        )
+        .serve(
             &self.ctx.keeper,
             xid,
             op,
@@ -107,7 +126,13 @@ impl Shard {
         let known = watches.filter_map(|(id, path)| {
             let conn = self.ctx.conns.get(id)?;
             let (address, session) = (conn.peer.ip(), conn.session);
-            Some(WatchSample { stands_for, address, session, identity: shortened(&conn.ids.name()), path: shortened(path) })
+            Some(WatchSample {
+                stands_for,
+                address,
+                session,
+                identity: shortened(&conn.ids.name()),
+                path: shortened(path),
+            })
         });
         known.collect()
     }
@@ -115,16 +140,29 @@ impl Shard {
     /// Returns the page of data watches that starts at `from`, sized to fit one loop iteration.
     pub fn data_watches(&self, from: WatchTableCursor) -> WatchPage {
         let mut watches = Vec::new();
-        let list = |id, path: &str| watches.push((self.ctx.conns.get(id).map_or(0, |conn| conn.session), path.to_owned()));
-        WatchPage { next: self.watches().for_each_data(from, PAGE_BYTES_MAX, list), watches }
+        let list = |id, path: &str| {
+            watches.push((
+                self.ctx.conns.get(id).map_or(0, |conn| conn.session),
+                path.to_owned(),
+            ))
+        };
+        WatchPage {
+            next: self.watches().for_each_data(from, PAGE_BYTES_MAX, list),
+            watches,
+        }
     }
 
-    /// Returns up to `limit` of the clients that watch `path`, and their total number on this shard.
+    /// Returns up to `limit` of the clients that watch `path`, and their total number on this
+    /// shard.
     pub fn watchers(&self, path: &str, limit: usize) -> (Vec<NodeWatcher>, usize) {
         let found = self.watches().watchers(path);
         let known = found.iter().filter_map(|(id, from_above)| {
             let conn = self.ctx.conns.get(*id)?;
-            Some(NodeWatcher { session: conn.session, address: conn.peer.ip().to_canonical(), from_above: *from_above })
+            Some(NodeWatcher {
+                session: conn.session,
+                address: conn.peer.ip().to_canonical(),
+                from_above: *from_above,
+            })
         });
         (known.take(limit).collect(), found.len())
     }

@@ -1,4 +1,5 @@
-//! Throttles logins: after a failure, the address waits one second, however many attempts it makes concurrently.
+//! Throttles logins: after a failure, the address waits one second, however many attempts it makes
+//! concurrently.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -12,12 +13,16 @@ pub struct LoginThrottle(BTreeMap<IpAddr, u64>);
 impl LoginThrottle {
     /// Returns when the address may try again, or `None` if it may now.
     pub fn wait_until_ms(&self, address: IpAddr, now_ms: u64) -> Option<u64> {
-        self.0.get(&address.to_canonical()).copied().filter(|until_ms| *until_ms > now_ms)
+        self.0
+            .get(&address.to_canonical())
+            .copied()
+            .filter(|until_ms| *until_ms > now_ms)
     }
 
     /// Records a failed login.
     pub fn wrong(&mut self, address: IpAddr, now_ms: u64) {
-        self.0.insert(address.to_canonical(), now_ms + LOGIN_DELAY_MS);
+        self.0
+            .insert(address.to_canonical(), now_ms + LOGIN_DELAY_MS);
     }
 
     /// Removes expired entries.

@@ -1,9 +1,10 @@
 //! Reads that are too slow for a core that serves clients: long child lists and large multiReads.
 //!
-//! Another thread serves each from the view that was current when it was executed. Its watch is set at once and its response keeps its
-//! position in the output, so the client sees no difference. A shard runs one at a time, and starts none while unread responses are at
-//! their memory limit. The order is that of fair queuing: a read passes costlier ones of other connections, but only a bounded amount of
-//! later work passes it.
+//! Another thread serves each from the view that was current when it was executed. Its watch is set
+//! at once and its response keeps its position in the output, so the client sees no difference. A
+//! shard runs one at a time, and starts none while unread responses are at their memory limit. The
+//! order is that of fair queuing: a read passes costlier ones of other connections, but only a
+//! bounded amount of later work passes it.
 
 use super::ShardConfig;
 use super::audit::DeniedReads;
@@ -42,16 +43,30 @@ pub struct LongReply {
 
 impl LongRead {
     pub fn answer(self) -> LongReply {
-        let Some((xid, op, body)) = split_header(&self.frame) else { unreachable!("header was already parsed") };
+        let Some((xid, op, body)) = split_header(&self.frame) else {
+            unreachable!("header was already parsed")
+        };
         // Throwaway tables: the shard has already set the real watch.
-        let (mut watches, mut cache, ids) = (Watches::new([0; 16]), ChildListCache::default(), Identities::new(self.ids));
+        let (mut watches, mut cache, ids) = (
+            Watches::new([0; 16]),
+            ChildListCache::default(),
+            Identities::new(self.ids),
+        );
         let context = ReadContext::new(&self.config, &self.view, &mut watches, &mut cache, &ids);
-        let mut reads = ReadContext { session: self.session, of_keeper: self.of_keeper, ..context };
+        let mut reads = ReadContext {
+            session: self.session,
+            of_keeper: self.of_keeper,
+            ..context
+        };
         let (mut bytes, mut denied) = (Vec::new(), DeniedReads::new(self.config.audit.is_some()));
         reads.serve(&self.keeper, xid, op, body, &mut bytes, &mut denied);
         // An error may have replaced megabytes of partial response.
         bytes.shrink_to_fit();
-        LongReply { work: reads.work(bytes.len()), bytes, denied }
+        LongReply {
+            work: reads.work(bytes.len()),
+            bytes,
+            denied,
+        }
     }
 }
 
@@ -71,7 +86,8 @@ struct WaitingRead {
 /// The long reads of one shard. Each has a placeholder in its connection's output.
 #[derive(Default)]
 pub(super) struct LongReads {
-    /// By the value that `started_work` would have after the read if no other connection were waiting, and then by arrival.
+    /// By the value that `started_work` would have after the read if no other connection were
+    /// waiting, and then by arrival.
     waiting: BTreeMap<(u64, u64), WaitingRead>,
     arrivals: u64,
     /// The estimated work of all reads that have been started.
@@ -81,16 +97,45 @@ pub(super) struct LongReads {
 
 impl LongReads {
     /// Queues a long read. The connection executes nothing more until its response is ready.
-    pub(super) fn push(&mut self, conn: &mut ClientConn, frame: &[u8], ids: Rc<Identities>, at_us: u64, view: Arc<TreeView>) {
-        let Some((_, op, body)) = split_header(frame) else { unreachable!("header was already parsed") };
+    pub(super) fn push(
+        &mut self,
+        conn: &mut ClientConn,
+        frame: &[u8],
+        ids: Rc<Identities>,
+        at_us: u64,
+        view: Arc<TreeView>,
+    ) {
+        let Some((_, op, body)) = split_header(frame) else {
+            unreachable!("header was already parsed")
+        };
         let work = cost::of_long_read(&view, conn.session, op, body).max(READ_WORK_MAX);
         // The responses of one connection fill its placeholders in order.
-        let mut own = self.waiting.iter().rev().filter(|(_, waiting)| waiting.request.conn == conn.id);
-        let previous = if conn.backlog.has_placeholder() { own.next().map_or(0, |((due, _), _)| *due) } else { 0 };
+        let mut own = self
+            .waiting
+            .iter()
+            .rev()
+            .filter(|(_, waiting)| waiting.request.conn == conn.id);
+        let previous = if conn.backlog.has_placeholder() {
+            own.next().map_or(0, |((due, _), _)| *due)
+        } else {
+            0
+        };
         conn.append(None);
         self.arrivals += 1;
-        let request = LongReadRequest { conn: conn.id, frame: frame.into(), ids, at_us };
-        self.waiting.insert((previous.max(self.started_work) + work, self.arrivals), WaitingRead { request, view, work });
+        let request = LongReadRequest {
+            conn: conn.id,
+            frame: frame.into(),
+            ids,
+            at_us,
+        };
+        self.waiting.insert(
+            (previous.max(self.started_work) + work, self.arrivals),
+            WaitingRead {
+                request,
+                view,
+                work,
+            },
+        );
     }
 
     /// Starts the next read, unless one is in flight.
@@ -103,12 +148,31 @@ impl LongReads {
         if self.waiting.is_empty() || self.in_flight.is_some() {
             return None;
         }
-        let (_, WaitingRead { request, view, work }) = self.waiting.pop_first()?;
+        let (
+            _,
+            WaitingRead {
+                request,
+                view,
+                work,
+            },
+        ) = self.waiting.pop_first()?;
         self.started_work += work;
-        let ClientConn { session, of_keeper, .. } = *conns.get(request.conn).expect("reads of closed connections are cancelled");
+        let ClientConn {
+            session, of_keeper, ..
+        } = *conns
+            .get(request.conn)
+            .expect("reads of closed connections are cancelled");
         let LongReadRequest { frame, ids, .. } = self.in_flight.insert(request);
         let (config, keeper) = (config.clone(), keeper.clone());
-        Some(LongRead { config, keeper, view, frame: frame.clone(), ids: ids.list().to_vec(), session, of_keeper })
+        Some(LongRead {
+            config,
+            keeper,
+            view,
+            frame: frame.clone(),
+            ids: ids.list().to_vec(),
+            session,
+            of_keeper,
+        })
     }
 
     pub(super) fn finish(&mut self) -> LongReadRequest {
@@ -117,11 +181,16 @@ impl LongReads {
 
     /// Drops the queued reads of a closed connection.
     pub(super) fn cancel(&mut self, conn: ConnId) {
-        self.waiting.retain(|_, waiting| waiting.request.conn != conn);
+        self.waiting
+            .retain(|_, waiting| waiting.request.conn != conn);
     }
 
     /// Returns the connections that wait for a long read.
     pub(super) fn waiting_conns(&self) -> impl Iterator<Item = ConnId> {
-        self.waiting.values().map(|waiting| &waiting.request).chain(&self.in_flight).map(|request| request.conn)
+        self.waiting
+            .values()
+            .map(|waiting| &waiting.request)
+            .chain(&self.in_flight)
+            .map(|request| request.conn)
     }
 }

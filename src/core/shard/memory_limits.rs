@@ -1,4 +1,5 @@
-//! Enforces the limits on the total memory of connections, which all shards share (`budgets`), by closing the largest connections.
+//! Enforces the limits on the total memory of connections, which all shards share (`budgets`), by
+//! closing the largest connections.
 
 use super::Shard;
 use super::client_limit::ClientLimit;
@@ -14,14 +15,25 @@ use std::sync::Arc;
 const MEMORY_GRACE_MS: u64 = 1000;
 
 impl Shard {
-    /// Enforces the shared limit on partially received requests by closing the connection with the largest.
+    /// Enforces the shared limit on partially received requests by closing the connection with the
+    /// largest.
     pub(super) fn enforce_unparsed_limit(&mut self, conn: &mut ClientConn) {
         let total = self.ctx.conns.usage().unparsed_bytes + conn.unparsed() as u64;
-        if total <= self.ctx.config.bounds.unparsed_bytes_max as u64 || conn.unparsed() as u64 <= SMALL_SHARE {
+        if total <= self.ctx.config.bounds.unparsed_bytes_max as u64
+            || conn.unparsed() as u64 <= SMALL_SHARE
+        {
             return;
         }
-        match self.ctx.conns.sizes(ClientConn::unparsed).max().filter(|(bytes, _)| *bytes > conn.unparsed()) {
-            Some((_, id)) => self.with_conn(id, |shard, conn| shard.ctx.close_at_unparsed_limit(conn)),
+        match self
+            .ctx
+            .conns
+            .sizes(ClientConn::unparsed)
+            .max()
+            .filter(|(bytes, _)| *bytes > conn.unparsed())
+        {
+            Some((_, id)) => {
+                self.with_conn(id, |shard, conn| shard.ctx.close_at_unparsed_limit(conn))
+            }
             None => self.ctx.close_at_unparsed_limit(conn),
         }
     }
@@ -45,42 +57,60 @@ impl QueuedLimit {
             self.reached_ms = Some(since_ms);
             return Vec::new();
         }
-        ctx.largest_holders(total.saturating_sub(budget.retained(budget.total / 8 * 7)), ClientConn::queued)
+        ctx.largest_holders(
+            total.saturating_sub(budget.retained(budget.total / 8 * 7)),
+            ClientConn::queued,
+        )
     }
 }
 
 impl ShardContext {
-    /// Publishes this shard's use of the server-wide budgets, and lowers its limits to what the other shards leave.
+    /// Publishes this shard's use of the server-wide budgets, and lowers its limits to what the
+    /// other shards leave.
     pub(super) fn exchange_usage(&mut self, watches: &Watches) {
         let usage = self.conns.usage();
-        if self.budgets.exchange(usage.unparsed_bytes, usage.queued_bytes, watches.bytes() as u64) {
+        if self.budgets.exchange(
+            usage.unparsed_bytes,
+            usage.queued_bytes,
+            watches.bytes() as u64,
+        ) {
             self.apply_budgets();
         }
     }
 
     pub(super) fn apply_budgets(&mut self) {
         let bounds = &mut Arc::make_mut(&mut self.config).bounds;
-        bounds.unparsed_bytes_max = self.budgets.unparsed.retained(self.budgets.unparsed.total) as usize;
+        bounds.unparsed_bytes_max =
+            self.budgets.unparsed.retained(self.budgets.unparsed.total) as usize;
         bounds.queued_bytes_max = self.budgets.queued.available() as usize;
         bounds.watch_bytes_max = self.budgets.watches.available() as usize;
     }
 
-    /// Returns the connections to close after the limit on partial requests has fallen because another shard needs memory. They may have
-    /// stopped sending.
+    /// Returns the connections to close after the limit on partial requests has fallen because
+    /// another shard needs memory. They may have stopped sending.
     pub(super) fn over_unparsed_limit(&self) -> Vec<ConnId> {
         if self.budgets.unparsed.available() >= self.budgets.unparsed.total {
             return Vec::new();
         }
-        let excess = self.conns.usage().unparsed_bytes.saturating_sub(self.config.bounds.unparsed_bytes_max as u64);
+        let excess = self
+            .conns
+            .usage()
+            .unparsed_bytes
+            .saturating_sub(self.config.bounds.unparsed_bytes_max as u64);
         self.largest_holders(excess, |conn| if conn.paused { 0 } else { conn.unparsed() })
     }
 
-    /// Returns the fewest connections that together hold `excess` bytes, largest first. Never selects one with at most `SMALL_SHARE`.
+    /// Returns the fewest connections that together hold `excess` bytes, largest first. Never
+    /// selects one with at most `SMALL_SHARE`.
     fn largest_holders(&self, mut excess: u64, bytes: fn(&ClientConn) -> usize) -> Vec<ConnId> {
         if excess == 0 {
             return Vec::new();
         }
-        let mut holders: BinaryHeap<_> = self.conns.sizes(bytes).filter(|(own, _)| *own as u64 > SMALL_SHARE).collect();
+        let mut holders: BinaryHeap<_> = self
+            .conns
+            .sizes(bytes)
+            .filter(|(own, _)| *own as u64 > SMALL_SHARE)
+            .collect();
         let mut selected = Vec::new();
         while excess > 0
             && let Some((own, id)) = holders.pop()
@@ -93,12 +123,18 @@ impl ShardContext {
 
     pub(super) fn close_at_queued_limit(&mut self, conn: &mut ClientConn) {
         let (own, limit) = (conn.queued(), self.budgets.queued.total);
-        self.close_at_limit(conn, ClientLimit::Queued, format_args!("{own} bytes unread; the total exceeds queued_bytes_max ({limit})"));
+        self.close_at_limit(
+            conn,
+            ClientLimit::Queued,
+            format_args!("{own} bytes unread; the total exceeds queued_bytes_max ({limit})"),
+        );
     }
 
     pub(super) fn close_at_unparsed_limit(&mut self, conn: &mut ClientConn) {
         let (own, limit) = (conn.unparsed(), self.budgets.unparsed.total);
-        let reason = format_args!("partial request of {own} bytes; the total exceeds unparsed_bytes_max ({limit})");
+        let reason = format_args!(
+            "partial request of {own} bytes; the total exceeds unparsed_bytes_max ({limit})"
+        );
         self.close_at_limit(conn, ClientLimit::Unparsed, reason);
     }
 }

@@ -1,25 +1,30 @@
-//! Response latencies of one shard, by operation and, for writes, by stage. They never affect behaviour.
+//! Response latencies of one shard, by operation and, for writes, by stage. They never affect
+//! behaviour.
 //!
-//! A read that completes in the loop iteration in which it arrived takes as long as that iteration, so such reads are only counted until it
-//! ends. Stages shared by the writes of one batch are recorded once.
+//! A read that completes in the loop iteration in which it arrived takes as long as that iteration,
+//! so such reads are only counted until it ends. Stages shared by the writes of one batch are
+//! recorded once.
 
 use crate::handoff::committed::BatchTimes;
 use crate::timing::{LatencyHistogram, WriteStage};
 use falconer_wire::operation::Operation;
 
-/// Whether requests are counted, timed and sampled. False only in the build that measures this overhead.
+/// Whether requests are counted, timed and sampled. False only in the build that measures this
+/// overhead.
 pub const COUNTS: bool = !cfg!(feature = "uncounted");
 
 /// The latency histograms of one shard.
 #[derive(Clone, Default, Debug)]
 pub struct LatencyMeter {
     times: [LatencyHistogram; Operation::ALL.len()],
-    /// Immediate responses in this loop iteration by operation, and a bit set of the operations that have any.
+    /// Immediate responses in this loop iteration by operation, and a bit set of the operations
+    /// that have any.
     prompt: [u32; Operation::ALL.len()],
     prompt_operations: u32,
     /// Write latencies, indexed by stage.
     stages: [LatencyHistogram; WriteStage::ALL.len()],
-    /// The queue time of the last writes of the batch being applied, and their number. Writes that arrive together share it.
+    /// The queue time of the last writes of the batch being applied, and their number. Writes that
+    /// arrive together share it.
     queued: (u64, u64),
     /// Writes completed in the batch being applied, and in all batches of this loop iteration.
     in_batch: u32,
@@ -56,7 +61,8 @@ impl LatencyMeter {
         self.stages[WriteStage::Queue as usize].record_n(queue_us, count);
     }
 
-    /// Records the stages shared by the batch's writes, which completed in the loop iteration that began at `now_us`.
+    /// Records the stages shared by the batch's writes, which completed in the loop iteration that
+    /// began at `now_us`.
     pub fn passed(&mut self, batch: &BatchTimes, now_us: u64) {
         if !COUNTS {
             return;
@@ -65,7 +71,11 @@ impl LatencyMeter {
         let count = std::mem::take(&mut self.in_batch);
         let (log_us, quorum_us) = batch.log_and_quorum_us();
         let apply_us = now_us.saturating_sub(batch.committed_us);
-        for (stage, us) in [(WriteStage::Log, log_us), (WriteStage::Quorum, quorum_us), (WriteStage::Apply, apply_us)] {
+        for (stage, us) in [
+            (WriteStage::Log, log_us),
+            (WriteStage::Quorum, quorum_us),
+            (WriteStage::Apply, apply_us),
+        ] {
             self.stages[stage as usize].record_n(us, u64::from(count));
         }
         self.in_iteration += count;
@@ -75,12 +85,18 @@ impl LatencyMeter {
     #[inline]
     pub fn sent(&mut self, iteration_us: u64) {
         if self.in_iteration > 0 {
-            self.stages[WriteStage::Send as usize].record_n(iteration_us, u64::from(std::mem::take(&mut self.in_iteration)));
+            self.stages[WriteStage::Send as usize].record_n(
+                iteration_us,
+                u64::from(std::mem::take(&mut self.in_iteration)),
+            );
         }
         while self.prompt_operations != 0 {
             let operation = self.prompt_operations.trailing_zeros() as usize;
             self.prompt_operations &= self.prompt_operations - 1;
-            self.times[operation].record_n(iteration_us, u64::from(std::mem::take(&mut self.prompt[operation])));
+            self.times[operation].record_n(
+                iteration_us,
+                u64::from(std::mem::take(&mut self.prompt[operation])),
+            );
         }
     }
 
@@ -114,21 +130,32 @@ mod tests {
         assert!(meter.has_unsent());
         meter.sent(9);
         meter.sent(50);
-        let sums = [Operation::Exists, Operation::Create].map(|operation| meter.times()[operation as usize].sum_us());
+        let sums = [Operation::Exists, Operation::Create]
+            .map(|operation| meter.times()[operation as usize].sum_us());
         assert_eq!((sums, meter.has_unsent()), ([9, 60], false));
     }
 
     #[test]
     fn writes_of_a_batch_have_all_but_the_queue_in_common() {
         let mut meter = LatencyMeter::default();
-        let batch = BatchTimes { zxid: Zxid(1), ordered_us: 100, durable_us: 130, committed_us: 180 };
-        [5, 7].into_iter().for_each(|queue_us| meter.written(queue_us));
+        let batch = BatchTimes {
+            zxid: Zxid(1),
+            ordered_us: 100,
+            durable_us: 130,
+            committed_us: 180,
+        };
+        [5, 7]
+            .into_iter()
+            .for_each(|queue_us| meter.written(queue_us));
         meter.passed(&batch, 181);
         // This batch has no writes from this shard.
         meter.passed(&batch, 300);
         assert!(meter.has_unsent());
         meter.sent(20);
-        assert_eq!(WriteStage::ALL.map(|stage| meter.stages()[stage as usize].sum_us()), [12, 60, 100, 2, 40]);
+        assert_eq!(
+            WriteStage::ALL.map(|stage| meter.stages()[stage as usize].sum_us()),
+            [12, 60, 100, 2, 40]
+        );
         assert!(meter.stages().iter().all(|times| times.count() == 2) && !meter.has_unsent());
     }
 }

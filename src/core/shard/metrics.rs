@@ -79,7 +79,8 @@ pub struct EnsembleAuthCounts {
 /// Failed writes of this shard's clients, for the error codes that limits can cause.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct RejectedWriteCounts {
-    /// Includes writes rejected on a full disk, and sequential creates after the counter has run out.
+    /// Includes writes rejected on a full disk, and sequential creates after the counter has run
+    /// out.
     pub system_error: u64,
     /// Includes multis above the maximum transaction size.
     pub bad_arguments: u64,
@@ -136,8 +137,14 @@ impl ShardMetrics {
         self.sampler.drain()
     }
 
-    /// Counts that the client at `peer` hit a limit, and logs it unless that limit was logged within the last second.
-    pub(super) fn on_limit(&mut self, limit: ClientLimit, peer: SocketAddr, message: impl FnOnce() -> String) {
+    /// Counts that the client at `peer` hit a limit, and logs it unless that limit was logged
+    /// within the last second.
+    pub(super) fn on_limit(
+        &mut self,
+        limit: ClientLimit,
+        peer: SocketAddr,
+        message: impl FnOnce() -> String,
+    ) {
         let stats = &mut self.stats;
         match limit {
             ClientLimit::Connections => stats.connections_rejected += 1,
@@ -156,10 +163,18 @@ impl ShardMetrics {
         self.limit_log.log(limit, peer, self.now_us / 1000, message);
     }
 
-    /// Offers a completed read or submitted write to the sampler. `at_us`: its arrival time. `work`: its cost, excluding that of receiving
-    /// it.
+    /// Offers a completed read or submitted write to the sampler. `at_us`: its arrival time.
+    /// `work`: its cost, excluding that of receiving it.
     #[inline]
-    pub(super) fn sample(&mut self, conn: &ClientConn, ids: &Identities, frame: &[u8], reply_bytes: usize, work: u64, at_us: u64) {
+    pub(super) fn sample(
+        &mut self,
+        conn: &ClientConn,
+        ids: &Identities,
+        frame: &[u8],
+        reply_bytes: usize,
+        work: u64,
+        at_us: u64,
+    ) {
         let work = REQUEST + frame.len() as u64 + work;
         if COUNTS && !self.sampler.skips(work) {
             self.record_sample(conn, ids, frame, reply_bytes, work, at_us);
@@ -167,8 +182,18 @@ impl ShardMetrics {
     }
 
     #[cold]
-    fn record_sample(&mut self, conn: &ClientConn, ids: &Identities, frame: &[u8], reply_bytes: usize, work: u64, at_us: u64) {
-        let Some((_, op, body)) = split_header(frame) else { unreachable!("header was already parsed") };
+    fn record_sample(
+        &mut self,
+        conn: &ClientConn,
+        ids: &Identities,
+        frame: &[u8],
+        reply_bytes: usize,
+        work: u64,
+        at_us: u64,
+    ) {
+        let Some((_, op, body)) = split_header(frame) else {
+            unreachable!("header was already parsed")
+        };
         let operation = Operation::of(op);
         if let Some(weight) = self.sampler.weigh(work) {
             self.sampler.take(RequestSample {
@@ -183,7 +208,13 @@ impl ShardMetrics {
             });
         }
         if !operation.is_write() && self.sampler.is_expensive(work) {
-            self.sampler.keep(self.slow_request(conn, operation, path_of(operation, body), at_us, work));
+            self.sampler.keep(self.slow_request(
+                conn,
+                operation,
+                path_of(operation, body),
+                at_us,
+                work,
+            ));
         }
     }
 
@@ -196,15 +227,44 @@ impl ShardMetrics {
         batch: Option<&BatchTimes>,
         path: impl Fn() -> &'a str,
     ) {
-        if self.sampler.is_slow(self.now_us.saturating_sub(write.at_us)) {
-            let request = self.slow_request(conn, Operation::of(write.opcode), shortened(path()), write.at_us, write.price);
-            self.sampler.keep(SlowRequest { batch: batch.copied(), ..request });
+        if self
+            .sampler
+            .is_slow(self.now_us.saturating_sub(write.at_us))
+        {
+            let request = self.slow_request(
+                conn,
+                Operation::of(write.opcode),
+                shortened(path()),
+                write.at_us,
+                write.price,
+            );
+            self.sampler.keep(SlowRequest {
+                batch: batch.copied(),
+                ..request
+            });
         }
     }
 
-    fn slow_request(&self, conn: &ClientConn, operation: Operation, path: String, came_us: u64, work: u64) -> SlowRequest {
+    fn slow_request(
+        &self,
+        conn: &ClientConn,
+        operation: Operation,
+        path: String,
+        came_us: u64,
+        work: u64,
+    ) -> SlowRequest {
         let (address, session) = (conn.peer.ip(), conn.session);
-        SlowRequest { came_us, batch: None, turn_us: self.now_us, left_us: 0, work, address, session, operation, path }
+        SlowRequest {
+            came_us,
+            batch: None,
+            turn_us: self.now_us,
+            left_us: 0,
+            work,
+            address,
+            session,
+            operation,
+            path,
+        }
     }
 
     pub(super) fn on_received(&mut self, requests: u64, bytes: usize) {
@@ -230,12 +290,23 @@ impl ShardMetrics {
 
     /// Records the response to a request that arrived at `at_us`.
     #[inline]
-    pub(super) fn on_response(&mut self, conn: &mut ClientConn, xid: i32, op: i32, zxid: Zxid, at_us: u64) {
+    pub(super) fn on_response(
+        &mut self,
+        conn: &mut ClientConn,
+        xid: i32,
+        op: i32,
+        zxid: Zxid,
+        at_us: u64,
+    ) {
         if !COUNTS {
             return;
         }
         let conn_stats = &mut conn.figures;
-        (conn_stats.last_opcode, conn_stats.last_xid, conn_stats.last_zxid) = (op, xid, zxid);
+        (
+            conn_stats.last_opcode,
+            conn_stats.last_xid,
+            conn_stats.last_zxid,
+        ) = (op, xid, zxid);
         (conn_stats.last_response_us, conn_stats.last_latency_ms) = (self.now_us, 0);
         // Nearly every read completes in the loop iteration in which it arrived.
         if at_us == self.now_us {

@@ -1,12 +1,15 @@
 //! The shard: the state machine that holds one core's connections, view of the tree and watches.
 //!
-//! Reads are served here and writes are submitted to the sequencer. Their transactions return on the commit ring, where every shard applies
-//! them and exactly one responds, after the watch events. A shard orders no writes and does no I/O: it returns actions for the event loop.
+//! Reads are served here and writes are submitted to the sequencer. Their transactions return on
+//! the commit ring, where every shard applies them and exactly one responds, after the watch
+//! events. A shard orders no writes and does no I/O: it returns actions for the event loop.
 //!
-//! [`Shard`] passes each input to the component that owns the state for it: `Handshakes` (`connect`), `Authenticator`, `WriteAdmission`,
-//! `LocalReads` (`serve`), `CompletionQueue` (`responses`), `WatchDelivery` (`events`) and `Readers` (`feeds`, `replay`). Their handlers
-//! borrow the `ShardContext` and never take the next request. `Shard` itself runs the connections (`connections`, `requests`), applies the
-//! pipeline's output (`commit`), and serves operators (`inspect`).
+//! [`Shard`] passes each input to the component that owns the state for it: `Handshakes`
+//! (`connect`), `Authenticator`, `WriteAdmission`, `LocalReads` (`serve`), `CompletionQueue`
+//! (`responses`), `WatchDelivery` (`events`) and `Readers` (`feeds`, `replay`). Their handlers
+//! borrow the `ShardContext` and never take the next request. `Shard` itself runs the connections
+//! (`connections`, `requests`), applies the pipeline's output (`commit`), and serves operators
+//! (`inspect`).
 
 mod actions;
 mod audit;
@@ -82,7 +85,8 @@ pub struct Shard {
     delivery: watch_delivery::WatchDelivery,
     readers: readers::Readers,
     rates: Arc<rates::RateLimiter>,
-    /// The configured request size. The context's `config` has a lower one until the ensemble's version allows it.
+    /// The configured request size. The context's `config` has a lower one until the ensemble's
+    /// version allows it.
     configured_frame_bytes: usize,
     queued_limit: memory_limits::QueuedLimit,
     shutdown: Option<shutdown::ShardShutdown>,
@@ -96,9 +100,14 @@ impl Shard {
 
     /// Creates a shard that shares those budgets with the others that have the same `budgets`.
     #[doc(hidden)]
-    pub fn with_budgets(mut config: ShardConfig, state: Arc<TreeView>, budgets: Arc<SharedBudgets>) -> Shard {
+    pub fn with_budgets(
+        mut config: ShardConfig,
+        state: Arc<TreeView>,
+        budgets: Arc<SharedBudgets>,
+    ) -> Shard {
         let configured_frame_bytes = config.bounds.frame_bytes_max;
-        config.bounds.frame_bytes_max = configured_frame_bytes.min(falconer_wire::limits::FRAME_BYTES_BASIC_MAX);
+        config.bounds.frame_bytes_max =
+            configured_frame_bytes.min(falconer_wire::limits::FRAME_BYTES_BASIC_MAX);
         Shard {
             handshakes: Default::default(),
             authenticator: Default::default(),
@@ -116,14 +125,16 @@ impl Shard {
 
     /// Starts a loop iteration at the monotonic time `now_us`.
     pub fn begin_iteration(&mut self, now_us: u64) {
-        (self.ctx.iteration, self.ctx.now_us, self.ctx.now_ms) = (self.ctx.iteration + 1, now_us, now_us / 1000);
+        (self.ctx.iteration, self.ctx.now_us, self.ctx.now_ms) =
+            (self.ctx.iteration + 1, now_us, now_us / 1000);
         self.ctx.metrics.begin_iteration(now_us);
         self.ctx.scheduler.begin_iteration(self.ctx.now_ms);
         self.delivery.begin_iteration();
         self.ctx.exchange_usage(self.delivery.watches());
     }
 
-    /// Resumes waiting connections within this iteration's budget. Call after moving submits into the ring.
+    /// Resumes waiting connections within this iteration's budget. Call after moving submits into
+    /// the ring.
     pub fn resume(&mut self) {
         let retry = |shard: &mut Shard, conn: &mut ClientConn| {
             conn.waits = false;
@@ -132,15 +143,24 @@ impl Shard {
         self.advance_shutdown();
         self.ctx.scheduler.wake_delayed(self.ctx.now_ms);
         while !self.ctx.submits.is_full()
-            && let Some(id) = self.ctx.scheduler.pop_handshake(|is_new| self.handshakes.may_attach(is_new))
+            && let Some(id) = self
+                .ctx
+                .scheduler
+                .pop_handshake(|is_new| self.handshakes.may_attach(is_new))
         {
             self.with_conn(id, retry);
         }
         if self.delivery.has_backlog() {
             self.ctx.scheduler.begin_round();
-            self.delivery.match_changes(self.delivery.changes_per_iteration().max(1));
-            while let Some(id) = self.delivery.next_behind(&self.ctx.conns, &mut self.ctx.scheduler) {
-                self.with_conn(id, |shard, conn| shard.delivery.deliver_backlog(&mut shard.ctx, conn));
+            self.delivery
+                .match_changes(self.delivery.changes_per_iteration().max(1));
+            while let Some(id) = self
+                .delivery
+                .next_behind(&self.ctx.conns, &mut self.ctx.scheduler)
+            {
+                self.with_conn(id, |shard, conn| {
+                    shard.delivery.deliver_backlog(&mut shard.ctx, conn)
+                });
             }
         }
         let mut retries = 0..self.ctx.scheduler.begin_resuming();
@@ -164,8 +184,13 @@ impl Shard {
             self.ctx.sessions.end_create(id, None);
             self.with_conn(id, |shard, conn| {
                 // A four-letter command always gets a response, which closes its connection.
-                if !matches!(conn.phase, ConnPhase::Open | ConnPhase::FourLetter | ConnPhase::Closing) {
-                    shard.ctx.close_at_limit(conn, ClientLimit::Handshake, "handshake timed out");
+                if !matches!(
+                    conn.phase,
+                    ConnPhase::Open | ConnPhase::FourLetter | ConnPhase::Closing
+                ) {
+                    shard
+                        .ctx
+                        .close_at_limit(conn, ClientLimit::Handshake, "handshake timed out");
                 }
             });
         }
@@ -186,16 +211,32 @@ impl Shard {
         self.readers.tick(&mut self.ctx, &self.delivery);
         // The pings of a waiting connection may be queued behind its delayed request.
         let replaying = self.readers.replays.waiting_conns(&self.readers.queue);
-        for id in self.ctx.scheduler.waiting_conns().chain(self.ctx.long_reads.waiting_conns()).chain(replaying) {
-            if let Some(conn) = self.ctx.conns.get_mut(id).filter(|conn| conn.phase == ConnPhase::Open) {
+        for id in self
+            .ctx
+            .scheduler
+            .waiting_conns()
+            .chain(self.ctx.long_reads.waiting_conns())
+            .chain(replaying)
+        {
+            if let Some(conn) = self
+                .ctx
+                .conns
+                .get_mut(id)
+                .filter(|conn| conn.phase == ConnPhase::Open)
+            {
                 self.ctx.sessions.touch(conn, now_ms);
             }
         }
-        self.ctx.sessions.drain_touched(&mut self.ctx.conns, |session| self.ctx.submits.push(ToSequencer::Touch { session }));
+        self.ctx
+            .sessions
+            .drain_touched(&mut self.ctx.conns, |session| {
+                self.ctx.submits.push(ToSequencer::Touch { session })
+            });
         self.ctx.submits.push(ToSequencer::Report { at_ms: now_ms });
     }
 
-    /// Returns the encoded `ToSequencer` records for the ring. Records that do not fit stay here; above a limit, no request is executed.
+    /// Returns the encoded `ToSequencer` records for the ring. Records that do not fit stay here;
+    /// above a limit, no request is executed.
     pub fn submits(&mut self) -> &mut Vec<u8> {
         self.ctx.submits.records()
     }
@@ -210,7 +251,8 @@ impl Shard {
         self.ctx.audit.take_lines()
     }
 
-    /// Returns whether this iteration produced responses whose latency [`Shard::end_iteration`] must record.
+    /// Returns whether this iteration produced responses whose latency [`Shard::end_iteration`]
+    /// must record.
     pub fn has_responses(&self) -> bool {
         self.ctx.metrics.has_unsent_responses()
     }
@@ -228,7 +270,9 @@ impl Shard {
 
     /// Returns whether work remains that did not fit in this loop iteration.
     pub fn has_more(&self) -> bool {
-        let has_events = self.delivery.has_work() || self.readers.queue.has_ready() || self.ctx.actions.has_event_flushes();
+        let has_events = self.delivery.has_work()
+            || self.readers.queue.has_ready()
+            || self.ctx.actions.has_event_flushes();
         self.is_stalled() && self.ctx.scheduler.is_round_spent() || has_events
     }
 
@@ -241,7 +285,9 @@ impl Shard {
     #[doc(hidden)]
     #[inline]
     pub fn awaits_any_commit(&self) -> bool {
-        !self.readers.consumers.is_empty() || self.completions.has_deferred() || self.handshakes.can_unpark(Zxid::MAX)
+        !self.readers.consumers.is_empty()
+            || self.completions.has_deferred()
+            || self.handshakes.can_unpark(Zxid::MAX)
     }
 
     /// Returns whether this shard has writes in the pipeline.
@@ -249,7 +295,8 @@ impl Shard {
         self.ctx.scheduler.has_writes_in_flight()
     }
 
-    /// Returns the time in ms at which the shard must next wake up for a delayed connection or for credit.
+    /// Returns the time in ms at which the shard must next wake up for a delayed connection or for
+    /// credit.
     pub fn wake_ms(&self) -> Option<u64> {
         self.ctx.scheduler.wake_ms(self.ctx.now_ms)
     }
@@ -275,18 +322,21 @@ impl Shard {
         self.ctx.config.handshake_timeout_ms
     }
 
-    /// Sets the number of outstanding requests on the other shards. Only relevant if there is a limit.
+    /// Sets the number of outstanding requests on the other shards. Only relevant if there is a
+    /// limit.
     pub fn set_outstanding_elsewhere(&mut self, requests: u64) {
         self.ctx.outstanding_elsewhere = requests;
     }
 
-    /// Sets whether clients may replace the whole tree (`admin.restore.enabled`). They may by default, if they are operators.
+    /// Sets whether clients may replace the whole tree (`admin.restore.enabled`). They may by
+    /// default, if they are operators.
     #[doc(hidden)]
     pub fn set_restore_enabled(&mut self, enabled: bool) {
         self.writes.restore_enabled = enabled;
     }
 
-    /// Makes this shard look up the nodes of its writes for the sequencer. Its records then have a prefix that only a `Pipeline` accepts.
+    /// Makes this shard look up the nodes of its writes for the sequencer. Its records then have a
+    /// prefix that only a `Pipeline` accepts.
     pub fn enable_write_lookups(&mut self) {
         self.writes.lookups_enabled = true;
     }
@@ -296,8 +346,8 @@ impl Shard {
         self.rates = rates;
     }
 
-    /// Panics if an invariant of a component is violated. Takes time linear in the number of connections, and is meant for the simulator,
-    /// fuzz targets and tests.
+    /// Panics if an invariant of a component is violated. Takes time linear in the number of
+    /// connections, and is meant for the simulator, fuzz targets and tests.
     pub fn check_accounts(&self) {
         self.ctx.conns.assert_invariants();
         self.handshakes.assert_invariants(&self.ctx.conns);

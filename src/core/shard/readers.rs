@@ -1,7 +1,9 @@
-//! Schedules the readers of the change history: consumers of the feed (`feeds`) and watch replays (`replay`).
+//! Schedules the readers of the change history: consumers of the feed (`feeds`) and watch replays
+//! (`replay`).
 //!
-//! A reader is only a cursor. It runs when it has changes to send and its connection has room for them, so a slow client holds no history
-//! in memory. Readers take turns within a budget per loop iteration, and running one needlessly is harmless.
+//! A reader is only a cursor. It runs when it has changes to send and its connection has room for
+//! them, so a slow client holds no history in memory. Readers take turns within a budget per loop
+//! iteration, and running one needlessly is harmless.
 
 use super::Shard;
 use super::actions::EVENT_FLUSHES_PER_ITERATION;
@@ -60,7 +62,10 @@ impl ReadyReaders {
         if id.slot() >= self.is_queued.len() {
             self.is_queued.resize(id.slot() + 1, [false; 2]);
         }
-        std::mem::replace(&mut self.is_queued[id.slot()][usize::from(matches!(reader, Reader::Replay(_)))], is_queued)
+        std::mem::replace(
+            &mut self.is_queued[id.slot()][usize::from(matches!(reader, Reader::Replay(_)))],
+            is_queued,
+        )
     }
 
     fn insert(&mut self, reader: Reader) {
@@ -76,7 +81,9 @@ impl ReadyReaders {
     }
 
     fn pop(&mut self) -> Option<Reader> {
-        self.queue.pop_front().inspect(|reader| _ = self.set_queued(*reader, false))
+        self.queue
+            .pop_front()
+            .inspect(|reader| _ = self.set_queued(*reader, false))
     }
 
     fn is_empty(&self) -> bool {
@@ -127,7 +134,9 @@ impl ReaderQueue {
         match wait {
             ReaderWait::Turn | ReaderWait::Iteration => self.wake(reader),
             ReaderWait::Output => _ = self.blocked.insert(reader),
-            ReaderWait::Archive(read) if self.in_flight != Some(Some(reader)) => _ = self.fetching.insert(reader, read),
+            ReaderWait::Archive(read) if self.in_flight != Some(Some(reader)) => {
+                _ = self.fetching.insert(reader, read)
+            }
             ReaderWait::Archive(_) | ReaderWait::Nothing | ReaderWait::Done => {}
         }
     }
@@ -136,7 +145,9 @@ impl ReaderQueue {
         if self.fetching.is_empty() || self.in_flight.is_some() {
             return None;
         }
-        let mut later = self.fetching.range((self.last_fetch.map_or(Unbounded, Excluded), Unbounded));
+        let mut later = self
+            .fetching
+            .range((self.last_fetch.map_or(Unbounded, Excluded), Unbounded));
         let reader = *later.next().or(self.fetching.first_key_value())?.0;
         (self.last_fetch, self.in_flight) = (Some(reader), Some(Some(reader)));
         self.fetching.remove(&reader)
@@ -155,11 +166,17 @@ impl Readers {
     /// Adds a batch to the history before the shard applies it.
     #[inline]
     pub(super) fn on_batch(&mut self, ctx: &mut ShardContext, committed: &CommittedBatch) {
-        let Some(batch) = committed.batch() else { return };
+        let Some(batch) = committed.batch() else {
+            return;
+        };
         let changes = committed.recorded();
         ctx.history.on_batch(batch, changes);
         if !self.consumers.is_empty() {
-            self.consumers.on_batch(changes.map(Arc::as_ref), ctx.history.previous_tip(), &mut self.queue);
+            self.consumers.on_batch(
+                changes.map(Arc::as_ref),
+                ctx.history.previous_tip(),
+                &mut self.queue,
+            );
         }
         if let Some(changes) = changes {
             self.consumers.marks.on_batch(changes, ctx.now_ms);
@@ -186,11 +203,19 @@ impl Readers {
     }
 
     pub(super) fn tick(&mut self, ctx: &mut ShardContext, delivery: &WatchDelivery) {
-        let ReaderQueue { ready, delayed, fetching, in_flight, .. } = &mut self.queue;
+        let ReaderQueue {
+            ready,
+            delayed,
+            fetching,
+            in_flight,
+            ..
+        } = &mut self.queue;
         if ready.is_empty() && fetching.is_empty() && in_flight.is_none() {
             ctx.history.set_fetched(Vec::new());
         }
-        std::mem::take(delayed).into_iter().for_each(|reader| ready.insert(reader));
+        std::mem::take(delayed)
+            .into_iter()
+            .for_each(|reader| ready.insert(reader));
         if !self.consumers.is_empty() {
             self.tick_consumers(ctx);
         }
@@ -204,20 +229,26 @@ impl Readers {
 }
 
 impl Shard {
-    /// Connects the shard to its server's change feed. Call before it applies a batch, and after `Pipeline::set_feed`.
+    /// Connects the shard to its server's change feed. Call before it applies a batch, and after
+    /// `Pipeline::set_feed`.
     pub fn set_feed(&mut self, hub: Arc<FeedHub>) {
         self.ctx.history = ChangeHistory::new(hub);
     }
 
-    /// Enables watch replay. The feed must be configured to buffer always, or the shard does not see delivery marks.
+    /// Enables watch replay. The feed must be configured to buffer always, or the shard does not
+    /// see delivery marks.
     pub fn set_watch_replay(&mut self, enabled: bool) {
         self.readers.replays.is_enabled = enabled;
     }
 
     /// Runs the ready readers until this iteration's budget is spent.
     pub(super) fn run_readers(&mut self) {
-        // Output beyond one iteration's flushes would leave the cache before it is sent, and need more buffers.
-        let (mut work, flushes_max) = (0, self.ctx.actions.event_flushes() + EVENT_FLUSHES_PER_ITERATION);
+        // Output beyond one iteration's flushes would leave the cache before it is sent, and need
+        // more buffers.
+        let (mut work, flushes_max) = (
+            0,
+            self.ctx.actions.event_flushes() + EVENT_FLUSHES_PER_ITERATION,
+        );
         while work < TURN_WORK_MAX
             && self.ctx.actions.event_flushes() < flushes_max
             && let Some(reader) = self.readers.queue.ready.pop()
@@ -230,7 +261,10 @@ impl Shard {
             work += self.run_reader(reader);
         }
         let sent = self.readers.consumers.take_changes_sent();
-        self.ctx.history.hub().update_stats(|stats| stats.changes_sent += sent);
+        self.ctx
+            .history
+            .hub()
+            .update_stats(|stats| stats.changes_sent += sent);
     }
 
     fn run_reader(&mut self, reader: Reader) -> u64 {
@@ -239,11 +273,31 @@ impl Shard {
         self.readers.queue.fetching.remove(&reader);
         self.with_conn(id, |shard, conn| {
             // Half of the output limit, so that the connection's requests are still executed.
-            let limit = shard.ctx.config.bounds.output_bytes(shard.ctx.conns.queued_bytes_with(conn)) / 2;
-            let wait = match (limit.clamp(1, OUTPUT_BYTES_MAX).saturating_sub(conn.unsent()), reader) {
+            let limit = shard
+                .ctx
+                .config
+                .bounds
+                .output_bytes(shard.ctx.conns.queued_bytes_with(conn))
+                / 2;
+            let wait = match (
+                limit
+                    .clamp(1, OUTPUT_BYTES_MAX)
+                    .saturating_sub(conn.unsent()),
+                reader,
+            ) {
                 (0, _) => ReaderWait::Output,
-                (room, Reader::Feed(_)) => shard.readers.run_consumer(&mut shard.ctx, conn, room, &mut work),
-                (room, Reader::Replay(_)) => shard.readers.run_replay(&mut shard.ctx, &mut shard.delivery, conn, room, &mut work),
+                (room, Reader::Feed(_)) => {
+                    shard
+                        .readers
+                        .run_consumer(&mut shard.ctx, conn, room, &mut work)
+                }
+                (room, Reader::Replay(_)) => shard.readers.run_replay(
+                    &mut shard.ctx,
+                    &mut shard.delivery,
+                    conn,
+                    room,
+                    &mut work,
+                ),
             };
             match wait {
                 ReaderWait::Iteration => work += TURN_WORK_MAX / 8,
@@ -258,20 +312,35 @@ impl Shard {
         work
     }
 
-    /// Takes the next read for the archive. Call at the end of every loop iteration and pass the result to [`Shard::archive_reply`].
+    /// Takes the next read for the archive. Call at the end of every loop iteration and pass the
+    /// result to [`Shard::archive_reply`].
     pub fn next_archive_read(&mut self) -> Option<ArchiveRead> {
         self.readers.queue.start_fetch()
     }
 
     pub fn archive_reply(&mut self, reply: ArchiveReply) {
-        let Some(reader) = self.readers.queue.in_flight.take().expect("an archive read is in flight") else { return };
+        let Some(reader) = self
+            .readers
+            .queue
+            .in_flight
+            .take()
+            .expect("an archive read is in flight")
+        else {
+            return;
+        };
         let (Reader::Feed(id) | Reader::Replay(id)) = reader;
         match (reply.0, reader) {
             (ArchiveOutcome::Batches(batches), _) => {
                 self.ctx.history.set_fetched(batches);
-                let ReaderQueue { ready, fetching, .. } = &mut self.readers.queue;
-                let is_served = |_: &Reader, read: &mut ArchiveRead| read.watermark_of.is_none() && self.ctx.history.covers(read.after);
-                fetching.extract_if(.., is_served).for_each(|(reader, _)| ready.insert(reader));
+                let ReaderQueue {
+                    ready, fetching, ..
+                } = &mut self.readers.queue;
+                let is_served = |_: &Reader, read: &mut ArchiveRead| {
+                    read.watermark_of.is_none() && self.ctx.history.covers(read.after)
+                };
+                fetching
+                    .extract_if(.., is_served)
+                    .for_each(|(reader, _)| ready.insert(reader));
                 // At once, because the next reply replaces these batches.
                 self.run_reader(reader);
             }
@@ -280,9 +349,10 @@ impl Shard {
                 self.readers.replays.on_watermark(id, watermark);
                 self.readers.queue.wake(reader);
             }
-            (ArchiveOutcome::Failed(error), Reader::Feed(_)) => {
-                self.with_conn(id, |shard, conn| shard.readers.fail_feed(&shard.ctx, conn, error))
-            }
+            (ArchiveOutcome::Failed(error), Reader::Feed(_)) => self
+                .with_conn(id, |shard, conn| {
+                    shard.readers.fail_feed(&shard.ctx, conn, error)
+                }),
             (ArchiveOutcome::Failed(error), Reader::Replay(_)) => {
                 self.readers.replays.on_failed(id, error);
                 self.readers.queue.wake(reader);

@@ -1,5 +1,6 @@
-//! Builds the responses that a shard produces itself: reads from its view, watch registrations, and errors that depend only on the request
-//! (malformed, unknown opcode). Follows ZooKeeper's FinalRequestProcessor, with one function per opcode.
+//! Builds the responses that a shard produces itself: reads from its view, watch registrations, and
+//! errors that depend only on the request (malformed, unknown opcode). Follows ZooKeeper's
+//! FinalRequestProcessor, with one function per opcode.
 
 use super::ShardConfig;
 use super::audit::DeniedReads;
@@ -41,7 +42,8 @@ pub struct ReadContext<'a> {
     pub work_max: u64,
     /// The client has read Keeper's feature nodes, which marks it as a ClickHouse Keeper client.
     pub of_keeper: bool,
-    /// The content of `/zookeeper/config` until the ensemble has a logged membership. If empty, the tree's content is used.
+    /// The content of `/zookeeper/config` until the ensemble has a logged membership. If empty, the
+    /// tree's content is used.
     pub membership: &'a str,
 }
 
@@ -69,7 +71,8 @@ impl ChildListCache {
     }
 }
 
-/// Sizes worth caching. A shorter list is as fast to encode as to look up; a longer one would hold too much memory.
+/// Sizes worth caching. A shorter list is as fast to encode as to look up; a longer one would hold
+/// too much memory.
 const CACHED_LIST_BYTES: std::ops::Range<usize> = 1 << 10..1 << 20;
 
 /// The state of the connection after a read.
@@ -79,7 +82,8 @@ pub enum AfterRead {
     Close,
     /// Still open. The request was rejected by a watch limit.
     TooManyWatches(WatchLimit),
-    /// Still open, with no response yet, because the read costs more than `work_max`. The requested watch is set.
+    /// Still open, with no response yet, because the read costs more than `work_max`. The requested
+    /// watch is set.
     TooLong,
 }
 
@@ -92,7 +96,8 @@ pub struct WatchLimit {
 
 pub(crate) type ReadResult = Result<(), Code>;
 
-/// Internal code that propagates [`AfterRead::TooLong`] up the call stack. It is never sent to a client.
+/// Internal code that propagates [`AfterRead::TooLong`] up the call stack. It is never sent to a
+/// client.
 pub(super) const TOO_LONG: Code = Code::RUNTIME_INCONSISTENCY;
 
 impl<'a> ReadContext<'a> {
@@ -105,15 +110,42 @@ impl<'a> ReadContext<'a> {
         listed: &'a mut ChildListCache,
         ids: &'a Identities,
     ) -> Self {
-        let ShardConfig { auth, bounds, membership, .. } = config;
+        let ShardConfig {
+            auth,
+            bounds,
+            membership,
+            ..
+        } = config;
         let (conn, session, work_max, of_keeper) = (ConnId(u64::MAX), 0, u64::MAX, false);
         let (verdicts, spent) = Default::default();
-        ReadContext { state, watches, listed, auth, bounds, conn, session, ids, verdicts, spent, work_max, of_keeper, membership }
+        ReadContext {
+            state,
+            watches,
+            listed,
+            auth,
+            bounds,
+            conn,
+            session,
+            ids,
+            verdicts,
+            spent,
+            work_max,
+            of_keeper,
+            membership,
+        }
     }
 
-    /// Serves a request and appends its response to `out`, after any watch events that must precede it.
+    /// Serves a request and appends its response to `out`, after any watch events that must precede
+    /// it.
     pub fn answer(&mut self, xid: i32, op: i32, body: &[u8], out: &mut Vec<u8>) -> AfterRead {
-        self.serve(&KeeperProfile::default(), xid, op, body, out, &mut DeniedReads::default())
+        self.serve(
+            &KeeperProfile::default(),
+            xid,
+            op,
+            body,
+            out,
+            &mut DeniedReads::default(),
+        )
     }
 
     /// Like [`ReadContext::answer`], and adds the reads that an ACL denies to `denied`.
@@ -132,7 +164,9 @@ impl<'a> ReadContext<'a> {
         }
         let request = match Request::decode_within(op, body, keeper.rules.multi_ops_max) {
             Ok(request) => request,
-            Err(_) if op == LIST_RECURSIVE => return self.serve_list_recursive(xid, body, out, denied),
+            Err(_) if op == LIST_RECURSIVE => {
+                return self.serve_list_recursive(xid, body, out, denied);
+            }
             Err(RequestDecodeError::Unimplemented) => {
                 // As in ZooKeeper, the response carries the placeholder for "no zxid".
                 response::reply(out, xid, Zxid::MAX, Code::UNIMPLEMENTED);
@@ -197,8 +231,8 @@ impl<'a> ReadContext<'a> {
         }
     }
 
-    /// Returns the limit that the request's watches could exceed; watches that already exist are counted again. When its share of the
-    /// total is exceeded, a connection may still have a few.
+    /// Returns the limit that the request's watches could exceed; watches that already exist are
+    /// counted again. When its share of the total is exceeded, a connection may still have a few.
     pub fn too_many_watches(&self, request: &Request<'_>) -> Option<WatchLimit> {
         let (count, bytes) = watches_requested(request);
         self.exceeded_watch_limit(count, bytes)
@@ -210,22 +244,61 @@ impl<'a> ReadContext<'a> {
             return None;
         }
         let bounds = self.bounds;
-        let (all_bytes, own_bytes, own_count) =
-            (self.watches.bytes(), self.watches.bytes_of(self.conn), self.watches.watched_by(self.conn));
-        let exceeds = |have: usize, wanted: usize, most: usize, what| (have + wanted > most).then_some(WatchLimit { most, what });
-        exceeds(own_count, count, bounds.watches_per_connection_max, "watches per connection")
-            .or_else(|| exceeds(own_bytes, bytes, bounds.watch_bytes_per_connection_max, "bytes of watches per connection"))
-            .or_else(|| {
-                exceeds(own_bytes, bytes, SMALL_SHARE as usize, "").and_then(|_| {
-                    let share = cost::share_of(bounds.watches_max, self.watches.watch_count().saturating_sub(own_count));
-                    let share_bytes = cost::share_of(bounds.watch_bytes_max, all_bytes.saturating_sub(own_bytes));
-                    exceeds(own_count, count, share, "watches in this connection's share")
-                        .or_else(|| exceeds(own_bytes, bytes, share_bytes, "bytes in this connection's share of the watches"))
+        let (all_bytes, own_bytes, own_count) = (
+            self.watches.bytes(),
+            self.watches.bytes_of(self.conn),
+            self.watches.watched_by(self.conn),
+        );
+        let exceeds = |have: usize, wanted: usize, most: usize, what| {
+            (have + wanted > most).then_some(WatchLimit { most, what })
+        };
+        exceeds(
+            own_count,
+            count,
+            bounds.watches_per_connection_max,
+            "watches per connection",
+        )
+        .or_else(|| {
+            exceeds(
+                own_bytes,
+                bytes,
+                bounds.watch_bytes_per_connection_max,
+                "bytes of watches per connection",
+            )
+        })
+        .or_else(|| {
+            exceeds(own_bytes, bytes, SMALL_SHARE as usize, "").and_then(|_| {
+                let share = cost::share_of(
+                    bounds.watches_max,
+                    self.watches.watch_count().saturating_sub(own_count),
+                );
+                let share_bytes =
+                    cost::share_of(bounds.watch_bytes_max, all_bytes.saturating_sub(own_bytes));
+                exceeds(
+                    own_count,
+                    count,
+                    share,
+                    "watches in this connection's share",
+                )
+                .or_else(|| {
+                    exceeds(
+                        own_bytes,
+                        bytes,
+                        share_bytes,
+                        "bytes in this connection's share of the watches",
+                    )
                 })
             })
+        })
     }
 
-    fn body(&mut self, keeper: &KeeperProfile, request: &Request<'_>, out: &mut Vec<u8>, denied: &mut DeniedReads) -> ReadResult {
+    fn body(
+        &mut self,
+        keeper: &KeeperProfile,
+        request: &Request<'_>,
+        out: &mut Vec<u8>,
+        denied: &mut DeniedReads,
+    ) -> ReadResult {
         match request {
             Request::Ping | Request::SetWatches(_) | Request::SetWatches2(_) => Ok(()),
             Request::Exists { path, watch } => self.exists(keeper, path, *watch, out),
@@ -233,7 +306,9 @@ impl<'a> ReadContext<'a> {
             Request::GetChildren { path, watch } => self.get_children(path, *watch, false, out),
             Request::GetChildren2 { path, watch } => self.get_children(path, *watch, true, out),
             Request::GetAcl { path } => self.get_acl(path, out),
-            Request::MultiRead(ops) => self.multi_read(keeper, ops.iter().map(ReadOp::Request), out, denied),
+            Request::MultiRead(ops) => {
+                self.multi_read(keeper, ops.iter().map(ReadOp::Request), out, denied)
+            }
             Request::GetEphemerals { prefix } => self.get_ephemerals(prefix, out),
             Request::GetAllChildrenNumber { path } => self.get_all_children_number(path, out),
             Request::WhoAmI => self.who_am_i(out),
@@ -251,7 +326,8 @@ impl<'a> ReadContext<'a> {
 
     /// Looks up the node that a read names. As in ZooKeeper, the empty path also means the root.
     fn find(&self, path: &str) -> Option<NodeRef<'_>> {
-        self.state.find(if path.is_empty() { path::ROOT } else { path })
+        self.state
+            .find(if path.is_empty() { path::ROOT } else { path })
     }
 
     pub(crate) fn may_read(&self, node: NodeRef<'_>) -> bool {
@@ -260,10 +336,20 @@ impl<'a> ReadContext<'a> {
 
     pub(crate) fn readable(&self, path: &str) -> Result<NodeRef<'_>, Code> {
         let node = self.find(path).ok_or(Code::NO_NODE)?;
-        if self.may_read(node) { Ok(node) } else { Err(Code::NO_AUTH) }
+        if self.may_read(node) {
+            Ok(node)
+        } else {
+            Err(Code::NO_AUTH)
+        }
     }
 
-    fn exists(&mut self, keeper: &KeeperProfile, path: &str, watch: bool, out: &mut Vec<u8>) -> ReadResult {
+    fn exists(
+        &mut self,
+        keeper: &KeeperProfile,
+        path: &str,
+        watch: bool,
+        out: &mut Vec<u8>,
+    ) -> ReadResult {
         if memchr::memchr(0, path.as_bytes()).is_some() {
             return Err(Code::BAD_ARGUMENTS);
         }
@@ -278,7 +364,13 @@ impl<'a> ReadContext<'a> {
         Ok(())
     }
 
-    fn get_data(&mut self, keeper: &KeeperProfile, path: &str, watch: bool, out: &mut Vec<u8>) -> ReadResult {
+    fn get_data(
+        &mut self,
+        keeper: &KeeperProfile,
+        path: &str,
+        watch: bool,
+        out: &mut Vec<u8>,
+    ) -> ReadResult {
         self.of_keeper |= VirtualNode::identifies_client(path);
         let virtual_node;
         let (data, stat) = match self.readable(path) {
@@ -300,21 +392,37 @@ impl<'a> ReadContext<'a> {
         Ok(())
     }
 
-    pub(super) fn virtual_node(&self, keeper: &KeeperProfile, path: &str) -> Result<(Vec<u8>, Stat), Code> {
-        keeper.read(path, self.bounds.frame_bytes_max, self.state).ok_or(Code::NO_NODE)
+    pub(super) fn virtual_node(
+        &self,
+        keeper: &KeeperProfile,
+        path: &str,
+    ) -> Result<(Vec<u8>, Stat), Code> {
+        keeper
+            .read(path, self.bounds.frame_bytes_max, self.state)
+            .ok_or(Code::NO_NODE)
     }
 
-    /// Returns a node's data and Stat as clients see them. Until the ensemble has a logged membership, each server reports its configured
-    /// one.
+    /// Returns a node's data and Stat as clients see them. Until the ensemble has a logged
+    /// membership, each server reports its configured one.
     fn visible_data<'n>(&'n self, path: &str, node: NodeRef<'n>) -> (Option<&'n [u8]>, Stat) {
         if path != path::CONFIG || self.membership.is_empty() || self.state.members().is_some() {
             return (node.data(), node.stat());
         }
-        let stat = Stat { version: -1, data_length: self.membership.len() as i32, ..node.stat() };
+        let stat = Stat {
+            version: -1,
+            data_length: self.membership.len() as i32,
+            ..node.stat()
+        };
         (Some(self.membership.as_bytes()), stat)
     }
 
-    pub(crate) fn get_children(&mut self, path: &str, watch: bool, with_stat: bool, out: &mut Vec<u8>) -> ReadResult {
+    pub(crate) fn get_children(
+        &mut self,
+        path: &str,
+        watch: bool,
+        with_stat: bool,
+        out: &mut Vec<u8>,
+    ) -> ReadResult {
         let node = self.readable(path)?;
         let (mark, stat) = (out.len(), node.stat());
         if self.listed.matches(path, stat.pzxid) {
@@ -325,7 +433,10 @@ impl<'a> ReadContext<'a> {
                 self.check_names_size(node)?;
             }
             jute::write_i32(out, stat.num_children);
-            let bytes_max = self.work_max.saturating_sub(self.work(0)).min(self.bounds.list_bytes_max() as u64) as usize;
+            let bytes_max = self
+                .work_max
+                .saturating_sub(self.work(0))
+                .min(self.bounds.list_bytes_max() as u64) as usize;
             node.encode_children(out, mark + bytes_max);
             self.check_size(out.len() - mark)?;
             if CACHED_LIST_BYTES.contains(&(out.len() - mark)) {
@@ -344,8 +455,13 @@ impl<'a> ReadContext<'a> {
     /// Rejects a list of long names that exceeds the limit, before it is built.
     #[cold]
     fn check_names_size(&self, node: NodeRef<'_>) -> ReadResult {
-        let may_exceed = node.weight_below() > node.descendants() as usize && cost::path_bytes_below(node) > self.bounds.list_bytes_max();
-        if may_exceed { self.check_size(node.children().map(|name| 4 + name.len()).sum()) } else { Ok(()) }
+        let may_exceed = node.weight_below() > node.descendants() as usize
+            && cost::path_bytes_below(node) > self.bounds.list_bytes_max();
+        if may_exceed {
+            self.check_size(node.children().map(|name| 4 + name.len()).sum())
+        } else {
+            Ok(())
+        }
     }
 
     fn get_acl(&self, path: &str, out: &mut Vec<u8>) -> ReadResult {
@@ -370,8 +486,9 @@ impl<'a> ReadContext<'a> {
         Ok(())
     }
 
-    /// Serves a multiRead. Every operation gets its own result, and watch flags are ignored as in ZooKeeper. A result that would make the
-    /// response too long becomes an error. Work that is discarded or not visible in the response has the same limit.
+    /// Serves a multiRead. Every operation gets its own result, and watch flags are ignored as in
+    /// ZooKeeper. A result that would make the response too long becomes an error. Work that is
+    /// discarded or not visible in the response has the same limit.
     pub(super) fn multi_read<'r>(
         &mut self,
         keeper: &KeeperProfile,
@@ -379,13 +496,19 @@ impl<'a> ReadContext<'a> {
         out: &mut Vec<u8>,
         denied: &mut DeniedReads,
     ) -> ReadResult {
-        let (mark, mut dropped_bytes, bytes_max) = (out.len(), 0, self.bounds.multi_read_bytes_max());
+        let (mark, mut dropped_bytes, bytes_max) =
+            (out.len(), 0, self.bounds.multi_read_bytes_max());
         for (done, op) in (0..).zip(self.state.prefetching(ops, ReadOp::path)) {
             let start = out.len();
-            let (kept, wasted) = (start - mark, self.work(dropped_bytes) - done * cost::REQUEST);
-            // Results are sized in advance only once the response is large, which ordinary requests never reach.
+            let (kept, wasted) = (
+                start - mark,
+                self.work(dropped_bytes) - done * cost::REQUEST,
+            );
+            // Results are sized in advance only once the response is large, which ordinary requests
+            // never reach.
             let fits = wasted <= bytes_max as u64
-                && (kept <= SMALL_SHARE as usize || kept + cost::result_bytes(self.state, self.session, &op) <= bytes_max);
+                && (kept <= SMALL_SHARE as usize
+                    || kept + cost::result_bytes(self.state, self.session, &op) <= bytes_max);
             let kind = match &op {
                 ReadOp::Request(Request::Extension(one)) => result_type_in_multi_read(one),
                 _ => op.opcode(),
@@ -393,13 +516,23 @@ impl<'a> ReadContext<'a> {
             response::multi_header(out, kind, false, Code::OK.0);
             let result = match &op {
                 _ if !fits => Err(Code::BAD_ARGUMENTS),
-                ReadOp::Request(Request::GetData { path, .. }) => self.get_data(keeper, path, false, out),
-                ReadOp::Request(Request::GetChildren { path, .. }) => self.get_children(path, false, false, out),
-                ReadOp::Request(Request::GetChildren2 { path, .. }) => self.get_children(path, false, true, out),
-                ReadOp::Request(Request::Exists { path, .. }) => self.exists(keeper, path, false, out),
+                ReadOp::Request(Request::GetData { path, .. }) => {
+                    self.get_data(keeper, path, false, out)
+                }
+                ReadOp::Request(Request::GetChildren { path, .. }) => {
+                    self.get_children(path, false, false, out)
+                }
+                ReadOp::Request(Request::GetChildren2 { path, .. }) => {
+                    self.get_children(path, false, true, out)
+                }
+                ReadOp::Request(Request::Exists { path, .. }) => {
+                    self.exists(keeper, path, false, out)
+                }
                 ReadOp::Request(Request::Extension(one)) => self.extension(one, false, out),
                 ReadOp::ListRecursive(list) => self.list_recursive(list, out),
-                other => unreachable!("the decoder allows only reads in a multiRead, found {other:?}"),
+                other => {
+                    unreachable!("the decoder allows only reads in a multiRead, found {other:?}")
+                }
             };
             self.add_work(cost::REQUEST);
             if result == Err(TOO_LONG) || self.work(out.len() - mark) > self.work_max {
@@ -409,7 +542,11 @@ impl<'a> ReadContext<'a> {
                 denied.push(op.opcode(), op.path());
             }
             let fits = out.len() - mark <= bytes_max;
-            if let Err(code) = result.and(if fits { Ok(()) } else { Err(Code::BAD_ARGUMENTS) }) {
+            if let Err(code) = result.and(if fits {
+                Ok(())
+            } else {
+                Err(Code::BAD_ARGUMENTS)
+            }) {
                 dropped_bytes += out.len() - start;
                 out.truncate(start);
                 match self.of_keeper {
@@ -432,7 +569,12 @@ impl<'a> ReadContext<'a> {
         let prefix = if all { "" } else { prefix };
         self.add_work(cost::weight_owned(self.state, self.session) * cost::CHILD);
         self.check_size(0)?;
-        for path in self.state.ephemerals(self.session).into_iter().filter(|path| path.starts_with(prefix)) {
+        for path in self
+            .state
+            .ephemerals(self.session)
+            .into_iter()
+            .filter(|path| path.starts_with(prefix))
+        {
             jute::write_string(out, &path);
             count += 1;
         }
@@ -442,7 +584,8 @@ impl<'a> ReadContext<'a> {
 
     fn get_all_children_number(&self, path: &str, out: &mut Vec<u8>) -> ReadResult {
         let node = self.readable(path)?;
-        // ZooKeeper's table holds the root as "" and as "/". It counts neither for "/" (T47), and "/" for "".
+        // ZooKeeper's table holds the root as "" and as "/". It counts neither for "/" (T47), and
+        // "/" for "".
         let number = match path {
             "/" => self.state.node_count() as i32 - 1,
             "" => self.state.node_count() as i32,
@@ -457,7 +600,11 @@ impl<'a> ReadContext<'a> {
         jute::write_i32(out, self.ids.list().len() as i32);
         for id in self.ids.list() {
             jute::write_string(out, &id.scheme);
-            let user = if id.scheme == "digest" { id.id.split(':').next().unwrap_or("") } else { &id.id };
+            let user = if id.scheme == "digest" {
+                id.id.split(':').next().unwrap_or("")
+            } else {
+                &id.id
+            };
             jute::write_string(out, user);
         }
         Ok(())
@@ -477,33 +624,57 @@ impl<'a> ReadContext<'a> {
 
     fn check_watches(&self, path: &str, kind: i32) -> ReadResult {
         let kind = WatcherType::from_wire(kind).ok_or(Code::MARSHALLING_ERROR)?;
-        if self.watches.check(path, self.conn, kind) { Ok(()) } else { Err(Code::NO_WATCHER) }
+        if self.watches.check(path, self.conn, kind) {
+            Ok(())
+        } else {
+            Err(Code::NO_WATCHER)
+        }
     }
 
     fn remove_watches(&mut self, path: &str, kind: i32) -> ReadResult {
         let kind = WatcherType::from_wire(kind).ok_or(Code::MARSHALLING_ERROR)?;
         self.add_work(cost::WATCH);
-        if self.watches.remove(path, self.conn, kind) { Ok(()) } else { Err(Code::NO_WATCHER) }
+        if self.watches.remove(path, self.conn, kind) {
+            Ok(())
+        } else {
+            Err(Code::NO_WATCHER)
+        }
     }
 
-    /// Restores a watch after a reconnect: fires it at once if the node has changed, and otherwise sets it again. As with any event, a
-    /// client that may not read the node is not notified and loses the watch. ZooKeeper does notify it.
+    /// Restores a watch after a reconnect: fires it at once if the node has changed, and otherwise
+    /// sets it again. As with any event, a client that may not read the node is not notified and
+    /// loses the watch. ZooKeeper does notify it.
     pub fn set_watch(&mut self, list: WatchList, path: &str, seen: i64, out: &mut Vec<u8>) {
         self.restore_watch(list, path, seen, out, &mut DeniedReads::default());
     }
 
-    /// Like [`ReadContext::set_watch`], and adds the path to `denied` if an ACL withholds its event.
-    pub(super) fn restore_watch(&mut self, list: WatchList, path: &str, seen: i64, out: &mut Vec<u8>, denied: &mut DeniedReads) {
+    /// Like [`ReadContext::set_watch`], and adds the path to `denied` if an ACL withholds its
+    /// event.
+    pub(super) fn restore_watch(
+        &mut self,
+        list: WatchList,
+        path: &str,
+        seen: i64,
+        out: &mut Vec<u8>,
+        denied: &mut DeniedReads,
+    ) {
         self.add_work(cost::WATCH + path.len() as u64 * cost::WATCH_BYTE);
         let (kind, changed) = match list {
             WatchList::Data => (WatchKind::Data, event::NODE_DATA_CHANGED),
             WatchList::Exist => (WatchKind::Data, event::NODE_CREATED),
             WatchList::Child => (WatchKind::Child, event::NODE_CHILDREN_CHANGED),
-            WatchList::Persistent => return self.watches.add(path, self.conn, WatchKind::Persistent),
-            WatchList::PersistentRecursive => return self.watches.add(path, self.conn, WatchKind::PersistentRecursive),
+            WatchList::Persistent => {
+                return self.watches.add(path, self.conn, WatchKind::Persistent);
+            }
+            WatchList::PersistentRecursive => {
+                return self
+                    .watches
+                    .add(path, self.conn, WatchKind::PersistentRecursive);
+            }
         };
         let Some(node) = self.find(path) else {
-            let is_watched = list == WatchList::Exist || list == WatchList::Data && VirtualNode::at(path).is_some();
+            let is_watched = list == WatchList::Exist
+                || list == WatchList::Data && VirtualNode::at(path).is_some();
             return match is_watched {
                 true => self.watches.add(path, self.conn, kind),
                 false => response::watch_event(out, Zxid::MAX, event::NODE_DELETED, path),
@@ -532,8 +703,12 @@ pub(crate) fn watches_requested(request: &Request<'_>) -> (usize, usize) {
         | Request::GetChildren { path, watch: true }
         | Request::GetChildren2 { path, watch: true }
         | Request::AddWatch { path, .. } => (1, watch_bytes(path.len())),
-        Request::SetWatches(set) | Request::SetWatches2(set) => (set.len(), set.len() * watch_bytes(0) + set.path_bytes()),
-        Request::Extension(extension) if extension.watches() => (1, watch_bytes(extension.path().len())),
+        Request::SetWatches(set) | Request::SetWatches2(set) => {
+            (set.len(), set.len() * watch_bytes(0) + set.path_bytes())
+        }
+        Request::Extension(extension) if extension.watches() => {
+            (1, watch_bytes(extension.path().len()))
+        }
         _ => (0, 0),
     }
 }
@@ -547,8 +722,18 @@ mod tests {
 
     #[test]
     fn watches_above_the_limit_are_rejected() {
-        let (state, mut watches, ids) = (TreeState::new(false), Watches::new([0; 16]), Identities::default());
-        let config = ShardConfig { bounds: ShardLimits { watches_per_connection_max: 0, ..ShardLimits::default() }, ..Default::default() };
+        let (state, mut watches, ids) = (
+            TreeState::new(false),
+            Watches::new([0; 16]),
+            Identities::default(),
+        );
+        let config = ShardConfig {
+            bounds: ShardLimits {
+                watches_per_connection_max: 0,
+                ..ShardLimits::default()
+            },
+            ..Default::default()
+        };
         let mut cache = ChildListCache::default();
         let mut reads = ReadContext::new(&config, &state, &mut watches, &mut cache, &ids);
         let mut err = |request: Request<'_>| {
@@ -556,11 +741,34 @@ mod tests {
             request.encode(&mut body);
             let after = reads.answer(1, request.opcode(), &body, &mut out);
             assert_ne!(after, AfterRead::Close);
-            (ReplyHeader::decode(&mut JuteReader::new(&out[4..])).unwrap().err, matches!(after, AfterRead::TooManyWatches(_)))
+            (
+                ReplyHeader::decode(&mut JuteReader::new(&out[4..]))
+                    .unwrap()
+                    .err,
+                matches!(after, AfterRead::TooManyWatches(_)),
+            )
         };
-        assert_eq!(err(Request::GetData { path: "/".into(), watch: true }), (Code::SYSTEM_ERROR, true));
-        assert_eq!(err(Request::AddWatch { path: "/".into(), mode: 0 }), (Code::SYSTEM_ERROR, true));
-        assert_eq!(err(Request::GetData { path: "/".into(), watch: false }), (Code::OK, false));
+        assert_eq!(
+            err(Request::GetData {
+                path: "/".into(),
+                watch: true
+            }),
+            (Code::SYSTEM_ERROR, true)
+        );
+        assert_eq!(
+            err(Request::AddWatch {
+                path: "/".into(),
+                mode: 0
+            }),
+            (Code::SYSTEM_ERROR, true)
+        );
+        assert_eq!(
+            err(Request::GetData {
+                path: "/".into(),
+                watch: false
+            }),
+            (Code::OK, false)
+        );
         assert!(reads.watches.is_empty());
     }
 }

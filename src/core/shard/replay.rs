@@ -1,12 +1,16 @@
 //! Replays the events that a reconnecting client's persistent watches have missed.
 //!
-//! The connection executes nothing, not even its setWatches2, until the replay has reached the shard's last transaction. The watches are
-//! set at that moment, so replayed and live events form one sequence, and no response lets the client's last zxid pass a missing event.
-//! Only pings are answered meanwhile, with the client's own zxid. `feed::access` states which events the client may see.
+//! The connection executes nothing, not even its setWatches2, until the replay has reached the
+//! shard's last transaction. The watches are set at that moment, so replayed and live events form
+//! one sequence, and no response lets the client's last zxid pass a missing event. Only pings are
+//! answered meanwhile, with the client's own zxid. `feed::access` states which events the client
+//! may see.
 //!
-//! A replay starts at the client's last zxid or at its session's watermark (`feed::watermarks`), whichever is later. The protocol has no
-//! acknowledgement for events. A client counts as having received them if it still sends requests [`CONFIRM_TIMEOUTS`] session timeouts
-//! after the kernel took them, because stock clients drop a connection that has been silent for two thirds of the timeout.
+//! A replay starts at the client's last zxid or at its session's watermark (`feed::watermarks`),
+//! whichever is later. The protocol has no acknowledgement for events. A client counts as having
+//! received them if it still sends requests [`CONFIRM_TIMEOUTS`] session timeouts after the kernel
+//! took them, because stock clients drop a connection that has been silent for two thirds of the
+//! timeout.
 
 use super::conn::{ClientConn, ConnPhase, split_header};
 use super::context::ShardContext;
@@ -19,7 +23,9 @@ use crate::acl::identities::AclResultCache;
 use crate::acl::perm;
 use crate::conn_id::ConnId;
 use crate::cost;
-use crate::feed::{ArchiveRead, ChangeBatch, ChangeCursor, LookAhead, ReaderScope, ScanOutcome, Watermarks};
+use crate::feed::{
+    ArchiveRead, ChangeBatch, ChangeCursor, LookAhead, ReaderScope, ScanOutcome, Watermarks,
+};
 use crate::tree::path;
 use crate::watch::{PendingWatchEvent, WatchKind, WatchSearch, Watches};
 use falconer_wire::code::Code;
@@ -56,13 +62,16 @@ struct Replay {
     error: Option<FeedError>,
 }
 
-/// Returns whether the sorted `paths` have a watch on `at` that covers `path`, which is `at` or below it.
+/// Returns whether the sorted `paths` have a watch on `at` that covers `path`, which is `at` or
+/// below it.
 fn is_watched_at(paths: &[(Box<str>, WatchKind)], at: &str, path: &str) -> bool {
     let from = paths[paths.partition_point(|(watched, _)| **watched < *at)..].iter();
-    from.take_while(|(watched, _)| **watched == *at).any(|(_, watch)| at.len() == path.len() || *watch == WatchKind::PersistentRecursive)
+    from.take_while(|(watched, _)| **watched == *at)
+        .any(|(_, watch)| at.len() == path.len() || *watch == WatchKind::PersistentRecursive)
 }
 
-/// The steps by which a connection confirms that its client has the events up to the session's last delivery mark.
+/// The steps by which a connection confirms that its client has the events up to the session's last
+/// delivery mark.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Confirmation {
     Start,
@@ -88,7 +97,8 @@ pub(super) struct Replays {
     /// The connections that have set persistent watches.
     watchers: BTreeMap<ConnId, Confirmation>,
     watermarks: Watermarks,
-    /// The last batch that consisted of more than marks. A watermark beyond it need not advance, so an idle ensemble stays idle.
+    /// The last batch that consisted of more than marks. A watermark beyond it need not advance, so
+    /// an idle ensemble stays idle.
     last_activity: Zxid,
     next_warning_ms: u64,
 }
@@ -100,7 +110,10 @@ impl Replays {
         }
         for &(session, zxid) in &batch.marks {
             self.watermarks.on_mark(session, zxid);
-            sessions.conn_of(session).into_iter().for_each(|id| self.restart_confirmation(id));
+            sessions
+                .conn_of(session)
+                .into_iter()
+                .for_each(|id| self.restart_confirmation(id));
         }
     }
 
@@ -119,12 +132,18 @@ impl Replays {
 
     /// Handles a mark that was applied or rejected.
     pub(super) fn restart_confirmation(&mut self, id: ConnId) {
-        self.watchers.entry(id).and_modify(|confirmation| *confirmation = Confirmation::Start);
+        self.watchers
+            .entry(id)
+            .and_modify(|confirmation| *confirmation = Confirmation::Start);
     }
 
     /// Returns the connections that have a mark in flight.
     pub(super) fn marking_conns(&self) -> Vec<ConnId> {
-        self.watchers.iter().filter(|(_, confirmation)| **confirmation == Confirmation::Marking).map(|(id, _)| *id).collect()
+        self.watchers
+            .iter()
+            .filter(|(_, confirmation)| **confirmation == Confirmation::Marking)
+            .map(|(id, _)| *id)
+            .collect()
     }
 
     #[inline]
@@ -137,57 +156,109 @@ impl Replays {
     }
 
     pub(super) fn on_watermark(&mut self, id: ConnId, watermark: Option<Zxid>) {
-        let Some(replay) = self.running.get_mut(&id) else { return };
+        let Some(replay) = self.running.get_mut(&id) else {
+            return;
+        };
         replay.needs_watermark = false;
-        replay.cursor = ChangeCursor::after(replay.cursor.position.zxid.max(watermark.unwrap_or_default()));
+        replay.cursor = ChangeCursor::after(
+            replay
+                .cursor
+                .position
+                .zxid
+                .max(watermark.unwrap_or_default()),
+        );
     }
 
     pub(super) fn on_failed(&mut self, id: ConnId, error: FeedError) {
-        let Some(replay) = self.running.get_mut(&id) else { return };
+        let Some(replay) = self.running.get_mut(&id) else {
+            return;
+        };
         // The replay can start without a watermark.
         replay.error = (!std::mem::take(&mut replay.needs_watermark)).then_some(error);
     }
 
-    /// Returns the connections whose replay waits for the server. One that waits for its client must not keep the session alive.
+    /// Returns the connections whose replay waits for the server. One that waits for its client
+    /// must not keep the session alive.
     pub(super) fn waiting_conns(&self, readers: &ReaderQueue) -> impl Iterator<Item = ConnId> {
-        self.running.keys().copied().filter(|id| !readers.is_blocked(Reader::Replay(*id)))
+        self.running
+            .keys()
+            .copied()
+            .filter(|id| !readers.is_blocked(Reader::Replay(*id)))
     }
 
-    /// Replaces the zxid in the response to a setWatches, which ends the output, with the client's own. A client splits its watches over
-    /// several requests, and must not advance its last zxid until all of them have been replayed.
+    /// Replaces the zxid in the response to a setWatches, which ends the output, with the client's
+    /// own. A client splits its watches over several requests, and must not advance its last zxid
+    /// until all of them have been replayed.
     #[inline]
     pub(super) fn hold_back_zxid(&self, conn: &mut ClientConn, op: i32, body: &[u8]) {
         if matches!(op, opcode::SET_WATCHES | opcode::SET_WATCHES2)
             && self.is_enabled
-            && let (Some(relative_zxid), Some(zxid_and_code)) = (body.first_chunk::<8>(), conn.output.last_chunk_mut::<12>())
+            && let (Some(relative_zxid), Some(zxid_and_code)) =
+                (body.first_chunk::<8>(), conn.output.last_chunk_mut::<12>())
         {
             zxid_and_code[..8].copy_from_slice(relative_zxid);
         }
     }
 
-    /// Answers waiting pings, advances the confirmation of every watcher, and submits the delivery marks that are due.
-    pub(super) fn tick(&mut self, ctx: &mut ShardContext, delivery: &WatchDelivery, readers: &ReaderQueue) {
+    /// Answers waiting pings, advances the confirmation of every watcher, and submits the delivery
+    /// marks that are due.
+    pub(super) fn tick(
+        &mut self,
+        ctx: &mut ShardContext,
+        delivery: &WatchDelivery,
+        readers: &ReaderQueue,
+    ) {
         // A client that does not take its output would not read the responses either.
-        let waiting: Vec<_> = self.waiting_conns(readers).map(|id| (id, self.running[&id].seen)).collect();
-        waiting.into_iter().for_each(|(id, seen)| ctx.send_to(id, |ctx, conn| answer_pings(ctx, conn, seen)));
-        let ShardContext { conns, state, submits, now_ms, .. } = ctx;
+        let waiting: Vec<_> = self
+            .waiting_conns(readers)
+            .map(|id| (id, self.running[&id].seen))
+            .collect();
+        waiting
+            .into_iter()
+            .for_each(|(id, seen)| ctx.send_to(id, |ctx, conn| answer_pings(ctx, conn, seen)));
+        let ShardContext {
+            conns,
+            state,
+            submits,
+            now_ms,
+            ..
+        } = ctx;
         for (id, confirmation) in &mut self.watchers {
-            let Some(conn) = conns.get_mut(*id).filter(|conn| conn.phase == ConnPhase::Open && !conn.is_read_only()) else { continue };
-            let is_behind = conn.replay == ReplayPhase::Running || delivery.has_backlog() && delivery.watches().is_behind(*id);
+            let Some(conn) = conns
+                .get_mut(*id)
+                .filter(|conn| conn.phase == ConnPhase::Open && !conn.is_read_only())
+            else {
+                continue;
+            };
+            let is_behind = conn.replay == ReplayPhase::Running
+                || delivery.has_backlog() && delivery.watches().is_behind(*id);
             // A local session has no transactions.
             let needs_mark = || {
-                let is_stale = self.watermarks.get(conn.session).is_none_or(|watermark| watermark < self.last_activity);
+                let is_stale = self
+                    .watermarks
+                    .get(conn.session)
+                    .is_none_or(|watermark| watermark < self.last_activity);
                 is_stale && state.session(conn.session).is_some()
             };
             *confirmation = match *confirmation {
-                Confirmation::Start if !is_behind => Confirmation::Sending { bytes: conn.unsent() + conn.withheld_bytes },
+                Confirmation::Start if !is_behind => Confirmation::Sending {
+                    bytes: conn.unsent() + conn.withheld_bytes,
+                },
                 Confirmation::Sending { bytes } if bytes == 0 || conn.unsent() == 0 => {
-                    Confirmation::Waiting { until_ms: *now_ms + CONFIRM_TIMEOUTS * conn.timeout_ms as u64 }
+                    Confirmation::Waiting {
+                        until_ms: *now_ms + CONFIRM_TIMEOUTS * conn.timeout_ms as u64,
+                    }
                 }
-                Confirmation::Waiting { until_ms } if *now_ms >= until_ms && conn.unparsed() == 0 => {
-                    Confirmation::Listening { requests: conn.figures.received }
+                Confirmation::Waiting { until_ms }
+                    if *now_ms >= until_ms && conn.unparsed() == 0 =>
+                {
+                    Confirmation::Listening {
+                        requests: conn.figures.received,
+                    }
                 }
-                Confirmation::Listening { requests } if conn.figures.received > requests && needs_mark() && !submits.is_full() => {
+                Confirmation::Listening { requests }
+                    if conn.figures.received > requests && needs_mark() && !submits.is_full() =>
+                {
                     submits.push_delivery_mark(conn);
                     Confirmation::Marking
                 }
@@ -198,7 +269,8 @@ impl Replays {
 }
 
 impl Readers {
-    /// Starts the replay for a setWatches2. Returns `Ok` if the request can be served: the replay is done, or there is nothing to replay.
+    /// Starts the replay for a setWatches2. Returns `Ok` if the request can be served: the replay
+    /// is done, or there is nothing to replay.
     pub(super) fn replay_first(
         &mut self,
         ctx: &mut ShardContext,
@@ -206,7 +278,9 @@ impl Readers {
         conn: &mut ClientConn,
         frame: &[u8],
     ) -> Result<(), WaitReason> {
-        let Some((_, op, body)) = split_header(frame) else { unreachable!("header was already parsed") };
+        let Some((_, op, body)) = split_header(frame) else {
+            unreachable!("header was already parsed")
+        };
         if conn.replay == ReplayPhase::Done {
             return Ok(());
         }
@@ -215,25 +289,41 @@ impl Readers {
         }
         conn.replay = ReplayPhase::Done;
         // If the request is malformed or over a limit, the normal path produces the error.
-        let Ok(request) = Request::decode(op, body) else { return Ok(()) };
-        let (Request::SetWatches2(set), ids) = (&request, conn.ids.clone()) else { unreachable!("checked by the caller") };
+        let Ok(request) = Request::decode(op, body) else {
+            return Ok(());
+        };
+        let (Request::SetWatches2(set), ids) = (&request, conn.ids.clone()) else {
+            unreachable!("checked by the caller")
+        };
         if set.persistent.len() + set.persistent_recursive.len() == 0
-            || ctx.read_context(live, conn, &ids).too_many_watches(&request).is_some()
+            || ctx
+                .read_context(live, conn, &ids)
+                .too_many_watches(&request)
+                .is_some()
         {
             return Ok(());
         }
         let persistent = set.iter().filter_map(|(list, path)| match list {
             WatchList::Persistent => Some((Box::from(path), WatchKind::Persistent)),
-            WatchList::PersistentRecursive => Some((Box::from(path), WatchKind::PersistentRecursive)),
+            WatchList::PersistentRecursive => {
+                Some((Box::from(path), WatchKind::PersistentRecursive))
+            }
             WatchList::Data | WatchList::Exist | WatchList::Child => None,
         });
-        let (mut paths, mut watches): (Vec<(Box<str>, WatchKind)>, _) = (persistent.collect(), Watches::new(ctx.config.hash_key));
+        let (mut paths, mut watches): (Vec<(Box<str>, WatchKind)>, _) =
+            (persistent.collect(), Watches::new(ctx.config.hash_key));
         paths.sort_by(|(one, _), (other, _)| one.cmp(other));
-        paths.iter().for_each(|(path, kind)| watches.add(path, conn.id, *kind));
+        paths
+            .iter()
+            .for_each(|(path, kind)| watches.add(path, conn.id, *kind));
         ctx.scheduler.charge(conn, paths.len() as u64 * cost::WATCH);
         let watermark = self.replays.watermarks.get(conn.session);
         // A client that has no zxid cannot have missed anything that it knew about.
-        let seen = if set.relative_zxid > 0 { Zxid::from(set.relative_zxid) } else { ctx.state.applied() };
+        let seen = if set.relative_zxid > 0 {
+            Zxid::from(set.relative_zxid)
+        } else {
+            ctx.state.applied()
+        };
         let after = seen.max(watermark.unwrap_or_default());
         let needs_watermark = watermark.is_none() && !ctx.history.covers(after);
         self.replays.running.insert(
@@ -264,8 +354,24 @@ impl Readers {
     ) -> ReaderWait {
         // The client has taken output, and its pings are queued behind the setWatches2.
         ctx.sessions.touch(conn, ctx.now_ms);
-        let ShardContext { history, config, metrics, audit, state, .. } = ctx;
-        let Some(Replay { paths, watches, cursor, ahead, needs_watermark, error, .. }) = self.replays.running.get_mut(&conn.id) else {
+        let ShardContext {
+            history,
+            config,
+            metrics,
+            audit,
+            state,
+            ..
+        } = ctx;
+        let Some(Replay {
+            paths,
+            watches,
+            cursor,
+            ahead,
+            needs_watermark,
+            error,
+            ..
+        }) = self.replays.running.get_mut(&conn.id)
+        else {
             return ReaderWait::Nothing;
         };
         if let Some(error) = *error {
@@ -275,51 +381,82 @@ impl Readers {
             return self.finish_replay(ctx, delivery, conn, None);
         }
         if *needs_watermark {
-            return ReaderWait::Archive(ArchiveRead { after: cursor.position.zxid, watermark_of: Some(conn.session) });
+            return ReaderWait::Archive(ArchiveRead {
+                after: cursor.position.zxid,
+                watermark_of: Some(conn.session),
+            });
         }
-        let (frame, acl_cache, mut fired, mut bytes) = (&mut self.queue.scratch, AclResultCache::default(), Vec::new(), 0);
+        let (frame, acl_cache, mut fired, mut bytes) = (
+            &mut self.queue.scratch,
+            AclResultCache::default(),
+            Vec::new(),
+            0,
+        );
         let ids = conn.ids.clone();
         let may_read = |acl: &[Acl]| acl_cache.permits(&config.auth, acl, perm::READ, &ids);
-        let follows = |path: &str| std::iter::successors(Some(path), |at| path::parent(at)).any(|at| is_watched_at(paths, at, path));
-        let scope = ReaderScope { follows: &follows, permits: &may_read };
-        let (outcome, scanned) = history.scan((cursor, ahead), (state, scope), |batch, group, access| {
-            for change in group {
-                let (changed, kind) = match change.kind {
-                    FeedChangeKind::Created => (batch.path(change), event::NODE_CREATED),
-                    FeedChangeKind::Deleted => (batch.path(change), event::NODE_DELETED),
-                    FeedChangeKind::DataChanged => (batch.path(change), event::NODE_DATA_CHANGED),
-                    _ => continue,
-                };
-                let parent = path::parent(changed).filter(|_| kind != event::NODE_DATA_CHANGED);
-                let of_parent = parent.map(|parent| (event::NODE_CHILDREN_CHANGED, parent, change.other_acl));
-                for (kind, path, acl) in std::iter::once((kind, changed, change.acl)).chain(of_parent) {
-                    let audience = watches.audience(kind, path, WatchSearch::Complete);
-                    *work += (1 + audience.lookups) * cost::LOOKUP;
-                    watches.fire(&audience, &mut fired);
-                    let is_watched = |at: &str| is_watched_at(paths, at, path);
-                    if fired.pop().is_some()
-                        && access.can_read(path, change, is_watched).is_some_and(|is_readable| is_readable || kind == event::NODE_DELETED)
+        let follows = |path: &str| {
+            std::iter::successors(Some(path), |at| path::parent(at))
+                .any(|at| is_watched_at(paths, at, path))
+        };
+        let scope = ReaderScope {
+            follows: &follows,
+            permits: &may_read,
+        };
+        let (outcome, scanned) =
+            history.scan((cursor, ahead), (state, scope), |batch, group, access| {
+                for change in group {
+                    let (changed, kind) = match change.kind {
+                        FeedChangeKind::Created => (batch.path(change), event::NODE_CREATED),
+                        FeedChangeKind::Deleted => (batch.path(change), event::NODE_DELETED),
+                        FeedChangeKind::DataChanged => {
+                            (batch.path(change), event::NODE_DATA_CHANGED)
+                        }
+                        _ => continue,
+                    };
+                    let parent = path::parent(changed).filter(|_| kind != event::NODE_DATA_CHANGED);
+                    let of_parent = parent
+                        .map(|parent| (event::NODE_CHILDREN_CHANGED, parent, change.other_acl));
+                    for (kind, path, acl) in
+                        std::iter::once((kind, changed, change.acl)).chain(of_parent)
                     {
-                        frame.clear();
-                        response::watch_event(frame, change.zxid, kind, path);
-                        let event = PendingWatchEvent { kind, frame, path_bytes: path.len() as u32, acl: batch.acl(acl) };
-                        send_event(conn, event, &acl_cache, config, metrics, audit);
-                        bytes += frame.len();
+                        let audience = watches.audience(kind, path, WatchSearch::Complete);
+                        *work += (1 + audience.lookups) * cost::LOOKUP;
+                        watches.fire(&audience, &mut fired);
+                        let is_watched = |at: &str| is_watched_at(paths, at, path);
+                        if fired.pop().is_some()
+                            && access.can_read(path, change, is_watched).is_some_and(
+                                |is_readable| is_readable || kind == event::NODE_DELETED,
+                            )
+                        {
+                            frame.clear();
+                            response::watch_event(frame, change.zxid, kind, path);
+                            let event = PendingWatchEvent {
+                                kind,
+                                frame,
+                                path_bytes: path.len() as u32,
+                                acl: batch.acl(acl),
+                            };
+                            send_event(conn, event, &acl_cache, config, metrics, audit);
+                            bytes += frame.len();
+                        }
                     }
                 }
-            }
-            bytes < room
-        });
+                bytes < room
+            });
         *work += scanned.work + bytes as u64 + acl_cache.compared() as u64 * cost::ACL_ENTRY;
         match outcome {
             ScanOutcome::Paused => ReaderWait::Turn,
-            ScanOutcome::Missing(after) => ReaderWait::Archive(ArchiveRead { after, watermark_of: None }),
+            ScanOutcome::Missing(after) => ReaderWait::Archive(ArchiveRead {
+                after,
+                watermark_of: None,
+            }),
             ScanOutcome::CaughtUp => self.finish_replay(ctx, delivery, conn, None),
             ScanOutcome::Failed(error) => self.finish_replay(ctx, delivery, conn, Some(error)),
         }
     }
 
-    /// Sets the watches and resumes the connection. After an error the client misses events, as it does without replay.
+    /// Sets the watches and resumes the connection. After an error the client misses events, as it
+    /// does without replay.
     fn finish_replay(
         &mut self,
         ctx: &mut ShardContext,
@@ -335,10 +472,21 @@ impl Readers {
         if conn.phase == ConnPhase::Closing {
             return ReaderWait::Nothing;
         }
-        let Some(replay) = self.replays.running.remove(&conn.id) else { return ReaderWait::Nothing };
+        let Some(replay) = self.replays.running.remove(&conn.id) else {
+            return ReaderWait::Nothing;
+        };
         self.queue.cancel(Reader::Replay(conn.id));
-        replay.paths.iter().for_each(|(path, kind)| delivery.watches_mut().add(path, conn.id, *kind));
-        ctx.history.hub().update_stats(|stats| if error.is_some() { stats.replays_failed += 1 } else { stats.replays += 1 });
+        replay
+            .paths
+            .iter()
+            .for_each(|(path, kind)| delivery.watches_mut().add(path, conn.id, *kind));
+        ctx.history.hub().update_stats(|stats| {
+            if error.is_some() {
+                stats.replays_failed += 1
+            } else {
+                stats.replays += 1
+            }
+        });
         if let Some(error) = error.filter(|_| ctx.now_ms >= self.replays.next_warning_ms) {
             self.replays.next_warning_ms = ctx.now_ms + WARN_EVERY_MS;
             let (session, after) = (format!("0x{:x}", conn.session), replay.cursor.position.zxid);
@@ -369,8 +517,13 @@ fn answer_pings(ctx: &mut ShardContext, conn: &mut ClientConn, seen: Zxid) {
             kept = end;
             ctx.actions.attach_output(conn);
             response::reply(&mut conn.output, xid, seen, Code::OK);
-            ctx.metrics.on_response(conn, xid, opcode::PING, seen, ctx.now_us);
+            ctx.metrics
+                .on_response(conn, xid, opcode::PING, seen, ctx.now_us);
         }
     }
-    if kept == 0 { conn.input = input } else { conn.input.add(&bytes[kept..]) }
+    if kept == 0 {
+        conn.input = input
+    } else {
+        conn.input.add(&bytes[kept..])
+    }
 }

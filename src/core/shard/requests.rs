@@ -1,4 +1,5 @@
-//! Executes a connection's input: splits it into frames, applies the limits, and passes each request on to `serve` or `writes`.
+//! Executes a connection's input: splits it into frames, applies the limits, and passes each
+//! request on to `serve` or `writes`.
 
 use super::client_limit::{ClientLimit, other_protocol};
 use super::conn::{ClientConn, ConnPhase, InputFrame, split_header};
@@ -32,7 +33,11 @@ impl Shard {
             if let Some(stream) = &mut conn.keeper {
                 stream.undecoded.add(bytes);
             } else {
-                let used = if conn.input.is_empty() { shard.execute(conn, bytes) } else { 0 };
+                let used = if conn.input.is_empty() {
+                    shard.execute(conn, bytes)
+                } else {
+                    0
+                };
                 if used < bytes.len() {
                     shard.ctx.buffer_input(conn, &bytes[used..]);
                 }
@@ -44,7 +49,8 @@ impl Shard {
         });
     }
 
-    /// Serves the connection's held requests and executes its buffered input, as far as limits allow.
+    /// Serves the connection's held requests and executes its buffered input, as far as limits
+    /// allow.
     pub(super) fn run(&mut self, conn: &mut ClientConn) {
         self.reads().serve_held(conn);
         self.execute_buffered(conn);
@@ -52,8 +58,16 @@ impl Shard {
             self.enforce_unparsed_limit(conn);
             self.execute_buffered(conn);
         }
-        if self.shutdown.as_ref().is_some_and(|shutdown| conn.id.slot() < shutdown.draining_slots()) {
-            if conn.pending.is_empty() && !conn.waits && !conn.backlog.has_placeholder() && conn.phase != ConnPhase::FourLetter {
+        if self
+            .shutdown
+            .as_ref()
+            .is_some_and(|shutdown| conn.id.slot() < shutdown.draining_slots())
+        {
+            if conn.pending.is_empty()
+                && !conn.waits
+                && !conn.backlog.has_placeholder()
+                && conn.phase != ConnPhase::FourLetter
+            {
                 self.ctx.dismiss(conn);
             }
             return;
@@ -61,8 +75,16 @@ impl Shard {
         let may_execute = self.ctx.may_execute(conn);
         match conn.pause_change(may_execute) {
             Some(true) => {
-                let message = || format!("pausing connection: {} requests pending, {} bytes unread", conn.pending.len(), conn.unsent());
-                self.ctx.metrics.on_limit(ClientLimit::Pause, conn.peer, message);
+                let message = || {
+                    format!(
+                        "pausing connection: {} requests pending, {} bytes unread",
+                        conn.pending.len(),
+                        conn.unsent()
+                    )
+                };
+                self.ctx
+                    .metrics
+                    .on_limit(ClientLimit::Pause, conn.peer, message);
                 self.ctx.actions.push(ShardAction::Pause(conn.id));
             }
             Some(false) => self.ctx.actions.push(ShardAction::Resume(conn.id)),
@@ -93,23 +115,32 @@ impl Shard {
             return 0;
         }
         while self.ctx.may_execute(conn) {
-            match conn.frame(&bytes[used..], &self.ctx.config.bounds, self.ctx.config.word_argument) {
+            match conn.frame(
+                &bytes[used..],
+                &self.ctx.config.bounds,
+                self.ctx.config.word_argument,
+            ) {
                 InputFrame::Whole(frame) => {
                     if used >= prefetched && used + 4 + frame.len() < bytes.len() {
-                        prefetched = used + self.ctx.prefetch(&bytes[used..], self.writes.has_lookups());
+                        prefetched =
+                            used + self.ctx.prefetch(&bytes[used..], self.writes.has_lookups());
                     }
                     if let Err(reason) = self.on_frame(conn, frame) {
                         self.ctx.scheduler.charge(conn, cost::REQUEST);
                         self.ctx.scheduler.wait(conn, reason);
                         break;
                     }
-                    self.ctx.scheduler.charge(conn, cost::REQUEST + frame.len() as u64);
+                    self.ctx
+                        .scheduler
+                        .charge(conn, cost::REQUEST + frame.len() as u64);
                     used += 4 + frame.len();
                     (conn.rated, conn.next_price) = (false, 0);
                     conn.figures.received += 1;
                 }
                 InputFrame::Partial if bytes.len() - used > STAGED_BYTES_MIN => {
-                    self.writes.large.pace_frame(&mut self.ctx, conn, &bytes[used..]);
+                    self.writes
+                        .large
+                        .pace_frame(&mut self.ctx, conn, &bytes[used..]);
                     break;
                 }
                 InputFrame::Partial => break,
@@ -117,28 +148,45 @@ impl Shard {
                     conn.phase = ConnPhase::FourLetter;
                     conn.figures.received += 1;
                     used += 4;
-                    self.ctx.actions.push(ShardAction::FourLetter(conn.id, command, argument.into()));
+                    self.ctx.actions.push(ShardAction::FourLetter(
+                        conn.id,
+                        command,
+                        argument.into(),
+                    ));
                 }
                 InputFrame::TooLong { len, xid } => self.ctx.reject_oversized_frame(conn, len, xid),
             }
         }
-        self.ctx.metrics.on_received(conn.figures.received - before, used);
-        if matches!(conn.phase, ConnPhase::Closing | ConnPhase::FourLetter) { bytes.len() } else { used }
+        self.ctx
+            .metrics
+            .on_received(conn.figures.received - before, used);
+        if matches!(conn.phase, ConnPhase::Closing | ConnPhase::FourLetter) {
+            bytes.len()
+        } else {
+            used
+        }
     }
 
     /// Executes one request. On `Err` the request has had no effect and is retried later.
     fn on_frame(&mut self, conn: &mut ClientConn, frame: &[u8]) -> Result<(), WaitReason> {
         if conn.phase == ConnPhase::Handshake {
-            return self.handshakes.on_connect_request(&mut self.ctx, conn, frame);
+            return self
+                .handshakes
+                .on_connect_request(&mut self.ctx, conn, frame);
         }
         self.ctx.sessions.touch(conn, self.ctx.now_ms);
         if !self.rates.is_empty() && !conn.rated {
-            self.rates.take(&conn.ids, frame, self.ctx.now_ms).map_err(|(until_ms, rate)| {
-                self.ctx
-                    .metrics
-                    .on_limit(ClientLimit::Rate, conn.peer, || format!("throttling connection: rate limit of {} exceeded", rate.whose));
-                WaitReason::Until(until_ms)
-            })?;
+            self.rates
+                .take(&conn.ids, frame, self.ctx.now_ms)
+                .map_err(|(until_ms, rate)| {
+                    self.ctx.metrics.on_limit(ClientLimit::Rate, conn.peer, || {
+                        format!(
+                            "throttling connection: rate limit of {} exceeded",
+                            rate.whose
+                        )
+                    });
+                    WaitReason::Until(until_ms)
+                })?;
             conn.rated = true;
         }
         let Some((xid, op, body)) = split_header(frame) else {
@@ -146,9 +194,16 @@ impl Shard {
             return Ok(());
         };
         match op {
-            opcode::AUTH | opcode::SASL => self.authenticator.on_credentials(&mut self.ctx, conn, frame)?,
-            _ if !self.ctx.config.auth.schemes.satisfies_required(&conn.ids) => self.ctx.reject_unauthenticated(conn, xid),
-            opcode::MULTI | opcode::MULTI_READ if frame.len() > self.ctx.config.bounds.frame_bytes_max => {
+            opcode::AUTH | opcode::SASL => {
+                self.authenticator
+                    .on_credentials(&mut self.ctx, conn, frame)?
+            }
+            _ if !self.ctx.config.auth.schemes.satisfies_required(&conn.ids) => {
+                self.ctx.reject_unauthenticated(conn, xid)
+            }
+            opcode::MULTI | opcode::MULTI_READ
+                if frame.len() > self.ctx.config.bounds.frame_bytes_max =>
+            {
                 self.ctx.reject_oversized_multi(conn, frame)?
             }
             _ if !is_sequenced(op) => self.reads().on_read(conn, op, frame)?,
@@ -156,7 +211,9 @@ impl Shard {
                 response::reply(&mut conn.output, xid, self.ctx.applied, Code::OK);
                 self.ctx.close(conn);
             }
-            _ if conn.is_read_only() => response::reply(&mut conn.output, xid, self.ctx.applied, Code::NOT_READ_ONLY),
+            _ if conn.is_read_only() => {
+                response::reply(&mut conn.output, xid, self.ctx.applied, Code::NOT_READ_ONLY)
+            }
             extension::opcode::REPLACE if !self.writes.restore_enabled => {
                 if !conn.pending.is_empty() {
                     return Err(WaitReason::Iteration);
@@ -164,7 +221,10 @@ impl Shard {
                 self.ctx.audit.on_denied(conn, "restore");
                 response::reply(&mut conn.output, xid, self.ctx.applied, Code::NO_AUTH);
             }
-            _ => match self.writes.on_write(&mut self.ctx, conn, xid, op, body, frame)? {
+            _ => match self
+                .writes
+                .on_write(&mut self.ctx, conn, xid, op, body, frame)?
+            {
                 WriteOutcome::Handled => {}
                 WriteOutcome::Malformed => self.reads().serve_or_hold(conn, frame),
             },
@@ -174,14 +234,20 @@ impl Shard {
 }
 
 impl ShardContext {
-    /// Prefetches the nodes that the next few frames look up. Returns the total size of those frames.
+    /// Prefetches the nodes that the next few frames look up. Returns the total size of those
+    /// frames.
     fn prefetch(&self, bytes: &[u8], with_writes: bool) -> usize {
-        let Some(mut prefetch) = self.state.prefetch() else { return bytes.len() };
+        let Some(mut prefetch) = self.state.prefetch() else {
+            return bytes.len();
+        };
         let mut frames = jute::JuteReader::new(bytes);
-        let requests = std::iter::from_fn(|| split_header(frames.buffer().ok()??)).take(PREFETCHED_TOGETHER);
+        let requests =
+            std::iter::from_fn(|| split_header(frames.buffer().ok()??)).take(PREFETCHED_TOGETHER);
         for (_, op, body) in requests {
             if !is_sequenced(op) {
-                leading_path(op, body).into_iter().for_each(|path| prefetch.add(path));
+                leading_path(op, body)
+                    .into_iter()
+                    .for_each(|path| prefetch.add(path));
             } else if with_writes {
                 prefetch.add_write(op, body);
             }
@@ -197,14 +263,26 @@ impl ShardContext {
         }
     }
 
-    /// Closes a connection at shutdown. ClickHouse never resumes a session and would wait for its ephemeral nodes, so its session ends too.
+    /// Closes a connection at shutdown. ClickHouse never resumes a session and would wait for its
+    /// ephemeral nodes, so its session ends too.
     #[cold]
     fn dismiss(&mut self, conn: &mut ClientConn) {
         /// The xid with which ClickHouse closes a session.
         const CLOSE_XID: i32 = i32::MAX;
         // If the request fails, the next call closes the connection.
-        if std::mem::take(&mut conn.of_keeper) && conn.phase == ConnPhase::Open && !conn.is_read_only() && self.is_writable() {
-            self.submit(conn, CLOSE_XID, opcode::CLOSE_SESSION, &[], &[], cost::REQUEST);
+        if std::mem::take(&mut conn.of_keeper)
+            && conn.phase == ConnPhase::Open
+            && !conn.is_read_only()
+            && self.is_writable()
+        {
+            self.submit(
+                conn,
+                CLOSE_XID,
+                opcode::CLOSE_SESSION,
+                &[],
+                &[],
+                cost::REQUEST,
+            );
         } else {
             self.close(conn);
         }
@@ -214,13 +292,22 @@ impl ShardContext {
         let bounds = &self.config.bounds;
         if conn.waits
             || !matches!(conn.phase, ConnPhase::Handshake | ConnPhase::Open)
-            || !conn.may_execute(bounds, bounds.output_bytes(self.conns.queued_bytes_with(conn)))
+            || !conn.may_execute(
+                bounds,
+                bounds.output_bytes(self.conns.queued_bytes_with(conn)),
+            )
         {
             return false;
         }
         // The connection needs no wakeup: the response to a pending request resumes it.
-        let (own, limit) = (conn.pending.len() as u64, self.config.requests_outstanding_max);
-        if limit > 0 && own > 0 && own + self.conns.usage().outstanding + self.outstanding_elsewhere >= limit {
+        let (own, limit) = (
+            conn.pending.len() as u64,
+            self.config.requests_outstanding_max,
+        );
+        if limit > 0
+            && own > 0
+            && own + self.conns.usage().outstanding + self.outstanding_elsewhere >= limit
+        {
             return false;
         }
         if self.submits.is_full() {
@@ -230,7 +317,8 @@ impl ShardContext {
         true
     }
 
-    /// ZooKeeper just closes the connection; an error on the request's xid tells the client not to retry.
+    /// ZooKeeper just closes the connection; an error on the request's xid tells the client not to
+    /// retry.
     fn reject_oversized_frame(&mut self, conn: &mut ClientConn, len: i32, xid: Option<i32>) {
         if let Some(xid) = xid.filter(|_| conn.pending.is_empty()) {
             response::reply(&mut conn.output, xid, self.applied, Code::BAD_ARGUMENTS);
@@ -238,29 +326,50 @@ impl ShardContext {
         let limit = self.config.bounds.frame_bytes_max;
         match other_protocol(len.to_be_bytes()).filter(|_| conn.phase == ConnPhase::Handshake) {
             Some(protocol) => self.close_at_limit(conn, ClientLimit::Frame, protocol),
-            None => self.close_at_limit(conn, ClientLimit::Frame, format_args!("frame of {len} bytes exceeds jute.maxbuffer ({limit})")),
+            None => self.close_at_limit(
+                conn,
+                ClientLimit::Frame,
+                format_args!("frame of {len} bytes exceeds jute.maxbuffer ({limit})"),
+            ),
         }
     }
 
-    /// Fails a multi or multiRead in the form that its client expects, in request order. The connection stays open.
+    /// Fails a multi or multiRead in the form that its client expects, in request order. The
+    /// connection stays open.
     #[cold]
-    fn reject_oversized_multi(&mut self, conn: &mut ClientConn, frame: &[u8]) -> Result<(), WaitReason> {
-        let Some((xid, op, body)) = split_header(frame) else { unreachable!("header was already parsed") };
+    fn reject_oversized_multi(
+        &mut self,
+        conn: &mut ClientConn,
+        frame: &[u8],
+    ) -> Result<(), WaitReason> {
+        let Some((xid, op, body)) = split_header(frame) else {
+            unreachable!("header was already parsed")
+        };
         if !conn.pending.is_empty() || !self.scheduler.may_decode(frame) {
             return Err(WaitReason::Iteration);
         }
-        self.scheduler.charge(conn, body.len() as u64 * cost::BYTE_DECODED);
+        self.scheduler
+            .charge(conn, body.len() as u64 * cost::BYTE_DECODED);
         let (out, zxid, code) = (&mut conn.output, self.applied, Code::BAD_ARGUMENTS);
         match Request::decode_within(op, body, self.keeper.rules.multi_ops_max) {
             Ok(Request::Multi(ops)) if ops.count > 0 => {
-                response::multi_refused(out, xid, zxid, once(code).chain(repeat_n(Code::RUNTIME_INCONSISTENCY, ops.count - 1)));
+                response::multi_refused(
+                    out,
+                    xid,
+                    zxid,
+                    once(code).chain(repeat_n(Code::RUNTIME_INCONSISTENCY, ops.count - 1)),
+                );
                 self.audit.on_denied(conn, "multiOperation");
             }
-            Ok(Request::MultiRead(ops)) if !conn.of_keeper => response::multi_refused(out, xid, zxid, repeat_n(code, ops.count)),
+            Ok(Request::MultiRead(ops)) if !conn.of_keeper => {
+                response::multi_refused(out, xid, zxid, repeat_n(code, ops.count))
+            }
             _ => response::reply(out, xid, zxid, code),
         }
         let (len, limit) = (frame.len(), self.config.bounds.frame_bytes_max);
-        self.metrics.on_limit(ClientLimit::Frame, conn.peer, || format!("multi rejected: {len} bytes exceed jute.maxbuffer ({limit})"));
+        self.metrics.on_limit(ClientLimit::Frame, conn.peer, || {
+            format!("multi rejected: {len} bytes exceed jute.maxbuffer ({limit})")
+        });
         self.metrics.on_response(conn, xid, op, zxid, self.now_us);
         Ok(())
     }

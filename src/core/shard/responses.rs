@@ -1,4 +1,5 @@
-//! Builds the responses to submitted requests, from their transactions or from the sequencer's messages.
+//! Builds the responses to submitted requests, from their transactions or from the sequencer's
+//! messages.
 
 use super::conn::{ClientConn, ConnPhase, QueuedRequest, SubmittedRequest};
 use super::context::ShardContext;
@@ -15,7 +16,8 @@ use falconer_wire::response;
 use falconer_wire::txn::{ArchivedChange, ArchivedOp, ArchivedTxn};
 
 impl CompletionQueue {
-    /// Responds to the request whose transaction was just applied, and schedules the connection to resume.
+    /// Responds to the request whose transaction was just applied, and schedules the connection to
+    /// resume.
     #[inline]
     pub(super) fn complete(
         &mut self,
@@ -26,27 +28,53 @@ impl CompletionQueue {
         step: TxnOutcome<'_>,
         times: Option<&BatchTimes>,
     ) {
-        let Some(submitted) = ctx.take_submitted(conn, txn.origin.sequence.to_native()) else { return };
-        let SubmittedRequest { xid, opcode: op, at_us, .. } = submitted;
-        ctx.scheduler.check_charged_cost(&submitted, step.changes.len());
+        let Some(submitted) = ctx.take_submitted(conn, txn.origin.sequence.to_native()) else {
+            return;
+        };
+        let SubmittedRequest {
+            xid,
+            opcode: op,
+            at_us,
+            ..
+        } = submitted;
+        ctx.scheduler
+            .check_charged_cost(&submitted, step.changes.len());
         if let Some(times) = times {
-            ctx.metrics.meter.written(times.ordered_us.saturating_sub(at_us));
+            ctx.metrics
+                .meter
+                .written(times.ordered_us.saturating_sub(at_us));
         }
         let zxid = txn.zxid.to_native();
         ctx.actions.attach_output(conn);
         let out = &mut conn.output;
         match &txn.op {
             _ if step.has_skipped => return ctx.on_out_of_order_response(conn),
-            ArchivedOp::CreateSession { .. } | ArchivedOp::AttachSession { .. } if conn.phase == ConnPhase::Attaching => {
+            ArchivedOp::CreateSession { .. } | ArchivedOp::AttachSession { .. }
+                if conn.phase == ConnPhase::Attaching =>
+            {
                 ctx.metrics.stats.sessions_resumed += u64::from(conn.session != 0);
                 match step.session {
-                    Some(&SessionRecord { timeout_ms, password, .. }) => {
-                        handshakes.on_attached(ctx, conn, txn.session.to_native(), SessionParams { timeout_ms, password });
+                    Some(&SessionRecord {
+                        timeout_ms,
+                        password,
+                        ..
+                    }) => {
+                        handshakes.on_attached(
+                            ctx,
+                            conn,
+                            txn.session.to_native(),
+                            SessionParams {
+                                timeout_ms,
+                                password,
+                            },
+                        );
                     }
                     None => ctx.send_session_expired(conn),
                 }
             }
-            ArchivedOp::Error { .. } if conn.phase == ConnPhase::Attaching => ctx.send_session_expired(conn),
+            ArchivedOp::Error { .. } if conn.phase == ConnPhase::Attaching => {
+                ctx.send_session_expired(conn)
+            }
             ArchivedOp::Error { code } => {
                 response::reply(out, xid, zxid, code.to_native());
                 ctx.metrics.stats.writes_refused.count(code.to_native());
@@ -72,7 +100,10 @@ impl CompletionQueue {
             }
             ArchivedOp::MembersSettled => {
                 let mark = response::begin_reply(out, xid, zxid, Code::OK);
-                let config = ctx.state.find(path::CONFIG).expect("the config node cannot be deleted");
+                let config = ctx
+                    .state
+                    .find(path::CONFIG)
+                    .expect("the config node cannot be deleted");
                 jute::write_buffer(out, config.data());
                 config.stat().encode(out);
                 response::end_frame(out, mark);
@@ -94,7 +125,8 @@ impl CompletionQueue {
             | ArchivedOp::Members { .. } => return ctx.on_out_of_order_response(conn),
         }
         ctx.metrics.on_response(conn, xid, op, zxid, at_us);
-        ctx.metrics.sample_write(conn, &submitted, times, || first_path(txn));
+        ctx.metrics
+            .sample_write(conn, &submitted, times, || first_path(txn));
         self.resume_later(conn.id);
     }
 
@@ -105,8 +137,16 @@ impl CompletionQueue {
         conn: &mut ClientConn,
         message: &DeferredResponse,
     ) {
-        let Some(submitted) = ctx.take_submitted(conn, message.sequence) else { return };
-        let SubmittedRequest { xid, opcode: op, at_us, echo_bytes, .. } = submitted;
+        let Some(submitted) = ctx.take_submitted(conn, message.sequence) else {
+            return;
+        };
+        let SubmittedRequest {
+            xid,
+            opcode: op,
+            at_us,
+            echo_bytes,
+            ..
+        } = submitted;
         let echo = conn.take_held(echo_bytes);
         let zxid = ctx.applied;
         match message.what {
@@ -121,10 +161,14 @@ impl CompletionQueue {
                 ctx.metrics.on_response(conn, xid, op, zxid, at_us);
                 return ctx.close(conn);
             }
-            SequencerResponse::Refused { code: Code::QUOTA_EXCEEDED } if conn.phase == ConnPhase::Attaching => {
+            SequencerResponse::Refused {
+                code: Code::QUOTA_EXCEEDED,
+            } if conn.phase == ConnPhase::Attaching => {
                 return ctx.close_at_session_limit(conn, ctx.config.bounds.sessions_max);
             }
-            SequencerResponse::Refused { .. } if conn.phase == ConnPhase::Attaching => return ctx.close(conn),
+            SequencerResponse::Refused { .. } if conn.phase == ConnPhase::Attaching => {
+                return ctx.close(conn);
+            }
             SequencerResponse::Refused { code } => {
                 response::reply(&mut conn.output, xid, zxid, code);
                 ctx.metrics.stats.writes_refused.count(code);
@@ -141,10 +185,11 @@ impl CompletionQueue {
 }
 
 impl ShardContext {
-    /// Pops the connection's oldest pending request if it has sequence number `wanted`. A closing connection has none, and an
-    /// open read-only one has abandoned its request for a session.
+    /// Pops the connection's oldest pending request if it has sequence number `wanted`. A closing
+    /// connection has none, and an open read-only one has abandoned its request for a session.
     fn take_submitted(&mut self, conn: &mut ClientConn, sequence: u32) -> Option<SubmittedRequest> {
-        if conn.phase == ConnPhase::Closing || conn.is_read_only() && conn.phase == ConnPhase::Open {
+        if conn.phase == ConnPhase::Closing || conn.is_read_only() && conn.phase == ConnPhase::Open
+        {
             return None;
         }
         let Some(QueuedRequest::Submitted(submitted)) =
@@ -157,10 +202,15 @@ impl ShardContext {
         Some(submitted)
     }
 
-    /// Closes the connection after an out-of-order response, so that the client cannot match it to the wrong request. A remote leader is
-    /// not trusted to keep the order; on a standalone server this is a bug.
+    /// Closes the connection after an out-of-order response, so that the client cannot match it to
+    /// the wrong request. A remote leader is not trusted to keep the order; on a standalone server
+    /// this is a bug.
     fn on_out_of_order_response(&mut self, conn: &mut ClientConn) {
-        assert!(!self.config.alone, "out-of-order response on connection {:?}", conn.id);
+        assert!(
+            !self.config.alone,
+            "out-of-order response on connection {:?}",
+            conn.id
+        );
         tracing::error!(address = %conn.peer, "closing connection: out-of-order response from the leader");
         self.metrics.stats.answers_astray += 1;
         self.close(conn);
@@ -195,19 +245,27 @@ fn encode_result(out: &mut Vec<u8>, change: &ArchivedChange<'_>, result: &OpResu
         jute::write_string(out, path);
     }
     match result {
-        OpResult::Created { stat: Some(stat) } | OpResult::DataSet { stat } | OpResult::AclSet { stat } => stat.encode(out),
+        OpResult::Created { stat: Some(stat) }
+        | OpResult::DataSet { stat }
+        | OpResult::AclSet { stat } => stat.encode(out),
         OpResult::Created { stat: None } | OpResult::Deleted | OpResult::Checked => {}
         OpResult::Error(code) => unreachable!("successful change has error code {code}"),
     }
 }
 
-/// Returns the result type within a multi response. All creates that return a Stat use create2 (T03). Extensions use the type of the
-/// standard operation they extend, so that clients can decode the record.
+/// Returns the result type within a multi response. All creates that return a Stat use create2
+/// (T03). Extensions use the type of the standard operation they extend, so that clients can decode
+/// the record.
 fn result_type_in_multi(change: &ArchivedChange<'_>) -> i32 {
     match change {
-        ArchivedChange::Create { with_stat: false, .. } | ArchivedChange::CreateSkipped { .. } => opcode::CREATE,
+        ArchivedChange::Create {
+            with_stat: false, ..
+        }
+        | ArchivedChange::CreateSkipped { .. } => opcode::CREATE,
         ArchivedChange::Create { .. } => opcode::CREATE2,
-        ArchivedChange::Delete { .. } | ArchivedChange::DeleteTree { .. } | ArchivedChange::DeleteSkipped => opcode::DELETE,
+        ArchivedChange::Delete { .. }
+        | ArchivedChange::DeleteTree { .. }
+        | ArchivedChange::DeleteSkipped => opcode::DELETE,
         ArchivedChange::SetData { .. } => opcode::SET_DATA,
         // Never part of a multi that Falconer prepares.
         ArchivedChange::SetAcl { .. } => opcode::SET_ACL,

@@ -1,7 +1,9 @@
-//! Samples a shard's requests, and keeps its slowest writes and most expensive reads until they are collected.
+//! Samples a shard's requests, and keeps its slowest writes and most expensive reads until they are
+//! collected.
 //!
-//! One sample is taken per fixed amount of work, so expensive requests are always seen and cheap ones cost little to count. That interval
-//! adapts to the load; under light load every request is sampled. The collector aggregates the samples.
+//! One sample is taken per fixed amount of work, so expensive requests are always seen and cheap
+//! ones cost little to count. That interval adapts to the load; under light load every request is
+//! sampled. The collector aggregates the samples.
 
 use super::meter::COUNTS;
 use crate::cost::REQUEST;
@@ -9,7 +11,8 @@ use crate::handoff::committed::BatchTimes;
 use falconer_wire::operation::Operation;
 use std::net::IpAddr;
 
-/// Target number of samples per collection, and the number above which the sampling rate drops at once.
+/// Target number of samples per collection, and the number above which the sampling rate drops at
+/// once.
 const TARGET_SAMPLES: usize = 512;
 const FULL: usize = 4 * TARGET_SAMPLES;
 /// Bounds of the sampling interval. The minimum is the cost of the cheapest request.
@@ -54,10 +57,14 @@ pub struct SlowRequest {
 }
 
 impl SlowRequest {
-    /// Returns the latency of a write or the cost of a read, in microseconds. All reads of an iteration have the same latency, so only
-    /// their cost shows which caused it.
+    /// Returns the latency of a write or the cost of a read, in microseconds. All reads of an
+    /// iteration have the same latency, so only their cost shows which caused it.
     fn rank(&self) -> u64 {
-        if self.operation.is_write() { self.turn_us - self.came_us } else { self.work / 1000 }
+        if self.operation.is_write() {
+            self.turn_us - self.came_us
+        } else {
+            self.work / 1000
+        }
     }
 }
 
@@ -73,7 +80,8 @@ impl SlowestRequests {
     fn add(&mut self, request: SlowRequest) {
         self.requests.push(request);
         if self.requests.len() > SLOWEST {
-            self.requests.sort_unstable_by_key(|request| std::cmp::Reverse(request.rank()));
+            self.requests
+                .sort_unstable_by_key(|request| std::cmp::Reverse(request.rank()));
             self.requests.truncate(SLOWEST);
             self.floor = self.requests.last().map_or(0, SlowRequest::rank);
         }
@@ -134,8 +142,12 @@ impl RequestSampler {
     }
 
     fn schedule_next_sample(&mut self, work: u64) -> f64 {
-        // Randomize between 0.5 and 1.5 intervals, to avoid aliasing with periodic request patterns.
-        self.random = self.random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
+        // Randomize between 0.5 and 1.5 intervals, to avoid aliasing with periodic request
+        // patterns.
+        self.random = self
+            .random
+            .wrapping_mul(1_664_525)
+            .wrapping_add(1_013_904_223);
         self.left += (self.interval / 2 + u64::from(self.random >> 8) % self.interval) as i64;
         self.interval as f64 / work as f64
     }
@@ -173,7 +185,12 @@ impl RequestSampler {
     /// Keeps a slow request that completed in this loop iteration.
     pub fn keep(&mut self, request: SlowRequest) {
         self.is_open = true;
-        if request.operation.is_write() { &mut self.writes } else { &mut self.reads }.add(request);
+        if request.operation.is_write() {
+            &mut self.writes
+        } else {
+            &mut self.reads
+        }
+        .add(request);
         self.update_threshold();
     }
 
@@ -185,41 +202,69 @@ impl RequestSampler {
     /// Records that the responses of this loop iteration have been sent.
     pub fn sent(&mut self, now_us: u64) {
         if std::mem::take(&mut self.is_open) {
-            let kept = self.reads.requests.iter_mut().chain(&mut self.writes.requests);
-            kept.filter(|request| request.left_us == 0).for_each(|request| request.left_us = now_us);
+            let kept = self
+                .reads
+                .requests
+                .iter_mut()
+                .chain(&mut self.writes.requests);
+            kept.filter(|request| request.left_us == 0)
+                .for_each(|request| request.left_us = now_us);
         }
     }
 
-    /// Takes everything recorded since the last call, except slow requests of the current iteration.
+    /// Takes everything recorded since the last call, except slow requests of the current
+    /// iteration.
     pub fn drain(&mut self) -> (Vec<RequestSample>, Vec<SlowRequest>) {
-        self.interval = (self.target_interval(self.target_interval(f64::MAX)) as u64).clamp(INTERVAL_MIN, INTERVAL_MAX);
+        self.interval = (self.target_interval(self.target_interval(f64::MAX)) as u64)
+            .clamp(INTERVAL_MIN, INTERVAL_MAX);
         self.full = FULL;
         self.left = self.left.min(self.interval as i64);
-        let kept = [&mut self.reads, &mut self.writes].map(|slowest| std::mem::take(slowest).requests);
-        let (done, open): (Vec<_>, Vec<_>) = kept.into_iter().flatten().partition(|request| request.left_us > 0);
+        let kept =
+            [&mut self.reads, &mut self.writes].map(|slowest| std::mem::take(slowest).requests);
+        let (done, open): (Vec<_>, Vec<_>) = kept
+            .into_iter()
+            .flatten()
+            .partition(|request| request.left_us > 0);
         open.into_iter().for_each(|request| self.keep(request));
         self.update_threshold();
         (std::mem::take(&mut self.samples), done)
     }
 
-    /// Returns the interval that would have produced the target number of samples, with each request's cost capped at `most` so that a few
-    /// expensive requests do not hide the others.
+    /// Returns the interval that would have produced the target number of samples, with each
+    /// request's cost capped at `most` so that a few expensive requests do not hide the others.
     fn target_interval(&self, cap: f64) -> f64 {
-        self.samples.iter().map(|sample| sample.weight * (sample.work as f64).min(cap)).sum::<f64>() / TARGET_SAMPLES as f64
+        self.samples
+            .iter()
+            .map(|sample| sample.weight * (sample.work as f64).min(cap))
+            .sum::<f64>()
+            / TARGET_SAMPLES as f64
     }
 }
 
 /// Returns a prefix of the request's path, or an empty string if it has none.
 pub fn path_of(operation: Operation, body: &[u8]) -> String {
     use Operation::{CloseSession, Multi, MultiRead, Other, Ping};
-    shortened(if matches!(operation, Multi | MultiRead | CloseSession | Ping | Other) { "" } else { first_string(body) })
+    shortened(
+        if matches!(operation, Multi | MultiRead | CloseSession | Ping | Other) {
+            ""
+        } else {
+            first_string(body)
+        },
+    )
 }
 
 fn first_string(body: &[u8]) -> &str {
-    let Some((len, rest)) = body.split_first_chunk::<4>() else { return "" };
-    let path = rest.get(..i32::from_be_bytes(*len).max(0) as usize).unwrap_or_default();
+    let Some((len, rest)) = body.split_first_chunk::<4>() else {
+        return "";
+    };
+    let path = rest
+        .get(..i32::from_be_bytes(*len).max(0) as usize)
+        .unwrap_or_default();
     // The body of setWatches does not start with a path.
-    std::str::from_utf8(path).ok().filter(|path| path.starts_with('/')).unwrap_or_default()
+    std::str::from_utf8(path)
+        .ok()
+        .filter(|path| path.starts_with('/'))
+        .unwrap_or_default()
 }
 
 pub fn shortened(text: &str) -> String {
@@ -258,18 +303,29 @@ mod tests {
         let mut sampler = RequestSampler::default();
         offer(&mut sampler, 100, 400);
         let (few, _) = sampler.drain();
-        assert!(few.len() == 100 && few.iter().all(|sample| sample.weight == 1.0), "sampling is exact under light load");
+        assert!(
+            few.len() == 100 && few.iter().all(|sample| sample.weight == 1.0),
+            "sampling is exact under light load"
+        );
         for round in 0..5 {
             // Two requests cost as much as all others together.
             offer(&mut sampler, 100_000, 400);
             offer(&mut sampler, 2, 20_000_000);
             offer(&mut sampler, 100_000, 400);
             let (samples, _) = sampler.drain();
-            let (expensive, cheap): (Vec<_>, Vec<_>) = samples.iter().partition(|sample| sample.work > 400);
-            assert!(expensive.len() == 2 && expensive.iter().all(|sample| sample.weight == 1.0), "{expensive:?}");
+            let (expensive, cheap): (Vec<_>, Vec<_>) =
+                samples.iter().partition(|sample| sample.work > 400);
+            assert!(
+                expensive.len() == 2 && expensive.iter().all(|sample| sample.weight == 1.0),
+                "{expensive:?}"
+            );
             let all: f64 = cheap.iter().map(|sample| sample.weight).sum();
             assert!((150_000.0..250_000.0).contains(&all), "{all}");
-            assert!(round == 0 || (TARGET_SAMPLES / 2..TARGET_SAMPLES * 2).contains(&cheap.len()), "{}", cheap.len());
+            assert!(
+                round == 0 || (TARGET_SAMPLES / 2..TARGET_SAMPLES * 2).contains(&cheap.len()),
+                "{}",
+                cheap.len()
+            );
         }
     }
 
@@ -280,14 +336,37 @@ mod tests {
             request.encode_frame(1, &mut frame);
             path_of(Operation::of(request.opcode()), &frame[12..])
         };
-        assert_eq!(path(&Request::GetData { path: "/app/config".into(), watch: false }), "/app/config");
-        assert_eq!(path(&Request::GetChildren { path: "/é".repeat(100).into(), watch: false }).len(), PATH_BYTES_MAX - 1);
+        assert_eq!(
+            path(&Request::GetData {
+                path: "/app/config".into(),
+                watch: false
+            }),
+            "/app/config"
+        );
+        assert_eq!(
+            path(&Request::GetChildren {
+                path: "/é".repeat(100).into(),
+                watch: false
+            })
+            .len(),
+            PATH_BYTES_MAX - 1
+        );
         assert_eq!(path(&Request::Ping), "");
     }
 
     fn slow(operation: Operation, turn_us: u64, work: u64) -> SlowRequest {
         let (address, path) = (ADDRESS, String::new());
-        SlowRequest { came_us: 50, batch: None, turn_us, left_us: 0, work, address, session: 1, operation, path }
+        SlowRequest {
+            came_us: 50,
+            batch: None,
+            turn_us,
+            left_us: 0,
+            work,
+            address,
+            session: 1,
+            operation,
+            path,
+        }
     }
 
     #[test]
@@ -304,13 +383,24 @@ mod tests {
         assert!(sampler.drain().1.is_empty() && sampler.is_open());
         sampler.sent(200_000);
         let ranks = |requests: &[SlowRequest], is_write| {
-            let mut ranks: Vec<u64> = requests.iter().filter(|r| r.operation.is_write() == is_write).map(SlowRequest::rank).collect();
+            let mut ranks: Vec<u64> = requests
+                .iter()
+                .filter(|r| r.operation.is_write() == is_write)
+                .map(SlowRequest::rank)
+                .collect();
             ranks.sort_unstable();
             ranks
         };
         let (_, kept) = sampler.drain();
         assert_eq!(ranks(&kept, false), (85..=100).collect::<Vec<_>>());
-        assert_eq!(ranks(&kept, true), (85..=100).map(|ms| 1000 * ms).collect::<Vec<_>>());
-        assert!(kept.iter().all(|request| request.left_us == 200_000) && sampler.is_slow(1) && sampler.is_expensive(1000));
+        assert_eq!(
+            ranks(&kept, true),
+            (85..=100).map(|ms| 1000 * ms).collect::<Vec<_>>()
+        );
+        assert!(
+            kept.iter().all(|request| request.left_us == 200_000)
+                && sampler.is_slow(1)
+                && sampler.is_expensive(1000)
+        );
     }
 }

@@ -1,7 +1,9 @@
-//! Fair scheduling of the time budgets that a shard's connections share: that of a loop iteration, and that of the pipeline.
+//! Fair scheduling of the time budgets that a shard's connections share: that of a loop iteration,
+//! and that of the pipeline.
 //!
-//! `cost::may_take` is the admission rule. Waiting connections resume in FIFO order, in a round with a budget separate from that of newly
-//! arrived requests, so that neither group starves the other.
+//! `cost::may_take` is the admission rule. Waiting connections resume in FIFO order, in a round
+//! with a budget separate from that of newly arrived requests, so that neither group starves the
+//! other.
 
 use super::conn::{ClientConn, SubmittedRequest};
 use super::connection_table::ConnectionTable;
@@ -31,7 +33,8 @@ pub(super) enum WaitReason {
     Replay,
 }
 
-/// Budget usage and the queues of waiting connections. A connection that has `waits` set is in exactly one queue.
+/// Budget usage and the queues of waiting connections. A connection that has `waits` set is in
+/// exactly one queue.
 #[derive(Default)]
 pub(super) struct Scheduler {
     /// Number of rounds, and the work done in the current one.
@@ -39,7 +42,8 @@ pub(super) struct Scheduler {
     round_work: u64,
     /// Cost of the writes in the pipeline.
     pipeline_work: u64,
-    /// The part of `pipeline_work` from closed connections: estimated completion time in ns, and cost.
+    /// The part of `pipeline_work` from closed connections: estimated completion time in ns, and
+    /// cost.
     orphaned: VecDeque<(u64, u64)>,
     credit: CreditAccount,
     waiting: VecDeque<ConnId>,
@@ -59,14 +63,20 @@ fn is_small(conn: &ClientConn, cost: u64) -> bool {
 
 impl Scheduler {
     pub(super) fn new(pool: Arc<CreditPool>) -> Scheduler {
-        Scheduler { credit: CreditAccount::new(pool), ..Scheduler::default() }
+        Scheduler {
+            credit: CreditAccount::new(pool),
+            ..Scheduler::default()
+        }
     }
 
     // ---- time on the shard
 
     pub(super) fn begin_iteration(&mut self, now_ms: u64) {
         self.begin_round();
-        while let Some((_, work)) = self.orphaned.pop_front_if(|(until_ns, _)| *until_ns <= now_ms * 1_000_000) {
+        while let Some((_, work)) = self
+            .orphaned
+            .pop_front_if(|(until_ns, _)| *until_ns <= now_ms * 1_000_000)
+        {
             self.release(work);
         }
     }
@@ -95,14 +105,23 @@ impl Scheduler {
     }
 
     fn round_work_of(&self, conn: &ClientConn) -> u64 {
-        if conn.round == self.round { conn.turn_work } else { 0 }
+        if conn.round == self.round {
+            conn.turn_work
+        } else {
+            0
+        }
     }
 
-    /// Returns whether this round has time for `cost` more work of the connection. The guaranteed budget shrinks as the round overruns,
-    /// because the budgets of many connections add up.
+    /// Returns whether this round has time for `cost` more work of the connection. The guaranteed
+    /// budget shrinks as the round overruns, because the budgets of many connections add up.
     pub(super) fn has_time(&self, conn: &ClientConn, cost: u64) -> bool {
         let overdue = (self.round_work / TURN_WORK_MAX).min(OVERDUE_MAX);
-        may_take(self.round_work, TURN_WORK_MAX, overdue * self.round_work_of(conn), overdue * cost)
+        may_take(
+            self.round_work,
+            TURN_WORK_MAX,
+            overdue * self.round_work_of(conn),
+            overdue * cost,
+        )
     }
 
     /// Returns whether this round has time to decode a request and compute its cost.
@@ -114,7 +133,8 @@ impl Scheduler {
 
     /// Returns whether the pipeline has capacity for a write of this cost.
     pub(super) fn may_submit(&mut self, conn: &ClientConn, cost: u64, now_us: u64) -> bool {
-        is_small(conn, cost) || self.pipeline_work < ORDERED_WORK_MAX && self.credit.covers(cost, now_us)
+        is_small(conn, cost)
+            || self.pipeline_work < ORDERED_WORK_MAX && self.credit.covers(cost, now_us)
     }
 
     /// Like `may_submit`, but also spends the credit.
@@ -143,11 +163,16 @@ impl Scheduler {
         self.credit.on_completed(work);
     }
 
-    /// Takes over the writes of a connection that no longer waits for them, and counts them until their estimated completion.
+    /// Takes over the writes of a connection that no longer waits for them, and counts them until
+    /// their estimated completion.
     pub(super) fn orphan_writes(&mut self, conn: &mut ClientConn, now_ms: u64) {
         let work = std::mem::take(&mut conn.ordered_work);
         if work > 0 {
-            let from_ns = self.orphaned.back().map_or(0, |(until_ns, _)| *until_ns).max(now_ms * 1_000_000);
+            let from_ns = self
+                .orphaned
+                .back()
+                .map_or(0, |(until_ns, _)| *until_ns)
+                .max(now_ms * 1_000_000);
             self.orphaned.push_back((from_ns + work, work));
         }
     }
@@ -160,8 +185,8 @@ impl Scheduler {
         self.changes += nodes as u64;
     }
 
-    /// Checks that a write was charged for the `nodes` it changed. Nodes created after its cost was computed were charged to their
-    /// creators.
+    /// Checks that a write was charged for the `nodes` it changed. Nodes created after its cost was
+    /// computed were charged to their creators.
     pub(super) fn check_charged_cost(&mut self, submitted: &SubmittedRequest, nodes: usize) {
         let charged = submitted.price / cost::NODE + (self.changes - submitted.changes_before);
         self.undercharged += u64::from(nodes as u64 > charged);
@@ -175,7 +200,9 @@ impl Scheduler {
             match reason {
                 WaitReason::Iteration => self.waiting.push_back(conn.id),
                 WaitReason::Until(at_ms) => drop(self.delayed.insert((at_ms, conn.id))),
-                WaitReason::Handshake { is_new } => self.handshakes[usize::from(is_new)].push_back(conn.id),
+                WaitReason::Handshake { is_new } => {
+                    self.handshakes[usize::from(is_new)].push_back(conn.id)
+                }
                 WaitReason::Replay => unreachable!("a replaying connection is in no queue"),
             }
         }
@@ -183,7 +210,12 @@ impl Scheduler {
 
     /// Moves connections whose delay has ended to the waiting queue.
     pub(super) fn wake_delayed(&mut self, now_ms: u64) {
-        while let Some((at_ms, id)) = self.delayed.first().copied().filter(|(at_ms, _)| *at_ms <= now_ms) {
+        while let Some((at_ms, id)) = self
+            .delayed
+            .first()
+            .copied()
+            .filter(|(at_ms, _)| *at_ms <= now_ms)
+        {
             self.delayed.remove(&(at_ms, id));
             self.waiting.push_back(id);
         }
@@ -191,10 +223,14 @@ impl Scheduler {
 
     /// Pops the next handshake that `may_attach` admits, given whether its session is new.
     pub(super) fn pop_handshake(&mut self, may_attach: impl Fn(bool) -> bool) -> Option<ConnId> {
-        [false, true].into_iter().filter(|is_new| may_attach(*is_new)).find_map(|is_new| self.handshakes[usize::from(is_new)].pop_front())
+        [false, true]
+            .into_iter()
+            .filter(|is_new| may_attach(*is_new))
+            .find_map(|is_new| self.handshakes[usize::from(is_new)].pop_front())
     }
 
-    /// Claims credit for the waiting connections and starts their round. Returns how many to retry before [`Scheduler::end_resuming`].
+    /// Claims credit for the waiting connections and starts their round. Returns how many to retry
+    /// before [`Scheduler::end_resuming`].
     pub(super) fn begin_resuming(&mut self) -> usize {
         self.credit.claim();
         if self.has_waiting() {
@@ -205,7 +241,11 @@ impl Scheduler {
 
     /// Pops the next waiting connection, unless the round's budget is spent.
     pub(super) fn pop_waiting(&mut self) -> Option<ConnId> {
-        if self.is_round_spent() { None } else { self.waiting.pop_front() }
+        if self.is_round_spent() {
+            None
+        } else {
+            self.waiting.pop_front()
+        }
     }
 
     pub(super) fn end_resuming(&mut self) {
@@ -218,20 +258,43 @@ impl Scheduler {
 
     /// Returns the connections that wait, except for handshakes.
     pub(super) fn waiting_conns(&self) -> impl Iterator<Item = ConnId> {
-        self.waiting.iter().copied().chain(self.delayed.iter().map(|(_, id)| *id))
+        self.waiting
+            .iter()
+            .copied()
+            .chain(self.delayed.iter().map(|(_, id)| *id))
     }
 
-    /// Returns the time in ms at which the shard must next wake up for a delayed connection or for credit.
+    /// Returns the time in ms at which the shard must next wake up for a delayed connection or for
+    /// credit.
     pub(super) fn wake_ms(&self, now_ms: u64) -> Option<u64> {
         // Other shards may be waiting for this shard's credit.
-        let blocks_others = self.credit.has_ticket() || self.credit.in_flight() > 0 && !self.orphaned.is_empty();
-        if blocks_others { Some(now_ms + 1) } else { self.delayed.first().map(|(at_ms, _)| *at_ms) }
+        let blocks_others =
+            self.credit.has_ticket() || self.credit.in_flight() > 0 && !self.orphaned.is_empty();
+        if blocks_others {
+            Some(now_ms + 1)
+        } else {
+            self.delayed.first().map(|(at_ms, _)| *at_ms)
+        }
     }
 
     pub(super) fn assert_invariants(&self, conns: &ConnectionTable) {
         let orphaned = self.orphaned.iter().map(|(_, work)| *work);
-        assert_eq!(self.pipeline_work, conns.iter().map(|conn| conn.ordered_work).chain(orphaned).sum::<u64>(), "cost of writes in flight");
-        assert!(self.credit.in_flight() <= self.pipeline_work, "credit is still held for completed writes");
-        assert_eq!(self.undercharged, 0, "writes did more work than they were charged for");
+        assert_eq!(
+            self.pipeline_work,
+            conns
+                .iter()
+                .map(|conn| conn.ordered_work)
+                .chain(orphaned)
+                .sum::<u64>(),
+            "cost of writes in flight"
+        );
+        assert!(
+            self.credit.in_flight() <= self.pipeline_work,
+            "credit is still held for completed writes"
+        );
+        assert_eq!(
+            self.undercharged, 0,
+            "writes did more work than they were charged for"
+        );
     }
 }

@@ -1,5 +1,5 @@
-//! The sessions of one shard: their connections, their number per client address, and their activity. The sequencer decides when they
-//! expire.
+//! The sessions of one shard: their connections, their number per client address, and their
+//! activity. The sequencer decides when they expire.
 
 use super::budgets::SharedBudgets;
 use super::conn::{ClientConn, ConnPhase};
@@ -14,14 +14,16 @@ use std::sync::Arc;
 pub(super) struct SessionTable {
     /// The open connection of each session.
     conns: IdMap<i64, ConnId>,
-    /// Live sessions that attached through this shard. They count for their address until they end, so that a client cannot evade the
-    /// limit per address by disconnecting.
+    /// Live sessions that attached through this shard. They count for their address until they end,
+    /// so that a client cannot evade the limit per address by disconnecting.
     attached: IdMap<i64, ()>,
-    /// Connections whose new session is in the pipeline. It is created even if the connection closes.
+    /// Connections whose new session is in the pipeline. It is created even if the connection
+    /// closes.
     creating: BTreeMap<ConnId, IpAddr>,
     /// Counts `attached` and `creating` per address, together with those of the other shards.
     shared: Arc<SharedBudgets>,
-    /// Connections that have `touched` set: they were active since the last report to the sequencer.
+    /// Connections that have `touched` set: they were active since the last report to the
+    /// sequencer.
     touched: Vec<ConnId>,
     /// Read-only connections. No leader tracks their sessions.
     read_only: Vec<ConnId>,
@@ -29,7 +31,10 @@ pub(super) struct SessionTable {
 
 impl SessionTable {
     pub(super) fn new(shared: Arc<SharedBudgets>) -> SessionTable {
-        SessionTable { shared, ..SessionTable::default() }
+        SessionTable {
+            shared,
+            ..SessionTable::default()
+        }
     }
 
     pub(super) fn conn_of(&self, session: i64) -> Option<ConnId> {
@@ -39,11 +44,13 @@ impl SessionTable {
     pub(super) fn attach(&mut self, conn: &ClientConn) {
         self.conns.insert(conn.session, conn.id);
         self.attached.insert(conn.session, ());
-        self.shared.sessions().insert(conn.session, conn.peer.ip().to_canonical());
+        self.shared
+            .sessions()
+            .insert(conn.session, conn.peer.ip().to_canonical());
     }
 
-    /// Counts the session that the connection has requested, until [`SessionTable::end_create`]. Returns false instead if its address has
-    /// `address_max` sessions, unless that is 0.
+    /// Counts the session that the connection has requested, until [`SessionTable::end_create`].
+    /// Returns false instead if its address has `address_max` sessions, unless that is 0.
     pub(super) fn begin_create(&mut self, conn: &ClientConn, address_max: usize) -> bool {
         let (address, mut sessions) = (conn.peer.ip().to_canonical(), self.shared.sessions());
         if address_max > 0 && sessions.count(address) >= address_max {
@@ -56,7 +63,9 @@ impl SessionTable {
 
     /// Records the outcome of the connection's request for a session, if it has one in flight.
     pub(super) fn end_create(&mut self, conn: ConnId, created: Option<i64>) {
-        let Some(address) = self.creating.remove(&conn) else { return };
+        let Some(address) = self.creating.remove(&conn) else {
+            return;
+        };
         let mut sessions = self.shared.sessions();
         sessions.decrement(address);
         if let Some(session) = created {
@@ -80,8 +89,12 @@ impl SessionTable {
     /// Forgets the addresses of this shard's sessions, because the tree was replaced.
     pub(super) fn clear_addresses(&mut self) {
         let mut sessions = self.shared.sessions();
-        std::mem::take(&mut self.attached).into_keys().for_each(|session| sessions.remove(session));
-        std::mem::take(&mut self.creating).into_values().for_each(|address| sessions.decrement(address));
+        std::mem::take(&mut self.attached)
+            .into_keys()
+            .for_each(|session| sessions.remove(session));
+        std::mem::take(&mut self.creating)
+            .into_values()
+            .for_each(|address| sessions.decrement(address));
     }
 
     /// Records that the connection's client is alive.
@@ -95,9 +108,15 @@ impl SessionTable {
     }
 
     /// Passes each session that was touched since the last call to `report`.
-    pub(super) fn drain_touched(&mut self, conns: &mut ConnectionTable, mut report: impl FnMut(i64)) {
+    pub(super) fn drain_touched(
+        &mut self,
+        conns: &mut ConnectionTable,
+        mut report: impl FnMut(i64),
+    ) {
         for id in std::mem::take(&mut self.touched) {
-            let Some(conn) = conns.get_mut(id) else { continue };
+            let Some(conn) = conns.get_mut(id) else {
+                continue;
+            };
             conn.touched = false;
             report(conn.session);
         }
@@ -110,15 +129,27 @@ impl SessionTable {
 
     /// Removes and returns the read-only connections that have been idle for their timeout.
     pub(super) fn expire_read_only(&mut self, conns: &ConnectionTable, now_ms: u64) -> Vec<ConnId> {
-        let live = |id| conns.get(id).filter(|conn| conn.phase != ConnPhase::Closing);
-        let is_idle = |conn: &ClientConn| conn.reader_heard_ms.is_some_and(|active_ms| now_ms > active_ms + conn.timeout_ms as u64);
-        self.read_only.extract_if(.., |id| live(*id).is_none_or(is_idle)).collect()
+        let live = |id| {
+            conns
+                .get(id)
+                .filter(|conn| conn.phase != ConnPhase::Closing)
+        };
+        let is_idle = |conn: &ClientConn| {
+            conn.reader_heard_ms
+                .is_some_and(|active_ms| now_ms > active_ms + conn.timeout_ms as u64)
+        };
+        self.read_only
+            .extract_if(.., |id| live(*id).is_none_or(is_idle))
+            .collect()
     }
 
     pub(super) fn assert_invariants(&self, conns: &ConnectionTable) {
         assert!(self.shared.sessions().creating() >= self.creating.len());
         for (session, id) in &self.conns {
-            assert_eq!(conns.get(*id).map(|conn| (conn.session, conn.phase)), Some((*session, ConnPhase::Open)));
+            assert_eq!(
+                conns.get(*id).map(|conn| (conn.session, conn.phase)),
+                Some((*session, ConnPhase::Open))
+            );
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The two queues between a shard and the pipeline: records for the sequencer, and responses that wait for the shard to apply a batch.
+//! The two queues between a shard and the pipeline: records for the sequencer, and responses that
+//! wait for the shard to apply a batch.
 
 use super::conn::{ClientConn, ConnPhase};
 use crate::conn_id::ConnId;
@@ -12,11 +13,13 @@ use falconer_wire::txn::Origin;
 use falconer_wire::zxid::Zxid;
 use std::collections::VecDeque;
 
-/// A write above this size is copied into the queue over several loop iterations, [`STAGED_STEP_BYTES`] in each.
+/// A write above this size is copied into the queue over several loop iterations,
+/// [`STAGED_STEP_BYTES`] in each.
 pub(super) const STAGED_BYTES_MIN: usize = 4 << 20;
 const STAGED_STEP_BYTES: usize = 1 << 20;
 
-/// The record of a large write while it is being copied. It starts with room for the header and the identities.
+/// The record of a large write while it is being copied. It starts with room for the header and the
+/// identities.
 struct StagedWrite {
     conn: ConnId,
     record: Vec<u8>,
@@ -26,7 +29,8 @@ struct StagedWrite {
 /// Encoded [`ToSequencer`] records that are not yet in the ring.
 #[derive(Default)]
 pub(super) struct SubmitQueue {
-    /// Buffers that precede `records`. A large write has its own, so that the ring can take it without a copy.
+    /// Buffers that precede `records`. A large write has its own, so that the ring can take it
+    /// without a copy.
     earlier: VecDeque<Vec<u8>>,
     records: Vec<u8>,
     staged: Option<StagedWrite>,
@@ -39,32 +43,50 @@ impl SubmitQueue {
     /// Returns the oldest records.
     #[inline]
     pub(super) fn records(&mut self) -> &mut Vec<u8> {
-        while self.earlier.pop_front_if(|records| records.is_empty()).is_some() {}
+        while self
+            .earlier
+            .pop_front_if(|records| records.is_empty())
+            .is_some()
+        {}
         self.earlier.front_mut().unwrap_or(&mut self.records)
     }
 
     /// While the queue is full, the shard executes no request.
     #[inline]
     pub(super) fn is_full(&self) -> bool {
-        self.records.len() >= SUBMITS_BYTES_MAX || self.earlier.back().is_some_and(|large| !large.is_empty())
+        self.records.len() >= SUBMITS_BYTES_MAX
+            || self.earlier.back().is_some_and(|large| !large.is_empty())
     }
 
-    /// Copies the next part of the connection's next write, unless it is complete or another write is staged. Returns whether it did.
+    /// Copies the next part of the connection's next write, unless it is complete or another write
+    /// is staged. Returns whether it did.
     pub(super) fn stage(&mut self, conn: &ClientConn, body: &[u8]) -> bool {
         let staged = self.staged.get_or_insert_with(|| {
             let body_start = SubmitRequest::prefix_bytes(conn.ids.encoded());
             let mut record = Vec::with_capacity(body_start + body.len());
             record.resize(body_start, 0);
-            StagedWrite { conn: conn.id, record, body_start }
+            StagedWrite {
+                conn: conn.id,
+                record,
+                body_start,
+            }
         });
-        let rest = if staged.conn == conn.id { &body[staged.record.len() - staged.body_start..] } else { &[] };
-        staged.record.extend_from_slice(&rest[..rest.len().min(STAGED_STEP_BYTES)]);
+        let rest = if staged.conn == conn.id {
+            &body[staged.record.len() - staged.body_start..]
+        } else {
+            &[]
+        };
+        staged
+            .record
+            .extend_from_slice(&rest[..rest.len().min(STAGED_STEP_BYTES)]);
         !rest.is_empty()
     }
 
     /// Whether all of `body` is staged, so that [`SubmitQueue::push_request`] need not copy it.
     pub(super) fn has_staged(&self, conn: &ClientConn, body: &[u8]) -> bool {
-        self.staged.as_ref().is_some_and(|staged| staged.conn == conn.id && staged.record.len() == staged.body_start + body.len())
+        self.staged.as_ref().is_some_and(|staged| {
+            staged.conn == conn.id && staged.record.len() == staged.body_start + body.len()
+        })
     }
 
     /// Drops the write that this connection has staged, if any.
@@ -86,9 +108,15 @@ impl SubmitQueue {
         ShardLookups::encode(view, request, &mut self.lookups);
     }
 
-    /// Queues a request. Returns its sequence number and the size of the identities sent with it, once per leader generation.
+    /// Queues a request. Returns its sequence number and the size of the identities sent with it,
+    /// once per leader generation.
     #[inline]
-    pub(super) fn push_request(&mut self, conn: &mut ClientConn, opcode: i32, body: &[u8]) -> (u32, usize) {
+    pub(super) fn push_request(
+        &mut self,
+        conn: &mut ClientConn,
+        opcode: i32,
+        body: &[u8],
+    ) -> (u32, usize) {
         let sequence = conn.take_sequence();
         (sequence, self.push_numbered(conn, sequence, opcode, body))
     }
@@ -111,14 +139,33 @@ impl SubmitQueue {
     }
 
     #[inline]
-    fn push_numbered(&mut self, conn: &mut ClientConn, sequence: u32, opcode: i32, body: &[u8]) -> usize {
+    fn push_numbered(
+        &mut self,
+        conn: &mut ClientConn,
+        sequence: u32,
+        opcode: i32,
+        body: &[u8],
+    ) -> usize {
         let route = self.leader_generation;
-        let sends_ids = conn.phase == ConnPhase::Open && conn.ids_told.replace(route) != Some(route);
+        let sends_ids =
+            conn.phase == ConnPhase::Open && conn.ids_told.replace(route) != Some(route);
         let ids = sends_ids.then(|| conn.ids.encoded());
-        let request = SubmitRequest { conn: conn.id, sequence, route, opcode, session: conn.session, local: None, ids, body };
+        let request = SubmitRequest {
+            conn: conn.id,
+            sequence,
+            route,
+            opcode,
+            session: conn.session,
+            local: None,
+            ids,
+            body,
+        };
         if body.len() > STAGED_BYTES_MIN && self.has_staged(conn, body) {
             self.lookups.clear();
-            return self.push_staged(SubmitRequest { ids: Some(conn.ids.encoded()), ..request });
+            return self.push_staged(SubmitRequest {
+                ids: Some(conn.ids.encoded()),
+                ..request
+            });
         }
         if self.lookups.is_empty() {
             self.push(ToSequencer::Submit(request));
@@ -139,12 +186,18 @@ impl SubmitQueue {
 
     #[cold]
     fn push_staged(&mut self, request: SubmitRequest<'_>) -> usize {
-        let StagedWrite { mut record, body_start, .. } = self.staged.take().expect("checked by the caller");
+        let StagedWrite {
+            mut record,
+            body_start,
+            ..
+        } = self.staged.take().expect("checked by the caller");
         let mut prefix = Vec::new();
         request.encode_prefix(0, &mut prefix);
-        // The connection has executed no other request since staging began, so its identities are the same.
+        // The connection has executed no other request since staging began, so its identities are
+        // the same.
         record[..body_start].copy_from_slice(&prefix);
-        self.earlier.extend([std::mem::take(&mut self.records), record]);
+        self.earlier
+            .extend([std::mem::take(&mut self.records), record]);
         request.ids.map_or(0, <[u8]>::len)
     }
 }
@@ -157,7 +210,8 @@ pub(super) struct DeferredResponse {
     pub what: SequencerResponse,
 }
 
-/// Responses and connections that wait for the view of the tree to advance. Between batches, only `deferred` has entries.
+/// Responses and connections that wait for the view of the tree to advance. Between batches, only
+/// `deferred` has entries.
 #[derive(Default)]
 pub(super) struct CompletionQueue {
     deferred: VecDeque<DeferredResponse>,
@@ -173,7 +227,8 @@ impl CompletionQueue {
     }
 
     pub(super) fn pop_due(&mut self, applied: Zxid) -> Option<DeferredResponse> {
-        self.deferred.pop_front_if(|response| response.after <= applied)
+        self.deferred
+            .pop_front_if(|response| response.after <= applied)
     }
 
     pub(super) fn has_deferred(&self) -> bool {
@@ -197,11 +252,19 @@ impl CompletionQueue {
 
     /// Takes the connections to resume, and the responses to send after that.
     pub(super) fn take_resumable(&mut self) -> Option<(Vec<ConnId>, Vec<DeferredResponse>)> {
-        (!self.resumable.is_empty()).then(|| (std::mem::take(&mut self.resumable), std::mem::take(&mut self.behind_reads)))
+        (!self.resumable.is_empty()).then(|| {
+            (
+                std::mem::take(&mut self.resumable),
+                std::mem::take(&mut self.behind_reads),
+            )
+        })
     }
 
     pub(super) fn assert_invariants(&self) {
-        assert!(self.resumable.is_empty(), "a connection was not resumed after its response");
+        assert!(
+            self.resumable.is_empty(),
+            "a connection was not resumed after its response"
+        );
     }
 }
 
@@ -212,23 +275,35 @@ mod tests {
 
     #[test]
     fn a_large_write_is_copied_in_steps_and_keeps_its_place() {
-        let conn = |slot| ClientConn::new(ConnId::new(slot, 0), ([127, 0, 0, 1], 1).into(), [0; 16], 0);
+        let conn =
+            |slot| ClientConn::new(ConnId::new(slot, 0), ([127, 0, 0, 1], 1).into(), [0; 16], 0);
         let (mut queue, mut writer, closed) = (SubmitQueue::default(), conn(0), conn(1));
-        let body: Vec<u8> = (0..STAGED_BYTES_MIN + 5).map(|at| (at % 251) as u8).collect();
+        let body: Vec<u8> = (0..STAGED_BYTES_MIN + 5)
+            .map(|at| (at % 251) as u8)
+            .collect();
         assert!(queue.stage(&closed, &vec![0; body.len()]) && !queue.stage(&writer, &body));
         queue.unstage(closed.id);
-        assert_eq!(std::iter::repeat_with(|| queue.stage(&writer, &body)).take_while(|has_copied| *has_copied).count(), 5);
+        assert_eq!(
+            std::iter::repeat_with(|| queue.stage(&writer, &body))
+                .take_while(|has_copied| *has_copied)
+                .count(),
+            5
+        );
         queue.push(ToSequencer::Touch { session: 1 });
         queue.push_request(&mut writer, opcode::SET_DATA, &body);
         queue.push(ToSequencer::Touch { session: 2 });
         assert!(queue.is_full() && !queue.has_staged(&writer, &body));
         let buffers = [(); 3].map(|()| std::mem::take(queue.records()));
-        let [before, ToSequencer::Submit(write), after] =
-            buffers.each_ref().map(|buffer| ToSequencer::decode(next_record(buffer).unwrap().0))
+        let [before, ToSequencer::Submit(write), after] = buffers
+            .each_ref()
+            .map(|buffer| ToSequencer::decode(next_record(buffer).unwrap().0))
         else {
             panic!("the write is not the second record");
         };
-        assert_eq!([before, after], [1, 2].map(|session| ToSequencer::Touch { session }));
+        assert_eq!(
+            [before, after],
+            [1, 2].map(|session| ToSequencer::Touch { session })
+        );
         assert!(write.body == body && write.ids == Some(writer.ids.encoded()) && !queue.is_full());
     }
 }

@@ -1,9 +1,12 @@
-//! Matches committed changes against a shard's watches, within a budget per loop iteration. Each event is encoded once.
+//! Matches committed changes against a shard's watches, within a budget per loop iteration. Each
+//! event is encoded once.
 //!
 //! Work beyond the budget waits in two stages, while the view of the tree advances regardless:
-//! * *Unmatched* changes: most of a large transaction, and everything committed behind it. Their events are numbered at once, so a watch
-//!   set in the meantime receives none of them. A connection that they may affect does not continue until they are matched.
-//! * Matched events in the backlog (`watch::backlog`). A connection receives its backlog before any later output.
+//! * *Unmatched* changes: most of a large transaction, and everything committed behind it. Their
+//!   events are numbered at once, so a watch set in the meantime receives none of them. A
+//!   connection that they may affect does not continue until they are matched.
+//! * Matched events in the backlog (`watch::backlog`). A connection receives its backlog before any
+//!   later output.
 
 use super::conn::{ClientConn, ConnPhase};
 use super::connection_table::ConnectionTable;
@@ -23,7 +26,8 @@ use std::sync::Arc;
 
 /// One event for the node and one for its parent.
 const EVENTS_PER_CHANGE: u64 = 2;
-/// A connection with more watch data than this (a few hundred watches) waits for unmatched changes without its watches being checked.
+/// A connection with more watch data than this (a few hundred watches) waits for unmatched changes
+/// without its watches being checked.
 const CHECKED_WATCH_BYTES_MAX: usize = 32 << 10;
 /// Dropping one watch takes about 0.1 us.
 const WATCHES_DROPPED_PER_ITERATION: usize = 5000;
@@ -47,13 +51,19 @@ pub(super) struct ChangeEvent<'a> {
 
 impl<'a> ChangeEvent<'a> {
     pub(super) fn encoded_as(self, frame: &'a [u8]) -> PendingWatchEvent<'a> {
-        PendingWatchEvent { kind: self.kind, frame, path_bytes: self.path.len() as u32, acl: self.acl }
+        PendingWatchEvent {
+            kind: self.kind,
+            frame,
+            path_bytes: self.path.len() as u32,
+            acl: self.acl,
+        }
     }
 }
 
 impl ChangeRange {
-    /// Passes each event that may fire one of the `owner`'s `watches` to `notify`, with its offset from the first event number. Returns the
-    /// sum of the results. `notify` returns the approximate number of recipients, which is 0 only if none has a persistent watch.
+    /// Passes each event that may fire one of the `owner`'s `watches` to `notify`, with its offset
+    /// from the first event number. Returns the sum of the results. `notify` returns the
+    /// approximate number of recipients, which is 0 only if none has a persistent watch.
     #[inline]
     pub(super) fn for_each_event<T>(
         self,
@@ -65,7 +75,9 @@ impl ChangeRange {
         // `consumed`: a parent whose watches this transaction has already consumed.
         let (mut notified, mut consumed, zxid) = (0, None, self.zxid);
         for (nth, change) in (0..).zip(&committed.step(self.step).changes[self.range]) {
-            let [on_node, on_parent] = watches(owner).filter().may_fire(committed.probes(change), || committed.path(change));
+            let [on_node, on_parent] = watches(owner)
+                .filter()
+                .may_fire(committed.probes(change), || committed.path(change));
             if !on_node && !on_parent {
                 continue;
             }
@@ -75,10 +87,26 @@ impl ChangeRange {
                 kind => kind.event(),
             };
             if on_node {
-                notified += notify(owner, ChangeEvent { kind, path: changed, acl: change.acl.as_ref(), zxid }, offset);
+                notified += notify(
+                    owner,
+                    ChangeEvent {
+                        kind,
+                        path: changed,
+                        acl: change.acl.as_ref(),
+                        zxid,
+                    },
+                    offset,
+                );
             }
-            if on_parent && let Some(path) = path::parent(changed).filter(|parent| consumed != Some(*parent)) {
-                let event = ChangeEvent { kind: event::NODE_CHILDREN_CHANGED, path, acl: change.parent_acl.as_ref(), zxid };
+            if on_parent
+                && let Some(path) = path::parent(changed).filter(|parent| consumed != Some(*parent))
+            {
+                let event = ChangeEvent {
+                    kind: event::NODE_CHILDREN_CHANGED,
+                    path,
+                    acl: change.parent_acl.as_ref(),
+                    zxid,
+                };
                 let watchers = notify(owner, event, offset + 1);
                 (notified, consumed) = (notified + watchers, (watchers == 0).then_some(path));
             }
@@ -106,9 +134,11 @@ pub(super) struct WatchDelivery {
     work: u64,
     work_max: u64,
     unmatched: VecDeque<UnmatchedChanges>,
-    /// Responses waiting for backlogged events, each with the number of the last event that precedes it.
+    /// Responses waiting for backlogged events, each with the number of the last event that
+    /// precedes it.
     withheld: BTreeMap<ConnId, VecDeque<(u64, Vec<u8>)>>,
-    /// Closed connections that still have watches, and the number of watches dropped in this loop iteration.
+    /// Closed connections that still have watches, and the number of watches dropped in this loop
+    /// iteration.
     closed: VecDeque<ConnId>,
     watches_dropped: usize,
     fired: FiredEvent,
@@ -117,7 +147,16 @@ pub(super) struct WatchDelivery {
 impl WatchDelivery {
     pub(super) fn new(hash_key: [u8; 16], work_max: u64) -> WatchDelivery {
         let (unmatched, withheld, closed, fired) = Default::default();
-        WatchDelivery { watches: Watches::new(hash_key), work: 0, work_max, unmatched, withheld, closed, watches_dropped: 0, fired }
+        WatchDelivery {
+            watches: Watches::new(hash_key),
+            work: 0,
+            work_max,
+            unmatched,
+            withheld,
+            closed,
+            watches_dropped: 0,
+            fired,
+        }
     }
 
     pub(super) fn watches(&self) -> &Watches {
@@ -143,7 +182,9 @@ impl WatchDelivery {
 
     fn drop_watches(&mut self) {
         while let Some(conn) = self.closed.front().copied() {
-            self.watches_dropped += self.watches.drop_conn(conn, WATCHES_DROPPED_PER_ITERATION - self.watches_dropped);
+            self.watches_dropped += self
+                .watches
+                .drop_conn(conn, WATCHES_DROPPED_PER_ITERATION - self.watches_dropped);
             if self.watches.watched_by(conn) > 0 {
                 return;
             }
@@ -164,10 +205,15 @@ impl WatchDelivery {
 
     // ---- matching
 
-    /// Matches an event. If this iteration's budget covers all its watchers, leaves them for [`WatchDelivery::take_fired`]; otherwise, or
-    /// if the event has a `number`, adds it to the backlog. Returns the number of recipients for [`ChangeRange::for_each_event`].
+    /// Matches an event. If this iteration's budget covers all its watchers, leaves them for
+    /// [`WatchDelivery::take_fired`]; otherwise, or if the event has a `number`, adds it to the
+    /// backlog. Returns the number of recipients for [`ChangeRange::for_each_event`].
     pub(super) fn dispatch(&mut self, event: ChangeEvent<'_>, number: Option<u64>) -> usize {
-        let search = if number.is_some() || self.work > self.work_max { WatchSearch::Bounded } else { WatchSearch::Complete };
+        let search = if number.is_some() || self.work > self.work_max {
+            WatchSearch::Bounded
+        } else {
+            WatchSearch::Complete
+        };
         let audience = self.watches.audience(event.kind, event.path, search);
         self.work += audience.lookups * cost::LOOKUP;
         if audience.all == 0 {
@@ -175,18 +221,24 @@ impl WatchDelivery {
         }
         self.fired.frame.clear();
         response::watch_event(&mut self.fired.frame, event.zxid, event.kind, event.path);
-        let cost = cost::EVENT + event.path.len() as u64 + event.acl.map_or(0, |acl| acl.len() as u64 * cost::ACL_ENTRY);
+        let cost = cost::EVENT
+            + event.path.len() as u64
+            + event
+                .acl
+                .map_or(0, |acl| acl.len() as u64 * cost::ACL_ENTRY);
         self.work += audience.all as u64 * cost;
         if number.is_some() || self.has_backlog() || self.work > self.work_max {
             let number = number.unwrap_or_else(|| self.watches.number_events(1));
-            self.watches.add_to_backlog(&audience, number, event.encoded_as(&self.fired.frame));
+            self.watches
+                .add_to_backlog(&audience, number, event.encoded_as(&self.fired.frame));
             return audience.persistent;
         }
         self.watches.fire(&audience, &mut self.fired.conns);
         self.fired.conns.len()
     }
 
-    /// Takes the event just dispatched if it has recipients. The caller returns its buffers with [`WatchDelivery::recycle`].
+    /// Takes the event just dispatched if it has recipients. The caller returns its buffers with
+    /// [`WatchDelivery::recycle`].
     pub(super) fn take_fired(&mut self) -> Option<FiredEvent> {
         (!self.fired.conns.is_empty()).then(|| std::mem::take(&mut self.fired))
     }
@@ -196,19 +248,30 @@ impl WatchDelivery {
         self.fired.conns.clear();
     }
 
-    /// Returns how many of a transaction's `count` changes the caller may dispatch now. It must defer the rest.
+    /// Returns how many of a transaction's `count` changes the caller may dispatch now. It must
+    /// defer the rest.
     pub(super) fn admit_changes(&mut self, count: usize) -> usize {
         // Match twice as many as are added, so that the queue shrinks under any write load.
         if !self.unmatched.is_empty() {
             self.match_changes(2 * count);
         }
         // Enough for an ordinary multi, whose events raise the cost of its client's next write.
-        if self.unmatched.is_empty() { count.min(1 + 5 * self.changes_per_iteration()) } else { 0 }
+        if self.unmatched.is_empty() {
+            count.min(1 + 5 * self.changes_per_iteration())
+        } else {
+            0
+        }
     }
 
     pub(super) fn defer_changes(&mut self, committed: &Arc<CommittedBatch>, changes: ChangeRange) {
-        let first_event = self.watches.number_events(changes.range.len() as u64 * EVENTS_PER_CHANGE);
-        self.unmatched.push_back(UnmatchedChanges { committed: committed.clone(), changes, first_event });
+        let first_event = self
+            .watches
+            .number_events(changes.range.len() as u64 * EVENTS_PER_CHANGE);
+        self.unmatched.push_back(UnmatchedChanges {
+            committed: committed.clone(),
+            changes,
+            first_event,
+        });
     }
 
     pub(super) fn changes_per_iteration(&self) -> usize {
@@ -220,11 +283,20 @@ impl WatchDelivery {
         while limit > 0
             && let Some(mut next) = self.unmatched.pop_front()
         {
-            let (from, count) = (next.changes.range.start, next.changes.range.len().min(limit));
-            let changes = ChangeRange { range: from..from + count, ..next.changes };
-            changes.for_each_event(&next.committed, self, Self::watches, |own, event, offset| {
-                own.dispatch(event, Some(next.first_event + offset))
-            });
+            let (from, count) = (
+                next.changes.range.start,
+                next.changes.range.len().min(limit),
+            );
+            let changes = ChangeRange {
+                range: from..from + count,
+                ..next.changes
+            };
+            changes.for_each_event(
+                &next.committed,
+                self,
+                Self::watches,
+                |own, event, offset| own.dispatch(event, Some(next.first_event + offset)),
+            );
             limit -= count;
             next.changes.range.start += count;
             next.first_event += count as u64 * EVENTS_PER_CHANGE;
@@ -234,15 +306,19 @@ impl WatchDelivery {
         }
     }
 
-    /// Returns whether the connection must wait until all changes are matched. It need not if the tree shows that nothing it watches has
-    /// changed.
+    /// Returns whether the connection must wait until all changes are matched. It need not if the
+    /// tree shows that nothing it watches has changed.
     pub(super) fn awaits_matching(&self, conn: &mut ClientConn, scheduler: &mut Scheduler) -> bool {
-        let (Some(first), Some(last)) = (self.unmatched.front(), self.unmatched.back()) else { return false };
+        let (Some(first), Some(last)) = (self.unmatched.front(), self.unmatched.back()) else {
+            return false;
+        };
         if !self.watches.is_behind(conn.id) {
             return false;
         }
         let cost = self.watches.watched_by(conn.id) as u64 * cost::CHILD;
-        if self.watches.bytes_of(conn.id) > CHECKED_WATCH_BYTES_MAX || !scheduler.has_time(conn, cost) {
+        if self.watches.bytes_of(conn.id) > CHECKED_WATCH_BYTES_MAX
+            || !scheduler.has_time(conn, cost)
+        {
             return true;
         }
         scheduler.charge(conn, cost);
@@ -251,20 +327,37 @@ impl WatchDelivery {
             (WatchScope::Subtree, _) => true,
             (WatchScope::Node, Some(node)) => node.mzxid() >= since,
             (WatchScope::NodeAndChildren, Some(node)) => node.mzxid().max(node.pzxid()) >= since,
-            (_, None) => path::parent(path).and_then(|parent| view.find(parent)).is_none_or(|parent| parent.pzxid() >= since),
+            (_, None) => path::parent(path)
+                .and_then(|parent| view.find(parent))
+                .is_none_or(|parent| parent.pzxid() >= since),
         };
-        !self.watches.has_backlog_on_fewer(conn.id, 1) || self.watches.interests(conn.id).any(may_have_changed)
+        !self.watches.has_backlog_on_fewer(conn.id, 1)
+            || self.watches.interests(conn.id).any(may_have_changed)
     }
 
     // ---- the backlog
 
-    /// Returns the next open connection with backlogged events, if all changes are matched and the round has time.
-    pub(super) fn next_behind(&mut self, conns: &ConnectionTable, scheduler: &mut Scheduler) -> Option<ConnId> {
-        while self.unmatched.is_empty() && self.watches.backlog_bytes() > 0 && !scheduler.is_round_spent() {
+    /// Returns the next open connection with backlogged events, if all changes are matched and the
+    /// round has time.
+    pub(super) fn next_behind(
+        &mut self,
+        conns: &ConnectionTable,
+        scheduler: &mut Scheduler,
+    ) -> Option<ConnId> {
+        while self.unmatched.is_empty()
+            && self.watches.backlog_bytes() > 0
+            && !scheduler.is_round_spent()
+        {
             let (behind, work) = self.watches.next_behind();
             scheduler.charge_shard(work);
             match behind {
-                Some(id) if conns.get(id).is_some_and(|conn| conn.phase == ConnPhase::Open) => return behind,
+                Some(id)
+                    if conns
+                        .get(id)
+                        .is_some_and(|conn| conn.phase == ConnPhase::Open) =>
+                {
+                    return behind;
+                }
                 Some(id) => self.watches.skip(id),
                 None => {}
             }
@@ -272,15 +365,18 @@ impl WatchDelivery {
         None
     }
 
-    /// Passes backlogged events to `send`, and releases the withheld responses between them. Returns the work done, and whether nothing is
-    /// left to deliver.
+    /// Passes backlogged events to `send`, and releases the withheld responses between them.
+    /// Returns the work done, and whether nothing is left to deliver.
     pub(super) fn catch_up(
         &mut self,
         conn: &mut ClientConn,
         work_max: u64,
         mut send: impl FnMut(&mut ClientConn, PendingWatchEvent<'_>, &AclResultCache),
     ) -> (u64, bool) {
-        let (mut responses, acl_cache) = (self.withheld.remove(&conn.id).unwrap_or_default(), AclResultCache::default());
+        let (mut responses, acl_cache) = (
+            self.withheld.remove(&conn.id).unwrap_or_default(),
+            AclResultCache::default(),
+        );
         let search = self.watches.search_work(conn.id);
         let work = self.watches.catch_up(conn.id, work_max, |number, event| {
             while let Some((_, response)) = responses.pop_front_if(|(after, _)| *after < number) {
@@ -292,7 +388,9 @@ impl WatchDelivery {
         });
         let is_caught_up = self.watches.search_work(conn.id) == 0;
         if is_caught_up {
-            responses.into_iter().for_each(|(_, response)| conn.release(&response));
+            responses
+                .into_iter()
+                .for_each(|(_, response)| conn.release(&response));
         } else if !responses.is_empty() {
             self.withheld.insert(conn.id, responses);
         }
@@ -302,12 +400,24 @@ impl WatchDelivery {
     /// Withholds a response until the connection has received all events numbered so far.
     pub(super) fn withhold(&mut self, conn: &mut ClientConn, response: Vec<u8>) {
         conn.withheld_bytes += response.len();
-        self.withheld.entry(conn.id).or_default().push_back((self.watches.last_event_number(), response));
+        self.withheld
+            .entry(conn.id)
+            .or_default()
+            .push_back((self.watches.last_event_number(), response));
     }
 
     pub(super) fn assert_invariants(&self, conns: &ConnectionTable) {
         assert!(self.fired.conns.is_empty(), "a fired event was not sent");
-        let withheld: usize = self.withheld.values().flatten().map(|(_, response)| response.len()).sum();
-        assert_eq!(withheld, conns.iter().map(|conn| conn.withheld_bytes).sum::<usize>(), "bytes of withheld responses");
+        let withheld: usize = self
+            .withheld
+            .values()
+            .flatten()
+            .map(|(_, response)| response.len())
+            .sum();
+        assert_eq!(
+            withheld,
+            conns.iter().map(|conn| conn.withheld_bytes).sum::<usize>(),
+            "bytes of withheld responses"
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Submits a client's writes to the sequencer, once the shard has the time, the credit and the memory for them.
+//! Submits a client's writes to the sequencer, once the shard has the time, the credit and the
+//! memory for them.
 
 use super::conn::ClientConn;
 use super::context::ShardContext;
@@ -11,7 +12,8 @@ use falconer_wire::jute;
 use falconer_wire::limits::{REMOVE_NODES_MAX, TURN_WORK_MAX, WRITE_WORK_MAX};
 use falconer_wire::request::{Request, opcode};
 
-/// The sequencer is told of a write with this cost under Keeper's rules, which let a short request delay heartbeats like a large one.
+/// The sequencer is told of a write with this cost under Keeper's rules, which let a short request
+/// delay heartbeats like a large one.
 const BULK_WORK_MIN: u64 = REMOVE_NODES_MAX as u64 * cost::NODE;
 
 pub(super) enum WriteOutcome {
@@ -31,7 +33,12 @@ pub(super) struct WriteAdmission {
 
 impl WriteAdmission {
     pub(super) fn new() -> WriteAdmission {
-        WriteAdmission { large: LargeWrites::default(), restore_enabled: true, lookups_enabled: false, is_on_leader: false }
+        WriteAdmission {
+            large: LargeWrites::default(),
+            restore_enabled: true,
+            lookups_enabled: false,
+            is_on_leader: false,
+        }
     }
 
     /// Only the leader validates writes, so another server's lookups would be wasted.
@@ -50,10 +57,12 @@ impl WriteAdmission {
         body: &[u8],
         frame: &[u8],
     ) -> Result<WriteOutcome, WaitReason> {
-        // closeSession waits for pending requests that may upgrade a local session, and for long reads, whose responses would be lost. A
-        // read's work is at most 16 times its response size.
+        // closeSession waits for pending requests that may upgrade a local session, and for long
+        // reads, whose responses would be lost. A read's work is at most 16 times its response
+        // size.
         if op == opcode::CLOSE_SESSION
-            && (ctx.config.local_sessions && !conn.pending.is_empty() || conn.held_reply_bytes() as u64 * 16 > ctx.config.read_work_max)
+            && (ctx.config.local_sessions && !conn.pending.is_empty()
+                || conn.held_reply_bytes() as u64 * 16 > ctx.config.read_work_max)
         {
             return Err(WaitReason::Iteration);
         }
@@ -63,17 +72,28 @@ impl WriteAdmission {
             }
             Self::stage_large_write(ctx, conn, body)?;
         }
-        // Check the cost from the previous attempt first, to avoid decoding a waiting request repeatedly.
-        if !ctx.scheduler.may_decode(frame) || !ctx.scheduler.may_submit(conn, conn.next_price.max(body.len() as u64), ctx.now_us) {
+        // Check the cost from the previous attempt first, to avoid decoding a waiting request
+        // repeatedly.
+        if !ctx.scheduler.may_decode(frame)
+            || !ctx
+                .scheduler
+                .may_submit(conn, conn.next_price.max(body.len() as u64), ctx.now_us)
+        {
             return Err(WaitReason::Iteration);
         }
-        ctx.scheduler.charge(conn, body.len() as u64 * cost::BYTE_DECODED);
+        ctx.scheduler
+            .charge(conn, body.len() as u64 * cost::BYTE_DECODED);
         let Ok(request) = Request::decode_within(op, body, ctx.keeper.rules.multi_ops_max) else {
             ctx.submits.unstage(conn.id);
             return Ok(WriteOutcome::Malformed);
         };
         // An ACL with the `auth` scheme expands to all of the connection's identities.
-        let cost = cost::of_write(&ctx.state, conn.session, &request, body.len() + conn.ids.encoded().len());
+        let cost = cost::of_write(
+            &ctx.state,
+            conn.session,
+            &request,
+            body.len() + conn.ids.encoded().len(),
+        );
         let cost = (cost + conn.told as u64 * cost::EVENT).min(WRITE_WORK_MAX);
         if !ctx.scheduler.try_spend(conn, cost, ctx.now_us) {
             conn.next_price = cost;
@@ -90,16 +110,25 @@ impl WriteAdmission {
             ctx.submits.attach_lookups(&ctx.state, &request);
         }
         ctx.submit(conn, xid, op, body, &echo, cost);
-        ctx.metrics.sample(conn, &conn.ids, frame, 0, cost, ctx.now_us);
+        ctx.metrics
+            .sample(conn, &conn.ids, frame, 0, cost, ctx.now_us);
         Ok(WriteOutcome::Handled)
     }
 
     /// Copies the next part of a large write, which takes the rest of this round.
     #[cold]
-    fn stage_large_write(ctx: &mut ShardContext, conn: &mut ClientConn, body: &[u8]) -> Result<(), WaitReason> {
+    fn stage_large_write(
+        ctx: &mut ShardContext,
+        conn: &mut ClientConn,
+        body: &[u8],
+    ) -> Result<(), WaitReason> {
         if !ctx.scheduler.is_round_spent() && ctx.submits.stage(conn, body) {
             ctx.scheduler.charge(conn, TURN_WORK_MAX);
         }
-        if ctx.submits.has_staged(conn, body) { Ok(()) } else { Err(WaitReason::Iteration) }
+        if ctx.submits.has_staged(conn, body) {
+            Ok(())
+        } else {
+            Err(WaitReason::Iteration)
+        }
     }
 }

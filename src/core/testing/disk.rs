@@ -1,6 +1,7 @@
-//! A simulated disk that guarantees only what was fsynced. Files and the directory each have a durable state and volatile operations on
-//! top. A power cut keeps any subset of the volatile operations, torn at 512 bytes, with garbage in sectors that were being written. Faults
-//! hit the n-th operation. Deterministic for a given seed.
+//! A simulated disk that guarantees only what was fsynced. Files and the directory each have a
+//! durable state and volatile operations on top. A power cut keeps any subset of the volatile
+//! operations, torn at 512 bytes, with garbage in sectors that were being written. Faults hit the
+//! n-th operation. Deterministic for a given seed.
 
 use super::random::SimRng;
 use crate::log::disk::{Disk, Errno};
@@ -14,15 +15,18 @@ const SECTOR: usize = 512;
 /// A fault injected into one disk operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DiskFault {
-    /// Power is lost during the operation, which may take effect in part. All operations fail until [`SimDisk::power_on`].
+    /// Power is lost during the operation, which may take effect in part. All operations fail until
+    /// [`SimDisk::power_on`].
     PowerCut,
-    /// The process dies during the operation, which takes effect. All operations fail until [`SimDisk::restart`]. The next process sees
-    /// unsynced writes, but a later power cut may still lose them.
+    /// The process dies during the operation, which takes effect. All operations fail until
+    /// [`SimDisk::restart`]. The next process sees unsynced writes, but a later power cut may still
+    /// lose them.
     Kill,
-    /// The operation fails with this error, after a partial write. As on Linux, a failed fsync discards the file's unsynced writes, and
-    /// later fsyncs report no error.
+    /// The operation fails with this error, after a partial write. As on Linux, a failed fsync
+    /// discards the file's unsynced writes, and later fsyncs report no error.
     Error(Errno),
-    /// The operation and all later ones that allocate space fail with ENOSPC, until [`SimDisk::free_space`].
+    /// The operation and all later ones that allocate space fail with ENOSPC, until
+    /// [`SimDisk::free_space`].
     Full,
 }
 
@@ -105,7 +109,8 @@ struct SimDiskState {
     rng: SimRng,
 }
 
-/// A simulated disk of one server. File handles are plain numbers and must not be used after a power cut.
+/// A simulated disk of one server. File handles are plain numbers and must not be used after a
+/// power cut.
 pub struct SimDisk(RefCell<SimDiskState>);
 
 /// An open file of a [`SimDisk`].
@@ -128,17 +133,31 @@ impl SimDiskState {
                 return Ok(Some(fault));
             }
         }
-        if allocates && self.full { Err(Errno::ENOSPC) } else { Ok(None) }
+        if allocates && self.full {
+            Err(Errno::ENOSPC)
+        } else {
+            Ok(None)
+        }
     }
 
     fn free_bytes(&self) -> Option<u64> {
-        Some(self.capacity_bytes?.saturating_sub(self.names.values().map(|inode| self.inodes[*inode].allocated_bytes()).sum()))
+        Some(
+            self.capacity_bytes?.saturating_sub(
+                self.names
+                    .values()
+                    .map(|inode| self.inodes[*inode].allocated_bytes())
+                    .sum(),
+            ),
+        )
     }
 
     /// Gives a file the space up to `end`, if the disk has it.
     fn claim(&mut self, file: SimFile, end: u64) -> Result<(), Errno> {
         let needed_bytes = end.saturating_sub(self.inodes[file.0].allocated_bytes());
-        if self.free_bytes().is_some_and(|free_bytes| needed_bytes > free_bytes) {
+        if self
+            .free_bytes()
+            .is_some_and(|free_bytes| needed_bytes > free_bytes)
+        {
             return Err(Errno::ENOSPC);
         }
         let released_bytes = &mut self.inodes[file.0].released_bytes;
@@ -175,7 +194,9 @@ impl SimDiskState {
             match (self.rng.roll() % 3, &op) {
                 (0, _) => {}
                 (1, _) | (_, VolatileOp::Length(_)) => Inode::apply(&mut bytes, &op),
-                (_, VolatileOp::Write { offset, bytes: new }) => self.tear(&mut bytes, *offset, new),
+                (_, VolatileOp::Write { offset, bytes: new }) => {
+                    self.tear(&mut bytes, *offset, new)
+                }
             }
         }
         self.inodes[inode].current = bytes.clone();
@@ -192,7 +213,13 @@ impl SimDiskState {
                 _ => None,
             };
             if let Some(kept) = kept {
-                Inode::apply(bytes, &VolatileOp::Write { offset: at as u64, bytes: kept });
+                Inode::apply(
+                    bytes,
+                    &VolatileOp::Write {
+                        offset: at as u64,
+                        bytes: kept,
+                    },
+                );
             }
             at += sector.len();
         }
@@ -238,7 +265,8 @@ impl SimDisk {
         self.0.borrow().ops
     }
 
-    /// Injects `fault` into the operation that makes [`SimDisk::ops`] equal `at`. Only one fault can be pending.
+    /// Injects `fault` into the operation that makes [`SimDisk::ops`] equal `at`. Only one fault
+    /// can be pending.
     pub fn strike(&self, at: u64, fault: DiskFault) {
         self.0.borrow_mut().fault = Some((at, fault));
     }
@@ -313,7 +341,9 @@ impl SimDisk {
 
     /// Durably overwrites a range.
     pub fn overwrite(&self, name: &str, offset: u64, bytes: &[u8]) {
-        self.damage(name, offset, bytes.len() as u64, |range| range.copy_from_slice(&bytes[..range.len()]));
+        self.damage(name, offset, bytes.len() as u64, |range| {
+            range.copy_from_slice(&bytes[..range.len()])
+        });
     }
 
     /// Zeroes a range.
@@ -325,10 +355,15 @@ impl SimDisk {
     fn damage(&self, name: &str, offset: u64, len: u64, change: impl Fn(&mut [u8])) {
         let mut inner = self.0.borrow_mut();
         let inode = inner.names[name];
-        let Inode { durable, current, .. } = &mut inner.inodes[inode];
+        let Inode {
+            durable, current, ..
+        } = &mut inner.inodes[inode];
         for bytes in [durable, current] {
             let end = bytes.len().min((offset + len) as usize);
-            if let Some(range) = bytes.get_mut(offset as usize..end).filter(|range| !range.is_empty()) {
+            if let Some(range) = bytes
+                .get_mut(offset as usize..end)
+                .filter(|range| !range.is_empty())
+            {
                 change(range);
             }
         }
@@ -342,10 +377,15 @@ impl SimDisk {
         inner.inodes[inode].current.truncate(len as usize);
     }
 
-    /// Returns the number ([`SimDisk::ops`]) of the operation that last wrote the block at `offset`, or 0 if none did.
+    /// Returns the number ([`SimDisk::ops`]) of the operation that last wrote the block at
+    /// `offset`, or 0 if none did.
     pub fn written(&self, name: &str, offset: u64) -> u64 {
         let inner = self.0.borrow();
-        inner.inodes[inner.names[name]].written.get(offset as usize / BLOCK_BYTES).copied().unwrap_or(0)
+        inner.inodes[inner.names[name]]
+            .written
+            .get(offset as usize / BLOCK_BYTES)
+            .copied()
+            .unwrap_or(0)
     }
 
     /// Returns the visible contents of a file.
@@ -423,7 +463,10 @@ impl Disk for SimDisk {
         inner.claim(*file, offset + done as u64)?;
         let ops = inner.ops;
         inner.inodes[file.0].stamp(offset, done, ops);
-        inner.inodes[file.0].push(VolatileOp::Write { offset, bytes: buf[..done].to_vec() });
+        inner.inodes[file.0].push(VolatileOp::Write {
+            offset,
+            bytes: buf[..done].to_vec(),
+        });
         outcome(fault)
     }
 
@@ -448,7 +491,10 @@ impl Disk for SimDisk {
         inner.readable()?;
         let inode = &mut inner.inodes[file.0];
         inode.current = inode.durable.clone();
-        inode.volatile.iter().for_each(|op| Inode::apply(&mut inode.current, op));
+        inode
+            .volatile
+            .iter()
+            .for_each(|op| Inode::apply(&mut inode.current, op));
         Ok(())
     }
 

@@ -1,5 +1,6 @@
-//! Test harness: a model of the history, and a server that runs the real `Journal` and recovery code on a `SimDisk`. The model tracks every
-//! appended batch and how many were reported as durable.
+//! Test harness: a model of the history, and a server that runs the real `Journal` and recovery
+//! code on a `SimDisk`. The model tracks every appended batch and how many were reported as
+//! durable.
 
 use super::power;
 use crate::log::disk::{Disk, Errno};
@@ -60,25 +61,52 @@ impl LogModel {
         if position == LogPosition::default() {
             return 0;
         }
-        1 + self.history.iter().position(|b| b.0 == position).expect("a position of the history")
+        1 + self
+            .history
+            .iter()
+            .position(|b| b.0 == position)
+            .expect("a position of the history")
     }
 
-    /// Loads the history and asserts that it has every acknowledged batch and only appended ones. Returns the number of batches.
+    /// Loads the history and asserts that it has every acknowledged batch and only appended ones.
+    /// Returns the number of batches.
     pub fn check<D: Disk>(&self, disk: &D, found: &RecoveredLog) -> usize {
-        let start = found.snapshot.map_or(LogPosition::default(), |s| s.position);
+        let start = found
+            .snapshot
+            .map_or(LogPosition::default(), |s| s.position);
         let mut chunks = Vec::new();
-        found.load_snapshot(disk, |chunk| chunks.extend_from_slice(chunk), |_, _| ()).unwrap();
-        assert_eq!(chunks, if found.snapshot.is_some() { snapshot_of(start) } else { Vec::new() });
+        found
+            .load_snapshot(disk, |chunk| chunks.extend_from_slice(chunk), |_, _| ())
+            .unwrap();
+        assert_eq!(
+            chunks,
+            if found.snapshot.is_some() {
+                snapshot_of(start)
+            } else {
+                Vec::new()
+            }
+        );
         let mut count = self.count_to(start);
         let mut progress = 0;
         let replay = |batch: &Batch| {
-            assert_eq!((batch.position(), batch.bytes()), (self.history[count].0, &self.history[count].1[..]));
+            assert_eq!(
+                (batch.position(), batch.bytes()),
+                (self.history[count].0, &self.history[count].1[..])
+            );
             count += 1;
         };
-        found.replay(disk, found.tail.zxid, replay, |done, total| progress = total - done).unwrap();
+        found
+            .replay(disk, found.tail.zxid, replay, |done, total| {
+                progress = total - done
+            })
+            .unwrap();
         assert_eq!(progress, 0);
         assert_eq!(count, self.count_to(found.tail));
-        assert!(count >= self.acked, "{} batches were durable, {count} are left", self.acked);
+        assert!(
+            count >= self.acked,
+            "{} batches were durable, {count} are left",
+            self.acked
+        );
         count
     }
 
@@ -93,7 +121,10 @@ impl LogModel {
 /// Returns stand-in snapshot contents that identify the position.
 pub fn snapshot_of(position: LogPosition) -> Vec<u8> {
     let mut bytes = position.chain.to_le_bytes().to_vec();
-    bytes.resize(100 + (position.zxid.0 % 3000) as usize, position.zxid.0 as u8);
+    bytes.resize(
+        100 + (position.zxid.0 % 3000) as usize,
+        position.zxid.0 as u8,
+    );
     bytes
 }
 
@@ -107,15 +138,37 @@ pub fn batch_with(after: LogPosition, first_zxid: Zxid, sizes: &[usize], committ
 }
 
 /// Builds a batch for the given cluster.
-pub fn batch_in(cluster: u128, after: LogPosition, first_zxid: Zxid, sizes: &[usize], committed: Zxid) -> Batch {
+pub fn batch_in(
+    cluster: u128,
+    after: LogPosition,
+    first_zxid: Zxid,
+    sizes: &[usize],
+    committed: Zxid,
+) -> Batch {
     let mut builder = BatchBuilder::default();
     for (zxid, size) in successors(Some(first_zxid), |zxid| Some(zxid.next())).zip(sizes) {
         let data = vec![zxid.0 as u8; *size];
-        let change = Change::SetData { path: "/x", path_hash: 1, data: Some(&data), version: 1 };
-        let txn = Txn { zxid, time_ms: 5, session: 1, origin: Origin::default(), op: Op::Change(change) };
+        let change = Change::SetData {
+            path: "/x",
+            path_hash: 1,
+            data: Some(&data),
+            version: 1,
+        };
+        let txn = Txn {
+            zxid,
+            time_ms: 5,
+            session: 1,
+            origin: Origin::default(),
+            op: Op::Change(change),
+        };
         builder.push(&txn).unwrap();
     }
-    builder.close(cluster, committed, after.chain, AlignedBuf::with_capacity(BLOCK_BYTES))
+    builder.close(
+        cluster,
+        committed,
+        after.chain,
+        AlignedBuf::with_capacity(BLOCK_BYTES),
+    )
 }
 
 /// Opens the directory as a server does, formatting it first if necessary.
@@ -136,12 +189,28 @@ pub struct LogTestServer<'d, D: Disk> {
 impl<'d, D: Disk> LogTestServer<'d, D> {
     pub fn new(disk: &'d D, found: &RecoveredLog, seed: u64) -> LogTestServer<'d, D> {
         let journal = Journal::new(found, CONFIG, u128::from(seed));
-        LogTestServer { disk, journal, now_ms: 1000, jobs: Vec::new(), rng: SimRng::new(seed), snapshot: None }
+        LogTestServer {
+            disk,
+            journal,
+            now_ms: 1000,
+            jobs: Vec::new(),
+            rng: SimRng::new(seed),
+            snapshot: None,
+        }
     }
 
     /// Starts a server and runs `steps` random steps. Returns an error if the process would exit.
-    pub fn run(disk: &'d D, model: &mut LogModel, seed: u64, steps: u32) -> Result<LogTestServer<'d, D>, DiskFailure> {
-        let failed = |error: RecoveryError| DiskFailure { file: format!("start: {error}"), offset: 0, errno: Errno::EIO };
+    pub fn run(
+        disk: &'d D,
+        model: &mut LogModel,
+        seed: u64,
+        steps: u32,
+    ) -> Result<LogTestServer<'d, D>, DiskFailure> {
+        let failed = |error: RecoveryError| DiskFailure {
+            file: format!("start: {error}"),
+            offset: 0,
+            errno: Errno::EIO,
+        };
         let found = start(disk, model).map_err(failed)?;
         model.restart(disk, &found);
         let mut server = LogTestServer::new(disk, &found, seed);
@@ -182,13 +251,17 @@ impl<'d, D: Disk> LogTestServer<'d, D> {
         if !self.journal.ready() {
             return Ok(());
         }
-        model.history.push((batch.position(), batch.bytes().to_vec()));
+        model
+            .history
+            .push((batch.position(), batch.bytes().to_vec()));
         let (mut effects, mut more) = (Vec::new(), self.rng.below(12).saturating_sub(7));
         let next = |bytes: u64| {
             more = more.checked_sub(1)?;
             let batch = batch_of(model.tail(), model.tail().zxid.next(), &[more * 2000]);
             (batch.frame().len() as u64 <= bytes).then(|| {
-                model.history.push((batch.position(), batch.bytes().to_vec()));
+                model
+                    .history
+                    .push((batch.position(), batch.bytes().to_vec()));
                 batch
             })
         };
@@ -205,10 +278,13 @@ impl<'d, D: Disk> LogTestServer<'d, D> {
 
     /// Runs the pending job, if any.
     pub fn background(&mut self, model: &mut LogModel) -> Result<(), DiskFailure> {
-        let Some(job) = self.jobs.pop() else { return Ok(()) };
+        let Some(job) = self.jobs.pop() else {
+            return Ok(());
+        };
         let result = job.run(self.disk);
         let mut effects = Vec::new();
-        self.journal.background_done(result, self.now_ms, &mut effects);
+        self.journal
+            .background_done(result, self.now_ms, &mut effects);
         self.execute(model, effects)
     }
 
@@ -223,17 +299,28 @@ impl<'d, D: Disk> LogTestServer<'d, D> {
         };
         let result = write_snapshot(self.disk, position);
         let mut effects = Vec::new();
-        self.journal.snapshot_written(result, self.now_ms, &mut effects);
+        self.journal
+            .snapshot_written(result, self.now_ms, &mut effects);
         self.execute(model, effects)
     }
 
-    fn execute(&mut self, model: &mut LogModel, mut effects: Vec<JournalEffect>) -> Result<(), DiskFailure> {
+    fn execute(
+        &mut self,
+        model: &mut LogModel,
+        mut effects: Vec<JournalEffect>,
+    ) -> Result<(), DiskFailure> {
         while !effects.is_empty() {
             for effect in std::mem::take(&mut effects) {
                 match effect {
-                    JournalEffect::Write { op, slot, offset, frame } => {
+                    JournalEffect::Write {
+                        op,
+                        slot,
+                        offset,
+                        frame,
+                    } => {
                         let result = write(self.disk, slot, offset, frame.bytes());
-                        self.journal.on_written(op, result, self.now_ms, &mut effects);
+                        self.journal
+                            .on_written(op, result, self.now_ms, &mut effects);
                     }
                     JournalEffect::Durable(position) => model.acked = model.count_to(position),
                     JournalEffect::Background(job) => {
@@ -251,12 +338,18 @@ impl<'d, D: Disk> LogTestServer<'d, D> {
 
 pub fn write<D: Disk>(disk: &D, slot: u32, offset: u64, bytes: &[u8]) -> Result<(), Errno> {
     let file = disk.open(&file_name(slot))?.expect("a slot that exists");
-    assert!(offset + bytes.len() as u64 <= disk.len(&file)?, "a segment never grows");
+    assert!(
+        offset + bytes.len() as u64 <= disk.len(&file)?,
+        "a segment never grows"
+    );
     disk.write_at(&file, offset, bytes)?;
     disk.sync(&file)
 }
 
-pub fn write_snapshot<D: Disk>(disk: &D, position: LogPosition) -> Result<crate::log::snapshot::SnapshotPointer, Errno> {
+pub fn write_snapshot<D: Disk>(
+    disk: &D,
+    position: LogPosition,
+) -> Result<crate::log::snapshot::SnapshotPointer, Errno> {
     let mut file = SnapshotFile::create(disk, CLUSTER, position)?;
     let state = snapshot_of(position);
     let (first, rest) = state.split_at(50);

@@ -1,13 +1,18 @@
-//! Shared scenario steps: opening the directory as a server does, and restoring power after a cut, sometimes with another cut during
-//! recovery.
+//! Shared scenario steps: opening the directory as a server does, and restoring power after a cut,
+//! sometimes with another cut during recovery.
 
 use crate::log::disk::Disk;
 use crate::log::recovery::{self, FormatOptions, RecoveredLog, RecoveryError};
 use crate::testing::disk::{DiskFault, SimDisk};
 use crate::testing::random::SimRng;
 
-/// Opens the directory, formatting it first if necessary. `formatted` tracks whether formatting is known to have completed.
-pub fn open<D: Disk>(disk: &D, format: &FormatOptions, formatted: &mut bool) -> Result<RecoveredLog, RecoveryError> {
+/// Opens the directory, formatting it first if necessary. `formatted` tracks whether formatting is
+/// known to have completed.
+pub fn open<D: Disk>(
+    disk: &D,
+    format: &FormatOptions,
+    formatted: &mut bool,
+) -> Result<RecoveredLog, RecoveryError> {
     match recovery::open(disk) {
         Err(RecoveryError::Unformatted { .. }) => {
             assert!(!*formatted, "a formatted directory stays formatted");
@@ -29,7 +34,8 @@ fn restore_power(disk: &SimDisk, rng: &mut SimRng) {
     }
 }
 
-/// Restores power. Then, repeatedly and with probability one half, cuts it again early in the next startup.
+/// Restores power. Then, repeatedly and with probability one half, cuts it again early in the next
+/// startup.
 pub fn on(disk: &SimDisk, rng: &mut SimRng, mut restart: impl FnMut(&SimDisk)) {
     restore_power(disk, rng);
     while rng.below(2) == 0 {

@@ -1,4 +1,5 @@
-//! The simulator's random number generator (SplitMix64). A seed always yields the same sequence. Not cryptographically secure.
+//! The simulator's random number generator (SplitMix64). A seed always yields the same sequence.
+//! Not cryptographically secure.
 
 /// A deterministic random number generator.
 #[derive(Clone, Debug)]

@@ -1,7 +1,9 @@
-//! Interned ACLs. Each distinct ACL is stored once and identified by a small id that is valid only within its `TreeState`.
+//! Interned ACLs. Each distinct ACL is stored once and identified by a small id that is valid only
+//! within its `TreeState`.
 //!
-//! An unreferenced ACL stays readable at least until the next transaction, because watch events for a deleted node are filtered by its ACL.
-//! Permissions are checked where requests are prepared and served, not here.
+//! An unreferenced ACL stays readable at least until the next transaction, because watch events for
+//! a deleted node are filtered by its ACL. Permissions are checked where requests are prepared and
+//! served, not here.
 
 use super::index::SlotIndex;
 use super::slab::Slab;
@@ -28,13 +30,15 @@ pub(super) type AclEntryRef<'a> = (i32, &'a str, &'a str);
 const ACLS_PER_PART: usize = 64;
 type AclPart = [Option<InternedAcl>; ACLS_PER_PART];
 
-/// An ACL from a snapshot keeps its id only below this bound, because the tables grow with the highest id.
+/// An ACL from a snapshot keeps its id only below this bound, because the tables grow with the
+/// highest id.
 const KEPT_IDS_END: u32 = 1 << 24;
 
 #[derive(Clone)]
 struct InternedAcl {
     list: Arc<[Acl]>,
-    /// Content hash for the digest. It is the same on every server, so clients can construct collisions.
+    /// Content hash for the digest. It is the same on every server, so clients can construct
+    /// collisions.
     hash: u64,
     /// Secretly keyed content hash for the index.
     keyed_hash: u32,
@@ -73,7 +77,11 @@ impl AclLists {
 
     /// Returns every ACL but the open one, or `None` if there may be more than `most`.
     pub(super) fn closed(&self, most: u32) -> Option<impl Iterator<Item = &[Acl]>> {
-        (self.ids_end <= 1 + most).then(|| (1..self.ids_end).filter_map(|id| self.find(id)).map(|acl| &*acl.list))
+        (self.ids_end <= 1 + most).then(|| {
+            (1..self.ids_end)
+                .filter_map(|id| self.find(id))
+                .map(|acl| &*acl.list)
+        })
     }
 
     pub(super) fn share(&self, id: AclId) -> Arc<[Acl]> {
@@ -113,14 +121,16 @@ impl AclIdSet {
     }
 }
 
-/// The writer's bookkeeping for the ACLs. Methods that change ACLs take the [`AclLists`] as an argument.
+/// The writer's bookkeeping for the ACLs. Methods that change ACLs take the [`AclLists`] as an
+/// argument.
 pub(super) struct AclTable {
     /// Number of nodes that refer to each ACL.
     refs: Slab<u32>,
     /// ACL ids by keyed content hash.
     by_content: SlotIndex,
     key: u64,
-    /// The id that was interned last, which is probably needed next. It may have been freed or reused.
+    /// The id that was interned last, which is probably needed next. It may have been freed or
+    /// reused.
     last: AclId,
     /// ACLs whose reference count reached zero. They may have been referenced again since.
     unused: Vec<u32>,
@@ -134,11 +144,22 @@ pub(super) struct AclTable {
 fn list_bytes(list: &[Acl]) -> usize {
     const TABLES: usize = 64;
     TABLES
-        + list.iter().map(|acl| size_of::<Acl>() + acl.scheme.len().next_multiple_of(8) + acl.id.len().next_multiple_of(8)).sum::<usize>()
+        + list
+            .iter()
+            .map(|acl| {
+                size_of::<Acl>()
+                    + acl.scheme.len().next_multiple_of(8)
+                    + acl.id.len().next_multiple_of(8)
+            })
+            .sum::<usize>()
 }
 
 fn world(perms: i32) -> Acl {
-    Acl { perms, scheme: "world".into(), id: "anyone".into() }
+    Acl {
+        perms,
+        scheme: "world".into(),
+        id: "anyone".into(),
+    }
 }
 
 fn entry(acl: &Acl) -> AclEntryRef<'_> {
@@ -148,7 +169,10 @@ fn entry(acl: &Acl) -> AclEntryRef<'_> {
 /// Returns whether `list` has exactly these entries.
 pub(crate) fn is_acl<'a>(list: &[Acl], entries: impl Iterator<Item = AclEntryRef<'a>>) -> bool {
     let mut rest = list.iter();
-    entries.into_iter().all(|wanted| rest.next().is_some_and(|acl| entry(acl) == wanted)) && rest.next().is_none()
+    entries
+        .into_iter()
+        .all(|wanted| rest.next().is_some_and(|acl| entry(acl) == wanted))
+        && rest.next().is_none()
 }
 
 fn content_hash<'a>(entries: impl Iterator<Item = AclEntryRef<'a>>, key: u64) -> u64 {
@@ -181,16 +205,32 @@ impl AclTable {
     }
 
     /// Returns the id of this ACL, interning it if necessary, and adds a reference.
-    pub(super) fn intern<'a>(&mut self, lists: &mut AclLists, entries: impl Iterator<Item = AclEntryRef<'a>> + Clone) -> AclId {
-        if lists.find(self.last.0).is_some_and(|last| is_acl(&last.list, entries.clone())) {
+    pub(super) fn intern<'a>(
+        &mut self,
+        lists: &mut AclLists,
+        entries: impl Iterator<Item = AclEntryRef<'a>> + Clone,
+    ) -> AclId {
+        if lists
+            .find(self.last.0)
+            .is_some_and(|last| is_acl(&last.list, entries.clone()))
+        {
             return self.add_ref(self.last);
         }
         let keyed_hash = content_hash(entries.clone(), self.key) as u32;
-        let same = |id| lists.listed(id).keyed_hash == keyed_hash && is_acl(lists.get(AclId(id)), entries.clone());
+        let same = |id| {
+            lists.listed(id).keyed_hash == keyed_hash
+                && is_acl(lists.get(AclId(id)), entries.clone())
+        };
         let id = match self.by_content.find(keyed_hash, same) {
             Some(id) => id,
             None => {
-                let list = entries.map(|(perms, scheme, id)| Acl { perms, scheme: scheme.into(), id: id.into() }).collect();
+                let list = entries
+                    .map(|(perms, scheme, id)| Acl {
+                        perms,
+                        scheme: scheme.into(),
+                        id: id.into(),
+                    })
+                    .collect();
                 let id = self.refs.insert(0);
                 self.list(lists, id, list, keyed_hash);
                 id
@@ -204,14 +244,32 @@ impl AclTable {
         let (hash, bytes) = (content_hash(list.iter().map(entry), 0), list_bytes(&list));
         self.bytes += bytes;
         self.allowance_bytes += bytes as isize;
-        lists.set(id, Some(InternedAcl { list, hash, keyed_hash }));
-        self.by_content.insert(keyed_hash, id, |id| lists.listed(id).keyed_hash);
+        lists.set(
+            id,
+            Some(InternedAcl {
+                list,
+                hash,
+                keyed_hash,
+            }),
+        );
+        self.by_content
+            .insert(keyed_hash, id, |id| lists.listed(id).keyed_hash);
     }
 
-    /// Stores an ACL from a snapshot without references, under `wanted` if possible. Returns its id, or `None` if an equal ACL exists.
-    pub(super) fn define(&mut self, lists: &mut AclLists, wanted: AclId, list: Vec<Acl>) -> Option<AclId> {
+    /// Stores an ACL from a snapshot without references, under `wanted` if possible. Returns its
+    /// id, or `None` if an equal ACL exists.
+    pub(super) fn define(
+        &mut self,
+        lists: &mut AclLists,
+        wanted: AclId,
+        list: Vec<Acl>,
+    ) -> Option<AclId> {
         let keyed_hash = content_hash(list.iter().map(entry), self.key) as u32;
-        if self.by_content.find(keyed_hash, |id| *lists.get(AclId(id)) == *list).is_some() {
+        if self
+            .by_content
+            .find(keyed_hash, |id| *lists.get(AclId(id)) == *list)
+            .is_some()
+        {
             return None;
         }
         let id = if wanted.0 < KEPT_IDS_END && !self.contains(wanted) {
@@ -251,8 +309,8 @@ impl AclTable {
         self.bytes
     }
 
-    /// Frees about `bytes` of unreferenced ACLs, or returns false if there are none. Called between transactions. The work is bounded
-    /// because one transaction can leave gigabytes unreferenced.
+    /// Frees about `bytes` of unreferenced ACLs, or returns false if there are none. Called between
+    /// transactions. The work is bounded because one transaction can leave gigabytes unreferenced.
     #[inline]
     pub(super) fn free_unused(&mut self, lists: &mut AclLists, bytes: usize) -> bool {
         if self.unused.is_empty() {
@@ -271,7 +329,9 @@ impl AclTable {
                 continue;
             }
             self.refs.remove(id);
-            let InternedAcl { list, keyed_hash, .. } = lists.listed(id);
+            let InternedAcl {
+                list, keyed_hash, ..
+            } = lists.listed(id);
             let freed = list_bytes(list);
             self.bytes -= freed;
             self.allowance_bytes -= freed as isize;
@@ -297,9 +357,21 @@ mod tests {
         let mut table = AclTable::new(&mut lists, 0);
         let bob = [(31, "digest", "bob:x")];
         let id = table.intern(&mut lists, bob.into_iter());
-        assert_eq!((id, table.intern(&mut lists, bob.into_iter())), (AclId(1), id));
-        assert_eq!(table.intern(&mut lists, [(31, "world", "anyone")].into_iter()), AclId::OPEN);
-        assert_eq!(table.intern(&mut lists, [(31, "digest", "bo"), (1, "ip", "b:x")].into_iter()), AclId(2));
+        assert_eq!(
+            (id, table.intern(&mut lists, bob.into_iter())),
+            (AclId(1), id)
+        );
+        assert_eq!(
+            table.intern(&mut lists, [(31, "world", "anyone")].into_iter()),
+            AclId::OPEN
+        );
+        assert_eq!(
+            table.intern(
+                &mut lists,
+                [(31, "digest", "bo"), (1, "ip", "b:x")].into_iter()
+            ),
+            AclId(2)
+        );
         table.drop_ref(id);
         table.free_unused(&mut lists, 1000);
         assert_eq!(lists.get(id)[0].id, "bob:x");
@@ -307,7 +379,10 @@ mod tests {
         assert_eq!(lists.get(id)[0].id, "bob:x");
         table.free_unused(&mut lists, 1000);
         assert!(!table.contains(id));
-        assert_eq!(table.intern(&mut lists, [(1, "ip", "10.0.0.1")].into_iter()), id);
+        assert_eq!(
+            table.intern(&mut lists, [(1, "ip", "10.0.0.1")].into_iter()),
+            id
+        );
     }
 
     #[test]
@@ -316,7 +391,10 @@ mod tests {
         let mut table = AclTable::new(&mut lists, 0);
         let id = table.intern(&mut lists, [(31, "digest", "bob:x")].into_iter());
         table.drop_ref(id);
-        assert_eq!(table.intern(&mut lists, [(31, "digest", "bob:x")].into_iter()), id);
+        assert_eq!(
+            table.intern(&mut lists, [(31, "digest", "bob:x")].into_iter()),
+            id
+        );
         table.free_unused(&mut lists, 1000);
         assert!(table.contains(id));
     }
@@ -326,10 +404,14 @@ mod tests {
         let mut lists = AclLists::default();
         let mut table = AclTable::new(&mut lists, 0);
         let (empty, long) = (table.bytes(), "x".repeat(10_000));
-        let ids: Vec<AclId> = (0..100).map(|perms| table.intern(&mut lists, [(perms, "digest", &*long)].into_iter())).collect();
+        let ids: Vec<AclId> = (0..100)
+            .map(|perms| table.intern(&mut lists, [(perms, "digest", &*long)].into_iter()))
+            .collect();
         assert!(!table.free_unused(&mut lists, 0) && table.bytes() > 1_000_000);
         ids.into_iter().for_each(|id| table.drop_ref(id));
-        let steps = (0..).take_while(|_| table.free_unused(&mut lists, 105_000)).count();
+        let steps = (0..)
+            .take_while(|_| table.free_unused(&mut lists, 105_000))
+            .count();
         assert_eq!((steps, table.bytes()), (10, empty));
     }
 
@@ -337,10 +419,20 @@ mod tests {
     fn a_snapshot_may_leave_gaps_between_numbers() {
         let mut lists = AclLists::default();
         let mut table = AclTable::new(&mut lists, 0);
-        let list = vec![Acl { perms: 1, scheme: "ip".into(), id: "10.0.0.1".into() }];
-        assert_eq!(table.define(&mut lists, AclId(3), list.clone()), Some(AclId(3)));
+        let list = vec![Acl {
+            perms: 1,
+            scheme: "ip".into(),
+            id: "10.0.0.1".into(),
+        }];
+        assert_eq!(
+            table.define(&mut lists, AclId(3), list.clone()),
+            Some(AclId(3))
+        );
         assert_eq!(table.define(&mut lists, AclId(4), list), None);
-        assert_eq!(table.intern(&mut lists, [(2, "ip", "10.0.0.1")].into_iter()), AclId(1));
+        assert_eq!(
+            table.intern(&mut lists, [(2, "ip", "10.0.0.1")].into_iter()),
+            AclId(1)
+        );
         assert_eq!(table.refs.len(), 3);
     }
 }

@@ -46,7 +46,16 @@ pub(super) struct NodeHeader {
 
 impl NodeHeader {
     pub(super) fn of(czxid: Zxid, ctime_ms: i64, acl: u32, parent: u32) -> NodeHeader {
-        NodeHeader { czxid, mzxid: czxid, ctime_ms, mtime_ms: ctime_ms, version: 0, acl, parent, number: NONE }
+        NodeHeader {
+            czxid,
+            mzxid: czxid,
+            ctime_ms,
+            mtime_ms: ctime_ms,
+            version: 0,
+            acl,
+            parent,
+            number: NONE,
+        }
     }
 
     fn is_changed(&self) -> bool {
@@ -58,10 +67,15 @@ impl NodeHeader {
     }
 
     fn words(&self) -> usize {
-        if self.is_changed() { CHANGED_WORDS } else { PLAIN_WORDS }
+        if self.is_changed() {
+            CHANGED_WORDS
+        } else {
+            PLAIN_WORDS
+        }
     }
 
-    /// Writes the header and returns the rest of the block, which holds the length-prefixed label and the data.
+    /// Writes the header and returns the rest of the block, which holds the length-prefixed label
+    /// and the data.
     #[inline]
     fn write<'o>(&self, out: &'o mut [u64], data: Option<&[u8]>) -> &'o mut [u8] {
         assert!(self.acl < ACLS_MAX, "more than 2 billion ACLs");
@@ -72,8 +86,20 @@ impl NodeHeader {
             return bytes_mut(&mut out[PLAIN_WORDS..]);
         }
         let [czxid, ctime_ms, relations, sizes] = plain;
-        let changes = [self.mzxid.0, self.mtime_ms as u64, u64::from(self.version as u32)];
-        out[..CHANGED_WORDS].copy_from_slice(&[czxid, ctime_ms, relations, sizes | CHANGED, changes[0], changes[1], changes[2]]);
+        let changes = [
+            self.mzxid.0,
+            self.mtime_ms as u64,
+            u64::from(self.version as u32),
+        ];
+        out[..CHANGED_WORDS].copy_from_slice(&[
+            czxid,
+            ctime_ms,
+            relations,
+            sizes | CHANGED,
+            changes[0],
+            changes[1],
+            changes[2],
+        ]);
         bytes_mut(&mut out[CHANGED_WORDS..])
     }
 }
@@ -81,7 +107,9 @@ impl NodeHeader {
 impl<'a> NodeBlock<'a> {
     #[inline]
     pub(super) fn at(mem: HeapRef<'a>, handle: HeapHandle) -> NodeBlock<'a> {
-        NodeBlock { words: mem.words(handle) }
+        NodeBlock {
+            words: mem.words(handle),
+        }
     }
 
     fn is_changed(self) -> bool {
@@ -90,18 +118,32 @@ impl<'a> NodeBlock<'a> {
 
     #[inline]
     pub(super) fn fields(self) -> NodeHeader {
-        let [czxid, ctime_ms, _, sizes] = *self.words.first_chunk().expect("every block has a header");
-        let fields = NodeHeader { number: self.number(), ..NodeHeader::of(Zxid(czxid), ctime_ms as i64, self.acl(), self.parent()) };
+        let [czxid, ctime_ms, _, sizes] =
+            *self.words.first_chunk().expect("every block has a header");
+        let fields = NodeHeader {
+            number: self.number(),
+            ..NodeHeader::of(Zxid(czxid), ctime_ms as i64, self.acl(), self.parent())
+        };
         if sizes & CHANGED == 0 {
             return fields;
         }
-        let [.., mzxid, mtime_ms, version] = *self.words.first_chunk::<CHANGED_WORDS>().expect("a modified node has the long header");
-        NodeHeader { mzxid: Zxid(mzxid), mtime_ms: mtime_ms as i64, version: version as i32, ..fields }
+        let [.., mzxid, mtime_ms, version] = *self
+            .words
+            .first_chunk::<CHANGED_WORDS>()
+            .expect("a modified node has the long header");
+        NodeHeader {
+            mzxid: Zxid(mzxid),
+            mtime_ms: mtime_ms as i64,
+            version: version as i32,
+            ..fields
+        }
     }
 
-    /// Whether the header, the label and the data lie within the block. Only memory corruption makes this false.
+    /// Whether the header, the label and the data lie within the block. Only memory corruption
+    /// makes this false.
     pub(super) fn is_well_formed(self) -> bool {
-        let has_header = self.words.len() > PLAIN_WORDS && (!self.is_changed() || self.words.len() > CHANGED_WORDS);
+        let has_header = self.words.len() > PLAIN_WORDS
+            && (!self.is_changed() || self.words.len() > CHANGED_WORDS);
         has_header && self.label_range().end + self.data_bytes() as usize <= self.rest().len()
     }
 
@@ -119,7 +161,13 @@ impl<'a> NodeBlock<'a> {
 
     /// Returns the bytes after the header: the length-prefixed label and the data.
     fn rest(self) -> &'a [u8] {
-        bytes(&self.words[if self.is_changed() { CHANGED_WORDS } else { PLAIN_WORDS }..])
+        bytes(
+            &self.words[if self.is_changed() {
+                CHANGED_WORDS
+            } else {
+                PLAIN_WORDS
+            }..],
+        )
     }
 
     /// Returns the range of the label within `rest`.
@@ -141,7 +189,11 @@ impl<'a> NodeBlock<'a> {
     #[inline]
     pub(super) fn name_bytes(self) -> &'a [u8] {
         let label = self.label();
-        if is_path(label) { &label[last_slash(label).map_or(0, |at| at + 1)..] } else { label }
+        if is_path(label) {
+            &label[last_slash(label).map_or(0, |at| at + 1)..]
+        } else {
+            label
+        }
     }
 
     #[inline]
@@ -157,17 +209,30 @@ impl<'a> NodeBlock<'a> {
 
     /// Returns the data length, or 0 for null data.
     pub(super) fn data_bytes(self) -> u32 {
-        if self.words[3] as u32 == NULL { 0 } else { self.words[3] as u32 }
+        if self.words[3] as u32 == NULL {
+            0
+        } else {
+            self.words[3] as u32
+        }
     }
 
     /// Stores a node's block without linking it to a parent or adding it to the index.
-    pub(super) fn store(heap: &mut Heap, fields: &NodeHeader, label: &str, data: Option<&[u8]>) -> HeapHandle {
+    pub(super) fn store(
+        heap: &mut Heap,
+        fields: &NodeHeader,
+        label: &str,
+        data: Option<&[u8]>,
+    ) -> HeapHandle {
         let data_bytes = data.map_or(0, <[u8]>::len);
         assert!(data_bytes < NULL as usize, "data is far below 4 GiB");
         let label_start = if label.len() < 255 { 1 } else { 5 };
         let label_end = label_start + label.len();
         let words = fields.words() + (label_end + data_bytes).div_ceil(8);
-        let handle = heap.alloc_holding(words, 8 * fields.words() + label_end, data.unwrap_or_default());
+        let handle = heap.alloc_holding(
+            words,
+            8 * fields.words() + label_end,
+            data.unwrap_or_default(),
+        );
         let rest = fields.write(heap.words_mut(handle), data);
         rest[0] = label.len().min(255) as u8;
         if label_start > 1 {
@@ -177,26 +242,52 @@ impl<'a> NodeBlock<'a> {
         handle
     }
 
-    /// Stores a copy of the block `old` with another header, and with other data unless `data` is `None`.
+    /// Stores a copy of the block `old` with another header, and with other data unless `data` is
+    /// `None`.
     #[inline]
-    pub(super) fn copy(heap: &mut Heap, old: HeapHandle, fields: &NodeHeader, data: Option<Option<&[u8]>>) -> HeapHandle {
+    pub(super) fn copy(
+        heap: &mut Heap,
+        old: HeapHandle,
+        fields: &NodeHeader,
+        data: Option<Option<&[u8]>>,
+    ) -> HeapHandle {
         let now = NodeBlock::at(heap.mem(), old);
         let (room, label_end) = (now.words.len(), now.label_range().end);
-        let data_bytes = data.map_or(now.data_bytes() as usize, |data| data.map_or(0, <[u8]>::len));
+        let data_bytes = data.map_or(now.data_bytes() as usize, |data| {
+            data.map_or(0, <[u8]>::len)
+        });
         let words = fields.words() + (label_end + data_bytes).div_ceil(8);
-        // Keep the block size stable under small changes of the data, so that later rewrites can reuse the freed slot.
-        let words = if words <= room && words > room / 2 { room } else { words };
-        let handle = heap.alloc_holding(words, 8 * fields.words() + label_end, data.flatten().unwrap_or_default());
+        // Keep the block size stable under small changes of the data, so that later rewrites can
+        // reuse the freed slot.
+        let words = if words <= room && words > room / 2 {
+            room
+        } else {
+            words
+        };
+        let handle = heap.alloc_holding(
+            words,
+            8 * fields.words() + label_end,
+            data.flatten().unwrap_or_default(),
+        );
         let (from, to) = heap.pair(old, handle);
         let from = NodeBlock { words: from };
-        let kept_bytes = if data.is_some() { label_end } else { label_end + data_bytes };
-        fields.write(to, data.unwrap_or_else(|| from.data()))[..kept_bytes].copy_from_slice(&from.rest()[..kept_bytes]);
+        let kept_bytes = if data.is_some() {
+            label_end
+        } else {
+            label_end + data_bytes
+        };
+        fields.write(to, data.unwrap_or_else(|| from.data()))[..kept_bytes]
+            .copy_from_slice(&from.rest()[..kept_bytes]);
         handle
     }
 
     /// Sets the number in a block that is not published yet.
     pub(super) fn set_number(heap: &mut Heap, node: HeapHandle, number: u32) {
-        heap.words_mut(node)[2] = NodeHeader { number, ..NodeBlock::at(heap.mem(), node).fields() }.relations();
+        heap.words_mut(node)[2] = NodeHeader {
+            number,
+            ..NodeBlock::at(heap.mem(), node).fields()
+        }
+        .relations();
     }
 }
 

@@ -1,13 +1,16 @@
-//! ClickHouse Keeper's `cversion`, which also rises when the data of a child is set. ClickHouse polls it to notice a changed named collection.
+//! ClickHouse Keeper's `cversion`, which also rises when the data of a child is set. ClickHouse
+//! polls it to notice a changed named collection.
 //!
-//! A tree counts from the transaction that [`start_counting`] builds, so every server, backup and replay has the same counts. They are kept
-//! beside the nodes, and a tree that does not count pays one branch. The digest does not cover them.
+//! A tree counts from the transaction that [`start_counting`] builds, so every server, backup and
+//! replay has the same counts. They are kept beside the nodes, and a tree that does not count pays
+//! one branch. The digest does not cover them.
 
 use super::heap::{Heap, HeapRef};
 use super::ordered::HeapBTree;
 use falconer_wire::txn::{Change, Op};
 
-/// The path in the transaction that starts the counting. No client can send it, because it is not a valid path.
+/// The path in the transaction that starts the counting. No client can send it, because it is not a
+/// valid path.
 pub(super) const START: &str = "count sets in cversion";
 
 /// Returns the transaction that starts the counting. It needs `version::KEEPER_CVERSION`.
@@ -25,7 +28,11 @@ pub(super) struct ChildSets {
 impl ChildSets {
     #[inline]
     pub(super) fn of(self, mem: HeapRef<'_>, parent: u32) -> u32 {
-        if self.is_counting { self.counts.get(mem, &parent.to_be_bytes()).unwrap_or(0) as u32 } else { 0 }
+        if self.is_counting {
+            self.counts.get(mem, &parent.to_be_bytes()).unwrap_or(0) as u32
+        } else {
+            0
+        }
     }
 
     /// Adds to the count of `parent`, which wraps as `cversion` does. Call only while counting.
@@ -33,7 +40,9 @@ impl ChildSets {
     pub(super) fn add(&mut self, heap: &mut Heap, parent: u32, sets: u32) {
         let key = parent.to_be_bytes();
         match self.counts.get(heap.mem(), &key) {
-            Some(count) => self.counts.set(heap, &key, (count as u32).wrapping_add(sets).into()),
+            Some(count) => self
+                .counts
+                .set(heap, &key, (count as u32).wrapping_add(sets).into()),
             None => self.counts.insert(heap, &key, sets.into()),
         }
     }
@@ -56,7 +65,12 @@ impl ChildSets {
 
     /// Moves the entry of `parent` out of closed chunks.
     pub(super) fn compact(&mut self, heap: &mut Heap, parent: u32) {
-        if self.counts.any_block_on_path(heap.mem(), &parent.to_be_bytes(), |block| heap.is_closed(block)) {
+        if self
+            .counts
+            .any_block_on_path(heap.mem(), &parent.to_be_bytes(), |block| {
+                heap.is_closed(block)
+            })
+        {
             self.counts.make_path_mut(heap, &parent.to_be_bytes());
         }
     }

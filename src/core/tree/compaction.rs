@@ -1,7 +1,9 @@
-//! Heap compaction, which returns memory to the operating system after many nodes have been deleted.
+//! Heap compaction, which returns memory to the operating system after many nodes have been
+//! deleted.
 //!
-//! Live objects are copied out of sparse chunks. One pass visits the whole tree in small parts, interleaved with other work. Only memory
-//! locations change: readers see the same contents, and older versions keep their own copies.
+//! Live objects are copied out of sparse chunks. One pass visits the whole tree in small parts,
+//! interleaved with other work. Only memory locations change: readers see the same contents, and
+//! older versions keep their own copies.
 
 use super::TreeState;
 use super::owner::NodeOwner;
@@ -21,8 +23,9 @@ pub(super) enum CompactionCursor {
 }
 
 impl TreeState {
-    /// Compacts up to `parts` parts of about 30 nodes at most. Returns false if there was nothing to do. The memory is released once a new
-    /// version is published and the older ones are no longer read.
+    /// Compacts up to `parts` parts of about 30 nodes at most. Returns false if there was nothing
+    /// to do. The memory is released once a new version is published and the older ones are no
+    /// longer read.
     pub fn tidy(&mut self, parts: usize) -> bool {
         self.compact(parts, true)
     }
@@ -32,17 +35,25 @@ impl TreeState {
         if self.compaction.is_none() && self.heap.close_sparse_chunks(is_idle) {
             self.compaction = Some(CompactionCursor::Nodes(0));
         }
-        let continues = self.acls.free_unused(&mut self.view.acls, parts * ACL_BYTES_PER_PART) || self.compaction.is_some();
+        let continues = self
+            .acls
+            .free_unused(&mut self.view.acls, parts * ACL_BYTES_PER_PART)
+            || self.compaction.is_some();
         let mut read_bytes = 0;
         for _ in 0..parts {
-            let Some(next) = self.compaction.filter(|_| read_bytes < parts * PART_BYTES) else { break };
+            let Some(next) = self.compaction.filter(|_| read_bytes < parts * PART_BYTES) else {
+                break;
+            };
             self.compaction = match next {
-                CompactionCursor::Nodes(at) => {
-                    Some(self.compact_nodes(at, &mut read_bytes).map_or(CompactionCursor::Sessions(None), CompactionCursor::Nodes))
-                }
+                CompactionCursor::Nodes(at) => Some(
+                    self.compact_nodes(at, &mut read_bytes)
+                        .map_or(CompactionCursor::Sessions(None), CompactionCursor::Nodes),
+                ),
                 CompactionCursor::Sessions(after) => {
                     let (heap, root) = self.parts();
-                    root.sessions.compact_next(heap, after).map(|id| CompactionCursor::Sessions(Some(id)))
+                    root.sessions
+                        .compact_next(heap, after)
+                        .map(|id| CompactionCursor::Sessions(Some(id)))
                 }
             };
         }
@@ -60,7 +71,10 @@ impl TreeState {
         let (nodes, next) = root.nodes.compact_part(heap, at, read_bytes);
         for number in nodes {
             root.child_sets.compact(heap, number);
-            let owner = root.nodes.extra(heap.mem(), number).map_or(0, |extra| extra.owner);
+            let owner = root
+                .nodes
+                .extra(heap.mem(), number)
+                .map_or(0, |extra| extra.owner);
             if let NodeOwner::Session(id) = NodeOwner::of(owner) {
                 root.sessions.compact_nodes(heap, id, number);
             }
@@ -77,7 +91,9 @@ mod tests {
 
     fn apply(state: &mut TreeState, op: &OwnedOp) {
         let batch = batch_of(state.applied().max(Zxid::begin(1)).next(), op);
-        batch.txns().for_each(|txn| state.apply(txn, &mut ApplyOutput::default(), ApplyOptions::default()));
+        batch
+            .txns()
+            .for_each(|txn| state.apply(txn, &mut ApplyOutput::default(), ApplyOptions::default()));
     }
 
     fn path(i: u32) -> String {
@@ -91,14 +107,25 @@ mod tests {
         let full_bytes = heap.resident_bytes();
         objects.into_iter().for_each(|object| heap.retire(object));
         heap.publish();
-        assert!(heap.resident_bytes() > full_bytes / 10 * 9, "chunks are released gradually");
+        assert!(
+            heap.resident_bytes() > full_bytes / 10 * 9,
+            "chunks are released gradually"
+        );
         while heap.has_garbage() {
             heap.publish();
         }
-        assert!(heap.resident_bytes() < full_bytes / 4, "{} of {full_bytes}", heap.resident_bytes());
+        assert!(
+            heap.resident_bytes() < full_bytes / 4,
+            "{} of {full_bytes}",
+            heap.resident_bytes()
+        );
         heap.free_recent();
         (0..6).for_each(|_| heap.release_spare());
-        assert!(heap.resident_bytes() <= 128 << 10, "{} bytes without any object", heap.resident_bytes());
+        assert!(
+            heap.resident_bytes() <= 128 << 10,
+            "{} bytes without any object",
+            heap.resident_bytes()
+        );
     }
 
     #[test]
@@ -106,13 +133,20 @@ mod tests {
         let sparse_heap = |objects: usize| {
             let mut heap = super::super::heap::Heap::new();
             let all: Vec<_> = (0..objects).map(|_| heap.alloc(127)).collect();
-            all.into_iter().step_by(2).for_each(|object| heap.retire(object));
+            all.into_iter()
+                .step_by(2)
+                .for_each(|object| heap.retire(object));
             heap
         };
         let mut wastes_5_mib = sparse_heap(10 << 10);
-        assert!(!wastes_5_mib.close_sparse_chunks(false) && !wastes_5_mib.close_sparse_chunks(false));
+        assert!(
+            !wastes_5_mib.close_sparse_chunks(false) && !wastes_5_mib.close_sparse_chunks(false)
+        );
         assert!(wastes_5_mib.close_sparse_chunks(true));
-        assert!(!wastes_5_mib.close_sparse_chunks(true), "one pass is enough");
+        assert!(
+            !wastes_5_mib.close_sparse_chunks(true),
+            "one pass is enough"
+        );
         assert!(sparse_heap(40 << 10).close_sparse_chunks(false));
     }
 
@@ -122,19 +156,40 @@ mod tests {
         const COUNT: u32 = 60_000;
         let mut state = TreeState::new(true);
         apply(&mut state, &OwnedOp::CreateSession(0x77));
-        let create =
-            |path, len, owner, parent_creates| OwnedChange::Create { path, data: Some(vec![7; len]), acl: 0, owner, parent_creates };
-        apply(&mut state, &OwnedOp::Multi((0..7).map(|i| create(format!("/{i}"), 0, 0, i + 1)).collect()));
+        let create = |path, len, owner, parent_creates| OwnedChange::Create {
+            path,
+            data: Some(vec![7; len]),
+            acl: 0,
+            owner,
+            parent_creates,
+        };
+        apply(
+            &mut state,
+            &OwnedOp::Multi(
+                (0..7)
+                    .map(|i| create(format!("/{i}"), 0, 0, i + 1))
+                    .collect(),
+            ),
+        );
         for first in (0..COUNT).step_by(500) {
             let owner = |i| if i % 3 == 0 { 0x77 } else { 0 };
-            let changes = (first..first + 500).map(|i| create(path(i), 500 + i as usize % 3 * 100, owner(i), i / 7 + 1)).collect();
+            let changes = (first..first + 500)
+                .map(|i| create(path(i), 500 + i as usize % 3 * 100, owner(i), i / 7 + 1))
+                .collect();
             apply(&mut state, &OwnedOp::Multi(changes));
             state.publish();
         }
         let before = state.resident_bytes();
         for first in (0..COUNT).step_by(500) {
             let removed = (first..first + 500).filter(|i| i % 50 != 0);
-            apply(&mut state, &OwnedOp::Multi(removed.map(|i| OwnedChange::Delete { path: path(i) }).collect()));
+            apply(
+                &mut state,
+                &OwnedOp::Multi(
+                    removed
+                        .map(|i| OwnedChange::Delete { path: path(i) })
+                        .collect(),
+                ),
+            );
             state.publish();
         }
         (0..50).for_each(|_| drop(state.publish()));
@@ -145,14 +200,29 @@ mod tests {
         }
         assert!(steps > 10, "compaction took several steps");
         let digest = held.digest();
-        assert_eq!((Some(held.compute_digest()), held.scrub(), state.scrub()), (digest, Ok(()), Ok(())));
+        assert_eq!(
+            (Some(held.compute_digest()), held.scrub(), state.scrub()),
+            (digest, Ok(()), Ok(()))
+        );
         drop(held);
         (0..50).for_each(|_| drop(state.publish()));
-        assert!(state.resident_bytes() < before / 3, "{} of {before} bytes", state.resident_bytes());
-        assert_eq!((state.digest(), Some(state.compute_digest())), (digest, digest));
-        assert_eq!(state.ephemerals(0x77).len(), (0..COUNT).filter(|i| i % 150 == 0).count());
+        assert!(
+            state.resident_bytes() < before / 3,
+            "{} of {before} bytes",
+            state.resident_bytes()
+        );
+        assert_eq!(
+            (state.digest(), Some(state.compute_digest())),
+            (digest, digest)
+        );
+        assert_eq!(
+            state.ephemerals(0x77).len(),
+            (0..COUNT).filter(|i| i % 150 == 0).count()
+        );
         apply(&mut state, &OwnedOp::Close(0x77));
-        (0..COUNT).filter(|i| i % 50 == 0 && i % 3 != 0).for_each(|i| assert!(state.find(&path(i)).is_some()));
+        (0..COUNT)
+            .filter(|i| i % 50 == 0 && i % 3 != 0)
+            .for_each(|i| assert!(state.find(&path(i)).is_some()));
         assert_eq!(state.digest(), Some(state.compute_digest()));
     }
 }

@@ -1,7 +1,8 @@
 //! Incremental digest of the whole state: the wrapping sum of one hash per item.
 //!
-//! The items are each node's stat with its ACL, each node's data (except quota usage), and each session. Internal node numbers and ACL ids
-//! are excluded, so servers with different memory layouts agree. The digest detects bugs and memory corruption. It is not cryptographic.
+//! The items are each node's stat with its ACL, each node's data (except quota usage), and each
+//! session. Internal node numbers and ACL ids are excluded, so servers with different memory
+//! layouts agree. The digest detects bugs and memory corruption. It is not cryptographic.
 
 use super::block::NodeHeader;
 use super::nodes::NodeExtra;
@@ -10,7 +11,8 @@ use super::quota;
 use super::session::SessionRecord;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
-/// The hash of data at least this long is cached, so that a small request that deletes gigabytes does not have to read them.
+/// The hash of data at least this long is cached, so that a small request that deletes gigabytes
+/// does not have to read them.
 pub(super) const LONG_DATA_BYTES: usize = 4096;
 
 const STAT: u8 = 1;
@@ -26,7 +28,10 @@ struct DigestFields<const N: usize> {
 
 impl<const N: usize> DigestFields<N> {
     fn new(tag: u8) -> DigestFields<N> {
-        let mut fields = DigestFields { bytes: [0; N], len: 0 };
+        let mut fields = DigestFields {
+            bytes: [0; N],
+            len: 0,
+        };
         fields.put(&[tag]);
         fields
     }
@@ -51,9 +56,16 @@ pub(super) struct StatItem {
 impl StatItem {
     /// `acl` is the ACL's content hash.
     #[inline]
-    pub(super) fn new(path_hash: u64, node: &NodeHeader, extra: Option<&NodeExtra>, acl: u64) -> StatItem {
-        let (pzxid, owner, aversion, creates, count) =
-            extra.map_or((node.czxid, 0, 0, 0, 0), |e| (e.pzxid, e.owner, e.aversion, e.creates, e.count));
+    pub(super) fn new(
+        path_hash: u64,
+        node: &NodeHeader,
+        extra: Option<&NodeExtra>,
+        acl: u64,
+    ) -> StatItem {
+        let (pzxid, owner, aversion, creates, count) = extra
+            .map_or((node.czxid, 0, 0, 0, 0), |e| {
+                (e.pzxid, e.owner, e.aversion, e.creates, e.count)
+            });
         let mut fields = DigestFields::new(STAT);
         for field in [node.czxid.0, node.mzxid.0, pzxid.0, acl] {
             fields.put(&field.to_le_bytes());
@@ -64,7 +76,10 @@ impl StatItem {
         for field in [node.version as u32, aversion as u32, creates, count] {
             fields.put(&field.to_le_bytes());
         }
-        StatItem { fields: fields.finish(), path_hash }
+        StatItem {
+            fields: fields.finish(),
+            path_hash,
+        }
     }
 
     #[inline]
@@ -75,8 +90,9 @@ impl StatItem {
 
 /// Stat items that wait to enter or leave the digest.
 ///
-/// The hash reads across the boundaries of the fields. Right after they are written, such a read stalls until all earlier stores have
-/// reached the cache, including those to cold heap slots. Hashing many items together pays for that once.
+/// The hash reads across the boundaries of the fields. Right after they are written, such a read
+/// stalls until all earlier stores have reached the cache, including those to cold heap slots.
+/// Hashing many items together pays for that once.
 #[derive(Default)]
 pub(super) struct PendingStats {
     pub added: Vec<StatItem>,
@@ -94,7 +110,9 @@ impl PendingStats {
     #[inline]
     pub(super) fn take_sum(&mut self) -> u128 {
         let sum = |items: &mut Vec<StatItem>| {
-            let sum = items.iter().fold(0u128, |sum, item| sum.wrapping_add(item.hash()));
+            let sum = items
+                .iter()
+                .fold(0u128, |sum, item| sum.wrapping_add(item.hash()));
             items.clear();
             sum
         };

@@ -12,28 +12,42 @@ pub enum BitFlip {
     Data,
     Stat,
     Name,
-    /// In the transaction that wrote the data, before it was applied. The digest then matches the wrong data.
+    /// In the transaction that wrote the data, before it was applied. The digest then matches the
+    /// wrong data.
     Transaction,
 }
 
 impl TreeState {
-    /// Flips the bit of an existing node that `pick` selects. The node must have a name and data. Published views are not affected.
+    /// Flips the bit of an existing node that `pick` selects. The node must have a name and data.
+    /// Published views are not affected.
     #[doc(hidden)]
     pub fn flip_bit(&mut self, path: &str, flip: BitFlip, pick: u32) {
-        let (mut location, hashed) = (self.locate_existing(path).expect("the node exists"), HashedPath::of(path));
+        let (mut location, hashed) = (
+            self.locate_existing(path).expect("the node exists"),
+            HashedPath::of(path),
+        );
         let flip_in = |bytes: &mut [u8]| bytes[pick as usize / 8 % bytes.len()] ^= 1 << (pick % 8);
         let node = self.node(location.handle).node();
-        let (mut fields, mut data) = (node.fields(), node.data().expect("the node has data").to_vec());
+        let (mut fields, mut data) = (
+            node.fields(),
+            node.data().expect("the node has data").to_vec(),
+        );
         match flip {
             BitFlip::Data | BitFlip::Transaction => flip_in(&mut data),
-            BitFlip::Stat => fields = NodeHeader { ctime_ms: fields.ctime_ms ^ 1 << (pick % 64), ..fields },
+            BitFlip::Stat => {
+                fields = NodeHeader {
+                    ctime_ms: fields.ctime_ms ^ 1 << (pick % 64),
+                    ..fields
+                }
+            }
             BitFlip::Name => {}
         }
         if flip == BitFlip::Transaction {
             self.undigest_data(location, hashed);
         }
         let (heap, root) = self.parts();
-        root.nodes.rewrite(heap, &mut location, &fields, Some(Some(&data)));
+        root.nodes
+            .rewrite(heap, &mut location, &fields, Some(Some(&data)));
         if flip == BitFlip::Transaction {
             self.digest_data(location, hashed, Some(&data));
         }

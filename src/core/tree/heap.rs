@@ -1,7 +1,9 @@
-//! A versioned heap with one writer and any number of lock-free readers. Objects are arrays of 64-bit words, addressed by handles.
+//! A versioned heap with one writer and any number of lock-free readers. Objects are arrays of
+//! 64-bit words, addressed by handles.
 //!
-//! An object belongs to the version being built and is mutable until that version is published. An object that a later version retires is
-//! freed once every [`HeapReader`] that can reach it has been dropped.
+//! An object belongs to the version being built and is mutable until that version is published. An
+//! object that a later version retires is freed once every [`HeapReader`] that can reach it has
+//! been dropped.
 //!
 //! ```text
 //! chunk    slots of one size   descriptor: that size << 10 (LARGE for slots of large objects, 0 if the chunk is unassigned)
@@ -14,9 +16,11 @@
 //! 2. A retired object is freed immediately only if no published version contains it.
 //! 3. A retired object is unreachable from the version being built. The tree must guarantee this.
 //!
-//! A handle that breaks rule 3 may point anywhere, because chunks are released and change their slot size. Every build panics if a handle
-//! is outside the heap or at a free header, and follows an address only if a slot for large objects holds it. A wrong handle therefore
-//! never reaches memory outside the heap. Debug builds also panic unless each handle is at the start of a slot that is in use.
+//! A handle that breaks rule 3 may point anywhere, because chunks are released and change their
+//! slot size. Every build panics if a handle is outside the heap or at a free header, and follows
+//! an address only if a slot for large objects holds it. A wrong handle therefore never reaches
+//! memory outside the heap. Debug builds also panic unless each handle is at the start of a slot
+//! that is in use.
 
 mod chunks;
 mod memory;
@@ -54,7 +58,8 @@ const LARGE: usize = 1;
 const DESCRIPTOR: usize = CHUNK_WORDS - 1;
 /// Number of chunks made accessible at a time.
 const STEP_CHUNKS: usize = 64;
-/// Maximum number of objects freed per published version, in addition to as many as that version retired.
+/// Maximum number of objects freed per published version, in addition to as many as that version
+/// retired.
 const FREED_PER_VERSION: usize = 1024;
 /// Amount of garbage that may stay unfreed while there are no writes.
 const GARBAGE_WORDS: usize = 8 * CHUNK_WORDS;
@@ -62,14 +67,17 @@ const GARBAGE_WORDS: usize = 8 * CHUNK_WORDS;
 const LINE_WORDS: usize = 8;
 /// Longer objects are left to the hardware prefetcher.
 const PREFETCHED_WORDS_MAX: usize = 256;
-/// Limit on the recently freed slots of all size classes: about what a few large batches replace. Sanitizers must see every free.
+/// Limit on the recently freed slots of all size classes: about what a few large batches replace.
+/// Sanitizers must see every free.
 const RECENT_WORDS_MAX: usize = if cfg!(asan) { 0 } else { 16 * CHUNK_WORDS };
 /// Prefetch distance, in slots of one size class, while reusing them.
 const REUSED_AHEAD: usize = 2;
-/// Even a prefetch waits for a TLB miss. Touching this many slots at once lets their misses overlap.
+/// Even a prefetch waits for a TLB miss. Touching this many slots at once lets their misses
+/// overlap.
 const REUSED_TOGETHER: usize = 8;
 
-/// Word offset of an object's header. Its 36 bits address 512 GiB, not counting the payloads of large objects.
+/// Word offset of an object's header. Its 36 bits address 512 GiB, not counting the payloads of
+/// large objects.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(super) struct HeapHandle(u64);
 
@@ -101,21 +109,23 @@ impl<'a> HeapRef<'a> {
     /// Returns the object's payload.
     #[inline]
     pub(super) fn words(self, handle: HeapHandle) -> &'a [u64] {
-        // SAFETY: the object is not written during this borrow: it belongs either to a published version that is held, or to the version
-        // being built, whose `Heap` is borrowed.
+        // SAFETY: the object is not written during this borrow: it belongs either to a published
+        // version that is held, or to the version being built, whose `Heap` is borrowed.
         unsafe { &*self.payload(handle) }
     }
 
-    /// Returns the payload of an object that was allocated with [`PAGE_WORDS`]. This does not read the header, which is often in another
-    /// cache line than the word that the caller needs.
+    /// Returns the payload of an object that was allocated with [`PAGE_WORDS`]. This does not read
+    /// the header, which is often in another cache line than the word that the caller needs.
     #[inline]
     pub(super) fn page(self, handle: HeapHandle) -> &'a [u64; PAGE_WORDS] {
         debug_assert_eq!(self.words(handle).len() + 1, stride(PAGE_WORDS + 1));
-        // SAFETY: `at` guarantees that the words are accessible. As in `words`, they are not written.
+        // SAFETY: `at` guarantees that the words are accessible. As in `words`, they are not
+        // written.
         unsafe { &*self.at(handle).add(1).cast() }
     }
 
-    /// Returns the address of the object's header. Panics unless that and the [`LEN_MASK`] words after it are accessible.
+    /// Returns the address of the object's header. Panics unless that and the [`LEN_MASK`] words
+    /// after it are accessible.
     #[inline]
     fn at(self, handle: HeapHandle) -> *mut u64 {
         // SAFETY: `base` is that of a region, which outlives this borrow.
@@ -125,12 +135,16 @@ impl<'a> HeapRef<'a> {
         self.base.wrapping_add(handle.0 as usize)
     }
 
-    /// Returns the accessible words that make up the object's payload. Shared and mutable borrows both derive from this pointer.
+    /// Returns the accessible words that make up the object's payload. Shared and mutable borrows
+    /// both derive from this pointer.
     #[inline(always)]
     fn payload(self, handle: HeapHandle) -> *mut [u64] {
         match (self.header(handle) & LEN_MASK) as usize {
             len @ 2.. => {
-                debug_assert!(self.starts_slot(handle, len), "invalid heap handle {handle:?}");
+                debug_assert!(
+                    self.starts_slot(handle, len),
+                    "invalid heap handle {handle:?}"
+                );
                 slice_from_raw_parts_mut(self.at(handle).wrapping_add(1), len - 1)
             }
             _ => self.large_payload(handle),
@@ -142,16 +156,23 @@ impl<'a> HeapRef<'a> {
         if self.header(handle) & LEN_MASK != LARGE as u64 || !self.starts_slot(handle, LARGE) {
             invalid_handle(handle);
         }
-        // SAFETY: this is a slot for large objects and is not free, so it holds what `Heap::add_large` stored.
+        // SAFETY: this is a slot for large objects and is not free, so it holds what
+        // `Heap::add_large` stored.
         let large = unsafe { LargeObject::read(self.at(handle)) };
         slice_from_raw_parts_mut(large.at, large.words)
     }
 
-    /// Returns whether the handle is at the start of a slot whose objects have the length `len` in their header.
+    /// Returns whether the handle is at the start of a slot whose objects have the length `len` in
+    /// their header.
     fn starts_slot(self, handle: HeapHandle, len: usize) -> bool {
-        let (offset, stride) = (handle.0 as usize % CHUNK_WORDS, if len == LARGE { LARGE_WORDS } else { len });
+        let (offset, stride) = (
+            handle.0 as usize % CHUNK_WORDS,
+            if len == LARGE { LARGE_WORDS } else { len },
+        );
         let descriptor = self.header(HeapHandle(handle.0 | DESCRIPTOR as u64));
-        descriptor == (len as u64) << LEN_BITS && offset.is_multiple_of(stride) && offset + stride <= DESCRIPTOR
+        descriptor == (len as u64) << LEN_BITS
+            && offset.is_multiple_of(stride)
+            && offset + stride <= DESCRIPTOR
     }
 
     /// Returns the version that created the object.
@@ -162,7 +183,8 @@ impl<'a> HeapRef<'a> {
 
     #[inline]
     fn header(self, handle: HeapHandle) -> u64 {
-        // SAFETY: the word is accessible. Headers and descriptors are not written during the lifetime of their objects.
+        // SAFETY: the word is accessible. Headers and descriptors are not written during the
+        // lifetime of their objects.
         unsafe { *self.at(handle) }
     }
 
@@ -172,12 +194,14 @@ impl<'a> HeapRef<'a> {
         (0..lines).for_each(|line| self.prefetch_word(handle, line * LINE_WORDS));
     }
 
-    /// Prefetches the cache lines after the first `lines`. Reads the header, so it waits for the first line.
+    /// Prefetches the cache lines after the first `lines`. Reads the header, so it waits for the
+    /// first line.
     #[inline]
     pub(super) fn prefetch_rest(self, handle: HeapHandle, lines: usize) {
         let words = self.words(handle).len();
         if ((lines - 1) * LINE_WORDS..=PREFETCHED_WORDS_MAX).contains(&words) {
-            (lines..words / LINE_WORDS + 1).for_each(|line| self.prefetch_word(handle, line * LINE_WORDS));
+            (lines..words / LINE_WORDS + 1)
+                .for_each(|line| self.prefetch_word(handle, line * LINE_WORDS));
             self.prefetch_word(handle, words);
         }
     }
@@ -209,7 +233,8 @@ pub(super) fn bytes_mut(words: &mut [u64]) -> &mut [u8] {
     unsafe { std::slice::from_raw_parts_mut(words.as_mut_ptr().cast(), words.len() * 8) }
 }
 
-/// Read access to one version from any thread. The version's objects live at least as long as the reader.
+/// Read access to one version from any thread. The version's objects live at least as long as the
+/// reader.
 #[derive(Clone)]
 pub(super) struct HeapReader {
     base: *mut u64,
@@ -217,7 +242,8 @@ pub(super) struct HeapReader {
     _version: VersionRef<Arc<HeapRegion>>,
 }
 
-// SAFETY: the objects that a published version reaches are immutable, and `_version` keeps the `HeapRegion` alive.
+// SAFETY: the objects that a published version reaches are immutable, and `_version` keeps the
+// `HeapRegion` alive.
 unsafe impl Send for HeapReader {}
 // SAFETY: as above.
 unsafe impl Sync for HeapReader {}
@@ -225,7 +251,10 @@ unsafe impl Sync for HeapReader {}
 impl HeapReader {
     #[inline]
     pub(super) fn mem(&self) -> HeapRef<'_> {
-        HeapRef { base: self.base, life: PhantomData }
+        HeapRef {
+            base: self.base,
+            life: PhantomData,
+        }
     }
 }
 
@@ -233,8 +262,9 @@ impl HeapReader {
 pub(super) struct Heap {
     region: Arc<HeapRegion>,
     chunks: ChunkAllocator,
-    /// Recently freed slots by stride, and their total size. Their chunks still count them as used. Most objects replace one of the same
-    /// size, and these stacks pass a slot on without reading it.
+    /// Recently freed slots by stride, and their total size. Their chunks still count them as used.
+    /// Most objects replace one of the same size, and these stacks pass a slot on without reading
+    /// it.
     recent: Box<[Vec<HeapHandle>; SMALL_WORDS + 1]>,
     recent_words: usize,
     /// The version being built.
@@ -247,7 +277,8 @@ pub(super) struct Heap {
     garbage_objects: usize,
 }
 
-/// Rounds a size up to its size class, so that objects of similar size can reuse each other's slots. Wastes at most a sixteenth.
+/// Rounds a size up to its size class, so that objects of similar size can reuse each other's
+/// slots. Wastes at most a sixteenth.
 #[inline]
 fn stride(words: usize) -> usize {
     match words {
@@ -277,13 +308,19 @@ impl Heap {
 
     #[inline]
     pub(super) fn mem(&self) -> HeapRef<'_> {
-        HeapRef { base: self.region.base, life: PhantomData }
+        HeapRef {
+            base: self.region.base,
+            life: PhantomData,
+        }
     }
 
-    /// Returns a reader that also sees the version being built. It must not be used while objects are written, so the owner of the heap
-    /// must keep it private and lend the two only together.
+    /// Returns a reader that also sees the version being built. It must not be used while objects
+    /// are written, so the owner of the heap must keep it private and lend the two only together.
     pub(super) fn own_reader(&self) -> HeapReader {
-        HeapReader { base: self.region.base, _version: VersionRef::new(self.region.clone()) }
+        HeapReader {
+            base: self.region.base,
+            _version: VersionRef::new(self.region.clone()),
+        }
     }
 
     /// Returns the size of all objects, including those that only older versions reach.
@@ -296,7 +333,8 @@ impl Heap {
         (self.garbage_words + self.garbage_objects) * 8
     }
 
-    /// Returns whether more objects or chunks are waiting to be freed than the few that every version leaves behind.
+    /// Returns whether more objects or chunks are waiting to be freed than the few that every
+    /// version leaves behind.
     pub(super) fn has_garbage(&self) -> bool {
         self.garbage_words > GARBAGE_WORDS || self.chunks.has_excess()
     }
@@ -311,10 +349,12 @@ impl Heap {
         self.region.base.wrapping_add(handle.0 as usize)
     }
 
-    /// Returns the payload of an object that belongs to the version being built. Panics for any other object.
+    /// Returns the payload of an object that belongs to the version being built. Panics for any
+    /// other object.
     #[inline]
     pub(super) fn words_mut(&mut self, handle: HeapHandle) -> &mut [u64] {
-        // SAFETY: the access is exclusive, because no published version reaches the object and the `Heap` is mutably borrowed.
+        // SAFETY: the access is exclusive, because no published version reaches the object and the
+        // `Heap` is mutably borrowed.
         unsafe { &mut *self.new_payload(handle) }
     }
 
@@ -328,9 +368,14 @@ impl Heap {
     #[inline(always)]
     pub(super) fn pair(&mut self, from: HeapHandle, to: HeapHandle) -> (&[u64], &mut [u64]) {
         let (from, to) = (self.mem().payload(from), self.new_payload(to));
-        let precedes = |first: *mut [u64], second: *mut [u64]| first.addr() + 8 * first.len() <= second.addr();
-        assert!(precedes(from, to) | precedes(to, from), "the objects must be distinct");
-        // SAFETY: as in `words_mut`. The objects do not overlap, and both borrows are tied to that of the `Heap`.
+        let precedes =
+            |first: *mut [u64], second: *mut [u64]| first.addr() + 8 * first.len() <= second.addr();
+        assert!(
+            precedes(from, to) | precedes(to, from),
+            "the objects must be distinct"
+        );
+        // SAFETY: as in `words_mut`. The objects do not overlap, and both borrows are tied to that
+        // of the `Heap`.
         unsafe { (&*from, &mut *to) }
     }
 
@@ -348,14 +393,30 @@ impl Heap {
         let recent = &mut self.recent[stride];
         let handle = match recent.pop() {
             Some(handle) => {
-                let ahead = recent.get(recent.len().wrapping_sub(REUSED_AHEAD)).copied().unwrap_or(handle);
+                let ahead = recent
+                    .get(recent.len().wrapping_sub(REUSED_AHEAD))
+                    .copied()
+                    .unwrap_or(handle);
                 if recent.len().is_multiple_of(REUSED_TOGETHER) {
-                    let group = recent.iter().rev().skip(REUSED_AHEAD + 1).take(REUSED_TOGETHER);
-                    group.for_each(|slot| prefetch::line_for_write(self.region.base.wrapping_add(slot.0 as usize).cast()));
+                    let group = recent
+                        .iter()
+                        .rev()
+                        .skip(REUSED_AHEAD + 1)
+                        .take(REUSED_TOGETHER);
+                    group.for_each(|slot| {
+                        prefetch::line_for_write(
+                            self.region.base.wrapping_add(slot.0 as usize).cast(),
+                        )
+                    });
                 }
                 // Five addresses that span the slot need no branch on its size.
                 (0..5).for_each(|part| {
-                    prefetch::line_for_write(self.region.base.wrapping_add(ahead.0 as usize + part * (stride / 4)).cast())
+                    prefetch::line_for_write(
+                        self.region
+                            .base
+                            .wrapping_add(ahead.0 as usize + part * (stride / 4))
+                            .cast(),
+                    )
                 });
                 self.recent_words -= stride;
                 handle
@@ -374,14 +435,21 @@ impl Heap {
         handle
     }
 
-    /// Like [`Heap::alloc_zeroed`], but uses a separate allocation, which compaction never [moves](Heap::is_closed).
+    /// Like [`Heap::alloc_zeroed`], but uses a separate allocation, which compaction never
+    /// [moves](Heap::is_closed).
     pub(super) fn alloc_large(&mut self, words: usize) -> HeapHandle {
         self.add_large(LargeObject::new(words, 0, &[]))
     }
 
-    /// Like [`Heap::alloc`], for an object that holds `bytes` at byte `offset`. A large object is then written only once.
+    /// Like [`Heap::alloc`], for an object that holds `bytes` at byte `offset`. A large object is
+    /// then written only once.
     #[inline(always)]
-    pub(super) fn alloc_holding(&mut self, words: usize, offset: usize, bytes: &[u8]) -> HeapHandle {
+    pub(super) fn alloc_holding(
+        &mut self,
+        words: usize,
+        offset: usize,
+        bytes: &[u8],
+    ) -> HeapHandle {
         if words >= SMALL_WORDS {
             return self.add_large(LargeObject::new(words, offset, bytes));
         }
@@ -407,10 +475,15 @@ impl Heap {
         self.mem().created_in(handle) == self.building
     }
 
-    /// Copy-on-write: returns a mutable object with the same contents. If that requires a copy, the original is retired.
+    /// Copy-on-write: returns a mutable object with the same contents. If that requires a copy, the
+    /// original is retired.
     #[inline(always)]
     pub(super) fn make_mut(&mut self, handle: HeapHandle) -> HeapHandle {
-        if self.is_new(handle) { handle } else { self.copy(handle) }
+        if self.is_new(handle) {
+            handle
+        } else {
+            self.copy(handle)
+        }
     }
 
     /// Kept out of line so that [`Heap::make_mut`] is small enough to inline.
@@ -424,15 +497,23 @@ impl Heap {
         }
         let new = self.alloc_slot(len + 1);
         self.retire_published(handle, len);
-        // SAFETY: both payloads have `len` words. The new slot is unreachable, and the old one is not freed before the next version.
+        // SAFETY: both payloads have `len` words. The new slot is unreachable, and the old one is
+        // not freed before the next version.
         unsafe { self.at(new).add(1).copy_from(from.cast(), len) };
         new
     }
 
-    /// Like [`Heap::make_mut`], for an object that has `used` bytes in use. Replaces the bytes in `gap` with `len` arbitrary ones, and
-    /// resizes the object to about `words`.
+    /// Like [`Heap::make_mut`], for an object that has `used` bytes in use. Replaces the bytes in
+    /// `gap` with `len` arbitrary ones, and resizes the object to about `words`.
     #[inline(always)]
-    pub(super) fn splice(&mut self, handle: HeapHandle, used: usize, gap: Range<usize>, len: usize, words: usize) -> HeapHandle {
+    pub(super) fn splice(
+        &mut self,
+        handle: HeapHandle,
+        used: usize,
+        gap: Range<usize>,
+        len: usize,
+        words: usize,
+    ) -> HeapHandle {
         if self.is_new(handle) && (words..=2 * words).contains(&self.mem().words(handle).len()) {
             bytes_mut(self.words_mut(handle)).copy_within(gap.end..used, gap.start + len);
             return handle;
@@ -450,16 +531,27 @@ impl Heap {
     #[inline]
     pub(super) fn page_mut(&mut self, handle: HeapHandle) -> &mut [u64; PAGE_WORDS] {
         let header = self.building << LEN_BITS | stride(PAGE_WORDS + 1) as u64;
-        assert!(self.mem().header(handle) == header, "a published object is immutable");
-        debug_assert!(self.mem().starts_slot(handle, stride(PAGE_WORDS + 1)), "invalid heap handle {handle:?}");
-        // SAFETY: the header shows that the object is a page of the version being built. See `words_mut`.
+        assert!(
+            self.mem().header(handle) == header,
+            "a published object is immutable"
+        );
+        debug_assert!(
+            self.mem().starts_slot(handle, stride(PAGE_WORDS + 1)),
+            "invalid heap handle {handle:?}"
+        );
+        // SAFETY: the header shows that the object is a page of the version being built. See
+        // `words_mut`.
         unsafe { &mut *self.at(handle).add(1).cast() }
     }
 
     /// Retires an object that the version being built no longer reaches.
     #[inline(always)]
     pub(super) fn retire(&mut self, handle: HeapHandle) {
-        if self.is_new(handle) { self.discard(handle) } else { self.retire_published(handle, self.mem().words(handle).len()) }
+        if self.is_new(handle) {
+            self.discard(handle)
+        } else {
+            self.retire_published(handle, self.mem().words(handle).len())
+        }
     }
 
     #[inline]
@@ -476,10 +568,14 @@ impl Heap {
         }
     }
 
-    /// Adds an unreachable object to the recently freed slots if it qualifies, and returns the length of its payload.
+    /// Adds an unreachable object to the recently freed slots if it qualifies, and returns the
+    /// length of its payload.
     #[inline]
     fn keep_for_reuse(&mut self, handle: HeapHandle) -> Option<usize> {
-        let stride = self.chunks.reusable_stride(handle).filter(|stride| self.recent_words + stride <= RECENT_WORDS_MAX)?;
+        let stride = self
+            .chunks
+            .reusable_stride(handle)
+            .filter(|stride| self.recent_words + stride <= RECENT_WORDS_MAX)?;
         if cfg!(debug_assertions) {
             // SAFETY: the object is unreachable by rules 2 and 3 of this module.
             unsafe { *self.at(handle) = EMPTY };
@@ -494,7 +590,9 @@ impl Heap {
         if self.recent_words > 0 {
             self.recent_words = 0;
             for stride in 0..self.recent.len() {
-                std::mem::take(&mut self.recent[stride]).into_iter().for_each(|handle| self.chunks.free(handle));
+                std::mem::take(&mut self.recent[stride])
+                    .into_iter()
+                    .for_each(|handle| self.chunks.free(handle));
             }
         }
     }
@@ -504,13 +602,24 @@ impl Heap {
         self.chunks.release_spare(0);
     }
 
-    /// Publishes the version being built and starts the next. The returned reader may be used on any thread.
+    /// Publishes the version being built and starts the next. The returned reader may be used on
+    /// any thread.
     pub(super) fn publish(&mut self) -> HeapReader {
         let retired = self.versions.retired_count();
-        let reader = HeapReader { base: self.region.base, _version: self.versions.publish(self.building, self.region.clone()) };
+        let reader = HeapReader {
+            base: self.region.base,
+            _version: self.versions.publish(self.building, self.region.clone()),
+        };
         self.building += 1;
-        let mem = HeapRef { base: self.region.base, life: PhantomData };
-        self.versions.reclaim(retired + FREED_PER_VERSION, |handle| mem.created_in(*handle), &mut self.unreachable);
+        let mem = HeapRef {
+            base: self.region.base,
+            life: PhantomData,
+        };
+        self.versions.reclaim(
+            retired + FREED_PER_VERSION,
+            |handle| mem.created_in(*handle),
+            &mut self.unreachable,
+        );
         self.garbage_objects = self.garbage_objects + retired - self.unreachable.len();
         let (mut unreachable, mut freed_words) = (std::mem::take(&mut self.unreachable), 0);
         for &handle in &unreachable {
@@ -529,8 +638,9 @@ impl Heap {
 
 /// Compaction: empties sparse chunks so that their memory can be returned to the operating system.
 impl Heap {
-    /// Closes sparse chunks if they waste enough memory. If it returns true, the caller must move their objects ([`Heap::is_closed`]). Call
-    /// immediately after publishing a version. More waste is tolerated unless the server `is_idle`.
+    /// Closes sparse chunks if they waste enough memory. If it returns true, the caller must move
+    /// their objects ([`Heap::is_closed`]). Call immediately after publishing a version. More waste
+    /// is tolerated unless the server `is_idle`.
     pub(super) fn close_sparse_chunks(&mut self, is_idle: bool) -> bool {
         if !self.chunks.is_check_due(is_idle) {
             return false;
@@ -539,7 +649,8 @@ impl Heap {
         self.chunks.close_sparse(is_idle)
     }
 
-    /// Returns whether the object is in a chunk that is being compacted. Copying it into the version being built moves it.
+    /// Returns whether the object is in a chunk that is being compacted. Copying it into the
+    /// version being built moves it.
     #[inline]
     pub(super) fn is_closed(&self, handle: HeapHandle) -> bool {
         self.chunks.is_closed(handle)
@@ -554,10 +665,12 @@ mod loom_tests {
     /// A heap slot without contents. Only the accesses to it matter.
     struct Place(UnsafeCell<()>);
 
-    // SAFETY: the cell holds no data. It only reports accesses to loom, which detects unordered ones.
+    // SAFETY: the cell holds no data. It only reports accesses to loom, which detects unordered
+    // ones.
     unsafe impl Sync for Place {}
 
-    /// Two threads each read a version that reaches the same object, and the writer reuses its slot as early as allowed.
+    /// Two threads each read a version that reaches the same object, and the writer reuses its slot
+    /// as early as allowed.
     #[test]
     fn loom_versions_keep_what_is_read() {
         loom::model(|| {
@@ -576,7 +689,9 @@ mod loom_tests {
             if !unreachable.is_empty() {
                 place.0.with_mut(|_| ());
             }
-            readers.into_iter().for_each(|reader| reader.join().expect("the reader does not panic"));
+            readers
+                .into_iter()
+                .for_each(|reader| reader.join().expect("the reader does not panic"));
             versions.reclaim(9, |created_in| *created_in, &mut unreachable);
             assert_eq!(unreachable, [1]);
             place.0.with_mut(|_| ());

@@ -1,7 +1,8 @@
 //! Hash index of slot numbers, using extendible hashing.
 //!
-//! The index grows by splitting one small table (at most [`PART_ENTRIES_MAX`] entries, measured at 60-80 us) and never rehashes everything.
-//! It stores neither keys nor hashes: the caller compares keys, supplies the hash of a slot on request, and must not insert duplicates.
+//! The index grows by splitting one small table (at most [`PART_ENTRIES_MAX`] entries, measured at
+//! 60-80 us) and never rehashes everything. It stores neither keys nor hashes: the caller compares
+//! keys, supplies the hash of a slot on request, and must not insert duplicates.
 
 use hashbrown::HashTable;
 
@@ -30,7 +31,14 @@ fn spread(hash: u32) -> u64 {
 
 impl SlotIndex {
     pub(crate) fn new() -> SlotIndex {
-        SlotIndex { directory: vec![0], bits: 0, parts: vec![SlotIndexPart { bits: 0, table: HashTable::new() }] }
+        SlotIndex {
+            directory: vec![0],
+            bits: 0,
+            parts: vec![SlotIndexPart {
+                bits: 0,
+                table: HashTable::new(),
+            }],
+        }
     }
 
     fn part(&self, hash: u32) -> usize {
@@ -39,12 +47,17 @@ impl SlotIndex {
 
     /// Returns the slot with this `hash` that `is_it` accepts.
     pub(crate) fn find(&self, hash: u32, mut is_it: impl FnMut(u32) -> bool) -> Option<u32> {
-        self.parts[self.part(hash)].table.find(spread(hash), |slot| is_it(*slot)).copied()
+        self.parts[self.part(hash)]
+            .table
+            .find(spread(hash), |slot| is_it(*slot))
+            .copied()
     }
 
     /// Returns all slots in arbitrary order.
     pub(super) fn slots(&self) -> impl Iterator<Item = u32> {
-        self.parts.iter().flat_map(|part| part.table.iter().copied())
+        self.parts
+            .iter()
+            .flat_map(|part| part.table.iter().copied())
     }
 
     /// Adds `slot`, which must not be present. `hash_of` returns the hash of an indexed slot.
@@ -53,7 +66,8 @@ impl SlotIndex {
             let at = self.part(hash);
             let part = &mut self.parts[at];
             if part.table.len() < PART_ENTRIES_MAX || part.bits == DIRECTORY_BITS_MAX {
-                part.table.insert_unique(spread(hash), slot, |s| spread(hash_of(*s)));
+                part.table
+                    .insert_unique(spread(hash), slot, |s| spread(hash_of(*s)));
                 return;
             }
             self.split(at, hash, &hash_of);
@@ -63,7 +77,10 @@ impl SlotIndex {
     /// Removes `slot`, which must be present.
     pub(crate) fn remove(&mut self, hash: u32, slot: u32) {
         let at = self.part(hash);
-        match self.parts[at].table.find_entry(spread(hash), |s| *s == slot) {
+        match self.parts[at]
+            .table
+            .find_entry(spread(hash), |s| *s == slot)
+        {
             Ok(entry) => drop(entry.remove()),
             Err(_) => panic!("slot {slot} is not indexed"),
         }
@@ -73,18 +90,35 @@ impl SlotIndex {
     fn split(&mut self, at: usize, hash: u32, hash_of: &impl Fn(u32) -> u32) {
         let bits = self.parts[at].bits + 1;
         if bits > self.bits {
-            self.directory = self.directory.iter().flat_map(|part| [*part, *part]).collect();
+            self.directory = self
+                .directory
+                .iter()
+                .flat_map(|part| [*part, *part])
+                .collect();
             self.bits = bits;
         }
         let old = std::mem::take(&mut self.parts[at].table);
-        let (mut low, mut high) = (Vec::with_capacity(PART_ENTRIES_MAX), Vec::with_capacity(PART_ENTRIES_MAX));
+        let (mut low, mut high) = (
+            Vec::with_capacity(PART_ENTRIES_MAX),
+            Vec::with_capacity(PART_ENTRIES_MAX),
+        );
         for slot in old {
             let hash = hash_of(slot);
-            let side = if hash >> (32 - bits) & 1 == 0 { &mut low } else { &mut high };
+            let side = if hash >> (32 - bits) & 1 == 0 {
+                &mut low
+            } else {
+                &mut high
+            };
             side.push((spread(hash), slot));
         }
-        self.parts[at] = SlotIndexPart { bits, table: table_of(&low) };
-        self.parts.push(SlotIndexPart { bits, table: table_of(&high) });
+        self.parts[at] = SlotIndexPart {
+            bits,
+            table: table_of(&low),
+        };
+        self.parts.push(SlotIndexPart {
+            bits,
+            table: table_of(&high),
+        });
         // Point the upper half of the old table's directory entries at the new table.
         let span = 1 << (self.bits - bits);
         let prefix = (u64::from(hash) >> (32 - bits) | 1) as usize;
@@ -96,7 +130,9 @@ fn table_of(entries: &[(u64, u32)]) -> HashTable<u32> {
     let mut table = HashTable::with_capacity(entries.len());
     for (spread, slot) in entries {
         // The table has capacity for all entries, so it never rehashes.
-        table.insert_unique(*spread, *slot, |_| unreachable!("the table has capacity for all entries"));
+        table.insert_unique(*spread, *slot, |_| {
+            unreachable!("the table has capacity for all entries")
+        });
     }
     table
 }
@@ -112,7 +148,13 @@ mod tests {
         for slot in 0..100_000 {
             index.insert(hash_of(slot), slot, hash_of);
         }
-        assert!(index.parts.len() > 50 && index.parts.iter().all(|p| p.table.len() <= PART_ENTRIES_MAX));
+        assert!(
+            index.parts.len() > 50
+                && index
+                    .parts
+                    .iter()
+                    .all(|p| p.table.len() <= PART_ENTRIES_MAX)
+        );
         for slot in (0..100_000).step_by(3) {
             index.remove(hash_of(slot), slot);
         }
@@ -120,7 +162,10 @@ mod tests {
             let found = index.find(hash_of(slot), |s| s == slot);
             assert_eq!(found, (slot % 3 != 0).then_some(slot));
         }
-        assert_eq!(index.parts.iter().map(|p| p.table.len()).sum::<usize>(), 66_666);
+        assert_eq!(
+            index.parts.iter().map(|p| p.table.len()).sum::<usize>(),
+            66_666
+        );
     }
 
     #[test]

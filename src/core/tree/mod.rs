@@ -1,7 +1,8 @@
 //! The replicated state as of one zxid: znodes, ACLs, sessions, and the index of nodes to reap.
 //!
-//! [`TreeState::apply`] advances the state. A [`TreeView`] is an immutable published version that any thread can read. The state is a
-//! function of the history, so servers that applied the same transactions give the same responses. [`TreeView::digest`] verifies this.
+//! [`TreeState::apply`] advances the state. A [`TreeView`] is an immutable published version that
+//! any thread can read. The state is a function of the history, so servers that applied the same
+//! transactions give the same responses. [`TreeView::digest`] verifies this.
 //!
 //! ```text
 //! TreeView ── TreeRoot ── NodeStore ── Trie: keyed hash of the path -> block: stat, name, data
@@ -10,8 +11,9 @@
 //!  └── AclLists, Quotas   nodes and sessions live in the Heap; versions share unchanged blocks
 //! TreeState = newest TreeView + writer-only indexes: AclTable, ReapIndex
 //! ```
-//! The module uses no clock, I/O or randomness. Applying cannot fail: prepare has made all decisions, and an inconsistent change is
-//! skipped. Prepare also enforces permissions, versions and quotas; this module only tracks quota usage.
+//! The module uses no clock, I/O or randomness. Applying cannot fail: prepare has made all
+//! decisions, and an inconsistent change is skipped. Prepare also enforces permissions, versions
+//! and quotas; this module only tracks quota usage.
 
 mod acl;
 mod apply;
@@ -93,7 +95,8 @@ pub struct TreeState {
     view: TreeView,
     acls: AclTable,
     reap: ReapIndex,
-    /// Cached hashes of long data ([`digest::LONG_DATA_BYTES`]), keyed by the secret and the public hash of the path.
+    /// Cached hashes of long data ([`digest::LONG_DATA_BYTES`]), keyed by the secret and the public
+    /// hash of the path.
     long_data: BTreeMap<(u64, u64), u128>,
     /// Position of the compaction in progress, if any.
     compaction: Option<compaction::CompactionCursor>,
@@ -102,7 +105,8 @@ pub struct TreeState {
     totals_writer: totals::TotalsWriter,
     pending_stats: digest::PendingStats,
     unindexed: replay::UnindexedNodes,
-    /// By server id: the disk that was admitted last, and the zxid of its first admission. Snapshots do not include this.
+    /// By server id: the disk that was admitted last, and the zxid of its first admission.
+    /// Snapshots do not include this.
     admissions: BTreeMap<u16, (u128, Zxid)>,
 }
 
@@ -115,28 +119,43 @@ impl Deref for TreeState {
 }
 
 impl TreeState {
-    /// Returns the state before the first transaction: `/`, `/zookeeper`, `/zookeeper/quota` and `/zookeeper/config`, with empty data and
-    /// zero stats as in ZooKeeper. `/zookeeper/config` is read-only and has aversion -1.
+    /// Returns the state before the first transaction: `/`, `/zookeeper`, `/zookeeper/quota` and
+    /// `/zookeeper/config`, with empty data and zero stats as in ZooKeeper. `/zookeeper/config` is
+    /// read-only and has aversion -1.
     pub fn new(with_digest: bool) -> TreeState {
         TreeState::with_seed(with_digest, 0)
     }
 
-    /// Like [`TreeState::new`], with a secret random `seed` that prevents clients from choosing colliding paths. The seed does not affect
-    /// any result.
+    /// Like [`TreeState::new`], with a secret random `seed` that prevents clients from choosing
+    /// colliding paths. The seed does not affect any result.
     pub fn with_seed(with_digest: bool, seed: u64) -> TreeState {
         let mut state = TreeState::empty(with_digest, seed);
         let read_only = state.acls.intern_read_only(&mut state.view.acls);
         let open = state.acls.add_ref(AclId::OPEN);
         let (heap, root) = state.parts();
-        let node = NodeBlock::store(heap, &NodeHeader::of(Zxid::ZERO, 0, open.0, nodes::ROOT), "", Some(b""));
+        let node = NodeBlock::store(
+            heap,
+            &NodeHeader::of(Zxid::ZERO, 0, open.0, nodes::ROOT),
+            "",
+            Some(b""),
+        );
         let mut top = root.nodes.location_of(node, path::ROOT);
         root.nodes.index(heap, top);
         assert_eq!(root.nodes.number(heap, &mut top), nodes::ROOT);
         root.data_bytes = path::ROOT.len() as u64;
         let mut parent = nodes::ROOT;
         for path in ["/zookeeper", "/zookeeper/quota", "/zookeeper/config"] {
-            let acl = if path == "/zookeeper/config" { read_only } else { state.acls.add_ref(AclId::OPEN) };
-            let init = NodeInit { head: NodeHeader::of(Zxid::ZERO, 0, acl.0, parent), owner: 0, name: path::name(path), data: Some(b"") };
+            let acl = if path == "/zookeeper/config" {
+                read_only
+            } else {
+                state.acls.add_ref(AclId::OPEN)
+            };
+            let init = NodeInit {
+                head: NodeHeader::of(Zxid::ZERO, 0, acl.0, parent),
+                owner: 0,
+                name: path::name(path),
+                data: Some(b""),
+            };
             let totals = SubtreeTotals::of_node(path, 0);
             if parent != nodes::ROOT {
                 state.add_to_totals(nodes::ROOT, totals, path);
@@ -152,7 +171,8 @@ impl TreeState {
                 "/zookeeper" => parent = root.nodes.number(heap, &mut location),
                 "/zookeeper/config" => {
                     let number = root.nodes.number(heap, &mut location);
-                    root.nodes.change_extra(heap, number, |extra| extra.aversion = -1);
+                    root.nodes
+                        .change_extra(heap, number, |extra| extra.aversion = -1);
                 }
                 _ => {}
             }
@@ -160,7 +180,8 @@ impl TreeState {
         // System nodes do not count as child creations.
         for parent in [nodes::ROOT, parent] {
             let (heap, root) = state.parts();
-            root.nodes.change_extra(heap, parent, |extra| extra.creates = 0);
+            root.nodes
+                .change_extra(heap, parent, |extra| extra.creates = 0);
         }
         state.view.root.digest = with_digest.then(|| state.compute_digest());
         state
@@ -187,7 +208,8 @@ impl TreeState {
             totals: Default::default(),
             pinned: Default::default(),
         };
-        let (reap, long_data, parents, totals_writer, pending_stats, unindexed) = Default::default();
+        let (reap, long_data, parents, totals_writer, pending_stats, unindexed) =
+            Default::default();
         TreeState {
             heap,
             view,
@@ -204,18 +226,26 @@ impl TreeState {
         }
     }
 
-    /// The latest admission of each server since the snapshot that this state was loaded from: server id, disk id and zxid.
+    /// The latest admission of each server since the snapshot that this state was loaded from:
+    /// server id, disk id and zxid.
     pub(crate) fn admissions(&self) -> impl Iterator<Item = (u16, u128, Zxid)> {
-        self.admissions.iter().map(|(server, (disk, zxid))| (*server, *disk, *zxid))
+        self.admissions
+            .iter()
+            .map(|(server, (disk, zxid))| (*server, *disk, *zxid))
     }
 
     fn admit(&mut self, server: u16, disk: u128, zxid: Zxid) {
-        if self.admissions.get(&server).is_none_or(|(known, _)| *known != disk) {
+        if self
+            .admissions
+            .get(&server)
+            .is_none_or(|(known, _)| *known != disk)
+        {
             self.admissions.insert(server, (disk, zxid));
         }
     }
 
-    /// Publishes the current state as an immutable view for any thread. This is cheap, but later changes copy the blocks they modify.
+    /// Publishes the current state as an immutable view for any thread. This is cheap, but later
+    /// changes copy the blocks they modify.
     pub fn publish(&mut self) -> Arc<TreeView> {
         self.settle();
         let (totals, reader) = (self.publish_totals(), self.heap.publish());
@@ -230,7 +260,8 @@ impl TreeState {
         })
     }
 
-    /// Returns the memory used by nodes, sessions, ACLs and quotas, including nodes that only older views reach.
+    /// Returns the memory used by nodes, sessions, ACLs and quotas, including nodes that only older
+    /// views reach.
     pub fn memory_bytes(&self) -> usize {
         self.heap.used_bytes() + self.acls.bytes() + self.quotas.bytes
     }
@@ -240,7 +271,8 @@ impl TreeState {
         self.heap.has_garbage()
     }
 
-    /// Returns the memory that the heap holds from the operating system, including free slots between objects.
+    /// Returns the memory that the heap holds from the operating system, including free slots
+    /// between objects.
     pub fn resident_bytes(&self) -> usize {
         self.heap.resident_bytes()
     }
@@ -250,13 +282,18 @@ impl TreeState {
         self.reap.containers().map(|number| self.numbered(number))
     }
 
-    /// Returns the containers created before `before_ms` (Unix time) that never had a child, oldest first.
+    /// Returns the containers created before `before_ms` (Unix time) that never had a child, oldest
+    /// first.
     pub fn unused_containers(&self, before_ms: i64) -> impl Iterator<Item = NodeRef<'_>> {
-        self.reap.unused_before(before_ms).map(|number| self.numbered(number))
+        self.reap
+            .unused_before(before_ms)
+            .map(|number| self.numbered(number))
     }
 
     /// Returns the childless TTL nodes that expired before `now_ms` (Unix time), oldest first.
     pub fn expired_ttl(&self, now_ms: i64) -> impl Iterator<Item = NodeRef<'_>> {
-        self.reap.expired_before(now_ms).map(|number| self.numbered(number))
+        self.reap
+            .expired_before(now_ms)
+            .map(|number| self.numbered(number))
     }
 }

@@ -1,5 +1,5 @@
-//! Property tests against a naive model of the state. The model keeps paths in a map, derives everything on demand, and turns random
-//! requests into valid transactions.
+//! Property tests against a naive model of the state. The model keeps paths in a map, derives
+//! everything on demand, and turns random requests into valid transactions.
 
 use super::*;
 use falconer_wire::aligned::AlignedBuf;
@@ -16,15 +16,35 @@ use std::collections::{BTreeMap, VecDeque};
 /// A random client request. The numbers select among existing nodes, sessions and ACLs.
 #[derive(Clone, Debug)]
 pub(super) enum ModelRequest {
-    Create { parent: usize, name: u16, data: Option<Vec<u8>>, acl: usize, owner: usize },
-    Delete { node: usize },
-    DeleteTree { node: usize },
-    SetData { node: usize, data: Option<Vec<u8>> },
-    SetAcl { node: usize, acl: usize },
+    Create {
+        parent: usize,
+        name: u16,
+        data: Option<Vec<u8>>,
+        acl: usize,
+        owner: usize,
+    },
+    Delete {
+        node: usize,
+    },
+    DeleteTree {
+        node: usize,
+    },
+    SetData {
+        node: usize,
+        data: Option<Vec<u8>>,
+    },
+    SetAcl {
+        node: usize,
+        acl: usize,
+    },
     Multi(Vec<ModelRequest>),
     CreateSession,
-    Attach { session: usize },
-    Close { session: usize },
+    Attach {
+        session: usize,
+    },
+    Close {
+        session: usize,
+    },
     Refused,
 }
 
@@ -34,11 +54,29 @@ type ChangeNotice = (ChangeKind, String);
 /// A change that owns its strings.
 #[derive(Clone, Debug)]
 pub(super) enum OwnedChange {
-    Create { path: String, data: Option<Vec<u8>>, acl: usize, owner: i64, parent_creates: u32 },
-    Delete { path: String },
-    DeleteTree { path: String },
-    SetData { path: String, data: Option<Vec<u8>>, version: i32 },
-    SetAcl { path: String, acl: usize, aversion: i32 },
+    Create {
+        path: String,
+        data: Option<Vec<u8>>,
+        acl: usize,
+        owner: i64,
+        parent_creates: u32,
+    },
+    Delete {
+        path: String,
+    },
+    DeleteTree {
+        path: String,
+    },
+    SetData {
+        path: String,
+        data: Option<Vec<u8>>,
+        version: i32,
+    },
+    SetAcl {
+        path: String,
+        acl: usize,
+        aversion: i32,
+    },
     Check,
 }
 
@@ -72,7 +110,11 @@ pub(super) struct TreeModel {
 pub(super) const PASSWORD: [u8; 16] = *b"0123456789abcdef";
 
 fn acls(pick: usize) -> Vec<Acl> {
-    let acl = |perms, scheme: &str, id: &str| Acl { perms, scheme: scheme.into(), id: id.into() };
+    let acl = |perms, scheme: &str, id: &str| Acl {
+        perms,
+        scheme: scheme.into(),
+        id: id.into(),
+    };
     match pick % 4 {
         0 => vec![acl(31, "world", "anyone")],
         1 => vec![acl(1, "world", "anyone")],
@@ -82,7 +124,13 @@ fn acls(pick: usize) -> Vec<Acl> {
 }
 
 fn origin(zxid: Zxid) -> Origin {
-    Origin { conn: zxid.0 * 3, sequence: zxid.counter(), boot: 1, server: 2, shard: 3 }
+    Origin {
+        conn: zxid.0 * 3,
+        sequence: zxid.counter(),
+        boot: 1,
+        server: 2,
+        shard: 3,
+    }
 }
 
 pub(super) fn time_ms(zxid: Zxid) -> i64 {
@@ -91,50 +139,114 @@ pub(super) fn time_ms(zxid: Zxid) -> i64 {
 
 impl TreeModel {
     pub(super) fn new() -> TreeModel {
-        let mut model = TreeModel { next_session: 0x100, zxid: Zxid::begin(1), ..TreeModel::default() };
-        for (path, acl, aversion, children) in
-            [("/", 0, 0, 1), ("/zookeeper", 0, 0, 2), ("/zookeeper/quota", 0, 0, 0), ("/zookeeper/config", 1, -1, 0)]
-        {
-            let stat = Stat { aversion, num_children: children, cversion: -children, ..Stat::default() };
-            model.nodes.insert(path.into(), ModelNode { data: Some(vec![]), acl: acls(acl), stat, creates: 0, owner: 0 });
+        let mut model = TreeModel {
+            next_session: 0x100,
+            zxid: Zxid::begin(1),
+            ..TreeModel::default()
+        };
+        for (path, acl, aversion, children) in [
+            ("/", 0, 0, 1),
+            ("/zookeeper", 0, 0, 2),
+            ("/zookeeper/quota", 0, 0, 0),
+            ("/zookeeper/config", 1, -1, 0),
+        ] {
+            let stat = Stat {
+                aversion,
+                num_children: children,
+                cversion: -children,
+                ..Stat::default()
+            };
+            model.nodes.insert(
+                path.into(),
+                ModelNode {
+                    data: Some(vec![]),
+                    acl: acls(acl),
+                    stat,
+                    creates: 0,
+                    owner: 0,
+                },
+            );
         }
         model
     }
 
     fn pick_path(&self, pick: usize) -> String {
-        self.nodes.keys().nth(pick % self.nodes.len()).unwrap().clone()
+        self.nodes
+            .keys()
+            .nth(pick % self.nodes.len())
+            .unwrap()
+            .clone()
     }
 
     fn pick_session(&self, pick: usize) -> Option<i64> {
-        self.sessions.keys().nth(pick.checked_rem(self.sessions.len())?).copied()
+        self.sessions
+            .keys()
+            .nth(pick.checked_rem(self.sessions.len())?)
+            .copied()
     }
 
     fn refresh(&mut self, path: &str) {
-        let prefix = if path == "/" { "/".into() } else { format!("{path}/") };
-        let count =
-            self.nodes.keys().filter(|p| p.len() > prefix.len() && p.starts_with(&prefix) && !p[prefix.len()..].contains('/')).count();
+        let prefix = if path == "/" {
+            "/".into()
+        } else {
+            format!("{path}/")
+        };
+        let count = self
+            .nodes
+            .keys()
+            .filter(|p| {
+                p.len() > prefix.len() && p.starts_with(&prefix) && !p[prefix.len()..].contains('/')
+            })
+            .count();
         let node = self.nodes.get_mut(path).unwrap();
         node.stat.num_children = count as i32;
         node.stat.cversion = (node.creates * 2) as i32 - count as i32;
         node.stat.data_length = node.data.as_ref().map_or(0, Vec::len) as i32;
-        node.stat.ephemeral_owner = if let NodeOwner::Session(id) = NodeOwner::of(node.owner) { id } else { 0 };
+        node.stat.ephemeral_owner = if let NodeOwner::Session(id) = NodeOwner::of(node.owner) {
+            id
+        } else {
+            0
+        };
     }
 
     /// Returns the paths of a subtree in deletion order.
     fn subtree(&self, root: &str) -> Vec<String> {
-        let below = |p: &&String| p.strip_prefix(root).is_some_and(|rest| rest.starts_with('/') && !rest[1..].contains('/'));
+        let below = |p: &&String| {
+            p.strip_prefix(root)
+                .is_some_and(|rest| rest.starts_with('/') && !rest[1..].contains('/'))
+        };
         let children: Vec<&String> = self.nodes.keys().filter(below).collect();
-        children.into_iter().flat_map(|child| self.subtree(child)).chain([root.to_owned()]).collect()
+        children
+            .into_iter()
+            .flat_map(|child| self.subtree(child))
+            .chain([root.to_owned()])
+            .collect()
     }
 
     /// Prepares and applies one change. Returns `None` if the request is invalid.
-    fn change(&mut self, intent: &ModelRequest) -> Option<(OwnedChange, OpResult, Vec<ChangeNotice>)> {
+    fn change(
+        &mut self,
+        intent: &ModelRequest,
+    ) -> Option<(OwnedChange, OpResult, Vec<ChangeNotice>)> {
         let (zxid, now) = (self.zxid.next(), time_ms(self.zxid.next()));
         match intent {
-            ModelRequest::Create { parent, name, data, acl, owner } => {
+            ModelRequest::Create {
+                parent,
+                name,
+                data,
+                acl,
+                owner,
+            } => {
                 let parent_path = self.pick_path(*parent);
-                let long = if *name == 0 { "x".repeat(1500) } else { String::new() };
-                let path = format!("{}/n{name}{long}", if parent_path == "/" { "" } else { &parent_path });
+                let long = if *name == 0 {
+                    "x".repeat(1500)
+                } else {
+                    String::new()
+                };
+                let path = format!(
+                    "{}/n{name}{long}",
+                    if parent_path == "/" { "" } else { &parent_path }
+                );
                 let owner = match owner % 8 {
                     0 | 1 => self.pick_session(owner / 8).unwrap_or(0),
                     2 => NodeOwner::Container.raw(),
@@ -146,25 +258,58 @@ impl TreeModel {
                     return None;
                 }
                 let zxid = zxid.into();
-                let stat = Stat { czxid: zxid, mzxid: zxid, pzxid: zxid, ctime: now, mtime: now, ..Stat::default() };
-                self.nodes.insert(path.clone(), ModelNode { data: data.clone(), acl: acls(*acl), stat, creates: 0, owner });
+                let stat = Stat {
+                    czxid: zxid,
+                    mzxid: zxid,
+                    pzxid: zxid,
+                    ctime: now,
+                    mtime: now,
+                    ..Stat::default()
+                };
+                self.nodes.insert(
+                    path.clone(),
+                    ModelNode {
+                        data: data.clone(),
+                        acl: acls(*acl),
+                        stat,
+                        creates: 0,
+                        owner,
+                    },
+                );
                 let parent = self.nodes.get_mut(&parent_path).unwrap();
                 (parent.creates, parent.stat.pzxid) = (parent.creates + 1, zxid);
                 let parent_creates = parent.creates;
                 self.refresh(&path);
                 self.refresh(&parent_path);
                 let stat = Some(self.nodes[&path].stat);
-                let change = OwnedChange::Create { path: path.clone(), data: data.clone(), acl: *acl, owner, parent_creates };
-                Some((change, OpResult::Created { stat }, vec![(ChangeKind::Created, path)]))
+                let change = OwnedChange::Create {
+                    path: path.clone(),
+                    data: data.clone(),
+                    acl: *acl,
+                    owner,
+                    parent_creates,
+                };
+                Some((
+                    change,
+                    OpResult::Created { stat },
+                    vec![(ChangeKind::Created, path)],
+                ))
             }
             ModelRequest::Delete { node } => {
                 let path = self.pick_path(*node);
-                let special = path == "/" || path == "/zookeeper" || path == "/zookeeper/config" || path == "/zookeeper/quota";
+                let special = path == "/"
+                    || path == "/zookeeper"
+                    || path == "/zookeeper/config"
+                    || path == "/zookeeper/quota";
                 if special || self.nodes[&path].stat.num_children > 0 {
                     return None;
                 }
                 self.delete(&path);
-                Some((OwnedChange::Delete { path: path.clone() }, OpResult::Deleted, vec![(ChangeKind::Deleted, path)]))
+                Some((
+                    OwnedChange::Delete { path: path.clone() },
+                    OpResult::Deleted,
+                    vec![(ChangeKind::Deleted, path)],
+                ))
             }
             ModelRequest::DeleteTree { node } => {
                 let path = self.pick_path(*node);
@@ -173,7 +318,10 @@ impl TreeModel {
                 }
                 let removed = self.subtree(&path);
                 removed.iter().for_each(|path| self.delete(path));
-                let changes = removed.into_iter().map(|path| (ChangeKind::Deleted, path)).collect();
+                let changes = removed
+                    .into_iter()
+                    .map(|path| (ChangeKind::Deleted, path))
+                    .collect();
                 Some((OwnedChange::DeleteTree { path }, OpResult::Deleted, changes))
             }
             ModelRequest::SetData { node, data } => {
@@ -185,8 +333,16 @@ impl TreeModel {
                 let version = node.stat.version;
                 self.refresh(&path);
                 let stat = self.nodes[&path].stat;
-                let change = OwnedChange::SetData { path: path.clone(), data: data.clone(), version };
-                Some((change, OpResult::DataSet { stat }, vec![(ChangeKind::DataChanged, path)]))
+                let change = OwnedChange::SetData {
+                    path: path.clone(),
+                    data: data.clone(),
+                    version,
+                };
+                Some((
+                    change,
+                    OpResult::DataSet { stat },
+                    vec![(ChangeKind::DataChanged, path)],
+                ))
             }
             ModelRequest::SetAcl { node, acl } => {
                 let path = self.pick_path(*node);
@@ -194,7 +350,15 @@ impl TreeModel {
                 node.acl = acls(*acl);
                 node.stat.aversion += 1;
                 let stat = node.stat;
-                Some((OwnedChange::SetAcl { path, acl: *acl, aversion: stat.aversion }, OpResult::AclSet { stat }, vec![]))
+                Some((
+                    OwnedChange::SetAcl {
+                        path,
+                        acl: *acl,
+                        aversion: stat.aversion,
+                    },
+                    OpResult::AclSet { stat },
+                    vec![],
+                ))
             }
             _ => Some((OwnedChange::Check, OpResult::Checked, vec![])),
         }
@@ -207,17 +371,26 @@ impl TreeModel {
         self.refresh(parent);
     }
 
-    /// Prepares and applies a request. Returns the transaction and the results and notifications that applying it should produce.
-    pub(super) fn prepare(&mut self, intent: &ModelRequest) -> Option<(OwnedOp, Vec<OpResult>, Vec<ChangeNotice>)> {
+    /// Prepares and applies a request. Returns the transaction and the results and notifications
+    /// that applying it should produce.
+    pub(super) fn prepare(
+        &mut self,
+        intent: &ModelRequest,
+    ) -> Option<(OwnedOp, Vec<OpResult>, Vec<ChangeNotice>)> {
         let answer = match intent {
             ModelRequest::Multi(intents) => {
                 let done: Vec<_> = intents.iter().filter_map(|w| self.change(w)).collect();
                 let changes = done.iter().flat_map(|d| d.2.clone()).collect();
-                (OwnedOp::Multi(done.iter().map(|d| d.0.clone()).collect()), done.iter().map(|d| d.1).collect(), changes)
+                (
+                    OwnedOp::Multi(done.iter().map(|d| d.0.clone()).collect()),
+                    done.iter().map(|d| d.1).collect(),
+                    changes,
+                )
             }
             ModelRequest::CreateSession => {
                 self.next_session += 1;
-                self.sessions.insert(self.next_session, (4000, origin(self.zxid.next())));
+                self.sessions
+                    .insert(self.next_session, (4000, origin(self.zxid.next())));
                 (OwnedOp::CreateSession(self.next_session), vec![], vec![])
             }
             ModelRequest::Attach { session } => {
@@ -230,7 +403,14 @@ impl TreeModel {
                 self.sessions.remove(&id);
                 let paths = self.ephemerals(id);
                 paths.iter().for_each(|p| self.delete(p));
-                (OwnedOp::Close(id), vec![], paths.into_iter().map(|p| (ChangeKind::Deleted, p)).collect())
+                (
+                    OwnedOp::Close(id),
+                    vec![],
+                    paths
+                        .into_iter()
+                        .map(|p| (ChangeKind::Deleted, p))
+                        .collect(),
+                )
             }
             ModelRequest::Refused => (OwnedOp::Error, vec![OpResult::Error(Code::NO_NODE)], vec![]),
             one => {
@@ -243,7 +423,11 @@ impl TreeModel {
     }
 
     fn ephemerals(&self, session: i64) -> Vec<String> {
-        self.nodes.iter().filter(|(_, n)| n.owner == session).map(|(p, _)| p.clone()).collect()
+        self.nodes
+            .iter()
+            .filter(|(_, n)| n.owner == session)
+            .map(|(p, _)| p.clone())
+            .collect()
     }
 
     /// Panics unless everything readable in `state` matches the model.
@@ -255,41 +439,119 @@ impl TreeModel {
     /// Like [`TreeModel::assert_equals`], for the contents of a published view.
     pub(super) fn assert_view_equals(&self, state: &TreeView) {
         let weight = |path: &str| super::path::weight(path) as usize;
-        assert_eq!((state.node_count(), state.session_count()), (self.nodes.len(), self.sessions.len()));
+        assert_eq!(
+            (state.node_count(), state.session_count()),
+            (self.nodes.len(), self.sessions.len())
+        );
         for (path, node) in &self.nodes {
-            let found = state.find(path).unwrap_or_else(|| panic!("{path} is missing"));
-            assert_eq!((found.data(), found.stat(), found.path()), (node.data.as_deref(), node.stat, path.clone()), "{path}");
-            assert_eq!((state.acl(found.acl_id()), found.owner(), found.creates()), (&node.acl[..], node.owner, node.creates), "{path}");
-            let prefix = if path == "/" { "/".into() } else { format!("{path}/") };
-            let below: Vec<&str> = self.nodes.keys().filter(|p| p.len() > prefix.len()).filter_map(|p| p.strip_prefix(&prefix)).collect();
+            let found = state
+                .find(path)
+                .unwrap_or_else(|| panic!("{path} is missing"));
+            assert_eq!(
+                (found.data(), found.stat(), found.path()),
+                (node.data.as_deref(), node.stat, path.clone()),
+                "{path}"
+            );
+            assert_eq!(
+                (state.acl(found.acl_id()), found.owner(), found.creates()),
+                (&node.acl[..], node.owner, node.creates),
+                "{path}"
+            );
+            let prefix = if path == "/" {
+                "/".into()
+            } else {
+                format!("{path}/")
+            };
+            let below: Vec<&str> = self
+                .nodes
+                .keys()
+                .filter(|p| p.len() > prefix.len())
+                .filter_map(|p| p.strip_prefix(&prefix))
+                .collect();
             assert_eq!(found.descendants() as usize, below.len());
-            assert_eq!(found.weight_below(), below.iter().map(|rest| weight(&format!("{prefix}{rest}"))).sum::<usize>());
-            let within = self.nodes.iter().filter(|(other, _)| super::path::is_within(other, path));
-            assert_eq!(found.subtree_bytes(), within.map(|(_, node)| node.stat.data_length as u64).sum::<u64>(), "{path}");
-            assert!(found.children().eq(below.iter().copied().filter(|p| !p.contains('/'))), "{path}");
+            assert_eq!(
+                found.weight_below(),
+                below
+                    .iter()
+                    .map(|rest| weight(&format!("{prefix}{rest}")))
+                    .sum::<usize>()
+            );
+            let within = self
+                .nodes
+                .iter()
+                .filter(|(other, _)| super::path::is_within(other, path));
+            assert_eq!(
+                found.subtree_bytes(),
+                within
+                    .map(|(_, node)| node.stat.data_length as u64)
+                    .sum::<u64>(),
+                "{path}"
+            );
+            assert!(
+                found
+                    .children()
+                    .eq(below.iter().copied().filter(|p| !p.contains('/'))),
+                "{path}"
+            );
         }
         for (id, (timeout_ms, owner)) in &self.sessions {
             let session = state.session(*id).unwrap();
-            assert_eq!((session.timeout_ms, session.owner, session.password), (*timeout_ms, *owner, PASSWORD));
+            assert_eq!(
+                (session.timeout_ms, session.owner, session.password),
+                (*timeout_ms, *owner, PASSWORD)
+            );
             assert_eq!(state.ephemerals(*id), self.ephemerals(*id));
-            assert_eq!(session.ephemeral_weight(), self.ephemerals(*id).iter().map(|path| weight(path)).sum::<usize>());
+            assert_eq!(
+                session.ephemeral_weight(),
+                self.ephemerals(*id)
+                    .iter()
+                    .map(|path| weight(path))
+                    .sum::<usize>()
+            );
         }
-        let bytes: usize = self.nodes.iter().map(|(p, n)| p.len() + n.data.as_ref().map_or(0, Vec::len)).sum();
-        let ephemerals = self.nodes.values().filter(|n| NodeOwner::of(n.owner).is_session()).count();
-        assert_eq!((state.data_bytes(), state.ephemeral_count()), (bytes as u64, ephemerals));
+        let bytes: usize = self
+            .nodes
+            .iter()
+            .map(|(p, n)| p.len() + n.data.as_ref().map_or(0, Vec::len))
+            .sum();
+        let ephemerals = self
+            .nodes
+            .values()
+            .filter(|n| NodeOwner::of(n.owner).is_session())
+            .count();
+        assert_eq!(
+            (state.data_bytes(), state.ephemeral_count()),
+            (bytes as u64, ephemerals)
+        );
     }
 
     fn assert_due(&self, state: &TreeState) {
         let empty = |owner: fn(NodeOwner) -> bool| {
-            self.nodes.iter().filter(move |(_, n)| n.stat.num_children == 0 && owner(NodeOwner::of(n.owner)))
+            self.nodes
+                .iter()
+                .filter(move |(_, n)| n.stat.num_children == 0 && owner(NodeOwner::of(n.owner)))
         };
-        let containers: Vec<&String> = empty(|o| o == NodeOwner::Container).filter(|(_, n)| n.creates > 0).map(|(p, _)| p).collect();
-        assert_eq!(sorted(state.idle_containers()), containers.into_iter().cloned().collect::<Vec<_>>());
+        let containers: Vec<&String> = empty(|o| o == NodeOwner::Container)
+            .filter(|(_, n)| n.creates > 0)
+            .map(|(p, _)| p)
+            .collect();
+        assert_eq!(
+            sorted(state.idle_containers()),
+            containers.into_iter().cloned().collect::<Vec<_>>()
+        );
         let now = time_ms(self.zxid);
-        let unused = empty(|o| o == NodeOwner::Container).filter(|(_, n)| n.creates == 0 && n.stat.ctime < now - 50);
-        assert_eq!(sorted(state.unused_containers(now - 50)), unused.map(|(p, _)| p.clone()).collect::<Vec<_>>());
-        let expired = empty(|o| matches!(o, NodeOwner::Ttl(_))).filter(|(_, n)| n.stat.mtime + (n.owner & owner::TTL_MS_MAX) < now);
-        assert_eq!(sorted(state.expired_ttl(now)), expired.map(|(p, _)| p.clone()).collect::<Vec<_>>());
+        let unused = empty(|o| o == NodeOwner::Container)
+            .filter(|(_, n)| n.creates == 0 && n.stat.ctime < now - 50);
+        assert_eq!(
+            sorted(state.unused_containers(now - 50)),
+            unused.map(|(p, _)| p.clone()).collect::<Vec<_>>()
+        );
+        let expired = empty(|o| matches!(o, NodeOwner::Ttl(_)))
+            .filter(|(_, n)| n.stat.mtime + (n.owner & owner::TTL_MS_MAX) < now);
+        assert_eq!(
+            sorted(state.expired_ttl(now)),
+            expired.map(|(p, _)| p.clone()).collect::<Vec<_>>()
+        );
     }
 }
 
@@ -300,7 +562,13 @@ fn sorted<'a>(nodes: impl Iterator<Item = NodeRef<'a>>) -> Vec<String> {
 }
 
 fn acl_refs(list: &[Acl]) -> Vec<AclRef<'_>> {
-    list.iter().map(|a| AclRef { perms: a.perms as u32, scheme: &a.scheme, id: &a.id }).collect()
+    list.iter()
+        .map(|a| AclRef {
+            perms: a.perms as u32,
+            scheme: &a.scheme,
+            id: &a.id,
+        })
+        .collect()
 }
 
 fn with_change<R>(change: &OwnedChange, then: impl FnOnce(Change<'_>) -> R) -> R {
@@ -316,7 +584,13 @@ fn borrow<'a>(change: &'a OwnedChange, list: &'a [Acl]) -> Change<'a> {
     // Encode the open ACL sometimes as `None` and sometimes explicitly.
     let refs = |pick: usize| (!pick.is_multiple_of(8)).then(|| acl_refs(list));
     match change {
-        OwnedChange::Create { path, data, acl, owner, parent_creates } => Change::Create {
+        OwnedChange::Create {
+            path,
+            data,
+            acl,
+            owner,
+            parent_creates,
+        } => Change::Create {
             path,
             path_hash: path::hash(path),
             data: data.as_deref(),
@@ -325,14 +599,34 @@ fn borrow<'a>(change: &'a OwnedChange, list: &'a [Acl]) -> Change<'a> {
             parent_creates: *parent_creates,
             with_stat: true,
         },
-        OwnedChange::Delete { path } => Change::Delete { path, path_hash: path::hash(path) },
-        OwnedChange::DeleteTree { path } => Change::DeleteTree { path, path_hash: path::hash(path) },
-        OwnedChange::SetData { path, data, version } => {
-            Change::SetData { path, path_hash: path::hash(path), data: data.as_deref(), version: *version }
-        }
-        OwnedChange::SetAcl { path, acl, aversion } => {
-            Change::SetAcl { path, path_hash: path::hash(path), acl: refs(*acl), aversion: *aversion }
-        }
+        OwnedChange::Delete { path } => Change::Delete {
+            path,
+            path_hash: path::hash(path),
+        },
+        OwnedChange::DeleteTree { path } => Change::DeleteTree {
+            path,
+            path_hash: path::hash(path),
+        },
+        OwnedChange::SetData {
+            path,
+            data,
+            version,
+        } => Change::SetData {
+            path,
+            path_hash: path::hash(path),
+            data: data.as_deref(),
+            version: *version,
+        },
+        OwnedChange::SetAcl {
+            path,
+            acl,
+            aversion,
+        } => Change::SetAcl {
+            path,
+            path_hash: path::hash(path),
+            acl: refs(*acl),
+            aversion: *aversion,
+        },
         OwnedChange::Check => Change::Check,
     }
 }
@@ -341,35 +635,78 @@ fn borrow<'a>(change: &'a OwnedChange, list: &'a [Acl]) -> Change<'a> {
 pub(super) fn batch_of(zxid: Zxid, op: &OwnedOp) -> Batch {
     let mut builder = BatchBuilder::default();
     let mut push = |session: i64, op: Op<'_>| {
-        builder.push(&Txn { zxid, time_ms: time_ms(zxid), session, origin: origin(zxid), op }).unwrap();
+        builder
+            .push(&Txn {
+                zxid,
+                time_ms: time_ms(zxid),
+                session,
+                origin: origin(zxid),
+                op,
+            })
+            .unwrap();
     };
     match op {
         OwnedOp::One(change) => with_change(change, |c| push(1, Op::Change(c))),
         OwnedOp::Multi(changes) => {
             let lists: Vec<Vec<Acl>> = (0..4).map(acls).collect();
             let changes = changes.iter().map(|c| match c {
-                OwnedChange::Create { acl, .. } | OwnedChange::SetAcl { acl, .. } => borrow(c, &lists[acl % 4]),
+                OwnedChange::Create { acl, .. } | OwnedChange::SetAcl { acl, .. } => {
+                    borrow(c, &lists[acl % 4])
+                }
                 _ => borrow(c, &[]),
             });
             push(1, Op::Multi(changes.collect()));
         }
-        OwnedOp::CreateSession(id) => push(*id, Op::CreateSession { timeout_ms: 4000, password: PASSWORD }),
+        OwnedOp::CreateSession(id) => push(
+            *id,
+            Op::CreateSession {
+                timeout_ms: 4000,
+                password: PASSWORD,
+            },
+        ),
         OwnedOp::Attach(id) => push(*id, Op::AttachSession { timeout_ms: 5000 }),
         OwnedOp::Close(id) => push(*id, Op::CloseSession),
-        OwnedOp::Error => push(1, Op::Error { code: Code::NO_NODE }),
+        OwnedOp::Error => push(
+            1,
+            Op::Error {
+                code: Code::NO_NODE,
+            },
+        ),
     }
-    builder.close(9, Zxid::ZERO, 7, AlignedBuf::with_capacity(BATCH_BYTES_POOLED))
+    builder.close(
+        9,
+        Zxid::ZERO,
+        7,
+        AlignedBuf::with_capacity(BATCH_BYTES_POOLED),
+    )
 }
 
 /// Applies one transaction and checks its results and notifications.
-pub(super) fn apply_and_compare(state: &mut TreeState, zxid: Zxid, op: &OwnedOp, results: &[OpResult], changes: &[ChangeNotice]) {
+pub(super) fn apply_and_compare(
+    state: &mut TreeState,
+    zxid: Zxid,
+    op: &OwnedOp,
+    results: &[OpResult],
+    changes: &[ChangeNotice],
+) {
     let batch = batch_of(zxid, op);
     let mut applied = ApplyOutput::default();
     for txn in batch.txns() {
-        state.apply(txn, &mut applied, ApplyOptions { results: true, paths: true });
+        state.apply(
+            txn,
+            &mut applied,
+            ApplyOptions {
+                results: true,
+                paths: true,
+            },
+        );
     }
     assert_eq!(applied.results, results);
-    let seen: Vec<ChangeNotice> = applied.changes.iter().map(|c| (c.kind, c.path.to_string())).collect();
+    let seen: Vec<ChangeNotice> = applied
+        .changes
+        .iter()
+        .map(|c| (c.kind, c.path.to_string()))
+        .collect();
     assert_eq!(seen, changes);
     for change in &applied.changes {
         assert!(!state.acl(change.acl).is_empty() && !state.acl(change.parent_acl).is_empty());
@@ -378,7 +715,10 @@ pub(super) fn apply_and_compare(state: &mut TreeState, zxid: Zxid, op: &OwnedOp,
 
 fn data() -> impl Strategy<Value = Option<Vec<u8>>> {
     let len = prop_oneof![3 => 0..100usize, 2 => 0..1100usize, 1 => 1000..6000usize];
-    prop::option::weighted(0.9, (len, any::<u8>()).prop_map(|(len, byte)| vec![byte; len]))
+    prop::option::weighted(
+        0.9,
+        (len, any::<u8>()).prop_map(|(len, byte)| vec![byte; len]),
+    )
 }
 
 fn one_change() -> impl Strategy<Value = ModelRequest> {
@@ -465,7 +805,8 @@ proptest! {
     }
 }
 
-/// Writes a snapshot in chunks of `budget` * 256 bytes while applying `intents`. Returns the chunks and the model at the snapshot's zxid.
+/// Writes a snapshot in chunks of `budget` * 256 bytes while applying `intents`. Returns the chunks
+/// and the model at the snapshot's zxid.
 fn snapshot_during_writes(
     model: &mut TreeModel,
     state: &mut TreeState,
@@ -525,7 +866,8 @@ proptest! {
         prop_assert_eq!((loaded.digest(), loaded.applied()), (digest, applied));
         prop_assert_eq!(loaded.compute_digest(), digest.unwrap());
         cut.assert_equals(&loaded);
-        // The loaded state must continue exactly like one that was never reloaded, including its ACL ids.
+        // The loaded state must continue exactly like one that was never reloaded, including its
+        // ACL ids.
         let (mut replica, mut replica_model) = (TreeState::new(true), TreeModel::new());
         apply_all(&mut replica_model, &mut replica, &before);
         apply_all(&mut replica_model, &mut replica, &after);

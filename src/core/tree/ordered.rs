@@ -1,16 +1,18 @@
-//! A copy-on-write B+ tree in the heap: an ordered set of byte strings, or a map from byte strings to words.
+//! A copy-on-write B+ tree in the heap: an ordered set of byte strings, or a map from byte strings
+//! to words.
 //!
-//! It stores child names, sessions and each session's nodes. A change copies the published blocks on its path. Entries are packed in order
-//! and searched linearly within a block.
+//! It stores child names, sessions and each session's nodes. A change copies the published blocks
+//! on its path. Entries are packed in order and searched linearly within a block.
 //!
 //! ```text
 //! block   level << 56 | offset of the last entry << 28 | bytes of all entries   entries
 //! entry   length u8   key                               value (maps and inner blocks)
 //!         255         length u32, handle of the key     value (maps and inner blocks)
 //! ```
-//! A long key is a separate object owned by its entry. It is not copied with its block, and compaction never moves it. The first key of an
-//! inner block is never compared: every key less than the second belongs to the first child. Underfull blocks are not merged; empty blocks
-//! are removed.
+//! A long key is a separate object owned by its entry. It is not copied with its block, and
+//! compaction never moves it. The first key of an inner block is never compared: every key less
+//! than the second belongs to the first child. Underfull blocks are not merged; empty blocks are
+//! removed.
 
 use super::heap::{Heap, HeapHandle, HeapRef, bytes, bytes_mut};
 use falconer_wire::jute;
@@ -18,12 +20,14 @@ use smallvec::SmallVec;
 use std::cmp::Ordering::{self, Equal, Greater, Less};
 use std::ops::Range;
 
-/// A leaf splits when its entries would exceed this size. Inner blocks are larger, so that a few hundred names need only one.
+/// A leaf splits when its entries would exceed this size. Inner blocks are larger, so that a few
+/// hundred names need only one.
 const BLOCK_BYTES: usize = 240;
 const INNER_BYTES: usize = 368;
 /// Cache lines that a full block touches.
 const BLOCK_LINES: usize = 5;
-/// A block with fewer entries never splits, which keeps the height logarithmic for keys of any length.
+/// A block with fewer entries never splits, which keeps the height logarithmic for keys of any
+/// length.
 const SPLIT_ENTRIES_MIN: usize = 8;
 /// Minimum length of a long key, and the marker byte for one.
 const LONG: u8 = 255;
@@ -65,7 +69,8 @@ fn head(level: u8, last: usize, len: usize) -> u64 {
     u64::from(level) << (2 * OFFSET_BITS) | (last as u64) << OFFSET_BITS | len as u64
 }
 
-/// Returns the block size in words for `len` bytes of entries. It leaves some spare capacity and fills a heap slot exactly.
+/// Returns the block size in words for `len` bytes of entries. It leaves some spare capacity and
+/// fills a heap slot exactly.
 fn block_words(len: usize) -> usize {
     (len.div_ceil(8) + 2).next_multiple_of(4) - 1
 }
@@ -73,7 +78,11 @@ fn block_words(len: usize) -> usize {
 /// Returns the bytes that a key with this length, or this length byte, occupies in its block.
 #[inline]
 fn key_bytes(len: usize) -> usize {
-    if len < LONG as usize { 1 + len } else { LONG_BYTES }
+    if len < LONG as usize {
+        1 + len
+    } else {
+        LONG_BYTES
+    }
 }
 
 fn entry_bytes(key: &[u8], valued: bool) -> usize {
@@ -128,10 +137,21 @@ impl SearchKey<'_> {
     fn of(bytes: &[u8]) -> SearchKey<'_> {
         let head = &bytes[..bytes.len().min(16)];
         let (high, low) = match head.first_chunk().zip(head.last_chunk()) {
-            Some((first, last)) => (u64::from_be_bytes(*first), u64::from_be_bytes(*last).unbounded_shl(128 - 8 * head.len() as u32)),
-            None => (head.iter().rev().fold(0, |high, byte| high >> 8 | u64::from(*byte) << 56), 0),
+            Some((first, last)) => (
+                u64::from_be_bytes(*first),
+                u64::from_be_bytes(*last).unbounded_shl(128 - 8 * head.len() as u32),
+            ),
+            None => (
+                head.iter()
+                    .rev()
+                    .fold(0, |high, byte| high >> 8 | u64::from(*byte) << 56),
+                0,
+            ),
         };
-        SearchKey { bytes, prefix: u128::from(high) << 64 | u128::from(low) }
+        SearchKey {
+            bytes,
+            prefix: u128::from(high) << 64 | u128::from(low),
+        }
     }
 }
 
@@ -145,26 +165,55 @@ impl<'a> BTreeBlock<'a> {
     fn read<const VALUED: bool>(mem: HeapRef<'a>, handle: HeapHandle) -> BTreeBlock<'a> {
         let words = mem.words(handle);
         let mask = (1 << OFFSET_BITS) - 1;
-        let (level, len) = ((words[0] >> (2 * OFFSET_BITS)) as u8, (words[0] & mask) as usize);
+        let (level, len) = (
+            (words[0] >> (2 * OFFSET_BITS)) as u8,
+            (words[0] & mask) as usize,
+        );
         let last = (words[0] >> OFFSET_BITS & mask) as usize;
-        BTreeBlock { mem, entries: &bytes(&words[1..])[..len], padded: bytes(&words[1..]), last, level, valued: VALUED || level > 0 }
+        BTreeBlock {
+            mem,
+            entries: &bytes(&words[1..])[..len],
+            padded: bytes(&words[1..]),
+            last,
+            level,
+            valued: VALUED || level > 0,
+        }
     }
 
     #[inline(always)]
     fn entry(&self, at: usize) -> BTreeEntry<'a> {
         let rest = &self.entries[at..];
-        let word = |at: usize| u64::from_le_bytes(rest[at..at + 8].try_into().expect("eight bytes"));
+        let word =
+            |at: usize| u64::from_le_bytes(rest[at..at + 8].try_into().expect("eight bytes"));
         let (key, object, end) = match rest[0] {
             LONG => {
                 let (len, object) = (word(1) as u32, HeapHandle::of(word(5)));
-                (&bytes(self.mem.words(object))[..len as usize], object, LONG_BYTES)
+                (
+                    &bytes(self.mem.words(object))[..len as usize],
+                    object,
+                    LONG_BYTES,
+                )
             }
-            len => (&rest[1..1 + len as usize], HeapHandle::NONE, 1 + len as usize),
+            len => (
+                &rest[1..1 + len as usize],
+                HeapHandle::NONE,
+                1 + len as usize,
+            ),
         };
         if self.valued {
-            BTreeEntry { key, object, value: word(end), next: at + end + 8 }
+            BTreeEntry {
+                key,
+                object,
+                value: word(end),
+                next: at + end + 8,
+            }
         } else {
-            BTreeEntry { key, object, value: 0, next: at + end }
+            BTreeEntry {
+                key,
+                object,
+                value: 0,
+                next: at + end,
+            }
         }
     }
 
@@ -179,16 +228,24 @@ impl<'a> BTreeBlock<'a> {
         })
     }
 
-    /// Returns the separator key between this block and the next. For leaves it is the shortest possible.
+    /// Returns the separator key between this block and the next. For leaves it is the shortest
+    /// possible.
     fn separator(&self, next: &BTreeBlock<'a>) -> &'a [u8] {
         let (last, first) = (self.entry(self.last).key, next.entry(0).key);
-        if self.level > 0 { first } else { shortest_separator(last, first) }
+        if self.level > 0 {
+            first
+        } else {
+            shortest_separator(last, first)
+        }
     }
 
     /// Compares the entry at `at` with `key`. Also returns the offset after the entry's key.
     #[inline(always)]
     fn compare(&self, at: usize, key: SearchKey<'_>) -> (Ordering, usize) {
-        if let Some(&[len, ref head @ ..]) = self.padded.get(at..at + 17).and_then(|bytes| bytes.first_chunk::<17>())
+        if let Some(&[len, ref head @ ..]) = self
+            .padded
+            .get(at..at + 17)
+            .and_then(|bytes| bytes.first_chunk::<17>())
             && len != LONG
         {
             let len = usize::from(len);
@@ -238,22 +295,33 @@ impl<'a> BTreeBlock<'a> {
     /// Returns the block that the entry which ends at `end` refers to.
     #[inline]
     fn child(&self, end: usize) -> HeapHandle {
-        HeapHandle::of(u64::from_le_bytes(*self.entries[..end].last_chunk().expect("an inner entry ends with a handle")))
+        HeapHandle::of(u64::from_le_bytes(
+            *self.entries[..end]
+                .last_chunk()
+                .expect("an inner entry ends with a handle"),
+        ))
     }
 
     #[inline]
     fn has_room_for(&self, entry_bytes: usize) -> bool {
-        let bytes_max = if self.level > 0 { INNER_BYTES } else { BLOCK_BYTES };
+        let bytes_max = if self.level > 0 {
+            INNER_BYTES
+        } else {
+            BLOCK_BYTES
+        };
         self.entries.len() + entry_bytes <= bytes_max.max(SPLIT_ENTRIES_MIN * entry_bytes)
             || self.starts().nth(SPLIT_ENTRIES_MIN - 1).is_none()
     }
 
-    /// Returns the split offset of a full block: the middle, or the end if keys are being appended in ascending order.
+    /// Returns the split offset of a full block: the middle, or the end if keys are being appended
+    /// in ascending order.
     fn split_offset(&self, new: usize, ascending: bool) -> usize {
         if new == self.entries.len() && ascending {
             return new;
         }
-        self.starts().nth(self.starts().count().div_ceil(2)).expect("a full block has several entries")
+        self.starts()
+            .nth(self.starts().count().div_ceil(2))
+            .expect("a full block has several entries")
     }
 }
 
@@ -267,9 +335,15 @@ struct BTreeStep {
 type BTreePath = SmallVec<[BTreeStep; 8]>;
 
 impl<const VALUED: bool> HeapBTree<VALUED> {
-    /// Returns the leaf that covers `key`, and passes the inner blocks to `visit`. The tree must not be empty.
+    /// Returns the leaf that covers `key`, and passes the inner blocks to `visit`. The tree must
+    /// not be empty.
     #[inline(always)]
-    fn leaf<'a>(self, mem: HeapRef<'a>, key: SearchKey<'_>, mut visit: impl FnMut(BTreeStep)) -> (HeapHandle, BTreeBlock<'a>) {
+    fn leaf<'a>(
+        self,
+        mem: HeapRef<'a>,
+        key: SearchKey<'_>,
+        mut visit: impl FnMut(BTreeStep),
+    ) -> (HeapHandle, BTreeBlock<'a>) {
         let mut handle = self.top;
         assert!(!handle.is_none(), "an empty tree has no keys");
         loop {
@@ -279,7 +353,11 @@ impl<const VALUED: bool> HeapBTree<VALUED> {
             }
             let entry = block.below(key);
             let child = block.child(entry.end);
-            visit(BTreeStep { block: std::mem::replace(&mut handle, child), entry, child });
+            visit(BTreeStep {
+                block: std::mem::replace(&mut handle, child),
+                entry,
+                child,
+            });
         }
     }
 
@@ -305,7 +383,10 @@ impl<const VALUED: bool> HeapBTree<VALUED> {
 
     /// Adds `key`, which must not be present.
     pub(super) fn insert(&mut self, heap: &mut Heap, key: &[u8], value: u64) {
-        assert!(self.try_insert(heap, key, value), "cannot insert a key twice");
+        assert!(
+            self.try_insert(heap, key, value),
+            "cannot insert a key twice"
+        );
     }
 
     /// Adds `key`. Returns false and changes nothing if it is present.
@@ -317,15 +398,26 @@ impl<const VALUED: bool> HeapBTree<VALUED> {
         }
         let (wanted, mut path) = (SearchKey::of(key), BTreePath::new());
         let (handle, leaf) = self.leaf(heap.mem(), wanted, |step| path.push(step));
-        let Err(at) = leaf.seek(wanted) else { return false };
+        let Err(at) = leaf.seek(wanted) else {
+            return false;
+        };
         self.add(heap, &path, (handle, at), key, value);
         true
     }
 
     /// Inserts an entry at offset `at` of the block at the end of `path`.
     #[inline(always)]
-    fn add(&mut self, heap: &mut Heap, path: &[BTreeStep], (handle, at): (HeapHandle, usize), key: &[u8], value: Option<u64>) {
-        if !BTreeBlock::read::<VALUED>(heap.mem(), handle).has_room_for(entry_bytes(key, value.is_some())) {
+    fn add(
+        &mut self,
+        heap: &mut Heap,
+        path: &[BTreeStep],
+        (handle, at): (HeapHandle, usize),
+        key: &[u8],
+        value: Option<u64>,
+    ) {
+        if !BTreeBlock::read::<VALUED>(heap.mem(), handle)
+            .has_room_for(entry_bytes(key, value.is_some()))
+        {
             return self.split(heap, path, (handle, at), key, value);
         }
         let handle = place::<VALUED>(heap, handle, at, key, value);
@@ -334,39 +426,83 @@ impl<const VALUED: bool> HeapBTree<VALUED> {
 
     /// Like [`HeapBTree::add`], for a full block.
     #[inline(never)]
-    fn split(&mut self, heap: &mut Heap, path: &[BTreeStep], (handle, at): (HeapHandle, usize), key: &[u8], value: Option<u64>) {
+    fn split(
+        &mut self,
+        heap: &mut Heap,
+        path: &[BTreeStep],
+        (handle, at): (HeapHandle, usize),
+        key: &[u8],
+        value: Option<u64>,
+    ) {
         let block = BTreeBlock::read::<VALUED>(heap.mem(), handle);
-        let is_rightmost = path.iter().all(|step| step.entry.start == BTreeBlock::read::<VALUED>(heap.mem(), step.block).last);
-        let (level, len, cut) = (block.level, block.entries.len(), block.split_offset(at, is_rightmost));
+        let is_rightmost = path.iter().all(|step| {
+            step.entry.start == BTreeBlock::read::<VALUED>(heap.mem(), step.block).last
+        });
+        let (level, len, cut) = (
+            block.level,
+            block.entries.len(),
+            block.split_offset(at, is_rightmost),
+        );
         let (left, right) = if cut == len {
             (handle, make_single(heap, level, key, value))
         } else {
-            let (upper, last) = (SmallVec::<[u8; 512]>::from_slice(&block.entries[cut..]), block.last - cut);
-            let (left, right) = (cut_out::<VALUED>(heap, handle, cut..len), make(heap, level, &upper, last));
+            let (upper, last) = (
+                SmallVec::<[u8; 512]>::from_slice(&block.entries[cut..]),
+                block.last - cut,
+            );
+            let (left, right) = (
+                cut_out::<VALUED>(heap, handle, cut..len),
+                make(heap, level, &upper, last),
+            );
             match at <= cut {
                 true => (place::<VALUED>(heap, left, at, key, value), right),
                 false => (left, place::<VALUED>(heap, right, at - cut, key, value)),
             }
         };
-        let [before, after] = [left, right].map(|half| BTreeBlock::read::<VALUED>(heap.mem(), half));
+        let [before, after] =
+            [left, right].map(|half| BTreeBlock::read::<VALUED>(heap.mem(), half));
         let separator = SmallVec::<[u8; 64]>::from_slice(before.separator(&after));
         let (parent, above) = match path.split_last() {
-            Some((step, above)) => ((set_value(heap, step.block, step.entry.end, left.bits()), step.entry.end), above),
-            None => ((make_single(heap, level + 1, b"", Some(left.bits())), entry_bytes(b"", true)), path),
+            Some((step, above)) => (
+                (
+                    set_value(heap, step.block, step.entry.end, left.bits()),
+                    step.entry.end,
+                ),
+                above,
+            ),
+            None => (
+                (
+                    make_single(heap, level + 1, b"", Some(left.bits())),
+                    entry_bytes(b"", true),
+                ),
+                path,
+            ),
         };
         self.add(heap, above, parent, &separator, Some(right.bits()));
     }
 
     /// Returns whether `is` accepts any block on the path to `key`.
-    pub(super) fn any_block_on_path(self, mem: HeapRef<'_>, key: &[u8], is: impl Fn(HeapHandle) -> bool) -> bool {
+    pub(super) fn any_block_on_path(
+        self,
+        mem: HeapRef<'_>,
+        key: &[u8],
+        is: impl Fn(HeapHandle) -> bool,
+    ) -> bool {
         let mut is_above = false;
-        !self.top.is_none() && (is(self.leaf(mem, SearchKey::of(key), |step| is_above |= is(step.block)).0) || is_above)
+        !self.top.is_none()
+            && (is(self
+                .leaf(mem, SearchKey::of(key), |step| is_above |= is(step.block))
+                .0)
+                || is_above)
     }
 
     /// Makes the blocks on the path to `key` mutable and returns the leaf.
     pub(super) fn make_path_mut(&mut self, heap: &mut Heap, key: &[u8]) -> HeapHandle {
         let mut path = BTreePath::new();
-        let leaf = heap.make_mut(self.leaf(heap.mem(), SearchKey::of(key), |step| path.push(step)).0);
+        let leaf = heap.make_mut(
+            self.leaf(heap.mem(), SearchKey::of(key), |step| path.push(step))
+                .0,
+        );
         self.relink(heap, &path, leaf);
         leaf
     }
@@ -375,11 +511,16 @@ impl<const VALUED: bool> HeapBTree<VALUED> {
     pub(super) fn set(&mut self, heap: &mut Heap, key: &[u8], value: u64) {
         let handle = self.make_path_mut(heap, key);
         let leaf = BTreeBlock::read::<VALUED>(heap.mem(), handle);
-        let at = leaf.seek(SearchKey::of(key)).ok().filter(|_| VALUED).expect("cannot set the value of a missing key");
+        let at = leaf
+            .seek(SearchKey::of(key))
+            .ok()
+            .filter(|_| VALUED)
+            .expect("cannot set the value of a missing key");
         set_value(heap, handle, leaf.entry(at).next, value);
     }
 
-    /// Removes keys, which must be present. Adjacent keys given in ascending order share one descent.
+    /// Removes keys, which must be present. Adjacent keys given in ascending order share one
+    /// descent.
     #[inline]
     pub(super) fn remove(&mut self, heap: &mut Heap, keys: impl IntoIterator<Item: AsRef<[u8]>>) {
         let mut keys = keys.into_iter().peekable();
@@ -389,7 +530,10 @@ impl<const VALUED: bool> HeapBTree<VALUED> {
             let at = leaf.seek(key).expect("cannot remove a missing key");
             let mut end = at + entry_bytes(key.bytes, VALUED);
             let is_short = |at: usize| leaf.entries.get(at).is_some_and(|len| *len != LONG);
-            while keys.next_if(|key| is_short(end) && key.as_ref() == leaf.entry(end).key).is_some() {
+            while keys
+                .next_if(|key| is_short(end) && key.as_ref() == leaf.entry(end).key)
+                .is_some()
+            {
                 end = leaf.entry(end).next;
             }
             self.remove_entries(heap, &path, handle, at..end);
@@ -397,7 +541,13 @@ impl<const VALUED: bool> HeapBTree<VALUED> {
     }
 
     /// Removes entries from the block at the end of `path`. Only the first may have a long key.
-    fn remove_entries(&mut self, heap: &mut Heap, path: &[BTreeStep], handle: HeapHandle, entries: Range<usize>) {
+    fn remove_entries(
+        &mut self,
+        heap: &mut Heap,
+        path: &[BTreeStep],
+        handle: HeapHandle,
+        entries: Range<usize>,
+    ) {
         let block = BTreeBlock::read::<VALUED>(heap.mem(), handle);
         let (level, is_all) = (block.level, entries.len() == block.entries.len());
         if block.entries[entries.start] == LONG {
@@ -406,16 +556,25 @@ impl<const VALUED: bool> HeapBTree<VALUED> {
         if is_all {
             heap.retire(handle);
             return match path.split_last() {
-                Some((step, above)) => self.remove_entries(heap, above, step.block, step.entry.clone()),
+                Some((step, above)) => {
+                    self.remove_entries(heap, above, step.block, step.entry.clone())
+                }
                 None => self.top = HeapHandle::NONE,
             };
         }
         let handle = cut_out::<VALUED>(heap, handle, entries);
         self.relink(heap, path, handle);
         while level > 0
-            && let top @ BTreeBlock { level: 1.., last: 0, .. } = BTreeBlock::read::<VALUED>(heap.mem(), self.top)
+            && let top @ BTreeBlock {
+                level: 1..,
+                last: 0,
+                ..
+            } = BTreeBlock::read::<VALUED>(heap.mem(), self.top)
         {
-            retire_block::<VALUED>(heap, std::mem::replace(&mut self.top, top.child(top.entries.len())));
+            retire_block::<VALUED>(
+                heap,
+                std::mem::replace(&mut self.top, top.child(top.entries.len())),
+            );
         }
     }
 
@@ -426,25 +585,38 @@ impl<const VALUED: bool> HeapBTree<VALUED> {
             return;
         }
         if let block @ BTreeBlock { level: 1.., .. } = BTreeBlock::read::<VALUED>(heap.mem(), top) {
-            let children: Vec<HeapHandle> = block.starts().map(|at| HeapHandle::of(block.entry(at).value)).collect();
-            children.into_iter().for_each(|top| HeapBTree::<VALUED> { top }.clear(heap));
+            let children: Vec<HeapHandle> = block
+                .starts()
+                .map(|at| HeapHandle::of(block.entry(at).value))
+                .collect();
+            children
+                .into_iter()
+                .for_each(|top| HeapBTree::<VALUED> { top }.clear(heap));
         }
         retire_block::<VALUED>(heap, top);
     }
 
     /// Returns all entries in order.
     pub(super) fn iter(self, mem: HeapRef<'_>) -> BTreeIter<'_, VALUED> {
-        let mut iter = BTreeIter { mem, stack: SmallVec::new() };
+        let mut iter = BTreeIter {
+            mem,
+            stack: SmallVec::new(),
+        };
         iter.descend(self.top, |_| 0);
         iter
     }
 
     /// Returns the entries whose keys are greater than `key`, in order.
     pub(super) fn iter_after<'a>(self, mem: HeapRef<'a>, key: &[u8]) -> BTreeIter<'a, VALUED> {
-        let mut iter = BTreeIter { mem, stack: SmallVec::new() };
+        let mut iter = BTreeIter {
+            mem,
+            stack: SmallVec::new(),
+        };
         let key = SearchKey::of(key);
         iter.descend(self.top, |block| match block.level {
-            0 => block.seek(key).map_or_else(|at| at, |at| block.entry(at).next),
+            0 => block
+                .seek(key)
+                .map_or_else(|at| at, |at| block.entry(at).next),
             _ => block.below(key).start,
         });
         iter
@@ -452,9 +624,12 @@ impl<const VALUED: bool> HeapBTree<VALUED> {
 }
 
 impl HeapBTree<false> {
-    /// Prefetches the blocks on the path to a key in each of several non-empty sets, in lockstep so that the cache misses overlap.
+    /// Prefetches the blocks on the path to a key in each of several non-empty sets, in lockstep so
+    /// that the cache misses overlap.
     pub(super) fn prefetch(mem: HeapRef<'_>, mut searches: &mut [(HeapBTree<false>, &[u8])]) {
-        searches.iter().for_each(|(set, _)| mem.prefetch(set.top, BLOCK_LINES + 1));
+        searches
+            .iter()
+            .for_each(|(set, _)| mem.prefetch(set.top, BLOCK_LINES + 1));
         while !searches.is_empty() {
             let mut left = 0;
             for at in 0..searches.len() {
@@ -475,22 +650,37 @@ impl HeapBTree<false> {
         }
     }
 
-    /// Appends the keys of a non-empty set as jute strings. Stops early, and returns false, once `out` is longer than `len_max`.
+    /// Appends the keys of a non-empty set as jute strings. Stops early, and returns false, once
+    /// `out` is longer than `len_max`.
     pub(super) fn encode_keys(self, mem: HeapRef<'_>, out: &mut Vec<u8>, len_max: usize) -> bool {
         let block = BTreeBlock::read::<false>(mem, self.top);
         if block.level > 0 {
-            let children = || block.starts().skip(1).chain([block.entries.len()]).map(|end| HeapBTree::<false> { top: block.child(end) });
+            let children = || {
+                block
+                    .starts()
+                    .skip(1)
+                    .chain([block.entries.len()])
+                    .map(|end| HeapBTree::<false> {
+                        top: block.child(end),
+                    })
+            };
             children().for_each(|child| mem.prefetch(child.top, BLOCK_LINES));
             return children().all(|child| child.encode_keys(mem, out, len_max));
         }
-        // Short keys are copied with a fixed length, which needs no call. A key's length byte becomes the last byte of its jute length.
+        // Short keys are copied with a fixed length, which needs no call. A key's length byte
+        // becomes the last byte of its jute length.
         let (mut rest, start) = (block.entries, out.len());
         out.resize(start + rest.len() * 3 / 2, 0);
         let mut room = &mut out[start..];
-        while let (Some(entry @ &[len @ ..24, ..]), Some(string)) = (rest.first_chunk::<24>(), room.first_chunk_mut::<27>()) {
+        while let (Some(entry @ &[len @ ..24, ..]), Some(string)) =
+            (rest.first_chunk::<24>(), room.first_chunk_mut::<27>())
+        {
             string[..4].fill(0);
             string[3..].copy_from_slice(entry);
-            (rest, room) = (&rest[1 + usize::from(len)..], &mut room[4 + usize::from(len)..]);
+            (rest, room) = (
+                &rest[1 + usize::from(len)..],
+                &mut room[4 + usize::from(len)..],
+            );
         }
         let (mut at, unused) = (block.entries.len() - rest.len(), room.len());
         out.truncate(out.len() - unused);
@@ -503,13 +693,24 @@ impl HeapBTree<false> {
     }
 
     /// Builds a set from distinct keys in ascending order.
-    pub(super) fn of_sorted<'k>(heap: &mut Heap, keys: impl Iterator<Item = &'k [u8]>) -> HeapBTree<false> {
+    pub(super) fn of_sorted<'k>(
+        heap: &mut Heap,
+        keys: impl Iterator<Item = &'k [u8]>,
+    ) -> HeapBTree<false> {
         let (mut blocks, mut level) = (fill_level(heap, 0, keys.map(|key| (key, None))), 0);
         while blocks.len() > 1 {
             level += 1;
-            blocks = fill_level(heap, level, blocks.into_iter().map(|(key, block)| (key, Some(block.bits()))));
+            blocks = fill_level(
+                heap,
+                level,
+                blocks
+                    .into_iter()
+                    .map(|(key, block)| (key, Some(block.bits()))),
+            );
         }
-        HeapBTree { top: blocks.first().map_or(HeapHandle::NONE, |(_, block)| *block) }
+        HeapBTree {
+            top: blocks.first().map_or(HeapHandle::NONE, |(_, block)| *block),
+        }
     }
 }
 
@@ -520,13 +721,21 @@ fn fill_level<'k>(
     entries: impl Iterator<Item = (&'k [u8], Option<u64>)>,
 ) -> SmallVec<[(&'k [u8], HeapHandle); 1]> {
     let mut packed = SmallVec::<[u8; 256]>::new();
-    let (mut blocks, mut count, mut last, mut separator, mut previous) = (SmallVec::new(), 0, 0, &[][..], &[][..]);
+    let (mut blocks, mut count, mut last, mut separator, mut previous) =
+        (SmallVec::new(), 0, 0, &[][..], &[][..]);
     for (key, value) in entries {
         let size = entry_bytes(key, value.is_some());
         if packed.len() + size > BLOCK_BYTES && count >= SPLIT_ENTRIES_MIN {
             blocks.push((separator, make(heap, level, &packed, last)));
             packed.clear();
-            (count, separator) = (0, if level > 0 { key } else { shortest_separator(previous, key) });
+            (count, separator) = (
+                0,
+                if level > 0 {
+                    key
+                } else {
+                    shortest_separator(previous, key)
+                },
+            );
         }
         (count, last, previous) = (count + 1, packed.len(), key);
         packed.resize(last + size, 0);
@@ -601,25 +810,54 @@ fn make_single(heap: &mut Heap, level: u8, key: &[u8], value: Option<u64>) -> He
 /// Retires a block and its long keys.
 fn retire_block<const VALUED: bool>(heap: &mut Heap, handle: HeapHandle) {
     let block = BTreeBlock::read::<VALUED>(heap.mem(), handle);
-    let keys: Vec<HeapHandle> = block.starts().filter(|at| block.entries[*at] == LONG).map(|at| block.entry(at).object).collect();
+    let keys: Vec<HeapHandle> = block
+        .starts()
+        .filter(|at| block.entries[*at] == LONG)
+        .map(|at| block.entry(at).object)
+        .collect();
     keys.into_iter().for_each(|object| heap.retire(object));
     heap.retire(handle);
 }
 
-/// Replaces the value that ends at offset `end`. Like the next two functions, returns the block, which may have moved.
+/// Replaces the value that ends at offset `end`. Like the next two functions, returns the block,
+/// which may have moved.
 #[inline(always)]
 fn set_value(heap: &mut Heap, handle: HeapHandle, end: usize, value: u64) -> HeapHandle {
     let handle = heap.make_mut(handle);
-    bytes_mut(heap.words_mut(handle))[HEAD_BYTES + end - 8..][..8].copy_from_slice(&value.to_le_bytes());
+    bytes_mut(heap.words_mut(handle))[HEAD_BYTES + end - 8..][..8]
+        .copy_from_slice(&value.to_le_bytes());
     handle
 }
 
 /// Inserts an entry at offset `at` without splitting.
-fn place<const VALUED: bool>(heap: &mut Heap, handle: HeapHandle, at: usize, key: &[u8], value: Option<u64>) -> HeapHandle {
+fn place<const VALUED: bool>(
+    heap: &mut Heap,
+    handle: HeapHandle,
+    at: usize,
+    key: &[u8],
+    value: Option<u64>,
+) -> HeapHandle {
     let block = BTreeBlock::read::<VALUED>(heap.mem(), handle);
-    let (len, size, start) = (block.entries.len(), entry_bytes(key, value.is_some()), HEAD_BYTES + at);
-    let head = head(block.level, if at == len { at } else { block.last + size }, len + size);
-    let (handle, object) = (heap.splice(handle, HEAD_BYTES + len, start..start, size, block_words(len + size)), store_if_long(heap, key));
+    let (len, size, start) = (
+        block.entries.len(),
+        entry_bytes(key, value.is_some()),
+        HEAD_BYTES + at,
+    );
+    let head = head(
+        block.level,
+        if at == len { at } else { block.last + size },
+        len + size,
+    );
+    let (handle, object) = (
+        heap.splice(
+            handle,
+            HEAD_BYTES + len,
+            start..start,
+            size,
+            block_words(len + size),
+        ),
+        store_if_long(heap, key),
+    );
     let words = heap.words_mut(handle);
     words[0] = head;
     put(&mut bytes_mut(words)[start..], key, object, value);
@@ -628,12 +866,30 @@ fn place<const VALUED: bool>(heap: &mut Heap, handle: HeapHandle, at: usize, key
 
 /// Removes some, but not all, of a block's entries. Does not retire their long keys.
 #[inline(always)]
-fn cut_out<const VALUED: bool>(heap: &mut Heap, handle: HeapHandle, gap: Range<usize>) -> HeapHandle {
+fn cut_out<const VALUED: bool>(
+    heap: &mut Heap,
+    handle: HeapHandle,
+    gap: Range<usize>,
+) -> HeapHandle {
     let block = BTreeBlock::read::<VALUED>(heap.mem(), handle);
     let (len, kept) = (block.entries.len(), block.entries.len() - gap.len());
-    let last = if gap.end == len { block.starts().take_while(|at| *at < gap.start).last().unwrap_or(0) } else { block.last - gap.len() };
+    let last = if gap.end == len {
+        block
+            .starts()
+            .take_while(|at| *at < gap.start)
+            .last()
+            .unwrap_or(0)
+    } else {
+        block.last - gap.len()
+    };
     let head = head(block.level, last, kept);
-    let handle = heap.splice(handle, HEAD_BYTES + len, HEAD_BYTES + gap.start..HEAD_BYTES + gap.end, 0, block_words(kept));
+    let handle = heap.splice(
+        handle,
+        HEAD_BYTES + len,
+        HEAD_BYTES + gap.start..HEAD_BYTES + gap.end,
+        0,
+        block_words(kept),
+    );
     heap.words_mut(handle)[0] = head;
     handle
 }
@@ -653,7 +909,10 @@ mod tests {
     }
 
     fn agree(map: HeapBTree<true>, heap: &Heap, model: &BTreeMap<Vec<u8>, u64>) {
-        assert!(map.iter(heap.mem()).eq(model.iter().map(|(key, value)| (&key[..], *value))));
+        assert!(
+            map.iter(heap.mem())
+                .eq(model.iter().map(|(key, value)| (&key[..], *value)))
+        );
     }
 
     proptest! {
@@ -700,9 +959,17 @@ mod tests {
         for count in [0, 1, 9, 100, 5000] {
             let keys: std::collections::BTreeSet<Vec<u8>> = (1..=count).map(key).collect();
             let mut heap = Heap::new();
-            let mut set = HeapBTree::of_sorted(&mut heap, keys.iter().step_by(2).map(Vec::as_slice));
-            assert!(keys.iter().enumerate().all(|(at, key)| set.get(heap.mem(), key).is_some() == (at % 2 == 0)));
-            keys.iter().skip(1).step_by(2).for_each(|key| set.insert(&mut heap, key, 0));
+            let mut set =
+                HeapBTree::of_sorted(&mut heap, keys.iter().step_by(2).map(Vec::as_slice));
+            assert!(
+                keys.iter()
+                    .enumerate()
+                    .all(|(at, key)| set.get(heap.mem(), key).is_some() == (at % 2 == 0))
+            );
+            keys.iter()
+                .skip(1)
+                .step_by(2)
+                .for_each(|key| set.insert(&mut heap, key, 0));
             assert!(set.iter(heap.mem()).map(|(key, _)| key).eq(&keys));
             set.remove(&mut heap, &keys);
             assert_eq!(heap.used_bytes(), 0);
@@ -712,14 +979,24 @@ mod tests {
     #[test]
     fn height_and_memory_are_in_proportion_for_keys_of_any_length() {
         const KEYS: usize = 2000;
-        for (bytes, stride) in [60, 120, 254, 255, 5000].into_iter().flat_map(|bytes| [1, KEYS - 1, 777].map(|stride| (bytes, stride))) {
+        for (bytes, stride) in [60, 120, 254, 255, 5000]
+            .into_iter()
+            .flat_map(|bytes| [1, KEYS - 1, 777].map(|stride| (bytes, stride)))
+        {
             let (mut heap, mut names) = (Heap::new(), HeapBTree::<false>::default());
             let keys = (0..KEYS).map(|i| format!("{:0bytes$}", i * stride % KEYS));
             for key in keys.clone() {
                 names.insert(&mut heap, key.as_bytes(), 0);
-                assert!(BTreeBlock::read::<false>(heap.mem(), names.top).level <= 5, "keys of {bytes} bytes");
+                assert!(
+                    BTreeBlock::read::<false>(heap.mem(), names.top).level <= 5,
+                    "keys of {bytes} bytes"
+                );
             }
-            assert!(heap.used_bytes() < 3 * KEYS * bytes, "{} bytes for keys of {bytes}", heap.used_bytes());
+            assert!(
+                heap.used_bytes() < 3 * KEYS * bytes,
+                "{} bytes for keys of {bytes}",
+                heap.used_bytes()
+            );
             names.remove(&mut heap, keys);
             assert_eq!(heap.used_bytes(), 0);
         }
@@ -731,7 +1008,11 @@ mod tests {
         for i in 0..100_000 {
             names.insert(&mut heap, format!("n-{i:010}").as_bytes(), 0);
         }
-        assert!(heap.used_bytes() < 100_000 * 17, "{} bytes", heap.used_bytes());
+        assert!(
+            heap.used_bytes() < 100_000 * 17,
+            "{} bytes",
+            heap.used_bytes()
+        );
         assert_eq!(names.iter(heap.mem()).count(), 100_000);
     }
 }

@@ -1,4 +1,5 @@
-//! ZooKeeper's encoding of a node's owner field. The older TTL encoding of ZooKeeper 3.5.3 is not supported.
+//! ZooKeeper's encoding of a node's owner field. The older TTL encoding of ZooKeeper 3.5.3 is not
+//! supported.
 
 /// The owner field of a container.
 pub const CONTAINER: i64 = i64::MIN;
@@ -15,12 +16,14 @@ pub enum NodeOwner {
     Session(i64),
     /// A container, deleted after its last child.
     Container,
-    /// A TTL node, deleted when it has no children and has not been modified for this many milliseconds.
+    /// A TTL node, deleted when it has no children and has not been modified for this many
+    /// milliseconds.
     Ttl(i64),
 }
 
 impl NodeOwner {
-    /// Decodes the raw field. An extended type with an unknown feature number is treated as a session, as in ZooKeeper.
+    /// Decodes the raw field. An extended type with an unknown feature number is treated as a
+    /// session, as in ZooKeeper.
     pub fn of(raw: i64) -> NodeOwner {
         match raw {
             0 => NodeOwner::None,

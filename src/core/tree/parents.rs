@@ -1,7 +1,8 @@
 //! Parents whose children are being created or deleted.
 //!
-//! Each such change also changes the parent's stat, and siblings often change together. The first change therefore *opens* the parent,
-//! which takes it out of the digest and the reap index. It returns to both when it is closed, at the latest when the state is settled.
+//! Each such change also changes the parent's stat, and siblings often change together. The first
+//! change therefore *opens* the parent, which takes it out of the digest and the reap index. It
+//! returns to both when it is closed, at the latest when the state is settled.
 
 use super::TreeState;
 use super::nodes::NodeExtra;

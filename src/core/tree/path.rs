@@ -1,7 +1,8 @@
 //! Validation, splitting and hashing of paths.
 //!
-//! A path is an absolute, `/`-separated UTF-8 string without a trailing slash; `/` alone is the root. Only the client's frame size limits
-//! its length. Paths are never normalized: an invalid path matches no node.
+//! A path is an absolute, `/`-separated UTF-8 string without a trailing slash; `/` alone is the
+//! root. Only the client's frame size limits its length. Paths are never normalized: an invalid
+//! path matches no node.
 
 pub use falconer_wire::path::{ROOT, validate};
 
@@ -17,8 +18,8 @@ pub fn is_special(path: &str) -> bool {
     matches!(path, ROOT | "/zookeeper" | "/zookeeper/quota" | CONFIG)
 }
 
-/// Returns the xxh3-64 hash of the path, for transactions and digests. It is unkeyed, so clients can construct collisions: do not use it
-/// for hash tables.
+/// Returns the xxh3-64 hash of the path, for transactions and digests. It is unkeyed, so clients
+/// can construct collisions: do not use it for hash tables.
 pub fn hash(path: &str) -> u64 {
     xxh3_64(path.as_bytes())
 }
@@ -34,7 +35,10 @@ impl<'p> HashedPath<'p> {
     pub(super) const EMPTY: HashedPath<'static> = HashedPath { path: "", hash: 0 };
 
     pub(super) fn of(path: &'p str) -> HashedPath<'p> {
-        HashedPath { path, hash: hash(path) }
+        HashedPath {
+            path,
+            hash: hash(path),
+        }
     }
 }
 
@@ -61,7 +65,9 @@ pub(crate) fn last_slash(mut path: &[u8]) -> Option<usize> {
 /// Returns the parent path (`/` for `/a`), or `None` for the root and for a string without a slash.
 #[inline]
 pub fn parent(path: &str) -> Option<&str> {
-    last_slash(path.as_bytes()).filter(|_| path.len() > 1).map(|at| &path[..at.max(1)])
+    last_slash(path.as_bytes())
+        .filter(|_| path.len() > 1)
+        .map(|at| &path[..at.max(1)])
 }
 
 /// The last component: `b` for `/a/b`, empty for the root.
@@ -71,13 +77,18 @@ pub fn name(path: &str) -> &str {
 
 /// Returns whether `path` is `ancestor` or one of its descendants.
 pub fn is_within(path: &str, ancestor: &str) -> bool {
-    ancestor == ROOT || path.strip_prefix(ancestor).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    ancestor == ROOT
+        || path
+            .strip_prefix(ancestor)
+            .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// Returns the number of nodes that this path counts as against the limit on deletions per transaction.
+/// Returns the number of nodes that this path counts as against the limit on deletions per
+/// transaction.
 ///
-/// A deletion builds each full path and updates every ancestor, so the weight is 1 plus 1 per 256 bytes, with each level counting as 16
-/// bytes. Sums of weights may wrap, but not for as few nodes as one transaction may delete.
+/// A deletion builds each full path and updates every ancestor, so the weight is 1 plus 1 per 256
+/// bytes, with each level counting as 16 bytes. Sums of weights may wrap, but not for as few nodes
+/// as one transaction may delete.
 pub fn weight(path: &str) -> u32 {
     const WEIGHT_MAX: usize = u32::MAX as usize / REMOVE_NODES_MAX;
     (1 + (path.len() + 16 * levels(path)) / 256).min(WEIGHT_MAX) as u32
@@ -88,20 +99,25 @@ pub fn levels(path: &str) -> usize {
     count_slashes(path.as_bytes())
 }
 
-/// Counts in sixteen lanes, which compiles to vector instructions. The last chunk may overlap the previous one.
+/// Counts in sixteen lanes, which compiles to vector instructions. The last chunk may overlap the
+/// previous one.
 #[inline]
 pub(crate) fn count_slashes(path: &[u8]) -> usize {
     const TAIL: &[u8; 32] = b"\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x01\x01\x01\x01\x01\x01\x01\x01\x01\x01\x01\x01\x01\x01\x01\x01";
-    let Some(last) = path.last_chunk::<16>().filter(|_| path.len() < 256) else { return memchr::memchr_iter(b'/', path).count() };
+    let Some(last) = path.last_chunk::<16>().filter(|_| path.len() < 256) else {
+        return memchr::memchr_iter(b'/', path).count();
+    };
     let (chunks, rest) = path.as_chunks::<16>();
-    let mut lanes: [u8; 16] = std::array::from_fn(|lane| u8::from(last[lane] == b'/') & TAIL[rest.len() + lane]);
+    let mut lanes: [u8; 16] =
+        std::array::from_fn(|lane| u8::from(last[lane] == b'/') & TAIL[rest.len() + lane]);
     for chunk in chunks {
         lanes = std::array::from_fn(|lane| lanes[lane] + u8::from(chunk[lane] == b'/'));
     }
     lanes.iter().sum::<u8>().into()
 }
 
-/// Returns the suffix of a sequential node: the parent's number of child creations, formatted as Java's `%010d`.
+/// Returns the suffix of a sequential node: the parent's number of child creations, formatted as
+/// Java's `%010d`.
 pub fn sequential_suffix(creates: i32) -> String {
     format!("{creates:010}")
 }
@@ -153,10 +169,19 @@ mod tests {
 
     #[test]
     fn suffixes_look_like_javas() {
-        assert_eq!([42, u32::MAX].map(|creates| sequential("/n-", creates)), ["/n-0000000042", "/n-4294967295"]);
+        assert_eq!(
+            [42, u32::MAX].map(|creates| sequential("/n-", creates)),
+            ["/n-0000000042", "/n-4294967295"]
+        );
         assert_eq!(
             [0, 42, i32::MAX, -1, i32::MIN].map(sequential_suffix),
-            ["0000000000", "0000000042", "2147483647", "-000000001", "-2147483648"]
+            [
+                "0000000000",
+                "0000000042",
+                "2147483647",
+                "-000000001",
+                "-2147483648"
+            ]
         );
     }
 }

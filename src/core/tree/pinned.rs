@@ -1,4 +1,5 @@
-//! Tells the holders of old views when the memory that they pin runs short. `sequencer::pinned` decides when that is.
+//! Tells the holders of old views when the memory that they pin runs short. `sequencer::pinned`
+//! decides when that is.
 
 use super::TreeView;
 use std::sync::Arc;
@@ -20,13 +21,15 @@ struct RecallMarks {
 }
 
 impl TreeView {
-    /// Returns the part of [`super::TreeState::memory_bytes`] that only older views reached when this one was published.
+    /// Returns the part of [`super::TreeState::memory_bytes`] that only older views reached when
+    /// this one was published.
     #[doc(hidden)]
     pub fn pinned_bytes(&self) -> usize {
         self.pinned.bytes
     }
 
-    /// Whether the holder must stop waiting for anything remote, and either finish at once or drop this view.
+    /// Whether the holder must stop waiting for anything remote, and either finish at once or drop
+    /// this view.
     #[doc(hidden)]
     pub fn is_recalled(&self) -> bool {
         self.applied().0 < self.pinned.marks.recalled_before.load(Ordering::Relaxed)
@@ -39,11 +42,17 @@ impl TreeView {
     }
 
     pub(crate) fn recall_older_views(&self) {
-        self.pinned.marks.recalled_before.store(self.applied().0, Ordering::Relaxed);
+        self.pinned
+            .marks
+            .recalled_before
+            .store(self.applied().0, Ordering::Relaxed);
     }
 
     pub(crate) fn revoke_older_views(&self) {
         self.recall_older_views();
-        self.pinned.marks.revoked_before.store(self.applied().0, Ordering::Relaxed);
+        self.pinned
+            .marks
+            .revoked_before
+            .store(self.applied().0, Ordering::Relaxed);
     }
 }

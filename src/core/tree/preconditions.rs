@@ -1,11 +1,13 @@
 //! The conditions under which a change is consistent with the tree.
 //!
-//! `apply` checks them for a single change as it finds the nodes. `multi` checks them for all changes of a multi before it applies any.
+//! `apply` checks them for a single change as it finds the nodes. `multi` checks them for all
+//! changes of a multi before it applies any.
 
 use super::path;
 use super::view::MEMBERSHIP_VERSION;
 
-/// Result of applying a change. An error says why it is inconsistent with the state, which is left unchanged.
+/// Result of applying a change. An error says why it is inconsistent with the state, which is left
+/// unchanged.
 pub(super) type ApplyResult<T> = Result<T, &'static str>;
 
 pub(super) const MISSING: &str = "node does not exist";
@@ -13,9 +15,14 @@ pub(super) const EXISTS: &str = "node already exists";
 pub(super) const HAS_CHILDREN: &str = "node has children";
 pub(super) const NO_SESSION: &str = "session does not exist";
 
-/// Checks the parent of a new node. `creates` is its number of child creations so far, and `creates_after` that in the change.
+/// Checks the parent of a new node. `creates` is its number of child creations so far, and
+/// `creates_after` that in the change.
 #[inline]
-pub(super) fn check_parent(is_ephemeral: bool, creates: u32, creates_after: u32) -> ApplyResult<()> {
+pub(super) fn check_parent(
+    is_ephemeral: bool,
+    creates: u32,
+    creates_after: u32,
+) -> ApplyResult<()> {
     if is_ephemeral {
         return Err("parent is ephemeral");
     }
@@ -27,10 +34,18 @@ pub(super) fn check_parent(is_ephemeral: bool, creates: u32, creates_after: u32)
 
 #[inline]
 pub(super) fn check_deletable(path: &str) -> ApplyResult<()> {
-    if path::is_special(path) { Err("system node cannot be deleted") } else { Ok(()) }
+    if path::is_special(path) {
+        Err("system node cannot be deleted")
+    } else {
+        Ok(())
+    }
 }
 
 #[inline]
 pub(super) fn check_new_version(path: &str, version: i32) -> ApplyResult<()> {
-    if version == MEMBERSHIP_VERSION && path == path::CONFIG { Err("setData uses the version reserved for the membership") } else { Ok(()) }
+    if version == MEMBERSHIP_VERSION && path == path::CONFIG {
+        Err("setData uses the version reserved for the membership")
+    } else {
+        Ok(())
+    }
 }

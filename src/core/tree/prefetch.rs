@@ -1,7 +1,7 @@
 //! Prefetches the nodes that upcoming requests and changes will access.
 //!
-//! A large tree does not fit in the CPU caches, so an isolated lookup spends most of its time waiting for memory. Prefetching is only a
-//! hint and never affects results.
+//! A large tree does not fit in the CPU caches, so an isolated lookup spends most of its time
+//! waiting for memory. Prefetching is only a hint and never affects results.
 
 use super::block::NONE;
 use super::ordered::HeapBTree;
@@ -14,7 +14,8 @@ use smallvec::SmallVec;
 /// Trees with fewer nodes fit in a core's caches and are not prefetched.
 const NODES_MIN: usize = 2000;
 
-/// Collects paths that are about to be looked up and prefetches them in groups. Dropping it prefetches the last group.
+/// Collects paths that are about to be looked up and prefetches them in groups. Dropping it
+/// prefetches the last group.
 pub struct PathPrefetcher<'v> {
     view: &'v TreeView,
     keys: [u64; TOGETHER],
@@ -27,17 +28,32 @@ pub struct PathPrefetcher<'v> {
 impl TreeView {
     /// Returns a prefetcher, or `None` if the tree is too small to benefit.
     pub fn prefetch(&self) -> Option<PathPrefetcher<'_>> {
-        (self.node_count() >= NODES_MIN).then(|| PathPrefetcher { view: self, keys: [0; TOGETHER], len: 0, parents: 0, last_parent: 0 })
+        (self.node_count() >= NODES_MIN).then(|| PathPrefetcher {
+            view: self,
+            keys: [0; TOGETHER],
+            len: 0,
+            parents: 0,
+            last_parent: 0,
+        })
     }
 
     /// Returns the `items` unchanged, and prefetches the nodes at their paths one group at a time.
     #[inline]
-    pub(crate) fn prefetching<T>(&self, items: impl Iterator<Item = T>, path: impl Fn(&T) -> &str) -> impl Iterator<Item = T> {
+    pub(crate) fn prefetching<T>(
+        &self,
+        items: impl Iterator<Item = T>,
+        path: impl Fn(&T) -> &str,
+    ) -> impl Iterator<Item = T> {
         let (mut items, mut group, mut next) = (items.fuse(), [const { None }; TOGETHER], TOGETHER);
         std::iter::from_fn(move || {
             if next == TOGETHER {
-                let Some(mut prefetch) = self.prefetch() else { return items.next() };
-                group.iter_mut().zip(&mut items).for_each(|(slot, item)| prefetch.add(path(slot.insert(item)).as_bytes()));
+                let Some(mut prefetch) = self.prefetch() else {
+                    return items.next();
+                };
+                group
+                    .iter_mut()
+                    .zip(&mut items)
+                    .for_each(|(slot, item)| prefetch.add(path(slot.insert(item)).as_bytes()));
                 next = 0;
             }
             next += 1;
@@ -45,9 +61,14 @@ impl TreeView {
         })
     }
 
-    /// Call before each operation of a multi is validated. Continues where [`PathPrefetcher::add_write`] has stopped.
+    /// Call before each operation of a multi is validated. Continues where
+    /// [`PathPrefetcher::add_write`] has stopped.
     #[inline]
-    pub(crate) fn prefetch_in_request<'r>(&self, writes: &mut impl Iterator<Item = NodeWrite<'r>>, index: usize) {
+    pub(crate) fn prefetch_in_request<'r>(
+        &self,
+        writes: &mut impl Iterator<Item = NodeWrite<'r>>,
+        index: usize,
+    ) {
         if index > 0
             && index.is_multiple_of(TOGETHER)
             && let Some(mut prefetch) = self.prefetch()
@@ -64,8 +85,8 @@ impl PathPrefetcher<'_> {
         self.add_key(self.view.root.nodes.key(path));
     }
 
-    /// Adds the nodes that validating a request reads. Only the start of a long multi would stay in the cache. Returns the number of
-    /// operations that it covers.
+    /// Adds the nodes that validating a request reads. Only the start of a long multi would stay in
+    /// the cache. Returns the number of operations that it covers.
     #[inline]
     pub(crate) fn add_write(&mut self, op: i32, body: &[u8]) -> usize {
         self.add_group(NodeWrite::all(op, body))
@@ -80,7 +101,11 @@ impl PathPrefetcher<'_> {
                 self.add(write.path);
             }
             if write.changes_parent() {
-                let key = self.view.root.nodes.key(&write.path[..path::last_slash(write.path).unwrap_or(0)]);
+                let key = self
+                    .view
+                    .root
+                    .nodes
+                    .key(&write.path[..path::last_slash(write.path).unwrap_or(0)]);
                 if std::mem::replace(&mut self.last_parent, key) != key {
                     self.parents += 1;
                     self.add_key(key);
@@ -118,22 +143,30 @@ impl Drop for PathPrefetcher<'_> {
     }
 }
 
-/// Prepares the paths of a sequence of transactions in groups, and prefetches what applying them reads.
+/// Prepares the paths of a sequence of transactions in groups, and prefetches what applying them
+/// reads.
 pub(crate) struct TxnPrefetcher<'t, I: Iterator> {
     /// The changes of each transaction that has not been prefetched yet.
     upcoming: std::iter::Peekable<I>,
     paths: [ChangePath<'t>; TOGETHER],
-    /// The number of paths of each transaction in the group that is not applied yet, last first, and the position of the next path.
+    /// The number of paths of each transaction in the group that is not applied yet, last first,
+    /// and the position of the next path.
     counts: SmallVec<[u8; TOGETHER]>,
     next: usize,
 }
 
 impl<'t, I: Iterator<Item = &'t [ArchivedChange<'t>]>> TxnPrefetcher<'t, I> {
     pub(crate) fn new(txns: I) -> Self {
-        TxnPrefetcher { upcoming: txns.peekable(), paths: [ChangePath::EMPTY; TOGETHER], counts: SmallVec::new(), next: 0 }
+        TxnPrefetcher {
+            upcoming: txns.peekable(),
+            paths: [ChangePath::EMPTY; TOGETHER],
+            counts: SmallVec::new(),
+            next: 0,
+        }
     }
 
-    /// Call before applying each transaction. Returns the paths of its changes, or none for a long multi.
+    /// Call before applying each transaction. Returns the paths of its changes, or none for a long
+    /// multi.
     #[inline]
     pub(crate) fn step(&mut self, state: &TreeState) -> &mut [ChangePath<'t>] {
         if self.counts.is_empty() {
@@ -146,7 +179,10 @@ impl<'t, I: Iterator<Item = &'t [ArchivedChange<'t>]>> TxnPrefetcher<'t, I> {
 
     fn prepare_group(&mut self, state: &TreeState) {
         let mut len = 0;
-        while let Some(changes) = self.upcoming.next_if(|changes| len + changes.len() <= TOGETHER && self.counts.len() < TOGETHER) {
+        while let Some(changes) = self
+            .upcoming
+            .next_if(|changes| len + changes.len() <= TOGETHER && self.counts.len() < TOGETHER)
+        {
             for change in changes {
                 (self.paths[len], len) = (ChangePath::of(state, change), len + 1);
             }
@@ -170,18 +206,28 @@ impl TreeState {
         }
     }
 
-    /// Prefetches the nodes of up to [`TOGETHER`] changes. For creates and deletes, also prefetches the parents and their child lists.
+    /// Prefetches the nodes of up to [`TOGETHER`] changes. For creates and deletes, also prefetches
+    /// the parents and their child lists.
     fn prefetch_changes(&self, paths: &[ChangePath<'_>]) {
         if paths.len() < 2 || self.node_count() < NODES_MIN {
             return;
         }
         let (nodes, mem) = (&self.root.nodes, self.heap.mem());
-        let (mut keys, mut numbers, mut searches) = ([0; TOGETHER], [NONE; TOGETHER], [(HeapBTree::default(), &[][..]); TOGETHER]);
+        let (mut keys, mut numbers, mut searches) = (
+            [0; TOGETHER],
+            [NONE; TOGETHER],
+            [(HeapBTree::default(), &[][..]); TOGETHER],
+        );
         let (mut parents, mut last_parent) = (0, 0);
         for (path, key) in paths.iter().zip(&mut keys) {
             *key = path.key;
-            if path.has_parent() && std::mem::replace(&mut last_parent, path.parent.hash) != path.parent.hash {
-                (numbers[parents], searches[parents].1) = (self.parent_numbers.guess(path.parent), path.name().as_bytes());
+            if path.has_parent()
+                && std::mem::replace(&mut last_parent, path.parent.hash) != path.parent.hash
+            {
+                (numbers[parents], searches[parents].1) = (
+                    self.parent_numbers.guess(path.parent),
+                    path.name().as_bytes(),
+                );
                 parents += 1;
             }
         }
@@ -206,13 +252,20 @@ pub struct ChangePrefetcher<I> {
 
 impl TreeState {
     /// Returns a prefetcher for the transactions of one batch.
-    pub fn ahead<'t, I: Iterator<Item = &'t ArchivedTxn<'t>>>(txns: I) -> ChangePrefetcher<impl Iterator<Item = Option<&'t str>>> {
+    pub fn ahead<'t, I: Iterator<Item = &'t ArchivedTxn<'t>>>(
+        txns: I,
+    ) -> ChangePrefetcher<impl Iterator<Item = Option<&'t str>>> {
         use ArchivedChange::{Create, Delete, SetData};
         let upcoming = txns.map(|txn| match &txn.op {
-            ArchivedOp::Change(Create { path, .. } | Delete { path, .. } | SetData { path, .. }) => Some(&**path),
+            ArchivedOp::Change(
+                Create { path, .. } | Delete { path, .. } | SetData { path, .. },
+            ) => Some(&**path),
             _ => None,
         });
-        ChangePrefetcher { upcoming, position: 0 }
+        ChangePrefetcher {
+            upcoming,
+            position: 0,
+        }
     }
 }
 
@@ -222,7 +275,9 @@ impl<'p, I: Iterator<Item = Option<&'p str>>> ChangePrefetcher<I> {
         if self.position.is_multiple_of(TOGETHER) {
             let mut prefetch = state.prefetch();
             for path in self.upcoming.by_ref().take(TOGETHER).flatten() {
-                prefetch.iter_mut().for_each(|prefetch| prefetch.add(path.as_bytes()));
+                prefetch
+                    .iter_mut()
+                    .for_each(|prefetch| prefetch.add(path.as_bytes()));
             }
         }
         self.position += 1;
@@ -237,10 +292,22 @@ mod tests {
 
     #[test]
     fn prefetching_returns_every_item_in_order() {
-        let create = |path, parent_creates| OwnedChange::Create { path, data: None, acl: 0, owner: 0, parent_creates };
-        let changes = (1..=NODES_MIN as u32 / 2).flat_map(|n| [create(format!("/{n}"), n), create(format!("/{n}/a"), 1)]);
-        let (mut state, batch) = (TreeState::new(false), batch_of(Zxid::new(1, 1), &OwnedOp::Multi(changes.collect())));
-        batch.txns().for_each(|txn| state.apply(txn, &mut Default::default(), Default::default()));
+        let create = |path, parent_creates| OwnedChange::Create {
+            path,
+            data: None,
+            acl: 0,
+            owner: 0,
+            parent_creates,
+        };
+        let changes = (1..=NODES_MIN as u32 / 2)
+            .flat_map(|n| [create(format!("/{n}"), n), create(format!("/{n}/a"), 1)]);
+        let (mut state, batch) = (
+            TreeState::new(false),
+            batch_of(Zxid::new(1, 1), &OwnedOp::Multi(changes.collect())),
+        );
+        batch
+            .txns()
+            .for_each(|txn| state.apply(txn, &mut Default::default(), Default::default()));
         assert!(state.prefetch().is_some());
         for count in [0, 1, TOGETHER, TOGETHER + 1, 3 * TOGETHER - 1] {
             let paths = (0..count).map(|n| format!("/{n}/a"));

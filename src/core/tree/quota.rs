@@ -1,10 +1,12 @@
 //! Quota accounting, compatible with ZooKeeper. Prepare enforces the limits.
 //!
-//! Creating `/zookeeper/quota/a/b/zookeeper_limits` sets a quota on the subtree `/a/b`, and the sibling `zookeeper_stats` tracks the
-//! subtree's usage. With nested quotas, a node counts only towards the innermost. `/` cannot have a quota.
+//! Creating `/zookeeper/quota/a/b/zookeeper_limits` sets a quota on the subtree `/a/b`, and the
+//! sibling `zookeeper_stats` tracks the subtree's usage. With nested quotas, a node counts only
+//! towards the innermost. `/` cannot have a quota.
 //!
-//! The stats node's data is updated in place: version and zxid stay the same, no watch fires, and the digest excludes it. Usage is stored
-//! nowhere else, so snapshots carry it and all servers agree on it.
+//! The stats node's data is updated in place: version and zxid stay the same, no watch fires, and
+//! the digest excludes it. Usage is stored nowhere else, so snapshots carry it and all servers
+//! agree on it.
 
 use super::nodes::NodeLocation;
 use super::{TreeState, TreeView};
@@ -17,10 +19,12 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 const QUOTA_ROOT: &str = "/zookeeper/quota";
 const LIMITS: &str = "/zookeeper_limits";
 const STATS: &str = "/zookeeper_stats";
-/// Maximum length of a limits or stats text, which is parsed on every counted write. ZooKeeper's tools write at most half as much.
+/// Maximum length of a limits or stats text, which is parsed on every counted write. ZooKeeper's
+/// tools write at most half as much.
 const TEXT_BYTES_MAX: usize = 256;
 
-/// Returns the subtree that the quota node `path` applies to, if `path` ends in `name` (which includes its slash). `None` for `/`.
+/// Returns the subtree that the quota node `path` applies to, if `path` ends in `name` (which
+/// includes its slash). `None` for `/`.
 #[inline]
 fn subtree<'a>(path: &'a str, name: &str) -> Option<&'a str> {
     let below = path.strip_prefix(QUOTA_ROOT)?.strip_suffix(name)?;
@@ -47,19 +51,33 @@ pub struct QuotaValues {
 }
 
 impl QuotaValues {
-    const NONE: QuotaValues = QuotaValues { count: -1, bytes: -1, count_hard: -1, bytes_hard: -1 };
+    const NONE: QuotaValues = QuotaValues {
+        count: -1,
+        bytes: -1,
+        count_hard: -1,
+        bytes_hard: -1,
+    };
 
-    /// Parses `count=1,bytes=2`, optionally followed by ZooKeeper's `=;byteHardLimit=3;countHardLimit=4`. Unknown names are ignored.
-    /// Returns `None` if a number is invalid or the text is too long.
+    /// Parses `count=1,bytes=2`, optionally followed by ZooKeeper's
+    /// `=;byteHardLimit=3;countHardLimit=4`. Unknown names are ignored. Returns `None` if a number
+    /// is invalid or the text is too long.
     pub fn parse(text: &[u8]) -> Option<QuotaValues> {
         if text.len() > TEXT_BYTES_MAX {
             return None;
         }
         let mut track = QuotaValues::NONE;
-        for pair in std::str::from_utf8(text).ok()?.split([',', ';']).filter(|pair| !pair.is_empty()) {
+        for pair in std::str::from_utf8(text)
+            .ok()?
+            .split([',', ';'])
+            .filter(|pair| !pair.is_empty())
+        {
             let mut parts = pair.split('=');
             let (name, value) = (parts.next()?, parts.next().unwrap_or(""));
-            let value = if value.is_empty() { -1 } else { value.trim().parse().ok()? };
+            let value = if value.is_empty() {
+                -1
+            } else {
+                value.trim().parse().ok()?
+            };
             match name.trim() {
                 "count" => track.count = value,
                 "bytes" => track.bytes = value,
@@ -107,7 +125,8 @@ pub(super) struct PendingQuotaUsage {
 /// The index is split into this many maps, so that a change copies only a small part of it.
 const PARTS: usize = 256;
 
-/// All quotas, indexed by the root of their subtree. Versions of the tree share the unchanged parts.
+/// All quotas, indexed by the root of their subtree. Versions of the tree share the unchanged
+/// parts.
 #[derive(Clone)]
 pub(super) struct Quotas {
     index: Arc<QuotaIndex>,
@@ -120,7 +139,8 @@ struct QuotaIndex {
     /// Secret key of the hash that selects a part.
     seed: u64,
     parts: Vec<Arc<BTreeMap<Arc<str>, QuotaNodes>>>,
-    /// Number of quota roots per path length. Only prefixes of these lengths, few in practice, are looked up.
+    /// Number of quota roots per path length. Only prefixes of these lengths, few in practice, are
+    /// looked up.
     lengths: BTreeMap<usize, usize>,
 }
 
@@ -143,7 +163,14 @@ fn root_bytes(limits: &str) -> usize {
 impl Quotas {
     pub(super) fn new(seed: u64) -> Quotas {
         let empty = Arc::new(BTreeMap::new());
-        Quotas { index: Arc::new(QuotaIndex { seed, parts: vec![empty; PARTS], lengths: BTreeMap::new() }), bytes: 0 }
+        Quotas {
+            index: Arc::new(QuotaIndex {
+                seed,
+                parts: vec![empty; PARTS],
+                lengths: BTreeMap::new(),
+            }),
+            bytes: 0,
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -152,9 +179,14 @@ impl Quotas {
 
     /// Registers a quota if the node that was created or loaded from a snapshot is a limits node.
     pub(super) fn node_created(&mut self, limits: &str) {
-        let Some(top) = subtree(limits, LIMITS) else { return };
+        let Some(top) = subtree(limits, LIMITS) else {
+            return;
+        };
         let stats = format!("{QUOTA_ROOT}{top}{STATS}");
-        let root = QuotaNodes { limits: limits.into(), stats: stats.into() };
+        let root = QuotaNodes {
+            limits: limits.into(),
+            stats: stats.into(),
+        };
         let index = Arc::make_mut(&mut self.index);
         index.part_mut(top).insert(top.into(), root);
         self.bytes += root_bytes(limits);
@@ -163,11 +195,16 @@ impl Quotas {
 
     /// Removes a quota if the deleted node is a limits node.
     pub(super) fn node_deleted(&mut self, limits: &str) {
-        let Some(top) = subtree(limits, LIMITS) else { return };
+        let Some(top) = subtree(limits, LIMITS) else {
+            return;
+        };
         let index = Arc::make_mut(&mut self.index);
         if index.part_mut(top).remove(top).is_some() {
             self.bytes -= root_bytes(limits);
-            let held = index.lengths.get_mut(&top.len()).expect("every quota root is counted");
+            let held = index
+                .lengths
+                .get_mut(&top.len())
+                .expect("every quota root is counted");
             *held -= 1;
             if *held == 0 {
                 index.lengths.remove(&top.len());
@@ -181,14 +218,24 @@ impl Quotas {
         if self.is_empty() {
             return None;
         }
-        let borders = self.index.lengths.range(..=path.len()).rev().map(|(len, _)| *len);
-        let tops = borders.filter(|len| *len == path.len() || path.as_bytes()[*len] == b'/').map(|len| &path[..len]);
-        tops.flat_map(|top| self.index.parts[self.index.part_of(top)].get_key_value(top)).map(|(top, root)| (&**top, root)).next()
+        let borders = self
+            .index
+            .lengths
+            .range(..=path.len())
+            .rev()
+            .map(|(len, _)| *len);
+        let tops = borders
+            .filter(|len| *len == path.len() || path.as_bytes()[*len] == b'/')
+            .map(|len| &path[..len]);
+        tops.flat_map(|top| self.index.parts[self.index.part_of(top)].get_key_value(top))
+            .map(|(top, root)| (&**top, root))
+            .next()
     }
 }
 
 impl TreeView {
-    /// Returns the innermost quota that covers `path`, which need not exist. `None` if there is none or its nodes cannot be parsed.
+    /// Returns the innermost quota that covers `path`, which need not exist. `None` if there is
+    /// none or its nodes cannot be parsed.
     pub fn quota(&self, path: &str) -> Option<Quota<'_>> {
         let (top, root) = self.quotas.covering(path)?;
         let limits = QuotaValues::parse(self.find(&root.limits)?.data()?)?;
@@ -216,11 +263,24 @@ impl TreeState {
         }
     }
 
-    /// Like `count_in_quota`, but accumulates consecutive changes under the same quota in `uncounted`.
+    /// Like `count_in_quota`, but accumulates consecutive changes under the same quota in
+    /// `uncounted`.
     #[inline]
-    pub(super) fn count_later(&mut self, uncounted: &mut PendingQuotaUsage, path: &str, nodes: i64, bytes: i64) {
-        let Some((_, root)) = self.quotas.covering(path) else { return };
-        if !uncounted.stats.as_ref().is_some_and(|stats| Arc::ptr_eq(stats, &root.stats)) {
+    pub(super) fn count_later(
+        &mut self,
+        uncounted: &mut PendingQuotaUsage,
+        path: &str,
+        nodes: i64,
+        bytes: i64,
+    ) {
+        let Some((_, root)) = self.quotas.covering(path) else {
+            return;
+        };
+        if !uncounted
+            .stats
+            .as_ref()
+            .is_some_and(|stats| Arc::ptr_eq(stats, &root.stats))
+        {
             let stats = root.stats.clone();
             self.count_now(uncounted);
             uncounted.stats = Some(stats);
@@ -231,30 +291,64 @@ impl TreeState {
     /// Writes the accumulated changes to the stats node, which moves its block.
     #[inline]
     pub(super) fn count_now(&mut self, uncounted: &mut PendingQuotaUsage) {
-        if let PendingQuotaUsage { stats: Some(stats), nodes, bytes } = std::mem::take(uncounted) {
+        if let PendingQuotaUsage {
+            stats: Some(stats),
+            nodes,
+            bytes,
+        } = std::mem::take(uncounted)
+        {
             self.add_usage(&stats, nodes, bytes);
         }
     }
 
     fn add_usage(&mut self, stats: &str, nodes: i64, bytes: i64) {
-        let Some(location) = self.locate_existing(stats) else { return };
-        let Some(mut sums) = self.node(location.handle).data().and_then(QuotaValues::parse) else { return };
+        let Some(location) = self.locate_existing(stats) else {
+            return;
+        };
+        let Some(mut sums) = self
+            .node(location.handle)
+            .data()
+            .and_then(QuotaValues::parse)
+        else {
+            return;
+        };
         // Clients can write any number to a stats node, so the sums may wrap.
         sums.count = sums.count.wrapping_add(nodes);
         sums.bytes = sums.bytes.wrapping_add(bytes);
         self.set_stats(location, stats, &sums);
     }
 
-    /// Initializes a newly created stats node with the usage of its subtree. Does nothing for other nodes.
+    /// Initializes a newly created stats node with the usage of its subtree. Does nothing for other
+    /// nodes.
     pub(super) fn recount(&mut self, location: NodeLocation, stats: &str) {
-        let Some(top) = subtree(stats, STATS) else { return };
+        let Some(top) = subtree(stats, STATS) else {
+            return;
+        };
         self.write_totals();
-        let (count, bytes) = self.find(top).map_or((0, 0), |node| (1 + i64::from(node.descendants()), node.subtree_bytes() as i64));
-        self.set_stats(location, stats, &QuotaValues { count, bytes, ..QuotaValues::NONE });
+        let (count, bytes) = self.find(top).map_or((0, 0), |node| {
+            (
+                1 + i64::from(node.descendants()),
+                node.subtree_bytes() as i64,
+            )
+        });
+        self.set_stats(
+            location,
+            stats,
+            &QuotaValues {
+                count,
+                bytes,
+                ..QuotaValues::NONE
+            },
+        );
     }
 
     fn set_stats(&mut self, mut location: NodeLocation, stats: &str, sums: &QuotaValues) {
         let fields = self.node(location.handle).node().fields();
-        self.replace_data(&mut location, stats, &fields, Some(sums.to_string().as_bytes()));
+        self.replace_data(
+            &mut location,
+            stats,
+            &fields,
+            Some(sums.to_string().as_bytes()),
+        );
     }
 }

@@ -18,7 +18,8 @@ enum QuotaTestChange {
     SetData(String, usize),
 }
 
-/// A direct implementation of ZooKeeper's rules that tracks each node's data length and each quota's usage.
+/// A direct implementation of ZooKeeper's rules that tracks each node's data length and each
+/// quota's usage.
 #[derive(Clone, Default)]
 struct QuotaModel {
     nodes: BTreeMap<String, usize>,
@@ -40,13 +41,23 @@ fn stats(top: &str) -> String {
 
 impl QuotaModel {
     fn new() -> QuotaModel {
-        let nodes = ["/", "/zookeeper", "/zookeeper/quota", "/zookeeper/config"].map(|path| (path.to_string(), 0));
-        QuotaModel { nodes: nodes.into(), zxid: Zxid::begin(1), ..QuotaModel::default() }
+        let nodes = ["/", "/zookeeper", "/zookeeper/quota", "/zookeeper/config"]
+            .map(|path| (path.to_string(), 0));
+        QuotaModel {
+            nodes: nodes.into(),
+            zxid: Zxid::begin(1),
+            ..QuotaModel::default()
+        }
     }
 
     fn count(&mut self, path: &str, nodes: i64, bytes: i64) {
-        let over = |top: &&&str| path::is_within(path, top) && self.nodes.contains_key(&limits(top));
-        let innermost = TOPS.iter().filter(over).max_by_key(|top| top.len()).copied();
+        let over =
+            |top: &&&str| path::is_within(path, top) && self.nodes.contains_key(&limits(top));
+        let innermost = TOPS
+            .iter()
+            .filter(over)
+            .max_by_key(|top| top.len())
+            .copied();
         if let Some((count, sum)) = innermost.and_then(|top| self.sums.get_mut(top)) {
             (*count, *sum) = (*count + nodes, *sum + bytes);
         }
@@ -57,22 +68,41 @@ impl QuotaModel {
         let parent = |path: &str| path::parent(path).unwrap().to_string();
         let data = [b'x'; 100];
         let change = match intent {
-            QuotaTestChange::Create(path, len) if !self.nodes.contains_key(path) && self.nodes.contains_key(&parent(path)) => {
+            QuotaTestChange::Create(path, len)
+                if !self.nodes.contains_key(path) && self.nodes.contains_key(&parent(path)) =>
+            {
                 let creates = self.creates.entry(parent(path)).or_default();
                 *creates += 1;
                 let parent_creates = *creates;
                 self.nodes.insert(path.clone(), *len);
                 if let Some(top) = TOPS.iter().find(|top| stats(top) == *path) {
-                    let below = self.nodes.iter().filter(|(path, _)| path::is_within(path, top));
-                    let sums = below.fold((0, 0), |(count, bytes), (_, len)| (count + 1, bytes + *len as i64));
+                    let below = self
+                        .nodes
+                        .iter()
+                        .filter(|(path, _)| path::is_within(path, top));
+                    let sums = below.fold((0, 0), |(count, bytes), (_, len)| {
+                        (count + 1, bytes + *len as i64)
+                    });
                     self.sums.insert(top.to_string(), sums);
                 }
                 self.count(path, 1, *len as i64);
                 let data = Some(&data[..*len]);
-                Change::Create { path, path_hash: path::hash(path), data, acl: None, owner: 0, parent_creates, with_stat: true }
+                Change::Create {
+                    path,
+                    path_hash: path::hash(path),
+                    data,
+                    acl: None,
+                    owner: 0,
+                    parent_creates,
+                    with_stat: true,
+                }
             }
             QuotaTestChange::Delete(path)
-                if self.nodes.contains_key(path) && !self.nodes.keys().any(|other| other != path && path::is_within(other, path)) =>
+                if self.nodes.contains_key(path)
+                    && !self
+                        .nodes
+                        .keys()
+                        .any(|other| other != path && path::is_within(other, path)) =>
             {
                 let len = self.nodes.remove(path).unwrap();
                 self.creates.remove(path);
@@ -81,14 +111,22 @@ impl QuotaModel {
                     self.sums.remove(*top);
                 }
                 self.count(path, -1, -(len as i64));
-                Change::Delete { path, path_hash: path::hash(path) }
+                Change::Delete {
+                    path,
+                    path_hash: path::hash(path),
+                }
             }
             QuotaTestChange::SetData(path, len) if self.nodes.contains_key(path) => {
                 let old = self.nodes.insert(path.clone(), *len).unwrap();
                 self.count(path, 0, *len as i64 - old as i64);
                 let version = self.versions.entry(path.clone()).or_default();
                 *version += 1;
-                Change::SetData { path, path_hash: path::hash(path), data: Some(&data[..*len]), version: *version }
+                Change::SetData {
+                    path,
+                    path_hash: path::hash(path),
+                    data: Some(&data[..*len]),
+                    version: *version,
+                }
             }
             _ => return,
         };
@@ -98,14 +136,25 @@ impl QuotaModel {
 
     fn assert_equals(&self, state: &TreeState) {
         for top in TOPS {
-            let text = self.sums.get(top).map(|(count, bytes)| format!("count={count},bytes={bytes}").into_bytes());
-            assert_eq!(state.find(&stats(top)).and_then(|node| node.data().map(<[u8]>::to_vec)), text, "{top}");
+            let text = self
+                .sums
+                .get(top)
+                .map(|(count, bytes)| format!("count={count},bytes={bytes}").into_bytes());
+            assert_eq!(
+                state
+                    .find(&stats(top))
+                    .and_then(|node| node.data().map(<[u8]>::to_vec)),
+                text,
+                "{top}"
+            );
         }
         assert_eq!(state.digest(), Some(state.compute_digest()));
         let (mut bytes, mut next) = (0, Some(0));
         while let Some(at) = next {
             let (nodes, beyond) = state.part(at);
-            bytes += nodes.map(|node| (node.path().len() + node.data_bytes()) as u64).sum::<u64>();
+            bytes += nodes
+                .map(|node| (node.path().len() + node.data_bytes()) as u64)
+                .sum::<u64>();
             next = beyond;
         }
         assert_eq!(state.data_bytes(), bytes);
@@ -114,17 +163,43 @@ impl QuotaModel {
 
 fn apply(state: &mut TreeState, zxid: Zxid, op: Op<'_>) {
     let mut builder = BatchBuilder::default();
-    builder.push(&Txn { zxid, time_ms: 0, session: 1, origin: Origin::default(), op }).unwrap();
-    let batch = builder.close(9, Zxid::ZERO, 7, AlignedBuf::with_capacity(BATCH_BYTES_POOLED));
+    builder
+        .push(&Txn {
+            zxid,
+            time_ms: 0,
+            session: 1,
+            origin: Origin::default(),
+            op,
+        })
+        .unwrap();
+    let batch = builder.close(
+        9,
+        Zxid::ZERO,
+        7,
+        AlignedBuf::with_capacity(BATCH_BYTES_POOLED),
+    );
     let mut applied = ApplyOutput::default();
-    batch.txns().for_each(|txn| state.apply(txn, &mut applied, ApplyOptions { results: true, paths: true }));
+    batch.txns().for_each(|txn| {
+        state.apply(
+            txn,
+            &mut applied,
+            ApplyOptions {
+                results: true,
+                paths: true,
+            },
+        )
+    });
     // Updating a stats node produces no watch notification.
     assert!(applied.changes.len() <= 1);
 }
 
 fn path_of(pick: usize) -> String {
     let node = ["/a", "/a/b", "/a/b/x", "/a/y", "/c", "/c/z", "/d"];
-    let home = ["/zookeeper/quota/a", "/zookeeper/quota/a/b", "/zookeeper/quota/c"];
+    let home = [
+        "/zookeeper/quota/a",
+        "/zookeeper/quota/a/b",
+        "/zookeeper/quota/c",
+    ];
     match pick % 16 {
         n @ 0..=6 => node[n].into(),
         n @ 7..=9 => home[n - 7].into(),
@@ -177,10 +252,20 @@ proptest! {
 
 #[test]
 fn texts_are_read_as_zookeeper_writes_them() {
-    let track = |count, bytes, count_hard, bytes_hard| Some(QuotaValues { count, bytes, count_hard, bytes_hard });
+    let track = |count, bytes, count_hard, bytes_hard| {
+        Some(QuotaValues {
+            count,
+            bytes,
+            count_hard,
+            bytes_hard,
+        })
+    };
     for (text, read) in [
         ("count=5,bytes=100", track(5, 100, -1, -1)),
-        ("count=5,bytes=100=;byteHardLimit=7;countHardLimit=8", track(5, 100, 8, 7)),
+        (
+            "count=5,bytes=100=;byteHardLimit=7;countHardLimit=8",
+            track(5, 100, 8, 7),
+        ),
         ("count=-1,bytes=-1,countHardLimit=3", track(-1, -1, 3, -1)),
         ("count=,bytes=1", track(-1, 1, -1, -1)),
         ("", track(-1, -1, -1, -1)),
@@ -196,7 +281,14 @@ fn texts_are_read_as_zookeeper_writes_them() {
 #[test]
 fn only_the_innermost_quota_counts() {
     let (mut naive, mut state) = (QuotaModel::new(), TreeState::new(true));
-    for path in ["/a", "/a/b", "/ab", "/zookeeper/quota/a", "/zookeeper/quota/a/b", "/zookeeper/quota/zookeeper_limits"] {
+    for path in [
+        "/a",
+        "/a/b",
+        "/ab",
+        "/zookeeper/quota/a",
+        "/zookeeper/quota/a/b",
+        "/zookeeper/quota/zookeeper_limits",
+    ] {
         naive.apply_change(&QuotaTestChange::Create(path.into(), 1), &mut state);
     }
     assert!(!state.has_quotas() && state.quota("/a").is_none());
@@ -205,8 +297,18 @@ fn only_the_innermost_quota_counts() {
         naive.apply_change(&QuotaTestChange::Create(limits(top), 0), &mut state);
     }
     naive.apply_change(&QuotaTestChange::Create("/a/b/x".into(), 9), &mut state);
-    let used = |path| state.quota(path).map(|quota| (quota.top, quota.used.count, quota.used.bytes));
-    assert_eq!((used("/a"), used("/a/y")), (Some(("/a", 2, 2)), Some(("/a", 2, 2))));
-    assert_eq!((used("/a/b"), used("/a/b/x/y")), (Some(("/a/b", 2, 10)), Some(("/a/b", 2, 10))));
+    let used = |path| {
+        state
+            .quota(path)
+            .map(|quota| (quota.top, quota.used.count, quota.used.bytes))
+    };
+    assert_eq!(
+        (used("/a"), used("/a/y")),
+        (Some(("/a", 2, 2)), Some(("/a", 2, 2)))
+    );
+    assert_eq!(
+        (used("/a/b"), used("/a/b/x/y")),
+        (Some(("/a/b", 2, 10)), Some(("/a/b", 2, 10)))
+    );
     assert_eq!((used("/"), used("/ab"), used("")), (None, None, None));
 }

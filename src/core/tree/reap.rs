@@ -1,6 +1,7 @@
 //! Index of the containers and TTL nodes that the server may delete on its own.
 //!
-//! It holds only childless nodes, so finding the due ones never visits the others. Prepare checks age and emptiness again before deleting.
+//! It holds only childless nodes, so finding the due ones never visits the others. Prepare checks
+//! age and emptiness again before deleting.
 
 use super::owner::NodeOwner;
 use std::collections::BTreeSet;
@@ -18,7 +19,12 @@ pub(super) enum ReapKey {
 
 impl ReapKey {
     /// Returns `None` for a node that the server never reaps.
-    pub(super) fn of(owner: NodeOwner, creates: u32, ctime_ms: i64, mtime_ms: i64) -> Option<ReapKey> {
+    pub(super) fn of(
+        owner: NodeOwner,
+        creates: u32,
+        ctime_ms: i64,
+        mtime_ms: i64,
+    ) -> Option<ReapKey> {
         match owner {
             NodeOwner::None | NodeOwner::Session(_) => None,
             NodeOwner::Container if creates > 0 => Some(ReapKey::Now),

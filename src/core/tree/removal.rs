@@ -1,8 +1,9 @@
 //! Deletion of a node, a subtree or a session's ephemeral nodes.
 //!
-//! All other writes wait for a deletion, so shared work is batched: siblings are unlinked from their parent together, and sessions and
-//! quotas are updated once for many nodes. The order of deletion depends only on the paths, never on memory layout, so every server fires
-//! events in the same order.
+//! All other writes wait for a deletion, so shared work is batched: siblings are unlinked from
+//! their parent together, and sessions and quotas are updated once for many nodes. The order of
+//! deletion depends only on the paths, never on memory layout, so every server fires events in the
+//! same order.
 
 use super::apply::{ChangeKind, NodeChange, TxnApplier};
 use super::block::NONE;
@@ -34,7 +35,8 @@ enum DeleteProgress {
     ChildrenQueued,
 }
 
-/// A deletion in progress. It always records deleted nodes in the output's changes, and clears them at the end if they are not wanted.
+/// A deletion in progress. It always records deleted nodes in the output's changes, and clears them
+/// at the end if they are not wanted.
 pub(super) struct Removal<'a, 's, 'o, 't> {
     step: &'a mut TxnApplier<'s, 'o, 't>,
     /// Stack of nodes to delete.
@@ -47,7 +49,13 @@ pub(super) struct Removal<'a, 's, 'o, 't> {
 
 impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
     pub(super) fn new(step: &'a mut TxnApplier<'s, 'o, 't>) -> Self {
-        Removal { step, pending: Vec::new(), uncounted: PendingQuotaUsage::default(), owned: SmallVec::new(), ends_session: false }
+        Removal {
+            step,
+            pending: Vec::new(),
+            uncounted: PendingQuotaUsage::default(),
+            owned: SmallVec::new(),
+            ends_session: false,
+        }
     }
 
     /// Removes a node without children.
@@ -57,18 +65,37 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
         if extra.is_some_and(|extra| extra.count > 0) {
             return Err(HAS_CHILDREN);
         }
-        let gone = self.remove_found(path.node.hash, Cow::Borrowed(path.node.path), location, extra.as_ref());
-        self.step.state.unlink(parent, path.parent, std::iter::once(path.name()), gone, self.step.zxid);
+        let gone = self.remove_found(
+            path.node.hash,
+            Cow::Borrowed(path.node.path),
+            location,
+            extra.as_ref(),
+        );
+        self.step.state.unlink(
+            parent,
+            path.parent,
+            std::iter::once(path.name()),
+            gone,
+            self.step.zxid,
+        );
         self.finish();
         Ok(())
     }
 
-    /// Removes a subtree, children before parents. Avoids recursion because only the path length limits the depth.
+    /// Removes a subtree, children before parents. Avoids recursion because only the path length
+    /// limits the depth.
     pub(super) fn subtree(mut self, top: &ChangePath<'_>) -> ApplyResult<()> {
         let (location, parent) = self.find(top)?;
         self.step.state.write_totals();
-        self.step.out.changes.reserve(1 + self.step.state.node(location.handle).descendants() as usize);
-        self.pending.push(PendingDelete { path: top.node.path.into(), parent, progress: DeleteProgress::Prefetched });
+        self.step
+            .out
+            .changes
+            .reserve(1 + self.step.state.node(location.handle).descendants() as usize);
+        self.pending.push(PendingDelete {
+            path: top.node.path.into(),
+            parent,
+            progress: DeleteProgress::Prefetched,
+        });
         let mut gone = SubtreeTotals::default();
         while let Some((target, location)) = self.next() {
             let node = self.step.state.node(location.handle);
@@ -77,10 +104,17 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
                 continue;
             }
             let (from, parent) = (self.pending.len(), node.node().number());
-            let child = |name| PendingDelete { path: [&target.path, "/", name].concat(), parent, progress: DeleteProgress::Named };
+            let child = |name| PendingDelete {
+                path: [&target.path, "/", name].concat(),
+                parent,
+                progress: DeleteProgress::Named,
+            };
             self.pending.reserve(1 + node.num_children() as usize);
             self.pending.extend(node.children().map(child));
-            self.pending.push(PendingDelete { progress: DeleteProgress::ChildrenQueued, ..target });
+            self.pending.push(PendingDelete {
+                progress: DeleteProgress::ChildrenQueued,
+                ..target
+            });
             self.pending[from..].reverse();
         }
         self.unlink_siblings(parent, top.parent, 1, gone);
@@ -88,22 +122,34 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
         Ok(())
     }
 
-    /// Removes the `count` ephemeral nodes of a closing session, without updating the session's own list.
+    /// Removes the `count` ephemeral nodes of a closing session, without updating the session's own
+    /// list.
     pub(super) fn ephemerals(mut self, session: i64, count: usize) {
         self.ends_session = true;
         self.step.out.changes.reserve(count);
         self.pending.reserve(count);
         self.step.state.for_each_owned(session, |path, parent| {
-            self.pending.push(PendingDelete { path: path.into(), parent, progress: DeleteProgress::Named });
+            self.pending.push(PendingDelete {
+                path: path.into(),
+                parent,
+                progress: DeleteProgress::Named,
+            });
         });
         // The paths mostly arrive in long sorted runs, which the stable sort exploits.
         self.pending.sort_by(|one, other| other.path.cmp(&one.path));
         let (mut siblings, mut gone) = (0, SubtreeTotals::default());
         while let Some((PendingDelete { path, parent, .. }, location)) = self.next() {
-            let above = path::parent(&path).filter(|_| self.pending.last().is_none_or(|next| next.parent != parent)).map(str::to_owned);
+            let above = path::parent(&path)
+                .filter(|_| self.pending.last().is_none_or(|next| next.parent != parent))
+                .map(str::to_owned);
             (siblings, gone) = (siblings + 1, gone.plus(self.remove_node(path, location)));
             if let Some(above) = above {
-                self.unlink_siblings(parent, HashedPath::of(&above), std::mem::take(&mut siblings), std::mem::take(&mut gone));
+                self.unlink_siblings(
+                    parent,
+                    HashedPath::of(&above),
+                    std::mem::take(&mut siblings),
+                    std::mem::take(&mut gone),
+                );
             }
         }
         self.finish();
@@ -114,7 +160,10 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
     fn find(&mut self, path: &ChangePath<'_>) -> ApplyResult<(NodeLocation, u32)> {
         check_deletable(path.node.path)?;
         let location = self.step.find(path)?;
-        Ok((location, self.step.state.node(location.handle).node().parent()))
+        Ok((
+            location,
+            self.step.state.node(location.handle).node().parent(),
+        ))
     }
 
     fn next(&mut self) -> Option<(PendingDelete, NodeLocation)> {
@@ -126,14 +175,25 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
             state.count_now(&mut self.uncounted);
         }
         let nodes = state.view.root.nodes;
-        let location = nodes.child(state.heap.mem(), target.parent, path::name(&target.path), nodes.key(&target.path));
+        let location = nodes.child(
+            state.heap.mem(),
+            target.parent,
+            path::name(&target.path),
+            nodes.key(&target.path),
+        );
         Some((target, location))
     }
 
     fn prefetch(&mut self) {
         let (nodes, mem) = (self.step.state.view.root.nodes, self.step.state.heap.mem());
         let mut keys = SmallVec::<[u64; TOGETHER]>::new();
-        for target in self.pending.iter_mut().rev().take(TOGETHER).take_while(|target| target.progress == DeleteProgress::Named) {
+        for target in self
+            .pending
+            .iter_mut()
+            .rev()
+            .take(TOGETHER)
+            .take_while(|target| target.progress == DeleteProgress::Named)
+        {
             target.progress = DeleteProgress::Prefetched;
             keys.push(nodes.key(&target.path));
         }
@@ -145,19 +205,40 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
     /// Removes a node that has no children left, without unlinking it from its parent.
     fn remove_node(&mut self, path: String, location: NodeLocation) -> SubtreeTotals {
         let extra = self.step.state.node(location.handle).extra();
-        self.remove_found(path::hash(&path), Cow::Owned(path), location, extra.as_ref())
+        self.remove_found(
+            path::hash(&path),
+            Cow::Owned(path),
+            location,
+            extra.as_ref(),
+        )
     }
 
     #[inline(always)]
-    fn remove_found(&mut self, hash: u64, path: Cow<'t, str>, location: NodeLocation, extra: Option<&NodeExtra>) -> SubtreeTotals {
+    fn remove_found(
+        &mut self,
+        hash: u64,
+        path: Cow<'t, str>,
+        location: NodeLocation,
+        extra: Option<&NodeExtra>,
+    ) -> SubtreeTotals {
         let state = &mut *self.step.state;
-        let (hashed, node) = (HashedPath { path: &path, hash }, state.node(location.handle));
+        let (hashed, node) = (
+            HashedPath { path: &path, hash },
+            state.node(location.handle),
+        );
         let (acl, parent_acl) = (node.acl_id(), node.parent().acl_id());
-        let (number, gone) = (node.node().number(), SubtreeTotals::of_node(&path, node.data_bytes()));
+        let (number, gone) = (
+            node.node().number(),
+            SubtreeTotals::of_node(&path, node.data_bytes()),
+        );
         if let Some(NodeOwner::Session(session)) = extra.map(|extra| NodeOwner::of(extra.owner)) {
             state.view.root.ephemeral_count -= 1;
             if !self.ends_session {
-                self.owned.push(OwnedEphemeral { session, number, weight: gone.weight });
+                self.owned.push(OwnedEphemeral {
+                    session,
+                    number,
+                    weight: gone.weight,
+                });
             }
         } else if number != NONE {
             state.release_totals_of(number);
@@ -172,16 +253,40 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
         state.acls.drop_ref(acl);
         state.view.quotas.node_deleted(&path);
         state.count_later(&mut self.uncounted, &path, -1, -(gone.data_bytes as i64));
-        self.step.out.changes.push(NodeChange { kind: ChangeKind::Deleted, path, acl, parent_acl });
+        self.step.out.changes.push(NodeChange {
+            kind: ChangeKind::Deleted,
+            path,
+            acl,
+            parent_acl,
+        });
         gone
     }
 
-    /// Unlinks the last `siblings` deleted nodes from `parent`. `gone` totals them and their descendants.
-    fn unlink_siblings(&mut self, parent: u32, above: HashedPath<'_>, siblings: usize, gone: SubtreeTotals) {
-        let TxnApplier { state, out, zxid, .. } = self.step;
+    /// Unlinks the last `siblings` deleted nodes from `parent`. `gone` totals them and their
+    /// descendants.
+    fn unlink_siblings(
+        &mut self,
+        parent: u32,
+        above: HashedPath<'_>,
+        siblings: usize,
+        gone: SubtreeTotals,
+    ) {
+        let TxnApplier {
+            state, out, zxid, ..
+        } = self.step;
         let siblings = &out.changes[out.changes.len() - siblings..];
-        let name_at = if parent == ROOT { 1 } else { above.path.len() + 1 };
-        state.unlink(parent, above, siblings.iter().map(|sibling| &sibling.path[name_at..]), gone, *zxid);
+        let name_at = if parent == ROOT {
+            1
+        } else {
+            above.path.len() + 1
+        };
+        state.unlink(
+            parent,
+            above,
+            siblings.iter().map(|sibling| &sibling.path[name_at..]),
+            gone,
+            *zxid,
+        );
     }
 
     #[inline(always)]
@@ -210,7 +315,8 @@ impl TreeState {
         let record = self.root.nodes.record(self.heap.mem(), parent);
         self.open_parent(parent, &record, path);
         let (heap, root) = self.parts();
-        root.nodes.unlink_children(heap, (parent, &record), names, gone, zxid);
+        root.nodes
+            .unlink_children(heap, (parent, &record), names, gone, zxid);
         if parent != ROOT {
             self.add_to_totals(record.parent, gone.negated(), path.path);
         }

@@ -1,13 +1,17 @@
 //! Replaces the whole tree in one transaction.
 //!
-//! The new tree is a snapshot ([`super::snapshot`]) split at arbitrary offsets. The requesting session stages the parts as ephemeral
-//! children of [`PARTS`], which are concatenated in name order. They replicate like any other data and disappear with the session if the
-//! replacement is never requested.
+//! The new tree is a snapshot ([`super::snapshot`]) split at arbitrary offsets. The requesting
+//! session stages the parts as ephemeral children of [`PARTS`], which are concatenated in name
+//! order. They replicate like any other data and disappear with the session if the replacement is
+//! never requested.
 //!
-//! The membership is kept. All sessions are closed, both the current ones and those in the snapshot. Zxids above the current one, which
-//! come from another ensemble, are clamped to it. An invalid snapshot changes nothing on any server.
+//! The membership is kept. All sessions are closed, both the current ones and those in the
+//! snapshot. Zxids above the current one, which come from another ensemble, are clamped to it. An
+//! invalid snapshot changes nothing on any server.
 
-use super::snapshot::{DATA_LENGTH_END, SnapshotLoadError, SnapshotLoader, has_child_sets, node_data_bytes};
+use super::snapshot::{
+    DATA_LENGTH_END, SnapshotLoadError, SnapshotLoader, has_child_sets, node_data_bytes,
+};
 use super::{OpResult, TreeState, TreeView, path};
 use falconer_wire::code::Code;
 use falconer_wire::zxid::Zxid;
@@ -17,13 +21,21 @@ pub const PARTS: &str = "/zookeeper/restore";
 
 /// The heap's size classes add at most this fraction to a node's data.
 const DATA_PADDING_DIVISOR: usize = 16;
-/// Names, stats and ACLs take at most this many times their encoded size, with the indexes that refer to them.
+/// Names, stats and ACLs take at most this many times their encoded size, with the indexes that
+/// refer to them.
 const METADATA_EXPANSION: usize = 3;
 
 impl TreeView {
-    /// Builds the state after transaction `zxid`, in which `session` requested the replacement. Takes as long as loading a snapshot.
-    pub fn replacement(&self, session: i64, zxid: Zxid, time_ms: i64) -> Result<TreeState, SnapshotLoadError> {
-        let mut loader = SnapshotLoader::with_seed(self.digest().is_some(), self.root.nodes.seed()).until(zxid);
+    /// Builds the state after transaction `zxid`, in which `session` requested the replacement.
+    /// Takes as long as loading a snapshot.
+    pub fn replacement(
+        &self,
+        session: i64,
+        zxid: Zxid,
+        time_ms: i64,
+    ) -> Result<TreeState, SnapshotLoadError> {
+        let mut loader =
+            SnapshotLoader::with_seed(self.digest().is_some(), self.root.nodes.seed()).until(zxid);
         let mut records = Vec::new();
         for part in self.staged_parts(session) {
             records.extend_from_slice(part);
@@ -38,13 +50,19 @@ impl TreeView {
         Ok(state)
     }
 
-    /// Estimates the memory of the tree that `session` has staged, erring on the high side. Reads only the start of each record.
+    /// Estimates the memory of the tree that `session` has staged, erring on the high side. Reads
+    /// only the start of each record.
     pub(crate) fn replacement_bytes(&self, session: i64) -> usize {
-        let (mut head, mut skipped, mut total, mut data) = (Vec::with_capacity(DATA_LENGTH_END), 0, 0, 0);
+        let (mut head, mut skipped, mut total, mut data) =
+            (Vec::with_capacity(DATA_LENGTH_END), 0, 0, 0);
         for mut part in self.staged_parts(session) {
             total += part.len();
             while !part.is_empty() {
-                let wanted = if skipped > 0 { skipped } else { record_bytes(&head).min(DATA_LENGTH_END) - head.len() };
+                let wanted = if skipped > 0 {
+                    skipped
+                } else {
+                    record_bytes(&head).min(DATA_LENGTH_END) - head.len()
+                };
                 let (piece, rest) = part.split_at(wanted.min(part.len()));
                 part = rest;
                 if skipped > 0 {
@@ -54,7 +72,9 @@ impl TreeView {
                 head.extend_from_slice(piece);
                 if head.len() == record_bytes(&head).min(DATA_LENGTH_END) {
                     skipped = record_bytes(&head) - head.len();
-                    data += node_data_bytes(&head).filter(|bytes| *bytes <= skipped).unwrap_or(0);
+                    data += node_data_bytes(&head)
+                        .filter(|bytes| *bytes <= skipped)
+                        .unwrap_or(0);
                     head.clear();
                 }
             }
@@ -70,22 +90,36 @@ impl TreeView {
     }
 
     fn staged_parts(&self, session: i64) -> impl Iterator<Item = &[u8]> {
-        let parts = self.ephemerals(session).into_iter().filter(|part| path::parent(part) == Some(PARTS));
-        parts.map(|part| self.find(&part).and_then(|node| node.data()).unwrap_or_default())
+        let parts = self
+            .ephemerals(session)
+            .into_iter()
+            .filter(|part| path::parent(part) == Some(PARTS));
+        parts.map(|part| {
+            self.find(&part)
+                .and_then(|node| node.data())
+                .unwrap_or_default()
+        })
     }
 }
 
-/// Returns the size of the record that starts with `head`, or of its length prefix if that is incomplete.
+/// Returns the size of the record that starts with `head`, or of its length prefix if that is
+/// incomplete.
 fn record_bytes(head: &[u8]) -> usize {
-    4 + head.first_chunk().map_or(0, |len| u32::from_le_bytes(*len) as usize)
+    4 + head
+        .first_chunk()
+        .map_or(0, |len| u32::from_le_bytes(*len) as usize)
 }
 
 impl TreeState {
-    /// Installs the replacement built for transaction `zxid`. If the snapshot was invalid, only the applied zxid advances.
+    /// Installs the replacement built for transaction `zxid`. If the snapshot was invalid, only the
+    /// applied zxid advances.
     pub fn take_on(&mut self, made: Result<TreeState, SnapshotLoadError>, zxid: Zxid) -> OpResult {
         match made {
             Ok(state) => {
-                *self = TreeState { admissions: std::mem::take(&mut self.admissions), ..state };
+                *self = TreeState {
+                    admissions: std::mem::take(&mut self.admissions),
+                    ..state
+                };
                 OpResult::Checked
             }
             Err(_) => {

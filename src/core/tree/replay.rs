@@ -1,9 +1,10 @@
 //! Applies logged batches, without responses or watch events.
 //!
-//! Adding a node to the path index of a large tree misses the CPU caches at every level, and takes about half the time of a create. While
-//! nothing reads the tree, a [`LogReplayer`] therefore collects the index entries of new nodes and inserts them in hash order, which visits
-//! each part of the index once. Creates and sets fetch a missing node from the collected entries. Any other change to nodes first completes
-//! the index.
+//! Adding a node to the path index of a large tree misses the CPU caches at every level, and takes
+//! about half the time of a create. While nothing reads the tree, a [`LogReplayer`] therefore
+//! collects the index entries of new nodes and inserts them in hash order, which visits each part
+//! of the index once. Creates and sets fetch a missing node from the collected entries. Any other
+//! change to nodes first completes the index.
 
 use super::nodes::NodeLocation;
 use super::prefetch::TxnPrefetcher;
@@ -13,12 +14,15 @@ use falconer_wire::txn::{ArchivedChange, ArchivedOp, ArchivedTxn};
 
 /// 32 MiB of entries.
 const ENTRIES_MAX: usize = 4 << 20;
-/// From this many entries on, the index is unlikely to be completed while prefetched blocks are still in the cache.
+/// From this many entries on, the index is unlikely to be completed while prefetched blocks are
+/// still in the cache.
 const ENTRIES_PREFETCHED_MAX: usize = 256;
-/// Searches may read each entry this many times on average, which still costs less than inserting it.
+/// Searches may read each entry this many times on average, which still costs less than inserting
+/// it.
 const READS_PER_ENTRY_MAX: usize = 32;
 
-/// Nodes that are in their parent's child list but not yet in the path index. Empty except within a [`LogReplayer`].
+/// Nodes that are in their parent's child list but not yet in the path index. Empty except within a
+/// [`LogReplayer`].
 #[derive(Default)]
 pub(super) struct UnindexedNodes {
     /// Whether the current transaction adds its node here.
@@ -36,20 +40,26 @@ impl UnindexedNodes {
     }
 
     pub(super) fn push(&mut self, location: NodeLocation) {
-        self.entries.push(trie::entry(location.key, location.handle));
+        self.entries
+            .push(trie::entry(location.key, location.handle));
     }
 
-    /// Removes an entry that may be the one for `key`. Returns `None` if there is none, or if searches have become too expensive.
+    /// Removes an entry that may be the one for `key`. Returns `None` if there is none, or if
+    /// searches have become too expensive.
     fn take(&mut self, key: u64) -> Option<u64> {
-        let at = self.entries.iter().rposition(|entry| trie::has_hash(*entry, key))?;
+        let at = self
+            .entries
+            .iter()
+            .rposition(|entry| trie::has_hash(*entry, key))?;
         self.reads += self.entries.len() - at;
-        (self.reads <= READS_PER_ENTRY_MAX * self.entries.len()).then(|| self.entries.swap_remove(at))
+        (self.reads <= READS_PER_ENTRY_MAX * self.entries.len())
+            .then(|| self.entries.swap_remove(at))
     }
 }
 
 impl TreeState {
-    /// Applies a batch without results. The caller must then [settle](TreeState::settle) the state. If `defers_index` is set, it must also
-    /// complete the index.
+    /// Applies a batch without results. The caller must then [settle](TreeState::settle) the state.
+    /// If `defers_index` is set, it must also complete the index.
     pub(crate) fn replay_unsettled(&mut self, batch: &Batch, defers_index: bool) {
         if self.unindexed.entries.len() >= ENTRIES_MAX {
             self.complete_index();
@@ -90,12 +100,18 @@ impl TreeState {
         *reads = 0;
     }
 
-    /// Returns whether the transaction finds the nodes that it needs although the index is incomplete.
+    /// Returns whether the transaction finds the nodes that it needs although the index is
+    /// incomplete.
     fn tolerates_unindexed(&self, txn: &ArchivedTxn<'_>) -> bool {
         match &txn.op {
-            // Quota nodes are looked up by any change in their subtree, and creating one looks up that subtree.
-            ArchivedOp::Change(ArchivedChange::Create { path, .. }) => !path::is_within(path, "/zookeeper"),
-            ArchivedOp::CloseSession => self.session(txn.session.to_native()).is_none_or(|session| session.ephemeral_count() == 0),
+            // Quota nodes are looked up by any change in their subtree, and creating one looks up
+            // that subtree.
+            ArchivedOp::Change(ArchivedChange::Create { path, .. }) => {
+                !path::is_within(path, "/zookeeper")
+            }
+            ArchivedOp::CloseSession => self
+                .session(txn.session.to_native())
+                .is_none_or(|session| session.ephemeral_count() == 0),
             ArchivedOp::Change(ArchivedChange::SetData { .. })
             | ArchivedOp::Error { .. }
             | ArchivedOp::MultiError { .. }
@@ -138,16 +154,30 @@ mod tests {
     use proptest::prelude::*;
 
     fn create(path: &str, parent_creates: u32) -> OwnedOp {
-        OwnedOp::One(OwnedChange::Create { path: path.into(), data: Some(vec![1]), acl: 0, owner: 0, parent_creates })
+        OwnedOp::One(OwnedChange::Create {
+            path: path.into(),
+            data: Some(vec![1]),
+            acl: 0,
+            owner: 0,
+            parent_creates,
+        })
     }
 
     fn set(path: &str, data: &[u8]) -> OwnedOp {
-        OwnedOp::One(OwnedChange::SetData { path: path.into(), data: Some(data.into()), version: 1 })
+        OwnedOp::One(OwnedChange::SetData {
+            path: path.into(),
+            data: Some(data.into()),
+            version: 1,
+        })
     }
 
     /// Replays the transactions, and checks the result against applying them one by one.
     fn replay(ops: &[OwnedOp]) -> TreeState {
-        let (mut replayer, mut expected, mut zxid) = (LogReplayer::new(TreeState::new(true)), TreeState::new(true), Zxid::begin(1));
+        let (mut replayer, mut expected, mut zxid) = (
+            LogReplayer::new(TreeState::new(true)),
+            TreeState::new(true),
+            Zxid::begin(1),
+        );
         for op in ops {
             zxid = zxid.next();
             let batch = batch_of(zxid, op);
@@ -155,8 +185,12 @@ mod tests {
             crate::pipeline::replay(&mut expected, &batch);
         }
         let state = replayer.finish();
-        let summary = |state: &TreeState| (state.digest(), state.node_count(), state.skipped_changes());
-        assert_eq!((summary(&state), state.scrub()), (summary(&expected), Ok(())));
+        let summary =
+            |state: &TreeState| (state.digest(), state.node_count(), state.skipped_changes());
+        assert_eq!(
+            (summary(&state), state.scrub()),
+            (summary(&expected), Ok(()))
+        );
         state
     }
 
@@ -165,32 +199,79 @@ mod tests {
         let mut ops = vec![create("/a", 1)];
         ops.extend((1..=3000).map(|number| create(&format!("/a/{number}"), number)));
         // Searches from the oldest node on exceed their budget, and the index is completed.
-        ops.extend((1..=3000).step_by(7).flat_map(|number| [create(&format!("/a/{number}/b"), 1), set(&format!("/a/{number}/b"), b"x")]));
+        ops.extend((1..=3000).step_by(7).flat_map(|number| {
+            [
+                create(&format!("/a/{number}/b"), 1),
+                set(&format!("/a/{number}/b"), b"x"),
+            ]
+        }));
         let state = replay(&ops);
-        assert_eq!((state.skipped_changes(), state.find("/a/2997/b").and_then(|node| node.data())), (0, Some(&b"x"[..])));
+        assert_eq!(
+            (
+                state.skipped_changes(),
+                state.find("/a/2997/b").and_then(|node| node.data())
+            ),
+            (0, Some(&b"x"[..]))
+        );
     }
 
     #[test]
     fn inconsistent_changes_are_skipped_although_the_index_is_incomplete() {
-        let state = replay(&[create("/a", 1), create("/a", 2), create("/b", 2), set("/c", b""), create("/c/d", 1), create("/b", 3)]);
+        let state = replay(&[
+            create("/a", 1),
+            create("/a", 2),
+            create("/b", 2),
+            set("/c", b""),
+            create("/c/d", 1),
+            create("/b", 3),
+        ]);
         assert_eq!(state.skipped_changes(), 4);
     }
 
     #[test]
     fn a_recreated_container_is_indexed_before_it_stores_its_path() {
-        let container =
-            |parent_creates| OwnedOp::One(OwnedChange::Create { path: "/a/b".into(), data: None, acl: 0, owner: i64::MIN, parent_creates });
-        let delete = OwnedOp::One(OwnedChange::DeleteTree { path: "/a/b".into() });
-        let mut ops = vec![create("/a", 1), container(1), create("/a/b/c", 1), delete, container(2)];
+        let container = |parent_creates| {
+            OwnedOp::One(OwnedChange::Create {
+                path: "/a/b".into(),
+                data: None,
+                acl: 0,
+                owner: i64::MIN,
+                parent_creates,
+            })
+        };
+        let delete = OwnedOp::One(OwnedChange::DeleteTree {
+            path: "/a/b".into(),
+        });
+        let mut ops = vec![
+            create("/a", 1),
+            container(1),
+            create("/a/b/c", 1),
+            delete,
+            container(2),
+        ];
         ops.extend((1..=40).map(|number| create(&format!("/a/b/{number}"), number)));
         assert_eq!(replay(&ops).find("/a/b").unwrap().num_children(), 40);
     }
 
     #[test]
     fn a_quota_counts_unindexed_nodes() {
-        let quota = ["/zookeeper/quota/a", "/zookeeper/quota/a/zookeeper_limits", "/zookeeper/quota/a/zookeeper_stats"];
-        let ops = [create("/a", 1), create(quota[0], 1), create(quota[1], 1), create("/a/b", 1), create(quota[2], 2), create("/a/c", 2)];
-        assert_eq!(replay(&ops).find(quota[2]).and_then(|node| node.data()), Some(&b"count=3,bytes=3"[..]));
+        let quota = [
+            "/zookeeper/quota/a",
+            "/zookeeper/quota/a/zookeeper_limits",
+            "/zookeeper/quota/a/zookeeper_stats",
+        ];
+        let ops = [
+            create("/a", 1),
+            create(quota[0], 1),
+            create(quota[1], 1),
+            create("/a/b", 1),
+            create(quota[2], 2),
+            create("/a/c", 2),
+        ];
+        assert_eq!(
+            replay(&ops).find(quota[2]).and_then(|node| node.data()),
+            Some(&b"count=3,bytes=3"[..])
+        );
     }
 
     proptest! {

@@ -1,4 +1,5 @@
-//! Splits and hashes the path of a change once, for prefetching, for the check of its multi and for applying it.
+//! Splits and hashes the path of a change once, for prefetching, for the check of its multi and for
+//! applying it.
 
 use super::block::NONE;
 use super::heap::HeapHandle;
@@ -25,28 +26,48 @@ pub(crate) struct ChangePath<'t> {
 }
 
 impl<'t> ChangePath<'t> {
-    pub(super) const EMPTY: ChangePath<'static> =
-        ChangePath { node: HashedPath::EMPTY, key: 0, parent: HashedPath::EMPTY, parent_number: NONE, handle: HeapHandle::NONE };
+    pub(super) const EMPTY: ChangePath<'static> = ChangePath {
+        node: HashedPath::EMPTY,
+        key: 0,
+        parent: HashedPath::EMPTY,
+        parent_number: NONE,
+        handle: HeapHandle::NONE,
+    };
 
     /// For a change of the node alone.
     #[inline]
     pub(super) fn of_node(view: &TreeView, path: &'t str) -> ChangePath<'t> {
-        ChangePath { node: HashedPath::of(path), key: view.root.nodes.key(path), ..ChangePath::EMPTY }
+        ChangePath {
+            node: HashedPath::of(path),
+            key: view.root.nodes.key(path),
+            ..ChangePath::EMPTY
+        }
     }
 
     #[inline]
     pub(super) fn of(view: &TreeView, change: &'t ArchivedChange<'t>) -> ChangePath<'t> {
         let (path, parent) = match change {
-            ArchivedChange::Create { path, .. } | ArchivedChange::Delete { path, .. } | ArchivedChange::DeleteTree { path, .. } => {
-                (path, path::parent(path).filter(|_| !path.ends_with('/') && !path.starts_with("//")))
+            ArchivedChange::Create { path, .. }
+            | ArchivedChange::Delete { path, .. }
+            | ArchivedChange::DeleteTree { path, .. } => (
+                path,
+                path::parent(path).filter(|_| !path.ends_with('/') && !path.starts_with("//")),
+            ),
+            ArchivedChange::SetData { path, .. } | ArchivedChange::SetAcl { path, .. } => {
+                (path, None)
             }
-            ArchivedChange::SetData { path, .. } | ArchivedChange::SetAcl { path, .. } => (path, None),
-            ArchivedChange::Check | ArchivedChange::CreateSkipped { .. } | ArchivedChange::DeleteSkipped => return ChangePath::EMPTY,
+            ArchivedChange::Check
+            | ArchivedChange::CreateSkipped { .. }
+            | ArchivedChange::DeleteSkipped => return ChangePath::EMPTY,
         };
-        ChangePath { parent: parent.map_or(HashedPath::EMPTY, HashedPath::of), ..ChangePath::of_node(view, path) }
+        ChangePath {
+            parent: parent.map_or(HashedPath::EMPTY, HashedPath::of),
+            ..ChangePath::of_node(view, path)
+        }
     }
 
-    /// Returns the [`path::hash`] of the node and, for a create or delete, of its parent, if this was made from the very same string.
+    /// Returns the [`path::hash`] of the node and, for a create or delete, of its parent, if this
+    /// was made from the very same string.
     #[inline]
     pub(crate) fn hashes_of(&self, path: &str) -> Option<(u64, u64)> {
         std::ptr::eq(self.node.path, path).then_some((self.node.hash, self.parent.hash))
@@ -66,8 +87,8 @@ impl<'t> ChangePath<'t> {
     }
 }
 
-/// A direct-mapped cache from the path hashes of recent parents to their numbers, which saves the descent through the path index. An
-/// entry is only a guess: some number that has been assigned.
+/// A direct-mapped cache from the path hashes of recent parents to their numbers, which saves the
+/// descent through the path index. An entry is only a guess: some number that has been assigned.
 pub(super) struct ParentNumbers(Box<[u32]>);
 
 impl Default for ParentNumbers {
@@ -96,12 +117,19 @@ impl TreeState {
         Some(self.node(path.handle))
     }
 
-    /// Returns the number and the record of the node at this path, if it has recently been a parent.
+    /// Returns the number and the record of the node at this path, if it has recently been a
+    /// parent.
     #[inline(always)]
     pub(super) fn recent_parent(&self, parent: HashedPath<'_>) -> Option<(u32, NodeExtra)> {
-        let (number, nodes, mem) = (self.parent_numbers.guess(parent), &self.root.nodes, self.heap.mem());
+        let (number, nodes, mem) = (
+            self.parent_numbers.guess(parent),
+            &self.root.nodes,
+            self.heap.mem(),
+        );
         let record = nodes.record(mem, number);
-        // A free record has no creates. Nor has a new node with a reused number, which a log replay may not have indexed yet.
-        (record.creates > 0 && nodes.is_at(mem, record.node, parent.path)).then_some((number, record))
+        // A free record has no creates. Nor has a new node with a reused number, which a log replay
+        // may not have indexed yet.
+        (record.creates > 0 && nodes.is_at(mem, record.node, parent.path))
+            .then_some((number, record))
     }
 }

@@ -1,7 +1,8 @@
 //! Verifies a published view against itself, to find memory corruption.
 //!
-//! The incremental digest records what transactions wrote. A scrub recomputes it from the bytes that are in memory now, during a
-//! [walk](super::walk) that checks the path index and the child lists. Writing a snapshot includes a scrub.
+//! The incremental digest records what transactions wrote. A scrub recomputes it from the bytes
+//! that are in memory now, during a [walk](super::walk) that checks the path index and the child
+//! lists. Writing a snapshot includes a scrub.
 
 use super::acl::AclIdSet;
 use super::path::HashedPath;
@@ -22,31 +23,50 @@ impl TreeView {
     /// Verifies the whole view. Takes about as long as encoding a snapshot.
     pub fn scrub(&self) -> Result<(), TreeDamage> {
         let mut scrub = TreeScrub::default();
-        let _ = TreeWalk::default().run(self, |path, node| scrub.node(self, path, node).map(ControlFlow::Continue))?;
+        let _ = TreeWalk::default().run(self, |path, node| {
+            scrub.node(self, path, node).map(ControlFlow::Continue)
+        })?;
         scrub.finish(self)
     }
 }
 
 impl TreeScrub {
     #[inline]
-    pub(super) fn node(&mut self, view: &TreeView, path: &str, node: NodeRef<'_>) -> Result<(), TreeDamage> {
+    pub(super) fn node(
+        &mut self,
+        view: &TreeView,
+        path: &str,
+        node: NodeRef<'_>,
+    ) -> Result<(), TreeDamage> {
         let (path, acl) = (HashedPath::of(path), node.acl_id());
         if !view.acls.contains(acl) || self.verified_acls.insert(acl) && !view.acls.is_intact(acl) {
             return Err(TreeDamage::Acl);
         }
-        self.digest = self.digest.wrapping_add(node.stat_item(path, node.extra().as_ref())).wrapping_add(node.data_item(path));
+        self.digest = self
+            .digest
+            .wrapping_add(node.stat_item(path, node.extra().as_ref()))
+            .wrapping_add(node.data_item(path));
         self.nodes += 1;
         Ok(())
     }
 
     /// Verifies the sessions and the totals. Call after the last node.
     pub(super) fn finish(&self, view: &TreeView) -> Result<(), TreeDamage> {
-        let add = |(count, sum): (usize, u128), (id, session)| (count + 1, sum.wrapping_add(digest::session_item(id, &session)));
+        let add = |(count, sum): (usize, u128), (id, session)| {
+            (
+                count + 1,
+                sum.wrapping_add(digest::session_item(id, &session)),
+            )
+        };
         let (sessions, digest) = view.sessions().fold((0, self.digest), add);
         match () {
             () if mutant!(ScrubsNothing) => Ok(()),
-            () if (self.nodes, sessions) != (view.node_count(), view.session_count()) => Err(TreeDamage::Count),
-            () if view.digest().is_some_and(|expected| expected != digest) => Err(TreeDamage::Digest),
+            () if (self.nodes, sessions) != (view.node_count(), view.session_count()) => {
+                Err(TreeDamage::Count)
+            }
+            () if view.digest().is_some_and(|expected| expected != digest) => {
+                Err(TreeDamage::Digest)
+            }
             () => Ok(()),
         }
     }
@@ -66,31 +86,69 @@ mod tests {
         let (mut state, long) = (TreeState::new(true), format!("/a/{}", "n".repeat(300)));
         let mut apply = |op: &dyn Fn(&TreeState) -> OwnedOp| {
             let batch = batch_of(state.applied().max(Zxid::begin(1)).next(), &op(&state));
-            batch.txns().for_each(|txn| state.apply(txn, &mut ApplyOutput::default(), ApplyOptions::default()));
+            batch.txns().for_each(|txn| {
+                state.apply(txn, &mut ApplyOutput::default(), ApplyOptions::default())
+            });
         };
         apply(&|_| OwnedOp::CreateSession(7));
-        let quota = ["/zookeeper/quota/a", "/zookeeper/quota/a/zookeeper_limits", "/zookeeper/quota/a/zookeeper_stats"];
-        let deep = ["/a", "/a/b", "/a/b/c", "/a/b/c/d", "/a/b/c/d/leaf", "/a/b/e", &long];
+        let quota = [
+            "/zookeeper/quota/a",
+            "/zookeeper/quota/a/zookeeper_limits",
+            "/zookeeper/quota/a/zookeeper_stats",
+        ];
+        let deep = [
+            "/a",
+            "/a/b",
+            "/a/b/c",
+            "/a/b/c/d",
+            "/a/b/c/d/leaf",
+            "/a/b/e",
+            &long,
+        ];
         for (index, path) in quota.into_iter().chain(deep).enumerate() {
             apply(&|state| {
-                let parent_creates = state.find(super::super::path::parent(path).unwrap()).unwrap().creates() + 1;
-                let (data, owner) = (Some(b"count=9,bytes=-1".to_vec()), if path == "/a/b/e" { 7 } else { 0 });
-                OwnedOp::One(OwnedChange::Create { path: path.into(), data, acl: index, owner, parent_creates })
+                let parent_creates = state
+                    .find(super::super::path::parent(path).unwrap())
+                    .unwrap()
+                    .creates()
+                    + 1;
+                let (data, owner) = (
+                    Some(b"count=9,bytes=-1".to_vec()),
+                    if path == "/a/b/e" { 7 } else { 0 },
+                );
+                OwnedOp::One(OwnedChange::Create {
+                    path: path.into(),
+                    data,
+                    acl: index,
+                    owner,
+                    parent_creates,
+                })
             });
         }
-        apply(&|_| OwnedOp::One(OwnedChange::SetData { path: "/a/b/c".into(), data: Some(b"changed".to_vec()), version: 1 }));
+        apply(&|_| {
+            OwnedOp::One(OwnedChange::SetData {
+                path: "/a/b/c".into(),
+                data: Some(b"changed".to_vec()),
+                version: 1,
+            })
+        });
         assert_eq!((state.skipped_changes(), state.node_count()), (0, 14));
         state
     }
 
     fn verified_snapshot(view: Arc<TreeView>) -> Result<Vec<u8>, TreeDamage> {
         let mut records = Vec::new();
-        SnapshotEncoder::new(view).write_verified(usize::MAX, &mut records, &mut TreeScrub::default()).map(|_| records)
+        SnapshotEncoder::new(view)
+            .write_verified(usize::MAX, &mut records, &mut TreeScrub::default())
+            .map(|_| records)
     }
 
     /// Everything that a client can read of the nodes at these paths.
     fn visible(view: &TreeView, paths: &[&str]) -> String {
-        let show = |path: &&str| view.find(path).map(|n| format!("{:?} {:?} {:?}", n.stat(), n.data(), view.acl(n.acl_id())));
+        let show = |path: &&str| {
+            view.find(path)
+                .map(|n| format!("{:?} {:?} {:?}", n.stat(), n.data(), view.acl(n.acl_id())))
+        };
         format!("{:?}", paths.iter().map(show).collect::<Vec<_>>())
     }
 
@@ -126,21 +184,37 @@ mod tests {
     fn a_flipped_bit_of_a_child_list_is_found() {
         for (bit, damage) in [(1, TreeDamage::Index), (0x80, TreeDamage::ChildList)] {
             let mut state = tree();
-            let list = state.find("/a/b/c/d").unwrap().extra().unwrap().children.top;
+            let list = state
+                .find("/a/b/c/d")
+                .unwrap()
+                .extra()
+                .unwrap()
+                .children
+                .top;
             let bytes = super::super::heap::bytes_mut(state.heap.words_mut(list));
             let at = bytes.windows(4).position(|name| name == b"leaf").unwrap();
             bytes[at] ^= bit;
-            assert_eq!((state.scrub(), verified_snapshot(state.publish())), (Err(damage), Err(damage)));
+            assert_eq!(
+                (state.scrub(), verified_snapshot(state.publish())),
+                (Err(damage), Err(damage))
+            );
         }
     }
 
     #[test]
     fn no_snapshot_of_corrupt_nodes_is_completed() {
-        for (flip, damage) in [(BitFlip::Data, TreeDamage::Digest), (BitFlip::Stat, TreeDamage::Digest), (BitFlip::Name, TreeDamage::Index)]
-        {
+        for (flip, damage) in [
+            (BitFlip::Data, TreeDamage::Digest),
+            (BitFlip::Stat, TreeDamage::Digest),
+            (BitFlip::Name, TreeDamage::Index),
+        ] {
             let mut state = tree();
             state.flip_bit("/a/b/c/d/leaf", flip, 1);
-            assert_eq!((state.scrub(), verified_snapshot(state.publish())), (Err(damage), Err(damage)), "{flip:?}");
+            assert_eq!(
+                (state.scrub(), verified_snapshot(state.publish())),
+                (Err(damage), Err(damage)),
+                "{flip:?}"
+            );
             let (mut records, mut loader) = (Vec::new(), SnapshotLoader::new(true));
             assert!(!SnapshotEncoder::new(state.publish()).write(usize::MAX, &mut records));
             loader.push(&records);
@@ -151,8 +225,15 @@ mod tests {
     #[test]
     fn a_snapshot_is_the_same_wherever_its_chunks_end() {
         let view = tree().publish();
-        let (mut encoder, mut scrub, mut records) = (SnapshotEncoder::new(view.clone()), TreeScrub::default(), Vec::new());
-        while encoder.write_verified(records.len() + 1, &mut records, &mut scrub).unwrap() {}
+        let (mut encoder, mut scrub, mut records) = (
+            SnapshotEncoder::new(view.clone()),
+            TreeScrub::default(),
+            Vec::new(),
+        );
+        while encoder
+            .write_verified(records.len() + 1, &mut records, &mut scrub)
+            .unwrap()
+        {}
         assert_eq!(Ok(records), verified_snapshot(view));
     }
 }

@@ -16,18 +16,38 @@ pub struct SearchResult {
 }
 
 impl TreeView {
-    /// Finds the descendants of `path` whose names contain `text`, ignoring case. A node is visible only if `may_list` accepts its
-    /// ancestors from `path` down.
-    pub fn search(&self, path: &str, text: &str, most: usize, may_list: impl Fn(NodeRef<'_>) -> bool) -> SearchResult {
-        let Ok(wanted) = RegexBuilder::new(&escape(text)).case_insensitive(true).build() else { return SearchResult::default() };
-        let above = if path == "/" { "/".to_owned() } else { format!("{path}/") };
+    /// Finds the descendants of `path` whose names contain `text`, ignoring case. A node is visible
+    /// only if `may_list` accepts its ancestors from `path` down.
+    pub fn search(
+        &self,
+        path: &str,
+        text: &str,
+        most: usize,
+        may_list: impl Fn(NodeRef<'_>) -> bool,
+    ) -> SearchResult {
+        let Ok(wanted) = RegexBuilder::new(&escape(text))
+            .case_insensitive(true)
+            .build()
+        else {
+            return SearchResult::default();
+        };
+        let above = if path == "/" {
+            "/".to_owned()
+        } else {
+            format!("{path}/")
+        };
         let (mut paths, mut total, mut next) = (BTreeSet::new(), 0, Some(0));
         while let Some(at) = next {
             let (nodes, beyond) = self.part(at);
             for node in nodes.filter(|node| wanted.is_match(node.name())) {
                 let path = node.path();
-                let ancestors = std::iter::successors(Some(node.parent()), |node| Some(node.parent()));
-                let is_seen = || ancestors.take(1 + path[above.len()..].matches('/').count()).all(&may_list);
+                let ancestors =
+                    std::iter::successors(Some(node.parent()), |node| Some(node.parent()));
+                let is_seen = || {
+                    ancestors
+                        .take(1 + path[above.len()..].matches('/').count())
+                        .all(&may_list)
+                };
                 if path.len() > above.len() && path.starts_with(&above) && is_seen() {
                     total += 1;
                     paths.insert(path);
@@ -38,7 +58,10 @@ impl TreeView {
             }
             next = beyond;
         }
-        SearchResult { paths: paths.into_iter().collect(), total }
+        SearchResult {
+            paths: paths.into_iter().collect(),
+            total,
+        }
     }
 }
 
@@ -71,22 +94,60 @@ mod tests {
     fn names_and_bytes_below() {
         let mut state = TreeState::new(false);
         // Each path comes with its parent's number of child creations.
-        let nodes = [("/a", 1), ("/a/Lock-1", 1), ("/a/lock-2", 2), ("/a/lock-2/locked", 1), ("/b", 2), ("/b/lock-3", 1), ("/lock-", 3)];
+        let nodes = [
+            ("/a", 1),
+            ("/a/Lock-1", 1),
+            ("/a/lock-2", 2),
+            ("/a/lock-2/locked", 1),
+            ("/b", 2),
+            ("/b/lock-3", 1),
+            ("/lock-", 3),
+        ];
         for (at, (path, parent_creates)) in nodes.into_iter().enumerate() {
-            let create = OwnedChange::Create { path: path.into(), data: Some(vec![0; at]), acl: 0, owner: 0, parent_creates };
+            let create = OwnedChange::Create {
+                path: path.into(),
+                data: Some(vec![0; at]),
+                acl: 0,
+                owner: 0,
+                parent_creates,
+            };
             let batch = batch_of(Zxid::new(1, at as u32 + 1), &OwnedOp::One(create));
-            batch.txns().for_each(|txn| state.apply(txn, &mut ApplyOutput::default(), ApplyOptions::default()));
+            batch.txns().for_each(|txn| {
+                state.apply(txn, &mut ApplyOutput::default(), ApplyOptions::default())
+            });
         }
         let search = |path, text, most| {
             let found = state.search(path, text, most, |parent| parent.name() != "b");
             (found.paths.join(" "), found.total)
         };
         assert_eq!(search("/", "lock-", 2), ("/a/Lock-1 /a/lock-2".into(), 3));
-        assert_eq!(search("/a", "LOCK", 9), ("/a/Lock-1 /a/lock-2 /a/lock-2/locked".into(), 3));
-        assert_eq!(state.search("/a/lock-2", "lock", 9, |parent| parent.name() == "lock-2").total, 1, "ACLs above the path do not apply");
-        assert_eq!(state.search("/a", "locked", 9, |parent| parent.name() != "a").total, 0);
-        assert_eq!(state.search("/", "locked", 9, |parent| !parent.name().is_empty()).total, 0);
+        assert_eq!(
+            search("/a", "LOCK", 9),
+            ("/a/Lock-1 /a/lock-2 /a/lock-2/locked".into(), 3)
+        );
+        assert_eq!(
+            state
+                .search("/a/lock-2", "lock", 9, |parent| parent.name() == "lock-2")
+                .total,
+            1,
+            "ACLs above the path do not apply"
+        );
+        assert_eq!(
+            state
+                .search("/a", "locked", 9, |parent| parent.name() != "a")
+                .total,
+            0
+        );
+        assert_eq!(
+            state
+                .search("/", "locked", 9, |parent| !parent.name().is_empty())
+                .total,
+            0
+        );
         assert_eq!(search("/", ".*", 9), (String::new(), 0));
-        assert_eq!(["/a", "/b", "/lock-"].map(|path| state.find(path).unwrap().bytes_below()), [1 + 2 + 3, 5, 0]);
+        assert_eq!(
+            ["/a", "/b", "/lock-"].map(|path| state.find(path).unwrap().bytes_below()),
+            [1 + 2 + 3, 5, 0]
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Replicated session state: the owning connection and the ephemeral nodes. Each session is an eight-word heap record, indexed by id.
+//! Replicated session state: the owning connection and the ephemeral nodes. Each session is an
+//! eight-word heap record, indexed by id.
 //!
 //! Deadlines are not part of this state. The sequencer decides when a session expires.
 
@@ -26,7 +27,14 @@ pub struct SessionRecord {
 
 impl SessionRecord {
     pub fn new(timeout_ms: i32, password: [u8; 16], owner: Origin) -> SessionRecord {
-        SessionRecord { timeout_ms, password, owner, nodes: HeapBTree::default(), node_count: 0, weight: 0 }
+        SessionRecord {
+            timeout_ms,
+            password,
+            owner,
+            nodes: HeapBTree::default(),
+            node_count: 0,
+            weight: 0,
+        }
     }
 
     /// Returns the number of ephemeral nodes that the session owns.
@@ -45,20 +53,36 @@ impl SessionRecord {
         password[..8].copy_from_slice(&low);
         password[8..].copy_from_slice(&high);
         let (sequence, boot) = (words[4] as u32, (words[4] >> 32) as u32);
-        let owner = Origin { conn: words[3], sequence, boot, server: words[5] as u16, shard: (words[5] >> 16) as u16 };
+        let owner = Origin {
+            conn: words[3],
+            sequence,
+            boot,
+            server: words[5] as u16,
+            shard: (words[5] >> 16) as u16,
+        };
         SessionRecord {
             timeout_ms: words[0] as i32,
             password,
             owner,
-            nodes: HeapBTree { top: HeapHandle::of(words[6]) },
+            nodes: HeapBTree {
+                top: HeapHandle::of(words[6]),
+            },
             node_count: words[7] as u32,
             weight: (words[7] >> 32) as u32,
         }
     }
 
     fn words(&self) -> [u64; WORDS] {
-        let half = |at: usize| u64::from_le_bytes(self.password[at..at + 8].try_into().expect("eight bytes"));
-        let Origin { conn, sequence, boot, server, shard } = self.owner;
+        let half = |at: usize| {
+            u64::from_le_bytes(self.password[at..at + 8].try_into().expect("eight bytes"))
+        };
+        let Origin {
+            conn,
+            sequence,
+            boot,
+            server,
+            shard,
+        } = self.owner;
         [
             u64::from(self.timeout_ms as u32),
             half(0),
@@ -86,22 +110,36 @@ fn key(id: i64) -> [u8; 8] {
 
 impl SessionStore {
     pub(super) fn get(self, mem: HeapRef<'_>, id: i64) -> Option<SessionRecord> {
-        self.by_id.get(mem, &key(id)).map(|word| SessionRecord::read(mem.words(HeapHandle::of(word))))
+        self.by_id
+            .get(mem, &key(id))
+            .map(|word| SessionRecord::read(mem.words(HeapHandle::of(word))))
     }
 
     /// Returns the sessions with ids greater than `after`, in id order.
-    pub(super) fn iter(self, mem: HeapRef<'_>, after: Option<i64>) -> impl Iterator<Item = (i64, SessionRecord)> + use<'_> {
-        let entries = after.map_or_else(|| self.by_id.iter(mem), |id| self.by_id.iter_after(mem, &key(id)));
+    pub(super) fn iter(
+        self,
+        mem: HeapRef<'_>,
+        after: Option<i64>,
+    ) -> impl Iterator<Item = (i64, SessionRecord)> + use<'_> {
+        let entries = after.map_or_else(
+            || self.by_id.iter(mem),
+            |id| self.by_id.iter_after(mem, &key(id)),
+        );
         entries.map(move |(key, word)| {
             let id = u64::from_be_bytes(key.try_into().expect("eight bytes")) ^ 1 << 63;
-            (id as i64, SessionRecord::read(mem.words(HeapHandle::of(word))))
+            (
+                id as i64,
+                SessionRecord::read(mem.words(HeapHandle::of(word))),
+            )
         })
     }
 
     /// Adds a session or replaces it.
     pub(super) fn put(&mut self, heap: &mut Heap, id: i64, session: &SessionRecord) {
         let old = self.by_id.get(heap.mem(), &key(id)).map(HeapHandle::of);
-        let record = old.filter(|old| heap.is_new(*old) && !heap.is_closed(*old)).unwrap_or_else(|| heap.alloc(WORDS));
+        let record = old
+            .filter(|old| heap.is_new(*old) && !heap.is_closed(*old))
+            .unwrap_or_else(|| heap.alloc(WORDS));
         heap.words_mut(record)[..WORDS].copy_from_slice(&session.words());
         match old {
             Some(old) if old == record => {}
@@ -129,10 +167,16 @@ impl SessionStore {
     /// Moves the first session after `after` out of closed chunks and returns its id.
     pub(super) fn compact_next(&mut self, heap: &mut Heap, after: Option<i64>) -> Option<i64> {
         let (id, session) = self.iter(heap.mem(), after).next()?;
-        if self.by_id.any_block_on_path(heap.mem(), &key(id), |block| heap.is_closed(block)) {
+        if self
+            .by_id
+            .any_block_on_path(heap.mem(), &key(id), |block| heap.is_closed(block))
+        {
             self.by_id.make_path_mut(heap, &key(id));
         }
-        let record = self.by_id.get(heap.mem(), &key(id)).expect("the iterator returned this session");
+        let record = self
+            .by_id
+            .get(heap.mem(), &key(id))
+            .expect("the iterator returned this session");
         if heap.is_closed(HeapHandle::of(record)) {
             self.put(heap, id, &session);
         }
@@ -141,15 +185,29 @@ impl SessionStore {
 
     /// Moves the blocks on the path to `number` in the session's node set out of closed chunks.
     pub(super) fn compact_nodes(&mut self, heap: &mut Heap, id: i64, number: u32) {
-        let Some(mut session) = self.get(heap.mem(), id) else { return };
-        if session.nodes.any_block_on_path(heap.mem(), &number.to_be_bytes(), |block| heap.is_closed(block)) {
+        let Some(mut session) = self.get(heap.mem(), id) else {
+            return;
+        };
+        if session
+            .nodes
+            .any_block_on_path(heap.mem(), &number.to_be_bytes(), |block| {
+                heap.is_closed(block)
+            })
+        {
             session.nodes.make_path_mut(heap, &number.to_be_bytes());
             self.put(heap, id, &session);
         }
     }
 
     /// Adds the node with this number to the session's ephemeral nodes.
-    pub(super) fn own(&mut self, heap: &mut Heap, id: i64, mut session: SessionRecord, number: u32, path: &str) {
+    pub(super) fn own(
+        &mut self,
+        heap: &mut Heap,
+        id: i64,
+        mut session: SessionRecord,
+        number: u32,
+        path: &str,
+    ) {
         session.nodes.insert(heap, &number.to_be_bytes(), 0);
         session.node_count += 1;
         session.weight = session.weight.wrapping_add(path::weight(path));
@@ -160,10 +218,16 @@ impl SessionStore {
     pub(super) fn disown(&mut self, heap: &mut Heap, nodes: &mut [OwnedEphemeral]) {
         nodes.sort_unstable_by_key(|node| (node.session, node.number));
         for nodes in nodes.chunk_by(|one, next| one.session == next.session) {
-            let Some(mut session) = self.get(heap.mem(), nodes[0].session) else { continue };
-            session.nodes.remove(heap, nodes.iter().map(|node| node.number.to_be_bytes()));
+            let Some(mut session) = self.get(heap.mem(), nodes[0].session) else {
+                continue;
+            };
+            session
+                .nodes
+                .remove(heap, nodes.iter().map(|node| node.number.to_be_bytes()));
             session.node_count -= nodes.len() as u32;
-            session.weight = nodes.iter().fold(session.weight, |weight, node| weight.wrapping_sub(node.weight));
+            session.weight = nodes.iter().fold(session.weight, |weight, node| {
+                weight.wrapping_sub(node.weight)
+            });
             self.put(heap, nodes[0].session, &session);
         }
     }

@@ -1,10 +1,12 @@
 //! A slab of fixed-size entries addressed by `u32` slots.
 //!
-//! Entries are stored in chunks, so growth never moves an entry and an emptied chunk frees its memory. Insertion takes the lowest free
-//! slot, so numbering depends only on the current contents: a server that loaded a snapshot assigns the same slots as one that did not.
-//! Accessing a free slot is a bug and may panic.
+//! Entries are stored in chunks, so growth never moves an entry and an emptied chunk frees its
+//! memory. Insertion takes the lowest free slot, so numbering depends only on the current contents:
+//! a server that loaded a snapshot assigns the same slots as one that did not. Accessing a free
+//! slot is a bug and may panic.
 
-/// Entries per chunk. With 64-byte entries a chunk stays just below 32 KiB, a common allocator size class.
+/// Entries per chunk. With 64-byte entries a chunk stays just below 32 KiB, a common allocator size
+/// class.
 pub(crate) const CHUNK_ENTRIES: usize = 508;
 const CHUNK_WORDS: usize = CHUNK_ENTRIES.div_ceil(64);
 /// Exclusive upper bound of slots. Larger numbers are free for use as sentinels.
@@ -36,7 +38,11 @@ impl SlabOccupancy {
 
     fn lowest_free(&self) -> usize {
         debug_assert!(!self.is_full());
-        let word = self.words.iter().position(|w| *w != u64::MAX).expect("the chunk is not full");
+        let word = self
+            .words
+            .iter()
+            .position(|w| *w != u64::MAX)
+            .expect("the chunk is not full");
         word * 64 + self.words[word].trailing_ones() as usize
     }
 
@@ -86,13 +92,20 @@ pub(crate) struct Slab<T> {
 
 impl<T: Default> Slab<T> {
     pub(crate) fn new() -> Slab<T> {
-        Slab { chunks: Vec::new(), non_full: NonFullChunks::default() }
+        Slab {
+            chunks: Vec::new(),
+            non_full: NonFullChunks::default(),
+        }
     }
 
     /// Returns the number of occupied slots.
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
-        self.chunks.iter().flatten().map(|chunk| usize::from(chunk.taken.count)).sum()
+        self.chunks
+            .iter()
+            .flatten()
+            .map(|chunk| usize::from(chunk.taken.count))
+            .sum()
     }
 
     fn chunk(&self, slot: u32) -> Option<&SlabChunk<T>> {
@@ -105,14 +118,18 @@ impl<T: Default> Slab<T> {
 
     pub(crate) fn get(&self, slot: u32) -> &T {
         let (chunk, at) = split(slot);
-        let chunk = self.chunks[chunk].as_deref().expect("the chunk of an occupied slot is allocated");
+        let chunk = self.chunks[chunk]
+            .as_deref()
+            .expect("the chunk of an occupied slot is allocated");
         debug_assert!(chunk.taken.has(at));
         &chunk.entries[at]
     }
 
     pub(crate) fn get_mut(&mut self, slot: u32) -> &mut T {
         let (chunk, at) = split(slot);
-        let chunk = self.chunks[chunk].as_deref_mut().expect("the chunk of an occupied slot is allocated");
+        let chunk = self.chunks[chunk]
+            .as_deref_mut()
+            .expect("the chunk of an occupied slot is allocated");
         debug_assert!(chunk.taken.has(at));
         &mut chunk.entries[at]
     }
@@ -123,13 +140,16 @@ impl<T: Default> Slab<T> {
             Some(chunk) => chunk,
             None => self.add_chunk(),
         };
-        let at = self.chunks[chunk].as_ref().map_or(0, |c| c.taken.lowest_free());
+        let at = self.chunks[chunk]
+            .as_ref()
+            .map_or(0, |c| c.taken.lowest_free());
         let slot = (chunk * CHUNK_ENTRIES + at) as u32;
         self.insert_at(slot, entry);
         slot
     }
 
-    /// Stores `entry` in `slot`, which must be free and below [`SLOTS_MAX`]. Lower slots may be free.
+    /// Stores `entry` in `slot`, which must be free and below [`SLOTS_MAX`]. Lower slots may be
+    /// free.
     pub(crate) fn insert_at(&mut self, slot: u32, entry: T) {
         let (at_chunk, at) = split(slot);
         while self.chunks.len() <= at_chunk {
@@ -146,12 +166,15 @@ impl<T: Default> Slab<T> {
     /// Frees `slot` and returns its entry.
     pub(crate) fn remove(&mut self, slot: u32) -> T {
         let (at_chunk, at) = split(slot);
-        let chunk = self.chunks[at_chunk].as_deref_mut().expect("the chunk of an occupied slot is allocated");
+        let chunk = self.chunks[at_chunk]
+            .as_deref_mut()
+            .expect("the chunk of an occupied slot is allocated");
         chunk.taken.clear(at);
         let entry = std::mem::take(&mut chunk.entries[at]);
         let empty = chunk.taken.count == 0;
         self.non_full.insert(at_chunk);
-        // Keep the chunk that is filled next, or alternating inserts and removals would allocate each time.
+        // Keep the chunk that is filled next, or alternating inserts and removals would allocate
+        // each time.
         if empty && self.non_full.lowest() != Some(at_chunk) {
             self.chunks[at_chunk] = None;
         }
@@ -160,7 +183,10 @@ impl<T: Default> Slab<T> {
 
     fn add_chunk(&mut self) -> usize {
         let chunk = self.chunks.len();
-        assert!(chunk < SLOTS_MAX as usize / CHUNK_ENTRIES, "more than 4 billion entries");
+        assert!(
+            chunk < SLOTS_MAX as usize / CHUNK_ENTRIES,
+            "more than 4 billion entries"
+        );
         self.chunks.push(None);
         self.non_full.insert(chunk);
         chunk
@@ -169,7 +195,10 @@ impl<T: Default> Slab<T> {
 
 impl<T: Default> SlabChunk<T> {
     fn empty() -> Box<SlabChunk<T>> {
-        Box::new(SlabChunk { taken: SlabOccupancy::default(), entries: std::array::from_fn(|_| T::default()) })
+        Box::new(SlabChunk {
+            taken: SlabOccupancy::default(),
+            entries: std::array::from_fn(|_| T::default()),
+        })
     }
 }
 
@@ -187,9 +216,20 @@ mod tests {
         for i in 0..2000u64 {
             assert_eq!(u64::from(slab.insert(i)), i);
         }
-        assert_eq!((slab.remove(1500), slab.remove(3), slab.remove(700)), (1500, 3, 700));
+        assert_eq!(
+            (slab.remove(1500), slab.remove(3), slab.remove(700)),
+            (1500, 3, 700)
+        );
         assert!(!slab.contains(3) && slab.contains(4));
-        assert_eq!([slab.insert(0), slab.insert(0), slab.insert(0), slab.insert(0)], [3, 700, 1500, 2000]);
+        assert_eq!(
+            [
+                slab.insert(0),
+                slab.insert(0),
+                slab.insert(0),
+                slab.insert(0)
+            ],
+            [3, 700, 1500, 2000]
+        );
         assert_eq!(slab.len(), 2001);
     }
 
@@ -202,7 +242,13 @@ mod tests {
         for slot in 0..5000 {
             slab.remove(slot);
         }
-        assert_eq!((slab.len(), slab.chunks.iter().filter(|c| c.is_some()).count()), (0, 1));
+        assert_eq!(
+            (
+                slab.len(),
+                slab.chunks.iter().filter(|c| c.is_some()).count()
+            ),
+            (0, 1)
+        );
         assert_eq!(slab.insert(1), 0);
     }
 

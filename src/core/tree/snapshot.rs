@@ -1,5 +1,5 @@
-//! The snapshot format: a sequence of length-prefixed, little-endian records. It is independent of the writer's memory layout, except for
-//! node slots, which only link children to parents.
+//! The snapshot format: a sequence of length-prefixed, little-endian records. It is independent of
+//! the writer's memory layout, except for node slots, which only link children to parents.
 //!
 //! ```text
 //! record   length u32 (of what follows)   tag u8   body
@@ -11,11 +11,12 @@
 //! session  id i64   timeout_ms i32   password 16   owner: conn u64   sequence boot u32   server shard u16
 //! end      nodes u64   sessions u64   has digest u8   digest u128
 //! ```
-//! The head comes first and the end last. An ACL precedes the first node that refers to it. Nodes come in any order, but load fastest if
-//! siblings are adjacent and sorted. The enclosing file provides the checksums.
-//! [`SnapshotEncoder`] writes snapshots and [`SnapshotLoader`] reads them.
+//! The head comes first and the end last. An ACL precedes the first node that refers to it. Nodes
+//! come in any order, but load fastest if siblings are adjacent and sorted. The enclosing file
+//! provides the checksums. [`SnapshotEncoder`] writes snapshots and [`SnapshotLoader`] reads them.
 //!
-//! Unlike ZooKeeper's, a snapshot is never fuzzy: it is the state at one zxid, whatever is applied while it is written.
+//! Unlike ZooKeeper's, a snapshot is never fuzzy: it is the state at one zxid, whatever is applied
+//! while it is written.
 
 mod encoder;
 mod link;
@@ -82,12 +83,20 @@ pub fn encode_head(out: &mut Vec<u8>, zxid: Zxid) {
 
 pub(crate) fn encode_head_with(out: &mut Vec<u8>, zxid: Zxid, counts_child_sets: bool) {
     record(out, HEAD, |out| {
-        out.extend_from_slice(&if counts_child_sets { VERSION_WITH_SETS } else { VERSION }.to_le_bytes());
+        out.extend_from_slice(
+            &if counts_child_sets {
+                VERSION_WITH_SETS
+            } else {
+                VERSION
+            }
+            .to_le_bytes(),
+        );
         put_u64(out, zxid.0);
     });
 }
 
-/// Whether the snapshot that starts with `bytes` has Keeper's `cversion`, which releases before 0.4.0 cannot load.
+/// Whether the snapshot that starts with `bytes` has Keeper's `cversion`, which releases before
+/// 0.4.0 cannot load.
 pub(super) fn has_child_sets(bytes: impl Iterator<Item = u8>) -> bool {
     bytes.skip(5).take(2).eq(VERSION_WITH_SETS.to_le_bytes())
 }
@@ -142,10 +151,22 @@ impl NodeRecord<'_> {
         record(out, NODE, |out| {
             put_u32(out, self.slot);
             put_u32(out, self.parent);
-            for field in [self.czxid.0, self.mzxid.0, self.pzxid.0, self.ctime_ms as u64, self.mtime_ms as u64, self.owner as u64] {
+            for field in [
+                self.czxid.0,
+                self.mzxid.0,
+                self.pzxid.0,
+                self.ctime_ms as u64,
+                self.mtime_ms as u64,
+                self.owner as u64,
+            ] {
                 put_u64(out, field);
             }
-            for field in [self.version as u32, self.aversion as u32, self.creates, self.acl] {
+            for field in [
+                self.version as u32,
+                self.aversion as u32,
+                self.creates,
+                self.acl,
+            ] {
                 put_u32(out, field);
             }
             put_u32(out, self.data.map_or(NULL, |d| d.len() as u32));
@@ -179,7 +200,13 @@ fn encode_node(out: &mut Vec<u8>, slot: u32, node: &NodeRef<'_>) {
 }
 
 pub fn encode_session(out: &mut Vec<u8>, id: i64, session: &SessionRecord) {
-    let Origin { conn, sequence, boot, server, shard } = session.owner;
+    let Origin {
+        conn,
+        sequence,
+        boot,
+        server,
+        shard,
+    } = session.owner;
     record(out, SESSION, |out| {
         put_u64(out, id as u64);
         put_u32(out, session.timeout_ms as u32);
@@ -192,7 +219,8 @@ pub fn encode_session(out: &mut Vec<u8>, id: i64, session: &SessionRecord) {
     });
 }
 
-/// Appends the last record: the node and session counts, and [`super::TreeView::digest`] if it is known.
+/// Appends the last record: the node and session counts, and [`super::TreeView::digest`] if it is
+/// known.
 pub fn encode_end(out: &mut Vec<u8>, nodes: u64, sessions: u64, digest: Option<u128>) {
     record(out, END, |out| {
         put_u64(out, nodes);

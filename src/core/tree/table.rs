@@ -1,5 +1,5 @@
-//! A copy-on-write radix tree in the heap that maps numbers to opaque fixed-size records. It assigns the numbers and reuses freed ones
-//! first.
+//! A copy-on-write radix tree in the heap that maps numbers to opaque fixed-size records. It
+//! assigns the numbers and reuses freed ones first.
 
 use super::heap::{Heap, HeapHandle, HeapRef, PAGE_WORDS};
 use super::trie::TOGETHER;
@@ -19,13 +19,19 @@ pub(super) struct RecordTable {
     height: u32,
     /// Lowest number that has never been assigned.
     next: u32,
-    /// Head of the free list, which is linked through the first word of each free record. A value of `next` or more ends the list.
+    /// Head of the free list, which is linked through the first word of each free record. A value
+    /// of `next` or more ends the list.
     free: u32,
 }
 
 impl RecordTable {
     pub(super) fn new(heap: &mut Heap) -> RecordTable {
-        RecordTable { root: heap.alloc_zeroed(PAGE_WORDS), height: 0, next: 0, free: u32::MAX }
+        RecordTable {
+            root: heap.alloc_zeroed(PAGE_WORDS),
+            height: 0,
+            next: 0,
+            free: u32::MAX,
+        }
     }
 
     #[inline]
@@ -38,7 +44,8 @@ impl RecordTable {
         &mem.page(at)[leaf_range(number)]
     }
 
-    /// Prefetches the leaves of up to [`TOGETHER`] records. All paths descend in lockstep, so their cache misses overlap.
+    /// Prefetches the leaves of up to [`TOGETHER`] records. All paths descend in lockstep, so their
+    /// cache misses overlap.
     pub(super) fn prefetch(self, mem: HeapRef<'_>, numbers: &[u32]) {
         let (mut blocks, mut shift) = ([self.root; TOGETHER], LEAF_BITS + self.height * WAY_BITS);
         while shift > LEAF_BITS {
@@ -53,7 +60,12 @@ impl RecordTable {
     }
 
     /// Returns whether `is` accepts any block on the path to the record.
-    pub(super) fn any_block_on_path(self, mem: HeapRef<'_>, number: u32, is: impl Fn(HeapHandle) -> bool) -> bool {
+    pub(super) fn any_block_on_path(
+        self,
+        mem: HeapRef<'_>,
+        number: u32,
+        is: impl Fn(HeapHandle) -> bool,
+    ) -> bool {
         let (mut at, mut shift) = (self.root, LEAF_BITS + self.height * WAY_BITS);
         while !is(at) {
             if shift == LEAF_BITS {
@@ -143,10 +155,20 @@ mod tests {
         table.get_mut(&mut heap, 77)[3] = 5;
         table.remove(&mut heap, 8000);
         table.remove(&mut heap, 3);
-        assert_eq!([7, 8, 9].map(|i| table.insert(&mut heap, [i; RECORD_WORDS])), [3, 8000, 10_000]);
+        assert_eq!(
+            [7, 8, 9].map(|i| table.insert(&mut heap, [i; RECORD_WORDS])),
+            [3, 8000, 10_000]
+        );
         for i in 0..10_000 {
             assert_eq!(then.get(old.mem(), i), [u64::from(i); RECORD_WORDS]);
         }
-        assert_eq!((table.get(heap.mem(), 77)[3], table.get(heap.mem(), 3)[0], table.numbers()), (5, 7, 10_001));
+        assert_eq!(
+            (
+                table.get(heap.mem(), 77)[3],
+                table.get(heap.mem(), 3)[0],
+                table.numbers()
+            ),
+            (5, 7, 10_001)
+        );
     }
 }

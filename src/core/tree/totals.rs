@@ -1,8 +1,9 @@
 //! Subtree totals: the number, weight and data size of a node's descendants.
 //!
-//! Updating every ancestor with each change would make deep paths expensive, and few requests read the totals. Changes to them are
-//! therefore deferred across versions, and thousands are merged before they reach the records. A view carries the changes that its
-//! records lack, and sums them for each ancestor on first use, so the totals that it returns are always exact.
+//! Updating every ancestor with each change would make deep paths expensive, and few requests read
+//! the totals. Changes to them are therefore deferred across versions, and thousands are merged
+//! before they reach the records. A view carries the changes that its records lack, and sums them
+//! for each ancestor on first use, so the totals that it returns are always exact.
 
 use super::nodes::{NodeExtra, ROOT};
 use super::{TreeState, TreeView, path};
@@ -10,7 +11,8 @@ use crate::id_map::IdMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// Bounds on what is deferred, which limit the time to write it or to sum it: changes, versions, and the path bytes of distinct nodes.
+/// Bounds on what is deferred, which limit the time to write it or to sum it: changes, versions,
+/// and the path bytes of distinct nodes.
 const CHANGES_MAX: usize = 4096;
 const VERSIONS_MAX: usize = 128;
 const PATH_BYTES_MAX: usize = 64 << 10;
@@ -28,7 +30,11 @@ pub(super) struct SubtreeTotals {
 
 impl SubtreeTotals {
     pub(super) fn of_node(path: &str, data_bytes: usize) -> SubtreeTotals {
-        SubtreeTotals { nodes: 1, weight: path::weight(path), data_bytes: data_bytes as u64 }
+        SubtreeTotals {
+            nodes: 1,
+            weight: path::weight(path),
+            data_bytes: data_bytes as u64,
+        }
     }
 
     pub(super) fn plus(self, other: SubtreeTotals) -> SubtreeTotals {
@@ -40,7 +46,11 @@ impl SubtreeTotals {
     }
 
     pub(super) fn negated(self) -> SubtreeTotals {
-        SubtreeTotals { nodes: self.nodes.wrapping_neg(), weight: self.weight.wrapping_neg(), data_bytes: self.data_bytes.wrapping_neg() }
+        SubtreeTotals {
+            nodes: self.nodes.wrapping_neg(),
+            weight: self.weight.wrapping_neg(),
+            data_bytes: self.data_bytes.wrapping_neg(),
+        }
     }
 }
 
@@ -72,23 +82,32 @@ pub(super) struct TotalsWriter {
     changes: usize,
     versions: usize,
     path_bytes: usize,
-    /// A reader has summed the changes. They are then written with the next version, so that readers do not sum them repeatedly.
+    /// A reader has summed the changes. They are then written with the next version, so that
+    /// readers do not sum them repeatedly.
     is_read: Arc<AtomicBool>,
 }
 
 impl TotalsWriter {
     #[inline]
     fn bit_of(&mut self, number: u32) -> (&mut u64, u64) {
-        (&mut self.numbers.as_flattened_mut()[(number / u64::BITS) as usize % 64], 1 << (number % u64::BITS))
+        (
+            &mut self.numbers.as_flattened_mut()[(number / u64::BITS) as usize % 64],
+            1 << (number % u64::BITS),
+        )
     }
 }
 
 impl DeferredTotals {
     /// Returns one change for each number that has any.
     fn merged(&self) -> Vec<TotalsChange> {
-        let versions = std::iter::successors(self.published.as_deref(), |version| version.earlier.as_deref());
+        let versions = std::iter::successors(self.published.as_deref(), |version| {
+            version.earlier.as_deref()
+        });
         let mut sums = IdMap::<u32, SubtreeTotals>::default();
-        for (number, change) in versions.flat_map(|version| &version.changes).chain(&self.unpublished) {
+        for (number, change) in versions
+            .flat_map(|version| &version.changes)
+            .chain(&self.unpublished)
+        {
             let sum = sums.entry(*number).or_default();
             *sum = sum.plus(*change);
         }
@@ -96,7 +115,8 @@ impl DeferredTotals {
     }
 }
 
-/// Passes the changes up the tree one level at a time, merging those that meet. `add` returns the parent of the node that it is given.
+/// Passes the changes up the tree one level at a time, merging those that meet. `add` returns the
+/// parent of the node that it is given.
 fn propagate(mut changes: Vec<TotalsChange>, mut add: impl FnMut(u32, SubtreeTotals) -> u32) {
     while !changes.is_empty() {
         changes.sort_unstable_by_key(|(number, _)| *number);
@@ -106,7 +126,9 @@ fn propagate(mut changes: Vec<TotalsChange>, mut add: impl FnMut(u32, SubtreeTot
             }
             next.0 == kept.0
         });
-        changes.retain_mut(|(number, change)| std::mem::replace(number, add(*number, *change)) != ROOT);
+        changes.retain_mut(|(number, change)| {
+            std::mem::replace(number, add(*number, *change)) != ROOT
+        });
     }
 }
 
@@ -116,12 +138,20 @@ impl TreeView {
         if record.count == 0 {
             return SubtreeTotals::default();
         }
-        let deferred = self.totals.by_ancestor.get_or_init(|| self.sum_deferred_totals());
-        deferred.get(&number).map_or(record.below, |change| record.below.plus(*change))
+        let deferred = self
+            .totals
+            .by_ancestor
+            .get_or_init(|| self.sum_deferred_totals());
+        deferred
+            .get(&number)
+            .map_or(record.below, |change| record.below.plus(*change))
     }
 
     fn sum_deferred_totals(&self) -> IdMap<u32, SubtreeTotals> {
-        self.totals.published.iter().for_each(|version| version.is_read.store(true, Ordering::Relaxed));
+        self.totals
+            .published
+            .iter()
+            .for_each(|version| version.is_read.store(true, Ordering::Relaxed));
         let mut sums = IdMap::<u32, SubtreeTotals>::default();
         propagate(self.totals.merged(), |number, change| {
             let sum = sums.entry(number).or_default();
@@ -133,19 +163,26 @@ impl TreeView {
 }
 
 impl TreeState {
-    /// Adds `change`, which happened at `path`, to the totals of its ancestor `number` and of all further ancestors.
+    /// Adds `change`, which happened at `path`, to the totals of its ancestor `number` and of all
+    /// further ancestors.
     #[inline]
     pub(super) fn add_to_totals(&mut self, number: u32, change: SubtreeTotals, path: &str) {
         let (writer, deferred) = (&mut self.totals_writer, &mut self.view.totals);
         let (word, bit) = writer.bit_of(number);
         let is_first = std::mem::replace(word, *word | bit) & bit == 0;
-        writer.path_bytes += if is_first || path.len() > SHORT_PATH_BYTES_MAX { path.len() } else { 0 };
+        writer.path_bytes += if is_first || path.len() > SHORT_PATH_BYTES_MAX {
+            path.len()
+        } else {
+            0
+        };
         deferred.by_ancestor.take();
         match deferred.unpublished.last_mut() {
             Some((last, sum)) if *last == number => *sum = sum.plus(change),
             _ => deferred.unpublished.push((number, change)),
         }
-        if writer.changes + deferred.unpublished.len() >= CHANGES_MAX || writer.path_bytes >= PATH_BYTES_MAX {
+        if writer.changes + deferred.unpublished.len() >= CHANGES_MAX
+            || writer.path_bytes >= PATH_BYTES_MAX
+        {
             self.write_totals();
         }
     }
@@ -160,13 +197,25 @@ impl TreeState {
 
     /// Writes all deferred changes to the records.
     pub(super) fn write_totals(&mut self) {
-        let TreeState { totals_writer: writer, view, heap, .. } = self;
+        let TreeState {
+            totals_writer: writer,
+            view,
+            heap,
+            ..
+        } = self;
         propagate(view.totals.merged(), |number, change| {
             let mut parent = ROOT;
-            view.root.nodes.change_extra(heap, number, |record| (record.below, parent) = (record.below.plus(change), record.parent));
+            view.root.nodes.change_extra(heap, number, |record| {
+                (record.below, parent) = (record.below.plus(change), record.parent)
+            });
             parent
         });
-        (writer.numbers, writer.changes, writer.versions, writer.path_bytes) = Default::default();
+        (
+            writer.numbers,
+            writer.changes,
+            writer.versions,
+            writer.path_bytes,
+        ) = Default::default();
         writer.is_read.store(false, Ordering::Relaxed);
         view.totals.unpublished.clear();
         (view.totals.published, view.totals.by_ancestor) = Default::default();
@@ -179,12 +228,26 @@ impl TreeState {
         if writer.versions >= VERSIONS_MAX || writer.is_read.load(Ordering::Relaxed) {
             self.write_totals();
         }
-        let (writer, DeferredTotals { published, unpublished, .. }) = (&mut self.totals_writer, &mut self.view.totals);
+        let (
+            writer,
+            DeferredTotals {
+                published,
+                unpublished,
+                ..
+            },
+        ) = (&mut self.totals_writer, &mut self.view.totals);
         if !unpublished.is_empty() {
             writer.changes += unpublished.len();
             let changes = unpublished.drain(..).collect();
-            *published = Some(Arc::new(VersionChanges { changes, earlier: published.take(), is_read: writer.is_read.clone() }));
+            *published = Some(Arc::new(VersionChanges {
+                changes,
+                earlier: published.take(),
+                is_read: writer.is_read.clone(),
+            }));
         }
-        DeferredTotals { published: published.clone(), ..DeferredTotals::default() }
+        DeferredTotals {
+            published: published.clone(),
+            ..DeferredTotals::default()
+        }
     }
 }

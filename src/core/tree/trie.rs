@@ -1,6 +1,8 @@
-//! A copy-on-write hash trie from path hashes to node blocks, with 32-way inner blocks and small buckets as leaves.
+//! A copy-on-write hash trie from path hashes to node blocks, with 32-way inner blocks and small
+//! buckets as leaves.
 //!
-//! It grows by splitting one bucket at a time. Consecutive versions share everything except the paths to changed entries.
+//! It grows by splitting one bucket at a time. Consecutive versions share everything except the
+//! paths to changed entries.
 //!
 //! ```text
 //! inner    32 links: a handle, with the top bit set if it is a bucket's; several may lead to the same bucket
@@ -16,9 +18,11 @@ const BITS: u32 = PAGE_WORDS.ilog2();
 const BUCKET: u64 = 1 << 63;
 /// Number of entries above which a bucket splits.
 const BUCKET_MAX: usize = 30;
-/// Higher threshold for a split that needs a new inner block, which costs as much memory as 33 entries.
+/// Higher threshold for a split that needs a new inner block, which costs as much memory as 33
+/// entries.
 const LAST_BUCKET_MAX: usize = 46;
-/// Beyond 2^24 buckets (400 million nodes), buckets grow instead of splitting, because entries store only a prefix of the hash.
+/// Beyond 2^24 buckets (400 million nodes), buckets grow instead of splitting, because entries
+/// store only a prefix of the hash.
 const SPLIT_BITS_MAX: u32 = 24;
 const TAG_BITS: u32 = 64 - HeapHandle::BITS;
 /// Number of lookups prefetched as a group: about as many cache misses as a CPU keeps in flight.
@@ -84,7 +88,9 @@ fn rank(bucket: &[u64], hash: u64) -> usize {
 #[inline]
 fn candidates(bucket: &[u64], hash: u64) -> impl Iterator<Item = HeapHandle> {
     let from = &entries(bucket)[rank(bucket, hash)..];
-    from.iter().take_while(move |entry| has_hash(**entry, hash)).map(|entry| node(*entry))
+    from.iter()
+        .take_while(move |entry| has_hash(**entry, hash))
+        .map(|entry| node(*entry))
 }
 
 /// Returns the bucket size in words for `len` entries, with some spare capacity.
@@ -94,7 +100,11 @@ fn bucket_words(len: usize) -> usize {
 
 /// Returns whether one bucket at `place` may hold `len` entries that share `bits`.
 fn fits(len: usize, bits: u32, place: BucketLocation) -> bool {
-    len <= if bits == place.taken { LAST_BUCKET_MAX } else { BUCKET_MAX } || bits == SPLIT_BITS_MAX
+    len <= if bits == place.taken {
+        LAST_BUCKET_MAX
+    } else {
+        BUCKET_MAX
+    } || bits == SPLIT_BITS_MAX
 }
 
 fn make(heap: &mut Heap, bits: u32, entries: &[u64]) -> HeapHandle {
@@ -117,19 +127,45 @@ impl Trie {
     pub(super) fn fill(&mut self, heap: &mut Heap, entries: &[u64]) {
         let empty = self.bucket(heap.mem(), 0);
         assert_eq!(heap.mem().words(empty)[0], head(0, 0), "the trie is new");
-        Trie::fill_prefix(heap, BucketLocation { inner: self.root, taken: BITS, bucket: empty }, 0, 0, entries);
+        Trie::fill_prefix(
+            heap,
+            BucketLocation {
+                inner: self.root,
+                taken: BITS,
+                bucket: empty,
+            },
+            0,
+            0,
+            entries,
+        );
         heap.retire(empty);
     }
 
     /// Builds the buckets for the `entries` whose hashes start with the first `bits` of `prefix`.
-    fn fill_prefix(heap: &mut Heap, place: BucketLocation, prefix: u64, bits: u32, entries: &[u64]) {
+    fn fill_prefix(
+        heap: &mut Heap,
+        place: BucketLocation,
+        prefix: u64,
+        bits: u32,
+        entries: &[u64],
+    ) {
         if fits(entries.len(), bits, place) {
             let bucket = make(heap, bits, entries);
             Trie::link_bucket(heap, place, prefix, bits, bucket);
         } else if bits == place.taken {
             let inner = heap.alloc(PAGE_WORDS);
             heap.page_mut(place.inner)[child_index(prefix, place.taken - BITS)] = inner.bits();
-            Trie::fill_prefix(heap, BucketLocation { inner, taken: place.taken + BITS, ..place }, prefix, bits, entries);
+            Trie::fill_prefix(
+                heap,
+                BucketLocation {
+                    inner,
+                    taken: place.taken + BITS,
+                    ..place
+                },
+                prefix,
+                bits,
+                entries,
+            );
         } else {
             let next = 1 << (63 - bits);
             let (low, high) = entries.split_at(entries.partition_point(|entry| entry & next == 0));
@@ -154,26 +190,44 @@ impl Trie {
 
     /// Returns the node with this `hash` that `is_it` accepts.
     #[inline]
-    pub(super) fn find(self, mem: HeapRef<'_>, hash: u64, mut is_it: impl FnMut(HeapHandle) -> bool) -> Option<HeapHandle> {
+    pub(super) fn find(
+        self,
+        mem: HeapRef<'_>,
+        hash: u64,
+        mut is_it: impl FnMut(HeapHandle) -> bool,
+    ) -> Option<HeapHandle> {
         candidates(mem.words(self.bucket(mem, hash)), hash).find(|node| is_it(*node))
     }
 
-    /// Prefetches the trie paths and candidate nodes of up to [`TOGETHER`] hashes. All paths descend in lockstep, so their cache misses
-    /// overlap. Returns the first candidate for each hash, or the null handle.
-    pub(super) fn prefetch<const CHANGES: bool>(self, mem: HeapRef<'_>, hashes: &[u64]) -> [HeapHandle; TOGETHER] {
+    /// Prefetches the trie paths and candidate nodes of up to [`TOGETHER`] hashes. All paths
+    /// descend in lockstep, so their cache misses overlap. Returns the first candidate for each
+    /// hash, or the null handle.
+    pub(super) fn prefetch<const CHANGES: bool>(
+        self,
+        mem: HeapRef<'_>,
+        hashes: &[u64],
+    ) -> [HeapHandle; TOGETHER] {
         let (mut links, hashes) = ([0; TOGETHER], &hashes[..hashes.len().min(TOGETHER)]);
         // The first two levels stay in the cache.
-        links.iter_mut().zip(hashes).for_each(|(link, hash)| *link = mem.page(self.root)[child_index(*hash, 0)]);
+        links
+            .iter_mut()
+            .zip(hashes)
+            .for_each(|(link, hash)| *link = mem.page(self.root)[child_index(*hash, 0)]);
         let (mut taken, mut common) = (BITS, 0);
         while common & BUCKET == 0 {
             common = BUCKET;
-            for (link, hash) in links.iter_mut().zip(hashes).filter(|(link, _)| **link & BUCKET == 0) {
+            for (link, hash) in links
+                .iter_mut()
+                .zip(hashes)
+                .filter(|(link, _)| **link & BUCKET == 0)
+            {
                 *link = mem.page(HeapHandle::of(*link))[child_index(*hash, taken)];
                 common &= *link;
                 // A change copies the whole block.
                 match CHANGES || *link & BUCKET != 0 {
                     true => mem.prefetch(HeapHandle::of(*link & !BUCKET), BUCKET_LINES),
-                    false => mem.prefetch_word(HeapHandle::of(*link), 1 + child_index(*hash, taken + BITS)),
+                    false => mem
+                        .prefetch_word(HeapHandle::of(*link), 1 + child_index(*hash, taken + BITS)),
                 }
             }
             taken += BITS;
@@ -185,15 +239,26 @@ impl Trie {
                 *found = node;
             }
         }
-        nodes[..hashes.len()].iter().filter(|node| !node.is_none()).for_each(|node| mem.prefetch_rest(*node, NODE_LINES));
+        nodes[..hashes.len()]
+            .iter()
+            .filter(|node| !node.is_none())
+            .for_each(|node| mem.prefetch_rest(*node, NODE_LINES));
         nodes
     }
 
-    /// Returns the nodes of the bucket that covers `hash`, and the first hash of the next bucket or `None` after the last.
-    pub(super) fn nodes_around(self, mem: HeapRef<'_>, hash: u64) -> (impl Iterator<Item = HeapHandle> + use<'_>, Option<u64>) {
+    /// Returns the nodes of the bucket that covers `hash`, and the first hash of the next bucket or
+    /// `None` after the last.
+    pub(super) fn nodes_around(
+        self,
+        mem: HeapRef<'_>,
+        hash: u64,
+    ) -> (impl Iterator<Item = HeapHandle> + use<'_>, Option<u64>) {
         let bucket = mem.words(self.bucket(mem, hash));
         let span = u64::MAX >> bits(bucket);
-        (entries(bucket).iter().map(|entry| node(*entry)), (hash | span).checked_add(1))
+        (
+            entries(bucket).iter().map(|entry| node(*entry)),
+            (hash | span).checked_add(1),
+        )
     }
 
     /// Makes the inner blocks on the path to the bucket mutable.
@@ -202,10 +267,17 @@ impl Trie {
         self.root = heap.make_mut(self.root);
         let (mut inner, mut taken) = (self.root, 0);
         loop {
-            let (at, link) = (child_index(hash, taken), heap.mem().page(inner)[child_index(hash, taken)]);
+            let (at, link) = (
+                child_index(hash, taken),
+                heap.mem().page(inner)[child_index(hash, taken)],
+            );
             taken += BITS;
             if link & BUCKET != 0 {
-                return BucketLocation { inner, taken, bucket: HeapHandle::of(link ^ BUCKET) };
+                return BucketLocation {
+                    inner,
+                    taken,
+                    bucket: HeapHandle::of(link ^ BUCKET),
+                };
             }
             let child = heap.make_mut(HeapHandle::of(link));
             if child.bits() != link {
@@ -231,7 +303,13 @@ impl Trie {
 
     /// Points the links for all hashes that share their first `bits` with `hash` at `bucket`.
     #[inline]
-    fn link_bucket(heap: &mut Heap, place: BucketLocation, hash: u64, bits: u32, bucket: HeapHandle) {
+    fn link_bucket(
+        heap: &mut Heap,
+        place: BucketLocation,
+        hash: u64,
+        bits: u32,
+        bucket: HeapHandle,
+    ) {
         if bucket == place.bucket {
             return;
         }
@@ -244,7 +322,10 @@ impl Trie {
     #[inline(always)]
     fn make_bucket_mut(&mut self, heap: &mut Heap, hash: u64) -> HeapHandle {
         let place = self.make_path_mut(heap, hash);
-        let (bits, bucket) = (bits(heap.mem().words(place.bucket)), heap.make_mut(place.bucket));
+        let (bits, bucket) = (
+            bits(heap.mem().words(place.bucket)),
+            heap.make_mut(place.bucket),
+        );
         Trie::link_bucket(heap, place, hash, bits, bucket);
         bucket
     }
@@ -259,7 +340,8 @@ impl Trie {
             return;
         }
         let next = 1 << (63 - bits);
-        let entries: SmallVec<[u64; LAST_BUCKET_MAX]> = SmallVec::from_slice(entries(heap.mem().words(place.bucket)));
+        let entries: SmallVec<[u64; LAST_BUCKET_MAX]> =
+            SmallVec::from_slice(entries(heap.mem().words(place.bucket)));
         let (low, high) = entries.split_at(entries.partition_point(|entry| entry & next == 0));
         for (half, entries) in [(0, low), (next, high)] {
             let bucket = make(heap, bits + 1, entries);
@@ -288,7 +370,9 @@ impl Trie {
             if group.len() > 1 {
                 self.prefetch::<true>(heap.mem(), group);
             }
-            group.iter().for_each(|entry| self.insert(heap, *entry, node(*entry)));
+            group
+                .iter()
+                .for_each(|entry| self.insert(heap, *entry, node(*entry)));
         }
     }
 
@@ -304,8 +388,18 @@ impl Trie {
     pub(super) fn remove(&mut self, heap: &mut Heap, hash: u64, node: HeapHandle) {
         let place = self.make_path_mut(heap, hash);
         let words = heap.mem().words(place.bucket);
-        let (at, len, bits) = (position(words, hash, node), entries(words).len(), bits(words));
-        let bucket = heap.splice(place.bucket, 8 * (len + 1), 8 * at..8 * (at + 1), 0, bucket_words(len - 1));
+        let (at, len, bits) = (
+            position(words, hash, node),
+            entries(words).len(),
+            bits(words),
+        );
+        let bucket = heap.splice(
+            place.bucket,
+            8 * (len + 1),
+            8 * at..8 * (at + 1),
+            0,
+            bucket_words(len - 1),
+        );
         heap.words_mut(bucket)[0] = head(bits, len - 1);
         Trie::link_bucket(heap, place, hash, bits, bucket);
     }
@@ -314,7 +408,9 @@ impl Trie {
 #[inline]
 fn position(bucket: &[u64], hash: u64, node: HeapHandle) -> usize {
     let (wanted, first) = (entry(hash, node), rank(bucket, hash));
-    let further = entries(bucket)[first..].iter().position(|entry| *entry == wanted);
+    let further = entries(bucket)[first..]
+        .iter()
+        .position(|entry| *entry == wanted);
     first + further.expect("every node is indexed") + 1
 }
 
@@ -349,12 +445,23 @@ mod tests {
             trie.remove(&mut heap, hash(i), HeapHandle::of(i));
         }
         for i in (2..=50_000).step_by(3) {
-            trie.replace(&mut heap, hash(i), HeapHandle::of(i), HeapHandle::of(i + 100_000));
+            trie.replace(
+                &mut heap,
+                hash(i),
+                HeapHandle::of(i),
+                HeapHandle::of(i + 100_000),
+            );
         }
         for i in 1..=50_000 {
             let now = [Some(i), None, Some(i + 100_000)][(i % 3) as usize].map(HeapHandle::of);
-            assert_eq!(trie.find(heap.mem(), hash(i), |node| Some(node) == now), now);
-            assert_eq!(then.find(old.mem(), hash(i), |node| node == HeapHandle::of(i)), Some(HeapHandle::of(i)));
+            assert_eq!(
+                trie.find(heap.mem(), hash(i), |node| Some(node) == now),
+                now
+            );
+            assert_eq!(
+                then.find(old.mem(), hash(i), |node| node == HeapHandle::of(i)),
+                Some(HeapHandle::of(i))
+            );
         }
         assert!(all(then, old.mem()).into_iter().eq(1..=50_000));
         assert_eq!(all(trie, heap.mem()).len(), 33_333);
@@ -367,7 +474,10 @@ mod tests {
         for i in 1..=3000 {
             trie.insert(&mut heap, 7, HeapHandle::of(i));
         }
-        assert_eq!(trie.find(heap.mem(), 7, |node| node == HeapHandle::of(2999)), Some(HeapHandle::of(2999)));
+        assert_eq!(
+            trie.find(heap.mem(), 7, |node| node == HeapHandle::of(2999)),
+            Some(HeapHandle::of(2999))
+        );
         assert_eq!(all(trie, heap.mem()).len(), 3000);
     }
 }

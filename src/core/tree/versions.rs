@@ -1,7 +1,9 @@
-//! Tracks the published versions and determines when retired objects become unreachable. The caller frees them.
+//! Tracks the published versions and determines when retired objects become unreachable. The caller
+//! frees them.
 //!
-//! A reader holds the `Arc` of its version. A retired object is unreachable once no version that contains it is held. The reference count
-//! is the only state that readers share with the writer, and they touch it only when they acquire or drop a version.
+//! A reader holds the `Arc` of its version. A retired object is unreachable once no version that
+//! contains it is held. The reference count is the only state that readers share with the writer,
+//! and they touch it only when they acquire or drop a version.
 
 #[cfg(feature = "loom")]
 use loom::sync::Arc;
@@ -9,7 +11,8 @@ use std::collections::VecDeque;
 #[cfg(not(feature = "loom"))]
 use std::sync::Arc;
 
-/// Maximum number of held versions skipped in the search for released ones. Few versions are held for long.
+/// Maximum number of held versions skipped in the search for released ones. Few versions are held
+/// for long.
 const HELD_SKIPPED_MAX: usize = 8;
 /// Maximum number of versions reclaimed per publish. A slow reader can leave many behind.
 const RECLAIMED_PER_VERSION: usize = 4;
@@ -26,7 +29,8 @@ struct PublishedVersion<V, T> {
     retired: BlockStack<T>,
 }
 
-/// A stack stored in blocks, so that growth never copies. A version held for a snapshot can accumulate millions of objects.
+/// A stack stored in blocks, so that growth never copies. A version held for a snapshot can
+/// accumulate millions of objects.
 struct BlockStack<T> {
     full: Vec<Vec<T>>,
     top: Vec<T>,
@@ -36,7 +40,10 @@ impl<T> BlockStack<T> {
     const BLOCK: usize = 4096;
 
     fn with_capacity(items: usize) -> BlockStack<T> {
-        BlockStack { full: Vec::new(), top: Vec::with_capacity(items.min(Self::BLOCK)) }
+        BlockStack {
+            full: Vec::new(),
+            top: Vec::with_capacity(items.min(Self::BLOCK)),
+        }
     }
 
     fn len(&self) -> usize {
@@ -53,7 +60,10 @@ impl<T> BlockStack<T> {
 
     #[cold]
     fn add_block(&mut self) {
-        self.full.push(std::mem::replace(&mut self.top, Vec::with_capacity(Self::BLOCK)));
+        self.full.push(std::mem::replace(
+            &mut self.top,
+            Vec::with_capacity(Self::BLOCK),
+        ));
     }
 
     /// Removes up to `most` items from the top block.
@@ -70,27 +80,47 @@ pub(super) struct VersionTracker<V, T> {
     published: VecDeque<PublishedVersion<V, T>>,
     /// The retired objects of the newest version, until it has a successor.
     retired: BlockStack<T>,
-    /// The emptied stack of a reclaimed version. With small batches, allocating one is much of the cost of a version.
+    /// The emptied stack of a reclaimed version. With small batches, allocating one is much of the
+    /// cost of a version.
     spare: Option<BlockStack<T>>,
 }
 
 impl<V, T> VersionTracker<V, T> {
     pub(super) fn new() -> VersionTracker<V, T> {
-        VersionTracker { published: VecDeque::new(), retired: BlockStack::with_capacity(0), spare: None }
+        VersionTracker {
+            published: VecDeque::new(),
+            retired: BlockStack::with_capacity(0),
+            spare: None,
+        }
     }
 
     /// Adds a version and returns the reference for its readers. Numbers must ascend.
     pub(super) fn publish(&mut self, number: u64, version: V) -> VersionRef<V> {
-        debug_assert!(self.published.back().is_none_or(|last| last.number < number), "versions are published in order");
+        debug_assert!(
+            self.published
+                .back()
+                .is_none_or(|last| last.number < number),
+            "versions are published in order"
+        );
         if let Some(last) = self.published.back_mut() {
             // The next version probably retires about as much.
             let wanted = self.retired.len();
-            let fits = |spare: &BlockStack<T>| (wanted..=4 * wanted.max(SMALL_STACK)).contains(&spare.top.capacity());
-            let next = self.spare.take().filter(fits).unwrap_or_else(|| BlockStack::with_capacity(wanted.max(SMALL_STACK)));
+            let fits = |spare: &BlockStack<T>| {
+                (wanted..=4 * wanted.max(SMALL_STACK)).contains(&spare.top.capacity())
+            };
+            let next = self
+                .spare
+                .take()
+                .filter(fits)
+                .unwrap_or_else(|| BlockStack::with_capacity(wanted.max(SMALL_STACK)));
             last.retired = std::mem::replace(&mut self.retired, next);
         }
         let version = Arc::new(version);
-        self.published.push_back(PublishedVersion { number, version: version.clone(), retired: BlockStack::with_capacity(0) });
+        self.published.push_back(PublishedVersion {
+            number,
+            version: version.clone(),
+            retired: BlockStack::with_capacity(0),
+        });
         version
     }
 
@@ -105,12 +135,23 @@ impl<V, T> VersionTracker<V, T> {
         self.retired.len()
     }
 
-    /// Reclaims versions that are no longer held. Objects that only such a version reached go to `unreachable`; the others pass to the preceding
-    /// version. `created_in` returns the first version that reached an object. Processes at most `most` objects per call.
-    pub(super) fn reclaim(&mut self, mut most: usize, created_in: impl Fn(&T) -> u64, unreachable: &mut Vec<T>) {
+    /// Reclaims versions that are no longer held. Objects that only such a version reached go to
+    /// `unreachable`; the others pass to the preceding version. `created_in` returns the first
+    /// version that reached an object. Processes at most `most` objects per call.
+    pub(super) fn reclaim(
+        &mut self,
+        mut most: usize,
+        created_in: impl Fn(&T) -> u64,
+        unreachable: &mut Vec<T>,
+    ) {
         let (mut at, mut reclaimed) = (0, 0);
-        while most > 0 && at + 1 < self.published.len() && at < HELD_SKIPPED_MAX && reclaimed < RECLAIMED_PER_VERSION {
-            // A successful `get_mut` synchronizes with the last reader's drop, and so with all its reads.
+        while most > 0
+            && at + 1 < self.published.len()
+            && at < HELD_SKIPPED_MAX
+            && reclaimed < RECLAIMED_PER_VERSION
+        {
+            // A successful `get_mut` synchronizes with the last reader's drop, and so with all its
+            // reads.
             if Arc::get_mut(&mut self.published[at].version).is_none() {
                 at += 1;
                 continue;
@@ -122,9 +163,13 @@ impl<V, T> VersionTracker<V, T> {
             match before {
                 None => unreachable.extend(part),
                 Some(before) => {
-                    part.for_each(
-                        |what| if created_in(&what) <= before.number { before.retired.push(what) } else { unreachable.push(what) },
-                    );
+                    part.for_each(|what| {
+                        if created_in(&what) <= before.number {
+                            before.retired.push(what)
+                        } else {
+                            unreachable.push(what)
+                        }
+                    });
                 }
             }
             if gone.retired.len() == 0 {
@@ -141,7 +186,8 @@ mod tests {
 
     #[test]
     fn objects_are_freed_with_the_last_version_that_reaches_them() {
-        let (mut versions, mut unreachable) = (VersionTracker::<(), (u64, char)>::new(), Vec::new());
+        let (mut versions, mut unreachable) =
+            (VersionTracker::<(), (u64, char)>::new(), Vec::new());
         let first = versions.publish(1, ());
         versions.retire((1, 'a'));
         let second = versions.publish(2, ());

@@ -1,5 +1,5 @@
-//! Read-only access to the tree as of one zxid: nodes, sessions, ACLs and counts. A published [`TreeView`] is immutable and can be read on
-//! any thread.
+//! Read-only access to the tree as of one zxid: nodes, sessions, ACLs and counts. A published
+//! [`TreeView`] is immutable and can be read on any thread.
 
 use super::acl::AclLists;
 use super::block::{NONE, NodeBlock};
@@ -17,7 +17,8 @@ use falconer_wire::zxid::Zxid;
 use smallvec::SmallVec;
 use std::sync::Arc;
 
-/// The version of `/zookeeper/config` when it holds the membership. No client write can set this version.
+/// The version of `/zookeeper/config` when it holds the membership. No client write can set this
+/// version.
 pub(super) const MEMBERSHIP_VERSION: i32 = -1;
 
 /// The roots and counters of one version. All its nodes and sessions are reachable from here.
@@ -60,26 +61,42 @@ impl TreeView {
 
     /// Returns the node at `path`. Any string is accepted; an invalid path matches no node.
     pub fn find(&self, path: &str) -> Option<NodeRef<'_>> {
-        self.root.nodes.find(self.reader.mem(), path).map(|location| self.node(location.handle))
+        self.root
+            .nodes
+            .find(self.reader.mem(), path)
+            .map(|location| self.node(location.handle))
     }
 
-    /// Like [`TreeView::find`]. `hash` is the path's xxh3 hash with `seed`, which saves hashing it again if the tree has the same seed.
+    /// Like [`TreeView::find`]. `hash` is the path's xxh3 hash with `seed`, which saves hashing it
+    /// again if the tree has the same seed.
     #[inline]
     pub(crate) fn find_hashed(&self, path: &str, seed: u64, hash: u64) -> Option<NodeRef<'_>> {
-        let key = if seed == self.root.nodes.seed() { hash } else { self.root.nodes.key(path) };
-        self.root.nodes.find_keyed(self.reader.mem(), path, key).map(|location| self.node(location.handle))
+        let key = if seed == self.root.nodes.seed() {
+            hash
+        } else {
+            self.root.nodes.key(path)
+        };
+        self.root
+            .nodes
+            .find_keyed(self.reader.mem(), path, key)
+            .map(|location| self.node(location.handle))
     }
 
-    /// Returns the membership in ZooKeeper's format. `None` for a standalone server, or if the membership comes only from the
-    /// configuration.
+    /// Returns the membership in ZooKeeper's format. `None` for a standalone server, or if the
+    /// membership comes only from the configuration.
     pub fn members(&self) -> Option<&str> {
-        let node = self.find(path::CONFIG).filter(|node| node.version() == MEMBERSHIP_VERSION)?;
+        let node = self
+            .find(path::CONFIG)
+            .filter(|node| node.version() == MEMBERSHIP_VERSION)?;
         std::str::from_utf8(node.data()?).ok()
     }
 
     #[inline]
     pub(super) fn node(&self, handle: HeapHandle) -> NodeRef<'_> {
-        NodeRef { view: self, node: NodeBlock::at(self.reader.mem(), handle) }
+        NodeRef {
+            view: self,
+            node: NodeBlock::at(self.reader.mem(), handle),
+        }
     }
 
     /// The node with this number, which must be in use.
@@ -88,8 +105,8 @@ impl TreeView {
         self.node(self.root.nodes.numbered(self.reader.mem(), number))
     }
 
-    /// Returns the nodes of the small part of the tree at `at` in arbitrary order, and the start of the next part or `None` after the last.
-    /// Start with 0.
+    /// Returns the nodes of the small part of the tree at `at` in arbitrary order, and the start of
+    /// the next part or `None` after the last. Start with 0.
     pub(super) fn part(&self, at: u64) -> (impl Iterator<Item = NodeRef<'_>>, Option<u64>) {
         let (nodes, next) = self.root.nodes.part(self.reader.mem(), at);
         (nodes.map(|node| NodeRef { view: self, node }), next)
@@ -104,7 +121,10 @@ impl TreeView {
         self.sessions_after(None)
     }
 
-    pub(super) fn sessions_after(&self, after: Option<i64>) -> impl Iterator<Item = (i64, SessionRecord)> {
+    pub(super) fn sessions_after(
+        &self,
+        after: Option<i64>,
+    ) -> impl Iterator<Item = (i64, SessionRecord)> {
         self.root.sessions.iter(self.reader.mem(), after)
     }
 
@@ -128,17 +148,31 @@ impl TreeView {
 
     /// Visits the path and parent number of each of the session's ephemeral nodes.
     pub(super) fn for_each_owned(&self, session: i64, mut visit: impl FnMut(&str, u32)) {
-        let Some(session) = self.session(session) else { return };
-        let numbers: Vec<u32> = session.nodes.iter(self.reader.mem()).map(|(key, _)| number(key)).collect();
+        let Some(session) = self.session(session) else {
+            return;
+        };
+        let numbers: Vec<u32> = session
+            .nodes
+            .iter(self.reader.mem())
+            .map(|(key, _)| number(key))
+            .collect();
         let (nodes, mem) = (&self.root.nodes, self.reader.mem());
         let prefetch = |some: &&[u32]| {
             nodes.prefetch_records(mem, some);
-            let found: SmallVec<[HeapHandle; TOGETHER]> = some.iter().map(|number| nodes.numbered(mem, *number)).collect();
+            let found: SmallVec<[HeapHandle; TOGETHER]> = some
+                .iter()
+                .map(|number| nodes.numbered(mem, *number))
+                .collect();
             found.iter().for_each(|node| mem.prefetch(*node, 2));
             nodes.prefetch_lineages(mem, &found);
         };
         let (mut path, mut parent, mut name_at) = (String::new(), NONE, 0);
-        for node in numbers.chunks(TOGETHER).inspect(prefetch).flatten().map(|number| self.numbered(*number)) {
+        for node in numbers
+            .chunks(TOGETHER)
+            .inspect(prefetch)
+            .flatten()
+            .map(|number| self.numbered(*number))
+        {
             if std::mem::replace(&mut parent, node.node.parent()) == parent {
                 path.truncate(name_at);
                 path.push_str(node.name());
@@ -157,7 +191,8 @@ impl TreeView {
         (id != AclId::OPEN).then(|| self.acls.share(id))
     }
 
-    /// Returns every ACL that a node may have except the open one, or `None` if there may be more than `most`.
+    /// Returns every ACL that a node may have except the open one, or `None` if there may be more
+    /// than `most`.
     pub(crate) fn closed_acls(&self, most: u32) -> Option<impl Iterator<Item = &[Acl]>> {
         self.acls.closed(most)
     }
@@ -167,7 +202,8 @@ impl TreeView {
         self.acls.get(id)
     }
 
-    /// Returns the number of znodes, including the four system nodes. ZooKeeper counts its root twice and reports one more.
+    /// Returns the number of znodes, including the four system nodes. ZooKeeper counts its root
+    /// twice and reports one more.
     pub fn node_count(&self) -> usize {
         self.root.nodes.len()
     }
@@ -205,11 +241,15 @@ impl TreeView {
                 path.clear();
                 node.push_path(&mut path);
                 let path = HashedPath::of(&path);
-                sum = sum.wrapping_add(node.stat_item(path, node.extra().as_ref())).wrapping_add(node.data_item(path));
+                sum = sum
+                    .wrapping_add(node.stat_item(path, node.extra().as_ref()))
+                    .wrapping_add(node.data_item(path));
             }
             next = beyond;
         }
-        self.sessions().fold(sum, |sum, (id, session)| sum.wrapping_add(digest::session_item(id, &session)))
+        self.sessions().fold(sum, |sum, (id, session)| {
+            sum.wrapping_add(digest::session_item(id, &session))
+        })
     }
 }
 
@@ -231,7 +271,10 @@ impl<'a> NodeRef<'a> {
 
     #[inline]
     pub(super) fn extra(&self) -> Option<NodeExtra> {
-        self.view.root.nodes.extra(self.view.reader.mem(), self.node.number())
+        self.view
+            .root
+            .nodes
+            .extra(self.view.reader.mem(), self.node.number())
     }
 
     /// Returns the data, or `None` for null data, which clients distinguish from empty data.
@@ -240,18 +283,23 @@ impl<'a> NodeRef<'a> {
         self.node.data()
     }
 
-    /// Returns the stat as clients see it: cversion counts child creations and deletions, and in place of Keeper the sets of their data. Only
-    /// an ephemeral node has an owner.
+    /// Returns the stat as clients see it: cversion counts child creations and deletions, and in
+    /// place of Keeper the sets of their data. Only an ephemeral node has an owner.
     pub fn stat(&self) -> Stat {
         let stat = self.stat_with_internals().0;
-        Stat { cversion: stat.cversion.wrapping_add(self.child_sets() as i32), ..stat }
+        Stat {
+            cversion: stat.cversion.wrapping_add(self.child_sets() as i32),
+            ..stat
+        }
     }
 
     /// Returns what Keeper's `cversion` adds to ZooKeeper's.
     #[inline]
     pub(crate) fn child_sets(&self) -> u32 {
         if self.view.counts_child_sets() {
-            self.number().map_or(0, |number| self.view.root.child_sets.of(self.view.reader.mem(), number))
+            self.number().map_or(0, |number| {
+                self.view.root.child_sets.of(self.view.reader.mem(), number)
+            })
         } else {
             0
         }
@@ -260,7 +308,13 @@ impl<'a> NodeRef<'a> {
     /// Returns the stat with ZooKeeper's cversion, [`NodeRef::creates`] and [`NodeRef::owner`].
     #[inline(always)]
     pub(crate) fn stat_with_internals(&self) -> (Stat, u32, i64) {
-        let (node, extra) = (self.node.fields(), self.extra().unwrap_or_else(|| NodeExtra { pzxid: self.czxid(), ..NodeExtra::default() }));
+        let (node, extra) = (
+            self.node.fields(),
+            self.extra().unwrap_or_else(|| NodeExtra {
+                pzxid: self.czxid(),
+                ..NodeExtra::default()
+            }),
+        );
         let children = extra.count as i32;
         let stat = Stat {
             czxid: node.czxid.into(),
@@ -268,9 +322,15 @@ impl<'a> NodeRef<'a> {
             ctime: node.ctime_ms,
             mtime: node.mtime_ms,
             version: node.version,
-            cversion: (extra.creates as i32).wrapping_mul(2).wrapping_sub(children),
+            cversion: (extra.creates as i32)
+                .wrapping_mul(2)
+                .wrapping_sub(children),
             aversion: extra.aversion,
-            ephemeral_owner: if let NodeOwner::Session(id) = NodeOwner::of(extra.owner) { id } else { 0 },
+            ephemeral_owner: if let NodeOwner::Session(id) = NodeOwner::of(extra.owner) {
+                id
+            } else {
+                0
+            },
             data_length: self.node.data_bytes() as i32,
             num_children: children,
             pzxid: extra.pzxid.into(),
@@ -291,7 +351,8 @@ impl<'a> NodeRef<'a> {
         self.extra().map_or(0, |e| e.aversion)
     }
 
-    /// Returns the number of children ever created, which is the suffix of the next sequential child.
+    /// Returns the number of children ever created, which is the suffix of the next sequential
+    /// child.
     pub fn creates(&self) -> u32 {
         self.extra().map_or(0, |e| e.creates)
     }
@@ -301,7 +362,9 @@ impl<'a> NodeRef<'a> {
     }
 
     fn totals_below(&self) -> SubtreeTotals {
-        self.extra().map(|record| self.view.totals_below(self.node.number(), &record)).unwrap_or_default()
+        self.extra()
+            .map(|record| self.view.totals_below(self.node.number(), &record))
+            .unwrap_or_default()
     }
 
     /// Returns the number of descendants.
@@ -336,7 +399,8 @@ impl<'a> NodeRef<'a> {
         self.node.fields().mzxid
     }
 
-    /// Returns the zxid of the last child creation or deletion, or else that of the node's creation.
+    /// Returns the zxid of the last child creation or deletion, or else that of the node's
+    /// creation.
     #[inline]
     pub fn pzxid(&self) -> Zxid {
         self.extra().map_or_else(|| self.czxid(), |e| e.pzxid)
@@ -353,8 +417,15 @@ impl<'a> NodeRef<'a> {
     }
 
     fn names(&self, after: Option<&str>) -> impl Iterator<Item = &'a str> + use<'a> {
-        let names = self.view.root.nodes.children(self.view.reader.mem(), self.node.number(), after);
-        names.into_iter().flatten().map(|(name, _)| text::of(name).expect("names are UTF-8"))
+        let names =
+            self.view
+                .root
+                .nodes
+                .children(self.view.reader.mem(), self.node.number(), after);
+        names
+            .into_iter()
+            .flatten()
+            .map(|(name, _)| text::of(name).expect("names are UTF-8"))
     }
 
     /// Returns the child names in byte order.
@@ -365,7 +436,9 @@ impl<'a> NodeRef<'a> {
     /// Appends the child names as jute strings. May stop early once `out` is longer than `len_max`.
     pub(crate) fn encode_children(&self, out: &mut Vec<u8>, len_max: usize) {
         if let Some(record) = self.extra().filter(|record| record.count > 0) {
-            record.children.encode_keys(self.view.reader.mem(), out, len_max);
+            record
+                .children
+                .encode_keys(self.view.reader.mem(), out, len_max);
         }
     }
 
@@ -376,8 +449,18 @@ impl<'a> NodeRef<'a> {
 
     /// The children, ordered by their names.
     pub fn child_nodes(&self) -> impl Iterator<Item = NodeRef<'a>> + use<'a> {
-        let (view, path) = (self.view, if self.num_children() > 0 { self.path() } else { String::new() });
-        view.root.nodes.child_locations(view.reader.mem(), self.node.number(), path).map(|(_, location)| view.node(location.handle))
+        let (view, path) = (
+            self.view,
+            if self.num_children() > 0 {
+                self.path()
+            } else {
+                String::new()
+            },
+        );
+        view.root
+            .nodes
+            .child_locations(view.reader.mem(), self.node.number(), path)
+            .map(|(_, location)| view.node(location.handle))
     }
 
     /// The last component of the path, empty for the root.
@@ -399,7 +482,10 @@ impl<'a> NodeRef<'a> {
     }
 
     fn push_path(&self, out: &mut String) {
-        self.view.root.nodes.push_path(self.view.reader.mem(), self.node, out);
+        self.view
+            .root
+            .nodes
+            .push_path(self.view.reader.mem(), self.node, out);
     }
 
     /// Returns the stat's contribution to the digest. `extra` must be this node's record.
@@ -409,8 +495,17 @@ impl<'a> NodeRef<'a> {
     }
 
     #[inline]
-    pub(super) fn unhashed_stat(&self, path_hash: u64, extra: Option<&NodeExtra>) -> digest::StatItem {
-        digest::StatItem::new(path_hash, &self.node.fields(), extra, self.view.acls.hash(self.acl_id()))
+    pub(super) fn unhashed_stat(
+        &self,
+        path_hash: u64,
+        extra: Option<&NodeExtra>,
+    ) -> digest::StatItem {
+        digest::StatItem::new(
+            path_hash,
+            &self.node.fields(),
+            extra,
+            self.view.acls.hash(self.acl_id()),
+        )
     }
 
     /// Returns the data's contribution to the digest.
@@ -432,25 +527,43 @@ mod tests {
     const VERSIONS: u32 = 1500;
 
     fn create(path: String, data: Vec<u8>, parent_creates: u32) -> OwnedChange {
-        OwnedChange::Create { path, data: Some(data), acl: 0, owner: 0, parent_creates }
+        OwnedChange::Create {
+            path,
+            data: Some(data),
+            acl: 0,
+            owner: 0,
+            parent_creates,
+        }
     }
 
-    /// Builds a version that writes its own number to a fixed set of nodes, and creates or deletes other nodes, some of them large.
+    /// Builds a version that writes its own number to a fixed set of nodes, and creates or deletes
+    /// other nodes, some of them large.
     fn next(state: &mut TreeState, version: u32) {
         let mut creates = state.find("/d").map_or(0, |node| node.creates());
         let mut changes: Vec<OwnedChange> = (0..SAME)
             .map(|i| {
                 let data = Some(version.to_le_bytes().to_vec());
-                OwnedChange::SetData { path: format!("/d/same-{i}"), data, version: version as i32 }
+                OwnedChange::SetData {
+                    path: format!("/d/same-{i}"),
+                    data,
+                    version: version as i32,
+                }
             })
             .collect();
         for i in 0..30 {
-            let path = format!("/d/more-{}", version.wrapping_mul(31).wrapping_add(i * 7) % 500);
+            let path = format!(
+                "/d/more-{}",
+                version.wrapping_mul(31).wrapping_add(i * 7) % 500
+            );
             if state.find(&path).is_some() {
                 changes.push(OwnedChange::Delete { path });
             } else {
                 creates += 1;
-                let len = if i == 0 { 9000 } else { (version + i) as usize % 300 };
+                let len = if i == 0 {
+                    9000
+                } else {
+                    (version + i) as usize % 300
+                };
                 changes.push(create(path, vec![version as u8; len], creates));
             }
         }
@@ -458,19 +571,41 @@ mod tests {
     }
 
     fn apply(state: &mut TreeState, changes: Vec<OwnedChange>) {
-        let batch = batch_of(state.applied().max(Zxid::begin(1)).next(), &OwnedOp::Multi(changes));
+        let batch = batch_of(
+            state.applied().max(Zxid::begin(1)).next(),
+            &OwnedOp::Multi(changes),
+        );
         let mut applied = ApplyOutput::default();
-        batch.txns().for_each(|txn| state.apply(txn, &mut applied, ApplyOptions::default()));
+        batch
+            .txns()
+            .for_each(|txn| state.apply(txn, &mut applied, ApplyOptions::default()));
     }
 
     fn assert_whole(view: &TreeView) {
-        let data = |i: u32| view.find(&format!("/d/same-{i}")).and_then(|node| node.data()).expect("the node is never deleted");
-        assert!((1..SAME).all(|i| data(i) == data(0)), "all nodes are from the same version");
+        let data = |i: u32| {
+            view.find(&format!("/d/same-{i}"))
+                .and_then(|node| node.data())
+                .expect("the node is never deleted")
+        };
+        assert!(
+            (1..SAME).all(|i| data(i) == data(0)),
+            "all nodes are from the same version"
+        );
         let node = view.find("/d").expect("the node is never deleted");
-        assert_eq!((node.children().count(), view.node_count()), (node.num_children() as usize, node.num_children() as usize + 5));
+        assert_eq!(
+            (node.children().count(), view.node_count()),
+            (
+                node.num_children() as usize,
+                node.num_children() as usize + 5
+            )
+        );
         for child in node.child_nodes() {
             let bytes = child.data().expect("no node has null data");
-            assert!(child.name().starts_with("same-") || bytes.iter().all(|byte| *byte == bytes[0]), "{}", child.path());
+            assert!(
+                child.name().starts_with("same-") || bytes.iter().all(|byte| *byte == bytes[0]),
+                "{}",
+                child.path()
+            );
         }
     }
 
@@ -479,7 +614,12 @@ mod tests {
     fn threads_see_whole_versions_while_memory_is_freed_and_used_again() {
         let mut state = TreeState::new(false);
         apply(&mut state, vec![create("/d".into(), vec![], 1)]);
-        apply(&mut state, (0..SAME).map(|i| create(format!("/d/same-{i}"), vec![0; 4], i + 1)).collect());
+        apply(
+            &mut state,
+            (0..SAME)
+                .map(|i| create(format!("/d/same-{i}"), vec![0; 4], i + 1))
+                .collect(),
+        );
         let (newest, done) = (Mutex::new(state.publish()), AtomicBool::new(false));
         std::thread::scope(|scope| {
             for reader in 0..3 {
@@ -507,13 +647,19 @@ mod tests {
         });
     }
 
-    /// Shows that the previous test would detect a version freed too early, by reading a version without holding it.
+    /// Shows that the previous test would detect a version freed too early, by reading a version
+    /// without holding it.
     #[cfg(not(asan))]
     #[test]
     fn an_unreferenced_version_is_reclaimed() {
         let mut state = TreeState::new(false);
         apply(&mut state, vec![create("/d".into(), vec![], 1)]);
-        apply(&mut state, (0..SAME).map(|i| create(format!("/d/same-{i}"), vec![0; 4], i + 1)).collect());
+        apply(
+            &mut state,
+            (0..SAME)
+                .map(|i| create(format!("/d/same-{i}"), vec![0; 4], i + 1))
+                .collect(),
+        );
         let held = state.publish();
         let not_held = TreeView {
             reader: state.heap.own_reader(),
@@ -523,12 +669,17 @@ mod tests {
             totals: Default::default(),
             pinned: held.pinned.clone(),
         };
-        let look = |view: &TreeView| std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| assert_whole(view)));
+        let look = |view: &TreeView| {
+            std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| assert_whole(view)))
+        };
         (1..10).for_each(|version| {
             next(&mut state, version);
             state.publish();
         });
-        assert!(look(&held).is_ok() && look(&not_held).is_ok(), "one holder keeps the version intact for both views");
+        assert!(
+            look(&held).is_ok() && look(&not_held).is_ok(),
+            "one holder keeps the version intact for both views"
+        );
         drop(held);
         (10..20).for_each(|version| {
             next(&mut state, version);

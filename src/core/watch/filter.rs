@@ -1,7 +1,8 @@
 //! A summary of one shard's watches, which rules out most changes that fire none.
 //!
-//! Each watch sets one bit, chosen by its path and by the kind of event. The shard tests the bits before it searches its tables, and the
-//! pipeline tests them before it wakes the shard. A false positive costs only that search or wake-up, so the hash needs no key.
+//! Each watch sets one bit, chosen by its path and by the kind of event. The shard tests the bits
+//! before it searches its tables, and the pipeline tests them before it wakes the shard. A false
+//! positive costs only that search or wake-up, so the hash needs no key.
 
 use super::recursive::{ancestor_ends, level};
 use super::{CHILD_TABLE, DATA, PERSISTENT, RECURSIVE};
@@ -11,7 +12,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 const SLOTS: usize = 1 << u16::BITS;
-/// With recursive watches on more levels, or for a longer path, hashing the ancestors is not worth its cost.
+/// With recursive watches on more levels, or for a longer path, hashing the ancestors is not worth
+/// its cost.
 const LEVELS_MAX: u32 = 8;
 const PATH_BYTES_MAX: usize = 1024;
 /// Stands for all deeper levels too.
@@ -42,7 +44,12 @@ impl ChangeSlots {
 
     #[inline]
     pub(crate) fn probes(self, kind: ChangeKind) -> [FilterProbe; 2] {
-        let of = |event, parent_modes| [FilterProbe::of(self.0, super::modes_fired_by(event)), FilterProbe::of(self.1, parent_modes)];
+        let of = |event, parent_modes| {
+            [
+                FilterProbe::of(self.0, super::modes_fired_by(event)),
+                FilterProbe::of(self.1, parent_modes),
+            ]
+        };
         match kind {
             ChangeKind::Created => of(event::NODE_CREATED, CHILD_TABLE),
             ChangeKind::Deleted => of(event::NODE_DELETED, CHILD_TABLE),
@@ -54,21 +61,34 @@ impl ChangeSlots {
 impl FilterProbe {
     #[inline]
     fn of(slot: u16, modes: u8) -> FilterProbe {
-        let classes = (0..).zip(CLASSES).filter(|(_, class)| modes & class == *class);
-        FilterProbe(usize::from(slot / 64), classes.map(|(bit, _)| 1 << bit).sum::<u64>() << (slot % 64))
+        let classes = (0..)
+            .zip(CLASSES)
+            .filter(|(_, class)| modes & class == *class);
+        FilterProbe(
+            usize::from(slot / 64),
+            classes.map(|(bit, _)| 1 << bit).sum::<u64>() << (slot % 64),
+        )
     }
 
-    /// Returns the probes for recursive watches on the ancestors at these `levels`, or `None` if that would take too long.
-    pub(crate) fn of_ancestors(path: &str, levels: u64) -> Option<impl Iterator<Item = FilterProbe>> {
+    /// Returns the probes for recursive watches on the ancestors at these `levels`, or `None` if
+    /// that would take too long.
+    pub(crate) fn of_ancestors(
+        path: &str,
+        levels: u64,
+    ) -> Option<impl Iterator<Item = FilterProbe>> {
         let ends = (0..u64::BITS - levels.leading_zeros()).zip(ancestor_ends(path.as_bytes()));
         let probes = ends
             .filter(move |(level, _)| levels >> level & 1 == 1)
             .map(|(_, end)| FilterProbe::of(first_slot(path::hash(&path[..end])), RECURSIVE));
-        (levels.count_ones() <= LEVELS_MAX && levels >> LAST_LEVEL == 0 && path.len() <= PATH_BYTES_MAX).then_some(probes)
+        (levels.count_ones() <= LEVELS_MAX
+            && levels >> LAST_LEVEL == 0
+            && path.len() <= PATH_BYTES_MAX)
+            .then_some(probes)
     }
 }
 
-/// The part of the summary that other threads read. Only the shard writes it. A reader must first synchronize with the shard.
+/// The part of the summary that other threads read. Only the shard writes it. A reader must first
+/// synchronize with the shard.
 #[derive(Default)]
 pub struct WatchFilter {
     has_watches: AtomicBool,
@@ -89,18 +109,28 @@ impl WatchFilter {
 
     #[inline]
     pub(crate) fn matches(&self, FilterProbe(word, mask): FilterProbe) -> bool {
-        self.words.get().is_some_and(|words| words[word].load(Relaxed) & mask != 0)
+        self.words
+            .get()
+            .is_some_and(|words| words[word].load(Relaxed) & mask != 0)
     }
 
     /// Returns whether a change with these probes may fire watches on its node, and on its parent.
     #[inline]
-    pub(crate) fn may_fire<'p>(&self, [node, parent]: [FilterProbe; 2], path: impl FnOnce() -> &'p str) -> [bool; 2] {
-        [self.matches(node) || self.recursive_levels() != 0 && self.matches_above(path()), self.matches(parent)]
+    pub(crate) fn may_fire<'p>(
+        &self,
+        [node, parent]: [FilterProbe; 2],
+        path: impl FnOnce() -> &'p str,
+    ) -> [bool; 2] {
+        [
+            self.matches(node) || self.recursive_levels() != 0 && self.matches_above(path()),
+            self.matches(parent),
+        ]
     }
 
     /// Returns whether an ancestor of the node may have a recursive watch.
     fn matches_above(&self, path: &str) -> bool {
-        FilterProbe::of_ancestors(path, self.recursive_levels()).is_none_or(|mut probes| probes.any(|probe| self.matches(probe)))
+        FilterProbe::of_ancestors(path, self.recursive_levels())
+            .is_none_or(|mut probes| probes.any(|probe| self.matches(probe)))
     }
 }
 
@@ -120,13 +150,17 @@ impl FilterCounts {
             (self.by_slot, self.by_level) = (vec![0; SLOTS], vec![0; LAST_LEVEL + 1]);
             (0..SLOTS / 64).map(|_| AtomicU64::new(0)).collect()
         });
-        for (slot, class) in
-            (usize::from(first_slot(path::hash(path)))..).zip(CLASSES).filter(|(_, class)| (old & class == 0) != (new & class == 0))
+        for (slot, class) in (usize::from(first_slot(path::hash(path)))..)
+            .zip(CLASSES)
+            .filter(|(_, class)| (old & class == 0) != (new & class == 0))
         {
             let change = if new & class == 0 { -1 } else { 1 };
             let count = |count: &mut u32, word: &AtomicU64, bit: usize| {
                 *count = count.strict_add_signed(change);
-                word.store(word.load(Relaxed) & !(1 << bit) | u64::from(*count > 0) << bit, Relaxed);
+                word.store(
+                    word.load(Relaxed) & !(1 << bit) | u64::from(*count > 0) << bit,
+                    Relaxed,
+                );
             };
             count(&mut self.by_slot[slot], &words[slot / 64], slot % 64);
             if class == RECURSIVE {

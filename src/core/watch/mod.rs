@@ -1,12 +1,16 @@
-//! Watch tables of one shard: the connections to notify when a node is created, deleted or changed, or gains or loses a child.
+//! Watch tables of one shard: the connections to notify when a node is created, deleted or changed,
+//! or gains or loses a child.
 //!
-//! The rules are ZooKeeper's. A one-shot watch is consumed when it fires, a persistent watch stays, and a recursive watch fires for the
-//! whole subtree. A connection receives each event at most once. A watched path need not exist or even be valid.
+//! The rules are ZooKeeper's. A one-shot watch is consumed when it fires, a persistent watch stays,
+//! and a recursive watch fires for the whole subtree. A connection receives each event at most
+//! once. A watched path need not exist or even be valid.
 //!
-//! A watch costs one copy of its path per shard plus about 50 bytes per connection. Watchers are ordered by connection, so equal histories
-//! fire in the same order. Clients choose the paths, so the hash uses a secret key to prevent collision attacks.
+//! A watch costs one copy of its path per shard plus about 50 bytes per connection. Watchers are
+//! ordered by connection, so equal histories fire in the same order. Clients choose the paths, so
+//! the hash uses a secret key to prevent collision attacks.
 //!
-//! The caller checks ACLs after a watch has fired. A one-shot watch is consumed even if the caller then drops the event.
+//! The caller checks ACLs after a watch has fired. A one-shot watch is consumed even if the caller
+//! then drops the event.
 
 mod backlog;
 mod filter;
@@ -41,7 +45,8 @@ pub enum WatchKind {
     Child,
     /// Persistent watch for all events of the node itself.
     Persistent,
-    /// Persistent watch for creation, deletion and data changes in the node's subtree. It never fires for child events.
+    /// Persistent watch for creation, deletion and data changes in the node's subtree. It never
+    /// fires for child events.
     PersistentRecursive,
 }
 
@@ -84,7 +89,8 @@ impl WatcherType {
 pub struct WatchAudience {
     /// Watched paths, each with the modes that fire.
     paths: SmallVec<[(u32, u8); 6]>,
-    /// Number of watchers of these paths in any mode, and the number of those with a persistent watch.
+    /// Number of watchers of these paths in any mode, and the number of those with a persistent
+    /// watch.
     pub all: usize,
     pub persistent: usize,
     /// Number of tree levels searched for recursive watches.
@@ -122,7 +128,8 @@ const DATA: u8 = 1;
 const CHILD: u8 = 2;
 const PERSISTENT: u8 = 4;
 const RECURSIVE: u8 = 8;
-/// Marks that the connection has recursive watches further down. It is not a watch itself; see [`recursive`].
+/// Marks that the connection has recursive watches further down. It is not a watch itself; see
+/// [`recursive`].
 const ANCHOR: u8 = 16;
 const ONE_SHOT: u8 = DATA | CHILD;
 /// Modes in ZooKeeper's data watch table, which getData uses.
@@ -201,7 +208,8 @@ impl Watchers {
         }
     }
 
-    /// Appends the connections that have any of `modes`, in id order. Returns the union of their modes.
+    /// Appends the connections that have any of `modes`, in id order. Returns the union of their
+    /// modes.
     fn collect(&self, modes: u8, out: &mut Vec<u64>) -> u8 {
         let mut all = 0;
         let mut add = |conn: u64, have: u8| {
@@ -324,7 +332,9 @@ impl Watches {
 
     /// Removes the connection's watches of type `kind` on `path`. Returns false if there were none.
     pub fn remove(&mut self, path: &str, conn: ConnId, kind: WatcherType) -> bool {
-        let Some(at) = self.find(path) else { return false };
+        let Some(at) = self.find(path) else {
+            return false;
+        };
         let have = self.modes(at, conn.0);
         if have & kind.modes() == 0 {
             return false;
@@ -338,13 +348,20 @@ impl Watches {
 
     /// Returns whether the connection has a watch of type `kind` on `path`.
     pub fn check(&self, path: &str, conn: ConnId, kind: WatcherType) -> bool {
-        self.find(path).is_some_and(|at| self.modes(at, conn.0) & kind.modes() != 0)
+        self.find(path)
+            .is_some_and(|at| self.modes(at, conn.0) & kind.modes() != 0)
     }
 
     /// Removes a closed connection's watches on up to `limit` paths. Returns the number of paths.
     pub fn drop_conn(&mut self, conn: ConnId, limit: usize) -> usize {
         for dropped in 0..limit {
-            let Some(at) = self.conns.get(&conn.0).and_then(|watching| watching.paths.first()) else { return dropped };
+            let Some(at) = self
+                .conns
+                .get(&conn.0)
+                .and_then(|watching| watching.paths.first())
+            else {
+                return dropped;
+            };
             self.set(*at, conn.0, 0);
         }
         limit
@@ -356,7 +373,8 @@ impl Watches {
         &self.summary.filter
     }
 
-    /// Finds the watches that an event of `kind` (see [`event`]) on `path` may fire. The cost is independent of the number of watchers.
+    /// Finds the watches that an event of `kind` (see [`event`]) on `path` may fire. The cost is
+    /// independent of the number of watchers.
     pub fn audience(&mut self, kind: i32, path: &str, search: WatchSearch) -> WatchAudience {
         let modes = modes_fired_by(kind);
         if modes == CHILD_TABLE && self.child_watches == 0 {
@@ -373,14 +391,17 @@ impl Watches {
         audience
     }
 
-    /// Fills `fired`, which must be empty, with the connections to notify, sorted and without duplicates. Consumes one-shot watches.
+    /// Fills `fired`, which must be empty, with the connections to notify, sorted and without
+    /// duplicates. Consumes one-shot watches.
     pub fn fire(&mut self, audience: &WatchAudience, fired: &mut Vec<u64>) {
         debug_assert!(fired.is_empty() && self.backlog_bytes() == 0);
         for &(at, modes) in &audience.paths {
             let from = fired.len();
             let consumed = self.paths.get(at).watchers.collect(modes, fired) & modes & ONE_SHOT;
             if consumed != 0 && !falconer_wire::mutant!(OneShotWatchesStay) {
-                fired[from..].iter().for_each(|conn| self.set(at, *conn, self.modes(at, *conn) & !consumed));
+                fired[from..]
+                    .iter()
+                    .for_each(|conn| self.set(at, *conn, self.modes(at, *conn) & !consumed));
             }
         }
         if audience.paths.len() > 1 {
@@ -389,9 +410,15 @@ impl Watches {
         }
     }
 
-    /// Adds an event with a non-empty audience to the backlog, as an alternative to [`Watches::fire`]. Each connection receives it through
-    /// [`Watches::catch_up`]. Events must be added in the order of their numbers; see [`Watches::number_events`].
-    pub fn add_to_backlog(&mut self, audience: &WatchAudience, number: u64, event: PendingWatchEvent<'_>) {
+    /// Adds an event with a non-empty audience to the backlog, as an alternative to
+    /// [`Watches::fire`]. Each connection receives it through [`Watches::catch_up`]. Events must be
+    /// added in the order of their numbers; see [`Watches::number_events`].
+    pub fn add_to_backlog(
+        &mut self,
+        audience: &WatchAudience,
+        number: u64,
+        event: PendingWatchEvent<'_>,
+    ) {
         self.backlog.push(number, event, &audience.paths);
     }
 
@@ -410,7 +437,9 @@ impl Watches {
     }
 
     fn find_hashed(&self, path: &str, hash: u64) -> Option<u32> {
-        self.index.find(hash as u32, |at| self.paths.get(at).hash == hash && *self.paths.get(at).path == *path)
+        self.index.find(hash as u32, |at| {
+            self.paths.get(at).hash == hash && *self.paths.get(at).path == *path
+        })
     }
 
     fn find_or_add(&mut self, path: &str) -> u32 {
@@ -418,19 +447,31 @@ impl Watches {
         if let Some(at) = self.find_hashed(path, hash) {
             return at;
         }
-        let at = self.paths.insert(WatchedPath { path: path.into(), hash, ..WatchedPath::default() });
-        self.index.insert(hash as u32, at, |at| self.paths.get(at).hash as u32);
+        let at = self.paths.insert(WatchedPath {
+            path: path.into(),
+            hash,
+            ..WatchedPath::default()
+        });
+        self.index
+            .insert(hash as u32, at, |at| self.paths.get(at).hash as u32);
         at
     }
 
-    /// Sets a connection's modes on a path. Every watch change goes through here, which keeps both indexes and all counts consistent.
+    /// Sets a connection's modes on a path. Every watch change goes through here, which keeps both
+    /// indexes and all counts consistent.
     fn set(&mut self, at: u32, conn: u64, modes: u8) {
         self.last_search.invalidate();
         let watched = self.paths.get_mut(at);
-        let (old, bytes) = (watched.watchers.set(conn, modes), watch_bytes(watched.path.len()));
+        let (old, bytes) = (
+            watched.watchers.set(conn, modes),
+            watch_bytes(watched.path.len()),
+        );
         self.summary.update(&watched.path, old, modes);
         self.count(at, conn, old, modes);
-        let watching = self.conns.get_mut(&conn).expect("`count` inserted the connection");
+        let watching = self
+            .conns
+            .get_mut(&conn)
+            .expect("`count` inserted the connection");
         if modes == 0 && watching.paths.remove(&at) {
             (watching.bytes, self.bytes) = (watching.bytes - bytes, self.bytes - bytes);
         } else if modes != 0 && watching.paths.insert(at) {
@@ -450,10 +491,14 @@ impl Watches {
     fn count(&mut self, at: u32, conn: u64, old: u8, new: u8) {
         let watching = self.conns.entry(conn).or_insert_with(|| {
             self.conn_order.insert(conn);
-            ConnectionWatches { caught_up_to: self.backlog.last, ..ConnectionWatches::default() }
+            ConnectionWatches {
+                caught_up_to: self.backlog.last,
+                ..ConnectionWatches::default()
+            }
         });
         let watched = self.paths.get_mut(at);
-        watched.persistent = watched.persistent + u32::from(new & !ONE_SHOT != 0) - u32::from(old & !ONE_SHOT != 0);
+        watched.persistent =
+            watched.persistent + u32::from(new & !ONE_SHOT != 0) - u32::from(old & !ONE_SHOT != 0);
         match (old & DATA_TABLE != 0, new & DATA_TABLE != 0) {
             (false, true) => {
                 self.data.watches += 1;
@@ -474,7 +519,11 @@ impl Watches {
         if (old ^ new) & RECURSIVE != 0 {
             let level = recursive::level(&watched.path);
             let held = self.recursive.entry(level).or_default();
-            *held = if new & RECURSIVE != 0 { *held + 1 } else { *held - 1 };
+            *held = if new & RECURSIVE != 0 {
+                *held + 1
+            } else {
+                *held - 1
+            };
             if *held == 0 {
                 self.recursive.remove(&level);
             }
@@ -488,27 +537,38 @@ impl Watches {
         self.conns.is_empty()
     }
 
-    /// Returns the connections that watch the node, in id order. The flag is true if only a recursive watch on an ancestor applies.
+    /// Returns the connections that watch the node, in id order. The flag is true if only a
+    /// recursive watch on an ancestor applies.
     pub fn watchers(&self, path: &str) -> Vec<(ConnId, bool)> {
         let mut own = Vec::new();
         if let Some(at) = self.find(path) {
-            self.paths.get(at).watchers.collect(DATA_TABLE | CHILD_TABLE, &mut own);
+            self.paths
+                .get(at)
+                .watchers
+                .collect(DATA_TABLE | CHILD_TABLE, &mut own);
         }
         let mut all = own.clone();
-        self.ancestors(path.as_bytes()).flatten().for_each(|at| _ = self.paths.get(at).watchers.collect(RECURSIVE, &mut all));
+        self.ancestors(path.as_bytes())
+            .flatten()
+            .for_each(|at| _ = self.paths.get(at).watchers.collect(RECURSIVE, &mut all));
         all.sort_unstable();
         all.dedup();
-        all.into_iter().map(|conn| (ConnId(conn), own.binary_search(&conn).is_err())).collect()
+        all.into_iter()
+            .map(|conn| (ConnId(conn), own.binary_search(&conn).is_err()))
+            .collect()
     }
 
-    /// Returns the number of entries in both tables, like ZooKeeper's `watch_count`. A persistent watch counts twice.
+    /// Returns the number of entries in both tables, like ZooKeeper's `watch_count`. A persistent
+    /// watch counts twice.
     pub fn watch_count(&self) -> usize {
         self.data.watches + self.child_watches
     }
 
     /// Returns the number of paths that the connection watches in any mode, including anchors.
     pub fn watched_by(&self, conn: ConnId) -> usize {
-        self.conns.get(&conn.0).map_or(0, |watching| watching.paths.len())
+        self.conns
+            .get(&conn.0)
+            .map_or(0, |watching| watching.paths.len())
     }
 
     /// Returns the paths that the connection watches, including anchors, each with its scope.
@@ -518,15 +578,32 @@ impl Watches {
             modes if modes & (RECURSIVE | ANCHOR) == 0 => WatchScope::NodeAndChildren,
             _ => WatchScope::Subtree,
         };
-        self.conns.get(&conn).into_iter().flat_map(|watching| &watching.paths).map(move |&at| (&*self.paths.get(at).path, scope(at)))
+        self.conns
+            .get(&conn)
+            .into_iter()
+            .flat_map(|watching| &watching.paths)
+            .map(move |&at| (&*self.paths.get(at).path, scope(at)))
     }
 
-    /// Returns a sampling interval and about `limit` evenly spaced watches. Visits every watch, which takes a few milliseconds per million.
+    /// Returns a sampling interval and about `limit` evenly spaced watches. Visits every watch,
+    /// which takes a few milliseconds per million.
     pub fn sample(&self, limit: usize) -> (usize, impl Iterator<Item = (ConnId, &str)>) {
-        let all: usize = self.conns.values().map(|watching| watching.paths.len()).sum();
+        let all: usize = self
+            .conns
+            .values()
+            .map(|watching| watching.paths.len())
+            .sum();
         let every = all.div_ceil(limit).max(1);
-        let watched = self.conn_order.iter().flat_map(|conn| self.conns[conn].paths.iter().map(|at| (ConnId(*conn), *at)));
-        (every, watched.step_by(every).map(|(conn, at)| (conn, &*self.paths.get(at).path)))
+        let watched = self
+            .conn_order
+            .iter()
+            .flat_map(|conn| self.conns[conn].paths.iter().map(|at| (ConnId(*conn), *at)));
+        (
+            every,
+            watched
+                .step_by(every)
+                .map(|(conn, at)| (conn, &*self.paths.get(at).path)),
+        )
     }
 
     /// Returns the memory used by all watches, as estimated by [`watch_bytes`].
@@ -544,11 +621,19 @@ impl Watches {
         self.data
     }
 
-    /// Visits data watches in connection order, for `wchc` and `wchp`. Stops after about `bytes` of watches (see [`watch_bytes`]) and
-    /// returns the cursor to resume from, or `None` at the end.
-    pub fn for_each_data(&self, from: WatchTableCursor, mut bytes: usize, mut visit: impl FnMut(ConnId, &str)) -> Option<WatchTableCursor> {
+    /// Visits data watches in connection order, for `wchc` and `wchp`. Stops after about `bytes` of
+    /// watches (see [`watch_bytes`]) and returns the cursor to resume from, or `None` at the end.
+    pub fn for_each_data(
+        &self,
+        from: WatchTableCursor,
+        mut bytes: usize,
+        mut visit: impl FnMut(ConnId, &str),
+    ) -> Option<WatchTableCursor> {
         for &conn in self.conn_order.range(from.conn..) {
-            for &at in self.conns[&conn].paths.range(if conn == from.conn { from.at } else { 0 }..) {
+            for &at in self.conns[&conn]
+                .paths
+                .range(if conn == from.conn { from.at } else { 0 }..)
+            {
                 if bytes == 0 {
                     return Some(WatchTableCursor { conn, at });
                 }

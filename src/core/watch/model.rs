@@ -20,11 +20,18 @@ struct ModelWatchTable(BTreeMap<String, BTreeMap<u64, BTreeSet<ModelWatchMode>>>
 
 impl ModelWatchTable {
     fn add(&mut self, path: &str, conn: u64, mode: ModelWatchMode) {
-        self.0.entry(path.into()).or_default().entry(conn).or_default().insert(mode);
+        self.0
+            .entry(path.into())
+            .or_default()
+            .entry(conn)
+            .or_default()
+            .insert(mode);
     }
 
     fn remove(&mut self, path: &str, conn: u64, mode: Option<ModelWatchMode>) -> bool {
-        let Some(modes) = self.0.get_mut(path).and_then(|w| w.get_mut(&conn)) else { return false };
+        let Some(modes) = self.0.get_mut(path).and_then(|w| w.get_mut(&conn)) else {
+            return false;
+        };
         let before = modes.len();
         modes.retain(|m| mode.is_some_and(|mode| *m != mode));
         let removed = modes.len() < before;
@@ -33,11 +40,16 @@ impl ModelWatchTable {
     }
 
     fn has(&self, path: &str, conn: u64, mode: Option<ModelWatchMode>) -> bool {
-        self.0.get(path).and_then(|w| w.get(&conn)).is_some_and(|modes| mode.is_none_or(|m| modes.contains(&m)))
+        self.0
+            .get(path)
+            .and_then(|w| w.get(&conn))
+            .is_some_and(|modes| mode.is_none_or(|m| modes.contains(&m)))
     }
 
     fn remove_empty(&mut self) {
-        self.0.values_mut().for_each(|conns| conns.retain(|_, modes| !modes.is_empty()));
+        self.0
+            .values_mut()
+            .for_each(|conns| conns.retain(|_, modes| !modes.is_empty()));
         self.0.retain(|_, conns| !conns.is_empty());
     }
 
@@ -51,7 +63,12 @@ impl ModelWatchTable {
         while let Some(parent) = path::parent(above) {
             above = parent;
             notified.extend(
-                self.0.get(above).into_iter().flatten().filter(|(_, modes)| modes.contains(&ModelWatchMode::Recursive)).map(|(c, _)| *c),
+                self.0
+                    .get(above)
+                    .into_iter()
+                    .flatten()
+                    .filter(|(_, modes)| modes.contains(&ModelWatchMode::Recursive))
+                    .map(|(c, _)| *c),
             );
         }
         self.remove_empty();
@@ -89,9 +106,12 @@ impl WatchModel {
             WatcherType::Data => data.remove(path, conn, Some(ModelWatchMode::Standard)),
             WatcherType::Any => data.remove(path, conn, None) | child.remove(path, conn, None),
             WatcherType::Persistent => {
-                data.remove(path, conn, Some(ModelWatchMode::Persistent)) | child.remove(path, conn, Some(ModelWatchMode::Persistent))
+                data.remove(path, conn, Some(ModelWatchMode::Persistent))
+                    | child.remove(path, conn, Some(ModelWatchMode::Persistent))
             }
-            WatcherType::PersistentRecursive => data.remove(path, conn, Some(ModelWatchMode::Recursive)),
+            WatcherType::PersistentRecursive => {
+                data.remove(path, conn, Some(ModelWatchMode::Recursive))
+            }
         }
     }
 
@@ -101,13 +121,18 @@ impl WatchModel {
             WatcherType::Data => self.data.has(path, conn, Some(ModelWatchMode::Standard)),
             WatcherType::Any => self.data.has(path, conn, None) || self.child.has(path, conn, None),
             WatcherType::Persistent => self.data.has(path, conn, Some(ModelWatchMode::Persistent)),
-            WatcherType::PersistentRecursive => self.data.has(path, conn, Some(ModelWatchMode::Recursive)),
+            WatcherType::PersistentRecursive => {
+                self.data.has(path, conn, Some(ModelWatchMode::Recursive))
+            }
         }
     }
 
     fn drop_conn(&mut self, conn: u64) {
         for table in [&mut self.data, &mut self.child] {
-            table.0.values_mut().for_each(|conns| drop(conns.remove(&conn)));
+            table
+                .0
+                .values_mut()
+                .for_each(|conns| drop(conns.remove(&conn)));
             table.remove_empty();
         }
     }
@@ -118,11 +143,21 @@ impl WatchModel {
         let notified = self.data.trigger(path);
         let mut fired: Vec<Fired> = notified.iter().map(|c| (*c, kind)).collect();
         if kind == event::NODE_DELETED {
-            fired.extend(self.child.trigger(path).difference(&notified).map(|c| (*c, kind)));
+            fired.extend(
+                self.child
+                    .trigger(path)
+                    .difference(&notified)
+                    .map(|c| (*c, kind)),
+            );
             fired.sort_unstable();
         }
         if kind != event::NODE_DATA_CHANGED {
-            fired.extend(self.child.trigger(parent).iter().map(|c| (*c, event::NODE_CHILDREN_CHANGED)));
+            fired.extend(
+                self.child
+                    .trigger(parent)
+                    .iter()
+                    .map(|c| (*c, event::NODE_CHILDREN_CHANGED)),
+            );
         }
         fired
     }
@@ -154,8 +189,17 @@ const PATHS: [&str; 15] = [
     "nonsense",
     "",
 ];
-const CHANGES: [i32; 3] = [event::NODE_CREATED, event::NODE_DELETED, event::NODE_DATA_CHANGED];
-const KINDS: [WatchKind; 4] = [WatchKind::Data, WatchKind::Child, WatchKind::Persistent, WatchKind::PersistentRecursive];
+const CHANGES: [i32; 3] = [
+    event::NODE_CREATED,
+    event::NODE_DELETED,
+    event::NODE_DATA_CHANGED,
+];
+const KINDS: [WatchKind; 4] = [
+    WatchKind::Data,
+    WatchKind::Child,
+    WatchKind::Persistent,
+    WatchKind::PersistentRecursive,
+];
 
 fn step() -> impl Strategy<Value = WatchTestStep> {
     prop_oneof![
@@ -168,18 +212,43 @@ fn step() -> impl Strategy<Value = WatchTestStep> {
 
 /// Returns the events that a change produces.
 fn events(path: &str, change: usize) -> impl Iterator<Item = (i32, &str)> {
-    let both = [(CHANGES[change], path), (event::NODE_CHILDREN_CHANGED, path::parent(path).unwrap_or("/"))];
-    both.into_iter().take(if CHANGES[change] == event::NODE_DATA_CHANGED { 1 } else { 2 })
+    let both = [
+        (CHANGES[change], path),
+        (
+            event::NODE_CHILDREN_CHANGED,
+            path::parent(path).unwrap_or("/"),
+        ),
+    ];
+    both.into_iter()
+        .take(if CHANGES[change] == event::NODE_DATA_CHANGED {
+            1
+        } else {
+            2
+        })
 }
 
 fn fire(watches: &mut Watches, path: &str, change: usize) -> Vec<Fired> {
     let watchers = |(kind, path)| {
-        let (audience, mut fired) = (watches.audience(kind, path, WatchSearch::Complete), Vec::new());
-        let change = [ChangeKind::Created, ChangeKind::Deleted, ChangeKind::DataChanged].into_iter().find(|change| change.event() == kind);
-        let probes = ChangeSlots::of((path::hash(path), path::hash(path))).probes(change.unwrap_or(ChangeKind::Created));
+        let (audience, mut fired) = (
+            watches.audience(kind, path, WatchSearch::Complete),
+            Vec::new(),
+        );
+        let change = [
+            ChangeKind::Created,
+            ChangeKind::Deleted,
+            ChangeKind::DataChanged,
+        ]
+        .into_iter()
+        .find(|change| change.event() == kind);
+        let probes = ChangeSlots::of((path::hash(path), path::hash(path)))
+            .probes(change.unwrap_or(ChangeKind::Created));
         let may_fire = watches.filter().may_fire(probes, || path)[usize::from(change.is_none())];
         watches.fire(&audience, &mut fired);
-        assert_eq!(may_fire, !fired.is_empty(), "these few paths do not collide in the filter");
+        assert_eq!(
+            may_fire,
+            !fired.is_empty(),
+            "these few paths do not collide in the filter"
+        );
         fired.into_iter().map(move |conn| (conn, kind))
     };
     events(path, change).flat_map(watchers).collect()
@@ -193,9 +262,15 @@ fn take(step: WatchTestStep, watches: &mut Watches, model: &mut WatchModel) {
         }
         WatchTestStep::Remove(path, conn, kind) => {
             let kind = WatcherType::from_wire(kind as i32).unwrap();
-            assert_eq!(watches.remove(PATHS[path], ConnId(conn), kind), model.remove(PATHS[path], conn, kind));
+            assert_eq!(
+                watches.remove(PATHS[path], ConnId(conn), kind),
+                model.remove(PATHS[path], conn, kind)
+            );
         }
-        WatchTestStep::Change(path, change) => assert_eq!(fire(watches, PATHS[path], change), model.fire(PATHS[path], change)),
+        WatchTestStep::Change(path, change) => assert_eq!(
+            fire(watches, PATHS[path], change),
+            model.fire(PATHS[path], change)
+        ),
         WatchTestStep::DropConn(conn) => {
             watches.drop_conn(ConnId(conn), usize::MAX);
             model.drop_conn(conn);
@@ -215,7 +290,11 @@ impl ExpectedEvents {
             assert_eq!(due.pop_front(), Some((event.kind, event.frame[0])));
             0
         };
-        _ = if scans { watches.scan(conn, work_max, hear) } else { watches.catch_up(conn, work_max, hear) };
+        _ = if scans {
+            watches.scan(conn, work_max, hear)
+        } else {
+            watches.catch_up(conn, work_max, hear)
+        };
         assert!(due.is_empty() || watches.search_work(conn) > 0);
     }
 
@@ -228,27 +307,59 @@ impl ExpectedEvents {
 
 fn compare(watches: &Watches, model: &WatchModel) {
     let (data, child) = (&model.data.0, &model.child.0);
-    let conns = |tables: &[&BTreeMap<String, BTreeMap<u64, BTreeSet<ModelWatchMode>>>]| -> BTreeSet<u64> {
-        tables.iter().flat_map(|t| t.values()).flat_map(|w| w.keys().copied()).collect()
+    let conns =
+        |tables: &[&BTreeMap<String, BTreeMap<u64, BTreeSet<ModelWatchMode>>>]| -> BTreeSet<u64> {
+            tables
+                .iter()
+                .flat_map(|t| t.values())
+                .flat_map(|w| w.keys().copied())
+                .collect()
+        };
+    let counts = DataWatches {
+        conns: conns(&[data]).len(),
+        paths: data.len(),
+        watches: model.data.size(),
     };
-    let counts = DataWatches { conns: conns(&[data]).len(), paths: data.len(), watches: model.data.size() };
     assert_eq!(watches.data_watches(), counts);
     assert_eq!(watches.watch_count(), counts.watches + model.child.size());
-    let recursive = data.iter().filter(|(_, conns)| conns.values().any(|modes| modes.contains(&ModelWatchMode::Recursive)));
+    let recursive = data.iter().filter(|(_, conns)| {
+        conns
+            .values()
+            .any(|modes| modes.contains(&ModelWatchMode::Recursive))
+    });
     let anchors = recursive.filter_map(|(path, _)| recursive::anchor(path));
-    assert_eq!(watches.paths.len(), data.keys().chain(child.keys()).map(String::as_str).chain(anchors).collect::<BTreeSet<_>>().len());
+    assert_eq!(
+        watches.paths.len(),
+        data.keys()
+            .chain(child.keys())
+            .map(String::as_str)
+            .chain(anchors)
+            .collect::<BTreeSet<_>>()
+            .len()
+    );
     assert_eq!(watches.conns.len(), conns(&[data, child]).len());
     assert_eq!(watches.is_empty(), data.is_empty() && child.is_empty());
     let mut listed = BTreeSet::new();
     let mut next = Some(super::WatchTableCursor::default());
     while let Some(from) = next {
-        next = watches.for_each_data(from, 250, |conn, path| assert!(listed.insert((path.to_owned(), conn.0))));
+        next = watches.for_each_data(from, 250, |conn, path| {
+            assert!(listed.insert((path.to_owned(), conn.0)))
+        });
     }
-    let expected = data.iter().flat_map(|(p, w)| w.keys().map(|c| (p.clone(), *c))).collect();
+    let expected = data
+        .iter()
+        .flat_map(|(p, w)| w.keys().map(|c| (p.clone(), *c)))
+        .collect();
     assert_eq!(listed, expected);
-    for (path, conn, kind) in PATHS.iter().flat_map(|p| (1..6).flat_map(move |c| (1..6).map(move |k| (p, c, k)))) {
+    for (path, conn, kind) in PATHS
+        .iter()
+        .flat_map(|p| (1..6).flat_map(move |c| (1..6).map(move |k| (p, c, k))))
+    {
         let kind = WatcherType::from_wire(kind).unwrap();
-        assert_eq!(watches.check(path, ConnId(conn), kind), model.check(path, conn, kind));
+        assert_eq!(
+            watches.check(path, ConnId(conn), kind),
+            model.check(path, conn, kind)
+        );
     }
 }
 
@@ -298,16 +409,32 @@ proptest! {
 #[test]
 fn a_bounded_search_leaves_deep_watches_to_their_connections() {
     let mut watches = Watches::new([0; 16]);
-    (1..=500).for_each(|level| watches.add(&"/d".repeat(level), ConnId(level as u64), WatchKind::PersistentRecursive));
+    (1..=500).for_each(|level| {
+        watches.add(
+            &"/d".repeat(level),
+            ConnId(level as u64),
+            WatchKind::PersistentRecursive,
+        )
+    });
     let path = "/d".repeat(300) + "/x";
-    assert_eq!(watches.audience(event::NODE_CREATED, &path, WatchSearch::Complete).lookups, 300);
+    assert_eq!(
+        watches
+            .audience(event::NODE_CREATED, &path, WatchSearch::Complete)
+            .lookups,
+        300
+    );
     let audience = watches.audience(event::NODE_CREATED, &path, WatchSearch::Bounded);
     assert_eq!((audience.lookups, audience.paths.len()), (2, 3));
     let number = watches.number_events(1);
     watches.add_to_backlog(
         &audience,
         number,
-        PendingWatchEvent { kind: event::NODE_CREATED, frame: path.as_bytes(), path_bytes: path.len() as u32, acl: None },
+        PendingWatchEvent {
+            kind: event::NODE_CREATED,
+            frame: path.as_bytes(),
+            path_bytes: path.len() as u32,
+            acl: None,
+        },
     );
     let mut notifications = Vec::new();
     for conn in 1..=500 {
@@ -318,7 +445,9 @@ fn a_bounded_search_leaves_deep_watches_to_their_connections() {
         watches.drop_conn(ConnId(conn), usize::MAX);
     }
     assert_eq!(notifications, Vec::from_iter(1..=300));
-    assert!(watches.anchored.is_empty() && watches.paths.len() == 0 && watches.backlog_bytes() == 0);
+    assert!(
+        watches.anchored.is_empty() && watches.paths.len() == 0 && watches.backlog_bytes() == 0
+    );
 }
 
 #[test]
@@ -329,7 +458,11 @@ fn a_deletion_fires_once_and_removes_both_watches() {
     }
     watches.add("/a", ConnId(1), WatchKind::Child);
     watches.add("/a", ConnId(2), WatchKind::PersistentRecursive);
-    let notified = [(1, event::NODE_DELETED), (2, event::NODE_DELETED), (1, event::NODE_CHILDREN_CHANGED)];
+    let notified = [
+        (1, event::NODE_DELETED),
+        (2, event::NODE_DELETED),
+        (1, event::NODE_CHILDREN_CHANGED),
+    ];
     assert_eq!(fire(&mut watches, "/a/b", 1), notified);
     assert_eq!(fire(&mut watches, "/a/b", 1), [(2, event::NODE_DELETED)]);
     watches.drop_conn(ConnId(2), usize::MAX);

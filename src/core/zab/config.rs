@@ -1,4 +1,5 @@
-//! The inputs that the replication state machine starts from: its settings, and the state recovered from disk.
+//! The inputs that the replication state machine starts from: its settings, and the state recovered
+//! from disk.
 
 use super::positions::Positions;
 use super::quorum::Ensemble;
@@ -22,30 +23,35 @@ pub struct ZabConfig {
     pub ensemble: Ensemble,
     /// The zxid of that membership; 0 for the static configuration.
     pub ensemble_since: Zxid,
-    /// The minimum time that a follower waits for its leader, or a leader for a quorum, before starting an election.
+    /// The minimum time that a follower waits for its leader, or a leader for a quorum, before
+    /// starting an election.
     pub election_timeout_ms: u64,
     /// Maximum interval between heartbeats. Well below `election_timeout_ms`.
     pub heartbeat_ms: u64,
-    /// A leader steps down if a write takes this long to become durable while the other disks are much faster, or if more than
-    /// `disk_lag_bytes_max` bytes are not durable yet.
+    /// A leader steps down if a write takes this long to become durable while the other disks are
+    /// much faster, or if more than `disk_lag_bytes_max` bytes are not durable yet.
     pub disk_stall_ms: u64,
     pub disk_lag_bytes_max: usize,
     /// Unacknowledged bytes per peer, above which it is served from the log on disk.
     pub peer_window_bytes: usize,
-    /// `initLimit`. A learner is reconnected if catching up makes no progress for this long. An observer avoids a failed relay for as
-    /// long, and no campaign waits longer for votes.
+    /// `initLimit`. A learner is reconnected if catching up makes no progress for this long. An
+    /// observer avoids a failed relay for as long, and no campaign waits longer for votes.
     pub join_stall_ms: u64,
-    /// `syncLimit`. A synced learner is disconnected if it acknowledges nothing for this long, and no peer may be silent for longer.
+    /// `syncLimit`. A synced learner is disconnected if it acknowledges nothing for this long, and
+    /// no peer may be silent for longer.
     pub ack_stall_ms: u64,
     /// Interval at which acknowledgement watermarks are persisted.
     pub remember_every_ms: u64,
-    /// Whether this server relays batches to observers and, as an observer, replicates from a relay.
+    /// Whether this server relays batches to observers and, as an observer, replicates from a
+    /// relay.
     pub relays: bool,
     /// Observers per relay, as long as other relays are available.
     pub relay_seats: usize,
-    /// How long an empty server waits for an existing ensemble to dial it before it bootstraps a new one.
+    /// How long an empty server waits for an existing ensemble to dial it before it bootstraps a
+    /// new one.
     pub bootstrap_delay_ms: u64,
-    /// After a restart, vote only once enough peers have been heard to reveal that the disk is an old copy.
+    /// After a restart, vote only once enough peers have been heard to reveal that the disk is an
+    /// old copy.
     pub rollback_protection: bool,
     /// Seeds the election timer jitter. Differs at every start.
     pub seed: u64,
@@ -93,7 +99,8 @@ pub struct ZabStartState {
     pub after_damage: bool,
     /// An operator has declared the ensemble new, so a majority may bootstrap it.
     pub founds: bool,
-    /// A corrupt range, recorded before the last shutdown. It must be repaired before the server reports its log to a peer.
+    /// A corrupt range, recorded before the last shutdown. It must be repaired before the server
+    /// reports its log to a peer.
     pub hole: Option<CorruptRange>,
     /// The persisted acknowledgement watermarks.
     pub seen: Vec<AckWatermark>,
@@ -102,10 +109,27 @@ pub struct ZabStartState {
 impl ZabStartState {
     /// Returns the state of a member with an empty log.
     pub fn fresh(cluster: u128) -> ZabStartState {
-        let promise = EpochPromise { epoch: 0, to: 0, cluster, member: true, version: version::OLDEST };
+        let promise = EpochPromise {
+            epoch: 0,
+            to: 0,
+            cluster,
+            member: true,
+            version: version::OLDEST,
+        };
         let positions = Positions::new([LogPosition::default()]);
         let (pending, incarnation) = (Vec::new(), cluster);
         let (after_damage, founds, hole, seen) = (false, false, None, Vec::new());
-        ZabStartState { promise, positions, committed: Zxid::ZERO, pending, snapshot: None, incarnation, after_damage, founds, hole, seen }
+        ZabStartState {
+            promise,
+            positions,
+            committed: Zxid::ZERO,
+            pending,
+            snapshot: None,
+            incarnation,
+            after_damage,
+            founds,
+            hole,
+            seen,
+        }
     }
 }

@@ -1,4 +1,5 @@
-//! The state that a server keeps across role changes: its log, its promise, the voters and the links. Every role's handlers borrow it.
+//! The state that a server keeps across role changes: its log, its promise, the voters and the
+//! links. Every role's handlers borrow it.
 
 use super::bootstrap::BootstrapGuard;
 use super::election::{EpochLimit, PreVoteLease};
@@ -29,7 +30,8 @@ pub(super) struct ZabContext {
     pub voters: VoterConfig,
     pub outbox: Outbox,
     pub transitions: Transitions,
-    /// Set once the leader turns out to lack committed writes of this server, which then takes no further part.
+    /// Set once the leader turns out to lack committed writes of this server, which then takes no
+    /// further part.
     pub conflict: Option<HistoryConflict>,
     /// This server is shutting down and ignores its peers.
     pub has_left: bool,
@@ -68,9 +70,15 @@ pub(super) struct ZabContext {
 impl ZabContext {
     pub(super) fn new(config: ZabConfig, start: ZabStartState, now_ms: u64) -> ZabContext {
         let last = start.positions.last();
-        assert!(last.zxid.epoch() <= start.promise.epoch, "the log's epoch must not exceed the promised epoch");
+        assert!(
+            last.zxid.epoch() <= start.promise.epoch,
+            "the log's epoch must not exceed the promised epoch"
+        );
         let disk = DiskIdentity::new(&start);
-        let mut voters = VoterConfig::new(VersionedMembership { since: config.ensemble_since, ensemble: config.ensemble.clone() });
+        let mut voters = VoterConfig::new(VersionedMembership {
+            since: config.ensemble_since,
+            ensemble: config.ensemble.clone(),
+        });
         let mut watermarks = AckWatermarks::new(&start.seen, now_ms + config.remember_every_ms);
         watermarks.forget_standalone(config.server, disk.id());
         for batch in &start.pending {
@@ -98,7 +106,10 @@ impl ZabContext {
             last_read_token: 0,
             bootstrap: BootstrapGuard::new(config.server, start.promise, last.zxid),
             restart,
-            epoch_limit: EpochLimit { from: start.promise.epoch, since_ms: now_ms },
+            epoch_limit: EpochLimit {
+                from: start.promise.epoch,
+                since_ms: now_ms,
+            },
             lease: None,
             ended: 0,
             priorities: Priorities::new(config.server, config.ack_stall_ms),
@@ -113,9 +124,18 @@ impl ZabContext {
 
     pub(super) fn assert_invariants(&self) {
         self.log.assert_invariants();
-        assert!(self.log.received().zxid.epoch() <= self.disk.promise().epoch, "the log's epoch does not exceed the promised epoch");
-        assert!(!self.voters.changes() || self.voters.version() <= self.log.appended().zxid, "a proposed membership is in the log");
-        assert!(!self.outbox.is_up(self.me()), "a server has no link to itself");
+        assert!(
+            self.log.received().zxid.epoch() <= self.disk.promise().epoch,
+            "the log's epoch does not exceed the promised epoch"
+        );
+        assert!(
+            !self.voters.changes() || self.voters.version() <= self.log.appended().zxid,
+            "a proposed membership is in the log"
+        );
+        assert!(
+            !self.outbox.is_up(self.me()),
+            "a server has no link to itself"
+        );
     }
 
     /// Sets the time of the input that is being handled.
@@ -163,12 +183,14 @@ impl ZabContext {
 
     /// Avoids `peer` as a relay for a while.
     pub(super) fn avoid_relay(&mut self, peer: u16) {
-        self.relays.avoid(peer, self.now_ms + self.config.join_stall_ms);
+        self.relays
+            .avoid(peer, self.now_ms + self.config.join_stall_ms);
     }
 
     // ---- the disk
 
-    /// Whether the whole log is durable, no batch is queued and no snapshot is being stored. Does not cover a promise in flight.
+    /// Whether the whole log is durable, no batch is queued and no snapshot is being stored. Does
+    /// not cover a promise in flight.
     pub(super) fn is_disk_idle(&self) -> bool {
         self.log.is_idle() && !self.fetch.is_storing()
     }
@@ -181,7 +203,8 @@ impl ZabContext {
 
     /// Notes that `promise` is durable, and returns the one that it replaces.
     pub(super) fn complete_promise(&mut self, promise: EpochPromise) -> EpochPromise {
-        self.timeouts.on_disk_write(self.now_ms.saturating_sub(self.promising_since_ms));
+        self.timeouts
+            .on_disk_write(self.now_ms.saturating_sub(self.promising_since_ms));
         let before = self.disk.complete_promise(promise);
         if promise.version > before.version {
             self.disconnect_outdated_peers();
@@ -189,10 +212,14 @@ impl ZabContext {
         before
     }
 
-    /// Starts a log read and returns its token, which is unique across epochs so that stale reads are ignored.
+    /// Starts a log read and returns its token, which is unique across epochs so that stale reads
+    /// are ignored.
     pub(super) fn read_log_after(&mut self, after: LogPosition) -> u64 {
         self.last_read_token += 1;
-        self.outbox.push(ZabEffect::Feed { after, token: self.last_read_token });
+        self.outbox.push(ZabEffect::Feed {
+            after,
+            token: self.last_read_token,
+        });
         self.last_read_token
     }
 
@@ -223,12 +250,17 @@ impl ZabContext {
 
     /// Returns how long the oldest write has been waiting to become durable; 0 on a sole server.
     pub(super) fn disk_lag_ms(&self) -> u64 {
-        self.log.unsynced().0.filter(|_| !self.voters.is_alone()).map_or(0, |since_ms| self.now_ms.saturating_sub(since_ms))
+        self.log
+            .unsynced()
+            .0
+            .filter(|_| !self.voters.is_alone())
+            .map_or(0, |since_ms| self.now_ms.saturating_sub(since_ms))
     }
 
     /// Returns how long the leader's oldest write may wait to become durable.
     pub(super) fn disk_stall_ms(&self) -> u64 {
-        self.timeouts.disk_stall_ms(self.log.committed() > self.log.durable().zxid, self.now_ms)
+        self.timeouts
+            .disk_stall_ms(self.log.committed() > self.log.durable().zxid, self.now_ms)
     }
 
     /// Whether a leader must step down with this lag, or with the bytes that are not durable yet.

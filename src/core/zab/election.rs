@@ -1,8 +1,9 @@
-//! Leader election. A pre-vote round promises nothing, so an isolated server cannot disrupt a live leader; then one durable promise per
-//! epoch decides. Among equal logs the highest id goes first. A server campaigns only when its log and promise are durable.
+//! Leader election. A pre-vote round promises nothing, so an isolated server cannot disrupt a live
+//! leader; then one durable promise per epoch decides. Among equal logs the highest id goes first.
+//! A server campaigns only when its log and promise are durable.
 //!
-//! This file holds the voter's side, which applies in every role. `looking` collects pre-votes, `tally` judges them, and `candidate` collects
-//! votes.
+//! This file holds the voter's side, which applies in every role. `looking` collects pre-votes,
+//! `tally` judges them, and `candidate` collects votes.
 
 mod candidate;
 mod looking;
@@ -24,8 +25,9 @@ use falconer_wire::zxid::Zxid;
 /// Maximum number of elections assumed to have been held while this server was down.
 const EPOCHS_MISSED_MAX: u64 = 1 << 20;
 
-/// Bounds the epochs that peers may claim, so that a faulty peer cannot exhaust them. The bound grows with time, so a server that
-/// missed more than `EPOCHS_MISSED_MAX` elections is only delayed, not locked out.
+/// Bounds the epochs that peers may claim, so that a faulty peer cannot exhaust them. The bound
+/// grows with time, so a server that missed more than `EPOCHS_MISSED_MAX` elections is only
+/// delayed, not locked out.
 #[derive(Clone, Debug)]
 pub(super) struct EpochLimit {
     /// The epoch promised at startup.
@@ -41,7 +43,8 @@ impl EpochLimit {
     }
 }
 
-/// Candidates campaign a fifth of a heartbeat apart, which is long enough for the previous one to collect its votes.
+/// Candidates campaign a fifth of a heartbeat apart, which is long enough for the previous one to
+/// collect its votes.
 const CAMPAIGN_SLOTS_PER_HEARTBEAT: u64 = 5;
 
 /// The contents of a `NewEpoch` message.
@@ -103,7 +106,8 @@ pub(super) enum Rejection {
     Outranked,
 }
 
-/// A granted pre-vote. Until its holder has had time to campaign, candidates that rank lower by (last zxid, server id) are rejected.
+/// A granted pre-vote. Until its holder has had time to campaign, candidates that rank lower by
+/// (last zxid, server id) are rejected.
 #[derive(Clone, Debug)]
 pub(super) struct PreVoteLease {
     to: (Zxid, u16),
@@ -118,7 +122,14 @@ impl PreVoteLease {
 
 impl ZabRole {
     /// Handles a pre-vote request.
-    pub(super) fn on_pre_vote(&mut self, cx: &mut ZabContext, peer: u16, round: u64, last: LogPosition, members: Zxid) {
+    pub(super) fn on_pre_vote(
+        &mut self,
+        cx: &mut ZabContext,
+        peer: u16,
+        round: u64,
+        last: LogPosition,
+        members: Zxid,
+    ) {
         // The request shows that the peer no longer follows this server.
         if let Some(learners) = self.learners_mut() {
             learners.remove(peer);
@@ -127,38 +138,86 @@ impl ZabRole {
             return leader.invite(cx, peer);
         }
         cx.notify_if_behind(peer, last.zxid);
-        let verdict = self.check_vote(cx, peer, last, members).and_then(|()| self.check_rank(cx, peer, last));
+        let verdict = self
+            .check_vote(cx, peer, last, members)
+            .and_then(|()| self.check_rank(cx, peer, last));
         if let Err(rejection) = verdict {
             tracing::debug!(peer, ?rejection, "rejected a pre-vote");
             self.on_pre_vote_denied(cx, peer, last.zxid);
         }
         let granted = verdict.is_ok();
-        let PreVoteResponse { member, bootstraps, cluster, promised, last, .. } = cx.own_pre_vote();
-        cx.outbox.send(peer, &PeerMessage::PreVoteReply { round, granted, member, founds: bootstraps, cluster, promised, last });
+        let PreVoteResponse {
+            member,
+            bootstraps,
+            cluster,
+            promised,
+            last,
+            ..
+        } = cx.own_pre_vote();
+        cx.outbox.send(
+            peer,
+            &PeerMessage::PreVoteReply {
+                round,
+                granted,
+                member,
+                founds: bootstraps,
+                cluster,
+                promised,
+                last,
+            },
+        );
     }
 
-    /// Checks whether this server would vote for `peer`: the peer is eligible, and no leader is alive.
-    fn check_vote(&self, cx: &ZabContext, peer: u16, last: LogPosition, members: Zxid) -> Result<(), Rejection> {
+    /// Checks whether this server would vote for `peer`: the peer is eligible, and no leader is
+    /// alive.
+    fn check_vote(
+        &self,
+        cx: &ZabContext,
+        peer: u16,
+        last: LogPosition,
+        members: Zxid,
+    ) -> Result<(), Rejection> {
         cx.check_candidate(peer, last, members)?;
-        let has_leader =
-            self.is_leader() || self.follower().is_some_and(|follower| follower.leader != peer && !follower.suspects_leader(cx));
-        if has_leader { Err(Rejection::HasLeader) } else { Ok(()) }
+        let has_leader = self.is_leader()
+            || self
+                .follower()
+                .is_some_and(|follower| follower.leader != peer && !follower.suspects_leader(cx));
+        if has_leader {
+            Err(Rejection::HasLeader)
+        } else {
+            Ok(())
+        }
     }
 
     /// Checks whether `peer`, which is eligible, goes first; if so, grants it the pre-vote lease.
-    fn check_rank(&mut self, cx: &mut ZabContext, peer: u16, last: LogPosition) -> Result<(), Rejection> {
+    fn check_rank(
+        &mut self,
+        cx: &mut ZabContext,
+        peer: u16,
+        last: LogPosition,
+    ) -> Result<(), Rejection> {
         let yields = match self {
             ZabRole::Looking(looking) => looking.yields_to(cx, peer, last.zxid),
             ZabRole::Candidate(_) | ZabRole::Leader(_) => false,
-            ZabRole::Follower(_) | ZabRole::Repairing(_) => cx.grant_lease(peer, last.zxid).is_some(),
+            ZabRole::Follower(_) | ZabRole::Repairing(_) => {
+                cx.grant_lease(peer, last.zxid).is_some()
+            }
         };
-        if yields { Ok(()) } else { Err(Rejection::Outranked) }
+        if yields {
+            Ok(())
+        } else {
+            Err(Rejection::Outranked)
+        }
     }
 
-    /// If the leader seems lost here too, this server campaigns instead of a peer with a shorter log.
+    /// If the leader seems lost here too, this server campaigns instead of a peer with a shorter
+    /// log.
     fn on_pre_vote_denied(&mut self, cx: &mut ZabContext, peer: u16, last: Zxid) {
         if last < cx.log.durable().zxid && cx.voters.is_voter(peer) {
-            let next = self.follower().filter(|follower| follower.suspects_leader(cx)).map(|follower| follower.leave_silent_leader(cx));
+            let next = self
+                .follower()
+                .filter(|follower| follower.suspects_leader(cx))
+                .map(|follower| follower.leave_silent_leader(cx));
             self.change(cx, next);
         }
         if let ZabRole::Looking(looking) = self {
@@ -166,15 +225,25 @@ impl ZabRole {
         }
     }
 
-    pub(super) fn on_pre_vote_response(&mut self, cx: &mut ZabContext, peer: u16, round: u64, response: PreVoteResponse) {
+    pub(super) fn on_pre_vote_response(
+        &mut self,
+        cx: &mut ZabContext,
+        peer: u16,
+        round: u64,
+        response: PreVoteResponse,
+    ) {
         if response.member {
             cx.notify_if_behind(peer, response.last.zxid);
         }
         cx.timeouts.on_pre_vote_reply(peer, round, cx.now_ms);
         let next = match self {
             ZabRole::Looking(looking) => looking.on_pre_vote_response(cx, peer, round, response),
-            ZabRole::Follower(follower) if response.granted => follower.on_poll_granted(cx, peer, round),
-            ZabRole::Candidate(candidate) if response.granted => return candidate.on_pre_vote_granted(peer),
+            ZabRole::Follower(follower) if response.granted => {
+                follower.on_poll_granted(cx, peer, round)
+            }
+            ZabRole::Candidate(candidate) if response.granted => {
+                return candidate.on_pre_vote_granted(peer);
+            }
             _ => None,
         };
         self.change(cx, next);
@@ -182,28 +251,62 @@ impl ZabRole {
 
     /// Handles a candidate's vote request or a leader's invitation.
     pub(super) fn on_new_epoch(&mut self, cx: &mut ZabContext, peer: u16, call: EpochCall) {
-        let EpochCall { epoch, term, cluster, last, members, version } = call;
+        let EpochCall {
+            epoch,
+            term,
+            cluster,
+            last,
+            members,
+            version,
+        } = call;
         if !cx.supports(version) {
             return cx.disconnect(peer, "epoch uses an unsupported protocol version");
         }
-        if self.follower().is_some_and(|follower| follower.epoch == epoch && follower.leader == peer) {
+        if self
+            .follower()
+            .is_some_and(|follower| follower.epoch == epoch && follower.leader == peer)
+        {
             return; // already in progress
         }
         if cx.disk.is_writing_promise() || !cx.may_lead(peer, members) {
             return; // the peer will retry
         }
-        let EpochPromise { epoch: promised, to, member, cluster: own_cluster, .. } = cx.disk.promise();
-        let may_promise = epoch > promised || epoch == promised && (to == u64::from(peer) || mutant!(VotesTwice));
+        let EpochPromise {
+            epoch: promised,
+            to,
+            member,
+            cluster: own_cluster,
+            ..
+        } = cx.disk.promise();
+        let may_promise =
+            epoch > promised || epoch == promised && (to == u64::from(peer) || mutant!(VotesTwice));
         let votes = || may_promise && self.check_vote(cx, peer, last, members).is_ok();
         let granted = match term {
-            EpochKind::Established => epoch >= promised && (cluster == own_cluster || cx.is_empty()),
+            EpochKind::Established => {
+                epoch >= promised && (cluster == own_cluster || cx.is_empty())
+            }
             EpochKind::Bootstrap => cx.may_bootstrap_with(peer, last) && votes(),
-            EpochKind::Found => cx.may_bootstrap_by_majority() && cx.may_bootstrap_with(peer, last) && votes(),
-            EpochKind::Vote => cluster == own_cluster && (member || mutant!(ReplacedDiskVotes)) && votes(),
+            EpochKind::Found => {
+                cx.may_bootstrap_by_majority() && cx.may_bootstrap_with(peer, last) && votes()
+            }
+            EpochKind::Vote => {
+                cluster == own_cluster && (member || mutant!(ReplacedDiskVotes)) && votes()
+            }
         };
         if !granted {
             let (incarnation, table) = (cx.disk.id(), cx.log.positions().epochs());
-            return cx.outbox.send(peer, &PeerMessage::AckEpoch { epoch, attempt: 0, granted, member, incarnation, promised, table });
+            return cx.outbox.send(
+                peer,
+                &PeerMessage::AckEpoch {
+                    epoch,
+                    attempt: 0,
+                    granted,
+                    member,
+                    incarnation,
+                    promised,
+                    table,
+                },
+            );
         }
         if cluster != own_cluster || term.is_first() {
             cx.begin_history(term.is_first() || member);
@@ -211,16 +314,29 @@ impl ZabRole {
         self.become_follower(cx, peer, call);
     }
 
-    /// Handles a granted `AckEpoch`, whose promise is durable on the sender: a vote for a candidate, or a request to sync for a leader
-    /// or a relay.
-    pub(super) fn on_vote_granted(&mut self, cx: &mut ZabContext, peer: u16, epoch: u32, vote: EpochVote) {
-        match (&mut *self, cx.watermarks.check_disk(&mut cx.outbox, peer, &vote)) {
+    /// Handles a granted `AckEpoch`, whose promise is durable on the sender: a vote for a
+    /// candidate, or a request to sync for a leader or a relay.
+    pub(super) fn on_vote_granted(
+        &mut self,
+        cx: &mut ZabContext,
+        peer: u16,
+        epoch: u32,
+        vote: EpochVote,
+    ) {
+        match (
+            &mut *self,
+            cx.watermarks.check_disk(&mut cx.outbox, peer, &vote),
+        ) {
             (ZabRole::Candidate(candidate), DiskState::Current | DiskState::RolledBack) => {
                 let next = candidate.on_vote_granted(cx, peer, epoch, vote);
                 self.change(cx, next);
             }
-            (ZabRole::Leader(leader), DiskState::Current) => leader.on_sync_request(cx, peer, epoch, &vote),
-            (ZabRole::Follower(follower), DiskState::Current) => follower.on_relay_request(cx, peer, epoch, &vote),
+            (ZabRole::Leader(leader), DiskState::Current) => {
+                leader.on_sync_request(cx, peer, epoch, &vote)
+            }
+            (ZabRole::Follower(follower), DiskState::Current) => {
+                follower.on_relay_request(cx, peer, epoch, &vote)
+            }
             _ => {}
         }
     }
@@ -229,18 +345,40 @@ impl ZabRole {
 impl ZabContext {
     /// Notes where the log of `peer` ends, if `message` says so.
     pub(super) fn note_reported_log(&mut self, peer: u16, message: &PeerMessage<'_>) {
-        let (PeerMessage::PreVote { last, .. } | PeerMessage::PreVoteReply { last, .. } | PeerMessage::NewEpoch { last, .. }) = *message
+        let (PeerMessage::PreVote { last, .. }
+        | PeerMessage::PreVoteReply { last, .. }
+        | PeerMessage::NewEpoch { last, .. }) = *message
         else {
             return;
         };
-        self.bootstrap.on_report(peer, last.zxid, self.voters.is_voter(peer) && !self.is_quorum_by_itself());
+        self.bootstrap.on_report(
+            peer,
+            last.zxid,
+            self.voters.is_voter(peer) && !self.is_quorum_by_itself(),
+        );
         let is_leader = matches!(*message, PeerMessage::NewEpoch { term: EpochKind::Established, epoch, members, .. }
             if epoch >= self.disk.promise().epoch && self.may_lead(peer, members));
         if is_leader || self.voters.is_voter(peer) {
-            // A voter whose log holds its own removal never leads, so no candidate could catch up with the end of that log.
+            // A voter whose log holds its own removal never leads, so no candidate could catch up
+            // with the end of that log.
             let known = self.voters.version();
-            let was_removed = known > Zxid::ZERO && matches!(message, PeerMessage::PreVote { members: Zxid::ZERO, .. });
-            self.restart.on_report(peer, if was_removed { last.zxid.min(known) } else { last.zxid }, is_leader);
+            let was_removed = known > Zxid::ZERO
+                && matches!(
+                    message,
+                    PeerMessage::PreVote {
+                        members: Zxid::ZERO,
+                        ..
+                    }
+                );
+            self.restart.on_report(
+                peer,
+                if was_removed {
+                    last.zxid.min(known)
+                } else {
+                    last.zxid
+                },
+                is_leader,
+            );
             self.restart.check_overlap(&self.voters, self.config.server);
         }
     }
@@ -251,10 +389,13 @@ impl ZabContext {
 
     /// Whether this server may bootstrap an ensemble with only a majority present.
     fn may_bootstrap_by_majority(&self) -> bool {
-        (self.disk.is_declared_new() || mutant!(FoundsUnasked)) && self.is_empty() && !self.knows_of_history()
+        (self.disk.is_declared_new() || mutant!(FoundsUnasked))
+            && self.is_empty()
+            && !self.knows_of_history()
     }
 
-    /// Whether this server may bootstrap with `peer`: neither has a history, and only the configured membership applies.
+    /// Whether this server may bootstrap with `peer`: neither has a history, and only the
+    /// configured membership applies.
     fn may_bootstrap_with(&self, peer: u16, last: LogPosition) -> bool {
         self.is_empty() && last.zxid == Zxid::ZERO && self.voters.is_voter(peer)
     }
@@ -264,77 +405,125 @@ impl ZabContext {
         !self.disk.is_writing_promise() && (self.is_disk_idle() || mutant!(ClaimsWhatIsInMemory))
     }
 
-    /// Whether `peer` may lead: it is a voter, or its membership is not older than ours. A newer one may make it a voter. If ours removes
-    /// it, the peer has not seen that commit and needs a quorum of both memberships; its log may be the only one that they accept.
+    /// Whether `peer` may lead: it is a voter, or its membership is not older than ours. A newer
+    /// one may make it a voter. If ours removes it, the peer has not seen that commit and needs a
+    /// quorum of both memberships; its log may be the only one that they accept.
     pub(super) fn may_lead(&self, peer: u16, members: Zxid) -> bool {
         let is_leaving = members == self.voters.version() && members > Zxid::ZERO;
         self.voters.is_voter(peer) || members > self.voters.version() || is_leaving
     }
 
-    /// Checks that a log that ends at `last` can hold every committed write, as far as this server knows.
+    /// Checks that a log that ends at `last` can hold every committed write, as far as this server
+    /// knows.
     fn check_log(&self, last: Zxid) -> Result<(), Rejection> {
         if last < self.watermarks.highest() {
             return Err(Rejection::BelowWatermark);
         }
-        self.restart.check(last).map_err(Rejection::RollbackProtection)
+        self.restart
+            .check(last)
+            .map_err(Rejection::RollbackProtection)
     }
 
     /// Checks that `peer` may lead with a log that ends at `last`.
-    fn check_candidate(&self, peer: u16, last: LogPosition, members: Zxid) -> Result<(), Rejection> {
+    fn check_candidate(
+        &self,
+        peer: u16,
+        last: LogPosition,
+        members: Zxid,
+    ) -> Result<(), Rejection> {
         let fork = last.zxid == self.log.durable().zxid && last.chain != self.log.durable().chain;
         if fork {
             tracing::error!(peer, zxid = %last.zxid, "log diverges from the peer's at this zxid; one log is corrupt");
         }
         let ours = match () {
             () if mutant!(VotesByApplied) => self.log.published(),
-            // Only a peer that missed this server's removal asks for its vote. Commits after the removal were made by quorums without this
-            // server, so its log counts only up to that point.
+            // Only a peer that missed this server's removal asks for its vote. Commits after the
+            // removal were made by quorums without this server, so its log counts only up to that
+            // point.
             () if !self.is_voter() => self.log.durable().zxid.min(self.voters.settled_since()),
             () => self.log.durable().zxid,
         };
-        let starts_anew = last.zxid == Zxid::ZERO || members == Zxid::ZERO && !self.disk.is_member();
+        let starts_anew =
+            last.zxid == Zxid::ZERO || members == Zxid::ZERO && !self.disk.is_member();
         match () {
             () if !self.may_lead(peer, members) => Err(Rejection::NotVoter),
             () if fork => Err(Rejection::DivergedLog),
-            () if last.zxid < ours && !mutant!(VotesForShorterHistory) => Err(Rejection::ShorterLog),
-            // A first batch that is still being written is a history too. A second bootstrap would leave its server in another cluster.
-            () if starts_anew && self.knows_of_history() || last.zxid == Zxid::ZERO && !self.is_empty() => Err(Rejection::IgnoresHistory),
+            () if last.zxid < ours && !mutant!(VotesForShorterHistory) => {
+                Err(Rejection::ShorterLog)
+            }
+            // A first batch that is still being written is a history too. A second bootstrap would
+            // leave its server in another cluster.
+            () if starts_anew && self.knows_of_history()
+                || last.zxid == Zxid::ZERO && !self.is_empty() =>
+            {
+                Err(Rejection::IgnoresHistory)
+            }
             () => self.check_log(last.zxid),
         }
     }
 
     /// Whether the pre-vote lease is held by a server that ranks above `peer`.
     fn is_outranked(&self, peer: u16, last: Zxid) -> bool {
-        self.lease.as_ref().is_some_and(|lease| self.now_ms < lease.until_ms && (last, peer) < lease.to)
+        self.lease
+            .as_ref()
+            .is_some_and(|lease| self.now_ms < lease.until_ms && (last, peer) < lease.to)
     }
 
-    /// Grants `peer` the pre-vote lease and returns its end, unless the peer ranks below the current holder.
+    /// Grants `peer` the pre-vote lease and returns its end, unless the peer ranks below the
+    /// current holder.
     fn grant_lease(&mut self, peer: u16, last: Zxid) -> Option<u64> {
         if self.is_outranked(peer, last) {
             return None;
         }
         let until_ms = self.now_ms + self.timeouts.pre_vote_lease_ms(peer, self.now_ms);
-        self.lease = Some(PreVoteLease { to: (last, peer), until_ms });
+        self.lease = Some(PreVoteLease {
+            to: (last, peer),
+            until_ms,
+        });
         Some(until_ms)
     }
 
     /// Returns this server's response to a pre-vote that it grants.
     fn own_pre_vote(&self) -> PreVoteResponse {
-        let EpochPromise { epoch: promised, cluster, member, .. } = self.disk.promise();
-        let (member, bootstraps) = (member || mutant!(ReplacedDiskVotes), self.may_bootstrap_by_majority());
-        PreVoteResponse { granted: true, member, bootstraps, cluster, promised, last: self.log.durable() }
+        let EpochPromise {
+            epoch: promised,
+            cluster,
+            member,
+            ..
+        } = self.disk.promise();
+        let (member, bootstraps) = (
+            member || mutant!(ReplacedDiskVotes),
+            self.may_bootstrap_by_majority(),
+        );
+        PreVoteResponse {
+            granted: true,
+            member,
+            bootstraps,
+            cluster,
+            promised,
+            last: self.log.durable(),
+        }
     }
 
-    /// Returns the delay before campaigning after the leader is lost. The connected voter with the highest id starts at once and the others
-    /// follow at short intervals, which avoids split votes and waiting for a server that is down.
+    /// Returns the delay before campaigning after the leader is lost. The connected voter with the
+    /// highest id starts at once and the others follow at short intervals, which avoids split votes
+    /// and waiting for a server that is down.
     pub(super) fn campaign_delay_ms(&self, lost_leader: Option<u16>) -> u64 {
-        let before_us = |peer: &u16| *peer > self.me() && Some(*peer) != lost_leader && self.voters.is_voter(*peer);
-        self.outbox.peers().filter(before_us).count() as u64 * self.config.heartbeat_ms / CAMPAIGN_SLOTS_PER_HEARTBEAT
+        let before_us = |peer: &u16| {
+            *peer > self.me() && Some(*peer) != lost_leader && self.voters.is_voter(*peer)
+        };
+        self.outbox.peers().filter(before_us).count() as u64 * self.config.heartbeat_ms
+            / CAMPAIGN_SLOTS_PER_HEARTBEAT
     }
 
-    /// Returns the membership version to send with a pre-vote, or 0 if this server is not asking for votes.
+    /// Returns the membership version to send with a pre-vote, or 0 if this server is not asking
+    /// for votes.
     fn advertised_membership(&self) -> Zxid {
-        if self.is_voter() { self.voters.version() } else { Zxid::ZERO }
+        if self.is_voter() {
+            self.voters.version()
+        } else {
+            Zxid::ZERO
+        }
     }
 
     pub(super) fn request_pre_vote(&mut self, peer: u16, round: u64, last: LogPosition) {
@@ -342,12 +531,34 @@ impl ZabContext {
             self.timeouts.on_pre_vote_sent(peer, round, self.now_ms);
         }
         let (members, ended) = (self.advertised_membership(), self.ended);
-        self.outbox.send(peer, &PeerMessage::PreVote { round, last, members, ended });
+        self.outbox.send(
+            peer,
+            &PeerMessage::PreVote {
+                round,
+                last,
+                members,
+                ended,
+            },
+        );
     }
 
     /// Sends a vote request or an invitation.
     pub(super) fn send_new_epoch(&mut self, peer: u16, epoch: u32, term: EpochKind) {
-        let (cluster, last, members) = (self.disk.promise().cluster, self.log.durable(), self.voters.version());
-        self.outbox.send(peer, &PeerMessage::NewEpoch { epoch, term, cluster, last, members, version: self.version() });
+        let (cluster, last, members) = (
+            self.disk.promise().cluster,
+            self.log.durable(),
+            self.voters.version(),
+        );
+        self.outbox.send(
+            peer,
+            &PeerMessage::NewEpoch {
+                epoch,
+                term,
+                cluster,
+                last,
+                members,
+                version: self.version(),
+            },
+        );
     }
 }

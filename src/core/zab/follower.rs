@@ -1,6 +1,6 @@
-//! The follower role: promise the epoch, report the durable log, truncate or fetch a snapshot as the leader directs, then append batches in
-//! order. An observer may receive them from a relay (`relay`). A follower acknowledges only durable batches and never truncates committed
-//! ones.
+//! The follower role: promise the epoch, report the durable log, truncate or fetch a snapshot as
+//! the leader directs, then append batches in order. An observer may receive them from a relay
+//! (`relay`). A follower acknowledges only durable batches and never truncates committed ones.
 
 mod relaying;
 mod silence;
@@ -38,7 +38,8 @@ enum FollowerStage {
 pub(super) struct FollowerState {
     pub epoch: u32,
     pub leader: u16,
-    /// The server that replicates to us: the leader or, for an observer, a relay. [`NO_SERVER`] if not chosen yet.
+    /// The server that replicates to us: the leader or, for an observer, a relay. [`NO_SERVER`] if
+    /// not chosen yet.
     source: u16,
     /// Identifies this sync attempt. Messages for an earlier attempt refer to an older log.
     pub attempt: u64,
@@ -59,14 +60,16 @@ pub(super) struct FollowerState {
     ack_due: bool,
     /// The leader's (e,0) is committed here.
     serving: bool,
-    /// The leader was established when this server joined it, so it does not depend on this server's vote.
+    /// The leader was established when this server joined it, so it does not depend on this
+    /// server's vote.
     joined_late: bool,
     /// Observers that this server relays to.
     pub observers: Learners,
     relay: RelayState,
 }
 
-/// This server has committed the writes after `shared`, up to `committed`, and the leader does not have them.
+/// This server has committed the writes after `shared`, up to `committed`, and the leader does not
+/// have them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HistoryConflict {
     pub shared: Zxid,
@@ -89,8 +92,9 @@ impl std::fmt::Display for HistoryConflict {
 }
 
 impl FollowerState {
-    /// Starts following `leader` and promises its epoch. A vote always goes to the candidate itself, even if this server later uses a
-    /// relay, because the candidate's membership may list it as a voter.
+    /// Starts following `leader` and promises its epoch. A vote always goes to the candidate
+    /// itself, even if this server later uses a relay, because the candidate's membership may list
+    /// it as a voter.
     pub(super) fn start(cx: &mut ZabContext, leader: u16, call: EpochCall) -> FollowerState {
         let (epoch, joined_late) = (call.epoch, call.term == EpochKind::Established);
         cx.back_off_if_rejoining(leader, epoch);
@@ -100,7 +104,11 @@ impl FollowerState {
         let mut follower = FollowerState {
             epoch,
             leader,
-            source: if joined_late && relaying::may_use_relay(cx) { NO_SERVER } else { leader },
+            source: if joined_late && relaying::may_use_relay(cx) {
+                NO_SERVER
+            } else {
+                leader
+            },
             attempt: cx.random_below(u64::MAX),
             stage: FollowerStage::Promising,
             leader_commit: Zxid::ZERO,
@@ -116,7 +124,15 @@ impl FollowerState {
             observers: Learners::of_relay(epoch),
             relay: RelayState::new(received_ms),
         };
-        cx.transitions.record(follower.status(), epoch, if joined_late { Cause::Invited } else { Cause::Voted });
+        cx.transitions.record(
+            follower.status(),
+            epoch,
+            if joined_late {
+                Cause::Invited
+            } else {
+                Cause::Voted
+            },
+        );
         if !cx.quarantine_if_rolled_back(follower.is_dispensable()) {
             follower.promise_epoch(cx, call);
             follower.reconsider_source(cx);
@@ -136,19 +152,41 @@ impl FollowerState {
     }
 
     pub(super) fn assert_invariants(&self, cx: &ZabContext) {
-        assert!(self.epoch >= cx.disk.promise().epoch, "a follower has promised no later epoch");
+        assert!(
+            self.epoch >= cx.disk.promise().epoch,
+            "a follower has promised no later epoch"
+        );
         if self.stage != FollowerStage::Promising {
-            assert_eq!(self.epoch, cx.disk.promise().epoch, "a follower reports its log only once its promise is durable");
-            assert_ne!(self.source, NO_SERVER, "a follower reports its log to a source");
+            assert_eq!(
+                self.epoch,
+                cx.disk.promise().epoch,
+                "a follower reports its log only once its promise is durable"
+            );
+            assert_ne!(
+                self.source, NO_SERVER,
+                "a follower reports its log to a source"
+            );
         }
-        assert!(self.stage == FollowerStage::Active || cx.log.next_queued().is_none(), "batches are queued only once the logs agree");
-        assert!(!self.serving || cx.log.committed().epoch() == self.epoch, "a follower serves only once (e,0) is committed");
-        assert!(self.serving || self.observers.ids().next().is_none(), "only a serving follower relays");
+        assert!(
+            self.stage == FollowerStage::Active || cx.log.next_queued().is_none(),
+            "batches are queued only once the logs agree"
+        );
+        assert!(
+            !self.serving || cx.log.committed().epoch() == self.epoch,
+            "a follower serves only once (e,0) is committed"
+        );
+        assert!(
+            self.serving || self.observers.ids().next().is_none(),
+            "only a serving follower relays"
+        );
         self.observers.assert_invariants(cx);
     }
 
     pub(super) fn status(&self) -> RoleStatus {
-        RoleStatus::Following { leader: self.leader, serving: self.serving }
+        RoleStatus::Following {
+            leader: self.leader,
+            serving: self.serving,
+        }
     }
 
     /// Whether the ensemble has a leader without this server, which does not serve yet.
@@ -158,13 +196,21 @@ impl FollowerState {
 
     /// Returns how long the promise, or else the next batch, has been waiting for the disk.
     pub(super) fn disk_wait_ms(&self, cx: &ZabContext) -> u64 {
-        if self.stage == FollowerStage::Promising { cx.now_ms.saturating_sub(self.requested_ms) } else { cx.log.stalled_ms(cx.now_ms) }
+        if self.stage == FollowerStage::Promising {
+            cx.now_ms.saturating_sub(self.requested_ms)
+        } else {
+            cx.log.stalled_ms(cx.now_ms)
+        }
     }
 
     // ---- inputs
 
     pub(super) fn deadline_ms(&self, cx: &ZabContext) -> u64 {
-        if self.source == NO_SERVER { self.relay.wait_until_ms } else { self.source_deadline_ms(cx) }
+        if self.source == NO_SERVER {
+            self.relay.wait_until_ms
+        } else {
+            self.source_deadline_ms(cx)
+        }
     }
 
     #[must_use]
@@ -189,15 +235,43 @@ impl FollowerState {
     }
 
     #[must_use]
-    pub(super) fn on_message(&mut self, cx: &mut ZabContext, peer: u16, message: PeerMessage<'_>) -> Option<NextRole> {
-        let is_source = |epoch| peer == self.source && epoch == self.epoch && self.stage != FollowerStage::Promising;
+    pub(super) fn on_message(
+        &mut self,
+        cx: &mut ZabContext,
+        peer: u16,
+        message: PeerMessage<'_>,
+    ) -> Option<NextRole> {
+        let is_source = |epoch| {
+            peer == self.source && epoch == self.epoch && self.stage != FollowerStage::Promising
+        };
         match message {
-            PeerMessage::Append { epoch, committed, round, batch } if is_source(epoch) => self.on_append(cx, committed, round, batch),
-            PeerMessage::SyncStart { epoch, attempt, sync } if is_source(epoch) => return self.on_sync_start(cx, attempt, sync),
-            PeerMessage::SnapshotChunk { epoch, zxid, offset, bytes } if is_source(epoch) => self.on_chunk(cx, zxid, offset, bytes),
-            PeerMessage::StepDown { heir } if peer == self.leader => return Some(self.on_step_down(cx, decode_optional_id(heir))),
+            PeerMessage::Append {
+                epoch,
+                committed,
+                round,
+                batch,
+            } if is_source(epoch) => self.on_append(cx, committed, round, batch),
+            PeerMessage::SyncStart {
+                epoch,
+                attempt,
+                sync,
+            } if is_source(epoch) => return self.on_sync_start(cx, attempt, sync),
+            PeerMessage::SnapshotChunk {
+                epoch,
+                zxid,
+                offset,
+                bytes,
+            } if is_source(epoch) => self.on_chunk(cx, zxid, offset, bytes),
+            PeerMessage::StepDown { heir } if peer == self.leader => {
+                return Some(self.on_step_down(cx, decode_optional_id(heir)));
+            }
             PeerMessage::Feeds { .. } => self.reconsider_source(cx),
-            PeerMessage::Ack { epoch, upto, round, full } if epoch == self.epoch => {
+            PeerMessage::Ack {
+                epoch,
+                upto,
+                round,
+                full,
+            } if epoch == self.epoch => {
                 if self.observers.on_ack(cx, peer, upto, round, full) {
                     self.observers.replicate_to(cx, peer);
                 }
@@ -210,7 +284,10 @@ impl FollowerState {
     #[must_use]
     pub(super) fn on_peer_down(&mut self, cx: &mut ZabContext, peer: u16) -> Option<NextRole> {
         if peer == self.leader {
-            return Some(NextRole::Looking(PreVoteDelay::Ranked, Cause::LeaderLinkClosed(peer)));
+            return Some(NextRole::Looking(
+                PreVoteDelay::Ranked,
+                Cause::LeaderLinkClosed(peer),
+            ));
         }
         self.observers.remove(peer);
         self.reconsider_source(cx);
@@ -220,13 +297,21 @@ impl FollowerState {
     /// Handles our leader stepping down in favour of `successor`, or else of any server.
     #[must_use]
     fn on_step_down(&self, cx: &ZabContext, successor: Option<u16>) -> NextRole {
-        let delay = successor.filter(|_| !cx.full).map_or(PreVoteDelay::Ranked, PreVoteDelay::Successor);
+        let delay = successor
+            .filter(|_| !cx.full)
+            .map_or(PreVoteDelay::Ranked, PreVoteDelay::Successor);
         NextRole::Looking(delay, Cause::LeaderSteppedDown(self.leader))
     }
 
-    /// Handles a voter's report that the leader of epoch `ended` stepped down. Its own `StepDown` may still be in flight.
+    /// Handles a voter's report that the leader of epoch `ended` stepped down. Its own `StepDown`
+    /// may still be in flight.
     #[must_use]
-    pub(super) fn on_epoch_ended(&self, cx: &ZabContext, peer: u16, ended: u32) -> Option<NextRole> {
+    pub(super) fn on_epoch_ended(
+        &self,
+        cx: &ZabContext,
+        peer: u16,
+        ended: u32,
+    ) -> Option<NextRole> {
         (self.epoch <= ended && cx.voters.is_voter(peer)).then(|| self.on_step_down(cx, Some(peer)))
     }
 
@@ -235,10 +320,12 @@ impl FollowerState {
         self.send_ack_epoch(cx);
     }
 
-    /// If the promise `admits` this disk, tells the leader that this server counts towards quorums again.
+    /// If the promise `admits` this disk, tells the leader that this server counts towards quorums
+    /// again.
     pub(super) fn on_promise_durable(&mut self, cx: &mut ZabContext, admits: bool) {
         if admits && self.stage != FollowerStage::Promising {
-            cx.outbox.send(self.leader, &PeerMessage::Counts { epoch: self.epoch });
+            cx.outbox
+                .send(self.leader, &PeerMessage::Counts { epoch: self.epoch });
         }
         self.send_ack_epoch(cx);
     }
@@ -246,8 +333,17 @@ impl FollowerState {
     // ---- synchronisation
 
     fn promise_epoch(&mut self, cx: &mut ZabContext, call: EpochCall) {
-        let (member, version) = (cx.disk.is_member() || call.term.is_first(), call.version.max(cx.version()));
-        let promise = EpochPromise { epoch: self.epoch, to: u64::from(self.leader), cluster: call.cluster, member, version };
+        let (member, version) = (
+            cx.disk.is_member() || call.term.is_first(),
+            call.version.max(cx.version()),
+        );
+        let promise = EpochPromise {
+            epoch: self.epoch,
+            to: u64::from(self.leader),
+            cluster: call.cluster,
+            member,
+            version,
+        };
         if promise != cx.disk.promise() {
             cx.start_promise(promise);
         }
@@ -256,26 +352,57 @@ impl FollowerState {
 
     /// Reports our log to the source once the log and the promise are durable.
     pub(super) fn send_ack_epoch(&mut self, cx: &mut ZabContext) {
-        let FollowerState { leader, source, epoch, attempt, .. } = *self;
+        let FollowerState {
+            leader,
+            source,
+            epoch,
+            attempt,
+            ..
+        } = *self;
         if self.stage != FollowerStage::Promising || source == NO_SERVER {
             return;
         }
         let promised = cx.disk.promise().epoch;
-        let has_promised = promised == epoch && !cx.disk.is_writing_promise() || mutant!(ActsOnUnwrittenPromise);
+        let has_promised =
+            promised == epoch && !cx.disk.is_writing_promise() || mutant!(ActsOnUnwrittenPromise);
         if !has_promised || !cx.is_disk_idle() && !mutant!(AcksEpochWhileWriting) {
             return;
         }
         self.stage = FollowerStage::Joined;
-        (self.progress_ms, self.requested_ms, self.received_ms) = (cx.now_ms, cx.now_ms, self.received_ms.max(cx.now_ms));
-        let (member, incarnation) = (cx.disk.is_member() || mutant!(ReplacedDiskVotes), cx.disk.id());
+        (self.progress_ms, self.requested_ms, self.received_ms) =
+            (cx.now_ms, cx.now_ms, self.received_ms.max(cx.now_ms));
+        let (member, incarnation) = (
+            cx.disk.is_member() || mutant!(ReplacedDiskVotes),
+            cx.disk.id(),
+        );
         let table = cx.log.positions().epochs();
-        cx.outbox.send(source, &PeerMessage::AckEpoch { epoch, attempt, granted: true, member, incarnation, promised, table });
+        cx.outbox.send(
+            source,
+            &PeerMessage::AckEpoch {
+                epoch,
+                attempt,
+                granted: true,
+                member,
+                incarnation,
+                promised,
+                table,
+            },
+        );
         if source != leader {
-            cx.outbox.send(leader, &PeerMessage::FedBy { epoch, source, member, incarnation });
+            cx.outbox.send(
+                leader,
+                &PeerMessage::FedBy {
+                    epoch,
+                    source,
+                    member,
+                    incarnation,
+                },
+            );
         }
     }
 
-    /// Reconnects if the source is alive but catching up has stalled. Waiting for our own disk is not a stall.
+    /// Reconnects if the source is alive but catching up has stalled. Waiting for our own disk is
+    /// not a stall.
     fn reconnect_if_stalled(&mut self, cx: &mut ZabContext) {
         let caught_up = self.serving && self.stage == FollowerStage::Active;
         if caught_up || cx.fetch.is_storing() || self.stage == FollowerStage::Promising {
@@ -283,25 +410,41 @@ impl FollowerState {
         } else if cx.now_ms >= self.progress_ms + cx.config.join_stall_ms {
             falconer_wire::mark!("follower reconnects after a stalled sync");
             self.progress_ms = cx.now_ms;
-            cx.outbox.push(ZabEffect::Disconnect { peer: self.source, why: "sync with the peer stalled" });
+            cx.outbox.push(ZabEffect::Disconnect {
+                peer: self.source,
+                why: "sync with the peer stalled",
+            });
         }
     }
 
     #[must_use]
-    fn on_sync_start(&mut self, cx: &mut ZabContext, attempt: u64, sync: SyncMode) -> Option<NextRole> {
+    fn on_sync_start(
+        &mut self,
+        cx: &mut ZabContext,
+        attempt: u64,
+        sync: SyncMode,
+    ) -> Option<NextRole> {
         self.received_ms = cx.now_ms;
         if self.attempt != attempt && !mutant!(TakesWordForEarlierTry) {
             return None;
         }
         self.progress_ms = cx.now_ms;
-        // A candidate responds only once it has won, so only an established leader shows the round trip.
+        // A candidate responds only once it has won, so only an established leader shows the round
+        // trip.
         if self.stage == FollowerStage::Joined && self.joined_late {
-            cx.timeouts.on_round_trip(self.source, self.requested_ms, cx.now_ms);
+            cx.timeouts
+                .on_round_trip(self.source, self.requested_ms, cx.now_ms);
         }
         match (sync, self.stage) {
-            (SyncMode::Trunc(to), FollowerStage::Joined) if !mutant!(KeepsDivergedTail) => return self.truncate(cx, to),
-            (SyncMode::Diff | SyncMode::Trunc(_), FollowerStage::Joined) => self.stage = FollowerStage::Active,
-            (SyncMode::Snap(pointer), _) if pointer.position.zxid.epoch() <= self.epoch => self.fetch_snapshot(cx, pointer),
+            (SyncMode::Trunc(to), FollowerStage::Joined) if !mutant!(KeepsDivergedTail) => {
+                return self.truncate(cx, to);
+            }
+            (SyncMode::Diff | SyncMode::Trunc(_), FollowerStage::Joined) => {
+                self.stage = FollowerStage::Active
+            }
+            (SyncMode::Snap(pointer), _) if pointer.position.zxid.epoch() <= self.epoch => {
+                self.fetch_snapshot(cx, pointer)
+            }
             _ => cx.disconnect(self.source, "unexpected sync instruction"),
         }
         None
@@ -309,18 +452,34 @@ impl FollowerState {
 
     #[must_use]
     fn truncate(&mut self, cx: &mut ZabContext, to: LogPosition) -> Option<NextRole> {
-        let committed = cx.log.committed().max(cx.watermarks.own_commits(cx.me(), cx.disk.id(), cx.log.durable().zxid));
+        let committed = cx.log.committed().max(cx.watermarks.own_commits(
+            cx.me(),
+            cx.disk.id(),
+            cx.log.durable().zxid,
+        ));
         if to.zxid < committed && self.source == self.leader {
-            let conflict = HistoryConflict { shared: to.zxid, committed };
+            let conflict = HistoryConflict {
+                shared: to.zxid,
+                committed,
+            };
             tracing::error!("{conflict}");
-            return Some(NextRole::Stopped { leader: self.leader, conflict });
+            return Some(NextRole::Stopped {
+                leader: self.leader,
+                conflict,
+            });
         }
         if to.zxid < committed {
             cx.disconnect(self.source, HistoryConflict::DISCONNECT_REASON);
         } else if !cx.log.positions().has(to) {
-            cx.outbox.send(self.source, &PeerMessage::NeedSnapshot { epoch: self.epoch });
+            cx.outbox.send(
+                self.source,
+                &PeerMessage::NeedSnapshot { epoch: self.epoch },
+            );
         } else {
-            assert!(cx.is_disk_idle(), "nothing is appended before the logs agree");
+            assert!(
+                cx.is_disk_idle(),
+                "nothing is appended before the logs agree"
+            );
             cx.forget_after(to);
             cx.outbox.push(ZabEffect::Truncate(to));
             self.stage = FollowerStage::Active;
@@ -333,7 +492,10 @@ impl FollowerState {
     fn fetch_snapshot(&mut self, cx: &mut ZabContext, pointer: SnapshotPointer) {
         if pointer.position.zxid < cx.log.committed() {
             // Wait for the leader's next snapshot, which will be newer.
-            return cx.disconnect(self.source, "peer's snapshot is older than the local commit zxid");
+            return cx.disconnect(
+                self.source,
+                "peer's snapshot is older than the local commit zxid",
+            );
         }
         if !mutant!(AppendsToReplacedLog) {
             // Queued batches continue the log that the snapshot replaces.
@@ -346,12 +508,21 @@ impl FollowerState {
     }
 
     fn request_chunk(&self, cx: &mut ZabContext, pointer: SnapshotPointer, offset: u64) {
-        cx.outbox.send(self.source, &PeerMessage::SnapshotWanted { epoch: self.epoch, zxid: pointer.position.zxid, offset });
+        cx.outbox.send(
+            self.source,
+            &PeerMessage::SnapshotWanted {
+                epoch: self.epoch,
+                zxid: pointer.position.zxid,
+                offset,
+            },
+        );
     }
 
     fn on_chunk(&mut self, cx: &mut ZabContext, zxid: Zxid, offset: u64, bytes: &[u8]) {
         self.received_ms = cx.now_ms;
-        let FollowerStage::Snapshot(pointer) = self.stage else { return };
+        let FollowerStage::Snapshot(pointer) = self.stage else {
+            return;
+        };
         if pointer.position.zxid != zxid {
             return;
         }
@@ -359,7 +530,12 @@ impl FollowerState {
             Ok(Some((offset, new))) => {
                 self.progress_ms = cx.now_ms;
                 let last = offset + new.len() as u64 == pointer.bytes;
-                cx.outbox.push(ZabEffect::WriteSnapshot { pointer, offset, bytes: new.to_vec(), last });
+                cx.outbox.push(ZabEffect::WriteSnapshot {
+                    pointer,
+                    offset,
+                    bytes: new.to_vec(),
+                    last,
+                });
             }
             Ok(None) => {}
             Err(why) => cx.disconnect(self.source, why),
@@ -367,18 +543,25 @@ impl FollowerState {
     }
 
     /// `stored`: the snapshot and the end of its stored part, if the write has advanced that.
-    pub(super) fn on_chunk_stored(&mut self, cx: &mut ZabContext, stored: Option<(SnapshotPointer, u64)>) {
+    pub(super) fn on_chunk_stored(
+        &mut self,
+        cx: &mut ZabContext,
+        stored: Option<(SnapshotPointer, u64)>,
+    ) {
         self.send_ack_epoch(cx);
-        if let Some((pointer, end)) =
-            stored.filter(|(pointer, end)| self.stage == FollowerStage::Snapshot(*pointer) && *end < pointer.bytes)
-        {
+        if let Some((pointer, end)) = stored.filter(|(pointer, end)| {
+            self.stage == FollowerStage::Snapshot(*pointer) && *end < pointer.bytes
+        }) {
             self.request_chunk(cx, pointer, end);
         }
     }
 
     pub(super) fn on_snapshot_failed(&mut self, cx: &mut ZabContext) {
         self.send_ack_epoch(cx);
-        cx.outbox.push(ZabEffect::Disconnect { peer: self.source, why: "cannot store the peer's snapshot" });
+        cx.outbox.push(ZabEffect::Disconnect {
+            peer: self.source,
+            why: "cannot store the peer's snapshot",
+        });
     }
 
     pub(super) fn on_snapshot_installed(&mut self, cx: &mut ZabContext, pointer: SnapshotPointer) {
@@ -393,7 +576,13 @@ impl FollowerState {
     // ---- batches
 
     /// Handles a batch, a commit or a heartbeat.
-    fn on_append(&mut self, cx: &mut ZabContext, committed: Zxid, round: u64, batch: Option<RawBatch>) {
+    fn on_append(
+        &mut self,
+        cx: &mut ZabContext,
+        committed: Zxid,
+        round: u64,
+        batch: Option<RawBatch>,
+    ) {
         self.received_ms = cx.now_ms;
         self.leader_commit = self.leader_commit.max(committed);
         // A batch that was overtaken by a heartbeat carries an older round.
@@ -416,7 +605,11 @@ impl FollowerState {
         if self.stage != FollowerStage::Active && !mutant!(TakesCommitForDivergedLog) {
             return;
         }
-        cx.log.commit(if mutant!(AppliesUncommitted) { cx.log.appended().zxid } else { self.leader_commit });
+        cx.log.commit(if mutant!(AppliesUncommitted) {
+            cx.log.appended().zxid
+        } else {
+            self.leader_commit
+        });
         cx.voters.settle(cx.log.committed());
         cx.publish(false);
         self.observers.replicate_to_all(cx);
@@ -424,8 +617,12 @@ impl FollowerState {
         if !self.serving && cx.log.committed().epoch() == self.epoch {
             self.serving = true;
             cx.timeouts.on_leader_established();
-            cx.transitions.record(self.status(), self.epoch, Cause::FirstRecordCommitted);
-            cx.outbox.push(ZabEffect::Change(RoleChange::Follow { epoch: self.epoch, leader: self.leader }));
+            cx.transitions
+                .record(self.status(), self.epoch, Cause::FirstRecordCommitted);
+            cx.outbox.push(ZabEffect::Change(RoleChange::Follow {
+                epoch: self.epoch,
+                leader: self.leader,
+            }));
         }
     }
 
@@ -439,10 +636,26 @@ impl FollowerState {
         if !std::mem::take(&mut self.ack_due) || self.stage == FollowerStage::Promising {
             return;
         }
-        let durable = if mutant!(AcksUnconfirmed) { cx.log.appended() } else { cx.log.durable() };
-        let upto = if self.stage == FollowerStage::Active { durable } else { LogPosition::default() };
+        let durable = if mutant!(AcksUnconfirmed) {
+            cx.log.appended()
+        } else {
+            cx.log.durable()
+        };
+        let upto = if self.stage == FollowerStage::Active {
+            durable
+        } else {
+            LogPosition::default()
+        };
         self.acked_ms = cx.now_ms;
-        cx.outbox.send(self.source, &PeerMessage::Ack { epoch: self.epoch, upto, round: self.round, full: cx.full });
+        cx.outbox.send(
+            self.source,
+            &PeerMessage::Ack {
+                epoch: self.epoch,
+                upto,
+                round: self.round,
+                full: cx.full,
+            },
+        );
     }
 }
 
@@ -451,8 +664,10 @@ fn enqueue_batch(cx: &mut ZabContext, batch: RawBatch) -> Result<(), &'static st
     let batch = batch.check().map_err(|_| "malformed batch")?;
     let last = cx.log.received();
     let header = batch.header();
-    let follows = header.first_zxid == last.zxid.next() || (header.first_zxid.counter() == 0 && header.first_zxid > last.zxid);
-    let known = header.epoch <= cx.disk.promise().epoch && header.cluster == cx.disk.promise().cluster;
+    let follows = header.first_zxid == last.zxid.next()
+        || (header.first_zxid.counter() == 0 && header.first_zxid > last.zxid);
+    let known =
+        header.epoch <= cx.disk.promise().epoch && header.cluster == cx.disk.promise().cluster;
     if header.prev_chain != last.chain || !follows || !known {
         return Err("batch does not continue the local log");
     }

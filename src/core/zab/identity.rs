@@ -12,7 +12,8 @@ pub(super) struct DiskIdentity {
     /// The durable promise.
     promise: EpochPromise,
     writing: Option<EpochPromise>,
-    /// Set once a committed record has admitted this disk, which becomes a member when its log is durable up to this zxid.
+    /// Set once a committed record has admitted this disk, which becomes a member when its log is
+    /// durable up to this zxid.
     admitted_at: Option<Zxid>,
     replaces_corrupt_disk: bool,
     is_declared_new: bool,
@@ -20,8 +21,21 @@ pub(super) struct DiskIdentity {
 
 impl DiskIdentity {
     pub(super) fn new(start: &ZabStartState) -> DiskIdentity {
-        let ZabStartState { incarnation: id, promise, after_damage: replaces_corrupt_disk, founds: is_declared_new, .. } = *start;
-        DiskIdentity { id, promise, writing: None, admitted_at: None, replaces_corrupt_disk, is_declared_new }
+        let ZabStartState {
+            incarnation: id,
+            promise,
+            after_damage: replaces_corrupt_disk,
+            founds: is_declared_new,
+            ..
+        } = *start;
+        DiskIdentity {
+            id,
+            promise,
+            writing: None,
+            admitted_at: None,
+            replaces_corrupt_disk,
+            is_declared_new,
+        }
     }
 
     pub(super) fn id(&self) -> u128 {
@@ -72,6 +86,8 @@ impl DiskIdentity {
 
     /// Whether the admission can be persisted now that the log is `durable` this far.
     pub(super) fn is_admission_due(&self, durable: Zxid) -> bool {
-        self.admitted_at.is_some_and(|zxid| durable >= zxid) && !self.promise.member && self.writing.is_none()
+        self.admitted_at.is_some_and(|zxid| durable >= zxid)
+            && !self.promise.member
+            && self.writing.is_none()
     }
 }

@@ -1,12 +1,14 @@
-//! A follower's progress in fetching a snapshot. It outlives roles and links, so that a transfer resumes where it stopped.
+//! A follower's progress in fetching a snapshot. It outlives roles and links, so that a transfer
+//! resumes where it stopped.
 //!
-//! Chunks are written in order, and each write completes once: as stored, as failed, or for the last chunk as installed.
+//! Chunks are written in order, and each write completes once: as stored, as failed, or for the
+//! last chunk as installed.
 
 use crate::log::snapshot::SnapshotPointer;
 use falconer_wire::limits::{PEER_WINDOW_BYTES, SNAPSHOT_CHUNK_BYTES};
 
-/// Limit on the bytes that wait for the disk. A sender's window ends one chunk after `PEER_WINDOW_BYTES` at the latest, and a resumed
-/// transfer may start a second one.
+/// Limit on the bytes that wait for the disk. A sender's window ends one chunk after
+/// `PEER_WINDOW_BYTES` at the latest, and a resumed transfer may start a second one.
 const UNSTORED_BYTES_MAX: u64 = 2 * (PEER_WINDOW_BYTES + SNAPSHOT_CHUNK_BYTES) as u64;
 
 #[derive(Clone, Default, Debug)]
@@ -27,26 +29,49 @@ struct Transfer {
 }
 
 impl SnapshotFetch {
-    /// Whether a chunk is being written, or a snapshot is replacing the log. The log must not be reported to peers meanwhile.
+    /// Whether a chunk is being written, or a snapshot is replacing the log. The log must not be
+    /// reported to peers meanwhile.
     pub(super) fn is_storing(&self) -> bool {
         self.writes > 0
     }
 
-    /// Starts or resumes a transfer. Returns the offset to request, unless the whole file has arrived.
+    /// Starts or resumes a transfer. Returns the offset to request, unless the whole file has
+    /// arrived.
     pub(super) fn start(&mut self, pointer: SnapshotPointer) -> Option<u64> {
-        let transfer = self.transfer.take().filter(|transfer| transfer.pointer == pointer);
-        let transfer = self.transfer.insert(transfer.unwrap_or(Transfer { pointer, received: 0, stored: 0 }));
+        let transfer = self
+            .transfer
+            .take()
+            .filter(|transfer| transfer.pointer == pointer);
+        let transfer = self.transfer.insert(transfer.unwrap_or(Transfer {
+            pointer,
+            received: 0,
+            stored: 0,
+        }));
         (transfer.received < pointer.bytes).then_some(transfer.stored)
     }
 
-    /// Returns the part of a chunk that continues the file, and its offset. The caller must write it.
-    pub(super) fn on_chunk<'b>(&mut self, offset: u64, bytes: &'b [u8]) -> Result<Option<(u64, &'b [u8])>, &'static str> {
-        let Some(transfer) = self.transfer.as_mut().filter(|_| !self.is_finishing && bytes.len() <= SNAPSHOT_CHUNK_BYTES) else {
+    /// Returns the part of a chunk that continues the file, and its offset. The caller must write
+    /// it.
+    pub(super) fn on_chunk<'b>(
+        &mut self,
+        offset: u64,
+        bytes: &'b [u8],
+    ) -> Result<Option<(u64, &'b [u8])>, &'static str> {
+        let Some(transfer) = self
+            .transfer
+            .as_mut()
+            .filter(|_| !self.is_finishing && bytes.len() <= SNAPSHOT_CHUNK_BYTES)
+        else {
             return Ok(None);
         };
         // After a resume, the sender repeats what was received but not yet stored.
-        let known = transfer.received.checked_sub(offset).filter(|known| *known < bytes.len() as u64);
-        let Some(new) = known.map(|known| &bytes[known as usize..]) else { return Ok(None) };
+        let known = transfer
+            .received
+            .checked_sub(offset)
+            .filter(|known| *known < bytes.len() as u64);
+        let Some(new) = known.map(|known| &bytes[known as usize..]) else {
+            return Ok(None);
+        };
         let (start, end) = (transfer.received, transfer.received + new.len() as u64);
         if end > transfer.pointer.bytes {
             return Err("snapshot is longer than announced");
@@ -62,11 +87,18 @@ impl SnapshotFetch {
     /// Completes a write that ends at `end`. Returns whether it advances the current transfer.
     pub(super) fn on_stored(&mut self, pointer: SnapshotPointer, end: u64) -> bool {
         self.complete_write();
-        let advanced = |transfer: &&mut Transfer| transfer.pointer == pointer && transfer.stored < end && end <= transfer.received;
-        self.transfer.as_mut().filter(advanced).map(|transfer| transfer.stored = end).is_some()
+        let advanced = |transfer: &&mut Transfer| {
+            transfer.pointer == pointer && transfer.stored < end && end <= transfer.received
+        };
+        self.transfer
+            .as_mut()
+            .filter(advanced)
+            .map(|transfer| transfer.stored = end)
+            .is_some()
     }
 
-    /// Completes a write that has failed or has installed its snapshot. The next transfer starts at offset 0.
+    /// Completes a write that has failed or has installed its snapshot. The next transfer starts at
+    /// offset 0.
     pub(super) fn on_ended(&mut self) {
         self.complete_write();
         self.transfer = None;
@@ -84,17 +116,27 @@ mod tests {
     use falconer_wire::batch::LogPosition;
 
     fn pointer(bytes: u64) -> SnapshotPointer {
-        SnapshotPointer { position: LogPosition::default(), bytes, digest: 1 }
+        SnapshotPointer {
+            position: LogPosition::default(),
+            bytes,
+            digest: 1,
+        }
     }
 
     #[test]
     fn a_resumed_transfer_writes_each_byte_once() {
         let mut fetch = SnapshotFetch::default();
         assert_eq!(fetch.start(pointer(9)), Some(0));
-        assert_eq!([fetch.on_chunk(0, b"abc"), fetch.on_chunk(3, b"def")], [Ok(Some((0, &b"abc"[..]))), Ok(Some((3, &b"def"[..])))]);
+        assert_eq!(
+            [fetch.on_chunk(0, b"abc"), fetch.on_chunk(3, b"def")],
+            [Ok(Some((0, &b"abc"[..]))), Ok(Some((3, &b"def"[..])))]
+        );
         assert!(fetch.on_stored(pointer(9), 3) && fetch.is_storing());
         assert_eq!(fetch.start(pointer(9)), Some(3));
-        assert_eq!([fetch.on_chunk(3, b"de"), fetch.on_chunk(7, b"hi")], [Ok(None); 2]);
+        assert_eq!(
+            [fetch.on_chunk(3, b"de"), fetch.on_chunk(7, b"hi")],
+            [Ok(None); 2]
+        );
         assert_eq!(fetch.on_chunk(5, b"fghi"), Ok(Some((6, &b"ghi"[..]))));
         assert_eq!(fetch.start(pointer(9)), None);
     }
@@ -104,7 +146,10 @@ mod tests {
         let mut fetch = SnapshotFetch::default();
         fetch.start(pointer(3));
         fetch.on_chunk(0, b"abc").unwrap();
-        assert_eq!((fetch.start(pointer(9)), fetch.on_chunk(0, b"abc")), (Some(0), Ok(None)));
+        assert_eq!(
+            (fetch.start(pointer(9)), fetch.on_chunk(0, b"abc")),
+            (Some(0), Ok(None))
+        );
         fetch.on_ended();
         assert!(!fetch.is_storing());
     }
@@ -115,7 +160,9 @@ mod tests {
         fetch.start(pointer(2));
         assert!(fetch.on_chunk(0, b"abc").is_err());
         fetch.start(pointer(1 << 40));
-        let accepted = (0..1000).take_while(|number| fetch.on_chunk(number * chunk.len() as u64, &chunk).is_ok()).count();
+        let accepted = (0..1000)
+            .take_while(|number| fetch.on_chunk(number * chunk.len() as u64, &chunk).is_ok())
+            .count();
         assert_eq!((accepted * chunk.len()) as u64, UNSTORED_BYTES_MAX);
     }
 }

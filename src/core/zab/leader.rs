@@ -1,7 +1,9 @@
-//! The leader role: keeps every follower's log a prefix of its own (`learners`), commits what is durable on a quorum, and steps down when it
-//! loses contact with a quorum. Only batches that are acknowledged as durable count towards a commit, on the leader's own disk too.
+//! The leader role: keeps every follower's log a prefix of its own (`learners`), commits what is
+//! durable on a quorum, and steps down when it loses contact with a quorum. Only batches that are
+//! acknowledged as durable count towards a commit, on the leader's own disk too.
 //!
-//! A leader whose disk is not admitted yet counts towards no quorum. It proposes its own admission, which the others commit.
+//! A leader whose disk is not admitted yet counts towards no quorum. It proposes its own admission,
+//! which the others commit.
 
 mod preference;
 mod transfer;
@@ -24,18 +26,21 @@ use falconer_wire::zxid::Zxid;
 use preference::PreferredVoters;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Number of heartbeat send times kept for session touches and round trips: by default at least `syncLimit`.
+/// Number of heartbeat send times kept for session touches and round trips: by default at least
+/// `syncLimit`.
 const ROUNDS_KEPT: usize = 512;
 
-/// How far a non-voter's promise may be ahead of the leader's epoch. A candidate that was removed from the voters may have promised a
-/// few epochs more, and can follow again only after the leader moves past them. The limit keeps non-voters from exhausting epochs.
+/// How far a non-voter's promise may be ahead of the leader's epoch. A candidate that was removed
+/// from the voters may have promised a few epochs more, and can follow again only after the leader
+/// moves past them. The limit keeps non-voters from exhausting epochs.
 const NON_VOTER_EPOCH_LEAD_MAX: u32 = 16;
 
 #[derive(Clone, Debug)]
 pub(super) struct LeaderState {
     pub epoch: u32,
     pub learners: Learners,
-    /// The first of the consecutive epochs that this server has led. Requests forwarded since then are valid.
+    /// The first of the consecutive epochs that this server has led. Requests forwarded since then
+    /// are valid.
     first: u32,
     established: bool,
     /// An `Admit` record for this server's own disk was proposed in this epoch.
@@ -60,12 +65,26 @@ pub(super) struct LeaderState {
 
 impl LeaderState {
     /// Starts leading, and synchronises the servers that have voted.
-    pub(super) fn start(cx: &mut ZabContext, epoch: u32, first: u32, votes: &BTreeMap<u16, EpochVote>) -> LeaderState {
-        assert_eq!((cx.disk.promise().epoch, cx.disk.promise().to), (epoch, u64::from(cx.me())), "a leader's own promise is durable");
-        assert!(epoch > cx.log.appended().zxid.epoch(), "an epoch is never used twice");
+    pub(super) fn start(
+        cx: &mut ZabContext,
+        epoch: u32,
+        first: u32,
+        votes: &BTreeMap<u16, EpochVote>,
+    ) -> LeaderState {
+        assert_eq!(
+            (cx.disk.promise().epoch, cx.disk.promise().to),
+            (epoch, u64::from(cx.me())),
+            "a leader's own promise is durable"
+        );
+        assert!(
+            epoch > cx.log.appended().zxid.epoch(),
+            "an epoch is never used twice"
+        );
         cx.restart.end_grace_period();
         if !cx.disk.is_member() {
-            tracing::info!("leading with a new disk, which has the longest log; it counts towards the quorum once it is admitted");
+            tracing::info!(
+                "leading with a new disk, which has the longest log; it counts towards the quorum once it is admitted"
+            );
         }
         let mut leader = LeaderState {
             epoch,
@@ -84,29 +103,54 @@ impl LeaderState {
             kept_since_ms: cx.now_ms,
             preferred: PreferredVoters::default(),
         };
-        cx.transitions.record(leader.status(), epoch, Cause::VotesGranted);
-        cx.outbox.push(ZabEffect::Change(RoleChange::Lead { epoch }));
-        votes.iter().for_each(|(peer, vote)| leader.learners.start_sync(cx, *peer, vote));
+        cx.transitions
+            .record(leader.status(), epoch, Cause::VotesGranted);
+        cx.outbox
+            .push(ZabEffect::Change(RoleChange::Lead { epoch }));
+        votes
+            .iter()
+            .for_each(|(peer, vote)| leader.learners.start_sync(cx, *peer, vote));
         leader
     }
 
     pub(super) fn assert_invariants(&self, cx: &ZabContext) {
         let promise = cx.disk.promise();
-        assert_eq!((promise.epoch, promise.to), (self.epoch, u64::from(cx.me())), "a leader keeps its own promise");
-        assert_eq!(self.established, cx.log.committed().epoch() == self.epoch, "a leader is established once (e,0) is committed");
-        assert!(self.first <= self.epoch && self.renew_to.is_none_or(|next| next > self.epoch), "a leader's epochs ascend");
-        assert!(self.successor.is_none() || self.is_transferring(), "only a leadership transfer has a successor");
+        assert_eq!(
+            (promise.epoch, promise.to),
+            (self.epoch, u64::from(cx.me())),
+            "a leader keeps its own promise"
+        );
+        assert_eq!(
+            self.established,
+            cx.log.committed().epoch() == self.epoch,
+            "a leader is established once (e,0) is committed"
+        );
+        assert!(
+            self.first <= self.epoch && self.renew_to.is_none_or(|next| next > self.epoch),
+            "a leader's epochs ascend"
+        );
+        assert!(
+            self.successor.is_none() || self.is_transferring(),
+            "only a leadership transfer has a successor"
+        );
         self.learners.assert_invariants(cx);
     }
 
     pub(super) fn status(&self) -> RoleStatus {
-        RoleStatus::Leading { epoch: self.epoch, established: self.established }
+        RoleStatus::Leading {
+            epoch: self.epoch,
+            established: self.established,
+        }
     }
 
     // ---- inputs
 
     pub(super) fn deadline_ms(&self, cx: &ZabContext) -> u64 {
-        if cx.is_lag_excessive(cx.disk_lag_ms()) { cx.now_ms } else { self.next_beat_ms }
+        if cx.is_lag_excessive(cx.disk_lag_ms()) {
+            cx.now_ms
+        } else {
+            self.next_beat_ms
+        }
     }
 
     #[must_use]
@@ -129,8 +173,14 @@ impl LeaderState {
 
     pub(super) fn on_message(&mut self, cx: &mut ZabContext, peer: u16, message: &PeerMessage<'_>) {
         match *message {
-            PeerMessage::Ack { epoch, upto, round, full } if epoch == self.epoch => {
-                // Only the leader can check the round: a relay may be behind the observer's previous source.
+            PeerMessage::Ack {
+                epoch,
+                upto,
+                round,
+                full,
+            } if epoch == self.epoch => {
+                // Only the leader can check the round: a relay may be behind the observer's
+                // previous source.
                 if round > self.learners.round {
                     return cx.disconnect(peer, "acknowledgement of a heartbeat that was not sent");
                 }
@@ -140,9 +190,12 @@ impl LeaderState {
                     self.learners.replicate_to(cx, peer);
                 }
             }
-            PeerMessage::AckEpoch { epoch, granted: false, promised, .. } if epoch == self.epoch => {
-                self.on_invitation_rejected(cx, peer, promised)
-            }
+            PeerMessage::AckEpoch {
+                epoch,
+                granted: false,
+                promised,
+                ..
+            } if epoch == self.epoch => self.on_invitation_rejected(cx, peer, promised),
             PeerMessage::Counts { epoch } if epoch == self.epoch => self.on_peer_admitted(cx, peer),
             _ => self.learners.on_message(cx, peer, message),
         }
@@ -154,7 +207,11 @@ impl LeaderState {
         }
         self.learners.round += 1;
         // Each barrier sends a heartbeat, possibly thousands per second, so keep only a sample.
-        if self.rounds.back().is_none_or(|(_, sent_ms)| cx.now_ms >= sent_ms + cx.config.heartbeat_ms / 2) {
+        if self
+            .rounds
+            .back()
+            .is_none_or(|(_, sent_ms)| cx.now_ms >= sent_ms + cx.config.heartbeat_ms / 2)
+        {
             self.rounds.push_back((self.learners.round, cx.now_ms));
         }
         if self.rounds.len() > ROUNDS_KEPT {
@@ -177,20 +234,38 @@ impl LeaderState {
     }
 
     /// Returns the highest value that a quorum has reached, given this server's own.
-    fn reached<T: Ord + Copy + Default>(&self, cx: &ZabContext, own: T, of: impl Fn(&Learner) -> T) -> T {
-        cx.voters
-            .reached(|server| if Self::is_counting_leader(cx, server) { own } else { self.counting(server).map(&of).unwrap_or_default() })
+    fn reached<T: Ord + Copy + Default>(
+        &self,
+        cx: &ZabContext,
+        own: T,
+        of: impl Fn(&Learner) -> T,
+    ) -> T {
+        cx.voters.reached(|server| {
+            if Self::is_counting_leader(cx, server) {
+                own
+            } else {
+                self.counting(server).map(&of).unwrap_or_default()
+            }
+        })
     }
 
-    /// Commits what is durable on a quorum. Batches of earlier epochs commit only together with (e,0).
+    /// Commits what is durable on a quorum. Batches of earlier epochs commit only together with
+    /// (e,0).
     pub(super) fn advance_commit(&mut self, cx: &mut ZabContext) {
-        let durable = if mutant!(LeaderCountsUnconfirmed) { cx.log.appended() } else { cx.log.durable() };
+        let durable = if mutant!(LeaderCountsUnconfirmed) {
+            cx.log.appended()
+        } else {
+            cx.log.durable()
+        };
         let reached = self.reached(cx, durable.zxid, |learner| learner.acked);
-        if reached <= cx.log.committed() || reached < Zxid::begin(self.epoch) && !mutant!(CommitsOldEpochsByCounting) {
+        if reached <= cx.log.committed()
+            || reached < Zxid::begin(self.epoch) && !mutant!(CommitsOldEpochsByCounting)
+        {
             return;
         }
         if let Some(since_ms) = cx.log.unsynced_since_ms(cx.log.committed(), reached) {
-            cx.timeouts.on_commit(cx.now_ms.saturating_sub(since_ms), cx.now_ms);
+            cx.timeouts
+                .on_commit(cx.now_ms.saturating_sub(since_ms), cx.now_ms);
         }
         cx.log.commit(reached);
         let has_new_voters = cx.voters.settle(reached);
@@ -198,7 +273,8 @@ impl LeaderState {
         if begins {
             self.beat_wanted = true;
             cx.timeouts.on_leader_established();
-            cx.transitions.record(self.status(), self.epoch, Cause::FirstRecordCommitted);
+            cx.transitions
+                .record(self.status(), self.epoch, Cause::FirstRecordCommitted);
         }
         cx.publish(true);
         if begins && cx.voters.is_alone() {
@@ -215,17 +291,35 @@ impl LeaderState {
         }
     }
 
-    /// Tells the followers, with a heartbeat, how far each voter has acknowledged the committed history.
+    /// Tells the followers, with a heartbeat, how far each voter has acknowledged the committed
+    /// history.
     fn broadcast_watermarks(&mut self, cx: &mut ZabContext) {
-        let watermark = |server, disk_id, acked: Zxid| AckWatermark { server, incarnation: disk_id, zxid: acked.min(cx.log.committed()) };
-        let own = cx.disk.is_member().then(|| watermark(cx.me(), cx.disk.id(), cx.log.durable().zxid));
-        let others = self.learners.iter().filter(|(server, learner)| learner.counts && cx.voters.is_voter(*server));
-        let others = others.map(|(server, learner)| watermark(server, learner.disk_id, learner.acked));
-        let disks: Vec<AckWatermark> = own.into_iter().chain(others).filter(|seen| seen.zxid > Zxid::ZERO).collect();
+        let watermark = |server, disk_id, acked: Zxid| AckWatermark {
+            server,
+            incarnation: disk_id,
+            zxid: acked.min(cx.log.committed()),
+        };
+        let own = cx
+            .disk
+            .is_member()
+            .then(|| watermark(cx.me(), cx.disk.id(), cx.log.durable().zxid));
+        let others = self
+            .learners
+            .iter()
+            .filter(|(server, learner)| learner.counts && cx.voters.is_voter(*server));
+        let others =
+            others.map(|(server, learner)| watermark(server, learner.disk_id, learner.acked));
+        let disks: Vec<AckWatermark> = own
+            .into_iter()
+            .chain(others)
+            .filter(|seen| seen.zxid > Zxid::ZERO)
+            .collect();
         if disks != self.sent_watermarks {
             self.sent_watermarks.clone_from(&disks);
             cx.raise_watermarks(&disks, true);
-            cx.outbox.broadcast(&PeerMessage::Seen { disks }, |peer| !self.learners.get(peer).is_some_and(Learner::is_relayed));
+            cx.outbox.broadcast(&PeerMessage::Seen { disks }, |peer| {
+                !self.learners.get(peer).is_some_and(Learner::is_relayed)
+            });
         }
     }
 
@@ -236,7 +330,15 @@ impl LeaderState {
         // Observers that can use a relay wait until relays are available.
         let waits = cx.config.relays && !self.established && !cx.voters.is_voter(peer);
         if self.learners.get(peer).is_none() && !waits {
-            cx.send_new_epoch(peer, self.epoch, if self.established { EpochKind::Established } else { EpochKind::Vote });
+            cx.send_new_epoch(
+                peer,
+                self.epoch,
+                if self.established {
+                    EpochKind::Established
+                } else {
+                    EpochKind::Vote
+                },
+            );
         }
     }
 
@@ -246,7 +348,13 @@ impl LeaderState {
         }
     }
 
-    pub(super) fn on_sync_request(&mut self, cx: &mut ZabContext, peer: u16, epoch: u32, vote: &EpochVote) {
+    pub(super) fn on_sync_request(
+        &mut self,
+        cx: &mut ZabContext,
+        peer: u16,
+        epoch: u32,
+        vote: &EpochVote,
+    ) {
         if epoch == self.epoch {
             self.beat_wanted = true;
             self.learners.start_sync(cx, peer, vote);
@@ -255,17 +363,29 @@ impl LeaderState {
 
     /// Moves past a later epoch that the peer has promised, so that it can follow.
     fn on_invitation_rejected(&mut self, cx: &ZabContext, peer: u16, promised: u32) {
-        let is_plausible = cx.voters.is_voter(peer) || promised <= self.epoch.saturating_add(NON_VOTER_EPOCH_LEAD_MAX);
+        let is_plausible = cx.voters.is_voter(peer)
+            || promised <= self.epoch.saturating_add(NON_VOTER_EPOCH_LEAD_MAX);
         if promised > self.epoch && is_plausible {
             self.request_epoch_after(promised);
         }
     }
 
-    /// Makes observers that are being promoted replicate directly: voters need uncommitted batches, which only the leader sends.
+    /// Makes observers that are being promoted replicate directly: voters need uncommitted batches,
+    /// which only the leader sends.
     fn recall_promoted_observers(&self, cx: &mut ZabContext) {
-        for (peer, _) in self.learners.iter().filter(|(peer, learner)| learner.is_relayed() && cx.voters.is_voter(*peer)) {
+        for (peer, _) in self
+            .learners
+            .iter()
+            .filter(|(peer, learner)| learner.is_relayed() && cx.voters.is_voter(*peer))
+        {
             falconer_wire::mark!("promoted observer recalled from its relay");
-            cx.outbox.send(peer, &PeerMessage::Feeds { epoch: self.epoch, on: true });
+            cx.outbox.send(
+                peer,
+                &PeerMessage::Feeds {
+                    epoch: self.epoch,
+                    on: true,
+                },
+            );
         }
     }
 
@@ -273,8 +393,13 @@ impl LeaderState {
         if cx.disk.awaits_admission() && !std::mem::replace(&mut self.admission_proposed, true) {
             return Some((cx.me(), cx.disk.id()));
         }
-        let is_due = |learner: &Learner| !learner.counts && !learner.admission_proposed && learner.has_joined(self.epoch);
-        let (server, learner) = self.learners.iter_mut().find(|(_, learner)| is_due(learner))?;
+        let is_due = |learner: &Learner| {
+            !learner.counts && !learner.admission_proposed && learner.has_joined(self.epoch)
+        };
+        let (server, learner) = self
+            .learners
+            .iter_mut()
+            .find(|(_, learner)| is_due(learner))?;
         learner.admission_proposed = true;
         learner.counts = mutant!(NewDiskAdmitsItself);
         Some((server, learner.disk_id))
@@ -292,7 +417,9 @@ impl LeaderState {
         let has_joined = match Self::is_counting_leader(cx, server) {
             // Our own disk may be the slow one.
             true => cx.log.durable().zxid >= Zxid::begin(self.epoch),
-            false => self.counting(server).is_some_and(|learner| learner.has_joined(self.epoch)),
+            false => self
+                .counting(server)
+                .is_some_and(|learner| learner.has_joined(self.epoch)),
         };
         has_joined || mutant!(VotesBeforeCaughtUp)
     }
@@ -309,11 +436,17 @@ impl LeaderState {
     }
 
     pub(super) fn round_sent_ms(&self, round: u64) -> Option<u64> {
-        self.rounds.iter().rfind(|(sampled, _)| *sampled <= round).map(|(_, sent_ms)| *sent_ms)
+        self.rounds
+            .iter()
+            .rfind(|(sampled, _)| *sampled <= round)
+            .map(|(_, sent_ms)| *sent_ms)
     }
 
     fn measure_round_trip(&self, cx: &mut ZabContext, peer: u16, round: u64) {
-        if self.learners.get(peer).is_some_and(|learner| round > learner.round)
+        if self
+            .learners
+            .get(peer)
+            .is_some_and(|learner| round > learner.round)
             && cx.voters.is_voter(peer)
             && let Some(sent_ms) = self.round_sent_ms(round)
         {
@@ -328,14 +461,23 @@ impl LeaderState {
     }
 
     pub(super) fn on_own_stall(&mut self, stall: OwnStall) {
-        self.learners.iter_mut().for_each(|(_, learner)| stall.discount(&mut learner.received_ms));
+        self.learners
+            .iter_mut()
+            .for_each(|(_, learner)| stall.discount(&mut learner.received_ms));
     }
 
     /// Whether `peer` is a learner and has sent something within its timeout.
     fn is_responsive(&self, cx: &ZabContext, peer: u16) -> bool {
         self.learners.get(peer).is_some_and(|learner| {
-            let reports_ms = if learner.is_relayed() { 2 * REPORT_BEATS * cx.config.heartbeat_ms } else { 0 };
-            cx.now_ms < learner.received_ms + cx.timeouts.silence_ms(Silence::Quorum, peer, cx.now_ms) + reports_ms
+            let reports_ms = if learner.is_relayed() {
+                2 * REPORT_BEATS * cx.config.heartbeat_ms
+            } else {
+                0
+            };
+            cx.now_ms
+                < learner.received_ms
+                    + cx.timeouts.silence_ms(Silence::Quorum, peer, cx.now_ms)
+                    + reports_ms
         })
     }
 
@@ -343,18 +485,28 @@ impl LeaderState {
     #[must_use]
     fn check_quorum(&mut self, cx: &mut ZabContext) -> Option<NextRole> {
         let received_ms = self.reached(cx, cx.now_ms, |learner| learner.received_ms);
-        let is_present = |server| Self::is_counting_leader(cx, server) || self.counting(server).is_some() && self.is_responsive(cx, server);
+        let is_present = |server| {
+            Self::is_counting_leader(cx, server)
+                || self.counting(server).is_some() && self.is_responsive(cx, server)
+        };
         if !cx.voters.is_quorum(is_present) {
             let silent_ms = cx.timeouts.silence_ms(Silence::Quorum, cx.me(), cx.now_ms);
             // Voters whose links have closed are gone, not slow.
             if received_ms > 0 {
                 cx.timeouts.back_off(Silence::Quorum, silent_ms, cx.now_ms);
             }
-            return Some(NextRole::Looking(PreVoteDelay::Random, Cause::QuorumSilent { silent_ms }));
+            return Some(NextRole::Looking(
+                PreVoteDelay::Random,
+                Cause::QuorumSilent { silent_ms },
+            ));
         }
-        let before_ms = std::mem::replace(&mut self.quorum_silent_ms, cx.now_ms.saturating_sub(received_ms));
+        let before_ms = std::mem::replace(
+            &mut self.quorum_silent_ms,
+            cx.now_ms.saturating_sub(received_ms),
+        );
         if self.quorum_silent_ms < before_ms {
-            cx.timeouts.on_silence(Silence::Quorum, before_ms, cx.now_ms);
+            cx.timeouts
+                .on_silence(Silence::Quorum, before_ms, cx.now_ms);
         }
         None
     }
@@ -365,14 +517,24 @@ impl LeaderState {
         let lag_ms = cx.disk_lag_ms();
         cx.is_lag_excessive(lag_ms).then(|| {
             falconer_wire::mark!("leader steps down because its disk lags");
-            NextRole::Looking(PreVoteDelay::Random, Cause::DiskLags { lag_ms, bytes: cx.log.unsynced().1 })
+            NextRole::Looking(
+                PreVoteDelay::Random,
+                Cause::DiskLags {
+                    lag_ms,
+                    bytes: cx.log.unsynced().1,
+                },
+            )
         })
     }
 
     // ---- epoch renewal
 
     pub(super) fn has_led_since(&self, epoch: u32) -> bool {
-        let first = if mutant!(ForgetsForwardedOnRenewal) { self.epoch } else { self.first };
+        let first = if mutant!(ForgetsForwardedOnRenewal) {
+            self.epoch
+        } else {
+            self.first
+        };
         (first..=self.epoch).contains(&epoch)
     }
 
@@ -395,9 +557,17 @@ impl LeaderState {
     /// Campaigns for the requested epoch once the disk is idle.
     #[must_use]
     pub(super) fn renew(&self, cx: &ZabContext) -> Option<NextRole> {
-        let epoch = self.renew_to.filter(|_| cx.is_disk_idle() && !cx.disk.is_writing_promise())?;
+        let epoch = self
+            .renew_to
+            .filter(|_| cx.is_disk_idle() && !cx.disk.is_writing_promise())?;
         falconer_wire::mark!("leader renews its epoch");
         let (cluster, supporters) = (cx.disk.promise().cluster, self.learners.ids().collect());
-        Some(NextRole::Candidate(Campaign { epoch, term: EpochKind::Vote, renews: Some(self.first), cluster, supporters }))
+        Some(NextRole::Candidate(Campaign {
+            epoch,
+            term: EpochKind::Vote,
+            renews: Some(self.first),
+            cluster,
+            supporters,
+        }))
     }
 }

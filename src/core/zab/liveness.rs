@@ -1,10 +1,13 @@
 //! Decides whether a silent peer is dead or only slow.
 //!
-//! * Any part of a message is a sign of life, except election messages, which a server also sends after it has given up its role.
+//! * Any part of a message is a sign of life, except election messages, which a server also sends
+//!   after it has given up its role.
 //! * Time in which this server did not run is not a peer's silence.
-//! * Copying a large node holds up an event loop, so the server that receives one warns the others first.
-//! * A follower whose leader is overdue first polls the other voters, and keeps following unless a quorum has lost the leader too. A delay
-//!   on one link therefore costs no synchronisation and no client connection.
+//! * Copying a large node holds up an event loop, so the server that receives one warns the others
+//!   first.
+//! * A follower whose leader is overdue first polls the other voters, and keeps following unless a
+//!   quorum has lost the leader too. A delay on one link therefore costs no synchronisation and no
+//!   client connection.
 
 use super::context::ZabContext;
 use super::message::{EncodedPeerMessage, PeerMessage};
@@ -20,7 +23,10 @@ pub(super) const WAKE_BEATS: u64 = 2;
 pub(super) fn is_sign_of_life(message: &PeerMessage<'_>) -> bool {
     use PeerMessage::{AckEpoch, NewEpoch, PreVote, PreVoteReply, Seen};
     // Any server may send watermarks.
-    !matches!(message, PreVote { .. } | PreVoteReply { .. } | NewEpoch { .. } | AckEpoch { .. } | Seen { .. })
+    !matches!(
+        message,
+        PreVote { .. } | PreVoteReply { .. } | NewEpoch { .. } | AckEpoch { .. } | Seen { .. }
+    )
 }
 
 /// A leader that this server left because it was silent.
@@ -40,9 +46,12 @@ pub(super) struct OwnStall {
 }
 
 impl OwnStall {
-    /// Moves the time of a peer's last message forward, so that the stall does not count as its silence.
+    /// Moves the time of a peer's last message forward, so that the stall does not count as its
+    /// silence.
     pub(super) fn discount(self, received_ms: &mut u64) {
-        *received_ms = (*received_ms + self.length_ms).min(self.end_ms).max(*received_ms);
+        *received_ms = (*received_ms + self.length_ms)
+            .min(self.end_ms)
+            .max(*received_ms);
     }
 }
 
@@ -58,19 +67,28 @@ pub(super) struct LoopActivity {
 
 impl LoopActivity {
     pub(super) fn new(now_ms: u64) -> LoopActivity {
-        LoopActivity { iteration_ms: now_ms, kept_alive_ms: now_ms, next_large_request_ms: 0 }
+        LoopActivity {
+            iteration_ms: now_ms,
+            kept_alive_ms: now_ms,
+            next_large_request_ms: 0,
+        }
     }
 
     /// Returns the stall before this iteration, if it is late.
     pub(super) fn begin_iteration(&mut self, config: &ZabConfig, now_ms: u64) -> Option<OwnStall> {
-        let due_ms = std::mem::replace(&mut self.iteration_ms, now_ms) + WAKE_BEATS * config.heartbeat_ms;
-        (now_ms > due_ms).then(|| OwnStall { length_ms: now_ms - due_ms, end_ms: now_ms })
+        let due_ms =
+            std::mem::replace(&mut self.iteration_ms, now_ms) + WAKE_BEATS * config.heartbeat_ms;
+        (now_ms > due_ms).then(|| OwnStall {
+            length_ms: now_ms - due_ms,
+            end_ms: now_ms,
+        })
     }
 
     /// Returns whether a heartbeat is due in place of an iteration, and if so counts it as sent.
     pub(super) fn take_keep_alive(&mut self, config: &ZabConfig, now_ms: u64) -> bool {
         let quiet_since_ms = self.iteration_ms.max(self.kept_alive_ms);
-        let is_due = now_ms >= quiet_since_ms + config.heartbeat_ms && now_ms < self.iteration_ms + config.ack_stall_ms;
+        let is_due = now_ms >= quiet_since_ms + config.heartbeat_ms
+            && now_ms < self.iteration_ms + config.ack_stall_ms;
         if is_due {
             self.kept_alive_ms = now_ms;
         }
@@ -79,9 +97,11 @@ impl LoopActivity {
 }
 
 impl ZabContext {
-    /// Whether the ensemble takes large requests, and none was announced within the election timeout.
+    /// Whether the ensemble takes large requests, and none was announced within the election
+    /// timeout.
     pub(super) fn may_announce_large_request(&self, now_ms: u64) -> bool {
-        self.version() >= version::LARGE_TRANSACTIONS && now_ms >= self.activity.next_large_request_ms
+        self.version() >= version::LARGE_TRANSACTIONS
+            && now_ms >= self.activity.next_large_request_ms
     }
 
     /// Makes every server allow for the pauses that a large request causes.
@@ -93,23 +113,30 @@ impl ZabContext {
         self.timeouts.expect_pauses(now_ms);
         let reads_it = |peer: &u16| self.outbox.version_of(*peer) >= version::LARGE_TRANSACTIONS;
         for peer in self.outbox.peers().filter(reads_it).collect::<Vec<_>>() {
-            self.outbox.push(ZabEffect::Send { peer, message: EncodedPeerMessage::large_request() });
+            self.outbox.push(ZabEffect::Send {
+                peer,
+                message: EncodedPeerMessage::large_request(),
+            });
         }
     }
 
     /// Returns how long a link may receive nothing before it is closed.
     pub(super) fn link_timeout_ms(&self) -> u64 {
         let minimum_ms = LINK_TIMEOUTS * self.config.election_timeout_ms;
-        (LINK_TIMEOUTS * self.timeouts.longest_silence_ms(self.now_ms)).min(self.config.ack_stall_ms).max(minimum_ms)
+        (LINK_TIMEOUTS * self.timeouts.longest_silence_ms(self.now_ms))
+            .min(self.config.ack_stall_ms)
+            .max(minimum_ms)
     }
 
-    /// Backs off if this server is about to rejoin the leader that it has just left: that leader was slow, not dead.
+    /// Backs off if this server is about to rejoin the leader that it has just left: that leader
+    /// was slow, not dead.
     pub(super) fn back_off_if_rejoining(&mut self, leader: u16, epoch: u32) {
         if let Some(left) = self.abandoned.take()
             && (left.server, left.epoch) == (leader, epoch)
             && self.now_ms < left.at_ms + self.config.ack_stall_ms
         {
-            self.timeouts.back_off(Silence::Source, left.timeout_ms, self.now_ms);
+            self.timeouts
+                .back_off(Silence::Source, left.timeout_ms, self.now_ms);
         }
     }
 }

@@ -1,6 +1,8 @@
-//! What replication knows about the local log: how far it is appended, durable, committed and published, and the batches in between.
+//! What replication knows about the local log: how far it is appended, durable, committed and
+//! published, and the batches in between.
 //!
-//! Invariants: `published <= committed`, and `durable` is a batch end at or before the last appended one. Nothing committed is discarded.
+//! Invariants: `published <= committed`, and `durable` is a batch end at or before the last
+//! appended one. Nothing committed is discarded.
 
 use super::positions::Positions;
 use falconer_wire::batch::{Batch, LogPosition};
@@ -16,7 +18,8 @@ pub(super) struct LogState {
     committed: Zxid,
     /// The last batch returned by [`LogState::publish`].
     published: Zxid,
-    /// Batches received but not yet passed to the log, and since when the log has taken none of them.
+    /// Batches received but not yet passed to the log, and since when the log has taken none of
+    /// them.
     queue: VecDeque<Batch>,
     queued_since_ms: u64,
     /// Appended batches that are not yet both durable and published.
@@ -29,8 +32,23 @@ pub(super) struct LogState {
 impl LogState {
     /// Starts from a durable log. `pending` holds its batches after `committed`.
     pub(super) fn new(positions: Positions, committed: Zxid, pending: Vec<Arc<Batch>>) -> LogState {
-        let (durable, recent, queue, unsynced) = (positions.last(), pending.into(), VecDeque::new(), VecDeque::new());
-        LogState { positions, durable, committed, published: committed, queue, queued_since_ms: 0, recent, unsynced, unsynced_bytes: 0 }
+        let (durable, recent, queue, unsynced) = (
+            positions.last(),
+            pending.into(),
+            VecDeque::new(),
+            VecDeque::new(),
+        );
+        LogState {
+            positions,
+            durable,
+            committed,
+            published: committed,
+            queue,
+            queued_since_ms: 0,
+            recent,
+            unsynced,
+            unsynced_bytes: 0,
+        }
     }
 
     pub(super) fn assert_invariants(&self) {
@@ -39,11 +57,33 @@ impl LogState {
             self.published <= self.committed && self.committed <= appended.zxid,
             "only appended batches commit, and only those are published"
         );
-        assert!(self.positions.has(self.durable), "the durable position is a batch end");
-        assert_eq!(self.unsynced.back().map_or(self.durable.zxid, |(zxid, ..)| *zxid), appended.zxid, "a batch is durable or unsynced");
-        assert_eq!(self.unsynced_bytes, self.unsynced.iter().map(|(.., bytes)| bytes).sum::<usize>());
-        assert!(self.recent.back().is_none_or(|batch| batch.position() == appended), "the batches in memory are the end of the log");
-        assert!(self.queue.front().is_none_or(|batch| batch.header().prev_chain == appended.chain), "queued batches continue the log");
+        assert!(
+            self.positions.has(self.durable),
+            "the durable position is a batch end"
+        );
+        assert_eq!(
+            self.unsynced
+                .back()
+                .map_or(self.durable.zxid, |(zxid, ..)| *zxid),
+            appended.zxid,
+            "a batch is durable or unsynced"
+        );
+        assert_eq!(
+            self.unsynced_bytes,
+            self.unsynced.iter().map(|(.., bytes)| bytes).sum::<usize>()
+        );
+        assert!(
+            self.recent
+                .back()
+                .is_none_or(|batch| batch.position() == appended),
+            "the batches in memory are the end of the log"
+        );
+        assert!(
+            self.queue
+                .front()
+                .is_none_or(|batch| batch.header().prev_chain == appended.chain),
+            "queued batches continue the log"
+        );
     }
 
     pub(super) fn positions(&self) -> &Positions {
@@ -71,20 +111,30 @@ impl LogState {
         self.durable == self.appended() && self.queue.is_empty()
     }
 
-    /// Returns when the oldest batch that is not durable was appended, and the size of all such batches.
+    /// Returns when the oldest batch that is not durable was appended, and the size of all such
+    /// batches.
     pub(super) fn unsynced(&self) -> (Option<u64>, usize) {
-        (self.unsynced.front().map(|(_, since_ms, _)| *since_ms), self.unsynced_bytes)
+        (
+            self.unsynced.front().map(|(_, since_ms, _)| *since_ms),
+            self.unsynced_bytes,
+        )
     }
 
-    /// Returns when the oldest batch after `after` and up to `upto` that is not durable was appended.
+    /// Returns when the oldest batch after `after` and up to `upto` that is not durable was
+    /// appended.
     pub(super) fn unsynced_since_ms(&self, after: Zxid, upto: Zxid) -> Option<u64> {
-        let (zxid, since_ms, _) = self.unsynced.get(self.unsynced.partition_point(|(zxid, ..)| *zxid <= after))?;
+        let (zxid, since_ms, _) = self
+            .unsynced
+            .get(self.unsynced.partition_point(|(zxid, ..)| *zxid <= after))?;
         (*zxid <= upto).then_some(*since_ms)
     }
 
     /// Returns the first batch after `zxid` that is still in memory.
     pub(super) fn recent_after(&self, zxid: Zxid) -> Option<&Arc<Batch>> {
-        self.recent.get(self.recent.partition_point(|batch| batch.position().zxid <= zxid))
+        self.recent.get(
+            self.recent
+                .partition_point(|batch| batch.position().zxid <= zxid),
+        )
     }
 
     // ---- received batches
@@ -116,7 +166,11 @@ impl LogState {
 
     /// Returns how long the log has taken none of the queued batches.
     pub(super) fn stalled_ms(&self, now_ms: u64) -> u64 {
-        if self.queue.is_empty() { 0 } else { now_ms.saturating_sub(self.queued_since_ms) }
+        if self.queue.is_empty() {
+            0
+        } else {
+            now_ms.saturating_sub(self.queued_since_ms)
+        }
     }
 
     // ---- progress
@@ -125,15 +179,22 @@ impl LogState {
         self.positions.push(batch.position());
         // One large node must not look like a disk that lags.
         let bytes = batch.frame().len().min(FRAME_BYTES_BASIC_MAX);
-        self.unsynced.push_back((batch.position().zxid, now_ms, bytes));
+        self.unsynced
+            .push_back((batch.position().zxid, now_ms, bytes));
         self.unsynced_bytes += bytes;
         self.recent.push_back(batch);
     }
 
     pub(super) fn on_durable(&mut self, position: LogPosition) {
-        assert!(self.positions.has(position), "a durable position must have been appended");
+        assert!(
+            self.positions.has(position),
+            "a durable position must have been appended"
+        );
         self.durable = position;
-        while let Some((_, _, bytes)) = self.unsynced.pop_front_if(|(zxid, ..)| *zxid <= position.zxid) {
+        while let Some((_, _, bytes)) = self
+            .unsynced
+            .pop_front_if(|(zxid, ..)| *zxid <= position.zxid)
+        {
             self.unsynced_bytes -= bytes;
         }
     }
@@ -145,27 +206,42 @@ impl LogState {
 
     /// Returns the next committed batch. Each is returned once, in order.
     pub(super) fn publish(&mut self) -> Option<Arc<Batch>> {
-        let batch = self.recent_after(self.published).filter(|batch| batch.position().zxid <= self.committed)?.clone();
+        let batch = self
+            .recent_after(self.published)
+            .filter(|batch| batch.position().zxid <= self.committed)?
+            .clone();
         self.published = batch.position().zxid;
         Some(batch)
     }
 
-    /// Drops durable, published batches from memory. Call after sending to observers, which would otherwise need a log read.
+    /// Drops durable, published batches from memory. Call after sending to observers, which would
+    /// otherwise need a log read.
     pub(super) fn release(&mut self) {
         let upto = self.durable.zxid.min(self.published);
-        while self.recent.pop_front_if(|batch| batch.position().zxid <= upto).is_some() {}
+        while self
+            .recent
+            .pop_front_if(|batch| batch.position().zxid <= upto)
+            .is_some()
+        {}
     }
 
     // ---- removal
 
     /// Discards the batches after `to`.
     pub(super) fn truncate(&mut self, to: LogPosition) {
-        assert!(to.zxid >= self.committed, "committed batches must not be discarded");
+        assert!(
+            to.zxid >= self.committed,
+            "committed batches must not be discarded"
+        );
         self.positions.truncate(to);
         if self.durable.zxid > to.zxid {
             self.durable = to;
         }
-        while self.recent.pop_back_if(|batch| batch.position().zxid > to.zxid).is_some() {}
+        while self
+            .recent
+            .pop_back_if(|batch| batch.position().zxid > to.zxid)
+            .is_some()
+        {}
         while let Some((_, _, bytes)) = self.unsynced.pop_back_if(|(zxid, ..)| *zxid > to.zxid) {
             self.unsynced_bytes -= bytes;
         }
@@ -178,7 +254,14 @@ impl LogState {
 
     /// Replaces the log by a snapshot that ends at `base`.
     pub(super) fn restart(&mut self, base: LogPosition) {
-        assert!(self.queue.is_empty(), "no batch is queued while a snapshot replaces the log");
-        *self = LogState::new(Positions::new([base]), self.committed.max(base.zxid), Vec::new());
+        assert!(
+            self.queue.is_empty(),
+            "no batch is queued while a snapshot replaces the log"
+        );
+        *self = LogState::new(
+            Positions::new([base]),
+            self.committed.max(base.zxid),
+            Vec::new(),
+        );
     }
 }

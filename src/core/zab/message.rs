@@ -1,5 +1,6 @@
-//! Peer messages and their encoding: a length (u32), a kind (u8) and fixed little-endian fields. Batches are sent in their log format.
-//! Synchronisation and broadcast share one ordered stream. Decoding treats all input as untrusted.
+//! Peer messages and their encoding: a length (u32), a kind (u8) and fixed little-endian fields.
+//! Batches are sent in their log format. Synchronisation and broadcast share one ordered stream.
+//! Decoding treats all input as untrusted.
 
 use super::watermarks::AckWatermark;
 use crate::log::repair::MissingBatch;
@@ -19,7 +20,8 @@ pub enum EpochKind {
     Vote,
     /// The first epoch of an ensemble without any history. Must be unanimous.
     Bootstrap,
-    /// A bootstrap by a majority of the voters, each of which an operator has told that the ensemble is new.
+    /// A bootstrap by a majority of the voters, each of which an operator has told that the
+    /// ensemble is new.
     Found,
     /// An invitation to follow the epoch's existing leader. Not a vote.
     Established,
@@ -40,14 +42,16 @@ pub enum SyncMode {
     Snap(SnapshotPointer),
 }
 
-/// One message between two servers. `epoch` is always the epoch of the leader (or candidate) that it belongs to.
+/// One message between two servers. `epoch` is always the epoch of the leader (or candidate) that
+/// it belongs to.
 #[derive(PartialEq, Eq, Debug)]
 pub enum PeerMessage<'a> {
     /// Asks whether the receiver would vote for the sender. Promises nothing.
     PreVote {
         round: u64,
         last: LogPosition,
-        /// The sender's membership version; 0 if it wants no vote or has only its static configuration.
+        /// The sender's membership version; 0 if it wants no vote or has only its static
+        /// configuration.
         members: Zxid,
         /// The last epoch whose leader notified the sender that it stepped down.
         ended: u32,
@@ -71,11 +75,13 @@ pub enum PeerMessage<'a> {
         last: LogPosition,
         /// The sender's membership version.
         members: Zxid,
-        /// The epoch's protocol version. Encoded in the bits above the term, which are zero in releases without versions.
+        /// The epoch's protocol version. Encoded in the bits above the term, which are zero in
+        /// releases without versions.
         version: u16,
     },
-    /// Response to `NewEpoch`. `attempt` identifies the sync attempt. If granted, the promise is durable and `table` describes the durable
-    /// log: the last batch end of each epoch, oldest first.
+    /// Response to `NewEpoch`. `attempt` identifies the sync attempt. If granted, the promise is
+    /// durable and `table` describes the durable log: the last batch end of each epoch, oldest
+    /// first.
     AckEpoch {
         epoch: u32,
         attempt: u64,
@@ -93,29 +99,25 @@ pub enum PeerMessage<'a> {
         sync: SyncMode,
     },
     /// The follower could not carry out `SyncStart` and needs a snapshot.
-    NeedSnapshot {
-        epoch: u32,
-    },
+    NeedSnapshot { epoch: u32 },
     /// Requests the chunk at `offset` of the snapshot at `zxid`.
-    SnapshotWanted {
-        epoch: u32,
-        zxid: Zxid,
-        offset: u64,
-    },
+    SnapshotWanted { epoch: u32, zxid: Zxid, offset: u64 },
     SnapshotChunk {
         epoch: u32,
         zxid: Zxid,
         offset: u64,
         bytes: &'a [u8],
     },
-    /// Proposals, commits and heartbeats. `round` counts the leader's heartbeats. The batch is not validated yet.
+    /// Proposals, commits and heartbeats. `round` counts the leader's heartbeats. The batch is not
+    /// validated yet.
     Append {
         epoch: u32,
         committed: Zxid,
         round: u64,
         batch: Option<RawBatch>,
     },
-    /// The log is durable up to `upto`. `round` is the last heartbeat seen; `full` reports a full disk.
+    /// The log is durable up to `upto`. `round` is the last heartbeat seen; `full` reports a full
+    /// disk.
     Ack {
         epoch: u32,
         upto: LogPosition,
@@ -135,7 +137,8 @@ pub enum PeerMessage<'a> {
         shard: u16,
         submit: &'a [u8],
     },
-    /// The response to a forwarded request that produced no transaction; see `handoff::message::FromSequencer`.
+    /// The response to a forwarded request that produced no transaction; see
+    /// `handoff::message::FromSequencer`.
     Answer {
         epoch: u32,
         boot: u32,
@@ -145,24 +148,18 @@ pub enum PeerMessage<'a> {
         after: Zxid,
         code: ForwardResponseCode,
     },
-    /// The leader steps down. Its successor, `heir`, has the whole log and campaigns first; 0 for any server, and 65535 for server 0.
-    StepDown {
-        heir: u16,
-    },
+    /// The leader steps down. Its successor, `heir`, has the whole log and campaigns first; 0 for
+    /// any server, and 65535 for server 0.
+    StepDown { heir: u16 },
     /// The sender has persisted its admission and counts towards quorums.
-    Counts {
-        epoch: u32,
-    },
+    Counts { epoch: u32 },
     /// Acknowledgement watermarks of disks.
-    Seen {
-        disks: Vec<AckWatermark>,
-    },
-    /// The sender starts or stops relaying this epoch. From the leader: the observer is being promoted and must replicate directly.
-    Feeds {
-        epoch: u32,
-        on: bool,
-    },
-    /// An observer follows this epoch's leader but replicates from `source`. Other fields are as in `AckEpoch`.
+    Seen { disks: Vec<AckWatermark> },
+    /// The sender starts or stops relaying this epoch. From the leader: the observer is being
+    /// promoted and must replicate directly.
+    Feeds { epoch: u32, on: bool },
+    /// An observer follows this epoch's leader but replicates from `source`. Other fields are as in
+    /// `AckEpoch`.
     FedBy {
         epoch: u32,
         source: u16,
@@ -183,8 +180,8 @@ pub enum ForwardResponseCode {
     Synced,
 }
 
-/// An encoded message: a head with the length and fields, and optionally a batch that stays in the buffer shared with the log and the
-/// shards. Cheap to clone.
+/// An encoded message: a head with the length and fields, and optionally a batch that stays in the
+/// buffer shared with the log and the shards. Cheap to clone.
 #[derive(Clone)]
 pub struct EncodedPeerMessage {
     pub head: Arc<Vec<u8>>,
@@ -194,7 +191,8 @@ pub struct EncodedPeerMessage {
 /// How a message is ordered on its link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Priority {
-    /// May overtake bulk data. The receiver then sees what it would see if the bulk data had been sent later, as to a lagging learner.
+    /// May overtake bulk data. The receiver then sees what it would see if the bulk data had been
+    /// sent later, as to a lagging learner.
     Urgent,
     Bulk,
     /// Starts or ends a role or a sync attempt, so it neither overtakes nor is overtaken.
@@ -213,14 +211,34 @@ impl EncodedPeerMessage {
 
     pub fn new(message: &PeerMessage<'_>) -> EncodedPeerMessage {
         const FIELDS_BYTES: usize = 48;
-        let mut head = Vec::with_capacity(FIELDS_BYTES + if let PeerMessage::Forward { submit, .. } = message { submit.len() } else { 0 });
+        let mut head = Vec::with_capacity(
+            FIELDS_BYTES
+                + if let PeerMessage::Forward { submit, .. } = message {
+                    submit.len()
+                } else {
+                    0
+                },
+        );
         message.encode(&mut head);
-        EncodedPeerMessage { head: Arc::new(head), batch: None }
+        EncodedPeerMessage {
+            head: Arc::new(head),
+            batch: None,
+        }
     }
 
     /// Encodes an `Append` with `batch`.
-    pub fn append(epoch: u32, committed: Zxid, round: u64, batch: Arc<Batch>) -> EncodedPeerMessage {
-        let mut outgoing = EncodedPeerMessage::new(&PeerMessage::Append { epoch, committed, round, batch: None });
+    pub fn append(
+        epoch: u32,
+        committed: Zxid,
+        round: u64,
+        batch: Arc<Batch>,
+    ) -> EncodedPeerMessage {
+        let mut outgoing = EncodedPeerMessage::new(&PeerMessage::Append {
+            epoch,
+            committed,
+            round,
+            batch: None,
+        });
         outgoing.attach_batch(batch);
         outgoing
     }
@@ -236,7 +254,17 @@ impl EncodedPeerMessage {
     /// Encodes a frame of a `kind` that no [`PeerMessage`] uses.
     pub(crate) fn extension(kind: u8, fields: &[&[u8]]) -> EncodedPeerMessage {
         let fields = fields.concat();
-        EncodedPeerMessage { head: Arc::new([&(1 + fields.len() as u32).to_le_bytes()[..], &[kind], &fields].concat()), batch: None }
+        EncodedPeerMessage {
+            head: Arc::new(
+                [
+                    &(1 + fields.len() as u32).to_le_bytes()[..],
+                    &[kind],
+                    &fields,
+                ]
+                .concat(),
+            ),
+            batch: None,
+        }
     }
 
     /// Encodes the announcement of a large request.
@@ -307,9 +335,12 @@ pub(crate) const LARGE_REQUEST: u8 = 41;
 const TERM_BITS: u32 = 2;
 const _: () = assert!(version::KEEPER_CVERSION - version::OLDEST < 1 << (8 - TERM_BITS));
 
-/// Returns the length of the first frame in `bytes`, including its prefix; `None` if more bytes are needed.
+/// Returns the length of the first frame in `bytes`, including its prefix; `None` if more bytes are
+/// needed.
 pub fn frame_len(bytes: &[u8]) -> Result<Option<usize>, PeerDecodeError> {
-    let Some((len, rest)) = bytes.split_first_chunk::<4>() else { return Ok(None) };
+    let Some((len, rest)) = bytes.split_first_chunk::<4>() else {
+        return Ok(None);
+    };
     let len = u32::from_le_bytes(*len) as usize;
     if len == 0 || len > PEER_FRAME_BYTES_MAX {
         return Err(PeerDecodeError::Length(len));
@@ -355,7 +386,10 @@ struct PeerMessageReader<'a>(&'a [u8]);
 
 impl<'a> PeerMessageReader<'a> {
     fn take<const N: usize>(&mut self) -> Result<[u8; N], PeerDecodeError> {
-        let (head, rest) = self.0.split_first_chunk::<N>().ok_or(PeerDecodeError::Shape)?;
+        let (head, rest) = self
+            .0
+            .split_first_chunk::<N>()
+            .ok_or(PeerDecodeError::Shape)?;
         self.0 = rest;
         Ok(*head)
     }
@@ -385,10 +419,16 @@ impl<'a> PeerMessageReader<'a> {
         self.u64().map(Zxid)
     }
     fn position(&mut self) -> Result<LogPosition, PeerDecodeError> {
-        Ok(LogPosition { zxid: self.zxid()?, chain: self.u128()? })
+        Ok(LogPosition {
+            zxid: self.zxid()?,
+            chain: self.u128()?,
+        })
     }
     fn missing(&mut self) -> Result<MissingBatch, PeerDecodeError> {
-        Ok(MissingBatch { before: self.zxid()?, chain: self.u128()? })
+        Ok(MissingBatch {
+            before: self.zxid()?,
+            chain: self.u128()?,
+        })
     }
     fn rest(&mut self) -> &'a [u8] {
         std::mem::take(&mut self.0)
@@ -401,7 +441,14 @@ impl<'a> PeerMessageReader<'a> {
     /// Reads an item count and checks that so many items of `size` bytes follow.
     fn count(&mut self, size: usize) -> Result<usize, PeerDecodeError> {
         let count = self.u32()? as usize;
-        if count.checked_mul(size).is_some_and(|bytes| bytes <= self.0.len()) { Ok(count) } else { Err(PeerDecodeError::Shape) }
+        if count
+            .checked_mul(size)
+            .is_some_and(|bytes| bytes <= self.0.len())
+        {
+            Ok(count)
+        } else {
+            Err(PeerDecodeError::Shape)
+        }
     }
 }
 
@@ -417,14 +464,27 @@ impl<'a> PeerMessage<'a> {
 
     fn encode_fields(&self, w: &mut PeerMessageWriter<'_>) {
         match self {
-            PeerMessage::PreVote { round, last, members, ended } => {
+            PeerMessage::PreVote {
+                round,
+                last,
+                members,
+                ended,
+            } => {
                 w.u8(PRE_VOTE);
                 w.u64(*round);
                 w.position(*last);
                 w.zxid(*members);
                 w.u32(*ended);
             }
-            PeerMessage::PreVoteReply { round, granted, member, founds, cluster, promised, last } => {
+            PeerMessage::PreVoteReply {
+                round,
+                granted,
+                member,
+                founds,
+                cluster,
+                promised,
+                last,
+            } => {
                 w.u8(PRE_VOTE_REPLY);
                 w.u64(*round);
                 w.flag(*granted);
@@ -434,7 +494,14 @@ impl<'a> PeerMessage<'a> {
                 w.u32(*promised);
                 w.position(*last);
             }
-            PeerMessage::NewEpoch { epoch, term, cluster, last, members, version } => {
+            PeerMessage::NewEpoch {
+                epoch,
+                term,
+                cluster,
+                last,
+                members,
+                version,
+            } => {
                 w.u8(NEW_EPOCH);
                 w.u32(*epoch);
                 let term = match term {
@@ -448,7 +515,15 @@ impl<'a> PeerMessage<'a> {
                 w.position(*last);
                 w.zxid(*members);
             }
-            PeerMessage::AckEpoch { epoch, attempt, granted, member, incarnation, promised, table } => {
+            PeerMessage::AckEpoch {
+                epoch,
+                attempt,
+                granted,
+                member,
+                incarnation,
+                promised,
+                table,
+            } => {
                 w.u8(ACK_EPOCH);
                 w.u32(*epoch);
                 w.u64(*attempt);
@@ -459,7 +534,11 @@ impl<'a> PeerMessage<'a> {
                 w.u32(table.len() as u32);
                 table.iter().for_each(|p| w.position(*p));
             }
-            PeerMessage::SyncStart { epoch, attempt, sync } => {
+            PeerMessage::SyncStart {
+                epoch,
+                attempt,
+                sync,
+            } => {
                 w.u8(SYNC_START);
                 w.u32(*epoch);
                 w.u64(*attempt);
@@ -469,48 +548,84 @@ impl<'a> PeerMessage<'a> {
                 w.u8(NEED_SNAPSHOT);
                 w.u32(*epoch);
             }
-            PeerMessage::SnapshotWanted { epoch, zxid, offset } => {
+            PeerMessage::SnapshotWanted {
+                epoch,
+                zxid,
+                offset,
+            } => {
                 w.u8(SNAPSHOT_WANTED);
                 w.u32(*epoch);
                 w.zxid(*zxid);
                 w.u64(*offset);
             }
-            PeerMessage::SnapshotChunk { epoch, zxid, offset, bytes } => {
+            PeerMessage::SnapshotChunk {
+                epoch,
+                zxid,
+                offset,
+                bytes,
+            } => {
                 w.u8(SNAPSHOT_CHUNK);
                 w.u32(*epoch);
                 w.zxid(*zxid);
                 w.u64(*offset);
                 w.0.extend_from_slice(bytes);
             }
-            PeerMessage::Append { epoch, committed, round, batch } => {
+            PeerMessage::Append {
+                epoch,
+                committed,
+                round,
+                batch,
+            } => {
                 w.u8(APPEND);
                 w.u32(*epoch);
                 w.zxid(*committed);
                 w.u64(*round);
                 w.0.extend_from_slice(batch.as_ref().map_or(&[], RawBatch::bytes));
             }
-            PeerMessage::Ack { epoch, upto, round, full } => {
+            PeerMessage::Ack {
+                epoch,
+                upto,
+                round,
+                full,
+            } => {
                 w.u8(ACK);
                 w.u32(*epoch);
                 w.position(*upto);
                 w.u64(*round);
                 w.flag(*full);
             }
-            PeerMessage::Touch { epoch, round, sessions } => {
+            PeerMessage::Touch {
+                epoch,
+                round,
+                sessions,
+            } => {
                 w.u8(TOUCH);
                 w.u32(*epoch);
                 w.u64(*round);
                 w.u32(sessions.len() as u32);
                 sessions.iter().for_each(|id| w.u64(*id as u64));
             }
-            PeerMessage::Forward { epoch, boot, shard, submit } => {
+            PeerMessage::Forward {
+                epoch,
+                boot,
+                shard,
+                submit,
+            } => {
                 w.u8(FORWARD);
                 w.u32(*epoch);
                 w.u32(*boot);
                 w.u16(*shard);
                 w.0.extend_from_slice(submit);
             }
-            PeerMessage::Answer { epoch, boot, shard, conn, sequence, after, code } => {
+            PeerMessage::Answer {
+                epoch,
+                boot,
+                shard,
+                conn,
+                sequence,
+                after,
+                code,
+            } => {
                 w.u8(ANSWER);
                 w.u32(*epoch);
                 w.u32(*boot);
@@ -537,7 +652,12 @@ impl<'a> PeerMessage<'a> {
             PeerMessage::Seen { disks } => {
                 w.u8(SEEN);
                 w.u32(disks.len() as u32);
-                for AckWatermark { server, incarnation, zxid } in disks {
+                for AckWatermark {
+                    server,
+                    incarnation,
+                    zxid,
+                } in disks
+                {
                     w.u16(*server);
                     w.u128(*incarnation);
                     w.zxid(*zxid);
@@ -548,7 +668,12 @@ impl<'a> PeerMessage<'a> {
                 w.u32(*epoch);
                 w.flag(*on);
             }
-            PeerMessage::FedBy { epoch, source, member, incarnation } => {
+            PeerMessage::FedBy {
+                epoch,
+                source,
+                member,
+                incarnation,
+            } => {
                 w.u8(FED_BY);
                 w.u32(*epoch);
                 w.u16(*source);
@@ -567,12 +692,15 @@ impl<'a> PeerMessage<'a> {
         }
     }
 
-    /// Returns the highest epoch that the message claims; 0 for messages that must refer to a known epoch.
+    /// Returns the highest epoch that the message claims; 0 for messages that must refer to a known
+    /// epoch.
     pub fn epoch_claimed(&self) -> u32 {
         match self {
             PeerMessage::PreVoteReply { promised, .. } => *promised,
             PeerMessage::NewEpoch { epoch, .. } => *epoch,
-            PeerMessage::AckEpoch { epoch, promised, .. } => *promised.max(epoch),
+            PeerMessage::AckEpoch {
+                epoch, promised, ..
+            } => *promised.max(epoch),
             _ => 0,
         }
     }
@@ -581,15 +709,30 @@ impl<'a> PeerMessage<'a> {
     pub fn decode(frame: &'a [u8]) -> Result<PeerMessage<'a>, PeerDecodeError> {
         let mut r = PeerMessageReader(frame);
         let message = decode_fields(&mut r)?;
-        if r.0.is_empty() { Ok(message) } else { Err(PeerDecodeError::Shape) }
+        if r.0.is_empty() {
+            Ok(message)
+        } else {
+            Err(PeerDecodeError::Shape)
+        }
     }
 
     /// Decodes a frame without its length prefix, whose batch was received into a separate buffer.
-    pub fn with_batch(fields: &'a [u8], batch: RawBatch) -> Result<PeerMessage<'a>, PeerDecodeError> {
+    pub fn with_batch(
+        fields: &'a [u8],
+        batch: RawBatch,
+    ) -> Result<PeerMessage<'a>, PeerDecodeError> {
         match PeerMessage::decode(fields)? {
-            PeerMessage::Append { epoch, committed, round, batch: None } => {
-                Ok(PeerMessage::Append { epoch, committed, round, batch: Some(batch) })
-            }
+            PeerMessage::Append {
+                epoch,
+                committed,
+                round,
+                batch: None,
+            } => Ok(PeerMessage::Append {
+                epoch,
+                committed,
+                round,
+                batch: Some(batch),
+            }),
             PeerMessage::Lends(missing, None) => Ok(PeerMessage::Lends(missing, Some(batch))),
             _ => Err(PeerDecodeError::Shape),
         }
@@ -616,14 +759,23 @@ fn decode_sync(r: &mut PeerMessageReader<'_>) -> Result<SyncMode, PeerDecodeErro
     Ok(match r.u8()? {
         0 => SyncMode::Diff,
         1 => SyncMode::Trunc(r.position()?),
-        2 => SyncMode::Snap(SnapshotPointer { position: r.position()?, bytes: r.u64()?, digest: r.u128()? }),
+        2 => SyncMode::Snap(SnapshotPointer {
+            position: r.position()?,
+            bytes: r.u64()?,
+            digest: r.u128()?,
+        }),
         _ => return Err(PeerDecodeError::Shape),
     })
 }
 
 fn decode_fields<'a>(r: &mut PeerMessageReader<'a>) -> Result<PeerMessage<'a>, PeerDecodeError> {
     Ok(match r.u8()? {
-        PRE_VOTE => PeerMessage::PreVote { round: r.u64()?, last: r.position()?, members: r.zxid()?, ended: r.u32()? },
+        PRE_VOTE => PeerMessage::PreVote {
+            round: r.u64()?,
+            last: r.position()?,
+            members: r.zxid()?,
+            ended: r.u32()?,
+        },
         PRE_VOTE_REPLY => PeerMessage::PreVoteReply {
             round: r.u64()?,
             granted: r.flag()?,
@@ -635,7 +787,14 @@ fn decode_fields<'a>(r: &mut PeerMessageReader<'a>) -> Result<PeerMessage<'a>, P
         },
         NEW_EPOCH => {
             let (epoch, (term, version), cluster) = (r.u32()?, decode_term(r)?, r.u128()?);
-            PeerMessage::NewEpoch { epoch, term, cluster, last: r.position()?, members: r.zxid()?, version }
+            PeerMessage::NewEpoch {
+                epoch,
+                term,
+                cluster,
+                last: r.position()?,
+                members: r.zxid()?,
+                version,
+            }
         }
         ACK_EPOCH => PeerMessage::AckEpoch {
             epoch: r.u32()?,
@@ -646,18 +805,47 @@ fn decode_fields<'a>(r: &mut PeerMessageReader<'a>) -> Result<PeerMessage<'a>, P
             promised: r.u32()?,
             table: decode_table(r)?,
         },
-        SYNC_START => PeerMessage::SyncStart { epoch: r.u32()?, attempt: r.u64()?, sync: decode_sync(r)? },
+        SYNC_START => PeerMessage::SyncStart {
+            epoch: r.u32()?,
+            attempt: r.u64()?,
+            sync: decode_sync(r)?,
+        },
         NEED_SNAPSHOT => PeerMessage::NeedSnapshot { epoch: r.u32()? },
-        SNAPSHOT_WANTED => PeerMessage::SnapshotWanted { epoch: r.u32()?, zxid: r.zxid()?, offset: r.u64()? },
+        SNAPSHOT_WANTED => PeerMessage::SnapshotWanted {
+            epoch: r.u32()?,
+            zxid: r.zxid()?,
+            offset: r.u64()?,
+        },
         SNAPSHOT_CHUNK => decode_chunk(r)?,
-        APPEND => PeerMessage::Append { epoch: r.u32()?, committed: r.zxid()?, round: r.u64()?, batch: r.batch() },
-        ACK => PeerMessage::Ack { epoch: r.u32()?, upto: r.position()?, round: r.u64()?, full: r.flag()? },
+        APPEND => PeerMessage::Append {
+            epoch: r.u32()?,
+            committed: r.zxid()?,
+            round: r.u64()?,
+            batch: r.batch(),
+        },
+        ACK => PeerMessage::Ack {
+            epoch: r.u32()?,
+            upto: r.position()?,
+            round: r.u64()?,
+            full: r.flag()?,
+        },
         TOUCH => {
             let (epoch, round, count) = (r.u32()?, r.u64()?, r.count(8)?);
-            let sessions = (0..count).map(|_| Ok(r.u64()? as i64)).collect::<Result<_, PeerDecodeError>>()?;
-            PeerMessage::Touch { epoch, round, sessions }
+            let sessions = (0..count)
+                .map(|_| Ok(r.u64()? as i64))
+                .collect::<Result<_, PeerDecodeError>>()?;
+            PeerMessage::Touch {
+                epoch,
+                round,
+                sessions,
+            }
         }
-        FORWARD => PeerMessage::Forward { epoch: r.u32()?, boot: r.u32()?, shard: r.u16()?, submit: r.rest() },
+        FORWARD => PeerMessage::Forward {
+            epoch: r.u32()?,
+            boot: r.u32()?,
+            shard: r.u16()?,
+            submit: r.rest(),
+        },
         ANSWER => {
             let (epoch, boot, shard, conn) = (r.u32()?, r.u32()?, r.u16()?, r.u64()?);
             let (sequence, after) = (r.u32()?, r.zxid()?);
@@ -667,17 +855,43 @@ fn decode_fields<'a>(r: &mut PeerMessageReader<'a>) -> Result<PeerMessage<'a>, P
                 (2, 0) => ForwardResponseCode::Synced,
                 _ => return Err(PeerDecodeError::Shape),
             };
-            PeerMessage::Answer { epoch, boot, shard, conn, sequence, after, code }
+            PeerMessage::Answer {
+                epoch,
+                boot,
+                shard,
+                conn,
+                sequence,
+                after,
+                code,
+            }
         }
         STEP_DOWN => PeerMessage::StepDown { heir: r.u16()? },
         COUNTS => PeerMessage::Counts { epoch: r.u32()? },
         SEEN => {
             let count = r.count(26)?;
-            let disk = |_| Ok(AckWatermark { server: r.u16()?, incarnation: r.u128()?, zxid: r.zxid()? });
-            PeerMessage::Seen { disks: (0..count).map(disk).collect::<Result<_, PeerDecodeError>>()? }
+            let disk = |_| {
+                Ok(AckWatermark {
+                    server: r.u16()?,
+                    incarnation: r.u128()?,
+                    zxid: r.zxid()?,
+                })
+            };
+            PeerMessage::Seen {
+                disks: (0..count)
+                    .map(disk)
+                    .collect::<Result<_, PeerDecodeError>>()?,
+            }
         }
-        FEEDS => PeerMessage::Feeds { epoch: r.u32()?, on: r.flag()? },
-        FED_BY => PeerMessage::FedBy { epoch: r.u32()?, source: r.u16()?, member: r.flag()?, incarnation: r.u128()? },
+        FEEDS => PeerMessage::Feeds {
+            epoch: r.u32()?,
+            on: r.flag()?,
+        },
+        FED_BY => PeerMessage::FedBy {
+            epoch: r.u32()?,
+            source: r.u16()?,
+            member: r.flag()?,
+            incarnation: r.u128()?,
+        },
         LACKS => PeerMessage::Lacks(r.missing()?),
         LENDS => PeerMessage::Lends(r.missing()?, r.batch()),
         kind => return Err(PeerDecodeError::Kind(kind)),
@@ -699,9 +913,17 @@ fn decode_term(r: &mut PeerMessageReader<'_>) -> Result<(EpochKind, u16), PeerDe
 /// Decodes an epoch table, which must be non-empty and ordered.
 fn decode_table(r: &mut PeerMessageReader<'_>) -> Result<Vec<LogPosition>, PeerDecodeError> {
     let count = r.count(24)?;
-    let table = (0..count).map(|_| r.position()).collect::<Result<Vec<_>, _>>()?;
-    let rises = table.windows(2).all(|pair| pair[0].zxid.epoch() < pair[1].zxid.epoch());
-    if rises && !table.is_empty() { Ok(table) } else { Err(PeerDecodeError::Shape) }
+    let table = (0..count)
+        .map(|_| r.position())
+        .collect::<Result<Vec<_>, _>>()?;
+    let rises = table
+        .windows(2)
+        .all(|pair| pair[0].zxid.epoch() < pair[1].zxid.epoch());
+    if rises && !table.is_empty() {
+        Ok(table)
+    } else {
+        Err(PeerDecodeError::Shape)
+    }
 }
 
 fn decode_chunk<'a>(r: &mut PeerMessageReader<'a>) -> Result<PeerMessage<'a>, PeerDecodeError> {
@@ -709,5 +931,10 @@ fn decode_chunk<'a>(r: &mut PeerMessageReader<'a>) -> Result<PeerMessage<'a>, Pe
     if bytes.is_empty() || bytes.len() > SNAPSHOT_CHUNK_BYTES {
         return Err(PeerDecodeError::Shape);
     }
-    Ok(PeerMessage::SnapshotChunk { epoch, zxid, offset, bytes })
+    Ok(PeerMessage::SnapshotChunk {
+        epoch,
+        zxid,
+        offset,
+        bytes,
+    })
 }

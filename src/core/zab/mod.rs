@@ -1,17 +1,19 @@
-//! The replication state machine: elects the leader, replicates the log and decides what is committed. It keeps the phases and guarantees
-//! of ZAB, with simplifications: the epoch is a log record, election and discovery are one exchange, and synchronisation and broadcast are
-//! one stream. docs/internals/specification.md lists the state, the actions and the invariants.
+//! The replication state machine: elects the leader, replicates the log and decides what is
+//! committed. It keeps the phases and guarantees of ZAB, with simplifications: the epoch is a log
+//! record, election and discovery are one exchange, and synchronisation and broadcast are one
+//! stream. docs/internals/specification.md lists the state, the actions and the invariants.
 //!
 //! ```text
 //! Looking ── pre-votes ──> Candidate ── a quorum has promised ──> Leader: Establish ── (e,0) committed ──> Broadcast
 //!    ^                                                              │
 //!    └── silence, reset ── Follower: promise -> ack -> truncate or snapshot -> appends, acks
 //! ```
-//! A single server takes the same path, without messages. Time, disk and network events are inputs; every output is a [`ZabEffect`].
-//! Positions reported to peers are always durable. Batches are opaque, except for membership ([`voters`]) and admission records.
+//! A single server takes the same path, without messages. Time, disk and network events are inputs;
+//! every output is a [`ZabEffect`]. Positions reported to peers are always durable. Batches are
+//! opaque, except for membership ([`voters`]) and admission records.
 //!
-//! [`Zab`] passes each input to its current role. A role's handlers borrow the state that all roles share (`context`), and return the next
-//! role if it changes (`role`).
+//! [`Zab`] passes each input to its current role. A role's handlers borrow the state that all roles
+//! share (`context`), and return the next role if it changes (`role`).
 
 mod bootstrap;
 mod config;
@@ -78,8 +80,12 @@ use voters::VersionedMembership;
 /// An action that the driver performs for the state machine.
 pub enum ZabEffect {
     /// Send the message, preserving order.
-    Send { peer: u16, message: EncodedPeerMessage },
-    /// Close the connection after a protocol error or a stall. A new connection starts from scratch.
+    Send {
+        peer: u16,
+        message: EncodedPeerMessage,
+    },
+    /// Close the connection after a protocol error or a stall. A new connection starts from
+    /// scratch.
     Disconnect { peer: u16, why: &'static str },
     /// Make the promise durable, then call [`Zab::promised_durably`].
     Promise(EpochPromise),
@@ -87,22 +93,35 @@ pub enum ZabEffect {
     Truncate(LogPosition),
     /// The batch is committed and shards may apply it. Emitted in order, once per batch.
     Commit(Arc<Batch>),
-    /// Read batches after a position from the log, then call [`Zab::on_batches_read`] with the token.
+    /// Read batches after a position from the log, then call [`Zab::on_batches_read`] with the
+    /// token.
     Feed { after: LogPosition, token: u64 },
     /// Read a snapshot chunk for a peer, then call [`Zab::snapshot_read`].
-    ReadSnapshot { peer: u16, pointer: SnapshotPointer, offset: u64 },
-    /// Store a chunk of the incoming snapshot, then call [`Zab::snapshot_wrote`]. After the last chunk, verify and install the snapshot,
-    /// then call [`Zab::installed`].
-    WriteSnapshot { pointer: SnapshotPointer, offset: u64, bytes: Vec<u8>, last: bool },
-    /// The disk has lost acknowledged writes, is retired or cannot be repaired: quarantine its files and restart with an empty data
-    /// directory.
+    ReadSnapshot {
+        peer: u16,
+        pointer: SnapshotPointer,
+        offset: u64,
+    },
+    /// Store a chunk of the incoming snapshot, then call [`Zab::snapshot_wrote`]. After the last
+    /// chunk, verify and install the snapshot, then call [`Zab::installed`].
+    WriteSnapshot {
+        pointer: SnapshotPointer,
+        offset: u64,
+        bytes: Vec<u8>,
+        last: bool,
+    },
+    /// The disk has lost acknowledged writes, is retired or cannot be repaired: quarantine its
+    /// files and restart with an empty data directory.
     SetAside,
     /// Persist these watermarks in the superblock.
     Remember(Vec<AckWatermark>),
     /// Read the batch that `peer` needs for repair, then call [`Zab::found`].
     Find { peer: u16, missing: MissingBatch },
     /// Write these batches over the corrupt range, then restart.
-    Fill { hole: CorruptRange, batches: Vec<Batch> },
+    Fill {
+        hole: CorruptRange,
+        batches: Vec<Batch>,
+    },
     /// Notify the sequencer of a [`RoleChange`].
     Change(RoleChange),
 }
@@ -122,7 +141,8 @@ pub enum RoleChange {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RoleStatus {
     Looking,
-    /// Follows `leader`. `serving` is set once the leader's history up to its (e,0) is committed here.
+    /// Follows `leader`. `serving` is set once the leader's history up to its (e,0) is committed
+    /// here.
     Following {
         leader: u16,
         serving: bool,
@@ -147,7 +167,8 @@ impl Zab {
             None => ZabRole::Looking(LookingState::new(now_ms)),
         };
         let mut cx = ZabContext::new(config, start, now_ms);
-        cx.transitions.record(RoleStatus::Looking, cx.disk.promise().epoch, Cause::Started);
+        cx.transitions
+            .record(RoleStatus::Looking, cx.disk.promise().epoch, Cause::Started);
         Zab { role, cx }
     }
 
@@ -165,7 +186,9 @@ impl Zab {
 
     /// Starts a loop iteration. Call before passing in messages.
     pub(crate) fn begin_iteration(&mut self, now_ms: u64) {
-        let Some(stall) = self.cx.activity.begin_iteration(&self.cx.config, now_ms) else { return };
+        let Some(stall) = self.cx.activity.begin_iteration(&self.cx.config, now_ms) else {
+            return;
+        };
         match &mut self.role {
             ZabRole::Follower(follower) => follower.on_own_stall(stall),
             ZabRole::Leader(leader) => leader.on_own_stall(stall),
@@ -192,7 +215,8 @@ impl Zab {
         self.role.change(cx, next);
     }
 
-    /// Ends a loop iteration: sends new commits, and a heartbeat if one is due or a barrier needs it.
+    /// Ends a loop iteration: sends new commits, and a heartbeat if one is due or a barrier needs
+    /// it.
     pub fn flush(&mut self, now_ms: u64) {
         let cx = self.cx.at(now_ms);
         match &mut self.role {
@@ -202,11 +226,16 @@ impl Zab {
         }
     }
 
-    /// Tells the peers that this server is alive, in place of a loop iteration that has to wait for a background thread. Stops after
-    /// `syncLimit`, so that a server that hangs is replaced. A leader whose disk lags steps down, as it would in the iteration.
+    /// Tells the peers that this server is alive, in place of a loop iteration that has to wait for
+    /// a background thread. Stops after `syncLimit`, so that a server that hangs is replaced. A
+    /// leader whose disk lags steps down, as it would in the iteration.
     pub(crate) fn keep_alive(&mut self, now_ms: u64) {
         let cx = self.cx.at(now_ms);
-        let next = self.role.leader().filter(|_| !mutant!(BusyLeaderIgnoresDisk)).and_then(|leader| leader.check_disk_lag(cx));
+        let next = self
+            .role
+            .leader()
+            .filter(|_| !mutant!(BusyLeaderIgnoresDisk))
+            .and_then(|leader| leader.check_disk_lag(cx));
         if next.is_some() {
             return self.role.change(cx, next);
         }
@@ -221,7 +250,8 @@ impl Zab {
 
     // ---- links and messages
 
-    /// Reports a fresh two-way connection to `peer`, which supports protocol versions up to `version`.
+    /// Reports a fresh two-way connection to `peer`, which supports protocol versions up to
+    /// `version`.
     pub fn peer_up(&mut self, peer: u16, version: u16, now_ms: u64) {
         let cx = self.cx.at(now_ms);
         if cx.has_left {
@@ -268,14 +298,22 @@ impl Zab {
         }
     }
 
-    /// Handles a message from `peer`. Returns it if it is for the sequencer: a valid forwarded request, or a response or session touch of
-    /// the right epoch.
-    pub fn receive<'a>(&mut self, peer: u16, message: PeerMessage<'a>, now_ms: u64) -> Option<PeerMessage<'a>> {
+    /// Handles a message from `peer`. Returns it if it is for the sequencer: a valid forwarded
+    /// request, or a response or session touch of the right epoch.
+    pub fn receive<'a>(
+        &mut self,
+        peer: u16,
+        message: PeerMessage<'a>,
+        now_ms: u64,
+    ) -> Option<PeerMessage<'a>> {
         let (role, cx) = (&mut self.role, self.cx.at(now_ms));
         if cx.has_left || cx.conflict.is_some() {
             return None;
         }
-        if !cx.epoch_limit.allows(message.epoch_claimed(), now_ms, cx.config.heartbeat_ms) {
+        if !cx
+            .epoch_limit
+            .allows(message.epoch_claimed(), now_ms, cx.config.heartbeat_ms)
+        {
             cx.disconnect(peer, "peer claims an implausibly high epoch");
             return None;
         }
@@ -284,29 +322,109 @@ impl Zab {
         match message {
             PeerMessage::Lacks(missing) => cx.on_repair_request(peer, missing),
             // A server under repair behaves as if it were down.
-            message if role.repair().is_some() && !mutant!(DamagedLogVotes) => role.on_message(cx, peer, message),
-            PeerMessage::PreVote { round, last, members, ended } => {
-                role.change(cx, role.follower().and_then(|follower| follower.on_epoch_ended(cx, peer, ended)));
+            message if role.repair().is_some() && !mutant!(DamagedLogVotes) => {
+                role.on_message(cx, peer, message)
+            }
+            PeerMessage::PreVote {
+                round,
+                last,
+                members,
+                ended,
+            } => {
+                role.change(
+                    cx,
+                    role.follower()
+                        .and_then(|follower| follower.on_epoch_ended(cx, peer, ended)),
+                );
                 role.on_pre_vote(cx, peer, round, last, members);
             }
-            PeerMessage::PreVoteReply { round, granted, member, founds: bootstraps, cluster, promised, last } => {
-                role.on_pre_vote_response(cx, peer, round, PreVoteResponse { granted, member, bootstraps, cluster, promised, last });
+            PeerMessage::PreVoteReply {
+                round,
+                granted,
+                member,
+                founds: bootstraps,
+                cluster,
+                promised,
+                last,
+            } => {
+                role.on_pre_vote_response(
+                    cx,
+                    peer,
+                    round,
+                    PreVoteResponse {
+                        granted,
+                        member,
+                        bootstraps,
+                        cluster,
+                        promised,
+                        last,
+                    },
+                );
             }
-            PeerMessage::NewEpoch { epoch, term, cluster, last, members, version } => {
-                role.on_new_epoch(cx, peer, EpochCall { epoch, term, cluster, last, members, version });
+            PeerMessage::NewEpoch {
+                epoch,
+                term,
+                cluster,
+                last,
+                members,
+                version,
+            } => {
+                role.on_new_epoch(
+                    cx,
+                    peer,
+                    EpochCall {
+                        epoch,
+                        term,
+                        cluster,
+                        last,
+                        members,
+                        version,
+                    },
+                );
             }
-            PeerMessage::AckEpoch { epoch, attempt, granted: true, member, incarnation: disk_id, table, .. } => {
-                role.on_vote_granted(cx, peer, epoch, EpochVote { attempt, member, disk_id, table });
+            PeerMessage::AckEpoch {
+                epoch,
+                attempt,
+                granted: true,
+                member,
+                incarnation: disk_id,
+                table,
+                ..
+            } => {
+                role.on_vote_granted(
+                    cx,
+                    peer,
+                    epoch,
+                    EpochVote {
+                        attempt,
+                        member,
+                        disk_id,
+                        table,
+                    },
+                );
             }
             PeerMessage::Feeds { epoch, on } => {
                 cx.relays.on_offer(peer, epoch, on);
                 role.on_message(cx, peer, message);
             }
             PeerMessage::Seen { disks } => {
-                cx.on_watermarks(peer, &disks, role.status(), role.follower().is_some_and(|follower| follower.is_dispensable()));
+                cx.on_watermarks(
+                    peer,
+                    &disks,
+                    role.status(),
+                    role.follower()
+                        .is_some_and(|follower| follower.is_dispensable()),
+                );
             }
-            PeerMessage::Touch { epoch, .. } => return role.leader().is_some_and(|leader| leader.epoch == epoch).then_some(message),
-            PeerMessage::Forward { epoch, .. } => return role.has_led_since(epoch).then_some(message),
+            PeerMessage::Touch { epoch, .. } => {
+                return role
+                    .leader()
+                    .is_some_and(|leader| leader.epoch == epoch)
+                    .then_some(message);
+            }
+            PeerMessage::Forward { epoch, .. } => {
+                return role.has_led_since(epoch).then_some(message);
+            }
             PeerMessage::Answer { .. } => return role.follows(peer).then_some(message),
             message => role.on_message(cx, peer, message),
         }
@@ -338,8 +456,9 @@ impl Zab {
         }
     }
 
-    /// Reports an appended batch, from [`Zab::next_batch`] or proposed by this leader. A proposal may reach the log later, in the same
-    /// order: it is replicated at once, so a slow leader disk does not delay followers.
+    /// Reports an appended batch, from [`Zab::next_batch`] or proposed by this leader. A proposal
+    /// may reach the log later, in the same order: it is replicated at once, so a slow leader disk
+    /// does not delay followers.
     pub fn on_appended(&mut self, batch: Arc<Batch>) {
         let cx = &mut self.cx;
         cx.voters.on_append(&batch);
@@ -352,10 +471,14 @@ impl Zab {
         }
     }
 
-    /// Discards uncommitted proposals from `first_zxid` on, which had not reached the log when leadership was lost.
+    /// Discards uncommitted proposals from `first_zxid` on, which had not reached the log when
+    /// leadership was lost.
     pub fn forget_from(&mut self, first_zxid: Zxid) {
         let to = self.cx.log.positions().before(first_zxid);
-        assert!(to.zxid >= self.cx.log.durable().zxid, "durable batches must not be discarded");
+        assert!(
+            to.zxid >= self.cx.log.durable().zxid,
+            "durable batches must not be discarded"
+        );
         self.cx.forget_after(to);
         if let Some(follower) = self.role.follower_mut() {
             follower.send_ack_epoch(&mut self.cx);
@@ -378,7 +501,8 @@ impl Zab {
     pub fn promised_durably(&mut self, promise: EpochPromise, now_ms: u64) {
         let cx = self.cx.at(now_ms);
         let before = cx.complete_promise(promise);
-        self.role.on_promise_durable(cx, promise.member && !before.member);
+        self.role
+            .on_promise_durable(cx, promise.member && !before.member);
         cx.persist_admission();
     }
 
@@ -388,14 +512,16 @@ impl Zab {
         self.cx.snapshot = snapshot;
     }
 
-    /// Persists the watermarks if they have changed. A sole server persists only its own, by which startup detects an old copy of the log.
+    /// Persists the watermarks if they have changed. A sole server persists only its own, by which
+    /// startup detects an old copy of the log.
     pub fn remember_disks(&mut self) {
         self.cx.persist_watermarks(self.role.is_leader());
     }
 
     // ---- completions of background work
 
-    /// Completes [`ZabEffect::Feed`]. `batches` is `None` if the log no longer reaches back that far.
+    /// Completes [`ZabEffect::Feed`]. `batches` is `None` if the log no longer reaches back that
+    /// far.
     pub fn on_batches_read(&mut self, token: u64, batches: Option<Vec<Batch>>, now_ms: u64) {
         let cx = self.cx.at(now_ms);
         if let Some(learners) = self.role.learners_mut() {
@@ -404,7 +530,13 @@ impl Zab {
     }
 
     /// Completes [`ZabEffect::ReadSnapshot`]. `bytes` is `None` if the file is gone.
-    pub fn snapshot_read(&mut self, peer: u16, pointer: SnapshotPointer, offset: u64, bytes: Option<&[u8]>) {
+    pub fn snapshot_read(
+        &mut self,
+        peer: u16,
+        pointer: SnapshotPointer,
+        offset: u64,
+        bytes: Option<&[u8]>,
+    ) {
         if let Some(learners) = self.role.learners_mut() {
             learners.on_chunk_read(&mut self.cx, peer, pointer, offset, bytes);
         }
@@ -418,7 +550,8 @@ impl Zab {
         }
     }
 
-    /// Reports that the incoming snapshot is invalid or the disk is full. The transfer restarts on a new connection.
+    /// Reports that the incoming snapshot is invalid or the disk is full. The transfer restarts on
+    /// a new connection.
     pub fn snapshot_failed(&mut self) {
         self.cx.fetch.on_ended();
         if let Some(follower) = self.role.follower_mut() {
@@ -443,8 +576,9 @@ impl Zab {
 
     // ---- membership
 
-    /// Returns the server id and disk id of this leader or a caught-up learner that needs an `Admit` record, once per attempt. Observers
-    /// are admitted too, so that they count as soon as they are promoted.
+    /// Returns the server id and disk id of this leader or a caught-up learner that needs an
+    /// `Admit` record, once per attempt. Observers are admitted too, so that they count as soon as
+    /// they are promoted.
     pub fn next_admission(&mut self) -> Option<(u16, u128)> {
         self.role.leader_mut()?.next_admission(&self.cx)
     }
@@ -454,9 +588,12 @@ impl Zab {
         self.cx.on_admitted();
     }
 
-    /// Takes the admissions that recovery replayed from the log. A crash may have kept them out of the superblock.
+    /// Takes the admissions that recovery replayed from the log. A crash may have kept them out of
+    /// the superblock.
     pub(crate) fn restore_admissions(&mut self, admissions: impl Iterator<Item = AckWatermark>) {
-        self.cx.watermarks.restore_admissions(admissions, self.cx.now_ms);
+        self.cx
+            .watermarks
+            .restore_admissions(admissions, self.cx.now_ms);
     }
 
     /// Adopts the membership from the leader's snapshot.
@@ -466,13 +603,17 @@ impl Zab {
 
     // ---- leadership
 
-    /// Starts a leadership check. Once [`Zab::confirmed`] reaches the returned round, this server was still the leader at some time after
-    /// this call.
+    /// Starts a leadership check. Once [`Zab::confirmed`] reaches the returned round, this server
+    /// was still the leader at some time after this call.
     pub fn barrier(&mut self) -> u64 {
-        self.role.leader_mut().expect("only a leader starts a leadership check").barrier()
+        self.role
+            .leader_mut()
+            .expect("only a leader starts a leadership check")
+            .barrier()
     }
 
-    /// Requests an epoch renewal, because the zxid counter is nearly exhausted or a newer protocol version is available.
+    /// Requests an epoch renewal, because the zxid counter is nearly exhausted or a newer protocol
+    /// version is available.
     pub fn renew_soon(&mut self) {
         if let Some(leader) = self.role.leader_mut() {
             leader.request_epoch_after(leader.epoch);
@@ -481,12 +622,18 @@ impl Zab {
 
     pub fn renew(&mut self, now_ms: u64) {
         let cx = self.cx.at(now_ms);
-        self.role.change(cx, self.role.leader().and_then(|leader| leader.renew(cx)));
+        self.role
+            .change(cx, self.role.leader().and_then(|leader| leader.renew(cx)));
     }
 
-    /// Starts a leadership transfer to `server`. The transfer is abandoned if it does not catch up in time.
+    /// Starts a leadership transfer to `server`. The transfer is abandoned if it does not catch up
+    /// in time.
     pub fn hand_over(&mut self, server: u16) -> TransferOutcome {
-        self.role.leader_mut().map_or(TransferOutcome::Unable, |leader| leader.transfer_to(&self.cx, server))
+        self.role
+            .leader_mut()
+            .map_or(TransferOutcome::Unable, |leader| {
+                leader.transfer_to(&self.cx, server)
+            })
     }
 
     /// Sets this server's leader priority. Call before any peer connects.
@@ -503,52 +650,70 @@ impl Zab {
         }
     }
 
-    /// Asks the leader for the leadership on behalf of an operator. Returns false if this server neither leads nor could send the request.
+    /// Asks the leader for the leadership on behalf of an operator. Returns false if this server
+    /// neither leads nor could send the request.
     pub(crate) fn request_leadership(&mut self) -> bool {
         let cx = &mut self.cx;
         let may_lead = cx.is_voter() && cx.priorities.of(cx.me()) > 0;
-        let is_on_its_way =
-            self.role.settled_leader(cx).is_some_and(|leader| leader == cx.me() || may_lead && cx.send_priority(leader, true));
+        let is_on_its_way = self
+            .role
+            .settled_leader(cx)
+            .is_some_and(|leader| leader == cx.me() || may_lead && cx.send_priority(leader, true));
         if is_on_its_way {
             self.keep_leadership();
         }
         is_on_its_way
     }
 
-    /// Notes that an operator has chosen this leader, which overrides the priorities until the next change of leader.
+    /// Notes that an operator has chosen this leader, which overrides the priorities until the next
+    /// change of leader.
     pub(crate) fn keep_leadership(&mut self) {
         self.cx.priorities.on_chosen(self.cx.now_ms);
     }
 
-    /// Starts a leadership transfer to the best successor on behalf of an operator. Returns whether it has begun.
+    /// Starts a leadership transfer to the best successor on behalf of an operator. Returns whether
+    /// it has begun.
     pub(crate) fn yield_leadership(&mut self) -> bool {
-        let successor = self.role.leader().and_then(|leader| leader.best_successor(&self.cx));
+        let successor = self
+            .role
+            .leader()
+            .and_then(|leader| leader.best_successor(&self.cx));
         successor.is_some_and(|server| self.hand_over(server) == TransferOutcome::Begun)
     }
 
-    /// Starts a leadership transfer before shutdown. Returns false if this server does not lead or the others are not a quorum.
+    /// Starts a leadership transfer before shutdown. Returns false if this server does not lead or
+    /// the others are not a quorum.
     pub fn transfer_before_shutdown(&mut self) -> bool {
-        self.role.leader_mut().is_some_and(|leader| leader.transfer_to_best(&self.cx))
+        self.role
+            .leader_mut()
+            .is_some_and(|leader| leader.transfer_to_best(&self.cx))
     }
 
     /// Steps down if the successors have the whole log, which starts an election at once.
     pub fn yield_to_others(&mut self, now_ms: u64) {
         let cx = self.cx.at(now_ms);
-        self.role.change(cx, self.role.leader().and_then(|leader| leader.complete_transfer(cx)));
+        self.role.change(
+            cx,
+            self.role
+                .leader()
+                .and_then(|leader| leader.complete_transfer(cx)),
+        );
     }
 
-    /// Returns whether the latest `RoleChange::Lost` was due to a failure of another server that was leading. Call once per such change.
+    /// Returns whether the latest `RoleChange::Lost` was due to a failure of another server that
+    /// was leading. Call once per such change.
     pub(crate) fn take_leader_failure(&mut self) -> bool {
         std::mem::take(&mut self.cx.transitions.has_leader_failed)
     }
 
-    /// Stops taking part in elections and replication before shutdown. On a leader, everything must be committed; its followers start an
-    /// election at once.
+    /// Stops taking part in elections and replication before shutdown. On a leader, everything must
+    /// be committed; its followers start an election at once.
     pub fn leave(&mut self, now_ms: u64) {
         let cx = self.cx.at(now_ms);
         cx.persist_watermarks(self.role.is_leader());
         if !cx.voters.is_alone() {
-            self.role.become_looking(cx, PreVoteDelay::Forever, Cause::Stopping);
+            self.role
+                .become_looking(cx, PreVoteDelay::Forever, Cause::Stopping);
         }
         cx.has_left = true;
     }
@@ -558,21 +723,60 @@ impl Zab {
     /// Forwards a request to the leader.
     pub fn forward(&mut self, boot: u32, shard: u16, submit: &[u8]) {
         let follower = self.role.follower().expect("only a follower forwards");
-        self.cx.outbox.send(follower.leader, &PeerMessage::Forward { epoch: follower.epoch, boot, shard, submit });
+        self.cx.outbox.send(
+            follower.leader,
+            &PeerMessage::Forward {
+                epoch: follower.epoch,
+                boot,
+                shard,
+                submit,
+            },
+        );
     }
 
-    /// Builds the response to a forwarded request, also during an epoch renewal, because followers do not retry. Send it before any queued
-    /// effects, which may announce a commit that must follow it.
-    pub fn answer(&self, origin: &Origin, after: Zxid, code: ForwardResponseCode) -> Option<EncodedPeerMessage> {
-        let Origin { conn, sequence, boot, server, shard } = *origin;
-        let message = PeerMessage::Answer { epoch: self.role.led_epoch()?, boot, shard, conn, sequence, after, code };
-        self.cx.outbox.is_up(server).then(|| EncodedPeerMessage::new(&message))
+    /// Builds the response to a forwarded request, also during an epoch renewal, because followers
+    /// do not retry. Send it before any queued effects, which may announce a commit that must
+    /// follow it.
+    pub fn answer(
+        &self,
+        origin: &Origin,
+        after: Zxid,
+        code: ForwardResponseCode,
+    ) -> Option<EncodedPeerMessage> {
+        let Origin {
+            conn,
+            sequence,
+            boot,
+            server,
+            shard,
+        } = *origin;
+        let message = PeerMessage::Answer {
+            epoch: self.role.led_epoch()?,
+            boot,
+            shard,
+            conn,
+            sequence,
+            after,
+            code,
+        };
+        self.cx
+            .outbox
+            .is_up(server)
+            .then(|| EncodedPeerMessage::new(&message))
     }
 
-    /// Reports active sessions to the leader, and that all sockets were drained after heartbeat `round`.
+    /// Reports active sessions to the leader, and that all sockets were drained after heartbeat
+    /// `round`.
     pub fn touch(&mut self, round: u64, sessions: Vec<i64>) {
         if let Some(follower) = self.role.follower() {
-            self.cx.outbox.send(follower.leader, &PeerMessage::Touch { epoch: follower.epoch, round, sessions });
+            self.cx.outbox.send(
+                follower.leader,
+                &PeerMessage::Touch {
+                    epoch: follower.epoch,
+                    round,
+                    sessions,
+                },
+            );
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The connected peers, and the effects that the driver has not taken yet. A message is queued only for a connected peer.
+//! The connected peers, and the effects that the driver has not taken yet. A message is queued only
+//! for a connected peer.
 
 use super::ZabEffect;
 use super::message::{EncodedPeerMessage, PeerMessage};
@@ -11,17 +12,27 @@ pub(super) struct Outbox {
     effects: VecDeque<ZabEffect>,
 }
 
-/// A state machine is copied and printed only between two inputs, when the driver has taken all effects.
+/// A state machine is copied and printed only between two inputs, when the driver has taken all
+/// effects.
 impl Clone for Outbox {
     fn clone(&self) -> Outbox {
-        assert!(self.effects.is_empty(), "effects must not be performed twice");
-        Outbox { peers: self.peers.clone(), effects: VecDeque::new() }
+        assert!(
+            self.effects.is_empty(),
+            "effects must not be performed twice"
+        );
+        Outbox {
+            peers: self.peers.clone(),
+            effects: VecDeque::new(),
+        }
     }
 }
 
 impl std::fmt::Debug for Outbox {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Outbox").field("peers", &self.peers).field("effects", &self.effects.len()).finish()
+        f.debug_struct("Outbox")
+            .field("peers", &self.peers)
+            .field("effects", &self.effects.len())
+            .finish()
     }
 }
 
@@ -50,7 +61,10 @@ impl Outbox {
 
     pub(super) fn send(&mut self, peer: u16, message: &PeerMessage<'_>) {
         if self.is_up(peer) {
-            self.push(ZabEffect::Send { peer, message: EncodedPeerMessage::new(message) });
+            self.push(ZabEffect::Send {
+                peer,
+                message: EncodedPeerMessage::new(message),
+            });
         }
     }
 
@@ -58,7 +72,10 @@ impl Outbox {
     pub(super) fn broadcast(&mut self, message: &PeerMessage<'_>, to: impl Fn(u16) -> bool) {
         let message = EncodedPeerMessage::new(message);
         let peers = self.peers.keys().copied().filter(|peer| to(*peer));
-        self.effects.extend(peers.map(|peer| ZabEffect::Send { peer, message: message.clone() }));
+        self.effects.extend(peers.map(|peer| ZabEffect::Send {
+            peer,
+            message: message.clone(),
+        }));
     }
 
     pub(super) fn push(&mut self, effect: ZabEffect) {

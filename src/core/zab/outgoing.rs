@@ -1,7 +1,8 @@
 //! The progress of sending a snapshot to one learner.
 //!
-//! The learner's first request says where to start. Each later one reports how much it has stored, and the sender stays one window ahead.
-//! With a window of 0, for a peer without `version::SNAPSHOT_WINDOW`, each request gets one chunk.
+//! The learner's first request says where to start. Each later one reports how much it has stored,
+//! and the sender stays one window ahead. With a window of 0, for a peer without
+//! `version::SNAPSHOT_WINDOW`, each request gets one chunk.
 
 use crate::log::snapshot::SnapshotPointer;
 
@@ -19,18 +20,32 @@ pub(super) struct SnapshotSend {
 
 impl SnapshotSend {
     pub(super) fn new(pointer: SnapshotPointer, window_bytes: usize) -> SnapshotSend {
-        SnapshotSend { pointer, window_bytes: window_bytes as u64, requested: None, next: 0, reading: None }
+        SnapshotSend {
+            pointer,
+            window_bytes: window_bytes as u64,
+            requested: None,
+            next: 0,
+            reading: None,
+        }
     }
 
     pub(super) fn on_request(&mut self, offset: u64) {
-        let repeats = self.window_bytes == 0 || self.requested.is_some_and(|requested| offset < requested);
-        self.next = if repeats { offset } else { self.next.max(offset) };
+        let repeats =
+            self.window_bytes == 0 || self.requested.is_some_and(|requested| offset < requested);
+        self.next = if repeats {
+            offset
+        } else {
+            self.next.max(offset)
+        };
         self.requested = Some(offset);
     }
 
-    /// Returns the offset of the chunk to read now, if the window has room and no read is in flight.
+    /// Returns the offset of the chunk to read now, if the window has room and no read is in
+    /// flight.
     pub(super) fn next_read(&mut self) -> Option<u64> {
-        let is_due = self.reading.is_none() && self.next < self.pointer.bytes && self.next <= self.requested? + self.window_bytes;
+        let is_due = self.reading.is_none()
+            && self.next < self.pointer.bytes
+            && self.next <= self.requested? + self.window_bytes;
         is_due.then(|| *self.reading.insert(self.next))
     }
 
@@ -49,18 +64,29 @@ mod tests {
 
     /// Returns the offsets of the chunks of 10 bytes that follow each request.
     fn chunks(window_bytes: usize, requests: &[u64]) -> Vec<Vec<u64>> {
-        let mut send = SnapshotSend::new(SnapshotPointer { position: LogPosition::default(), bytes: 100, digest: 1 }, window_bytes);
+        let mut send = SnapshotSend::new(
+            SnapshotPointer {
+                position: LogPosition::default(),
+                bytes: 100,
+                digest: 1,
+            },
+            window_bytes,
+        );
         assert_eq!(send.next_read(), None);
         let respond = |offset: &u64| {
             send.on_request(*offset);
-            std::iter::from_fn(|| send.next_read().filter(|offset| send.on_read(*offset, 10))).collect()
+            std::iter::from_fn(|| send.next_read().filter(|offset| send.on_read(*offset, 10)))
+                .collect()
         };
         requests.iter().map(respond).collect()
     }
 
     #[test]
     fn the_sender_stays_one_window_ahead() {
-        assert_eq!(chunks(25, &[30, 40, 40, 80, 90]), [vec![30, 40, 50], vec![60], vec![], vec![80, 90], vec![]]);
+        assert_eq!(
+            chunks(25, &[30, 40, 40, 80, 90]),
+            [vec![30, 40, 50], vec![60], vec![], vec![80, 90], vec![]]
+        );
         assert_eq!(chunks(15, &[30, 0]), [[30, 40], [0, 10]]);
     }
 

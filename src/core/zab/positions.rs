@@ -1,4 +1,5 @@
-//! In-memory index of the log's batch ends, used to compare logs. Costs 24 bytes per batch and is trimmed with the log.
+//! In-memory index of the log's batch ends, used to compare logs. Costs 24 bytes per batch and is
+//! trimmed with the log.
 
 use falconer_wire::batch::LogPosition;
 use falconer_wire::zxid::Zxid;
@@ -15,7 +16,12 @@ impl Positions {
     pub fn new(ends: impl IntoIterator<Item = LogPosition>) -> Positions {
         let ends: VecDeque<LogPosition> = ends.into_iter().collect();
         assert!(!ends.is_empty(), "a log has a base");
-        assert!(ends.iter().zip(ends.iter().skip(1)).all(|(a, b)| a.zxid < b.zxid), "zxids of batch ends must increase");
+        assert!(
+            ends.iter()
+                .zip(ends.iter().skip(1))
+                .all(|(a, b)| a.zxid < b.zxid),
+            "zxids of batch ends must increase"
+        );
         Positions { ends }
     }
 
@@ -28,7 +34,10 @@ impl Positions {
     }
 
     pub fn push(&mut self, end: LogPosition) {
-        assert!(end.zxid > self.last().zxid, "zxids of batch ends must increase");
+        assert!(
+            end.zxid > self.last().zxid,
+            "zxids of batch ends must increase"
+        );
         self.ends.push_back(end);
     }
 
@@ -36,7 +45,10 @@ impl Positions {
     pub fn at(&self, zxid: Zxid) -> Option<LogPosition> {
         // Most callers ask for one of the last batches, and a binary search would miss the cache.
         let recent = self.ends.iter().rev().take(4).position(|p| p.zxid == zxid);
-        let i = recent.map_or_else(|| self.ends.partition_point(|p| p.zxid < zxid), |back| self.ends.len() - 1 - back);
+        let i = recent.map_or_else(
+            || self.ends.partition_point(|p| p.zxid < zxid),
+            |back| self.ends.len() - 1 - back,
+        );
         self.ends.get(i).copied().filter(|p| p.zxid == zxid)
     }
 
@@ -72,7 +84,10 @@ impl Positions {
 
     /// Removes the entries after `to`, which must be present.
     pub fn truncate(&mut self, to: LogPosition) {
-        assert!(self.has(to), "the truncation point must be a batch end in the log");
+        assert!(
+            self.has(to),
+            "the truncation point must be a batch end in the log"
+        );
         let keep = self.ends.partition_point(|p| p.zxid <= to.zxid);
         self.ends.truncate(keep);
     }
@@ -96,15 +111,33 @@ mod tests {
     use super::*;
 
     fn p(epoch: u32, counter: u32) -> LogPosition {
-        LogPosition { zxid: Zxid::new(epoch, counter), chain: u128::from(epoch * 1000 + counter) }
+        LogPosition {
+            zxid: Zxid::new(epoch, counter),
+            chain: u128::from(epoch * 1000 + counter),
+        }
     }
 
     #[test]
     fn positions_are_looked_up_truncated_and_trimmed() {
         let mut log = Positions::new([p(1, 4), p(1, 9), p(3, 0), p(3, 5), p(7, 0)]);
         assert_eq!(log.epochs(), [p(1, 9), p(3, 5), p(7, 0)]);
-        assert_eq!((log.last_of(1), log.last_of(2), log.last_of(3), log.last_of(9)), (Some(p(1, 9)), None, Some(p(3, 5)), None));
-        assert!(log.has(p(3, 0)) && !log.has(p(3, 1)) && !log.has(LogPosition { chain: 1, ..p(3, 0) }));
+        assert_eq!(
+            (
+                log.last_of(1),
+                log.last_of(2),
+                log.last_of(3),
+                log.last_of(9)
+            ),
+            (Some(p(1, 9)), None, Some(p(3, 5)), None)
+        );
+        assert!(
+            log.has(p(3, 0))
+                && !log.has(p(3, 1))
+                && !log.has(LogPosition {
+                    chain: 1,
+                    ..p(3, 0)
+                })
+        );
         log.truncate(p(3, 0));
         assert_eq!(log.last(), p(3, 0));
         log.trim(p(1, 9));

@@ -1,7 +1,9 @@
-//! Leader priorities. They take no part in elections: a leader that is not the preferred one transfers the leadership (`leader::preference`).
+//! Leader priorities. They take no part in elections: a leader that is not the preferred one
+//! transfers the leadership (`leader::preference`).
 //!
-//! Each server announces only its own priority, so configuration files that disagree cannot make the leadership alternate. Every server also
-//! counts the failed leaderships that it sees. The next leader therefore knows of them, even if the server that failed has lost its memory.
+//! Each server announces only its own priority, so configuration files that disagree cannot make
+//! the leadership alternate. Every server also counts the failed leaderships that it sees. The next
+//! leader therefore knows of them, even if the server that failed has lost its memory.
 
 use super::ZabEffect;
 use super::context::ZabContext;
@@ -11,7 +13,8 @@ use std::collections::BTreeMap;
 
 /// The priority of a server that announces none.
 pub const DEFAULT_PRIORITY: u32 = 1;
-/// How long a voter must keep up before it gets the leadership, unless `syncLimit` is shorter. The other durations are multiples of this.
+/// How long a voter must keep up before it gets the leadership, unless `syncLimit` is shorter. The
+/// other durations are multiples of this.
 const PROBATION_MS: u64 = 10_000;
 /// A leadership that ends sooner has failed.
 const SHORT_PROBATIONS: u64 = 6;
@@ -42,26 +45,44 @@ impl PriorityAnnouncement {
     pub const KIND: u8 = 43;
 
     fn encode(&self) -> EncodedPeerMessage {
-        let links: Vec<u8> = self.links.iter().flat_map(|server| server.to_le_bytes()).collect();
-        EncodedPeerMessage::extension(Self::KIND, &[&self.priority.to_le_bytes(), &[self.asks_to_lead.into()], &links])
+        let links: Vec<u8> = self
+            .links
+            .iter()
+            .flat_map(|server| server.to_le_bytes())
+            .collect();
+        EncodedPeerMessage::extension(
+            Self::KIND,
+            &[
+                &self.priority.to_le_bytes(),
+                &[self.asks_to_lead.into()],
+                &links,
+            ],
+        )
     }
 
     /// Decodes a frame without its length prefix.
     pub(crate) fn decode(fields: &[u8]) -> Result<PriorityAnnouncement, PeerDecodeError> {
-        let Some((&[Self::KIND, priority @ .., asks @ 0..2], links)) = fields.split_first_chunk::<6>() else {
+        let Some((&[Self::KIND, priority @ .., asks @ 0..2], links)) =
+            fields.split_first_chunk::<6>()
+        else {
             return Err(PeerDecodeError::Shape);
         };
         match links.as_chunks() {
             (links, []) if links.len() <= u16::MAX.into() => {
                 let links = links.iter().copied().map(u16::from_le_bytes).collect();
-                Ok(PriorityAnnouncement { priority: u32::from_le_bytes(priority), asks_to_lead: asks == 1, links })
+                Ok(PriorityAnnouncement {
+                    priority: u32::from_le_bytes(priority),
+                    asks_to_lead: asks == 1,
+                    links,
+                })
             }
             _ => Err(PeerDecodeError::Shape),
         }
     }
 }
 
-/// The current or last leadership, as this server has seen it. That of a named successor starts with the transfer.
+/// The current or last leadership, as this server has seen it. That of a named successor starts
+/// with the transfer.
 #[derive(Clone, Debug)]
 struct Tenure {
     leader: u16,
@@ -76,7 +97,8 @@ pub(super) struct Priorities {
     server: u16,
     own: u32,
     probation_ms: u64,
-    /// The last announcement of each peer. It outlives the link, so that the leader can say which server is missing.
+    /// The last announcement of each peer. It outlives the link, so that the leader can say which
+    /// server is missing.
     peers: BTreeMap<u16, PriorityAnnouncement>,
     tenure: Option<Tenure>,
     /// Consecutive failed transfers and short leaderships, by server.
@@ -103,17 +125,29 @@ impl Priorities {
     }
 
     pub(super) fn of(&self, server: u16) -> u32 {
-        if server == self.server { self.own } else { self.peers.get(&server).map_or(DEFAULT_PRIORITY, |peer| peer.priority) }
+        if server == self.server {
+            self.own
+        } else {
+            self.peers
+                .get(&server)
+                .map_or(DEFAULT_PRIORITY, |peer| peer.priority)
+        }
     }
 
     /// Whether any server is known to have a priority other than the default.
     pub(super) fn are_used(&self) -> bool {
-        self.own != DEFAULT_PRIORITY || self.peers.values().any(|peer| peer.priority != DEFAULT_PRIORITY)
+        self.own != DEFAULT_PRIORITY
+            || self
+                .peers
+                .values()
+                .any(|peer| peer.priority != DEFAULT_PRIORITY)
     }
 
     /// Whether `server` has announced that it has no link to `other`.
     pub(super) fn lacks_link(&self, server: u16, other: u16) -> bool {
-        self.peers.get(&server).is_some_and(|peer| peer.priority != DEFAULT_PRIORITY && !peer.links.contains(&other))
+        self.peers
+            .get(&server)
+            .is_some_and(|peer| peer.priority != DEFAULT_PRIORITY && !peer.links.contains(&other))
     }
 
     pub(super) fn on_announcement(&mut self, peer: u16, announcement: PriorityAnnouncement) {
@@ -129,11 +163,12 @@ impl Priorities {
         self.probation_ms
     }
 
-    /// Returns how long `server` must keep up before this leader transfers to it. Each failure doubles the time. A leader with priority 0
-    /// waits only for a server that has failed.
+    /// Returns how long `server` must keep up before this leader transfers to it. Each failure
+    /// doubles the time. A leader with priority 0 waits only for a server that has failed.
     pub(super) fn wait_ms(&self, server: u16) -> u64 {
         let failures = self.failures.get(&server).copied().unwrap_or(0);
-        (2u64.saturating_pow(failures).min(PROBATIONS_MAX) - u64::from(self.own == 0)) * self.probation_ms
+        (2u64.saturating_pow(failures).min(PROBATIONS_MAX) - u64::from(self.own == 0))
+            * self.probation_ms
     }
 
     /// Notes that `leader` leads now, or has been named as the successor.
@@ -149,12 +184,19 @@ impl Priorities {
                 *failures = failures.saturating_add(1);
             }
         }
-        let tenure = self.tenure.get_or_insert(Tenure { leader, since_ms: now_ms, until_ms: now_ms, is_chosen: false });
+        let tenure = self.tenure.get_or_insert(Tenure {
+            leader,
+            since_ms: now_ms,
+            until_ms: now_ms,
+            is_chosen: false,
+        });
         tenure.until_ms = now_ms;
-        tenure.is_chosen |= leader == self.server && now_ms < std::mem::take(&mut self.chosen_until_ms);
+        tenure.is_chosen |=
+            leader == self.server && now_ms < std::mem::take(&mut self.chosen_until_ms);
     }
 
-    /// Notes that an operator wants this server to lead. That suspends the priorities until the next change of leader.
+    /// Notes that an operator wants this server to lead. That suspends the priorities until the
+    /// next change of leader.
     pub(super) fn on_chosen(&mut self, now_ms: u64) {
         if self.are_used() && self.own > 0 {
             self.chosen_until_ms = now_ms + self.probation_ms;
@@ -167,7 +209,8 @@ impl Priorities {
 }
 
 impl ZabContext {
-    /// Tells all peers this server's priority and links, unless the priority is the default. Call when a link opens or closes.
+    /// Tells all peers this server's priority and links, unless the priority is the default. Call
+    /// when a link opens or closes.
     pub(super) fn announce_priority(&mut self) {
         if self.priorities.own != DEFAULT_PRIORITY {
             for peer in self.outbox.peers().collect::<Vec<_>>() {
@@ -180,8 +223,15 @@ impl ZabContext {
     pub(super) fn send_priority(&mut self, peer: u16, asks_to_lead: bool) -> bool {
         let reads_it = self.outbox.version_of(peer) >= version::PRIORITIES;
         if reads_it {
-            let announcement = PriorityAnnouncement { priority: self.priorities.own, asks_to_lead, links: self.outbox.peers().collect() };
-            self.outbox.push(ZabEffect::Send { peer, message: announcement.encode() });
+            let announcement = PriorityAnnouncement {
+                priority: self.priorities.own,
+                asks_to_lead,
+                links: self.outbox.peers().collect(),
+            };
+            self.outbox.push(ZabEffect::Send {
+                peer,
+                message: announcement.encode(),
+            });
         }
         reads_it
     }
@@ -193,26 +243,54 @@ mod tests {
 
     #[test]
     fn only_a_well_formed_announcement_decodes() {
-        let announcement = PriorityAnnouncement { priority: 70_000, asks_to_lead: true, links: vec![1, 300] };
+        let announcement = PriorityAnnouncement {
+            priority: 70_000,
+            asks_to_lead: true,
+            links: vec![1, 300],
+        };
         let fields = &announcement.encode().to_frame()[4..];
         assert_eq!(PriorityAnnouncement::decode(fields), Ok(announcement));
-        for bad in [&fields[..5], &fields[..7], &[PriorityAnnouncement::KIND, 0, 0, 0, 0, 2]] {
-            assert_eq!(PriorityAnnouncement::decode(bad), Err(PeerDecodeError::Shape), "{bad:?}");
+        for bad in [
+            &fields[..5],
+            &fields[..7],
+            &[PriorityAnnouncement::KIND, 0, 0, 0, 0, 2],
+        ] {
+            assert_eq!(
+                PriorityAnnouncement::decode(bad),
+                Err(PeerDecodeError::Shape),
+                "{bad:?}"
+            );
         }
     }
 
     #[test]
     fn short_leaderships_double_the_wait_and_a_long_one_resets_it() {
         let mut priorities = Priorities::new(1, 20_000);
-        priorities.on_announcement(2, PriorityAnnouncement { priority: 5, asks_to_lead: false, links: Vec::new() });
+        priorities.on_announcement(
+            2,
+            PriorityAnnouncement {
+                priority: 5,
+                asks_to_lead: false,
+                links: Vec::new(),
+            },
+        );
         let mut now_ms = 0;
         let mut wait_s_after = |lead_ms| {
             priorities.on_leader(2, now_ms);
             now_ms += lead_ms;
-            [2, 1].into_iter().for_each(|leader| priorities.on_leader(leader, now_ms));
+            [2, 1]
+                .into_iter()
+                .for_each(|leader| priorities.on_leader(leader, now_ms));
             priorities.wait_ms(2) / 1000
         };
-        assert_eq!([0, 59_000, 0, 0, 0, 0, 0, 60_000].map(&mut wait_s_after), [20, 40, 80, 160, 320, 600, 600, 10]);
-        assert_eq!(priorities.wait_ms(1), 10_000, "handing over to a preferred server is no failure");
+        assert_eq!(
+            [0, 59_000, 0, 0, 0, 0, 0, 60_000].map(&mut wait_s_after),
+            [20, 40, 80, 160, 320, 600, 600, 10]
+        );
+        assert_eq!(
+            priorities.wait_ms(1),
+            10_000,
+            "handing over to a preferred server is no failure"
+        );
     }
 }

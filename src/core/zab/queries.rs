@@ -28,7 +28,8 @@ impl Zab {
         self.cx.disk.id()
     }
 
-    /// Returns the protocol version of the current epoch. Newer features are neither sent nor logged.
+    /// Returns the protocol version of the current epoch. Newer features are neither sent nor
+    /// logged.
     pub fn version(&self) -> u16 {
         self.cx.version()
     }
@@ -45,7 +46,9 @@ impl Zab {
     /// Returns the current leader's epoch, or else the last promised one.
     pub fn epoch(&self) -> u32 {
         match &self.role {
-            ZabRole::Looking(_) | ZabRole::Candidate(_) | ZabRole::Repairing(_) => self.cx.disk.promise().epoch,
+            ZabRole::Looking(_) | ZabRole::Candidate(_) | ZabRole::Repairing(_) => {
+                self.cx.disk.promise().epoch
+            }
             ZabRole::Leader(leader) => leader.epoch,
             ZabRole::Follower(follower) => follower.epoch,
         }
@@ -89,7 +92,8 @@ impl Zab {
         self.cx.priorities.of(self.cx.me())
     }
 
-    /// Whether this server knows that a log of `server` that ends at `last` lacks acknowledged writes.
+    /// Whether this server knows that a log of `server` that ends at `last` lacks acknowledged
+    /// writes.
     #[doc(hidden)]
     pub fn knows_rollback(&self, server: u16, last: Zxid) -> bool {
         self.cx.watermarks.is_below(server, last)
@@ -110,7 +114,8 @@ impl Zab {
         self.cx.transitions.log_after(logged)
     }
 
-    /// Whether the ensemble takes large requests, and none was announced within the election timeout.
+    /// Whether the ensemble takes large requests, and none was announced within the election
+    /// timeout.
     pub(crate) fn may_announce_large_request(&self, now_ms: u64) -> bool {
         self.cx.may_announce_large_request(now_ms)
     }
@@ -122,7 +127,9 @@ impl Zab {
 
     /// Returns the last heartbeat round to report to the leader, or 0.
     pub fn heard_round(&self) -> u64 {
-        self.role.follower().map_or(0, FollowerState::reported_round)
+        self.role
+            .follower()
+            .map_or(0, FollowerState::reported_round)
     }
 
     // ---- the log
@@ -152,15 +159,25 @@ impl Zab {
         self.cx.log.next_queued().map(|batch| batch.frame().len())
     }
 
-    /// Returns how long a follower has been waiting for its disk to accept a batch or a promise, because it hangs or is out of space.
+    /// Returns how long a follower has been waiting for its disk to accept a batch or a promise,
+    /// because it hangs or is out of space.
     pub fn log_stalls_ms(&self) -> u64 {
-        self.role.follower().map_or(0, |follower| follower.disk_wait_ms(&self.cx))
+        self.role
+            .follower()
+            .map_or(0, |follower| follower.disk_wait_ms(&self.cx))
     }
 
-    /// The zxid up to which every other voter and every learner has the history. Peers may ask our log for anything after it.
+    /// The zxid up to which every other voter and every learner has the history. Peers may ask our
+    /// log for anything after it.
     pub fn held_by_others(&self) -> Option<Zxid> {
-        let voters = self.cx.watermarks.lowest_of(|server| server != self.cx.me() && self.cx.voters.is_voter(server));
-        voters.into_iter().chain(self.role.learners().and_then(Learners::oldest_needed)).min()
+        let voters = self
+            .cx
+            .watermarks
+            .lowest_of(|server| server != self.cx.me() && self.cx.voters.is_voter(server));
+        voters
+            .into_iter()
+            .chain(self.role.learners().and_then(Learners::oldest_needed))
+            .min()
     }
 
     /// Returns the zxid of the oldest snapshot that a learner is fetching.
@@ -231,35 +248,42 @@ impl Zab {
 
     // ---- a leader
 
-    /// Whether a quorum of `ensemble` is admitted and caught up. Otherwise proposing it would stall writes.
+    /// Whether a quorum of `ensemble` is admitted and caught up. Otherwise proposing it would stall
+    /// writes.
     pub fn could_commit(&self, ensemble: &Ensemble) -> bool {
         ensemble.is_quorum(|server| self.has_caught_up(server))
     }
 
     /// Whether `server` is admitted and has this leader's history up to its epoch.
     pub(crate) fn has_caught_up(&self, server: u16) -> bool {
-        self.role.leader().is_some_and(|leader| leader.has_caught_up(&self.cx, server))
+        self.role
+            .leader()
+            .is_some_and(|leader| leader.has_caught_up(&self.cx, server))
     }
 
-    /// Whether the leader must move to a new epoch. The caller stops proposing and calls [`Zab::renew`] once all proposals are durable.
-    /// Clients are not affected.
+    /// Whether the leader must move to a new epoch. The caller stops proposing and calls
+    /// [`Zab::renew`] once all proposals are durable. Clients are not affected.
     pub fn wants_renewal(&self) -> bool {
         self.role.leader().is_some_and(LeaderState::wants_renewal)
     }
 
-    /// Whether a leadership transfer is in flight. The caller stops proposing and calls [`Zab::yield_to_others`] once all proposals are
-    /// committed.
+    /// Whether a leadership transfer is in flight. The caller stops proposing and calls
+    /// [`Zab::yield_to_others`] once all proposals are committed.
     pub fn is_yielding(&self) -> bool {
         self.role.leader().is_some_and(LeaderState::is_transferring)
     }
 
-    /// Whether writes that grow the tree must be rejected because too few voters have disk space. For one election timeout after an
-    /// election, voters that have not joined yet are assumed to have space.
+    /// Whether writes that grow the tree must be rejected because too few voters have disk space.
+    /// For one election timeout after an election, voters that have not joined yet are assumed to
+    /// have space.
     pub fn lacks_disk_space(&self) -> bool {
-        self.role.leader().map_or(self.cx.full, |leader| leader.lacks_disk_space(&self.cx))
+        self.role
+            .leader()
+            .map_or(self.cx.full, |leader| leader.lacks_disk_space(&self.cx))
     }
 
-    /// Whether the local disk lags too far to lead. Always false for a standalone server, which has no successor.
+    /// Whether the local disk lags too far to lead. Always false for a standalone server, which has
+    /// no successor.
     pub fn disk_lags(&self) -> bool {
         self.cx.is_lag_excessive(self.lag_ms())
     }
@@ -271,31 +295,46 @@ impl Zab {
 
     /// Returns how long the leader's oldest write has been waiting to become durable.
     pub fn lag_ms(&self) -> u64 {
-        if self.role.is_leader() { self.cx.disk_lag_ms() } else { 0 }
+        if self.role.is_leader() {
+            self.cx.disk_lag_ms()
+        } else {
+            0
+        }
     }
 
     /// Returns the highest heartbeat round acknowledged by a quorum.
     pub fn confirmed(&self) -> u64 {
-        self.role.leader().map_or(0, |leader| leader.confirmed_round(&self.cx))
+        self.role
+            .leader()
+            .map_or(0, |leader| leader.confirmed_round(&self.cx))
     }
 
-    /// Returns the send time of heartbeat `round`, or of the nearest earlier one that was sampled; `None` if `round` is too old.
+    /// Returns the send time of heartbeat `round`, or of the nearest earlier one that was sampled;
+    /// `None` if `round` is too old.
     pub fn round_sent_ms(&self, round: u64) -> Option<u64> {
         self.role.leader()?.round_sent_ms(round)
     }
 
     /// Returns the ids of this leader's learners.
     pub(crate) fn learner_ids(&self) -> impl Iterator<Item = u16> + '_ {
-        self.role.leader().into_iter().flat_map(|leader| leader.learners.ids())
+        self.role
+            .leader()
+            .into_iter()
+            .flat_map(|leader| leader.learners.ids())
     }
 
-    /// Whether `peer` is our learner. Its sessions may be alive although their touches have not arrived yet.
+    /// Whether `peer` is our learner. Its sessions may be alive although their touches have not
+    /// arrived yet.
     pub fn is_followed_by(&self, peer: u16) -> bool {
-        self.role.leader().is_some_and(|leader| leader.learners.get(peer).is_some())
+        self.role
+            .leader()
+            .is_some_and(|leader| leader.learners.get(peer).is_some())
     }
 
     /// Returns the learners of a leader, or the observers of a relay.
     pub fn learners(&self) -> Vec<LearnerStats> {
-        self.role.learners().map_or_else(Vec::new, |learners| learners.stats(&self.cx))
+        self.role
+            .learners()
+            .map_or_else(Vec::new, |learners| learners.stats(&self.cx))
     }
 }

@@ -1,5 +1,5 @@
-//! Quorum rules: majorities, weights and groups, as in ZooKeeper's `group.N` and `weight.N`. A quorum is more than half of the weight in
-//! more than half of the groups with non-zero weight.
+//! Quorum rules: majorities, weights and groups, as in ZooKeeper's `group.N` and `weight.N`. A
+//! quorum is more than half of the weight in more than half of the groups with non-zero weight.
 
 use smallvec::SmallVec;
 
@@ -23,7 +23,8 @@ pub struct Ensemble {
 }
 
 impl Ensemble {
-    /// Creates an ensemble. Each server must appear once, and at least one voter must have a non-zero weight.
+    /// Creates an ensemble. Each server must appear once, and at least one voter must have a
+    /// non-zero weight.
     pub fn new(mut voters: Vec<Voter>, mut observers: Vec<u16>) -> Ensemble {
         voters.sort_unstable_by_key(|v| v.server);
         observers.sort_unstable();
@@ -35,12 +36,26 @@ impl Ensemble {
             }
         }
         assert!(!groups.is_empty(), "an ensemble has a voter with weight");
-        Ensemble { voters, observers, groups }
+        Ensemble {
+            voters,
+            observers,
+            groups,
+        }
     }
 
     /// Creates an ensemble whose voters have equal weight.
-    pub fn majority(voters: impl IntoIterator<Item = u16>, observers: impl IntoIterator<Item = u16>) -> Ensemble {
-        let voters = voters.into_iter().map(|server| Voter { server, weight: 1, group: 0 }).collect();
+    pub fn majority(
+        voters: impl IntoIterator<Item = u16>,
+        observers: impl IntoIterator<Item = u16>,
+    ) -> Ensemble {
+        let voters = voters
+            .into_iter()
+            .map(|server| Voter {
+                server,
+                weight: 1,
+                group: 0,
+            })
+            .collect();
         Ensemble::new(voters, observers.into_iter().collect())
     }
 
@@ -79,9 +94,23 @@ impl Ensemble {
 
     /// Returns the highest value that a quorum has reached, or the default if there is none.
     pub fn reached<T: Ord + Copy + Default>(&self, mut value: impl FnMut(u16) -> T) -> T {
-        let values: SmallVec<[(u16, T); 7]> = self.voters.iter().map(|v| (v.server, value(v.server))).collect();
-        let of = |server| values.iter().find(|(s, _)| *s == server).map_or(T::default(), |(_, v)| *v);
-        values.iter().map(|(_, v)| *v).filter(|v| self.is_quorum(|server| of(server) >= *v)).max().unwrap_or_default()
+        let values: SmallVec<[(u16, T); 7]> = self
+            .voters
+            .iter()
+            .map(|v| (v.server, value(v.server)))
+            .collect();
+        let of = |server| {
+            values
+                .iter()
+                .find(|(s, _)| *s == server)
+                .map_or(T::default(), |(_, v)| *v)
+        };
+        values
+            .iter()
+            .map(|(_, v)| *v)
+            .filter(|v| self.is_quorum(|server| of(server) >= *v))
+            .max()
+            .unwrap_or_default()
     }
 }
 
@@ -93,18 +122,36 @@ mod tests {
     fn a_majority_is_more_than_half() {
         let four = Ensemble::majority(1..=4, [9]);
         assert!(four.is_quorum(|s| s <= 3) && !four.is_quorum(|s| s <= 2));
-        assert!(!four.is_quorum(|s| s <= 2 || s == 9), "observers never count");
+        assert!(
+            !four.is_quorum(|s| s <= 2 || s == 9),
+            "observers never count"
+        );
         assert!(Ensemble::alone(3).is_quorum(|s| s == 3));
     }
 
     #[test]
     fn quorums_respect_groups_and_weights() {
-        let voter = |server, group, weight| Voter { server, weight, group };
+        let voter = |server, group, weight| Voter {
+            server,
+            weight,
+            group,
+        };
         let nine: Vec<Voter> = (1..=9).map(|s| voter(s, u64::from(s - 1) / 3, 1)).collect();
         let nine = Ensemble::new(nine, vec![]);
-        assert!(nine.is_quorum(|s| [1, 2, 4, 5].contains(&s)), "two of three in two of three groups");
+        assert!(
+            nine.is_quorum(|s| [1, 2, 4, 5].contains(&s)),
+            "two of three in two of three groups"
+        );
         assert!(!nine.is_quorum(|s| [1, 2, 3, 4, 7].contains(&s)));
-        let heavy = Ensemble::new(vec![voter(1, 1, 3), voter(2, 1, 1), voter(3, 1, 1), voter(4, 2, 0)], vec![]);
+        let heavy = Ensemble::new(
+            vec![
+                voter(1, 1, 3),
+                voter(2, 1, 1),
+                voter(3, 1, 1),
+                voter(4, 2, 0),
+            ],
+            vec![],
+        );
         assert!(heavy.is_quorum(|s| s == 1) && !heavy.is_quorum(|s| s != 1));
     }
 

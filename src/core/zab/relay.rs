@@ -1,10 +1,11 @@
-//! Relays: observers replicate from a follower or another observer, as with ZooKeeper's observer masters, so that they cost the leader
-//! little. A caught-up learner that is configured to relay announces itself. Each observer picks a relay so that load is even, switches
-//! when it is down, silent or behind, and falls back to the leader. Requests and session touches always go directly to the leader, so
-//! losing a relay does not affect clients.
+//! Relays: observers replicate from a follower or another observer, as with ZooKeeper's observer
+//! masters, so that they cost the leader little. A caught-up learner that is configured to relay
+//! announces itself. Each observer picks a relay so that load is even, switches when it is down,
+//! silent or behind, and falls back to the leader. Requests and session touches always go directly
+//! to the leader, so losing a relay does not affect clients.
 //!
-//! A relay sends a heartbeat only when it receives one, so a relay without a leader goes silent and loses its observers. Relays never form
-//! a cycle: see [`source_of`].
+//! A relay sends a heartbeat only when it receives one, so a relay without a leader goes silent and
+//! loses its observers. Relays never form a cycle: see [`source_of`].
 
 use super::context::ZabContext;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,7 +32,11 @@ impl RelayOffers {
     }
 
     pub(super) fn is_available(&self, peer: u16, epoch: u32, now_ms: u64) -> bool {
-        self.offers.get(&peer) == Some(&epoch) && self.avoided.get(&peer).is_none_or(|until_ms| now_ms >= *until_ms)
+        self.offers.get(&peer) == Some(&epoch)
+            && self
+                .avoided
+                .get(&peer)
+                .is_none_or(|until_ms| now_ms >= *until_ms)
     }
 
     /// Handles a peer's announcement that it starts or stops relaying.
@@ -54,16 +59,28 @@ impl RelayOffers {
         if self.is_available(leader, epoch, cx.now_ms) {
             return leader;
         }
-        let relays = cx.outbox.peers().filter(|peer| self.is_available(*peer, epoch, cx.now_ms));
-        let (voters, observers): (Vec<u16>, Vec<u16>) = relays.partition(|peer| cx.voters.is_voter(*peer));
-        source_of(cx.me(), &cx.voters.observers(), &voters, &observers, cx.config.relay_seats).unwrap_or(leader)
+        let relays = cx
+            .outbox
+            .peers()
+            .filter(|peer| self.is_available(*peer, epoch, cx.now_ms));
+        let (voters, observers): (Vec<u16>, Vec<u16>) =
+            relays.partition(|peer| cx.voters.is_voter(*peer));
+        source_of(
+            cx.me(),
+            &cx.voters.observers(),
+            &voters,
+            &observers,
+            cx.config.relay_seats,
+        )
+        .unwrap_or(leader)
     }
 }
 
-/// The servers whose votes this server has requested in its last campaign, none of which it may relay to in that epoch.
+/// The servers whose votes this server has requested in its last campaign, none of which it may
+/// relay to in that epoch.
 ///
-/// A vote and a request to a relay are the same message. If a candidate that has lost answered a late vote as a relay, the voter would
-/// take it for the leader.
+/// A vote and a request to a relay are the same message. If a candidate that has lost answered a
+/// late vote as a relay, the voter would take it for the leader.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RequestedVotes {
     epoch: u32,
@@ -83,11 +100,13 @@ impl RequestedVotes {
     }
 }
 
-/// Returns the relay for observer `me`, or `None` for the leader. `voters` and `observers` are the available relays and `all` the observers
-/// in the membership, each sorted by id. An unlisted observer is ranked as if it were listed.
+/// Returns the relay for observer `me`, or `None` for the leader. `voters` and `observers` are the
+/// available relays and `all` the observers in the membership, each sorted by id. An unlisted
+/// observer is ranked as if it were listed.
 ///
-/// Each voter is assigned `seats` observers first, then each observer as many with higher ids. An observer never replicates from one with a
-/// higher id, so cycles are impossible even when servers have different views.
+/// Each voter is assigned `seats` observers first, then each observer as many with higher ids. An
+/// observer never replicates from one with a higher id, so cycles are impossible even when servers
+/// have different views.
 fn source_of(me: u16, all: &[u16], voters: &[u16], observers: &[u16], seats: usize) -> Option<u16> {
     let place = all.partition_point(|observer| *observer < me);
     let before = &observers[..observers.partition_point(|observer| *observer < me)];
@@ -107,8 +126,15 @@ mod tests {
     fn every_relay_chain_ends_at_a_voter() {
         let all: Vec<u16> = (10..=60).collect();
         // Only some of the observers relay.
-        let relays: Vec<u16> = all.iter().copied().filter(|observer| observer % 3 != 0).collect();
-        let sources: BTreeMap<u16, u16> = all.iter().map(|me| (*me, source_of(*me, &all, &[2, 3], &relays, 4).unwrap())).collect();
+        let relays: Vec<u16> = all
+            .iter()
+            .copied()
+            .filter(|observer| observer % 3 != 0)
+            .collect();
+        let sources: BTreeMap<u16, u16> = all
+            .iter()
+            .map(|me| (*me, source_of(*me, &all, &[2, 3], &relays, 4).unwrap()))
+            .collect();
         let mut load = BTreeMap::new();
         for (observer, source) in &sources {
             *load.entry(*source).or_insert(0) += 1;
@@ -125,8 +151,20 @@ mod tests {
     #[test]
     fn an_observer_without_a_relay_uses_the_leader() {
         assert_eq!(source_of(4, &[4, 5], &[], &[], 8), None);
-        assert_eq!(source_of(5, &[4, 5], &[], &[4], 8), Some(4), "only one observer replicates from the leader");
-        assert_eq!(source_of(4, &[4, 5], &[], &[5], 8), None, "a relay with a higher id is never used");
-        assert_eq!(source_of(4, &[], &[2, 3], &[], 8), Some(2), "an unlisted observer gets a relay too");
+        assert_eq!(
+            source_of(5, &[4, 5], &[], &[4], 8),
+            Some(4),
+            "only one observer replicates from the leader"
+        );
+        assert_eq!(
+            source_of(4, &[4, 5], &[], &[5], 8),
+            None,
+            "a relay with a higher id is never used"
+        );
+        assert_eq!(
+            source_of(4, &[], &[2, 3], &[], 8),
+            Some(2),
+            "an unlisted observer gets a relay too"
+        );
     }
 }

@@ -1,8 +1,10 @@
-//! Repairs a corrupt range of the log from peers. Batches are fetched last to first, each verified by the chain hash in its successor, so
-//! no other data can be substituted. During repair the server neither reports its log nor votes. Afterwards it keeps its disk id and vote.
+//! Repairs a corrupt range of the log from peers. Batches are fetched last to first, each verified
+//! by the chain hash in its successor, so no other data can be substituted. During repair the
+//! server neither reports its log nor votes. Afterwards it keeps its disk id and vote.
 //!
-//! The lost batches may have been acknowledged as part of a quorum. Repair is therefore abandoned only if no peer can supply them and the
-//! others have a leader, which holds everything committed. The server then rejoins as if with a new disk. There is no timeout.
+//! The lost batches may have been acknowledged as part of a quorum. Repair is therefore abandoned
+//! only if no peer can supply them and the others have a leader, which holds everything committed.
+//! The server then rejoins as if with a new disk. There is no timeout.
 
 use super::ZabEffect;
 use super::context::ZabContext;
@@ -29,7 +31,8 @@ pub(super) struct LogRepair {
     waits: bool,
     /// Time of the next request; `u64::MAX` for never.
     next_ms: u64,
-    /// Peers that lack the missing batch in the current round of requests. `refused` holds those of the last complete round.
+    /// Peers that lack the missing batch in the current round of requests. `refused` holds those of
+    /// the last complete round.
     without: BTreeSet<u16>,
     refused: BTreeSet<u16>,
     /// Last time a peer claimed to be the leader.
@@ -39,12 +42,24 @@ pub(super) struct LogRepair {
 impl LogRepair {
     pub(super) fn new(range: CorruptRange, now_ms: u64) -> LogRepair {
         let (without, refused) = (BTreeSet::new(), BTreeSet::new());
-        LogRepair { range, batches: Vec::new(), bytes: 0, last_peer: 0, waits: false, next_ms: now_ms, without, refused, led_ms: None }
+        LogRepair {
+            range,
+            batches: Vec::new(),
+            bytes: 0,
+            last_peer: 0,
+            waits: false,
+            next_ms: now_ms,
+            without,
+            refused,
+            led_ms: None,
+        }
     }
 
     /// Returns the last batch still missing, if any.
     pub(super) fn missing(&self) -> Option<MissingBatch> {
-        let missing = self.batches.last().map_or(self.range.last, |batch| MissingBatch::before(batch.header()));
+        let missing = self.batches.last().map_or(self.range.last, |batch| {
+            MissingBatch::before(batch.header())
+        });
         (missing.chain != self.range.after.chain).then_some(missing)
     }
 
@@ -63,9 +78,11 @@ impl LogRepair {
     pub(super) fn on_message(&mut self, cx: &mut ZabContext, peer: u16, message: PeerMessage<'_>) {
         match message {
             PeerMessage::Lends(missing, batch) => self.on_response(cx, peer, missing, batch),
-            PeerMessage::NewEpoch { term: EpochKind::Established, members, .. } if cx.may_lead(peer, members) => {
-                self.led_ms = Some(cx.now_ms)
-            }
+            PeerMessage::NewEpoch {
+                term: EpochKind::Established,
+                members,
+                ..
+            } if cx.may_lead(peer, members) => self.led_ms = Some(cx.now_ms),
             _ => {}
         }
     }
@@ -76,19 +93,32 @@ impl LogRepair {
         if self.next_ms == u64::MAX || self.waits && cx.outbox.is_up(self.last_peer) {
             return;
         }
-        let Some(missing) = self.missing() else { return self.finish_repair(cx) };
+        let Some(missing) = self.missing() else {
+            return self.finish_repair(cx);
+        };
         let (last_peer, without) = (self.last_peer, &self.without);
         let others = || cx.outbox.peers().filter(|peer| !without.contains(peer));
-        let next = others().find(|peer| *peer > last_peer).or_else(|| others().next());
+        let next = others()
+            .find(|peer| *peer > last_peer)
+            .or_else(|| others().next());
         self.waits = next.is_some();
-        self.next_ms = now_ms + timeout_ms * if self.waits { REPAIR_RESPONSE_TIMEOUTS } else { 1 };
+        self.next_ms = now_ms
+            + timeout_ms
+                * if self.waits {
+                    REPAIR_RESPONSE_TIMEOUTS
+                } else {
+                    1
+                };
         match next {
             Some(peer) => {
                 self.last_peer = peer;
                 cx.outbox.send(peer, &PeerMessage::Lacks(missing));
             }
             None if self.without.is_empty() => {}
-            None if self.led_ms.is_some_and(|led_ms| now_ms < led_ms + timeout_ms) => {
+            None if self
+                .led_ms
+                .is_some_and(|led_ms| now_ms < led_ms + timeout_ms) =>
+            {
                 falconer_wire::mark!("log repair abandoned");
                 tracing::error!(error = %self.range, "cannot repair log: no peer has the corrupt range");
                 self.next_ms = u64::MAX;
@@ -105,10 +135,19 @@ impl LogRepair {
         let mut batches = std::mem::take(&mut self.batches);
         batches.reverse();
         tracing::info!(error = %self.range, "fetched the corrupt log range from peers");
-        cx.outbox.push(ZabEffect::Fill { hole: self.range.clone(), batches });
+        cx.outbox.push(ZabEffect::Fill {
+            hole: self.range.clone(),
+            batches,
+        });
     }
 
-    fn on_response(&mut self, cx: &mut ZabContext, peer: u16, missing: MissingBatch, batch: Option<RawBatch>) {
+    fn on_response(
+        &mut self,
+        cx: &mut ZabContext,
+        peer: u16,
+        missing: MissingBatch,
+        batch: Option<RawBatch>,
+    ) {
         if self.missing() != Some(missing) || self.next_ms == u64::MAX {
             return;
         }
@@ -140,7 +179,11 @@ impl fmt::Display for LogRepair {
             return write!(f, "Requesting it from the other servers");
         }
         let refused: Vec<String> = self.refused.iter().map(ToString::to_string).collect();
-        write!(f, "Server {} cannot read it either: waiting for a server that has it", refused.join(", "))
+        write!(
+            f,
+            "Server {} cannot read it either: waiting for a server that has it",
+            refused.join(", ")
+        )
     }
 }
 
@@ -153,10 +196,18 @@ impl ZabContext {
         }
     }
 
-    pub(super) fn send_repair_response(&mut self, peer: u16, missing: MissingBatch, batch: Option<Arc<Batch>>) {
+    pub(super) fn send_repair_response(
+        &mut self,
+        peer: u16,
+        missing: MissingBatch,
+        batch: Option<Arc<Batch>>,
+    ) {
         self.finding_for.remove(&peer);
         if self.outbox.is_up(peer) {
-            self.outbox.push(ZabEffect::Send { peer, message: EncodedPeerMessage::lends(missing, batch) });
+            self.outbox.push(ZabEffect::Send {
+                peer,
+                message: EncodedPeerMessage::lends(missing, batch),
+            });
         }
     }
 }

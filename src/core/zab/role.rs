@@ -1,4 +1,5 @@
-//! The roles of a server, and the changes between them. A role never replaces itself: its handler returns a [`NextRole`].
+//! The roles of a server, and the changes between them. A role never replaces itself: its handler
+//! returns a [`NextRole`].
 
 use super::context::ZabContext;
 use super::election::{Campaign, CandidateState, EpochCall, EpochVote, LookingState};
@@ -26,13 +27,15 @@ pub(super) enum ZabRole {
 pub(super) enum NextRole {
     Looking(PreVoteDelay, Cause),
     Candidate(Campaign),
-    /// `first`: the first of the consecutive epochs that this server leads. `votes`: the servers to synchronise.
+    /// `first`: the first of the consecutive epochs that this server leads. `votes`: the servers to
+    /// synchronise.
     Leader {
         epoch: u32,
         first: u32,
         votes: BTreeMap<u16, EpochVote>,
     },
-    /// Leave the ensemble until an operator has decided what happens to the writes that `leader` lacks.
+    /// Leave the ensemble until an operator has decided what happens to the writes that `leader`
+    /// lacks.
     Stopped {
         leader: u16,
         conflict: HistoryConflict,
@@ -53,30 +56,52 @@ pub(super) enum PreVoteDelay {
 impl ZabRole {
     pub(super) fn status(&self) -> RoleStatus {
         match self {
-            ZabRole::Looking(_) | ZabRole::Candidate(_) | ZabRole::Repairing(_) => RoleStatus::Looking,
+            ZabRole::Looking(_) | ZabRole::Candidate(_) | ZabRole::Repairing(_) => {
+                RoleStatus::Looking
+            }
             ZabRole::Leader(leader) => leader.status(),
             ZabRole::Follower(follower) => follower.status(),
         }
     }
 
     pub(super) fn leader(&self) -> Option<&LeaderState> {
-        if let ZabRole::Leader(leader) = self { Some(leader) } else { None }
+        if let ZabRole::Leader(leader) = self {
+            Some(leader)
+        } else {
+            None
+        }
     }
 
     pub(super) fn leader_mut(&mut self) -> Option<&mut LeaderState> {
-        if let ZabRole::Leader(leader) = self { Some(leader) } else { None }
+        if let ZabRole::Leader(leader) = self {
+            Some(leader)
+        } else {
+            None
+        }
     }
 
     pub(super) fn follower(&self) -> Option<&FollowerState> {
-        if let ZabRole::Follower(follower) = self { Some(follower) } else { None }
+        if let ZabRole::Follower(follower) = self {
+            Some(follower)
+        } else {
+            None
+        }
     }
 
     pub(super) fn follower_mut(&mut self) -> Option<&mut FollowerState> {
-        if let ZabRole::Follower(follower) = self { Some(follower) } else { None }
+        if let ZabRole::Follower(follower) = self {
+            Some(follower)
+        } else {
+            None
+        }
     }
 
     pub(super) fn repair(&self) -> Option<&LogRepair> {
-        if let ZabRole::Repairing(repair) = self { Some(repair) } else { None }
+        if let ZabRole::Repairing(repair) = self {
+            Some(repair)
+        } else {
+            None
+        }
     }
 
     pub(super) fn is_leader(&self) -> bool {
@@ -84,14 +109,20 @@ impl ZabRole {
     }
 
     pub(super) fn follows(&self, peer: u16) -> bool {
-        self.follower().is_some_and(|follower| follower.leader == peer)
+        self.follower()
+            .is_some_and(|follower| follower.leader == peer)
     }
 
     /// Returns the established leader, unless it is this server and is transferring the leadership.
     pub(super) fn settled_leader(&self, cx: &ZabContext) -> Option<u16> {
         match self.status() {
-            RoleStatus::Following { leader, serving: true } => Some(leader),
-            RoleStatus::Leading { established: true, .. } if !self.leader()?.is_transferring() => Some(cx.me()),
+            RoleStatus::Following {
+                leader,
+                serving: true,
+            } => Some(leader),
+            RoleStatus::Leading {
+                established: true, ..
+            } if !self.leader()?.is_transferring() => Some(cx.me()),
             _ => None,
         }
     }
@@ -122,41 +153,60 @@ impl ZabRole {
         }
     }
 
-    /// Whether this server has led without interruption since `epoch`, including renewals. If so, a request forwarded in that epoch cannot
-    /// have been overtaken by a later one.
+    /// Whether this server has led without interruption since `epoch`, including renewals. If so, a
+    /// request forwarded in that epoch cannot have been overtaken by a later one.
     pub(super) fn has_led_since(&self, epoch: u32) -> bool {
         match self {
             ZabRole::Leader(leader) => leader.has_led_since(epoch),
-            ZabRole::Candidate(candidate) => candidate.renewed_epochs().is_some_and(|epochs| epochs.contains(&epoch)),
+            ZabRole::Candidate(candidate) => candidate
+                .renewed_epochs()
+                .is_some_and(|epochs| epochs.contains(&epoch)),
             ZabRole::Looking(_) | ZabRole::Follower(_) | ZabRole::Repairing(_) => false,
         }
     }
 
     pub(super) fn assert_invariants(&self, cx: &ZabContext) {
-        assert!(cx.log.next_queued().is_none() || self.follower().is_some(), "only a follower queues batches");
-        assert!(cx.conflict.is_none() || matches!(self, ZabRole::Looking(_)), "a server with a conflicting history takes no role");
+        assert!(
+            cx.log.next_queued().is_none() || self.follower().is_some(),
+            "only a follower queues batches"
+        );
+        assert!(
+            cx.conflict.is_none() || matches!(self, ZabRole::Looking(_)),
+            "a server with a conflicting history takes no role"
+        );
         match self {
             ZabRole::Candidate(candidate) => candidate.assert_invariants(cx),
             ZabRole::Leader(leader) => leader.assert_invariants(cx),
             ZabRole::Follower(follower) => follower.assert_invariants(cx),
-            ZabRole::Repairing(_) => assert!(cx.is_disk_idle(), "nothing is appended to a log under repair"),
+            ZabRole::Repairing(_) => assert!(
+                cx.is_disk_idle(),
+                "nothing is appended to a log under repair"
+            ),
             ZabRole::Looking(_) => {}
         }
     }
 
     // ---- inputs
 
-    pub(super) fn note_sign_of_life(&mut self, cx: &mut ZabContext, peer: u16, message: &PeerMessage<'_>) {
+    pub(super) fn note_sign_of_life(
+        &mut self,
+        cx: &mut ZabContext,
+        peer: u16,
+        message: &PeerMessage<'_>,
+    ) {
         match self {
             ZabRole::Leader(leader) if is_sign_of_life(message) => leader.on_sign_of_life(cx, peer),
-            ZabRole::Follower(follower) if is_sign_of_life(message) || follower.is_repeated_invitation(message) => {
+            ZabRole::Follower(follower)
+                if is_sign_of_life(message) || follower.is_repeated_invitation(message) =>
+            {
                 follower.on_sign_of_life(cx, peer)
             }
             _ => {}
         }
     }
 
-    /// Passes a message to the current role. A role ignores messages that are meant for another one.
+    /// Passes a message to the current role. A role ignores messages that are meant for another
+    /// one.
     pub(super) fn on_message(&mut self, cx: &mut ZabContext, peer: u16, message: PeerMessage<'_>) {
         let next = match self {
             ZabRole::Leader(leader) => return leader.on_message(cx, peer, &message),
@@ -198,10 +248,14 @@ impl ZabRole {
         match next {
             None => {}
             Some(NextRole::Looking(delay, cause)) => self.become_looking(cx, delay, cause),
-            Some(NextRole::Candidate(campaign)) => *self = ZabRole::Candidate(CandidateState::start(cx, campaign)),
-            Some(NextRole::Leader { epoch, first, votes }) => {
-                *self = ZabRole::Leader(Box::new(LeaderState::start(cx, epoch, first, &votes)))
+            Some(NextRole::Candidate(campaign)) => {
+                *self = ZabRole::Candidate(CandidateState::start(cx, campaign))
             }
+            Some(NextRole::Leader {
+                epoch,
+                first,
+                votes,
+            }) => *self = ZabRole::Leader(Box::new(LeaderState::start(cx, epoch, first, &votes))),
             Some(NextRole::Stopped { leader, conflict }) => {
                 self.become_looking(cx, PreVoteDelay::Forever, Cause::HistoryConflict);
                 cx.conflict = Some(conflict);
@@ -210,13 +264,26 @@ impl ZabRole {
         }
     }
 
-    /// Gives up the current role. A server with a full disk waits an extra election timeout, so that the others go first.
-    pub(super) fn become_looking(&mut self, cx: &mut ZabContext, delay: PreVoteDelay, cause: Cause) {
-        let (timeout_ms, successor) = (cx.timeouts.response_ms(cx.now_ms), self.leader().and_then(|leader| leader.best_successor(cx)));
+    /// Gives up the current role. A server with a full disk waits an extra election timeout, so
+    /// that the others go first.
+    pub(super) fn become_looking(
+        &mut self,
+        cx: &mut ZabContext,
+        delay: PreVoteDelay,
+        cause: Cause,
+    ) {
+        let (timeout_ms, successor) = (
+            cx.timeouts.response_ms(cx.now_ms),
+            self.leader().and_then(|leader| leader.best_successor(cx)),
+        );
         let delay_ms = match (delay, successor) {
             (PreVoteDelay::Successor(first), _) if first == cx.me() => 0,
-            (PreVoteDelay::Successor(first), _) | (PreVoteDelay::Ranked, Some(first)) => cx.timeouts.pre_vote_lease_ms(first, cx.now_ms),
-            (PreVoteDelay::Ranked, None) => cx.campaign_delay_ms(self.follower().map(|follower| follower.leader)),
+            (PreVoteDelay::Successor(first), _) | (PreVoteDelay::Ranked, Some(first)) => {
+                cx.timeouts.pre_vote_lease_ms(first, cx.now_ms)
+            }
+            (PreVoteDelay::Ranked, None) => {
+                cx.campaign_delay_ms(self.follower().map(|follower| follower.leader))
+            }
             (PreVoteDelay::Random, _) => cx.random_below(timeout_ms),
             (PreVoteDelay::Forever, _) => u64::MAX,
         };
@@ -230,14 +297,23 @@ impl ZabRole {
         }
         if self.led_epoch().is_some() {
             // Include followers that have not seen the last renewal yet.
-            cx.outbox.broadcast(&PeerMessage::StepDown { heir: encode_optional_id(successor) }, |_| true);
+            cx.outbox.broadcast(
+                &PeerMessage::StepDown {
+                    heir: encode_optional_id(successor),
+                },
+                |_| true,
+            );
             cx.outbox.push(ZabEffect::Change(RoleChange::Lost));
         }
-        *self = ZabRole::Looking(LookingState::new(delay_ms.saturating_add(cx.now_ms + if cx.full { timeout_ms } else { 0 })));
-        cx.transitions.record(RoleStatus::Looking, cx.disk.promise().epoch, cause);
+        *self = ZabRole::Looking(LookingState::new(
+            delay_ms.saturating_add(cx.now_ms + if cx.full { timeout_ms } else { 0 }),
+        ));
+        cx.transitions
+            .record(RoleStatus::Looking, cx.disk.promise().epoch, cause);
     }
 
-    /// Accepts the vote request or the invitation of `leader`. An epoch renewal does not disconnect clients.
+    /// Accepts the vote request or the invitation of `leader`. An epoch renewal does not disconnect
+    /// clients.
     pub(super) fn become_follower(&mut self, cx: &mut ZabContext, leader: u16, call: EpochCall) {
         if !self.follows(leader) && !matches!(self, ZabRole::Looking(_)) {
             self.become_looking(cx, PreVoteDelay::Ranked, Cause::Superseded(leader));

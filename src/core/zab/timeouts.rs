@@ -1,8 +1,10 @@
 //! Timeouts that follow the measured speed of the network and the disk.
 //!
-//! The configured election timeout is the minimum, and applies on a healthy network. Round trips, late heartbeats, slow fsyncs and failed
-//! attempts raise the timeouts, up to `syncLimit` for silence and `initLimit` for a campaign. Measurements decay, so the timeouts shrink
-//! again. No safety property depends on any of them: there are no leases, and a `sync` is confirmed by a quorum.
+//! The configured election timeout is the minimum, and applies on a healthy network. Round trips,
+//! late heartbeats, slow fsyncs and failed attempts raise the timeouts, up to `syncLimit` for
+//! silence and `initLimit` for a campaign. Measurements decay, so the timeouts shrink again. No
+//! safety property depends on any of them: there are no leases, and a `sync` is confirmed by a
+//! quorum.
 
 use super::ZabConfig;
 use falconer_wire::mutant;
@@ -10,10 +12,12 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// A timeout allows for this many times the measured delay.
 const DELAY_FACTOR: u64 = 3;
-/// A write may wait for a durability mark and a segment header, and a promise for an earlier superblock write.
+/// A write may wait for a durability mark and a segment header, and a promise for an earlier
+/// superblock write.
 const WRITES_IN_A_ROW: u64 = 4;
-/// How many times faster the followers' disks must be than the leader's to justify an election. Equal disks can differ by this much,
-/// because a commit is measured only when the followers are first.
+/// How many times faster the followers' disks must be than the leader's to justify an election.
+/// Equal disks can differ by this much, because a commit is measured only when the followers are
+/// first.
 const FASTER_DISK_FACTOR: u64 = 2;
 /// A measurement loses half its weight in this many configured election timeouts.
 const HALF_LIFE_TIMEOUTS: u64 = 16;
@@ -34,12 +38,16 @@ impl Decaying {
 
     fn raise(&mut self, ms: u64, now_ms: u64, half_life_ms: u64) {
         if ms >= self.get(now_ms, half_life_ms) {
-            *self = Decaying { ms, measured_ms: now_ms };
+            *self = Decaying {
+                ms,
+                measured_ms: now_ms,
+            };
         }
     }
 }
 
-/// Whose silence a timeout applies to. The two are measured separately, so a leader that was partitioned is a prompt follower afterwards.
+/// Whose silence a timeout applies to. The two are measured separately, so a leader that was
+/// partitioned is a prompt follower afterwards.
 #[derive(Clone, Copy)]
 pub(super) enum Silence {
     /// A follower waits for its leader or relay.
@@ -56,7 +64,8 @@ pub(super) struct Timeouts {
     sync_limit_ms: u64,
     init_limit_ms: u64,
     half_life_ms: u64,
-    /// The latest round trip to each connected peer. A backlog of responses after an outage therefore leaves no trace.
+    /// The latest round trip to each connected peer. A backlog of responses after an outage
+    /// therefore leaves no trace.
     round_trips: BTreeMap<u16, Decaying>,
     /// Unanswered pre-votes, oldest first: peer, round and send time.
     pre_votes: VecDeque<(u16, u64, u64)>,
@@ -92,7 +101,13 @@ impl Timeouts {
 
     pub(super) fn on_round_trip(&mut self, peer: u16, sent_ms: u64, now_ms: u64) {
         if !mutant!(IgnoresRoundTrips) {
-            self.round_trips.insert(peer, Decaying { ms: now_ms.saturating_sub(sent_ms), measured_ms: now_ms });
+            self.round_trips.insert(
+                peer,
+                Decaying {
+                    ms: now_ms.saturating_sub(sent_ms),
+                    measured_ms: now_ms,
+                },
+            );
         }
     }
 
@@ -105,9 +120,19 @@ impl Timeouts {
 
     /// Measures the round trip of a pre-vote, even if its round has ended.
     pub(super) fn on_pre_vote_reply(&mut self, peer: u16, round: u64, now_ms: u64) {
-        let Some(index) = self.pre_votes.iter().position(|sent| (sent.0, sent.1) == (peer, round)) else { return };
-        let (_, _, sent_ms) = self.pre_votes.remove(index).expect("the index was just found");
-        self.pre_votes.retain(|sent| sent.0 != peer || sent.2 >= sent_ms);
+        let Some(index) = self
+            .pre_votes
+            .iter()
+            .position(|sent| (sent.0, sent.1) == (peer, round))
+        else {
+            return;
+        };
+        let (_, _, sent_ms) = self
+            .pre_votes
+            .remove(index)
+            .expect("the index was just found");
+        self.pre_votes
+            .retain(|sent| sent.0 != peer || sent.2 >= sent_ms);
         self.on_round_trip(peer, sent_ms, now_ms);
     }
 
@@ -118,12 +143,18 @@ impl Timeouts {
 
     /// Records a silence that has ended.
     pub(super) fn on_silence(&mut self, of: Silence, silent_ms: u64, now_ms: u64) {
-        self.lateness[of as usize].raise(silent_ms.saturating_sub(self.heartbeat_ms), now_ms, self.half_life_ms);
+        self.lateness[of as usize].raise(
+            silent_ms.saturating_sub(self.heartbeat_ms),
+            now_ms,
+            self.half_life_ms,
+        );
     }
 
     /// Doubles a timeout that has expired, as far as the limit allows.
     pub(super) fn back_off(&mut self, of: Silence, expired_ms: u64, now_ms: u64) {
-        let lateness_ms = (2 * expired_ms).saturating_sub(self.heartbeat_ms).div_ceil(DELAY_FACTOR);
+        let lateness_ms = (2 * expired_ms)
+            .saturating_sub(self.heartbeat_ms)
+            .div_ceil(DELAY_FACTOR);
         self.lateness[of as usize].raise(lateness_ms, now_ms, self.half_life_ms);
     }
 
@@ -154,18 +185,27 @@ impl Timeouts {
 
     /// Whether `peer` has yet to answer a pre-vote of `round`.
     pub(super) fn awaits_pre_vote_reply(&self, peer: u16, round: u64) -> bool {
-        self.pre_votes.iter().any(|sent| (sent.0, sent.1) == (peer, round))
+        self.pre_votes
+            .iter()
+            .any(|sent| (sent.0, sent.1) == (peer, round))
     }
 
     fn round_trip_ms(&self, peer: u16, now_ms: u64) -> u64 {
-        self.round_trips.get(&peer).map_or(0, |trip| trip.get(now_ms, self.half_life_ms))
+        self.round_trips
+            .get(&peer)
+            .map_or(0, |trip| trip.get(now_ms, self.half_life_ms))
     }
 
     fn slowest_round_trip_ms(&self, now_ms: u64) -> u64 {
-        self.round_trips.values().map(|trip| trip.get(now_ms, self.half_life_ms)).max().unwrap_or(0)
+        self.round_trips
+            .values()
+            .map(|trip| trip.get(now_ms, self.half_life_ms))
+            .max()
+            .unwrap_or(0)
     }
 
-    /// Returns the duration of a disk write. A single slow one does not count, since an idle server would keep it indefinitely.
+    /// Returns the duration of a disk write. A single slow one does not count, since an idle server
+    /// would keep it indefinitely.
     fn disk_ms(&self) -> u64 {
         self.writes_ms.into_iter().flatten().min().unwrap_or(0)
     }
@@ -178,13 +218,23 @@ impl Timeouts {
 
     /// Returns how long `peer` may be silent.
     pub(super) fn silence_ms(&self, of: Silence, peer: u16, now_ms: u64) -> u64 {
-        self.allowing_for(self.lateness[of as usize].get(now_ms, self.half_life_ms).max(self.round_trip_ms(peer, now_ms)))
+        self.allowing_for(
+            self.lateness[of as usize]
+                .get(now_ms, self.half_life_ms)
+                .max(self.round_trip_ms(peer, now_ms)),
+        )
     }
 
     /// Returns the longest time for which any peer may be silent.
     pub(super) fn longest_silence_ms(&self, now_ms: u64) -> u64 {
-        let lateness = self.lateness.map(|lateness| lateness.get(now_ms, self.half_life_ms));
-        self.allowing_for(lateness.into_iter().fold(self.slowest_round_trip_ms(now_ms), u64::max))
+        let lateness = self
+            .lateness
+            .map(|lateness| lateness.get(now_ms, self.half_life_ms));
+        self.allowing_for(
+            lateness
+                .into_iter()
+                .fold(self.slowest_round_trip_ms(now_ms), u64::max),
+        )
     }
 
     /// Returns how long to wait for responses that need no disk write.
@@ -194,21 +244,27 @@ impl Timeouts {
 
     /// Returns how long to wait for a write to become durable on the other servers.
     pub(super) fn write_ms(&self, now_ms: u64) -> u64 {
-        let disks_ms = self.disk_ms().max(self.commit.get(now_ms, self.half_life_ms));
+        let disks_ms = self
+            .disk_ms()
+            .max(self.commit.get(now_ms, self.half_life_ms));
         (self.response_ms(now_ms) + WRITES_IN_A_ROW * disks_ms).min(self.sync_limit_ms)
     }
 
-    /// Returns how long `peer` may need, after its pre-vote was granted, to persist its promise and request the vote.
+    /// Returns how long `peer` may need, after its pre-vote was granted, to persist its promise and
+    /// request the vote.
     pub(super) fn pre_vote_lease_ms(&self, peer: u16, now_ms: u64) -> u64 {
-        (self.heartbeat_ms + self.round_trip_ms(peer, now_ms) + WRITES_IN_A_ROW * self.disk_ms()).min(self.sync_limit_ms)
+        (self.heartbeat_ms + self.round_trip_ms(peer, now_ms) + WRITES_IN_A_ROW * self.disk_ms())
+            .min(self.sync_limit_ms)
     }
 
-    /// Returns how long a candidate waits for votes. The voters' disks may be slower than its own, so each failure doubles the time.
+    /// Returns how long a candidate waits for votes. The voters' disks may be slower than its own,
+    /// so each failure doubles the time.
     pub(super) fn campaign_ms(&self, now_ms: u64) -> u64 {
         if mutant!(CampaignsNeverBackOff) {
             return 2 * self.minimum_ms;
         }
-        ((2 * self.response_ms(now_ms) + WRITES_IN_A_ROW * self.disk_ms()) << self.failed_campaigns).min(self.init_limit_ms)
+        ((2 * self.response_ms(now_ms) + WRITES_IN_A_ROW * self.disk_ms()) << self.failed_campaigns)
+            .min(self.init_limit_ms)
     }
 
     /// Returns how long a leader that renews its epoch may wait for its own promise.
@@ -216,14 +272,20 @@ impl Timeouts {
         (2 * self.write_ms(now_ms)).max(self.disk_stall_ms)
     }
 
-    /// Returns how long a leader's write may wait for its own disk. Another leader helps only if the other disks are much faster, so the
-    /// limit grows with the time that they take. `is_committed`: they already have that write.
+    /// Returns how long a leader's write may wait for its own disk. Another leader helps only if
+    /// the other disks are much faster, so the limit grows with the time that they take.
+    /// `is_committed`: they already have that write.
     pub(super) fn disk_stall_ms(&self, is_committed: bool, now_ms: u64) -> u64 {
         let limit_ms = self.sync_limit_ms.max(self.disk_stall_ms);
-        let factor = if mutant!(FastCommitDeposesLeader) { 1 } else { FASTER_DISK_FACTOR };
+        let factor = if mutant!(FastCommitDeposesLeader) {
+            1
+        } else {
+            FASTER_DISK_FACTOR
+        };
         match is_committed {
             _ if mutant!(SlowDisksDeposeLeader) => self.disk_stall_ms,
-            true => (factor * WRITES_IN_A_ROW * self.commit.get(now_ms, self.half_life_ms)).clamp(self.disk_stall_ms, limit_ms),
+            true => (factor * WRITES_IN_A_ROW * self.commit.get(now_ms, self.half_life_ms))
+                .clamp(self.disk_stall_ms, limit_ms),
             false => limit_ms,
         }
     }
@@ -243,14 +305,24 @@ mod tests {
         let mut timeouts = defaults();
         timeouts.on_round_trip(2, 0, 20);
         timeouts.on_silence(Silence::Source, 120, 20);
-        assert_eq!((timeouts.silence_ms(Silence::Source, 2, 20), timeouts.campaign_ms(20)), (300, 600));
+        assert_eq!(
+            (
+                timeouts.silence_ms(Silence::Source, 2, 20),
+                timeouts.campaign_ms(20)
+            ),
+            (300, 600)
+        );
     }
 
     #[test]
     fn a_timeout_backs_off_to_the_sync_limit_and_shrinks_again() {
         let mut timeouts = defaults();
         let doubled = [(); 7].map(|()| {
-            timeouts.back_off(Silence::Source, timeouts.silence_ms(Silence::Source, 2, 0), 0);
+            timeouts.back_off(
+                Silence::Source,
+                timeouts.silence_ms(Silence::Source, 2, 0),
+                0,
+            );
             timeouts.silence_ms(Silence::Source, 2, 0) / 100
         });
         assert_eq!(doubled, [6, 12, 24, 48, 96, 100, 100]);

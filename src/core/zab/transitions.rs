@@ -44,13 +44,15 @@ pub(super) enum Cause {
 }
 
 impl Cause {
-    /// Whether a follower that gives up its leader for this reason must assume that the leader has crashed or hangs. A leader that stops
-    /// in an orderly way steps down first.
+    /// Whether a follower that gives up its leader for this reason must assume that the leader has
+    /// crashed or hangs. A leader that stops in an orderly way steps down first.
     pub(super) fn is_leader_failure(self) -> bool {
         match self {
             Cause::LeaderLinkClosed(_) => true,
             // The other followers may have noticed the silence first.
-            Cause::LeaderSilent { .. } | Cause::Superseded(_) => !falconer_wire::mutant!(CountsOnlyClosedLinks),
+            Cause::LeaderSilent { .. } | Cause::Superseded(_) => {
+                !falconer_wire::mutant!(CountsOnlyClosedLinks)
+            }
             _ => false,
         }
     }
@@ -61,22 +63,38 @@ impl fmt::Display for Cause {
         match *self {
             Cause::Started => write!(f, "this server has started"),
             Cause::Stopping => write!(f, "this server is stopping"),
-            Cause::HistoryConflict => write!(f, "the leader lacks writes that this server has committed"),
+            Cause::HistoryConflict => {
+                write!(f, "the leader lacks writes that this server has committed")
+            }
             Cause::LeaderLinkClosed(leader) => write!(f, "the link to leader {leader} closed"),
-            Cause::LeaderSilent { leader, silent_ms } => write!(f, "leader {leader} was silent for {silent_ms} ms"),
+            Cause::LeaderSilent { leader, silent_ms } => {
+                write!(f, "leader {leader} was silent for {silent_ms} ms")
+            }
             Cause::LeaderSteppedDown(leader) => write!(f, "leader {leader} stepped down"),
             Cause::Superseded(peer) => write!(f, "server {peer} announced a newer leadership"),
             Cause::PreVotesGranted => write!(f, "a quorum has no leader"),
             Cause::Renewal => write!(f, "the leader renews its epoch"),
             Cause::VotesGranted => write!(f, "a quorum voted for this server"),
-            Cause::VotesRejected => write!(f, "voters have promised the epoch to another candidate"),
-            Cause::CampaignTimedOut { after_ms } => write!(f, "no quorum voted within {after_ms} ms"),
+            Cause::VotesRejected => {
+                write!(f, "voters have promised the epoch to another candidate")
+            }
+            Cause::CampaignTimedOut { after_ms } => {
+                write!(f, "no quorum voted within {after_ms} ms")
+            }
             Cause::Voted => write!(f, "this server voted for the candidate"),
             Cause::Invited => write!(f, "this server found an established leader"),
             Cause::FirstRecordCommitted => write!(f, "the first record of the epoch is committed"),
-            Cause::QuorumSilent { silent_ms } => write!(f, "no contact with a quorum within the timeout of {silent_ms} ms"),
-            Cause::DiskLags { lag_ms, bytes } => write!(f, "the local disk lags by {lag_ms} ms and {bytes} bytes"),
-            Cause::TransferAfterRemoval => write!(f, "leadership transferred: this server is no longer a voter"),
+            Cause::QuorumSilent { silent_ms } => write!(
+                f,
+                "no contact with a quorum within the timeout of {silent_ms} ms"
+            ),
+            Cause::DiskLags { lag_ms, bytes } => {
+                write!(f, "the local disk lags by {lag_ms} ms and {bytes} bytes")
+            }
+            Cause::TransferAfterRemoval => write!(
+                f,
+                "leadership transferred: this server is no longer a voter"
+            ),
             Cause::TransferTo(server) => write!(f, "leadership transferred to server {server}"),
             Cause::TransferForSpace => write!(f, "leadership transferred: the local disk is full"),
         }
@@ -102,11 +120,21 @@ pub(super) struct Transitions {
 impl Transitions {
     /// Records that the server has just entered a role.
     pub(super) fn record(&mut self, to: RoleStatus, epoch: u32, cause: Cause) {
-        self.push(Transition { to, is_candidate: false, epoch, cause });
+        self.push(Transition {
+            to,
+            is_candidate: false,
+            epoch,
+            cause,
+        });
     }
 
     pub(super) fn record_campaign(&mut self, epoch: u32, cause: Cause) {
-        self.push(Transition { to: RoleStatus::Looking, is_candidate: true, epoch, cause });
+        self.push(Transition {
+            to: RoleStatus::Looking,
+            is_candidate: true,
+            epoch,
+            cause,
+        });
     }
 
     fn push(&mut self, transition: Transition) {
@@ -121,16 +149,32 @@ impl Transitions {
     pub(super) fn log_after(&self, logged: u64) -> u64 {
         let Transitions { recent, count, .. } = self;
         let first = recent.len().saturating_sub((count - logged) as usize);
-        for &Transition { to, is_candidate, epoch, cause } in recent.range(first..) {
+        for &Transition {
+            to,
+            is_candidate,
+            epoch,
+            cause,
+        } in recent.range(first..)
+        {
             match to {
                 RoleStatus::Looking if is_candidate => tracing::info!(epoch, %cause, "campaigning"),
                 RoleStatus::Looking => tracing::info!(%cause, "looking for a leader"),
-                RoleStatus::Following { leader: peer, serving: false } => {
+                RoleStatus::Following {
+                    leader: peer,
+                    serving: false,
+                } => {
                     tracing::info!(peer, epoch, %cause, "synchronizing with the leader")
                 }
-                RoleStatus::Following { leader: peer, serving: true } => tracing::info!(peer, epoch, %cause, "following the leader"),
-                RoleStatus::Leading { established: false, .. } => tracing::info!(epoch, %cause, "elected leader"),
-                RoleStatus::Leading { established: true, .. } => tracing::info!(epoch, %cause, "leading"),
+                RoleStatus::Following {
+                    leader: peer,
+                    serving: true,
+                } => tracing::info!(peer, epoch, %cause, "following the leader"),
+                RoleStatus::Leading {
+                    established: false, ..
+                } => tracing::info!(epoch, %cause, "elected leader"),
+                RoleStatus::Leading {
+                    established: true, ..
+                } => tracing::info!(epoch, %cause, "leading"),
             }
         }
         *count

@@ -1,6 +1,8 @@
-//! Tracks the voters across a reconfiguration (joint consensus). From the time a membership record is appended until it is known to be
-//! committed, every decision needs a quorum of the old membership and a quorum of the new one. Any two quorums therefore intersect,
-//! whichever servers have seen the change. Only one change is in flight: a leader proposes the next only after the last is committed.
+//! Tracks the voters across a reconfiguration (joint consensus). From the time a membership record
+//! is appended until it is known to be committed, every decision needs a quorum of the old
+//! membership and a quorum of the new one. Any two quorums therefore intersect, whichever servers
+//! have seen the change. Only one change is in flight: a leader proposes the next only after the
+//! last is committed.
 
 use super::quorum::{Ensemble, Voter};
 use falconer_wire::batch::Batch;
@@ -23,15 +25,24 @@ pub(super) struct VoterConfig {
     settled: VersionedMembership,
     /// Appended but not known to be committed.
     proposed: Option<VersionedMembership>,
-    /// The last membership record appended, with its addresses. `None` after it is truncated or a snapshot replaces the log.
+    /// The last membership record appended, with its addresses. `None` after it is truncated or a
+    /// snapshot replaces the log.
     pub logged: Option<Members>,
 }
 
 impl From<&Members> for Ensemble {
     fn from(members: &Members) -> Ensemble {
-        let (observers, voters): (Vec<_>, Vec<_>) = members.servers().iter().partition(|server| server.observer);
-        let voter = |server: &&Member| Voter { server: server.id, weight: server.weight, group: server.group };
-        Ensemble::new(voters.iter().map(voter).collect(), observers.iter().map(|server| server.id).collect())
+        let (observers, voters): (Vec<_>, Vec<_>) =
+            members.servers().iter().partition(|server| server.observer);
+        let voter = |server: &&Member| Voter {
+            server: server.id,
+            weight: server.weight,
+            group: server.group,
+        };
+        Ensemble::new(
+            voters.iter().map(voter).collect(),
+            observers.iter().map(|server| server.id).collect(),
+        )
     }
 }
 
@@ -51,20 +62,29 @@ pub(super) fn has_invalid_membership(batch: &Batch) -> bool {
 
 /// Returns the parsed membership if `batch` is a membership record.
 pub fn members_in(batch: &Batch) -> Option<Members> {
-    text_in(batch).map(|text| Members::parse(text).expect("membership is validated before it is appended"))
+    text_in(batch)
+        .map(|text| Members::parse(text).expect("membership is validated before it is appended"))
 }
 
 impl VoterConfig {
     pub(super) fn new(settled: VersionedMembership) -> VoterConfig {
-        VoterConfig { settled, proposed: None, logged: None }
+        VoterConfig {
+            settled,
+            proposed: None,
+            logged: None,
+        }
     }
 
-    /// Handles an appended batch. Its header carries the commit zxid at the time it was proposed, which may commit a pending change.
+    /// Handles an appended batch. Its header carries the commit zxid at the time it was proposed,
+    /// which may commit a pending change.
     pub(super) fn on_append(&mut self, batch: &Batch) {
         self.settle(batch.header().committed);
         if let Some(members) = members_in(batch) {
             falconer_wire::mark!("membership record appended");
-            self.proposed = Some(VersionedMembership { since: batch.position().zxid, ensemble: Ensemble::from(&members) });
+            self.proposed = Some(VersionedMembership {
+                since: batch.position().zxid,
+                ensemble: Ensemble::from(&members),
+            });
             self.logged = Some(members);
         }
     }
@@ -97,7 +117,9 @@ impl VoterConfig {
 
     /// Returns the zxid of the newest known membership.
     pub(super) fn version(&self) -> Zxid {
-        self.proposed.as_ref().map_or(self.settled.since, |list| list.since)
+        self.proposed
+            .as_ref()
+            .map_or(self.settled.since, |list| list.since)
     }
 
     /// Returns the zxid of the committed membership.
@@ -107,7 +129,13 @@ impl VoterConfig {
 
     fn lists(&self) -> impl Iterator<Item = &Ensemble> {
         let only_new = mutant!(NewListAloneCounts) && self.proposed.is_some();
-        [Some(&self.settled).filter(|_| !only_new), self.proposed.as_ref()].into_iter().flatten().map(|list| &list.ensemble)
+        [
+            Some(&self.settled).filter(|_| !only_new),
+            self.proposed.as_ref(),
+        ]
+        .into_iter()
+        .flatten()
+        .map(|list| &list.ensemble)
     }
 
     pub(super) fn is_voter(&self, server: u16) -> bool {
@@ -121,7 +149,11 @@ impl VoterConfig {
 
     /// Returns the observers, sorted by id.
     pub(super) fn observers(&self) -> Vec<u16> {
-        self.settled.ensemble.servers().filter(|server| !self.is_voter(*server)).collect()
+        self.settled
+            .ensemble
+            .servers()
+            .filter(|server| !self.is_voter(*server))
+            .collect()
     }
 
     pub(super) fn is_alone(&self) -> bool {
@@ -133,10 +165,14 @@ impl VoterConfig {
         self.lists().all(|ensemble| ensemble.is_quorum(&has))
     }
 
-    /// Whether the servers that satisfy `has` include, for every quorum, one of its servers other than `own`, as far as there are any.
+    /// Whether the servers that satisfy `has` include, for every quorum, one of its servers other
+    /// than `own`, as far as there are any.
     pub(super) fn overlaps_every_quorum(&self, own: u16, has: impl Fn(u16) -> bool) -> bool {
-        let has_all = |ensemble: &Ensemble| ensemble.voters().all(|server| server == own || has(server));
-        self.lists().all(|ensemble| has_all(ensemble) || !ensemble.is_quorum(|server| server == own || !has(server)))
+        let has_all =
+            |ensemble: &Ensemble| ensemble.voters().all(|server| server == own || has(server));
+        self.lists().all(|ensemble| {
+            has_all(ensemble) || !ensemble.is_quorum(|server| server == own || !has(server))
+        })
     }
 
     /// Returns the voters of both memberships, sorted by id.
@@ -144,14 +180,22 @@ impl VoterConfig {
         self.lists().flat_map(Ensemble::voters).collect()
     }
 
-    /// Whether the log has never named a voter other than `server`, so the configured voters have not been agreed on.
+    /// Whether the log has never named a voter other than `server`, so the configured voters have
+    /// not been agreed on.
     pub(super) fn has_logged_only(&self, server: u16) -> bool {
-        self.settled.since == Zxid::ZERO && self.proposed.as_ref().is_none_or(|list| list.ensemble == Ensemble::alone(server))
+        self.settled.since == Zxid::ZERO
+            && self
+                .proposed
+                .as_ref()
+                .is_none_or(|list| list.ensemble == Ensemble::alone(server))
     }
 
     /// Replaces the configured voters by `server` alone.
     pub(super) fn start_alone(&mut self, server: u16) {
-        assert!(self.has_logged_only(server), "a logged membership changes only by joint consensus");
+        assert!(
+            self.has_logged_only(server),
+            "a logged membership changes only by joint consensus"
+        );
         self.settled.ensemble = Ensemble::alone(server);
     }
 
@@ -160,9 +204,13 @@ impl VoterConfig {
         self.lists().flat_map(Ensemble::voters).all(has)
     }
 
-    /// Returns the highest value that a quorum of each membership has reached, or the default if there is none.
+    /// Returns the highest value that a quorum of each membership has reached, or the default if
+    /// there is none.
     pub(super) fn reached<T: Ord + Copy + Default>(&self, value: impl Fn(u16) -> T) -> T {
-        self.lists().map(|ensemble| ensemble.reached(&value)).min().unwrap_or_default()
+        self.lists()
+            .map(|ensemble| ensemble.reached(&value))
+            .min()
+            .unwrap_or_default()
     }
 }
 
@@ -171,15 +219,26 @@ mod tests {
     use super::*;
 
     fn list(since: u64, voters: std::ops::RangeInclusive<u16>) -> VersionedMembership {
-        VersionedMembership { since: Zxid(since), ensemble: Ensemble::majority(voters, []) }
+        VersionedMembership {
+            since: Zxid(since),
+            ensemble: Ensemble::majority(voters, []),
+        }
     }
 
     #[test]
     fn a_reconfiguration_needs_quorums_of_both_memberships() {
         let mut voters = VoterConfig::new(list(0, 1..=3));
         voters.proposed = Some(list(7, 3..=5));
-        assert!(!voters.is_quorum(|s| s <= 3) && !voters.is_quorum(|s| s >= 3) && voters.is_quorum(|s| s >= 2));
-        assert_eq!(voters.reached(|s| u64::from(s) * 10), 20, "two of 1, 2 and 3 have 20");
+        assert!(
+            !voters.is_quorum(|s| s <= 3)
+                && !voters.is_quorum(|s| s >= 3)
+                && voters.is_quorum(|s| s >= 2)
+        );
+        assert_eq!(
+            voters.reached(|s| u64::from(s) * 10),
+            20,
+            "two of 1, 2 and 3 have 20"
+        );
         assert!(voters.is_voter(1) && voters.is_voter(5) && voters.changes());
         assert!(!voters.settle(Zxid(6)) && voters.settle(Zxid(7)));
         assert!(voters.is_quorum(|s| s >= 4) && !voters.is_voter(1) && !voters.changes());

@@ -1,5 +1,6 @@
-//! Decompression of ZooKeeper snapshots (`snapshot.compression.method`): gzip, and the stream format of the Java snappy library that
-//! ZooKeeper uses. The latter differs from the snappy project's framing format:
+//! Decompression of ZooKeeper snapshots (`snapshot.compression.method`): gzip, and the stream
+//! format of the Java snappy library that ZooKeeper uses. The latter differs from the snappy
+//! project's framing format:
 //!
 //! ```text
 //! header   16   82 'S' 'N' 'A' 'P' 'P' 'Y' 00   version i32   oldest version that can read it i32
@@ -22,12 +23,15 @@ pub enum Compression {
 }
 
 impl Compression {
-    /// Returns the compression of a snapshot that starts with these four bytes, or `None` if they cannot be the start of a snapshot.
+    /// Returns the compression of a snapshot that starts with these four bytes, or `None` if they
+    /// cannot be the start of a snapshot.
     pub fn of_snapshot(start: &[u8]) -> Option<Compression> {
         match start {
             [b'Z', b'K', b'S', b'N', ..] => Some(Compression::None),
             [0x1f, 0x8b, 8, ..] => Some(Compression::Gzip),
-            _ => start.starts_with(&MAGIC[..4]).then_some(Compression::Snappy),
+            _ => start
+                .starts_with(&MAGIC[..4])
+                .then_some(Compression::Snappy),
         }
     }
 
@@ -36,7 +40,12 @@ impl Compression {
         match self {
             Compression::None => Box::new(source),
             Compression::Gzip => Box::new(GzDecoder::new(source)),
-            Compression::Snappy => Box::new(SnappyReader { source, begun: false, block: Vec::new(), at: 0 }),
+            Compression::Snappy => Box::new(SnappyReader {
+                source,
+                begun: false,
+                block: Vec::new(),
+                at: 0,
+            }),
         }
     }
 }
@@ -78,7 +87,9 @@ impl<R: Read> SnappyReader<R> {
         if snap::raw::decompress_len(&packed).map_or(true, |len| len > BLOCK_BYTES_MAX) {
             return Err(bad("malformed snappy block"));
         }
-        self.block = snap::raw::Decoder::new().decompress_vec(&packed).map_err(|_| bad("malformed snappy block"))?;
+        self.block = snap::raw::Decoder::new()
+            .decompress_vec(&packed)
+            .map_err(|_| bad("malformed snappy block"))?;
         Ok(())
     }
 }

@@ -1,4 +1,5 @@
-//! The state of each new server during a switch. It guarantees that the old and the new ensemble never both serve.
+//! The state of each new server during a switch. It guarantees that the old and the new ensemble
+//! never both serve.
 //!
 //! ```text
 //! Free ── begin ──> Bound to one attempt ── seal ──> Sealed: it will serve
@@ -6,12 +7,13 @@
 //!   ├──── release ────┘                                │
 //!   └── release, once the old ensemble may serve ───────┘
 //! ```
-//! The new servers open once a majority of them is sealed. The old servers may restart once so many new servers are free that the rest
-//! cannot form a majority. Both cannot happen: an attempt binds every server, once, before it does anything else, so a server released from
-//! an attempt is never sealed for it.
+//! The new servers open once a majority of them is sealed. The old servers may restart once so many
+//! new servers are free that the rest cannot form a majority. Both cannot happen: an attempt binds
+//! every server, once, before it does anything else, so a server released from an attempt is never
+//! sealed for it.
 //!
-//! Only `Sealed` survives a restart, because sealing makes the data directory valid. A server rejects every request from an attempt that it
-//! is not bound to.
+//! Only `Sealed` survives a restart, because sealing makes the data directory valid. A server
+//! rejects every request from an attempt that it is not bound to.
 
 use serde::{Deserialize, Serialize};
 
@@ -54,7 +56,11 @@ impl CutoverState {
 
     /// Checks that this server is bound to or sealed by `attempt`.
     pub fn serves(self, attempt: i64) -> Result<(), CutoverError> {
-        if self.attempt() == Some(attempt) { Ok(()) } else { Err(CutoverError::Ended) }
+        if self.attempt() == Some(attempt) {
+            Ok(())
+        } else {
+            Err(CutoverError::Ended)
+        }
     }
 
     /// Returns the state to adopt once the data directory has become valid.
@@ -62,10 +68,11 @@ impl CutoverState {
         self.serves(attempt).map(|()| CutoverState::Sealed(attempt))
     }
 
-    /// Releases the server from `attempt` and returns whether it did. A sealed server is released only if `decided`, which means that the
-    /// old ensemble is already allowed to serve.
+    /// Releases the server from `attempt` and returns whether it did. A sealed server is released
+    /// only if `decided`, which means that the old ensemble is already allowed to serve.
     pub fn release(&mut self, attempt: i64, decided: bool) -> bool {
-        let ends = *self == CutoverState::Bound(attempt) || decided && *self == CutoverState::Sealed(attempt);
+        let ends = *self == CutoverState::Bound(attempt)
+            || decided && *self == CutoverState::Sealed(attempt);
         if ends {
             *self = CutoverState::Free;
         }
@@ -85,8 +92,14 @@ pub enum ServingEnsemble {
 impl ServingEnsemble {
     /// Decides from the `states` of the servers that responded, out of `voters` in total.
     pub fn of(voters: usize, states: &[CutoverState]) -> ServingEnsemble {
-        let sealed = states.iter().filter(|state| matches!(state, CutoverState::Sealed(_))).count();
-        let free = states.iter().filter(|state| **state == CutoverState::Free).count();
+        let sealed = states
+            .iter()
+            .filter(|state| matches!(state, CutoverState::Sealed(_)))
+            .count();
+        let free = states
+            .iter()
+            .filter(|state| **state == CutoverState::Free)
+            .count();
         if sealed > voters / 2 {
             ServingEnsemble::New
         } else if voters - free <= voters / 2 {
@@ -111,7 +124,8 @@ mod tests {
         responses: Vec<CutoverState>,
     }
 
-    /// Races a sealing switch against two aborts and server restarts. Returns each coordinator's conclusion about which ensemble may serve.
+    /// Races a sealing switch against two aborts and server restarts. Returns each coordinator's
+    /// conclusion about which ensemble may serve.
     fn race(rng: &mut SimRng, voters: usize) -> [ServingEnsemble; 3] {
         let mut servers = vec![CutoverState::Bound(ATTEMPT); voters];
         let mut coordinators: [TestCoordinator; 3] = Default::default();
@@ -125,9 +139,11 @@ mod tests {
             }
             match index {
                 0 => servers[server] = servers[server].sealed(ATTEMPT).unwrap_or(servers[server]),
-                _ => drop(
-                    servers[server].release(ATTEMPT, ServingEnsemble::of(voters, &coordinators[index].responses) == ServingEnsemble::Old),
-                ),
+                _ => drop(servers[server].release(
+                    ATTEMPT,
+                    ServingEnsemble::of(voters, &coordinators[index].responses)
+                        == ServingEnsemble::Old,
+                )),
             }
             coordinators[index].queried.push(server);
             if !rng.chance(10) {
@@ -142,7 +158,10 @@ mod tests {
         let (mut old, mut new) = (0, 0);
         for seed in 0..20_000 {
             let outcomes = race(&mut SimRng::new(seed), 1 + seed as usize % 5);
-            let (any_old, any_new) = (outcomes[1..].contains(&ServingEnsemble::Old), outcomes[0] == ServingEnsemble::New);
+            let (any_old, any_new) = (
+                outcomes[1..].contains(&ServingEnsemble::Old),
+                outcomes[0] == ServingEnsemble::New,
+            );
             assert!(!(any_old && any_new), "seed {seed}: {outcomes:?}");
             (old, new) = (old + u32::from(any_old), new + u32::from(any_new));
         }
@@ -151,18 +170,34 @@ mod tests {
 
     #[test]
     fn one_ensemble_can_always_serve() {
-        for (voters, sealed) in (1..=7).flat_map(|voters| (0..=voters).map(move |sealed| (voters, sealed))) {
-            let states = [vec![CutoverState::Sealed(ATTEMPT); sealed], vec![CutoverState::Free; voters - sealed]].concat();
-            assert_ne!(ServingEnsemble::of(voters, &states), ServingEnsemble::Unknown, "{sealed} of {voters} are sealed");
+        for (voters, sealed) in
+            (1..=7).flat_map(|voters| (0..=voters).map(move |sealed| (voters, sealed)))
+        {
+            let states = [
+                vec![CutoverState::Sealed(ATTEMPT); sealed],
+                vec![CutoverState::Free; voters - sealed],
+            ]
+            .concat();
+            assert_ne!(
+                ServingEnsemble::of(voters, &states),
+                ServingEnsemble::Unknown,
+                "{sealed} of {voters} are sealed"
+            );
         }
     }
 
     #[test]
     fn an_ended_attempt_never_resumes() {
         let mut state = CutoverState::default();
-        assert_eq!((state.begin(1), state.begin(2)), (Ok(()), Err(CutoverError::Busy)));
+        assert_eq!(
+            (state.begin(1), state.begin(2)),
+            (Ok(()), Err(CutoverError::Busy))
+        );
         assert!(!state.release(2, false) && state.release(1, false));
-        assert_eq!((state.serves(1), state.sealed(1)), (Err(CutoverError::Ended), Err(CutoverError::Ended)));
+        assert_eq!(
+            (state.serves(1), state.sealed(1)),
+            (Err(CutoverError::Ended), Err(CutoverError::Ended))
+        );
         state = CutoverState::Sealed(3);
         assert!(!state.release(3, false) && state.release(3, true));
     }

@@ -1,13 +1,16 @@
-//! ZooKeeper's leader election protocol, as far as needed to direct ZooKeeper servers to a Falconer leader.
+//! ZooKeeper's leader election protocol, as far as needed to direct ZooKeeper servers to a Falconer
+//! leader.
 //!
-//! A ZooKeeper server queries every voter on its election port and follows the leader that a majority reports. Falconer servers take no
-//! part in that election; they only report their own leader.
+//! A ZooKeeper server queries every voter on its election port and follows the leader that a
+//! majority reports. Falconer servers take no part in that election; they only report their own
+//! leader.
 //!
 //! ```text
 //! greeting      version i64 = -65536   server i64   "host:port" of the sender's election port
 //! notification  len i32   state i32   leader i64   zxid i64   round i64   epoch i64   version i32
 //! ```
-//! Of the connections between two servers, only the one opened by the server with the higher id is used.
+//! Of the connections between two servers, only the one opened by the server with the higher id is
+//! used.
 
 use super::ZkReadError;
 use super::input::ZkInput;
@@ -16,7 +19,8 @@ use falconer_wire::zxid::Zxid;
 use std::io::Read;
 
 const VERSION: i64 = -65536;
-/// Version 1 has no membership field. A later version's membership would replace the receiver's own.
+/// Version 1 has no membership field. A later version's membership would replace the receiver's
+/// own.
 const NOTIFICATION_VERSION: i32 = 1;
 /// Maximum size of an address or a notification, including any membership.
 const TEXT_BYTES_MAX: usize = 64 << 10;
@@ -44,10 +48,14 @@ pub struct ElectionGreeting {
 impl ElectionGreeting {
     pub fn read<R: Read>(input: &mut ZkInput<R>) -> Result<ElectionGreeting, ZkReadError> {
         let first = input.i64()?;
-        let server =
-            if first < 0 { input.i64()? } else { return Err(input.damage("unsupported election handshake from before ZooKeeper 3.4.6")) };
+        let server = if first < 0 {
+            input.i64()?
+        } else {
+            return Err(input.damage("unsupported election handshake from before ZooKeeper 3.4.6"));
+        };
         let text = read_text(input)?;
-        let text = String::from_utf8(text).map_err(|_| input.damage("address is not valid UTF-8"))?;
+        let text =
+            String::from_utf8(text).map_err(|_| input.damage("address is not valid UTF-8"))?;
         // A server with several addresses lists them all.
         let address = text.split('|').next().unwrap_or_default().to_owned();
         Ok(ElectionGreeting { server, address })
@@ -79,16 +87,27 @@ fn read_text<R: Read>(input: &mut ZkInput<R>) -> Result<Vec<u8>, ZkReadError> {
 /// Reads a notification and returns whether its sender is looking for a leader.
 pub fn read_notification<R: Read>(input: &mut ZkInput<R>) -> Result<bool, ZkReadError> {
     let frame = read_text(input)?;
-    jute::JuteReader::new(&frame).i32().map(|state| state == LOOKING).map_err(|_| input.damage("notification has no state"))
+    jute::JuteReader::new(&frame)
+        .i32()
+        .map(|state| state == LOOKING)
+        .map_err(|_| input.damage("notification has no state"))
 }
 
 /// Encodes the notification in which server `own` reports `leader`.
 pub fn notification(own: u16, leader: ReportedLeader) -> Vec<u8> {
     let mut frame = Vec::new();
-    jute::write_i32(&mut frame, if leader.server == own { LEADING } else { FOLLOWING });
+    jute::write_i32(
+        &mut frame,
+        if leader.server == own {
+            LEADING
+        } else {
+            FOLLOWING
+        },
+    );
     jute::write_i64(&mut frame, leader.server.into());
     jute::write_i64(&mut frame, Zxid::begin(leader.epoch).into());
-    // Falconer has no election rounds. All its servers must report the same round, so use the epoch.
+    // Falconer has no election rounds. All its servers must report the same round, so use the
+    // epoch.
     jute::write_i64(&mut frame, leader.epoch.into());
     jute::write_i64(&mut frame, leader.epoch.into());
     jute::write_i32(&mut frame, NOTIFICATION_VERSION);
@@ -103,19 +122,45 @@ mod tests {
 
     #[test]
     fn greetings_and_notifications_round_trip() {
-        let greeting = ElectionGreeting { server: 5, address: "127.0.0.1:3888".into() };
+        let greeting = ElectionGreeting {
+            server: 5,
+            address: "127.0.0.1:3888".into(),
+        };
         let bytes = greeting.encode();
         assert_eq!(bytes[..8], [0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0, 0]);
-        assert_eq!(ElectionGreeting::read(&mut ZkInput::new(&bytes[..])), Ok(greeting.clone()));
+        assert_eq!(
+            ElectionGreeting::read(&mut ZkInput::new(&bytes[..])),
+            Ok(greeting.clone())
+        );
         assert!(greeting.awaits_call(6) && !greeting.awaits_call(4));
-        let several = ElectionGreeting { address: "10.0.0.1:3888|10.0.0.2:3888".into(), ..greeting };
-        assert_eq!(ElectionGreeting::read(&mut ZkInput::new(&several.encode()[..])).unwrap().address, "10.0.0.1:3888");
+        let several = ElectionGreeting {
+            address: "10.0.0.1:3888|10.0.0.2:3888".into(),
+            ..greeting
+        };
+        assert_eq!(
+            ElectionGreeting::read(&mut ZkInput::new(&several.encode()[..]))
+                .unwrap()
+                .address,
+            "10.0.0.1:3888"
+        );
         for (own, state) in [(2, LEADING), (3, FOLLOWING)] {
-            let told = notification(own, ReportedLeader { server: 2, epoch: 7 });
-            assert_eq!((told.len(), told[4..8].to_vec()), (44, state.to_be_bytes().to_vec()));
+            let told = notification(
+                own,
+                ReportedLeader {
+                    server: 2,
+                    epoch: 7,
+                },
+            );
+            assert_eq!(
+                (told.len(), told[4..8].to_vec()),
+                (44, state.to_be_bytes().to_vec())
+            );
             assert_eq!(read_notification(&mut ZkInput::new(&told[..])), Ok(false));
         }
-        assert_eq!(read_notification(&mut ZkInput::new(&[0, 0, 0, 4, 0, 0, 0, 0][..])), Ok(true));
+        assert_eq!(
+            read_notification(&mut ZkInput::new(&[0, 0, 0, 4, 0, 0, 0, 0][..])),
+            Ok(true)
+        );
         assert!(read_notification(&mut ZkInput::new(&[0x7f, 0, 0, 0, 0][..])).is_err());
     }
 }

@@ -1,7 +1,8 @@
 //! Encodes Falconer transactions in ZooKeeper's log and replication format, which `txn` decodes.
 //!
-//! A recursive removal becomes a multi of deletes. A transaction without a ZooKeeper equivalent becomes an error transaction, because zxids
-//! must have no gaps. A new epoch or a tree replacement cannot be encoded; the follower then needs a new snapshot.
+//! A recursive removal becomes a multi of deletes. A transaction without a ZooKeeper equivalent
+//! becomes an error transaction, because zxids must have no gaps. A new epoch or a tree replacement
+//! cannot be encoded; the follower then needs a new snapshot.
 
 use super::txn::kind;
 use crate::tree::PERMS_ALL;
@@ -21,33 +22,51 @@ struct ZkTxnRecord {
     record: Vec<u8>,
 }
 
-/// Encodes `txn`, or returns `None` if it cannot be encoded. `deleted` yields the paths of all nodes that it deleted, in order.
-pub fn entry<'d>(txn: &ArchivedTxn<'_>, deleted: impl IntoIterator<Item = &'d str>) -> Option<Vec<u8>> {
+/// Encodes `txn`, or returns `None` if it cannot be encoded. `deleted` yields the paths of all
+/// nodes that it deleted, in order.
+pub fn entry<'d>(
+    txn: &ArchivedTxn<'_>,
+    deleted: impl IntoIterator<Item = &'d str>,
+) -> Option<Vec<u8>> {
     let mut deleted = deleted.into_iter();
     let item = match &txn.op {
-        ArchivedOp::Change(ArchivedChange::Check | ArchivedChange::CreateSkipped { .. } | ArchivedChange::DeleteSkipped) => {
-            ZkTxnRecord::no_op()
+        ArchivedOp::Change(
+            ArchivedChange::Check
+            | ArchivedChange::CreateSkipped { .. }
+            | ArchivedChange::DeleteSkipped,
+        ) => ZkTxnRecord::no_op(),
+        ArchivedOp::Change(change @ ArchivedChange::DeleteTree { .. }) => {
+            ZkTxnRecord::multi(&ZkTxnRecord::of(change, &mut deleted))
         }
-        ArchivedOp::Change(change @ ArchivedChange::DeleteTree { .. }) => ZkTxnRecord::multi(&ZkTxnRecord::of(change, &mut deleted)),
         ArchivedOp::Change(change) => ZkTxnRecord::of(change, &mut deleted).pop()?,
         ArchivedOp::Multi(changes) => {
-            let items: Vec<ZkTxnRecord> = changes.iter().flat_map(|change| ZkTxnRecord::of(change, &mut deleted)).collect();
+            let items: Vec<ZkTxnRecord> = changes
+                .iter()
+                .flat_map(|change| ZkTxnRecord::of(change, &mut deleted))
+                .collect();
             ZkTxnRecord::multi(&items)
         }
         ArchivedOp::Error { code } => ZkTxnRecord::error(code.to_native()),
         ArchivedOp::MultiError { codes } => {
-            let items: Vec<ZkTxnRecord> = codes.iter().map(|code| ZkTxnRecord::error(code.to_native())).collect();
+            let items: Vec<ZkTxnRecord> = codes
+                .iter()
+                .map(|code| ZkTxnRecord::error(code.to_native()))
+                .collect();
             ZkTxnRecord::multi(&items)
         }
         // A client that resumes a session may have negotiated a different timeout.
         ArchivedOp::CreateSession { timeout_ms, .. } | ArchivedOp::AttachSession { timeout_ms } => {
-            ZkTxnRecord { kind: kind::CREATE_SESSION, record: timeout_ms.to_native().to_be_bytes().into() }
+            ZkTxnRecord {
+                kind: kind::CREATE_SESSION,
+                record: timeout_ms.to_native().to_be_bytes().into(),
+            }
         }
         ArchivedOp::CloseSession => ZkTxnRecord::close_session(&mut deleted),
         // ZooKeeper servers keep their own membership.
-        ArchivedOp::Members { .. } | ArchivedOp::MembersSettled | ArchivedOp::Admit { .. } | ArchivedOp::Identify { .. } => {
-            ZkTxnRecord::no_op()
-        }
+        ArchivedOp::Members { .. }
+        | ArchivedOp::MembersSettled
+        | ArchivedOp::Admit { .. }
+        | ArchivedOp::Identify { .. } => ZkTxnRecord::no_op(),
         ArchivedOp::NewEpoch { .. } | ArchivedOp::Replace => return None,
     };
     let mut out = Vec::with_capacity(32 + item.record.len());
@@ -79,7 +98,10 @@ pub fn refusal(entry: &[u8], session: i64, cxid: i32, code: Code) -> Vec<u8> {
 
 impl ZkTxnRecord {
     fn error(code: Code) -> ZkTxnRecord {
-        ZkTxnRecord { kind: kind::ERROR, record: code.0.to_be_bytes().into() }
+        ZkTxnRecord {
+            kind: kind::ERROR,
+            record: code.0.to_be_bytes().into(),
+        }
     }
 
     fn no_op() -> ZkTxnRecord {
@@ -93,7 +115,10 @@ impl ZkTxnRecord {
             jute::write_i32(&mut record, item.kind);
             jute::write_buffer(&mut record, Some(&item.record));
         }
-        ZkTxnRecord { kind: kind::MULTI, record }
+        ZkTxnRecord {
+            kind: kind::MULTI,
+            record,
+        }
     }
 
     fn close_session<'d>(deleted: &mut impl Iterator<Item = &'d str>) -> ZkTxnRecord {
@@ -103,26 +128,49 @@ impl ZkTxnRecord {
             count += 1;
         }
         record[..4].copy_from_slice(&count.to_be_bytes());
-        ZkTxnRecord { kind: kind::CLOSE_SESSION, record }
+        ZkTxnRecord {
+            kind: kind::CLOSE_SESSION,
+            record,
+        }
     }
 
     fn delete(path: &str) -> ZkTxnRecord {
         let mut record = Vec::new();
         jute::write_string(&mut record, path);
-        ZkTxnRecord { kind: kind::DELETE, record }
+        ZkTxnRecord {
+            kind: kind::DELETE,
+            record,
+        }
     }
 
-    /// Encodes a change as operations of a multi, consuming the paths that it deleted from `deleted`.
-    fn of<'d>(change: &ArchivedChange<'_>, deleted: &mut impl Iterator<Item = &'d str>) -> Vec<ZkTxnRecord> {
+    /// Encodes a change as operations of a multi, consuming the paths that it deleted from
+    /// `deleted`.
+    fn of<'d>(
+        change: &ArchivedChange<'_>,
+        deleted: &mut impl Iterator<Item = &'d str>,
+    ) -> Vec<ZkTxnRecord> {
         let mut record = Vec::new();
         let kind = match change {
-            ArchivedChange::Create { path, data, acl, owner, parent_creates, with_stat, .. } => {
+            ArchivedChange::Create {
+                path,
+                data,
+                acl,
+                owner,
+                parent_creates,
+                with_stat,
+                ..
+            } => {
                 jute::write_string(&mut record, path);
                 jute::write_buffer(&mut record, data.as_ref().map(|data| &**data));
                 write_acl(acl, &mut record);
-                let (owner, parent_creates) = (NodeOwner::of(owner.to_native()), parent_creates.to_native() as i32);
+                let (owner, parent_creates) = (
+                    NodeOwner::of(owner.to_native()),
+                    parent_creates.to_native() as i32,
+                );
                 match owner {
-                    NodeOwner::None | NodeOwner::Session(_) => jute::write_bool(&mut record, owner != NodeOwner::None),
+                    NodeOwner::None | NodeOwner::Session(_) => {
+                        jute::write_bool(&mut record, owner != NodeOwner::None)
+                    }
                     NodeOwner::Container | NodeOwner::Ttl(_) => {}
                 }
                 jute::write_i32(&mut record, parent_creates);
@@ -151,20 +199,32 @@ impl ZkTxnRecord {
                 }
                 return items;
             }
-            ArchivedChange::SetData { path, data, version, .. } => {
+            ArchivedChange::SetData {
+                path,
+                data,
+                version,
+                ..
+            } => {
                 jute::write_string(&mut record, path);
                 jute::write_buffer(&mut record, data.as_ref().map(|data| &**data));
                 jute::write_i32(&mut record, version.to_native());
                 kind::SET_DATA
             }
-            ArchivedChange::SetAcl { path, acl, aversion, .. } => {
+            ArchivedChange::SetAcl {
+                path,
+                acl,
+                aversion,
+                ..
+            } => {
                 jute::write_string(&mut record, path);
                 write_acl(acl, &mut record);
                 jute::write_i32(&mut record, aversion.to_native());
                 kind::SET_ACL
             }
             // ZooKeeper ignores the path and version of a check when it applies it.
-            ArchivedChange::Check | ArchivedChange::CreateSkipped { .. } | ArchivedChange::DeleteSkipped => {
+            ArchivedChange::Check
+            | ArchivedChange::CreateSkipped { .. }
+            | ArchivedChange::DeleteSkipped => {
                 jute::write_string(&mut record, "/");
                 jute::write_i32(&mut record, -1);
                 kind::CHECK
@@ -180,7 +240,8 @@ fn write_acl(acl: &ArchivedOption<ArchivedVec<ArchivedAclRef<'_>>>, out: &mut Ve
         return write_entry(out, PERMS_ALL, "world", "anyone");
     };
     jute::write_i32(out, list.len() as i32);
-    list.iter().for_each(|acl| write_entry(out, acl.perms.to_native() as i32, &acl.scheme, &acl.id));
+    list.iter()
+        .for_each(|acl| write_entry(out, acl.perms.to_native() as i32, &acl.scheme, &acl.id));
 }
 
 fn write_entry(out: &mut Vec<u8>, perms: i32, scheme: &str, id: &str) {

@@ -1,7 +1,8 @@
-//! Exports a `TreeView` as a ZooKeeper snapshot, for a file or for sending to a follower. `snapshot` documents the format.
+//! Exports a `TreeView` as a ZooKeeper snapshot, for a file or for sending to a follower.
+//! `snapshot` documents the format.
 //!
-//! Every ZooKeeper since 3.4 can load the result, and it is never fuzzy. The tree digest is omitted, because servers without digests could
-//! not read it and the others compute their own.
+//! Every ZooKeeper since 3.4 can load the result, and it is never fuzzy. The tree digest is
+//! omitted, because servers without digests could not read it and the others compute their own.
 
 use super::records::TreeSummary;
 use super::{FILE_VERSION, password, snapshot};
@@ -37,7 +38,11 @@ impl<W: Write> ChecksummedWriter<W> {
 
 /// Writes a snapshot file and returns a summary of its contents.
 pub fn write_snapshot(view: &TreeView, into: impl Write) -> Result<TreeSummary> {
-    let mut file = ChecksummedWriter { into, sum: Adler32::new(), pending: Vec::new() };
+    let mut file = ChecksummedWriter {
+        into,
+        sum: Adler32::new(),
+        pending: Vec::new(),
+    };
     file.pending.extend(snapshot::MAGIC.to_be_bytes());
     jute::write_i32(&mut file.pending, FILE_VERSION);
     jute::write_i64(&mut file.pending, -1);
@@ -51,14 +56,21 @@ pub fn write_snapshot(view: &TreeView, into: impl Write) -> Result<TreeSummary> 
 
 /// Writes the tree as a leader streams it, the format that [`super::read_streamed`] reads.
 pub fn write_streamed(view: &TreeView, into: impl Write) -> Result<()> {
-    let mut stream = ChecksummedWriter { into, sum: Adler32::new(), pending: Vec::new() };
+    let mut stream = ChecksummedWriter {
+        into,
+        sum: Adler32::new(),
+        pending: Vec::new(),
+    };
     write_contents(view, &mut stream)?;
     jute::write_string(&mut stream.pending, snapshot::STREAM_END);
     stream.flush()
 }
 
 /// Writes the sessions, ACLs and nodes: everything between the header and the checksum.
-fn write_contents(view: &TreeView, file: &mut ChecksummedWriter<impl Write>) -> Result<TreeSummary> {
+fn write_contents(
+    view: &TreeView,
+    file: &mut ChecksummedWriter<impl Write>,
+) -> Result<TreeSummary> {
     let mut contents = TreeSummary::default();
     let out = &mut file.pending;
     jute::write_i32(out, view.session_count() as i32);
@@ -72,7 +84,11 @@ fn write_contents(view: &TreeView, file: &mut ChecksummedWriter<impl Write>) -> 
     walk(view, |path, node| {
         write_node(path, &node, &mut file.pending);
         contents.count(node.owner(), node.data_bytes());
-        if file.pending.len() > CHUNK_BYTES { file.flush() } else { Ok(()) }
+        if file.pending.len() > CHUNK_BYTES {
+            file.flush()
+        } else {
+            Ok(())
+        }
     })?;
     jute::write_string(&mut file.pending, path::ROOT);
     file.flush()?;
@@ -80,17 +96,31 @@ fn write_contents(view: &TreeView, file: &mut ChecksummedWriter<impl Write>) -> 
 }
 
 /// Visits every node, parents before their children.
-fn walk<'s>(view: &'s TreeView, mut visit: impl FnMut(&str, NodeRef<'s>) -> Result<()>) -> Result<()> {
-    let mut waiting: Vec<(String, NodeRef<'s>)> = view.find(path::ROOT).into_iter().map(|root| (String::new(), root)).collect();
+fn walk<'s>(
+    view: &'s TreeView,
+    mut visit: impl FnMut(&str, NodeRef<'s>) -> Result<()>,
+) -> Result<()> {
+    let mut waiting: Vec<(String, NodeRef<'s>)> = view
+        .find(path::ROOT)
+        .into_iter()
+        .map(|root| (String::new(), root))
+        .collect();
     while let Some((path, node)) = waiting.pop() {
         visit(&path, node)?;
-        waiting.extend(node.child_nodes().map(|child| (format!("{path}/{}", child.name()), child)));
+        waiting.extend(
+            node.child_nodes()
+                .map(|child| (format!("{path}/{}", child.name()), child)),
+        );
     }
     Ok(())
 }
 
 fn acl_number(id: AclId) -> i64 {
-    if id == AclId::OPEN { -1 } else { i64::from(id.0) }
+    if id == AclId::OPEN {
+        -1
+    } else {
+        i64::from(id.0)
+    }
 }
 
 fn write_acls(view: &TreeView, out: &mut Vec<u8>) {

@@ -1,5 +1,5 @@
-//! Classifies the files in a ZooKeeper `version-2` directory by name. A snapshot's name gives the zxid that it covers, and a log's name
-//! gives its first zxid.
+//! Classifies the files in a ZooKeeper `version-2` directory by name. A snapshot's name gives the
+//! zxid that it covers, and a log's name gives its first zxid.
 
 use super::compressed::Compression;
 use falconer_wire::zxid::Zxid;
@@ -36,7 +36,11 @@ impl ZkDataFiles {
         let mut files = ZkDataFiles::default();
         for name in names {
             if let Some((zxid, compression)) = snapshot(&name) {
-                files.snapshots.push(SnapshotName { name, zxid, compression });
+                files.snapshots.push(SnapshotName {
+                    name,
+                    zxid,
+                    compression,
+                });
             } else if let Some(first) = name.strip_prefix("log.").and_then(hex) {
                 files.logs.push(LogName { name, first });
             }
@@ -52,7 +56,9 @@ impl ZkDataFiles {
 
     /// Returns the logs that may contain transactions after `zxid`.
     pub fn logs_after(&self, zxid: Zxid) -> &[LogName] {
-        let behind = self.logs.partition_point(|log| log.first <= zxid || log.first == zxid.next());
+        let behind = self
+            .logs
+            .partition_point(|log| log.first <= zxid || log.first == zxid.next());
         &self.logs[behind.saturating_sub(1)..]
     }
 }
@@ -91,12 +97,35 @@ mod tests {
             "log.b",
         ];
         let files = ZkDataFiles::among(names.map(String::from));
-        let snapshots: Vec<_> = files.snapshots.iter().map(|s| (s.zxid.0, s.compression)).collect();
-        assert_eq!(snapshots, [(0, Compression::Gzip), (0xa, Compression::Snappy), (0x1_0000_0001, Compression::None)]);
-        let after = |zxid| files.logs_after(Zxid(zxid)).iter().map(|log| log.first.0).collect::<Vec<_>>();
+        let snapshots: Vec<_> = files
+            .snapshots
+            .iter()
+            .map(|s| (s.zxid.0, s.compression))
+            .collect();
+        assert_eq!(
+            snapshots,
+            [
+                (0, Compression::Gzip),
+                (0xa, Compression::Snappy),
+                (0x1_0000_0001, Compression::None)
+            ]
+        );
+        let after = |zxid| {
+            files
+                .logs_after(Zxid(zxid))
+                .iter()
+                .map(|log| log.first.0)
+                .collect::<Vec<_>>()
+        };
         assert_eq!(
             (after(0), after(7), after(8), after(0xa), after(u64::MAX)),
-            (vec![1, 9, 0xb], vec![1, 9, 0xb], vec![9, 0xb], vec![0xb], vec![0xb])
+            (
+                vec![1, 9, 0xb],
+                vec![1, 9, 0xb],
+                vec![9, 0xb],
+                vec![0xb],
+                vec![0xb]
+            )
         );
     }
 }

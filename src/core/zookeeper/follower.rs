@@ -1,20 +1,21 @@
-//! Follows the leader of a running ZooKeeper ensemble as a non-voting server. It keeps a copy of the tree and detects the barrier after
-//! which that ensemble can no longer commit.
+//! Follows the leader of a running ZooKeeper ensemble as a non-voting server. It keeps a copy of
+//! the tree and detects the barrier after which that ensemble can no longer commit.
 //!
 //! ```text
 //! dial ──> greeting ── LEADERINFO ──> catching up: DIFF or SNAP, proposals ── NEWLEADER, UPTODATE ──> following
 //!   ^                                                                                                    │
 //!   └──────────── the link closes for any reason: all uncommitted proposals are dropped <────────────────┘
 //! ```
-//! A proposal is applied when its commit arrives. If ZooKeeper sends a tree digest, it must then match the local one. A leader of an earlier
-//! epoch is rejected.
+//! A proposal is applied when its commit arrives. If ZooKeeper sends a tree digest, it must then
+//! match the local one. A leader of an earlier epoch is rejected.
 //!
 //! A switch starts with a checkpoint, so that the tree is on disk before writes pause:
 //!
 //! ```text
 //! expected ── its marker commits ──> reached: the caller writes the tree ── start_log ──> logging: transactions become batches
 //! ```
-//! The marker has the same zxid on every server. A checkpoint lasts only as long as its link, so it never spans two epochs.
+//! The marker has the same zxid on every server. A checkpoint lasts only as long as its link, so it
+//! never spans two epochs.
 
 use super::convert::ZkTxnConverter;
 use super::history::{DigestStatus, ImportWarning, ZkHistory, ZkLoadError, ZkReplay};
@@ -57,7 +58,8 @@ pub enum ZkLinkError {
 }
 
 impl ZkLinkError {
-    /// Returns whether the local tree has diverged from the ensemble's. That needs a new snapshot, not just a reconnect.
+    /// Returns whether the local tree has diverged from the ensemble's. That needs a new snapshot,
+    /// not just a reconnect.
     pub fn needs_new_copy(&self) -> bool {
         matches!(self, ZkLinkError::Fork | ZkLinkError::Differs(_))
     }
@@ -65,7 +67,10 @@ impl ZkLinkError {
 
 impl From<Malformed> for ZkLinkError {
     fn from(_: Malformed) -> ZkLinkError {
-        ZkLinkError::Damage(ZkReadError { offset: 0, fault: ZkReadErrorKind::Wrong("malformed transaction") })
+        ZkLinkError::Damage(ZkReadError {
+            offset: 0,
+            fault: ZkReadErrorKind::Wrong("malformed transaction"),
+        })
     }
 }
 
@@ -79,18 +84,21 @@ pub enum ZkLinkPhase {
     Following,
 }
 
-/// A marker request that probes the old ensemble without changing it. It deletes a node for a nonexistent session and is rejected.
-/// ZooKeeper proposes every rejection as a transaction, and commits it if there is still a quorum.
+/// A marker request that probes the old ensemble without changing it. It deletes a node for a
+/// nonexistent session and is rejected. ZooKeeper proposes every rejection as a transaction, and
+/// commits it if there is still a quorum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum TakeoverMarker {
     /// A marker whose commit proves that a quorum follows this leader.
     Proof,
-    /// A marker whose proposal ends the history, provided the quorum was already lost when it was sent.
+    /// A marker whose proposal ends the history, provided the quorum was already lost when it was
+    /// sent.
     Barrier,
 }
 
 impl TakeoverMarker {
-    /// Encodes the request for the leader. `attempt` distinguishes the markers of different switch attempts.
+    /// Encodes the request for the leader. `attempt` distinguishes the markers of different switch
+    /// attempts.
     pub fn request(self, attempt: i64) -> Vec<u8> {
         marker_request(self.cxid(), attempt)
     }
@@ -111,11 +119,18 @@ fn marker_request(cxid: i32, attempt: i64) -> Vec<u8> {
 /// Returns the attempt if `entry` is the transaction of a marker with this cxid.
 fn marker_attempt(entry: &[u8], cxid: i32) -> Result<Option<i64>, Malformed> {
     let mut reader = JuteReader::new(entry);
-    let (session, found, _zxid, _time_ms, kind) = (reader.i64()?, reader.i32()?, reader.i64()?, reader.i64()?, reader.i32()?);
+    let (session, found, _zxid, _time_ms, kind) = (
+        reader.i64()?,
+        reader.i32()?,
+        reader.i64()?,
+        reader.i64()?,
+        reader.i32()?,
+    );
     Ok((found == cxid && kind == kind::ERROR).then_some(session))
 }
 
-/// The end of the old ensemble's history, provided the quorum was already lost when the barrier was sent.
+/// The end of the old ensemble's history, provided the quorum was already lost when the barrier was
+/// sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct TakeoverBarrier {
     pub attempt: i64,
@@ -128,8 +143,8 @@ struct ZkProposal {
     zxid: Zxid,
 }
 
-/// Read access to the tree at one zxid, for slow work on another thread. While a lease exists, the follower keeps acknowledging proposals
-/// but defers applying them.
+/// Read access to the tree at one zxid, for slow work on another thread. While a lease exists, the
+/// follower keeps acknowledging proposals but defers applying them.
 #[derive(Clone)]
 pub struct ZkTreeLease(Arc<ZkReplay>);
 
@@ -181,7 +196,14 @@ impl Default for ZkFollower {
     /// Starts with the tree of a new ZooKeeper server.
     fn default() -> ZkFollower {
         ZkFollower {
-            replay: Arc::new(ZkReplay::new(ZkSnapshot { tree: ZkTree::fresh(), digest: None }, LEADER, Zxid::ZERO)),
+            replay: Arc::new(ZkReplay::new(
+                ZkSnapshot {
+                    tree: ZkTree::fresh(),
+                    digest: None,
+                },
+                LEADER,
+                Zxid::ZERO,
+            )),
             deferred: VecDeque::new(),
             proposals: VecDeque::new(),
             phase: ZkLinkPhase::Apart,
@@ -210,7 +232,9 @@ impl ZkFollower {
 
     /// Returns the last zxid known to be committed.
     pub fn committed(&self) -> Zxid {
-        self.deferred.back().map_or(self.applied(), |last| last.zxid)
+        self.deferred
+            .back()
+            .map_or(self.applied(), |last| last.zxid)
     }
 
     /// Returns the zxid of [`ZkFollower::tree`].
@@ -224,10 +248,15 @@ impl ZkFollower {
         ZkTreeLease(self.replay.clone())
     }
 
-    /// Returns the number of transactions of this epoch that the leader has announced but that are not known to be committed.
+    /// Returns the number of transactions of this epoch that the leader has announced but that are
+    /// not known to be committed.
     pub fn behind(&self) -> u64 {
         let (committed, proposed) = (self.committed(), self.proposed);
-        if committed.epoch() == proposed.epoch() { proposed.since(committed).unwrap_or(0) } else { proposed.counter().into() }
+        if committed.epoch() == proposed.epoch() {
+            proposed.since(committed).unwrap_or(0)
+        } else {
+            proposed.counter().into()
+        }
     }
 
     pub fn checked(&self) -> DigestStatus {
@@ -255,7 +284,8 @@ impl ZkFollower {
 
     // ---- link to the leader
 
-    /// Starts a new link with the id `server`. It must not be a voter's id, or the leader would count these acknowledgements.
+    /// Starts a new link with the id `server`. It must not be a voter's id, or the leader would
+    /// count these acknowledgements.
     pub fn dial(&mut self, server: i64) {
         self.hang_up();
         self.outgoing.clear();
@@ -263,14 +293,17 @@ impl ZkFollower {
         self.phase = ZkLinkPhase::Greeting;
     }
 
-    /// Resets the link's state. Uncommitted proposals are dropped; the next leader resends those that were committed.
+    /// Resets the link's state. Uncommitted proposals are dropped; the next leader resends those
+    /// that were committed.
     pub fn hang_up(&mut self) {
         self.proposals.clear();
         self.checkpoint = None;
-        (self.phase, self.acknowledges, self.proof, self.barrier) = (ZkLinkPhase::Apart, false, None, None);
+        (self.phase, self.acknowledges, self.proof, self.barrier) =
+            (ZkLinkPhase::Apart, false, None, None);
     }
 
-    /// Ends the current attempt and invalidates its checkpoint and proof. If its barrier has arrived, the caller must reconnect.
+    /// Ends the current attempt and invalidates its checkpoint and proof. If its barrier has
+    /// arrived, the caller must reconnect.
     pub fn end_attempt(&mut self) {
         (self.proof, self.checkpoint) = (None, None);
         if self.barrier.is_some() {
@@ -283,11 +316,16 @@ impl ZkFollower {
         std::mem::take(&mut self.outgoing)
     }
 
-    /// Handles a packet from the leader. If it returns a zxid, a snapshot follows on the link; pass it to [`ZkFollower::install`].
+    /// Handles a packet from the leader. If it returns a zxid, a snapshot follows on the link; pass
+    /// it to [`ZkFollower::install`].
     pub fn take(&mut self, packet: ZkLeaderPacket) -> Result<Option<Zxid>, ZkLinkError> {
         match (self.phase, packet) {
-            (ZkLinkPhase::Greeting, ZkLeaderPacket::LeaderInfo { epoch }) => self.on_leader_info(epoch)?,
-            (ZkLinkPhase::Apart | ZkLinkPhase::Greeting, _) => return Err(ZkLinkError::Unexpected("expected LEADERINFO first")),
+            (ZkLinkPhase::Greeting, ZkLeaderPacket::LeaderInfo { epoch }) => {
+                self.on_leader_info(epoch)?
+            }
+            (ZkLinkPhase::Apart | ZkLinkPhase::Greeting, _) => {
+                return Err(ZkLinkError::Unexpected("expected LEADERINFO first"));
+            }
             (ZkLinkPhase::CatchingUp, ZkLeaderPacket::Diff) => {}
             (ZkLinkPhase::CatchingUp, ZkLeaderPacket::Trunc) => return Err(ZkLinkError::Fork),
             (ZkLinkPhase::CatchingUp, ZkLeaderPacket::Snap { zxid }) => return Ok(Some(zxid)),
@@ -307,7 +345,9 @@ impl ZkFollower {
             }
             (_, ZkLeaderPacket::Other) => {}
             (ZkLinkPhase::CatchingUp | ZkLinkPhase::Following, _) => {
-                return Err(ZkLinkError::Unexpected("synchronization packet out of order"));
+                return Err(ZkLinkError::Unexpected(
+                    "synchronization packet out of order",
+                ));
             }
         }
         self.apply_deferred()?;
@@ -333,7 +373,12 @@ impl ZkFollower {
             packet::ack(zxid, &mut self.outgoing);
         }
         self.proposed = self.proposed.max(zxid);
-        if zxid <= self.proposals.back().map_or(self.committed(), |last| last.zxid) {
+        if zxid
+            <= self
+                .proposals
+                .back()
+                .map_or(self.committed(), |last| last.zxid)
+        {
             return Ok(());
         }
         ZkTxn::decode(&entry)?;
@@ -351,7 +396,9 @@ impl ZkFollower {
         if zxid <= self.committed() || self.barrier.is_some() {
             return Ok(());
         }
-        let Some(proposal) = self.proposals.pop_front_if(|first| first.zxid == zxid) else { return Err(ZkLinkError::Order { zxid }) };
+        let Some(proposal) = self.proposals.pop_front_if(|first| first.zxid == zxid) else {
+            return Err(ZkLinkError::Order { zxid });
+        };
         if self.phase == ZkLinkPhase::Following
             && let Some(attempt) = marker_attempt(&proposal.entry, TakeoverMarker::Proof.cxid())?
         {
@@ -390,9 +437,14 @@ impl ZkFollower {
         Ok(())
     }
 
-    /// Replaces the tree with the leader's snapshot, which contains everything up to `zxid` and possibly later changes.
+    /// Replaces the tree with the leader's snapshot, which contains everything up to `zxid` and
+    /// possibly later changes.
     pub fn install(&mut self, tree: ZkTree, zxid: Zxid) {
-        self.replay = Arc::new(ZkReplay::new(ZkSnapshot { tree, digest: None }, LEADER, zxid));
+        self.replay = Arc::new(ZkReplay::new(
+            ZkSnapshot { tree, digest: None },
+            LEADER,
+            zxid,
+        ));
         self.deferred.clear();
         self.proposals.clear();
         self.proposed = self.proposed.max(zxid);
@@ -404,12 +456,18 @@ impl ZkFollower {
     pub fn take_over(mut self) -> Result<ZkHistory, ZkTakeoverError> {
         self.checkpoint = None;
         self.apply_up_to_barrier()?;
-        Ok(Arc::into_inner(self.replay).expect("the caller holds no lease").finish(None)?)
+        Ok(Arc::into_inner(self.replay)
+            .expect("the caller holds no lease")
+            .finish(None)?)
     }
 
     fn apply_up_to_barrier(&mut self) -> Result<(), ZkTakeoverError> {
         let TakeoverBarrier { zxid, .. } = self.barrier.ok_or(ZkTakeoverError::NoBarrier)?;
-        self.deferred.extend(self.proposals.drain(..).filter(|proposal| proposal.zxid <= zxid));
+        self.deferred.extend(
+            self.proposals
+                .drain(..)
+                .filter(|proposal| proposal.zxid <= zxid),
+        );
         Ok(self.apply_deferred()?)
     }
 }
@@ -417,12 +475,14 @@ impl ZkFollower {
 /// The checkpoint of a switch attempt. Errors are messages for the operator.
 #[doc(hidden)]
 impl ZkFollower {
-    /// Encodes the marker request of a checkpoint. Send it only after every new server expects it; the first one to commit counts.
+    /// Encodes the marker request of a checkpoint. Send it only after every new server expects it;
+    /// the first one to commit counts.
     pub fn checkpoint_request(attempt: i64) -> Vec<u8> {
         marker_request(CHECKPOINT_CXID, attempt)
     }
 
-    /// Fails during synchronization, because the marker could then precede the point at which the fuzzy snapshot is consistent.
+    /// Fails during synchronization, because the marker could then precede the point at which the
+    /// fuzzy snapshot is consistent.
     pub fn expect_checkpoint(&mut self, attempt: i64) -> Result<(), &'static str> {
         if self.phase != ZkLinkPhase::Following {
             return Err("it is not following the old leader");
@@ -433,7 +493,10 @@ impl ZkFollower {
 
     /// Returns a value that changes whenever the checkpoint's marker or a proof has been processed.
     pub fn markers_seen(&self) -> (bool, Option<i64>) {
-        (matches!(self.checkpoint, Some((_, CheckpointPhase::Expected))), self.proof)
+        (
+            matches!(self.checkpoint, Some((_, CheckpointPhase::Expected))),
+            self.proof,
+        )
     }
 
     fn checkpoint_phase(&mut self, attempt: i64) -> Result<&mut CheckpointPhase, &'static str> {
@@ -446,12 +509,25 @@ impl ZkFollower {
 
     /// Returns the tree at the checkpoint, once its marker has committed.
     pub fn checkpoint_tree(&mut self, attempt: i64) -> Result<Option<ZkTreeLease>, &'static str> {
-        Ok(if let CheckpointPhase::Reached(lease) = self.checkpoint_phase(attempt)? { Some(lease.clone()) } else { None })
+        Ok(
+            if let CheckpointPhase::Reached(lease) = self.checkpoint_phase(attempt)? {
+                Some(lease.clone())
+            } else {
+                None
+            },
+        )
     }
 
-    /// Converts all later transactions into batches that continue the snapshot at `position`. The caller must have dropped its lease.
-    pub fn start_log(&mut self, attempt: i64, cluster: u128, position: LogPosition) -> Result<(), &'static str> {
-        *self.checkpoint_phase(attempt)? = CheckpointPhase::Logging(Box::new(ZkTxnConverter::new(cluster, position)));
+    /// Converts all later transactions into batches that continue the snapshot at `position`. The
+    /// caller must have dropped its lease.
+    pub fn start_log(
+        &mut self,
+        attempt: i64,
+        cluster: u128,
+        position: LogPosition,
+    ) -> Result<(), &'static str> {
+        *self.checkpoint_phase(attempt)? =
+            CheckpointPhase::Logging(Box::new(ZkTxnConverter::new(cluster, position)));
         Ok(())
     }
 
@@ -479,10 +555,12 @@ impl ZkFollower {
         }
     }
 
-    /// Applies all proposals up to the barrier and returns the remaining batches. The last one holds only the barrier. The tree may then
-    /// contain transactions that ZooKeeper never commits, so this follower must not be used again.
+    /// Applies all proposals up to the barrier and returns the remaining batches. The last one
+    /// holds only the barrier. The tree may then contain transactions that ZooKeeper never commits,
+    /// so this follower must not be used again.
     pub fn finish_log(&mut self, attempt: i64) -> Result<Vec<Batch>, String> {
-        self.apply_up_to_barrier().map_err(|error| error.to_string())?;
+        self.apply_up_to_barrier()
+            .map_err(|error| error.to_string())?;
         if !self.deferred.is_empty() {
             return Err("its tree is still being read".into());
         }

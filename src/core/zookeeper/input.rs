@@ -1,5 +1,6 @@
-//! Reads a ZooKeeper file or connection as a stream of jute fields, and maintains the running Adler-32 checksum that snapshots use. Memory
-//! grows with the bytes actually read, never with a length field.
+//! Reads a ZooKeeper file or connection as a stream of jute fields, and maintains the running
+//! Adler-32 checksum that snapshots use. Memory grows with the bytes actually read, never with a
+//! length field.
 
 use super::{ZkReadError, ZkReadErrorKind};
 use simd_adler32::Adler32;
@@ -14,7 +15,11 @@ pub struct ZkInput<R> {
 
 impl<R: Read> ZkInput<R> {
     pub fn new(source: R) -> ZkInput<R> {
-        ZkInput { source: BufReader::with_capacity(256 << 10, source), sum: Adler32::new(), offset: 0 }
+        ZkInput {
+            source: BufReader::with_capacity(256 << 10, source),
+            sum: Adler32::new(),
+            offset: 0,
+        }
     }
 
     /// Returns the number of bytes consumed.
@@ -34,14 +39,21 @@ impl<R: Read> ZkInput<R> {
 
     /// Returns an error at the current offset.
     pub fn damage(&self, what: &'static str) -> ZkReadError {
-        ZkReadError { offset: self.offset, fault: ZkReadErrorKind::Wrong(what) }
+        ZkReadError {
+            offset: self.offset,
+            fault: ZkReadErrorKind::Wrong(what),
+        }
     }
 
     fn failed(&self, error: &std::io::Error) -> ZkReadError {
         let early = error.kind() == ErrorKind::UnexpectedEof;
         ZkReadError {
             offset: self.offset,
-            fault: if early { ZkReadErrorKind::Early } else { ZkReadErrorKind::Unreadable(error.to_string()) },
+            fault: if early {
+                ZkReadErrorKind::Early
+            } else {
+                ZkReadErrorKind::Unreadable(error.to_string())
+            },
         }
     }
 
@@ -53,7 +65,9 @@ impl<R: Read> ZkInput<R> {
 
     pub fn array<const N: usize>(&mut self) -> Result<[u8; N], ZkReadError> {
         let mut bytes = [0; N];
-        self.source.read_exact(&mut bytes).map_err(|error| self.failed(&error))?;
+        self.source
+            .read_exact(&mut bytes)
+            .map_err(|error| self.failed(&error))?;
         self.pass(&bytes);
         Ok(bytes)
     }
@@ -66,12 +80,21 @@ impl<R: Read> ZkInput<R> {
         self.array().map(i64::from_be_bytes)
     }
 
-    /// Replaces the contents of `into` with the next `len` bytes. If the input ends early, `into` holds the bytes that remained.
+    /// Replaces the contents of `into` with the next `len` bytes. If the input ends early, `into`
+    /// holds the bytes that remained.
     pub fn bytes(&mut self, len: usize, into: &mut Vec<u8>) -> Result<(), ZkReadError> {
         into.clear();
-        let read = self.source.by_ref().take(len as u64).read_to_end(into).map_err(|error| self.failed(&error))?;
+        let read = self
+            .source
+            .by_ref()
+            .take(len as u64)
+            .read_to_end(into)
+            .map_err(|error| self.failed(&error))?;
         if read < len {
-            return Err(ZkReadError { offset: self.offset, fault: ZkReadErrorKind::Early });
+            return Err(ZkReadError {
+                offset: self.offset,
+                fault: ZkReadErrorKind::Early,
+            });
         }
         self.pass(into);
         Ok(())
@@ -97,7 +120,9 @@ impl<R: Read> ZkInput<R> {
         if !self.buffer(into)? {
             return Err(self.damage("unexpected null string"));
         }
-        std::str::from_utf8(into).map(str::to_string).map_err(|_| self.damage("string is not valid UTF-8"))
+        std::str::from_utf8(into)
+            .map(str::to_string)
+            .map_err(|_| self.damage("string is not valid UTF-8"))
     }
 
     /// Reads a vector's element count. A negative count means empty, as in Java.
@@ -122,7 +147,15 @@ impl<R: Read> ZkInput<R> {
     /// Reads the remaining input, at most `max` bytes, without updating the checksum or the offset.
     pub fn rest(&mut self, max: usize) -> Result<Vec<u8>, ZkReadError> {
         let mut rest = Vec::new();
-        self.source.by_ref().take(max as u64 + 1).read_to_end(&mut rest).map_err(|error| self.failed(&error))?;
-        if rest.len() > max { Err(self.damage("unexpected trailing data")) } else { Ok(rest) }
+        self.source
+            .by_ref()
+            .take(max as u64 + 1)
+            .read_to_end(&mut rest)
+            .map_err(|error| self.failed(&error))?;
+        if rest.len() > max {
+            Err(self.damage("unexpected trailing data"))
+        } else {
+            Ok(rest)
+        }
     }
 }

@@ -1,4 +1,5 @@
-//! ZooKeeper's file formats and server-to-server protocols, for import, export and taking over from a running ensemble.
+//! ZooKeeper's file formats and server-to-server protocols, for import, export and taking over from
+//! a running ensemble.
 //!
 //! The module defines formats and rules. The caller opens files and connections.
 //!
@@ -11,7 +12,8 @@
 //!           │ convert: Falconer batches          cutover: decides whether the old or the new ensemble may serve
 //! packet, election: the protocols for ZooKeeper servers that follow a Falconer leader
 //! ```
-//! Malformed input is reported as [`ZkReadError`]. Well-formed input that cannot be verified is reported as a [`ImportWarning`].
+//! Malformed input is reported as [`ZkReadError`]. Well-formed input that cannot be verified is
+//! reported as a [`ImportWarning`].
 
 mod compressed;
 mod convert;
@@ -44,8 +46,12 @@ pub use export::{snapshot_name, write_snapshot, write_streamed};
 pub use files::{VERSION_DIR, ZkDataFiles};
 #[doc(hidden)]
 pub use follower::ZkTreeLease;
-pub use follower::{TakeoverBarrier, TakeoverMarker, ZkFollower, ZkLinkError, ZkLinkPhase, ZkTakeoverError};
-pub use history::{DigestStatus, ImportWarning, ZkFileOpener, ZkHistory, ZkLoadError, alone, last_zxid, load};
+pub use follower::{
+    TakeoverBarrier, TakeoverMarker, ZkFollower, ZkLinkError, ZkLinkPhase, ZkTakeoverError,
+};
+pub use history::{
+    DigestStatus, ImportWarning, ZkFileOpener, ZkHistory, ZkLoadError, alone, last_zxid, load,
+};
 pub use input::ZkInput;
 pub use packet::ZkLeaderPacket;
 pub use password::password;

@@ -1,5 +1,5 @@
-//! ZooKeeper's quorum protocol: the packets between a leader and a follower or observer. Packets have no length prefix and are read field
-//! by field.
+//! ZooKeeper's quorum protocol: the packets between a leader and a follower or observer. Packets
+//! have no length prefix and are read field by field.
 //!
 //! ```text
 //! packet   type i32   zxid i64   data   identities: count i32 (-1: null)   count x (scheme   id)
@@ -14,7 +14,8 @@ use std::io::Read;
 
 /// The protocol version since ZooKeeper 3.4.
 const VERSION: i32 = 0x10000;
-/// Maximum payload size, above any transaction that ZooKeeper accepts in practice (`jute.maxbuffer` defaults to 1 MiB).
+/// Maximum payload size, above any transaction that ZooKeeper accepts in practice (`jute.maxbuffer`
+/// defaults to 1 MiB).
 const DATA_BYTES_MAX: usize = 256 << 20;
 /// Maximum number of identities in a packet, far above that of any real request.
 const IDENTITIES_MAX: usize = 1 << 10;
@@ -103,21 +104,33 @@ impl RawQuorumPacket {
         for _ in 0..2 * count {
             jute::write_string(&mut identities, &input.text(&mut text)?);
         }
-        Ok(RawQuorumPacket { kind, zxid, data, identities })
+        Ok(RawQuorumPacket {
+            kind,
+            zxid,
+            data,
+            identities,
+        })
     }
 }
 
 impl ZkLeaderPacket {
     pub fn read<R: Read>(input: &mut ZkInput<R>) -> Result<ZkLeaderPacket, ZkReadError> {
-        let RawQuorumPacket { kind, zxid, data, .. } = RawQuorumPacket::read(input)?;
+        let RawQuorumPacket {
+            kind, zxid, data, ..
+        } = RawQuorumPacket::read(input)?;
         Ok(match kind {
-            kind::LEADER_INFO => ZkLeaderPacket::LeaderInfo { epoch: zxid.epoch() },
+            kind::LEADER_INFO => ZkLeaderPacket::LeaderInfo {
+                epoch: zxid.epoch(),
+            },
             kind::DIFF => ZkLeaderPacket::Diff,
             kind::TRUNC => ZkLeaderPacket::Trunc,
             kind::SNAP => ZkLeaderPacket::Snap { zxid },
             kind::PROPOSAL => ZkLeaderPacket::Proposal { entry: data },
             kind::COMMIT | kind::COMMIT_AND_ACTIVATE => ZkLeaderPacket::Commit { zxid },
-            kind::NEW_LEADER => ZkLeaderPacket::NewLeader { zxid, members: data },
+            kind::NEW_LEADER => ZkLeaderPacket::NewLeader {
+                zxid,
+                members: data,
+            },
             kind::UP_TO_DATE => ZkLeaderPacket::UpToDate,
             kind::PING => ZkLeaderPacket::Ping { zxid },
             kind::REVALIDATE | kind::SYNC => ZkLeaderPacket::Other,
@@ -143,12 +156,14 @@ pub fn follower_info(server: i64, epoch: u32, out: &mut Vec<u8>) {
     write(kind::FOLLOWER_INFO, Zxid::begin(epoch), Some(&data), out);
 }
 
-/// Appends ACKEPOCH with the last zxid. The epoch is -1, so that this server does not count towards establishing the new one.
+/// Appends ACKEPOCH with the last zxid. The epoch is -1, so that this server does not count towards
+/// establishing the new one.
 pub fn ack_epoch(last: Zxid, out: &mut Vec<u8>) {
     write(kind::ACK_EPOCH, last, Some(&(-1i32).to_be_bytes()), out);
 }
 
-/// Appends an ACK for `zxid`. Nothing is on disk, but leaders do not rely on acknowledgements from non-voters.
+/// Appends an ACK for `zxid`. Nothing is on disk, but leaders do not rely on acknowledgements from
+/// non-voters.
 pub fn ack(zxid: Zxid, out: &mut Vec<u8>) {
     write(kind::ACK, zxid, None, out);
 }
@@ -174,15 +189,26 @@ pub fn request(session: i64, cxid: i32, opcode: i32, record: &[u8], out: &mut Ve
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ZkLearnerPacket {
     /// The first packet. `epoch` is the sender's last accepted epoch.
-    Info { server: i64, observes: bool, epoch: u32 },
+    Info {
+        server: i64,
+        observes: bool,
+        epoch: u32,
+    },
     /// Accepts the leader's epoch and reports the sender's last zxid.
     AckEpoch { last: Zxid },
     /// Acknowledges the transactions up to some zxid.
     Ack,
     /// The response to a ping, with the sessions whose clients have been active.
     Pong { sessions: Vec<i64> },
-    /// A forwarded client request. `identities` is the client's authenticated identities, as a jute vector of scheme and id.
-    Request { session: i64, cxid: i32, opcode: i32, identities: Vec<u8>, record: Vec<u8> },
+    /// A forwarded client request. `identities` is the client's authenticated identities, as a jute
+    /// vector of scheme and id.
+    Request {
+        session: i64,
+        cxid: i32,
+        opcode: i32,
+        identities: Vec<u8>,
+        record: Vec<u8>,
+    },
     /// A client wants to resume a session on the sender.
     Revalidate { session: i64, timeout_ms: i32 },
 }
@@ -190,16 +216,25 @@ pub enum ZkLearnerPacket {
 impl ZkLearnerPacket {
     pub fn read<R: Read>(input: &mut ZkInput<R>) -> Result<ZkLearnerPacket, ZkReadError> {
         let raw = RawQuorumPacket::read(input)?;
-        ZkLearnerPacket::of(raw).ok().flatten().ok_or_else(|| input.damage("unexpected or malformed packet from a follower or observer"))
+        ZkLearnerPacket::of(raw).ok().flatten().ok_or_else(|| {
+            input.damage("unexpected or malformed packet from a follower or observer")
+        })
     }
 
     fn of(raw: RawQuorumPacket) -> Result<Option<ZkLearnerPacket>, jute::Malformed> {
-        let RawQuorumPacket { kind, zxid, data, identities } = raw;
+        let RawQuorumPacket {
+            kind,
+            zxid,
+            data,
+            identities,
+        } = raw;
         let mut reader = jute::JuteReader::new(&data);
         Ok(Some(match kind {
-            kind::FOLLOWER_INFO | kind::OBSERVER_INFO => {
-                ZkLearnerPacket::Info { server: reader.i64()?, observes: kind == kind::OBSERVER_INFO, epoch: zxid.epoch() }
-            }
+            kind::FOLLOWER_INFO | kind::OBSERVER_INFO => ZkLearnerPacket::Info {
+                server: reader.i64()?,
+                observes: kind == kind::OBSERVER_INFO,
+                epoch: zxid.epoch(),
+            },
             kind::ACK_EPOCH => ZkLearnerPacket::AckEpoch { last: zxid },
             kind::ACK => ZkLearnerPacket::Ack,
             kind::PING => {
@@ -212,9 +247,18 @@ impl ZkLearnerPacket {
             }
             kind::REQUEST => {
                 let (session, cxid, opcode) = (reader.i64()?, reader.i32()?, reader.i32()?);
-                ZkLearnerPacket::Request { session, cxid, opcode, identities, record: reader.rest().to_vec() }
+                ZkLearnerPacket::Request {
+                    session,
+                    cxid,
+                    opcode,
+                    identities,
+                    record: reader.rest().to_vec(),
+                }
             }
-            kind::REVALIDATE => ZkLearnerPacket::Revalidate { session: reader.i64()?, timeout_ms: reader.i32()? },
+            kind::REVALIDATE => ZkLearnerPacket::Revalidate {
+                session: reader.i64()?,
+                timeout_ms: reader.i32()?,
+            },
             _ => return Ok(None),
         }))
     }
@@ -222,7 +266,12 @@ impl ZkLearnerPacket {
 
 /// Appends LEADERINFO, the leader's first packet.
 pub fn leader_info(epoch: u32, out: &mut Vec<u8>) {
-    write(kind::LEADER_INFO, Zxid::begin(epoch), Some(&VERSION.to_be_bytes()), out);
+    write(
+        kind::LEADER_INFO,
+        Zxid::begin(epoch),
+        Some(&VERSION.to_be_bytes()),
+        out,
+    );
 }
 
 /// Appends SNAP, which announces the snapshot as of `zxid`.
@@ -230,7 +279,8 @@ pub fn snap(zxid: Zxid, out: &mut Vec<u8>) {
     write(kind::SNAP, zxid, None, out);
 }
 
-/// Appends NEWLEADER, which ends synchronization. It carries no membership, so each server keeps its own.
+/// Appends NEWLEADER, which ends synchronization. It carries no membership, so each server keeps
+/// its own.
 pub fn new_leader(epoch: u32, out: &mut Vec<u8>) {
     write(kind::NEW_LEADER, Zxid::begin(epoch), None, out);
 }
@@ -261,7 +311,8 @@ pub fn revalidated(session: i64, is_valid: bool, out: &mut Vec<u8>) {
     write(kind::REVALIDATE, Zxid::MAX, Some(&data), out);
 }
 
-/// Appends the response to the oldest pending sync. Everything committed before that sync must have been sent.
+/// Appends the response to the oldest pending sync. Everything committed before that sync must have
+/// been sent.
 pub fn synced(out: &mut Vec<u8>) {
     write(kind::SYNC, Zxid::ZERO, None, out);
 }

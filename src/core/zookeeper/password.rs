@@ -1,6 +1,7 @@
 //! ZooKeeper's session passwords, which are derived from the session id and are not secret.
 
-/// Returns the password that every ZooKeeper assigns to session `id`: 16 bytes from `java.util.Random`, seeded with the id and a constant.
+/// Returns the password that every ZooKeeper assigns to session `id`: 16 bytes from
+/// `java.util.Random`, seeded with the id and a constant.
 pub fn password(id: i64) -> [u8; 16] {
     const SECRET: u64 = 0xb341_5c00;
     const MULTIPLIER: u64 = 0x5_deec_e66d;
@@ -18,6 +19,12 @@ pub fn password(id: i64) -> [u8; 16] {
 mod tests {
     #[test]
     fn matches_a_password_issued_by_zookeeper() {
-        assert_eq!(format!("{:032x}", u128::from_be_bytes(super::password(0x0100_0020_deb4_0000))), "eec179fee39710b67c69cbf4649a5357");
+        assert_eq!(
+            format!(
+                "{:032x}",
+                u128::from_be_bytes(super::password(0x0100_0020_deb4_0000))
+            ),
+            "eec179fee39710b67c69cbf4649a5357"
+        );
     }
 }

@@ -1,12 +1,15 @@
 //! Converts a ZooKeeper tree into the records of a Falconer snapshot.
 //!
-//! Equal states produce identical bytes whichever files they came from, so servers that import independently agree. The old ensemble's
-//! membership is dropped, and so are ephemeral nodes whose session does not exist.
+//! Equal states produce identical bytes whichever files they came from, so servers that import
+//! independently agree. The old ensemble's membership is dropped, and so are ephemeral nodes whose
+//! session does not exist.
 
 use super::password;
 use super::tree::{ZkAclId, ZkNode, ZkTree};
 use crate::tree::owner::NodeOwner;
-use crate::tree::snapshot::{NodeRecord, encode_acl, encode_child_sets, encode_end, encode_head_with, encode_session};
+use crate::tree::snapshot::{
+    NodeRecord, encode_acl, encode_child_sets, encode_end, encode_head_with, encode_session,
+};
 use crate::tree::{self, SessionRecord, path};
 use falconer_wire::txn::Origin;
 use falconer_wire::zxid::Zxid;
@@ -43,7 +46,8 @@ impl ZkTreeRecords<'_> {
         self.write_with(&BTreeMap::new(), take)
     }
 
-    /// Like [`ZkTreeRecords::write`]. `child_sets` has, by path, what Keeper's `cversion` adds to the one that follows from a node's counter.
+    /// Like [`ZkTreeRecords::write`]. `child_sets` has, by path, what Keeper's `cversion` adds to
+    /// the one that follows from a node's counter.
     #[doc(hidden)]
     pub fn write_with<E>(
         &self,
@@ -55,7 +59,12 @@ impl ZkTreeRecords<'_> {
         let mut acls = BTreeMap::from([(ZkAclId::OPEN, 0)]);
         encode_head_with(&mut out, self.zxid, !child_sets.is_empty());
         let is_orphan = |node: &ZkNode| matches!(NodeOwner::of(node.stat.owner), NodeOwner::Session(id) if !self.tree.has_session(id));
-        for ((path, node), slot) in self.tree.nodes().filter(|(_, node)| !is_orphan(node)).zip(0..) {
+        for ((path, node), slot) in self
+            .tree
+            .nodes()
+            .filter(|(_, node)| !is_orphan(node))
+            .zip(0..)
+        {
             let next = acls.len() as u32;
             let acl = *acls.entry(node.acl).or_insert_with(|| {
                 encode_acl(&mut out, tree::AclId(next), self.tree.acl(node.acl));
@@ -65,17 +74,29 @@ impl ZkTreeRecords<'_> {
             slots.insert(path, slot);
             record(path, node, slot, parent, acl).encode(&mut out);
             encode_child_sets(&mut out, child_sets.get(path).copied().unwrap_or(0));
-            contents.count(node.stat.owner, node.data.as_ref().map_or(0, |data| data.len()));
+            contents.count(
+                node.stat.owner,
+                node.data.as_ref().map_or(0, |data| data.len()),
+            );
             if out.len() >= CHUNK_BYTES {
                 take(&out)?;
                 out.clear();
             }
         }
         for (id, timeout_ms) in self.tree.sessions() {
-            encode_session(&mut out, id, &SessionRecord::new(timeout_ms, password(id), Origin::default()));
+            encode_session(
+                &mut out,
+                id,
+                &SessionRecord::new(timeout_ms, password(id), Origin::default()),
+            );
         }
         contents.sessions = self.tree.sessions().len();
-        encode_end(&mut out, contents.nodes as u64, contents.sessions as u64, None);
+        encode_end(
+            &mut out,
+            contents.nodes as u64,
+            contents.sessions as u64,
+            None,
+        );
         take(&out)?;
         Ok(contents)
     }
@@ -112,5 +133,15 @@ fn record<'n>(path: &'n str, node: &'n ZkNode, slot: u32, parent: u32, acl: u32)
         name: path::name(path),
         data: node.data.as_deref(),
     };
-    if path == CONFIG { NodeRecord { mzxid: Zxid::ZERO, mtime_ms: 0, version: 0, data: Some(b""), ..record } } else { record }
+    if path == CONFIG {
+        NodeRecord {
+            mzxid: Zxid::ZERO,
+            mtime_ms: 0,
+            version: 0,
+            data: Some(b""),
+            ..record
+        }
+    } else {
+        record
+    }
 }

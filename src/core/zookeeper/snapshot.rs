@@ -1,4 +1,5 @@
-//! Reads ZooKeeper's `snapshot.<zxid in hex>` files. The format is big-endian and shared by all versions since 3.4:
+//! Reads ZooKeeper's `snapshot.<zxid in hex>` files. The format is big-endian and shared by all
+//! versions since 3.4:
 //!
 //! ```text
 //! header      magic i32   version i32 = 2   -1 i64
@@ -10,8 +11,8 @@
 //! from 3.6    zxid i64   version i32   digest of the tree i64   checksum
 //! from 3.9    zxid i64   checksum
 //! ```
-//! A snapshot is fuzzy: nodes may be newer than the zxid in its name (see `tree`). The digest dates from when the last node was written, so
-//! the log must be replayed up to the digest's zxid.
+//! A snapshot is fuzzy: nodes may be newer than the zxid in its name (see `tree`). The digest dates
+//! from when the last node was written, so the log must be replayed up to the digest's zxid.
 
 use super::input::ZkInput;
 use super::tree::{ZkAclId, ZkNode, ZkPersistedStat, ZkTree};
@@ -39,7 +40,8 @@ type AclIds = HashMap<i64, ZkAclId, BuildHasherDefault<DefaultHasher>>;
 /// The contents of a ZooKeeper snapshot.
 pub struct ZkSnapshot {
     pub tree: ZkTree,
-    /// The zxid up to which the log must be replayed, and the tree digest at that zxid. `None` before 3.6 or if digests are disabled.
+    /// The zxid up to which the log must be replayed, and the tree digest at that zxid. `None`
+    /// before 3.6 or if digests are disabled.
     pub digest: Option<(Zxid, u64)>,
 }
 
@@ -63,7 +65,11 @@ pub fn read(source: impl Read) -> Result<ZkSnapshot, ZkReadError> {
 pub fn read_streamed<R: Read>(input: &mut ZkInput<R>) -> Result<ZkTree, ZkReadError> {
     let tree = read_contents(input)?;
     let end = input.text(&mut Vec::new())?;
-    if end == STREAM_END { Ok(tree) } else { Err(input.damage("the snapshot's end marker is missing")) }
+    if end == STREAM_END {
+        Ok(tree)
+    } else {
+        Err(input.damage("the snapshot's end marker is missing"))
+    }
 }
 
 /// Reads the sessions, ACLs and nodes: everything between the header and the checksum.
@@ -85,14 +91,22 @@ fn read_acls<R: Read>(input: &mut ZkInput<R>, tree: &mut ZkTree) -> Result<AclId
         let mut list = Vec::new();
         for _ in 0..input.count()? {
             let perms = input.i32()?;
-            list.push(falconer_wire::record::Acl { perms, scheme: input.text(&mut text)?, id: input.text(&mut text)? });
+            list.push(falconer_wire::record::Acl {
+                perms,
+                scheme: input.text(&mut text)?,
+                id: input.text(&mut text)?,
+            });
         }
         ids.insert(number, tree.intern(&list));
     }
     Ok(ids)
 }
 
-fn read_nodes<R: Read>(input: &mut ZkInput<R>, tree: &mut ZkTree, acls: &AclIds) -> Result<(), ZkReadError> {
+fn read_nodes<R: Read>(
+    input: &mut ZkInput<R>,
+    tree: &mut ZkTree,
+    acls: &AclIds,
+) -> Result<(), ZkReadError> {
     let mut bytes = Vec::new();
     loop {
         let path = input.text(&mut bytes)?;
@@ -107,7 +121,9 @@ fn read_nodes<R: Read>(input: &mut ZkInput<R>, tree: &mut ZkTree, acls: &AclIds)
             number => acls.get(&number).copied().unwrap_or(ZkAclId::MISSING),
         };
         let stat = ZkPersistedStat::decode(&input.array()?);
-        if path::parent(path).is_some_and(|parent| tree.node(parent).is_none()) || !path.starts_with('/') {
+        if path::parent(path).is_some_and(|parent| tree.node(parent).is_none())
+            || !path.starts_with('/')
+        {
             return Err(input.damage("node has no parent"));
         }
         if !tree.insert(path, ZkNode { data, acl, stat }) {
@@ -124,7 +140,8 @@ fn verify_checksum<R: Read>(input: &mut ZkInput<R>) -> Result<(), ZkReadError> {
     Ok(())
 }
 
-/// Reads the sections that newer versions add after the first checksum. Only their total length tells which are present.
+/// Reads the sections that newer versions add after the first checksum. Only their total length
+/// tells which are present.
 fn read_digest<R: Read>(input: &mut ZkInput<R>) -> Result<Option<(Zxid, u64)>, ZkReadError> {
     const DIGEST: usize = DIGEST_BYTES + CHECKSUM_BYTES;
     const LAST: usize = LAST_BYTES + CHECKSUM_BYTES;
@@ -144,7 +161,16 @@ fn read_digest<R: Read>(input: &mut ZkInput<R>) -> Result<Option<(Zxid, u64)>, Z
         input.pass(seal);
     }
     let mut reader = jute::JuteReader::new(digest);
-    let mut read = || Ok::<_, jute::Malformed>((Zxid::from(reader.i64()?), reader.i32()?, reader.i64()? as u64));
+    let mut read = || {
+        Ok::<_, jute::Malformed>((
+            Zxid::from(reader.i64()?),
+            reader.i32()?,
+            reader.i64()? as u64,
+        ))
+    };
     // A server that has applied nothing since it started has no digest and writes zeros.
-    Ok(read().ok().filter(|found| found.0 != Zxid::ZERO && found.1 == DIGEST_VERSION).map(|(zxid, _, digest)| (zxid, digest)))
+    Ok(read()
+        .ok()
+        .filter(|found| found.0 != Zxid::ZERO && found.1 == DIGEST_VERSION)
+        .map(|(zxid, _, digest)| (zxid, digest)))
 }

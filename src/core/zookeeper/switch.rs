@@ -1,4 +1,5 @@
-//! The sequence of steps that shuts down a ZooKeeper ensemble and starts the new one without losing an acknowledged write.
+//! The sequence of steps that shuts down a ZooKeeper ensemble and starts the new one without losing
+//! an acknowledged write.
 //!
 //! ```text
 //! thin      followers are stopped until a bare majority remains                       writes continue
@@ -10,8 +11,9 @@
 //! seal      a majority promises to serve: the switch is irreversible                  see `cutover`
 //! open      the new servers accept clients
 //! ```
-//! Before `seal`, any failure is rolled back by restarting the stopped servers. The leader is never stopped before the barrier, and the new
-//! servers never open before a majority has written and promised.
+//! Before `seal`, any failure is rolled back by restarting the stopped servers. The leader is never
+//! stopped before the barrier, and the new servers never open before a majority has written and
+//! promised.
 
 /// A step of the switch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -20,7 +22,8 @@ pub enum CutoverStep {
     Stop(u16),
     /// Wait until [`super::TakeoverMarker::Proof`] is committed.
     Prove,
-    /// Wait until [`super::TakeoverMarker::Barrier`] is proposed, and a majority of the new servers has seen it.
+    /// Wait until [`super::TakeoverMarker::Barrier`] is proposed, and a majority of the new servers
+    /// has seen it.
     Barrier,
     /// Have a majority of the new servers write their data directories.
     Write,
@@ -40,13 +43,23 @@ pub struct CutoverPlan {
 }
 
 impl CutoverPlan {
-    /// Plans a switch. `followers` lists all other voters, at least one, in the order to stop them. `observers` are the non-voters.
+    /// Plans a switch. `followers` lists all other voters, at least one, in the order to stop them.
+    /// `observers` are the non-voters.
     pub fn new(leader: u16, followers: &[u16], observers: &[u16]) -> CutoverPlan {
-        assert!(!followers.is_empty(), "a switch needs a follower: a lone leader commits every proposal");
+        assert!(
+            !followers.is_empty(),
+            "a switch needs a follower: a lone leader commits every proposal"
+        );
         let voters = followers.len() + 1;
         let majority = voters / 2 + 1;
         let (thin, bare) = followers.split_at(voters - majority);
-        let stop = |servers: &[u16]| servers.iter().copied().map(CutoverStep::Stop).collect::<Vec<_>>();
+        let stop = |servers: &[u16]| {
+            servers
+                .iter()
+                .copied()
+                .map(CutoverStep::Stop)
+                .collect::<Vec<_>>()
+        };
         let mut steps = stop(thin);
         steps.push(CutoverStep::Prove);
         steps.extend(stop(&bare[..1]));
@@ -56,10 +69,14 @@ impl CutoverPlan {
         steps.extend(stop(observers));
         steps.extend([CutoverStep::Write, CutoverStep::Seal, CutoverStep::Open]);
         steps.reverse();
-        CutoverPlan { left: steps, stopped: Vec::new() }
+        CutoverPlan {
+            left: steps,
+            stopped: Vec::new(),
+        }
     }
 
-    /// Returns the servers that were told to stop. They must be restarted if a step before [`CutoverStep::Open`] fails.
+    /// Returns the servers that were told to stop. They must be restarted if a step before
+    /// [`CutoverStep::Open`] fails.
     pub fn stopped(&self) -> &[u16] {
         &self.stopped
     }
@@ -93,17 +110,33 @@ mod tests {
                 match step {
                     CutoverStep::Stop(100) => assert!(steps.contains(&CutoverStep::Barrier)),
                     CutoverStep::Stop(server) => {
-                        assert!(server != 1 || steps.contains(&CutoverStep::Barrier), "the leader is stopped before the barrier");
+                        assert!(
+                            server != 1 || steps.contains(&CutoverStep::Barrier),
+                            "the leader is stopped before the barrier"
+                        );
                         alive -= 1;
                     }
-                    CutoverStep::Prove => assert_eq!(alive, majority, "exactly a bare majority remains"),
-                    CutoverStep::Barrier => assert!(steps.contains(&CutoverStep::Prove) && alive == majority - 1),
-                    CutoverStep::Write => assert!(steps.contains(&CutoverStep::Barrier) && alive == 0),
+                    CutoverStep::Prove => {
+                        assert_eq!(alive, majority, "exactly a bare majority remains")
+                    }
+                    CutoverStep::Barrier => {
+                        assert!(steps.contains(&CutoverStep::Prove) && alive == majority - 1)
+                    }
+                    CutoverStep::Write => {
+                        assert!(steps.contains(&CutoverStep::Barrier) && alive == 0)
+                    }
                     CutoverStep::Seal => assert_eq!(steps.last(), Some(&CutoverStep::Write)),
                     CutoverStep::Open => assert_eq!(steps.last(), Some(&CutoverStep::Seal)),
                 }
                 steps.push(step);
-                assert_eq!(switch.stopped().iter().filter(|server| **server != 100).count() as u16, voters - alive);
+                assert_eq!(
+                    switch
+                        .stopped()
+                        .iter()
+                        .filter(|server| **server != 100)
+                        .count() as u16,
+                    voters - alive
+                );
             }
             assert_eq!(steps.last(), Some(&CutoverStep::Open));
         }

@@ -1,8 +1,9 @@
 //! ZooKeeper's tree, built from a fuzzy snapshot and the transactions that it may already contain.
 //!
-//! ZooKeeper takes snapshots while writes continue, so parts of one are newer than its zxid. Replay makes it consistent using ZooKeeper's
-//! rules: a create of an existing node updates its ACL and the parent's counters, and a delete or update of a missing node is ignored. The
-//! digest verifies the result. Transactions are final results, so versions and permissions are not checked.
+//! ZooKeeper takes snapshots while writes continue, so parts of one are newer than its zxid. Replay
+//! makes it consistent using ZooKeeper's rules: a create of an existing node updates its ACL and
+//! the parent's counters, and a delete or update of a missing node is ignored. The digest verifies
+//! the result. Transactions are final results, so versions and permissions are not checked.
 
 use super::txn::{ZkTxn, ZkTxnOp};
 use crate::acl::ip_matches;
@@ -22,7 +23,8 @@ pub struct ZkAclId(u32);
 impl ZkAclId {
     /// `world:anyone` with all permissions.
     pub const OPEN: ZkAclId = ZkAclId(0);
-    /// An ACL that the snapshot does not define, because the node is newer than the snapshot's ACL section. Replay repairs it.
+    /// An ACL that the snapshot does not define, because the node is newer than the snapshot's ACL
+    /// section. Replay repairs it.
     pub const MISSING: ZkAclId = ZkAclId(u32::MAX);
 }
 
@@ -67,11 +69,20 @@ impl ZkPersistedStat {
     /// Encodes the fields in the order that the digest uses.
     fn digest_bytes(&self) -> [u8; ZkPersistedStat::BYTES] {
         let mut bytes = [0; ZkPersistedStat::BYTES];
-        let longs = [self.czxid.0, self.mzxid.0, self.pzxid.0, self.ctime_ms as u64, self.mtime_ms as u64];
+        let longs = [
+            self.czxid.0,
+            self.mzxid.0,
+            self.pzxid.0,
+            self.ctime_ms as u64,
+            self.mtime_ms as u64,
+        ];
         for (field, place) in longs.iter().zip(bytes.chunks_exact_mut(8)) {
             place.copy_from_slice(&field.to_be_bytes());
         }
-        for (field, place) in [self.version, self.creates, self.aversion].iter().zip(bytes[40..52].chunks_exact_mut(4)) {
+        for (field, place) in [self.version, self.creates, self.aversion]
+            .iter()
+            .zip(bytes[40..52].chunks_exact_mut(4))
+        {
             place.copy_from_slice(&field.to_be_bytes());
         }
         bytes[52..].copy_from_slice(&self.owner.to_be_bytes());
@@ -116,7 +127,9 @@ impl ZkTree {
 
     /// Returns each session's id and timeout in milliseconds.
     pub fn sessions(&self) -> impl ExactSizeIterator<Item = (i64, i32)> {
-        self.sessions.iter().map(|(id, timeout_ms)| (*id, *timeout_ms))
+        self.sessions
+            .iter()
+            .map(|(id, timeout_ms)| (*id, *timeout_ms))
     }
 
     pub(super) fn has_session(&self, id: i64) -> bool {
@@ -126,13 +139,23 @@ impl ZkTree {
     /// Returns the number of nodes, excluding ephemeral nodes whose session does not exist.
     #[doc(hidden)]
     pub fn live_node_count(&self) -> usize {
-        self.nodes.len() - self.ephemerals.iter().filter(|(id, _)| !self.has_session(**id)).map(|(_, owned)| owned.len()).sum::<usize>()
+        self.nodes.len()
+            - self
+                .ephemerals
+                .iter()
+                .filter(|(id, _)| !self.has_session(**id))
+                .map(|(_, owned)| owned.len())
+                .sum::<usize>()
     }
 
-    /// Returns the id of an `ip` ACL entry that matches `address` but not `other`. The entry may no longer be in use.
+    /// Returns the id of an `ip` ACL entry that matches `address` but not `other`. The entry may no
+    /// longer be in use.
     #[doc(hidden)]
     pub fn network_with_only(&self, address: IpAddr, other: IpAddr) -> Option<&str> {
-        self.networks.iter().map(String::as_str).find(|network| ip_matches(address, network) && !ip_matches(other, network))
+        self.networks
+            .iter()
+            .map(String::as_str)
+            .find(|network| ip_matches(address, network) && !ip_matches(other, network))
     }
 
     /// Returns an ACL. `id` must not be [`ZkAclId::OPEN`] or [`ZkAclId::MISSING`].
@@ -151,7 +174,14 @@ impl ZkTree {
     pub fn fresh() -> ZkTree {
         let mut tree = ZkTree::default();
         for path in [path::ROOT, "/zookeeper", "/zookeeper/quota"] {
-            tree.insert(path, ZkNode { data: Some(Box::default()), acl: ZkAclId::OPEN, stat: ZkPersistedStat::default() });
+            tree.insert(
+                path,
+                ZkNode {
+                    data: Some(Box::default()),
+                    acl: ZkAclId::OPEN,
+                    stat: ZkPersistedStat::default(),
+                },
+            );
         }
         tree.add_config_node();
         tree
@@ -171,7 +201,11 @@ impl ZkTree {
         let next = ZkAclId(self.acls.len() as u32 + 1);
         *self.acl_ids.entry(bytes).or_insert_with(|| {
             self.acls.push(list.to_vec());
-            self.networks.extend(list.iter().filter(|entry| entry.scheme == "ip").map(|entry| entry.id.clone()));
+            self.networks.extend(
+                list.iter()
+                    .filter(|entry| entry.scheme == "ip")
+                    .map(|entry| entry.id.clone()),
+            );
             next
         })
     }
@@ -195,19 +229,28 @@ impl ZkTree {
 
     /// Modifies a node. Returns false if it does not exist.
     pub fn change(&mut self, path: &str, change: impl FnOnce(&mut ZkNode)) -> bool {
-        let Some(node) = self.nodes.get_mut(path) else { return false };
+        let Some(node) = self.nodes.get_mut(path) else {
+            return false;
+        };
         let before = item(path, node);
         change(node);
-        self.digest = self.digest.wrapping_sub(before).wrapping_add(item(path, node));
+        self.digest = self
+            .digest
+            .wrapping_sub(before)
+            .wrapping_add(item(path, node));
         true
     }
 
     /// Deletes a node. The parent's pzxid is updated even if the node does not exist.
     pub fn delete(&mut self, path: &str, zxid: Zxid) {
         if let Some(parent) = path::parent(path) {
-            self.change(parent, |parent| parent.stat.pzxid = parent.stat.pzxid.max(zxid));
+            self.change(parent, |parent| {
+                parent.stat.pzxid = parent.stat.pzxid.max(zxid)
+            });
         }
-        let Some(node) = self.nodes.remove(path) else { return };
+        let Some(node) = self.nodes.remove(path) else {
+            return;
+        };
         self.digest = self.digest.wrapping_sub(item(path, &node));
         if let NodeOwner::Session(id) = NodeOwner::of(node.stat.owner)
             && let Some(owned) = self.ephemerals.get_mut(&id)
@@ -221,8 +264,22 @@ impl ZkTree {
 
     /// Adds `/zookeeper/config` if it is missing, as it is on old servers.
     pub fn add_config_node(&mut self) {
-        let acl = self.intern(&[Acl { perms: 1, scheme: "world".into(), id: "anyone".into() }]);
-        self.insert("/zookeeper/config", ZkNode { data: None, acl, stat: ZkPersistedStat { aversion: -1, ..ZkPersistedStat::default() } });
+        let acl = self.intern(&[Acl {
+            perms: 1,
+            scheme: "world".into(),
+            id: "anyone".into(),
+        }]);
+        self.insert(
+            "/zookeeper/config",
+            ZkNode {
+                data: None,
+                acl,
+                stat: ZkPersistedStat {
+                    aversion: -1,
+                    ..ZkPersistedStat::default()
+                },
+            },
+        );
     }
 
     // ---- transactions
@@ -247,17 +304,33 @@ impl ZkTree {
         owned.len()
     }
 
-    /// Deletes the ephemeral nodes whose session does not exist, as ZooKeeper does at startup. Returns their number.
+    /// Deletes the ephemeral nodes whose session does not exist, as ZooKeeper does at startup.
+    /// Returns their number.
     pub fn delete_orphans(&mut self, zxid: Zxid) -> usize {
-        let gone: Vec<i64> = self.ephemerals.keys().copied().filter(|id| !self.has_session(*id)).collect();
-        gone.iter().map(|id| self.delete_ephemerals(*id, zxid)).sum()
+        let gone: Vec<i64> = self
+            .ephemerals
+            .keys()
+            .copied()
+            .filter(|id| !self.has_session(*id))
+            .collect();
+        gone.iter()
+            .map(|id| self.delete_ephemerals(*id, zxid))
+            .sum()
     }
 
     fn operation(&mut self, txn: &ZkTxn<'_>, op: &ZkTxnOp<'_>) {
         match op {
-            ZkTxnOp::Create { path, data, acl, owner, parent_creates } => {
+            ZkTxnOp::Create {
+                path,
+                data,
+                acl,
+                owner,
+                parent_creates,
+            } => {
                 let (acl, zxid, time_ms) = (self.intern(acl), txn.zxid, txn.time_ms);
-                let there = path::parent(path).is_some_and(|parent| self.change(parent, |node| count_create(node, *parent_creates, zxid)));
+                let there = path::parent(path).is_some_and(|parent| {
+                    self.change(parent, |node| count_create(node, *parent_creates, zxid))
+                });
                 // The node and its parent were deleted again before the snapshot reached them.
                 if !there {
                     return;
@@ -272,52 +345,86 @@ impl ZkTree {
                     ..ZkPersistedStat::default()
                 };
                 if !self.change(path, |node| node.acl = acl) {
-                    self.insert(path, ZkNode { data: data.map(Box::from), acl, stat });
+                    self.insert(
+                        path,
+                        ZkNode {
+                            data: data.map(Box::from),
+                            acl,
+                            stat,
+                        },
+                    );
                 }
             }
             ZkTxnOp::Delete { path } => self.delete(path, txn.zxid),
-            ZkTxnOp::SetData { path, data, version } => {
+            ZkTxnOp::SetData {
+                path,
+                data,
+                version,
+            } => {
                 self.change(path, |node| {
                     node.data = data.map(Box::from);
-                    (node.stat.mzxid, node.stat.mtime_ms, node.stat.version) = (txn.zxid, txn.time_ms, *version);
+                    (node.stat.mzxid, node.stat.mtime_ms, node.stat.version) =
+                        (txn.zxid, txn.time_ms, *version);
                 });
             }
-            ZkTxnOp::SetAcl { path, acl, aversion } => {
+            ZkTxnOp::SetAcl {
+                path,
+                acl,
+                aversion,
+            } => {
                 let acl = self.intern(acl);
-                self.change(path, |node| (node.acl, node.stat.aversion) = (acl, *aversion));
+                self.change(path, |node| {
+                    (node.acl, node.stat.aversion) = (acl, *aversion)
+                });
             }
-            ZkTxnOp::Nothing | ZkTxnOp::CreateSession { .. } | ZkTxnOp::CloseSession { .. } | ZkTxnOp::Multi(_) => {}
+            ZkTxnOp::Nothing
+            | ZkTxnOp::CreateSession { .. }
+            | ZkTxnOp::CloseSession { .. }
+            | ZkTxnOp::Multi(_) => {}
         }
     }
 
     // ---- quotas
 
-    /// Recomputes the usage of each quota, because ZooKeeper's counts drift during the replay of a fuzzy snapshot.
+    /// Recomputes the usage of each quota, because ZooKeeper's counts drift during the replay of a
+    /// fuzzy snapshot.
     pub fn recount_quotas(&mut self) {
         const HOME: &str = "/zookeeper/quota";
         const STATS: &str = "/zookeeper_stats";
-        let below = self.nodes.range::<str, _>((Bound::Excluded(HOME), Bound::Unbounded)).map(|(path, _)| &**path);
-        let stats: Vec<String> =
-            below.take_while(|path| path.starts_with(HOME)).filter(|path| path.ends_with(STATS)).map(str::to_string).collect();
+        let below = self
+            .nodes
+            .range::<str, _>((Bound::Excluded(HOME), Bound::Unbounded))
+            .map(|(path, _)| &**path);
+        let stats: Vec<String> = below
+            .take_while(|path| path.starts_with(HOME))
+            .filter(|path| path.ends_with(STATS))
+            .map(str::to_string)
+            .collect();
         for path in stats {
             let top = &path[HOME.len()..path.len() - STATS.len()];
             if top.is_empty() {
                 continue;
             }
-            let from = self.nodes.range::<str, _>((Bound::Included(top), Bound::Unbounded)).take_while(|(path, _)| path.starts_with(top));
+            let from = self
+                .nodes
+                .range::<str, _>((Bound::Included(top), Bound::Unbounded))
+                .take_while(|(path, _)| path.starts_with(top));
             let (mut count, mut bytes) = (0, 0);
             for (_, node) in from.filter(|(path, _)| path::is_within(path, top)) {
                 count += 1;
                 bytes += node.data.as_ref().map_or(0, |data| data.len());
             }
-            self.change(&path, |node| node.data = Some(format!("count={count},bytes={bytes}").into_bytes().into()));
+            self.change(&path, |node| {
+                node.data = Some(format!("count={count},bytes={bytes}").into_bytes().into())
+            });
         }
     }
 }
 
 /// Returns whether the ACL grants all permissions to everyone, as an empty one does in ZooKeeper.
 pub(super) fn is_open(list: &[Acl]) -> bool {
-    list.is_empty() || matches!(list, [Acl { perms: 31, scheme, id }] if scheme == "world" && id == "anyone")
+    list.is_empty()
+        || matches!(list, [Acl { perms: 31, scheme, id }] if scheme == "world" && id == "anyone")
 }
 
 /// Counts a child creation in the parent, unless the snapshot already reflects it.
@@ -335,7 +442,11 @@ fn item(path: &str, node: &ZkNode) -> u64 {
     }
     let mut sum = crc32fast::Hasher::new();
     // ZooKeeper's digest uses the empty string as the root's path.
-    sum.update(if path == path::ROOT { b"" } else { path.as_bytes() });
+    sum.update(if path == path::ROOT {
+        b""
+    } else {
+        path.as_bytes()
+    });
     sum.update(node.data.as_deref().unwrap_or_default());
     sum.update(&node.stat.digest_bytes());
     u64::from(sum.finalize())

@@ -1,6 +1,8 @@
-//! Decodes ZooKeeper transactions: a header, a type-specific record and, since 3.6, the tree digest after the transaction.
+//! Decodes ZooKeeper transactions: a header, a type-specific record and, since 3.6, the tree digest
+//! after the transaction.
 //!
-//! A transaction is the final result of a request, so replay needs no checks. An unknown type is an error.
+//! A transaction is the final result of a request, so replay needs no checks. An unknown type is an
+//! error.
 
 use crate::tree::owner::{NodeOwner, TTL_MS_MAX};
 use falconer_wire::jute::{JuteReader, Malformed};
@@ -38,7 +40,8 @@ pub enum ZkTxnOp<'a> {
         acl: Vec<Acl>,
         /// See [`NodeOwner`].
         owner: i64,
-        /// The parent's number of child creations, including this one. `None` in logs from before 3.4, which imply an increment.
+        /// The parent's number of child creations, including this one. `None` in logs from before
+        /// 3.4, which imply an increment.
         parent_creates: Option<i32>,
     },
     Delete {
@@ -57,7 +60,8 @@ pub enum ZkTxnOp<'a> {
     CreateSession {
         timeout_ms: i32,
     },
-    /// Closes a session. `paths` lists its ephemeral nodes at prepare time, if the log records them.
+    /// Closes a session. `paths` lists its ephemeral nodes at prepare time, if the log records
+    /// them.
     CloseSession {
         paths: Vec<Cow<'a, str>>,
     },
@@ -89,7 +93,13 @@ pub(super) fn zxid_of(entry: &[u8]) -> Result<Zxid, Malformed> {
 impl<'a> ZkTxn<'a> {
     pub fn decode(entry: &'a [u8]) -> Result<ZkTxn<'a>, Malformed> {
         let mut reader = JuteReader::new(entry);
-        let (session, _cxid, zxid, time_ms, kind) = (reader.i64()?, reader.i32()?, reader.i64()?, reader.i64()?, reader.i32()?);
+        let (session, _cxid, zxid, time_ms, kind) = (
+            reader.i64()?,
+            reader.i32()?,
+            reader.i64()?,
+            reader.i64()?,
+            reader.i32()?,
+        );
         let op = match kind {
             kind::CLOSE_SESSION => close_session(&mut reader),
             _ => operation(kind, session, &mut reader)?,
@@ -99,21 +109,47 @@ impl<'a> ZkTxn<'a> {
             12 => (reader.i32()? == DIGEST_VERSION).then_some(reader.i64()? as u64),
             _ => return Err(Malformed),
         };
-        Ok(ZkTxn { session, zxid: zxid.into(), time_ms, op, digest })
+        Ok(ZkTxn {
+            session,
+            zxid: zxid.into(),
+            time_ms,
+            op,
+            digest,
+        })
     }
 }
 
-fn operation<'a>(kind: i32, session: i64, reader: &mut JuteReader<'a>) -> Result<ZkTxnOp<'a>, Malformed> {
+fn operation<'a>(
+    kind: i32,
+    session: i64,
+    reader: &mut JuteReader<'a>,
+) -> Result<ZkTxnOp<'a>, Malformed> {
     Ok(match kind {
         kind::CREATE | kind::CREATE2 => {
             let (path, data, acl) = node(reader)?;
             let owner = if reader.bool()? { session } else { 0 };
-            let parent_creates = if reader.rest().is_empty() { None } else { counted(reader.i32()?) };
-            ZkTxnOp::Create { path, data, acl, owner, parent_creates }
+            let parent_creates = if reader.rest().is_empty() {
+                None
+            } else {
+                counted(reader.i32()?)
+            };
+            ZkTxnOp::Create {
+                path,
+                data,
+                acl,
+                owner,
+                parent_creates,
+            }
         }
         kind::CREATE_CONTAINER => {
             let (path, data, acl) = node(reader)?;
-            ZkTxnOp::Create { path, data, acl, owner: NodeOwner::Container.raw(), parent_creates: counted(reader.i32()?) }
+            ZkTxnOp::Create {
+                path,
+                data,
+                acl,
+                owner: NodeOwner::Container.raw(),
+                parent_creates: counted(reader.i32()?),
+            }
         }
         kind::CREATE_TTL => {
             let (path, data, acl) = node(reader)?;
@@ -121,12 +157,30 @@ fn operation<'a>(kind: i32, session: i64, reader: &mut JuteReader<'a>) -> Result
             if !(1..=TTL_MS_MAX).contains(&ttl_ms) {
                 return Err(Malformed);
             }
-            ZkTxnOp::Create { path, data, acl, owner: NodeOwner::Ttl(ttl_ms).raw(), parent_creates }
+            ZkTxnOp::Create {
+                path,
+                data,
+                acl,
+                owner: NodeOwner::Ttl(ttl_ms).raw(),
+                parent_creates,
+            }
         }
-        kind::DELETE | kind::DELETE_CONTAINER => ZkTxnOp::Delete { path: reader.required()? },
-        kind::SET_DATA | kind::RECONFIG => ZkTxnOp::SetData { path: reader.required()?, data: reader.buffer()?, version: reader.i32()? },
-        kind::SET_ACL => ZkTxnOp::SetAcl { path: reader.required()?, acl: acl(reader)?, aversion: reader.i32()? },
-        kind::CREATE_SESSION => ZkTxnOp::CreateSession { timeout_ms: reader.i32()? },
+        kind::DELETE | kind::DELETE_CONTAINER => ZkTxnOp::Delete {
+            path: reader.required()?,
+        },
+        kind::SET_DATA | kind::RECONFIG => ZkTxnOp::SetData {
+            path: reader.required()?,
+            data: reader.buffer()?,
+            version: reader.i32()?,
+        },
+        kind::SET_ACL => ZkTxnOp::SetAcl {
+            path: reader.required()?,
+            acl: acl(reader)?,
+            aversion: reader.i32()?,
+        },
+        kind::CREATE_SESSION => ZkTxnOp::CreateSession {
+            timeout_ms: reader.i32()?,
+        },
         kind::CHECK => {
             let (_path, _version) = (reader.required()?, reader.i32()?);
             ZkTxnOp::Nothing
@@ -150,7 +204,11 @@ fn multi<'a>(session: i64, reader: &mut JuteReader<'a>) -> Result<ZkTxnOp<'a>, M
         // In a failed multi, the operations before the failed one look successful.
         ops.push(operation(kind, session, &mut record)?);
     }
-    Ok(if failed { ZkTxnOp::Nothing } else { ZkTxnOp::Multi(ops) })
+    Ok(if failed {
+        ZkTxnOp::Nothing
+    } else {
+        ZkTxnOp::Multi(ops)
+    })
 }
 
 /// Path, data and ACL of a new node.
@@ -169,19 +227,28 @@ pub(super) fn acl(reader: &mut JuteReader<'_>) -> Result<Vec<Acl>, Malformed> {
     let count = reader.vector(12)?.unwrap_or(0);
     let mut list = Vec::with_capacity(count);
     for _ in 0..count {
-        list.push(Acl { perms: reader.i32()?, scheme: reader.required()?.into(), id: reader.required()?.into() });
+        list.push(Acl {
+            perms: reader.i32()?,
+            scheme: reader.required()?.into(),
+            id: reader.required()?.into(),
+        });
     }
     Ok(list)
 }
 
-/// Reads a closeSession record. The list of paths is absent in old logs and on servers configured to omit it.
+/// Reads a closeSession record. The list of paths is absent in old logs and on servers configured
+/// to omit it.
 fn close_session<'a>(reader: &mut JuteReader<'a>) -> ZkTxnOp<'a> {
     let mut ahead = *reader;
-    let listed = paths(&mut ahead).ok().filter(|_| matches!(ahead.rest().len(), 0 | 12));
+    let listed = paths(&mut ahead)
+        .ok()
+        .filter(|_| matches!(ahead.rest().len(), 0 | 12));
     if listed.is_some() {
         *reader = ahead;
     }
-    ZkTxnOp::CloseSession { paths: listed.unwrap_or_default() }
+    ZkTxnOp::CloseSession {
+        paths: listed.unwrap_or_default(),
+    }
 }
 
 fn paths<'a>(reader: &mut JuteReader<'a>) -> Result<Vec<Cow<'a, str>>, Malformed> {

@@ -1,5 +1,5 @@
-//! The console's JSON API, described in [openapi.json](openapi.json). Builds the client requests that a lookup needs and turns their
-//! responses into JSON; the runtime executes them.
+//! The console's JSON API, described in [openapi.json](openapi.json). Builds the client requests
+//! that a lookup needs and turns their responses into JSON; the runtime executes them.
 //!
 //! The tree is read through the client protocol, so the caller's ACLs apply.
 
@@ -74,13 +74,22 @@ impl TreeLookup {
     fn requests(&self) -> Vec<Request<'_>> {
         match self {
             TreeLookup::Node { path } => vec![
-                Request::GetData { path: path.into(), watch: false },
+                Request::GetData {
+                    path: path.into(),
+                    watch: false,
+                },
                 Request::GetAcl { path: path.into() },
                 Request::GetAllChildrenNumber { path: path.into() },
             ],
             TreeLookup::Children { path, after, limit } => {
                 let names_max = (*limit).clamp(1, NAMES_MAX);
-                let page = ChildrenPageRequest { path: path.into(), after: after.into(), names_max, bytes_max: 0, watch: false };
+                let page = ChildrenPageRequest {
+                    path: path.into(),
+                    after: after.into(),
+                    names_max,
+                    bytes_max: 0,
+                    watch: false,
+                };
                 vec![Request::Extension(ExtensionRequest::ChildrenPage(page))]
             }
         }
@@ -96,34 +105,51 @@ impl TreeLookup {
         self.requests().iter().map(frame).collect()
     }
 
-    /// Builds the HTTP response from the node's watchers and the responses to [`TreeLookup::frames`], in the same order.
-    pub fn answer(&self, replies: &[Vec<u8>], watchers: &MergedResponse<NodeWatchers>) -> HttpResponse {
+    /// Builds the HTTP response from the node's watchers and the responses to
+    /// [`TreeLookup::frames`], in the same order.
+    pub fn answer(
+        &self,
+        replies: &[Vec<u8>],
+        watchers: &MergedResponse<NodeWatchers>,
+    ) -> HttpResponse {
         let with_watchers = |mut found: Value| {
             if matches!(self, TreeLookup::Node { .. }) {
                 found["watchers"] = json!(watchers);
             }
             HttpResponse::json(found.to_string())
         };
-        self.to_json(replies).map_or_else(|refusal| refusal, with_watchers)
+        self.to_json(replies)
+            .map_or_else(|refusal| refusal, with_watchers)
     }
 
     /// Like [`TreeLookup::answer`], without the watchers.
     pub(crate) fn to_json(&self, replies: &[Vec<u8>]) -> Result<Value, HttpResponse> {
         let mut records = Vec::new();
         for (request, reply) in self.requests().iter().zip(replies) {
-            records.push(decode_response(request.opcode(), reply).map_err(|code| self.error_response(code))?);
+            records.push(
+                decode_response(request.opcode(), reply)
+                    .map_err(|code| self.error_response(code))?,
+            );
         }
         match &records[..] {
-            [Response::Data(data, stat), Response::Acl(acl, _), Response::Number(below)] => {
+            [
+                Response::Data(data, stat),
+                Response::Acl(acl, _),
+                Response::Number(below),
+            ] => {
                 let acl: Vec<Value> =
                     acl.iter().map(|entry| json!({ "perms": entry.perms, "scheme": entry.scheme, "id": entry.id })).collect();
                 let data = data.map(|data| BASE64_STANDARD.encode(data));
                 // JavaScript rounds numbers above 2^53.
                 let hex = |zxid: i64| format!("0x{zxid:x}");
                 let zxids = json!({ "czxid": hex(stat.czxid), "mzxid": hex(stat.mzxid), "pzxid": hex(stat.pzxid) });
-                Ok(json!({ "path": self.path(), "data": data, "stat": stat_json(stat), "zxids": zxids, "acl": acl, "nodes_below": below }))
+                Ok(
+                    json!({ "path": self.path(), "data": data, "stat": stat_json(stat), "zxids": zxids, "acl": acl, "nodes_below": below }),
+                )
             }
-            [Response::Page(names, more, _)] => Ok(json!({ "names": names.iter().collect::<Vec<_>>(), "more": more })),
+            [Response::Page(names, more, _)] => {
+                Ok(json!({ "names": names.iter().collect::<Vec<_>>(), "more": more }))
+            }
             _ => unreachable!("response type does not match the request"),
         }
     }
@@ -177,9 +203,15 @@ pub(crate) fn kind(owner: i64) -> (Value, Value) {
     (kind.into(), ttl_ms.into())
 }
 
-/// Returns the status of every server and the findings, in the format of `falconer status --json`, and the membership.
+/// Returns the status of every server and the findings, in the format of `falconer status --json`,
+/// and the membership.
 pub fn ensemble(servers: &[SurveyedServer], listed: &[ListedServer]) -> String {
-    super::report::EnsembleReport { servers: servers.into(), listed: listed.into(), details: Default::default() }.to_json()
+    super::report::EnsembleReport {
+        servers: servers.into(),
+        listed: listed.into(),
+        details: Default::default(),
+    }
+    .to_json()
 }
 
 /// Each server's id with its response to one request, or the reason it did not respond.
@@ -233,7 +265,9 @@ impl EnsembleHistory {
     /// Returns one server's points later than `after_ms`; the caller already has the earlier ones.
     pub fn of(id: u16, mut points: Vec<HistoryPoint>, after_ms: i64) -> EnsembleHistory {
         points.retain(|point| point.at_ms > after_ms);
-        EnsembleHistory { servers: vec![ServerHistory { id, points }] }
+        EnsembleHistory {
+            servers: vec![ServerHistory { id, points }],
+        }
     }
 
     pub fn merge(&mut self, other: EnsembleHistory) {
@@ -250,11 +284,18 @@ mod tests {
 
     #[test]
     fn a_refusal_names_the_node() {
-        let lookup = TreeLookup::Children { path: "/a".into(), after: String::new(), limit: 5 };
+        let lookup = TreeLookup::Children {
+            path: "/a".into(),
+            after: String::new(),
+            limit: 5,
+        };
         assert_eq!(lookup.frames().len(), 1);
         let mut reply = Vec::new();
         response::reply(&mut reply, 0, Zxid(1), Code::NO_NODE);
         let answer = lookup.answer(&[reply], &MergedResponse::default());
-        assert_eq!((answer.status, answer.body.as_str()), (404, "{\"error\":\"Node /a does not exist.\"}"));
+        assert_eq!(
+            (answer.status, answer.body.as_str()),
+            (404, "{\"error\":\"Node /a does not exist.\"}")
+        );
     }
 }

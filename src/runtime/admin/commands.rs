@@ -1,9 +1,15 @@
 //! ZooKeeper's AdminServer commands, with its JSON field names.
 //!
-//! Each response is a pure function of [`ServerStats`]. The runtime applies a command's side effects before the response is built.
+//! Each response is a pure function of [`ServerStats`]. The runtime applies a command's side
+//! effects before the response is built.
 
-use super::{ConnectionStats, EnsembleSettings, ReplicationStats, ServerMode, ServerStats, VERSION, membership, metrics};
-use falconer_config::rights::Right::{self, Backup, Metrics, Operator, Paths, Reset, Restore, Status};
+use super::{
+    ConnectionStats, EnsembleSettings, ReplicationStats, ServerMode, ServerStats, VERSION,
+    membership, metrics,
+};
+use falconer_config::rights::Right::{
+    self, Backup, Metrics, Operator, Paths, Reset, Restore, Status,
+};
 use falconer_core::timing::SizeStats;
 use falconer_wire::zxid::Zxid;
 use serde_json::{Map, Value, json};
@@ -31,49 +37,102 @@ const SYNC_WARNING_US: u64 = 1_000_000;
 
 type CommandResult = Result<Value, &'static str>;
 
-const fn command(names: &'static [&'static str], right: Right, word: &[u8; 4], fields: fn(&ServerStats) -> CommandResult) -> AdminCommand {
-    AdminCommand { names, right, word: *word, fields }
+const fn command(
+    names: &'static [&'static str],
+    right: Right,
+    word: &[u8; 4],
+    fields: fn(&ServerStats) -> CommandResult,
+) -> AdminCommand {
+    AdminCommand {
+        names,
+        right,
+        word: *word,
+        fields,
+    }
 }
 
 pub(crate) static COMMANDS: [AdminCommand; 29] = [
-    command(&["configuration", "conf", "config"], Status, b"conf", configuration),
-    command(&["connection_stat_reset", "crst"], Reset, b"crst", no_fields),
-    command(&["connections", "cons"], Status, b"cons", |stats| Ok(connections(stats, true))),
-    command(&["dirs"], Status, b"dirs", |stats| Ok(json!({ "datadir_size": stats.data_dir_bytes, "logdir_size": stats.log_dir_bytes }))),
+    command(
+        &["configuration", "conf", "config"],
+        Status,
+        b"conf",
+        configuration,
+    ),
+    command(
+        &["connection_stat_reset", "crst"],
+        Reset,
+        b"crst",
+        no_fields,
+    ),
+    command(&["connections", "cons"], Status, b"cons", |stats| {
+        Ok(connections(stats, true))
+    }),
+    command(&["dirs"], Status, b"dirs", |stats| {
+        Ok(json!({ "datadir_size": stats.data_dir_bytes, "logdir_size": stats.log_dir_bytes }))
+    }),
     command(&["dump"], Paths, b"dump", dump),
-    command(&["environment", "env", "envi"], Status, b"envi", |stats| Ok(environment(stats, true))),
+    command(&["environment", "env", "envi"], Status, b"envi", |stats| {
+        Ok(environment(stats, true))
+    }),
     command(&["get_trace_mask", "gtmk"], Status, b"gtmk", trace_mask),
     command(&["hash"], Status, b"hash", hash),
-    command(&["initial_configuration", "icfg"], Status, b"conf", |stats| Ok(json!({ "initial_configuration": stats.settings.text }))),
-    command(&["is_read_only", "isro"], Status, b"isro", |stats| Ok(json!({ "read_only": stats.mode == ServerMode::ReadOnly }))),
+    command(
+        &["initial_configuration", "icfg"],
+        Status,
+        b"conf",
+        |stats| Ok(json!({ "initial_configuration": stats.settings.text })),
+    ),
+    command(&["is_read_only", "isro"], Status, b"isro", |stats| {
+        Ok(json!({ "read_only": stats.mode == ServerMode::ReadOnly }))
+    }),
     command(&["last_snapshot", "lsnp"], Status, b"dirs", last_snapshot),
     command(&["leader", "lead"], Status, b"srvr", leader),
     command(&["monitor", "mntr"], Metrics, b"mntr", monitor),
     // There are no cumulative observer stats to reset.
-    command(&["observer_connection_stat_reset", "orst"], Status, b"srvr", no_fields),
+    command(
+        &["observer_connection_stat_reset", "orst"],
+        Status,
+        b"srvr",
+        no_fields,
+    ),
     command(&["observers", "obsr"], Status, b"srvr", observers),
-    command(&["restore", "rest"], Restore, b"ruok", |_| Err("restore requires a POST request with a snapshot as its body")),
+    command(&["restore", "rest"], Restore, b"ruok", |_| {
+        Err("restore requires a POST request with a snapshot as its body")
+    }),
     command(&["ruok"], Status, b"ruok", no_fields),
-    command(&["server_stats", "srvr"], Status, b"srvr", |stats| Ok(server(stats))),
+    command(&["server_stats", "srvr"], Status, b"srvr", |stats| {
+        Ok(server(stats))
+    }),
     command(&["set_trace_mask", "stmk"], Reset, b"stmk", trace_mask),
     command(&["shed_connections", "shed"], Operator, b"ruok", |_| {
         Err("shed_connections requires a POST request with a body such as {\"percentage\": 25}")
     }),
-    command(&["snapshot", "snap"], Backup, b"ruok", |_| unreachable!("snapshot is served as a download")),
+    command(&["snapshot", "snap"], Backup, b"ruok", |_| {
+        unreachable!("snapshot is served as a download")
+    }),
     command(&["stat_reset", "srst"], Reset, b"srst", no_fields),
     command(&["stats", "stat"], Status, b"stat", stats),
-    command(&["system_properties", "sysp"], Status, b"envi", |stats| Ok(environment(stats, false))),
+    command(&["system_properties", "sysp"], Status, b"envi", |stats| {
+        Ok(environment(stats, false))
+    }),
     command(&["voting_view"], Status, b"srvr", voting_view),
     command(&["watch_summary", "wchs"], Status, b"wchs", watch_summary),
     command(&["watches", "wchc"], Paths, b"wchc", watches_by_session),
-    command(&["watches_by_path", "wchp"], Paths, b"wchp", watches_by_path),
+    command(
+        &["watches_by_path", "wchp"],
+        Paths,
+        b"wchp",
+        watches_by_path,
+    ),
     command(&["zabstate"], Status, b"srvr", zab_state),
 ];
 
 impl AdminCommand {
     /// Finds a command by name or alias.
     pub fn find(name: &str) -> Option<&'static AdminCommand> {
-        COMMANDS.iter().find(|command| command.names.contains(&name))
+        COMMANDS
+            .iter()
+            .find(|command| command.names.contains(&name))
     }
 
     fn name(&self) -> &'static str {
@@ -97,7 +156,10 @@ impl AdminCommand {
     /// Returns the JSON response.
     pub fn answer(&self, stats: &ServerStats) -> String {
         if !stats.serving && !matches!(&self.word, b"ruok" | b"envi" | b"gtmk" | b"stmk") {
-            return failed(self.name(), "This ZooKeeper instance is not currently serving requests");
+            return failed(
+                self.name(),
+                "This ZooKeeper instance is not currently serving requests",
+            );
         }
         match (self.fields)(stats) {
             Ok(Value::Object(fields)) => page(self.name(), fields, Value::Null),
@@ -109,19 +171,37 @@ impl AdminCommand {
 
 /// Returns the response to `restore`. `zxid` is the transaction that replaced the tree.
 pub fn restored(zxid: Zxid) -> String {
-    page("restore", Map::from_iter([("last_zxid".into(), zxid.to_string().into())]), Value::Null)
+    page(
+        "restore",
+        Map::from_iter([("last_zxid".into(), zxid.to_string().into())]),
+        Value::Null,
+    )
 }
 
-/// Parses the percentage of connections that `shed_connections` should close. Returns `None` if it is missing or invalid.
+/// Parses the percentage of connections that `shed_connections` should close. Returns `None` if it
+/// is missing or invalid.
 pub fn percentage(body: &[u8]) -> Option<usize> {
-    let percentage = serde_json::from_slice::<Value>(body).ok()?.get("percentage")?.as_u64()?;
+    let percentage = serde_json::from_slice::<Value>(body)
+        .ok()?
+        .get("percentage")?
+        .as_u64()?;
     (percentage <= 100).then_some(percentage as usize)
 }
 
 /// Returns the response to `shed_connections`.
 pub fn shed(percentage: usize, closed: usize) -> String {
-    let fields = [("percentage_requested", percentage), ("connections_shed", closed)];
-    page("shed_connections", fields.into_iter().map(|(name, value)| (name.into(), value.into())).collect(), Value::Null)
+    let fields = [
+        ("percentage_requested", percentage),
+        ("connections_shed", closed),
+    ];
+    page(
+        "shed_connections",
+        fields
+            .into_iter()
+            .map(|(name, value)| (name.into(), value.into()))
+            .collect(),
+        Value::Null,
+    )
 }
 
 /// Returns the error response for a command. `command` is the name that the client used.
@@ -141,7 +221,10 @@ fn page(command: &str, mut fields: Map<String, Value>, error: Value) -> String {
 
 /// Returns an HTML list of links to all commands under `base`.
 pub fn index(base: &str) -> String {
-    COMMANDS.iter().map(|command| format!("<a href=\"{base}/{0}\">{0}</a>\n<br/>\n", command.name())).collect()
+    COMMANDS
+        .iter()
+        .map(|command| format!("<a href=\"{base}/{0}\">{0}</a>\n<br/>\n", command.name()))
+        .collect()
 }
 
 // ---- response fields of each command
@@ -164,7 +247,13 @@ fn configuration(stats: &ServerStats) -> CommandResult {
         "client_port_listen_backlog": settings.backlog,
     });
     if let Some(ensemble) = &settings.ensemble {
-        let EnsembleSettings { init_limit_ticks, sync_limit_ticks, peer_port, is_observer, .. } = *ensemble;
+        let EnsembleSettings {
+            init_limit_ticks,
+            sync_limit_ticks,
+            peer_port,
+            is_observer,
+            ..
+        } = *ensemble;
         let more = json!({
             "init_limit": init_limit_ticks,
             "sync_limit": sync_limit_ticks,
@@ -179,14 +268,21 @@ fn configuration(stats: &ServerStats) -> CommandResult {
 }
 
 fn add(fields: &mut Value, more: Value) {
-    let (Value::Object(fields), Value::Object(more)) = (fields, more) else { unreachable!("both values are JSON objects") };
+    let (Value::Object(fields), Value::Object(more)) = (fields, more) else {
+        unreachable!("both values are JSON objects")
+    };
     fields.extend(more);
 }
 
 fn connections(stats: &ServerStats, all: bool) -> Value {
     let listed = |is_secure| -> Vec<Value> {
-        let those = stats.connections.iter().filter(|connection| connection.is_secure == is_secure);
-        those.map(|connection| one_connection(connection, all)).collect()
+        let those = stats
+            .connections
+            .iter()
+            .filter(|connection| connection.is_secure == is_secure);
+        those
+            .map(|connection| one_connection(connection, all))
+            .collect()
     };
     json!({ "connections": listed(false), "secure_connections": listed(true) })
 }
@@ -224,16 +320,28 @@ fn dump(stats: &ServerStats) -> CommandResult {
     for (session, at_ms) in &stats.lists.session_expiries {
         expiries.entry(*at_ms).or_default().push(*session);
     }
-    let ephemerals: BTreeMap<i64, &Vec<String>> = stats.lists.ephemerals.iter().map(|(session, paths)| (*session, paths)).collect();
-    Ok(json!({ "expiry_time_to_session_ids": expiries, "session_id_to_ephemeral_paths": ephemerals }))
+    let ephemerals: BTreeMap<i64, &Vec<String>> = stats
+        .lists
+        .ephemerals
+        .iter()
+        .map(|(session, paths)| (*session, paths))
+        .collect();
+    Ok(
+        json!({ "expiry_time_to_session_ids": expiries, "session_id_to_ephemeral_paths": ephemerals }),
+    )
 }
 
-/// Returns the environment. With `all` false, omits the server version and host name, which are not JVM system properties.
+/// Returns the environment. With `all` false, omits the server version and host name, which are not
+/// JVM system properties.
 fn environment(stats: &ServerStats, all: bool) -> Value {
     let lines = String::from(super::fourletter::environment(stats));
     let pairs = lines.lines().filter_map(|line| line.split_once('='));
-    let shown = pairs.filter(|(name, _)| all || !matches!(*name, "zookeeper.version" | "host.name"));
-    shown.map(|(name, value)| (name.to_owned(), Value::from(value))).collect::<Map<_, _>>().into()
+    let shown =
+        pairs.filter(|(name, _)| all || !matches!(*name, "zookeeper.version" | "host.name"));
+    shown
+        .map(|(name, value)| (name.to_owned(), Value::from(value)))
+        .collect::<Map<_, _>>()
+        .into()
 }
 
 fn trace_mask(stats: &ServerStats) -> CommandResult {
@@ -242,35 +350,63 @@ fn trace_mask(stats: &ServerStats) -> CommandResult {
 
 fn hash(stats: &ServerStats) -> CommandResult {
     // Version 0, because this is not ZooKeeper's digest algorithm (version 2).
-    let one = |digest: u128| json!({ "zxid": stats.zxid, "digest": digest as i64, "digest_version": 0 });
+    let one =
+        |digest: u128| json!({ "zxid": stats.zxid, "digest": digest as i64, "digest_version": 0 });
     Ok(json!({ "digests": stats.lists.digest.map(one).into_iter().collect::<Vec<_>>() }))
 }
 
 fn last_snapshot(stats: &ServerStats) -> CommandResult {
-    let (zxid, at_s) = stats.last_snapshot.map_or(("-1".into(), -1), |snapshot| (format!("{:x}", snapshot.zxid), snapshot.at_ms / 1000));
+    let (zxid, at_s) = stats.last_snapshot.map_or(("-1".into(), -1), |snapshot| {
+        (format!("{:x}", snapshot.zxid), snapshot.at_ms / 1000)
+    });
     Ok(json!({ "zxid": zxid, "timestamp": at_s }))
 }
 
 const STANDALONE_ERROR: &str = "server is not initialized";
 
-/// Returns the replication state, ensemble settings and membership, or `None` for a standalone server.
-fn member(stats: &ServerStats) -> Option<(&ReplicationStats, &EnsembleSettings, Vec<membership::ListedServer>)> {
+/// Returns the replication state, ensemble settings and membership, or `None` for a standalone
+/// server.
+fn member(
+    stats: &ServerStats,
+) -> Option<(
+    &ReplicationStats,
+    &EnsembleSettings,
+    Vec<membership::ListedServer>,
+)> {
     let ensemble = stats.settings.ensemble.as_ref()?;
-    Some((stats.replication.as_ref()?, ensemble, membership::servers(&ensemble.membership)))
+    Some((
+        stats.replication.as_ref()?,
+        ensemble,
+        membership::servers(&ensemble.membership),
+    ))
 }
 
 fn leader(stats: &ServerStats) -> CommandResult {
     let (replication, _, servers) = member(stats).ok_or(STANDALONE_ERROR)?;
-    let leader = servers.iter().find(|server| Some(server.id) == replication.leader);
-    let host = leader.and_then(|server| server.peer_address.rsplit_once(':')).map_or("", |(host, _)| host);
-    Ok(json!({ "is_leader": replication.mode == ServerMode::Leader, "leader_id": replication.leader, "leader_ip": host }))
+    let leader = servers
+        .iter()
+        .find(|server| Some(server.id) == replication.leader);
+    let host = leader
+        .and_then(|server| server.peer_address.rsplit_once(':'))
+        .map_or("", |(host, _)| host);
+    Ok(
+        json!({ "is_leader": replication.mode == ServerMode::Leader, "leader_id": replication.leader, "leader_ip": host }),
+    )
 }
 
 fn observers(stats: &ServerStats) -> CommandResult {
-    let learners = stats.replication.as_ref().map_or(&[][..], |replication| &replication.learners);
+    let learners = stats
+        .replication
+        .as_ref()
+        .map_or(&[][..], |replication| &replication.learners);
     let observers = learners.iter().filter(|learner| !learner.is_voter);
-    let listed: Vec<Value> = observers.clone().map(|one| json!({ "server_id": one.server, "behind_txns": one.behind_txns })).collect();
-    Ok(json!({ "synced_observers": observers.filter(|one| one.synced).count(), "observers": listed }))
+    let listed: Vec<Value> = observers
+        .clone()
+        .map(|one| json!({ "server_id": one.server, "behind_txns": one.behind_txns }))
+        .collect();
+    Ok(
+        json!({ "synced_observers": observers.filter(|one| one.synced).count(), "observers": listed }),
+    )
 }
 
 fn voting_view(stats: &ServerStats) -> CommandResult {
@@ -291,7 +427,10 @@ fn voting_view(stats: &ServerStats) -> CommandResult {
 
 fn zab_state(stats: &ServerStats) -> CommandResult {
     let (replication, ensemble, servers) = member(stats).ok_or(STANDALONE_ERROR)?;
-    let own = servers.into_iter().find(|server| server.id == stats.settings.server_id).ok_or(STANDALONE_ERROR)?;
+    let own = servers
+        .into_iter()
+        .find(|server| server.id == stats.settings.server_id)
+        .ok_or(STANDALONE_ERROR)?;
     Ok(json!({
         "myid": own.id,
         "is_leader": replication.mode == ServerMode::Leader,
@@ -326,7 +465,10 @@ fn addresses(address: &str) -> Value {
 /// Returns the `mntr` metrics, with numeric values as JSON numbers.
 fn monitor(stats: &ServerStats) -> CommandResult {
     let number = |text: String| serde_json::from_str(&text).unwrap_or(Value::from(text));
-    let mut fields: Map<String, Value> = metrics::plain(stats).into_iter().map(|(name, value)| (name, number(value))).collect();
+    let mut fields: Map<String, Value> = metrics::plain(stats)
+        .into_iter()
+        .map(|(name, value)| (name, number(value)))
+        .collect();
     fields.insert("version".into(), VERSION.into());
     fields.insert("server_state".into(), stats.mode.name().into());
     if let Some(replication) = &stats.replication {
@@ -369,7 +511,10 @@ fn server(stats: &ServerStats) -> Value {
         "client_response": responses,
     });
     if stats.mode == ServerMode::Leader {
-        add(&mut fields, json!({ "proposal_stats": sizes(stats.totals.log.sizes) }));
+        add(
+            &mut fields,
+            json!({ "proposal_stats": sizes(stats.totals.log.sizes) }),
+        );
     }
     fields
 }
@@ -382,7 +527,9 @@ fn stats(stats: &ServerStats) -> CommandResult {
 
 fn watch_summary(stats: &ServerStats) -> CommandResult {
     let (connections, paths) = (stats.watching_connections, stats.watched_paths);
-    Ok(json!({ "num_connections": connections, "num_paths": paths, "num_total_watches": stats.data_watches }))
+    Ok(
+        json!({ "num_connections": connections, "num_paths": paths, "num_total_watches": stats.data_watches }),
+    )
 }
 
 fn watches_by_session(stats: &ServerStats) -> CommandResult {
@@ -408,8 +555,10 @@ mod tests {
 
     /// A leader with one client, like the ZooKeeper server that produced the captured responses.
     fn leader() -> ServerStats {
-        let ensemble =
-            EnsembleSettings { membership: "server.1=127.0.0.1:24001:24002:participant;127.0.0.1:23999".into(), ..Default::default() };
+        let ensemble = EnsembleSettings {
+            membership: "server.1=127.0.0.1:24001:24002:participant;127.0.0.1:23999".into(),
+            ..Default::default()
+        };
         let replication = ReplicationStats {
             mode: ServerMode::Leader,
             state: "leading - broadcast",
@@ -429,14 +578,40 @@ mod tests {
             latency: Latency::default(),
         };
         let (peer, session) = (([127, 0, 0, 1], 9).into(), Some(session));
-        let client = ConnectionStats { peer, is_secure: false, reading: true, queued: 0, received: 1, sent: 1, watches: 1, session };
+        let client = ConnectionStats {
+            peer,
+            is_secure: false,
+            reading: true,
+            queued: 0,
+            received: 1,
+            sent: 1,
+            watches: 1,
+            session,
+        };
         let mut stats = ServerStats {
             serving: true,
             mode: ServerMode::Leader,
             replication: Some(replication),
-            connections: vec![client.clone(), ConnectionStats { is_secure: true, ..client }],
-            traffic: TrafficStats { response_sizes: SizeStats { last: 84, min: 22, max: 84 }, ..TrafficStats::default() },
-            settings: ReportedSettings { server_id: 1, ensemble: Some(ensemble), ..ReportedSettings::default() },
+            connections: vec![
+                client.clone(),
+                ConnectionStats {
+                    is_secure: true,
+                    ..client
+                },
+            ],
+            traffic: TrafficStats {
+                response_sizes: SizeStats {
+                    last: 84,
+                    min: 22,
+                    max: 84,
+                },
+                ..TrafficStats::default()
+            },
+            settings: ReportedSettings {
+                server_id: 1,
+                ensemble: Some(ensemble),
+                ..ReportedSettings::default()
+            },
             ..ServerStats::default()
         };
         stats.lists.watches = vec![(5, "/a".into())];
@@ -445,13 +620,18 @@ mod tests {
         stats
     }
 
-    /// Collects the key path of every value. Keys that are data (session ids, paths, times) become `*`.
+    /// Collects the key path of every value. Keys that are data (session ids, paths, times) become
+    /// `*`.
     fn fields(value: &Value, name: &str, found: &mut BTreeSet<String>) {
         match value {
             Value::Object(values) => {
                 for (key, value) in values {
                     let is_name = key.starts_with(|first: char| first.is_ascii_lowercase());
-                    fields(value, &format!("{name}.{}", if is_name { key } else { "*" }), found);
+                    fields(
+                        value,
+                        &format!("{name}.{}", if is_name { key } else { "*" }),
+                        found,
+                    );
                 }
             }
             Value::Array(values) => values.iter().for_each(|value| fields(value, name, found)),
@@ -461,10 +641,13 @@ mod tests {
 
     #[test]
     fn responses_have_all_of_zookeepers_fields() {
-        let captured: Map<String, Value> = serde_json::from_str(include_str!("../../../tests/golden/admin.json")).unwrap();
+        let captured: Map<String, Value> =
+            serde_json::from_str(include_str!("../../../tests/golden/admin.json")).unwrap();
         let stats = leader();
         for (name, theirs) in &captured {
-            let ours: Value = serde_json::from_str(&AdminCommand::find(name).expect(name).answer(&stats)).unwrap();
+            let ours: Value =
+                serde_json::from_str(&AdminCommand::find(name).expect(name).answer(&stats))
+                    .unwrap();
             let [mut wanted, mut there] = [BTreeSet::new(), BTreeSet::new()];
             fields(theirs, "", &mut wanted);
             fields(&ours, "", &mut there);
@@ -473,7 +656,11 @@ mod tests {
             let missing: Vec<&String> = wanted.difference(&there).collect();
             assert!(missing.is_empty(), "{name}: {missing:?}");
         }
-        assert_eq!(captured.len() + 3, COMMANDS.len(), "snapshot, restore and shed_connections have no captured response");
+        assert_eq!(
+            captured.len() + 3,
+            COMMANDS.len(),
+            "snapshot, restore and shed_connections have no captured response"
+        );
     }
 
     #[test]
@@ -485,15 +672,26 @@ mod tests {
 
     #[test]
     fn voting_view_lists_every_address() {
-        let mut stats = ServerStats { replication: Some(ReplicationStats::default()), ..ServerStats::default() };
-        let membership = "server.1=a:1:2|[::1]:3:4:participant;0.0.0.0:9\nserver.2=b:1:2:observer\nversion=0".into();
-        stats.settings.ensemble = Some(EnsembleSettings { membership, ..EnsembleSettings::default() });
+        let mut stats = ServerStats {
+            replication: Some(ReplicationStats::default()),
+            ..ServerStats::default()
+        };
+        let membership =
+            "server.1=a:1:2|[::1]:3:4:participant;0.0.0.0:9\nserver.2=b:1:2:observer\nversion=0"
+                .into();
+        stats.settings.ensemble = Some(EnsembleSettings {
+            membership,
+            ..EnsembleSettings::default()
+        });
         let voter = json!({
             "server_addresses": ["a:1", "[::1]:3"],
             "election_addresses": ["a:2", "[::1]:4"],
             "client_address": "0.0.0.0:9",
             "learner_type": "participant",
         });
-        assert_eq!(voting_view(&stats), Ok(json!({ "current_config": { "1": voter } })));
+        assert_eq!(
+            voting_view(&stats),
+            Ok(json!({ "current_config": { "1": voter } }))
+        );
     }
 }

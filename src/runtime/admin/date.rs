@@ -7,21 +7,30 @@ use jiff::civil::{DateTime, datetime};
 
 /// Formats Unix time in milliseconds as `Thu Jan 01 00:00:00 UTC 1970`.
 pub fn date(ms: i64) -> String {
-    utc(SignedDuration::from_millis(ms)).strftime("%a %b %d %H:%M:%S UTC %Y").to_string()
+    utc(SignedDuration::from_millis(ms))
+        .strftime("%a %b %d %H:%M:%S UTC %Y")
+        .to_string()
 }
 
 /// Formats Unix time in milliseconds as Java's loggers do: `2026-11-24 19:29:22,534`.
 pub fn log_date(ms: i64) -> String {
     let time = utc(SignedDuration::from_millis(ms));
-    format!("{},{:03}", time.strftime("%Y-%m-%d %H:%M:%S"), time.millisecond())
+    format!(
+        "{},{:03}",
+        time.strftime("%Y-%m-%d %H:%M:%S"),
+        time.millisecond()
+    )
 }
 
 /// Formats Unix time in seconds as a build date: `2026-11-24 19:29 UTC`.
 pub fn build_date(seconds: i64) -> String {
-    utc(SignedDuration::from_secs(seconds)).strftime("%Y-%m-%d %H:%M UTC").to_string()
+    utc(SignedDuration::from_secs(seconds))
+        .strftime("%Y-%m-%d %H:%M UTC")
+        .to_string()
 }
 
-/// Saturates at the years -9999 and 9999. `jiff::Timestamp` ends before 9999-12-31, the expiry date of certificates that never expire.
+/// Saturates at the years -9999 and 9999. `jiff::Timestamp` ends before 9999-12-31, the expiry date
+/// of certificates that never expire.
 fn utc(since_epoch: SignedDuration) -> DateTime {
     datetime(1970, 1, 1, 0, 0, 0, 0).saturating_add(since_epoch)
 }

@@ -1,5 +1,5 @@
-//! The part of a server's status that [`ServerStatus`] has no fields for. Programs construct that type, so it cannot grow. Both share one
-//! JSON object.
+//! The part of a server's status that [`ServerStatus`] has no fields for. Programs construct that
+//! type, so it cannot grow. Both share one JSON object.
 
 use super::status::ServerStatus;
 use falconer_wire::zxid::Zxid;
@@ -19,7 +19,8 @@ pub struct StatusDetails {
     pub logged_zxid: Zxid,
     /// The highest zxid that the server knows to be committed.
     pub known_zxid: Zxid,
-    /// The time since the server lost its leader. `None` if it has one, or has had none since it started.
+    /// The time since the server lost its leader. `None` if it has one, or has had none since it
+    /// started.
     pub leaderless_ms: Option<u64>,
 }
 

@@ -1,4 +1,5 @@
-//! Output of the four-letter commands that list individual sessions and watches: `dump`, `wchc` and `wchp`.
+//! Output of the four-letter commands that list individual sessions and watches: `dump`, `wchc` and
+//! `wchp`.
 
 use super::ServerStats;
 use super::date::date;
@@ -7,12 +8,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Lists watched paths, grouped by session.
 pub(super) fn watches_by_session(watches: &[(i64, String)]) -> Lines {
-    groups(watches.iter().map(|(session, path)| (format!("0x{session:x}"), path.clone())))
+    groups(
+        watches
+            .iter()
+            .map(|(session, path)| (format!("0x{session:x}"), path.clone())),
+    )
 }
 
 /// Lists watching sessions, grouped by path.
 pub(super) fn watches_by_path(watches: &[(i64, String)]) -> Lines {
-    groups(watches.iter().map(|(session, path)| (path.clone(), format!("0x{session:x}"))))
+    groups(
+        watches
+            .iter()
+            .map(|(session, path)| (path.clone(), format!("0x{session:x}"))),
+    )
 }
 
 fn groups(pairs: impl Iterator<Item = (String, String)>) -> Lines {
@@ -34,25 +43,43 @@ pub(super) fn sessions(stats: &ServerStats) -> Lines {
     let lists = &stats.lists;
     let mut out = Lines::default();
     out.line("SessionTracker dump:");
-    let sessions = lists.session_expiries.iter().map(|(id, at_ms)| (*at_ms, format!("0x{id:x}")));
+    let sessions = lists
+        .session_expiries
+        .iter()
+        .map(|(id, at_ms)| (*at_ms, format!("0x{id:x}")));
     expiries(&mut out, "Session", sessions, lists.expiry_step_ms);
     out.line("ephemeral nodes dump:");
-    out.line(format_args!("Sessions with Ephemerals ({}):", lists.ephemerals.len()));
+    out.line(format_args!(
+        "Sessions with Ephemerals ({}):",
+        lists.ephemerals.len()
+    ));
     for (id, paths) in &lists.ephemerals {
         out.line(format_args!("0x{id:x}:"));
         paths.iter().for_each(|path| out.indented(path));
     }
     out.line("Connections dump:");
     let text = |peer: &std::net::SocketAddr, session: i64| {
-        format!("ip: /{}:{} sessionId: 0x{session:x}", super::fourletter::java_address(peer.ip()), peer.port())
+        format!(
+            "ip: /{}:{} sessionId: 0x{session:x}",
+            super::fourletter::java_address(peer.ip()),
+            peer.port()
+        )
     };
     let expiry: BTreeMap<i64, i64> = lists.session_expiries.iter().copied().collect();
     let with_session = stats.connections.iter().filter_map(|connection| {
         let session = connection.session.as_ref()?.id;
         Some((*expiry.get(&session)?, text(&connection.peer, session)))
     });
-    let without = lists.sessionless.iter().map(|(peer, at_ms)| (*at_ms, text(peer, 0)));
-    expiries(&mut out, "Connections", with_session.chain(without), lists.expiry_step_ms);
+    let without = lists
+        .sessionless
+        .iter()
+        .map(|(peer, at_ms)| (*at_ms, text(peer, 0)));
+    expiries(
+        &mut out,
+        "Connections",
+        with_session.chain(without),
+        lists.expiry_step_ms,
+    );
     out
 }
 
@@ -61,7 +88,9 @@ fn expiries(out: &mut Lines, what: &str, ends: impl Iterator<Item = (i64, String
     let (mut sets, mut all) = (BTreeMap::<i64, Vec<String>>::new(), 0);
     let step_ms = step_ms.max(1);
     for (at_ms, name) in ends {
-        sets.entry((at_ms.div_euclid(step_ms) + 1) * step_ms).or_default().push(name);
+        sets.entry((at_ms.div_euclid(step_ms) + 1) * step_ms)
+            .or_default()
+            .push(name);
         all += 1;
     }
     out.line(format_args!("{what} Sets ({})/({all}):", sets.len()));

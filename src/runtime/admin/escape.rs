@@ -1,5 +1,5 @@
-//! Writers for the line-oriented formats and for Prometheus. They escape client-supplied text, such as paths and user names, so that it
-//! cannot forge a line or a field, or control a terminal.
+//! Writers for the line-oriented formats and for Prometheus. They escape client-supplied text, such
+//! as paths and user names, so that it cannot forge a line or a field, or control a terminal.
 
 use crate::escape::{Escaped, needs_escape};
 use std::fmt::{self, Display};
@@ -27,10 +27,20 @@ impl Lines {
         self.0.push('\n');
     }
 
-    /// Writes a line of `mntr`. Collectors split these at any whitespace, so whitespace in the name is escaped too.
+    /// Writes a line of `mntr`. Collectors split these at any whitespace, so whitespace in the name
+    /// is escaped too.
     pub(crate) fn metric(&mut self, name: &str, value: impl Display) {
-        let escape = |c: char| if c.is_whitespace() { format!("\\u{:04x}", c as u32) } else { c.into() };
-        self.fields([&format!("zk_{}", name.chars().map(escape).collect::<String>()) as &dyn Display, &value]);
+        let escape = |c: char| {
+            if c.is_whitespace() {
+                format!("\\u{:04x}", c as u32)
+            } else {
+                c.into()
+            }
+        };
+        self.fields([
+            &format!("zk_{}", name.chars().map(escape).collect::<String>()) as &dyn Display,
+            &value,
+        ]);
     }
 }
 
@@ -46,8 +56,18 @@ pub(crate) struct Label<T>(pub &'static str, pub T);
 impl<T: Display> Display for Label<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // The format has no escape sequence for other control characters.
-        let value = self.1.to_string().replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-        write!(f, "{}=\"{}\"", self.0, value.replace(|c| c == '\t' || needs_escape(c), "\u{fffd}"))
+        let value = self
+            .1
+            .to_string()
+            .replace('\\', "\\\\")
+            .replace('"', "\\\"")
+            .replace('\n', "\\n");
+        write!(
+            f,
+            "{}=\"{}\"",
+            self.0,
+            value.replace(|c| c == '\t' || needs_escape(c), "\u{fffd}")
+        )
     }
 }
 
@@ -64,6 +84,9 @@ mod tests {
         lines.metric("znode_count 5\u{a0}", "a b");
         let expected = "a\\nb\\r\\t\\u001b[2J\\u009b\\u2028\\u202e \"é\\\tz\nzk_znode_count\\u00205\\u00a0\ta b\n";
         assert_eq!(String::from(lines), expected);
-        assert_eq!(Label("key", "a\n\"\\\r").to_string(), "key=\"a\\n\\\"\\\\\u{fffd}\"");
+        assert_eq!(
+            Label("key", "a\n\"\\\r").to_string(),
+            "key=\"a\\n\\\"\\\\\u{fffd}\""
+        );
     }
 }

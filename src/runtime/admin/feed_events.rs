@@ -1,13 +1,17 @@
-//! Renders the change feed as server-sent events. `docs/reference/feed-clients.md` describes the events.
+//! Renders the change feed as server-sent events. `docs/reference/feed-clients.md` describes the
+//! events.
 //!
-//! Only an event that the feed can resume after has an id, so a snapshot has none until it is complete.
+//! Only an event that the feed can resume after has an id, so a snapshot has none until it is
+//! complete.
 
 use super::api::stat_json;
 use super::web::HttpResponse;
 use crate::escape::Escaped;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use falconer_wire::feed::{FeedChange, FeedChangeKind, FeedError, FeedMessage, FeedPosition, FeedStart};
+use falconer_wire::feed::{
+    FeedChange, FeedChangeKind, FeedError, FeedMessage, FeedPosition, FeedStart,
+};
 use falconer_wire::zxid::Zxid;
 use serde_json::{Value, json};
 
@@ -28,7 +32,11 @@ impl FeedEvents {
     pub(crate) fn new(start: FeedStart) -> FeedEvents {
         FeedEvents {
             text: String::new(),
-            snapshot: if start == FeedStart::Snapshot { SnapshotPhase::Expected } else { SnapshotPhase::Over },
+            snapshot: if start == FeedStart::Snapshot {
+                SnapshotPhase::Expected
+            } else {
+                SnapshotPhase::Over
+            },
         }
     }
 
@@ -40,7 +48,8 @@ impl FeedEvents {
         std::mem::take(&mut self.text)
     }
 
-    /// Adds a comment, which keeps proxies from closing an idle stream and shows the consumer that the server is alive.
+    /// Adds a comment, which keeps proxies from closing an idle stream and shows the consumer that
+    /// the server is alive.
     pub(crate) fn keep_alive(&mut self) {
         self.text += ":\n\n";
     }
@@ -51,27 +60,47 @@ impl FeedEvents {
             FeedMessage::Error(error) => return Err(error),
             FeedMessage::Snapshot { zxid, nodes } => {
                 self.begin_snapshot(zxid);
-                self.event("snapshot_nodes", None, &json!({ "nodes": nodes.iter().map(change_json).collect::<Vec<_>>() }));
+                self.event(
+                    "snapshot_nodes",
+                    None,
+                    &json!({ "nodes": nodes.iter().map(change_json).collect::<Vec<_>>() }),
+                );
             }
             FeedMessage::Changes { position, .. } if self.snapshot != SnapshotPhase::Over => {
                 self.begin_snapshot(position.zxid);
                 self.snapshot = SnapshotPhase::Over;
-                self.event("snapshot_end", Some(position), &json!({ "zxid": position.zxid.to_string() }));
+                self.event(
+                    "snapshot_end",
+                    Some(position),
+                    &json!({ "zxid": position.zxid.to_string() }),
+                );
             }
             FeedMessage::Changes { position, groups } => {
                 for group in &groups {
-                    let (zxid, changes) = (group.position.zxid.to_string(), changes_json(&group.changes));
-                    self.event("changes", Some(group.position), &json!({ "zxid": zxid, "time_ms": group.time_ms, "changes": changes }));
+                    let (zxid, changes) = (
+                        group.position.zxid.to_string(),
+                        changes_json(&group.changes),
+                    );
+                    self.event(
+                        "changes",
+                        Some(group.position),
+                        &json!({ "zxid": zxid, "time_ms": group.time_ms, "changes": changes }),
+                    );
                 }
                 if groups.last().is_none_or(|group| group.position != position) {
-                    self.event("progress", Some(position), &json!({ "zxid": position.zxid.to_string() }));
+                    self.event(
+                        "progress",
+                        Some(position),
+                        &json!({ "zxid": position.zxid.to_string() }),
+                    );
                 }
             }
         }
         Ok(())
     }
 
-    /// Adds the event that tells the consumer not to resume. Its data is the body of the response that a reconnect would get.
+    /// Adds the event that tells the consumer not to resume. Its data is the body of the response
+    /// that a reconnect would get.
     pub(crate) fn end(&mut self, refusal: &HttpResponse) {
         self.event("end", None, &refusal.body);
     }
@@ -85,7 +114,9 @@ impl FeedEvents {
 
     /// `data` is JSON, which escapes line breaks.
     fn event(&mut self, name: &str, id: Option<FeedPosition>, data: &dyn std::fmt::Display) {
-        let id = id.map(|position| format!("id: {position}\n")).unwrap_or_default();
+        let id = id
+            .map(|position| format!("id: {position}\n"))
+            .unwrap_or_default();
         self.text += &format!("event: {name}\n{id}data: {}\n\n", Escaped(data));
     }
 }
@@ -108,18 +139,27 @@ fn changes_json(changes: &[FeedChange<'_>]) -> Vec<Value> {
         }
         change
     };
-    changes.chunk_by(|change, _| change.kind == FeedChangeKind::Existing).map(with_previous).collect()
+    changes
+        .chunk_by(|change, _| change.kind == FeedChangeKind::Existing)
+        .map(with_previous)
+        .collect()
 }
 
-/// Returns the response for a feed that ended with `error`: 410 if its position is lost, and 503 if the consumer should retry.
+/// Returns the response for a feed that ended with `error`: 410 if its position is lost, and 503 if
+/// the consumer should retry.
 pub(crate) fn refusal(error: FeedError) -> HttpResponse {
     let reason = match error {
         FeedError::TooOld { .. } => "too_old",
         FeedError::Restored { .. } => "restored",
         FeedError::OtherEnsemble => "other_ensemble",
         FeedError::NotInHistory { .. } => "not_in_history",
-        FeedError::SnapshotStalled | FeedError::Unavailable => return HttpResponse::refusal(503, &format!("Try again: {error}.")),
+        FeedError::SnapshotStalled | FeedError::Unavailable => {
+            return HttpResponse::refusal(503, &format!("Try again: {error}."));
+        }
     };
     let body = json!({ "error": format!("Cannot continue the feed: {error}. Start again with from=snapshot."), "reason": reason });
-    HttpResponse { status: 410, ..HttpResponse::json(body.to_string()) }
+    HttpResponse {
+        status: 410,
+        ..HttpResponse::json(body.to_string())
+    }
 }

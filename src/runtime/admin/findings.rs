@@ -1,4 +1,5 @@
-//! Ensemble health checks. Derives problems and their remedies from the status that each server reports.
+//! Ensemble health checks. Derives problems and their remedies from the status that each server
+//! reports.
 //!
 //! The checks are stateless and do no I/O.
 
@@ -30,12 +31,22 @@ pub(crate) const STATUS_UNKNOWN: &str = "status unknown";
 impl SurveyedServer {
     /// Whether the server could not be asked, as opposed to being down.
     pub fn is_unknown(&self) -> bool {
-        self.error.as_ref().is_some_and(|error| error.starts_with(STATUS_UNKNOWN))
+        self.error
+            .as_ref()
+            .is_some_and(|error| error.starts_with(STATUS_UNKNOWN))
     }
 
     fn name(&self) -> String {
-        let has_id = self.id != 0 || self.status.as_ref().is_some_and(|status| !status.membership.is_empty());
-        if has_id { format!("server {} ({})", self.id, self.address) } else { self.address.clone() }
+        let has_id = self.id != 0
+            || self
+                .status
+                .as_ref()
+                .is_some_and(|status| !status.membership.is_empty());
+        if has_id {
+            format!("server {} ({})", self.id, self.address)
+        } else {
+            self.address.clone()
+        }
     }
 }
 
@@ -59,14 +70,16 @@ pub struct Finding {
 const MIXED_VERSIONS: &str = "Servers run different versions";
 
 impl Finding {
-    /// Whether a rolling upgrade causes this finding, so that it must not keep the upgrade from continuing.
+    /// Whether a rolling upgrade causes this finding, so that it must not keep the upgrade from
+    /// continuing.
     #[doc(hidden)]
     pub fn is_part_of_upgrade(&self) -> bool {
         self.what.starts_with(MIXED_VERSIONS)
     }
 }
 
-/// Free disk space that triggers a warning, and free space at which the log may soon be unable to grow.
+/// Free disk space that triggers a warning, and free space at which the log may soon be unable to
+/// grow.
 const DISK_LOW_PERCENT: u64 = 10;
 const DISK_OUT_PERCENT: u64 = 3;
 /// Follower lag above which the follower is reported as lagging.
@@ -87,13 +100,28 @@ pub fn findings(servers: &[SurveyedServer], listed: &[ListedServer]) -> Vec<Find
         match (&seen.status, &seen.error) {
             (Some(status), _) => found.server(&seen.name(), status),
             (None, Some(why)) if seen.is_unknown() => {
-                found.add(Severity::Warning, format!("{}: {why}.", seen.name()), "Pass its client address to `falconer status --server`.");
+                found.add(
+                    Severity::Warning,
+                    format!("{}: {why}.", seen.name()),
+                    "Pass its client address to `falconer status --server`.",
+                );
             }
             (None, _) if is_refused(servers, seen.id) => {
-                let what = format!("{} is running, but the other servers cannot link with it.", seen.name());
-                found.add(Severity::Warning, what, "See the reason that they report, and its log.");
+                let what = format!(
+                    "{} is running, but the other servers cannot link with it.",
+                    seen.name()
+                );
+                found.add(
+                    Severity::Warning,
+                    what,
+                    "See the reason that they report, and its log.",
+                );
             }
-            (None, why) => found.unresponsive(&seen.name(), why.as_deref().unwrap_or("no response"), servers.len() == 1),
+            (None, why) => found.unresponsive(
+                &seen.name(),
+                why.as_deref().unwrap_or("no response"),
+                servers.len() == 1,
+            ),
         }
     }
     found.learners(servers);
@@ -107,13 +135,26 @@ pub fn findings(servers: &[SurveyedServer], listed: &[ListedServer]) -> Vec<Find
 
 /// Whether a server reports that its peer handshake with server `id` is refused.
 fn is_refused(servers: &[SurveyedServer], id: u16) -> bool {
-    servers.iter().filter_map(|seen| seen.status.as_ref()).any(|status| status.obstacle.contains(&format!("server {id} is running, but")))
+    servers
+        .iter()
+        .filter_map(|seen| seen.status.as_ref())
+        .any(|status| {
+            status
+                .obstacle
+                .contains(&format!("server {id} is running, but"))
+        })
 }
 
 /// Summarizes the ensemble's health in one sentence.
 pub fn verdict(servers: &[SurveyedServer], findings: &[Finding]) -> String {
-    let serving = servers.iter().filter(|seen| seen.status.as_ref().is_some_and(|status| status.serving)).count();
-    match (findings.first().map(|finding| finding.severity), servers.len()) {
+    let serving = servers
+        .iter()
+        .filter(|seen| seen.status.as_ref().is_some_and(|status| status.serving))
+        .count();
+    match (
+        findings.first().map(|finding| finding.severity),
+        servers.len(),
+    ) {
         (Some(Severity::Broken), _) => findings[0].what.clone(),
         (Some(Severity::Warning), 1) if serving == 0 => findings[0].what.clone(),
         (Some(Severity::Warning), 1) => "The server is serving clients, with warnings.".into(),
@@ -123,18 +164,25 @@ pub fn verdict(servers: &[SurveyedServer], findings: &[Finding]) -> String {
         (Some(Severity::Warning), count) if serving == count => {
             format!("All {count} servers are serving clients, with warnings.")
         }
-        (Some(Severity::Warning), count) => format!("{serving} of {count} servers are serving clients, with warnings."),
+        (Some(Severity::Warning), count) => {
+            format!("{serving} of {count} servers are serving clients, with warnings.")
+        }
         (None, 1) => "Healthy.".into(),
         (None, count) => format!("Healthy: {count} servers are serving clients."),
     }
 }
 
-/// Returns a short description of a server's most important problem. `learner` is the leader's view of that server.
+/// Returns a short description of a server's most important problem. `learner` is the leader's view
+/// of that server.
 ///
 /// These strings are the values of the `health` field in JSON output, so scripts may compare them.
 pub fn health(seen: &SurveyedServer, learner: Option<&LearnerStatus>) -> String {
-    let Some(status) = &seen.status else { return seen.error.clone().unwrap_or_else(|| "no answer".into()) };
-    let low = status.fullest_disk().is_some_and(|disk| disk.total_bytes > 0 && disk.free_percent() < DISK_LOW_PERCENT);
+    let Some(status) = &seen.status else {
+        return seen.error.clone().unwrap_or_else(|| "no answer".into());
+    };
+    let low = status
+        .fullest_disk()
+        .is_some_and(|disk| disk.total_bytes > 0 && disk.free_percent() < DISK_LOW_PERCENT);
     if let Some(percent) = status.loaded_percent {
         return format!("loading its data, {percent} %");
     }
@@ -143,19 +191,26 @@ pub fn health(seen: &SurveyedServer, learner: Option<&LearnerStatus>) -> String 
         () if status.integrity.corruption.is_some() => "corrupt".into(),
         () if !status.integrity.differs_from.is_empty() => "data differs".into(),
         () if !status.serving && learner.is_none() => "looking for a leader".into(),
-        () if learner.is_some_and(|learner| learner.synced && learner.is_voter && !learner.counts) => {
+        () if learner
+            .is_some_and(|learner| learner.synced && learner.is_voter && !learner.counts) =>
+        {
             "no vote yet: it has a new disk".into()
         }
-        () if learner.is_some_and(|learner| !learner.synced) || !status.serving => "catching up".into(),
+        () if learner.is_some_and(|learner| !learner.synced) || !status.serving => {
+            "catching up".into()
+        }
         () if low => "its disk is nearly full".into(),
         () if has_slow_disk(status) => "its disk is slow".into(),
         () => "well".into(),
     }
 }
 
-/// Ignores idle and recently started servers: with few samples, a single slow fsync determines the p99.
+/// Ignores idle and recently started servers: with few samples, a single slow fsync determines the
+/// p99.
 fn has_slow_disk(status: &ServerStatus) -> bool {
-    status.recent.sync_p99_us > SYNC_SLOW_US && status.recent.writes_per_s >= 1.0 && status.uptime_ms >= MINUTE_MS
+    status.recent.sync_p99_us > SYNC_SLOW_US
+        && status.recent.writes_per_s >= 1.0
+        && status.uptime_ms >= MINUTE_MS
 }
 
 struct FindingList(Vec<Finding>);
@@ -163,8 +218,15 @@ struct FindingList(Vec<Finding>);
 impl FindingList {
     fn add(&mut self, severity: Severity, what: String, advice: impl Into<String>) {
         // Server names are lower case; capitalize one that starts the sentence.
-        let what = what.strip_prefix("server ").map(|rest| format!("Server {rest}")).unwrap_or(what);
-        self.0.push(Finding { severity, what, advice: advice.into() });
+        let what = what
+            .strip_prefix("server ")
+            .map(|rest| format!("Server {rest}"))
+            .unwrap_or(what);
+        self.0.push(Finding {
+            severity,
+            what,
+            advice: advice.into(),
+        });
     }
 
     /// Checks that there is exactly one leader. A standalone server counts as one.
@@ -175,66 +237,137 @@ impl FindingList {
                 return status.leads();
             }
             // One server may have been named under two addresses.
-            let is_repeated = status.cluster_id.is_some() && standalone_ids.contains(&status.cluster_id);
+            let is_repeated =
+                status.cluster_id.is_some() && standalone_ids.contains(&status.cluster_id);
             standalone_ids.push(status.cluster_id.clone());
             !is_repeated
         };
-        let leaders = servers.iter().filter(|seen| seen.status.as_ref().is_some_and(|status| status.serving && leads(status)));
+        let leaders = servers.iter().filter(|seen| {
+            seen.status
+                .as_ref()
+                .is_some_and(|status| status.serving && leads(status))
+        });
         let leaders: Vec<String> = leaders.map(SurveyedServer::name).collect();
         if leaders.len() > 1 {
-            let what = format!("Found {} separate ensembles with different data, led by {}.", leaders.len(), leaders.join(" and "));
-            let advice =
-                "A second ensemble was bootstrapped. Pick the one to keep; stop the other servers, move their data aside and restart them.";
+            let what = format!(
+                "Found {} separate ensembles with different data, led by {}.",
+                leaders.len(),
+                leaders.join(" and ")
+            );
+            let advice = "A second ensemble was bootstrapped. Pick the one to keep; stop the other servers, move their data aside and restart them.";
             self.add(Severity::Broken, what, advice);
         }
         let alone = listed.is_empty() && servers.len() < 2;
         // A follower that serves has a leader, whether or not that leader could be asked.
-        let is_unasked = |leader| servers.iter().any(|seen| seen.id == leader && seen.is_unknown());
-        let follows = |status: &ServerStatus| status.serving && status.leader.is_some_and(is_unasked);
-        if alone || !leaders.is_empty() || servers.iter().filter_map(|seen| seen.status.as_ref()).any(follows) {
+        let is_unasked = |leader| {
+            servers
+                .iter()
+                .any(|seen| seen.id == leader && seen.is_unknown())
+        };
+        let follows =
+            |status: &ServerStatus| status.serving && status.leader.is_some_and(is_unasked);
+        if alone
+            || !leaders.is_empty()
+            || servers
+                .iter()
+                .filter_map(|seen| seen.status.as_ref())
+                .any(follows)
+        {
             return;
         }
         if servers.iter().all(|seen| seen.status.is_none()) {
             let advice = "Start the servers, or check their addresses and network connectivity.";
-            return self.add(Severity::Broken, format!("None of the {} servers is responding.", servers.len()), advice);
+            return self.add(
+                Severity::Broken,
+                format!("None of the {} servers is responding.", servers.len()),
+                advice,
+            );
         }
         let voters = listed.iter().filter(|server| !server.is_observer).count();
-        let advice = format!("Start servers until {} of the {voters} voters are running and can reach each other.", voters / 2 + 1);
-        let advice = match servers.iter().filter_map(|seen| seen.status.as_ref()).any(|status| !status.obstacle.is_empty()) {
+        let advice = format!(
+            "Start servers until {} of the {voters} voters are running and can reach each other.",
+            voters / 2 + 1
+        );
+        let advice = match servers
+            .iter()
+            .filter_map(|seen| seen.status.as_ref())
+            .any(|status| !status.obstacle.is_empty())
+        {
             true => "See the reason that each server reports below.".into(),
-            false if servers.iter().all(|seen| seen.status.is_some()) && voters > 0 => "All servers are running. Check their logs.".into(),
+            false if servers.iter().all(|seen| seen.status.is_some()) && voters > 0 => {
+                "All servers are running. Check their logs.".into()
+            }
             false if voters == 0 => "Start servers until a quorum is running and connected.".into(),
             false => advice,
         };
-        self.add(Severity::Broken, "No leader: writes are blocked and clients are not being served.".into(), advice);
+        self.add(
+            Severity::Broken,
+            "No leader: writes are blocked and clients are not being served.".into(),
+            advice,
+        );
     }
 
     /// Reports a server that did not respond. `alone` is true if it is the only known server.
     fn unresponsive(&mut self, name: &str, why: &str, alone: bool) {
         let (severity, rest) = match alone {
             true => (Severity::Broken, ""),
-            false => (Severity::Warning, " Until it is back, the ensemble tolerates one failure fewer."),
+            false => (
+                Severity::Warning,
+                " Until it is back, the ensemble tolerates one failure fewer.",
+            ),
         };
         if let Some(progress) = why.strip_prefix("loading data") {
-            let advice = format!("Progress{progress}. It will serve clients when loading completes.");
+            let advice =
+                format!("Progress{progress}. It will serve clients when loading completes.");
             return self.add(severity, format!("{name} is loading its data."), advice);
         }
-        if ["TLS", "certificate", "cipher"].iter().any(|word| why.contains(word)) {
-            let advice = "Check --tls-ca and --tls-cert; `falconer tls check HOST:PORT` finds the cause.";
-            return self.add(severity, format!("{name} is running, but cannot be queried: {why}."), advice);
+        if ["TLS", "certificate", "cipher"]
+            .iter()
+            .any(|word| why.contains(word))
+        {
+            let advice =
+                "Check --tls-ca and --tls-cert; `falconer tls check HOST:PORT` finds the cause.";
+            return self.add(
+                severity,
+                format!("{name} is running, but cannot be queried: {why}."),
+                advice,
+            );
         }
-        self.add(severity, format!("{name} is not responding: {why}."), format!("Start it, or check its log for the cause.{rest}"));
+        self.add(
+            severity,
+            format!("{name} is not responding: {why}."),
+            format!("Start it, or check its log for the cause.{rest}"),
+        );
     }
 
     fn server(&mut self, name: &str, status: &ServerStatus) {
-        if let Some((what, advice)) = status.data_loss.as_ref().map(|loss| loss.split_once(". ").unwrap_or((loss, ""))) {
-            self.add(Severity::Broken, format!("{name} reports {what}."), format!("{advice}."));
+        if let Some((what, advice)) = status
+            .data_loss
+            .as_ref()
+            .map(|loss| loss.split_once(". ").unwrap_or((loss, "")))
+        {
+            self.add(
+                Severity::Broken,
+                format!("{name} reports {what}."),
+                format!("{advice}."),
+            );
         } else if let Some(percent) = status.loaded_percent {
-            let progress = status.obstacle.strip_prefix("loading data").map_or(String::new(), |progress| format!("Progress{progress}. "));
+            let progress = status
+                .obstacle
+                .strip_prefix("loading data")
+                .map_or(String::new(), |progress| format!("Progress{progress}. "));
             let advice = format!("{progress}It will serve clients when loading completes.");
-            self.add(Severity::Warning, format!("{name} is loading its data ({percent}%)."), advice);
+            self.add(
+                Severity::Warning,
+                format!("{name} is loading its data ({percent}%)."),
+                advice,
+            );
         } else if !status.serving || status.mode == ServerMode::ReadOnly.name() {
-            let state = if status.state.is_empty() { "starting" } else { &status.state };
+            let state = if status.state.is_empty() {
+                "starting"
+            } else {
+                &status.state
+            };
             let what = match status.serving {
                 true => format!("{name} is serving only read-only clients."),
                 false => format!("{name} is not serving clients: {state}."),
@@ -249,116 +382,243 @@ impl FindingList {
             self.add(severity, what, advice);
         }
         if status.is_tree_full && (status.leads() || status.mode == ServerMode::Standalone.name()) {
-            let advice = format!("Delete nodes or add memory. The log of {name} names the server whose limit is reached.");
-            self.add(Severity::Broken, "The tree has reached its memory limit: writes that grow it are rejected.".to_owned(), advice);
+            let advice = format!(
+                "Delete nodes or add memory. The log of {name} names the server whose limit is reached."
+            );
+            self.add(
+                Severity::Broken,
+                "The tree has reached its memory limit: writes that grow it are rejected."
+                    .to_owned(),
+                advice,
+            );
         }
         match status.fullest_disk() {
-            Some(disk) if disk.total_bytes > 0 && disk.free_percent() < DISK_LOW_PERCENT => self.low_disk(name, disk),
+            Some(disk) if disk.total_bytes > 0 && disk.free_percent() < DISK_LOW_PERCENT => {
+                self.low_disk(name, disk)
+            }
             _ if status.is_disk_full => {
                 let advice = "Free up disk space, inodes or quota. Until then, writes that need space are rejected.";
-                self.add(Severity::Broken, format!("The disk of {name} is full."), advice);
+                self.add(
+                    Severity::Broken,
+                    format!("The disk of {name} is full."),
+                    advice,
+                );
             }
             _ => {}
         }
         if has_slow_disk(status) {
             let ms = status.recent.sync_p99_us / 1000;
             let advice = "Every write waits for fsync. Measure the disk with `falconer doctor`, and put the log on a dedicated device.";
-            self.add(Severity::Warning, format!("The disk of {name} is slow: p99 fsync latency is {ms} ms."), advice);
+            self.add(
+                Severity::Warning,
+                format!("The disk of {name} is slow: p99 fsync latency is {ms} ms."),
+                advice,
+            );
         }
         if let Some(certificate) = status.certificate {
             self.certificate(name, certificate);
         }
         let memory = status.memory;
         if percent_of(memory.used_bytes, memory.total_bytes) >= MEMORY_LOW_PERCENT {
-            let what = format!("{name} uses {}% of its available memory.", percent_of(memory.used_bytes, memory.total_bytes));
-            self.add(Severity::Warning, what, "Add memory, or use the console's Top page to find the clients that grow the tree.");
+            let what = format!(
+                "{name} uses {}% of its available memory.",
+                percent_of(memory.used_bytes, memory.total_bytes)
+            );
+            self.add(
+                Severity::Warning,
+                what,
+                "Add memory, or use the console's Top page to find the clients that grow the tree.",
+            );
         }
         if percent_of(status.open_files, status.open_files_max) >= FILES_LOW_PERCENT {
-            let what = format!("{name} has {} of {} files open: new connections will soon fail.", status.open_files, status.open_files_max);
+            let what = format!(
+                "{name} has {} of {} files open: new connections will soon fail.",
+                status.open_files, status.open_files_max
+            );
             self.add(Severity::Warning, what, "Raise the limit (`ulimit -n`, LimitNOFILE), or find the clients that leak connections.");
         }
     }
 
-    fn certificate(&mut self, name: &str, CertificateStatus { days_left, is_stale }: CertificateStatus) {
+    fn certificate(
+        &mut self,
+        name: &str,
+        CertificateStatus {
+            days_left,
+            is_stale,
+        }: CertificateStatus,
+    ) {
         if is_stale {
             let advice = "It is still using the previous certificate. Check its log for the cause.";
-            self.add(Severity::Warning, format!("{name} cannot load its new certificate."), advice);
+            self.add(
+                Severity::Warning,
+                format!("{name} cannot load its new certificate."),
+                advice,
+            );
         }
         let what = match days_left {
             0 => format!("The certificate of {name} has expired or expires within a day."),
             1 => format!("The certificate of {name} expires in 1 day."),
-            2..CERTIFICATE_DAYS => format!("The certificate of {name} expires in {days_left} days."),
+            2..CERTIFICATE_DAYS => {
+                format!("The certificate of {name} expires in {days_left} days.")
+            }
             _ => return,
         };
-        let severity = if days_left == 0 { Severity::Broken } else { Severity::Warning };
-        self.add(severity, what, "Replace the certificate files; the server reloads them without a restart.");
+        let severity = if days_left == 0 {
+            Severity::Broken
+        } else {
+            Severity::Warning
+        };
+        self.add(
+            severity,
+            what,
+            "Replace the certificate files; the server reloads them without a restart.",
+        );
     }
 
     fn low_disk(&mut self, name: &str, disk: &DiskUsage) {
         let percent = disk.free_percent();
-        let severity = if percent < DISK_OUT_PERCENT { Severity::Broken } else { Severity::Warning };
-        let what = format!("The disk of {name} is nearly full: {} MiB free ({percent}%).", disk.free_bytes >> 20);
-        self.add(severity, what, "Free up disk space. Once the disk is full, writes that need space are rejected.");
+        let severity = if percent < DISK_OUT_PERCENT {
+            Severity::Broken
+        } else {
+            Severity::Warning
+        };
+        let what = format!(
+            "The disk of {name} is nearly full: {} MiB free ({percent}%).",
+            disk.free_bytes >> 20
+        );
+        self.add(
+            severity,
+            what,
+            "Free up disk space. Once the disk is full, writes that need space are rejected.",
+        );
     }
 
     /// Checks the leader's view of its followers and observers.
     fn learners(&mut self, servers: &[SurveyedServer]) {
-        let leader = servers.iter().filter_map(|seen| seen.status.as_ref()).find(|status| status.leads());
+        let leader = servers
+            .iter()
+            .filter_map(|seen| seen.status.as_ref())
+            .find(|status| status.leads());
         for learner in leader.iter().flat_map(|status| &status.learners) {
-            let name = servers.iter().find(|seen| seen.id == learner.id).map_or(format!("server {}", learner.id), SurveyedServer::name);
+            let name = servers
+                .iter()
+                .find(|seen| seen.id == learner.id)
+                .map_or(format!("server {}", learner.id), SurveyedServer::name);
             if learner.is_voter && !learner.counts {
                 let what = format!("{name} is following but cannot vote: it has lost its data.");
-                self.add(Severity::Warning, what, "Until it is readmitted as a voter, the ensemble tolerates one failure fewer.");
+                self.add(
+                    Severity::Warning,
+                    what,
+                    "Until it is readmitted as a voter, the ensemble tolerates one failure fewer.",
+                );
             }
             if learner.is_voter && !learner.synced {
-                let what = format!("{name} is catching up: {} transactions behind.", learner.behind_txns);
-                self.add(Severity::Warning, what, "Do not stop another server until it has caught up: writes would stall.");
+                let what = format!(
+                    "{name} is catching up: {} transactions behind.",
+                    learner.behind_txns
+                );
+                self.add(
+                    Severity::Warning,
+                    what,
+                    "Do not stop another server until it has caught up: writes would stall.",
+                );
             } else if learner.behind_txns > LAG_WARNING_TXNS {
-                let what = format!("{name} is {} transactions behind the leader.", learner.behind_txns);
-                self.add(Severity::Warning, what, "Check its disk and network latency.");
+                let what = format!(
+                    "{name} is {} transactions behind the leader.",
+                    learner.behind_txns
+                );
+                self.add(
+                    Severity::Warning,
+                    what,
+                    "Check its disk and network latency.",
+                );
             }
         }
     }
 
-    /// Reports an edited server list, as seen by the server that is connected to most of those that run with it.
+    /// Reports an edited server list, as seen by the server that is connected to most of those that
+    /// run with it.
     fn list_change(&mut self, servers: &[SurveyedServer]) {
-        let changes = servers.iter().filter_map(|seen| seen.status.as_ref()?.list_change.as_ref());
+        let changes = servers
+            .iter()
+            .filter_map(|seen| seen.status.as_ref()?.list_change.as_ref());
         if let Some(change) = changes.min_by_key(|change| change.waiting_for.len()) {
             let advice = "To keep the current membership instead, restart the servers that have the other list with the current one.";
-            self.add(Severity::Warning, format!("Pending change: {}.", change.description), advice);
+            self.add(
+                Severity::Warning,
+                format!("Pending change: {}.", change.description),
+                advice,
+            );
         }
     }
 
     /// Reports members whose data belongs to different clusters, which reject each other.
     fn clusters(&mut self, servers: &[SurveyedServer]) {
-        let members =
-            servers.iter().filter_map(|seen| Some((seen, seen.status.as_ref()?))).filter(|(_, status)| !status.membership.is_empty());
-        let mut with_data = members.filter(|(_, status)| status.zxid > Zxid::ZERO && status.cluster_id.is_some());
-        let Some((first, status)) = with_data.next() else { return };
-        if let Some((other, _)) = with_data.find(|(_, other)| other.cluster_id != status.cluster_id) {
+        let members = servers
+            .iter()
+            .filter_map(|seen| Some((seen, seen.status.as_ref()?)))
+            .filter(|(_, status)| !status.membership.is_empty());
+        let mut with_data =
+            members.filter(|(_, status)| status.zxid > Zxid::ZERO && status.cluster_id.is_some());
+        let Some((first, status)) = with_data.next() else {
+            return;
+        };
+        if let Some((other, _)) = with_data.find(|(_, other)| other.cluster_id != status.cluster_id)
+        {
             let advice = "They were bootstrapped or restored separately. Choose the data to keep, and restart the other servers with empty \
                           data directories.";
-            self.add(Severity::Warning, format!("{} and {} have the data of different clusters.", first.name(), other.name()), advice);
+            self.add(
+                Severity::Warning,
+                format!(
+                    "{} and {} have the data of different clusters.",
+                    first.name(),
+                    other.name()
+                ),
+                advice,
+            );
         }
     }
 
     /// Reports each duplicate id that serving servers know of once.
     fn duplicate_ids(&mut self, servers: &[SurveyedServer]) {
-        let serving = servers.iter().filter_map(|seen| seen.status.as_ref()).filter(|status| status.serving);
-        let conflicts = serving.filter_map(|status| status.obstacle.strip_prefix("duplicate ")?.split_once(". "));
+        let serving = servers
+            .iter()
+            .filter_map(|seen| seen.status.as_ref())
+            .filter(|status| status.serving);
+        let conflicts = serving
+            .filter_map(|status| status.obstacle.strip_prefix("duplicate ")?.split_once(". "));
         for (what, advice) in conflicts.collect::<BTreeSet<_>>() {
-            self.add(Severity::Warning, format!("Duplicate {what}."), format!("{advice}."));
+            self.add(
+                Severity::Warning,
+                format!("Duplicate {what}."),
+                format!("{advice}."),
+            );
         }
     }
 
     fn differences(&mut self, servers: &[SurveyedServer]) {
-        let answers: Vec<&ServerStatus> = servers.iter().filter_map(|seen| seen.status.as_ref()).collect();
+        let answers: Vec<&ServerStatus> = servers
+            .iter()
+            .filter_map(|seen| seen.status.as_ref())
+            .collect();
         let Some(first) = answers.first() else { return };
-        if let Some(other) = answers.iter().find(|status| status.version != first.version) {
+        if let Some(other) = answers
+            .iter()
+            .find(|status| status.version != first.version)
+        {
             let what = format!("{MIXED_VERSIONS}: {} and {}.", first.version, other.version);
-            self.add(Severity::Warning, what, "This is expected during a rolling upgrade. Finish the upgrade.");
+            self.add(
+                Severity::Warning,
+                what,
+                "This is expected during a rolling upgrade. Finish the upgrade.",
+            );
         }
-        let clocks = || answers.iter().map(|status| status.now_ms).filter(|ms| *ms > 0);
+        let clocks = || {
+            answers
+                .iter()
+                .map(|status| status.now_ms)
+                .filter(|ms| *ms > 0)
+        };
         if let (Some(first), Some(last)) = (clocks().min(), clocks().max())
             && last - first > CLOCK_SKEW_MAX_MS
         {
@@ -379,15 +639,38 @@ mod tests {
     use super::*;
 
     fn server(id: u16, mode: &str) -> SurveyedServer {
-        let disk = DiskUsage { used_bytes: 1, free_bytes: 50 << 30, total_bytes: 100 << 30 };
-        let status = ServerStatus { id, mode: mode.into(), serving: true, disks: vec![disk], ..ServerStatus::default() };
-        SurveyedServer { id, address: format!("zk{id}:2181"), status: Some(status), error: None }
+        let disk = DiskUsage {
+            used_bytes: 1,
+            free_bytes: 50 << 30,
+            total_bytes: 100 << 30,
+        };
+        let status = ServerStatus {
+            id,
+            mode: mode.into(),
+            serving: true,
+            disks: vec![disk],
+            ..ServerStatus::default()
+        };
+        SurveyedServer {
+            id,
+            address: format!("zk{id}:2181"),
+            status: Some(status),
+            error: None,
+        }
     }
 
     fn three() -> (Vec<SurveyedServer>, Vec<ListedServer>) {
-        let listed =
-            super::super::membership::servers("server.1=a:1:2:participant\nserver.2=b:1:2:participant\nserver.3=c:1:2:participant");
-        (vec![server(1, "follower"), server(2, "leader"), server(3, "follower")], listed)
+        let listed = super::super::membership::servers(
+            "server.1=a:1:2:participant\nserver.2=b:1:2:participant\nserver.3=c:1:2:participant",
+        );
+        (
+            vec![
+                server(1, "follower"),
+                server(2, "leader"),
+                server(3, "follower"),
+            ],
+            listed,
+        )
     }
 
     fn status(seen: &mut SurveyedServer) -> &mut ServerStatus {
@@ -398,7 +681,10 @@ mod tests {
     fn healthy_servers_have_no_findings() {
         let (servers, listed) = three();
         let found = findings(&servers, &listed);
-        assert_eq!((found.len(), verdict(&servers, &found).as_str()), (0, "Healthy: 3 servers are serving clients."));
+        assert_eq!(
+            (found.len(), verdict(&servers, &found).as_str()),
+            (0, "Healthy: 3 servers are serving clients.")
+        );
         let alone = [server(0, "standalone")];
         assert_eq!(verdict(&alone, &findings(&alone, &[])), "Healthy.");
     }
@@ -407,25 +693,51 @@ mod tests {
     fn a_standalone_server_beside_others_is_a_separate_ensemble() {
         let (mut servers, listed) = three();
         servers[0] = server(1, "standalone");
-        assert!(findings(&servers, &listed)[0].what.starts_with("Found 2 separate ensembles"));
+        assert!(
+            findings(&servers, &listed)[0]
+                .what
+                .starts_with("Found 2 separate ensembles")
+        );
         let mut two = [server(0, "standalone"), server(0, "standalone")];
-        assert!(findings(&two, &[])[0].what.starts_with("Found 2 separate ensembles"));
-        two.iter_mut().for_each(|seen| status(seen).cluster_id = Some("1".into()));
+        assert!(
+            findings(&two, &[])[0]
+                .what
+                .starts_with("Found 2 separate ensembles")
+        );
+        two.iter_mut()
+            .for_each(|seen| status(seen).cluster_id = Some("1".into()));
         assert_eq!(findings(&two, &[]), []);
     }
 
     #[test]
     fn unresponsive_and_loading_servers_are_reported() {
         let (mut servers, _) = three();
-        servers.iter_mut().for_each(|seen| (seen.status, seen.error) = (None, Some("no answer in time".into())));
+        servers
+            .iter_mut()
+            .for_each(|seen| (seen.status, seen.error) = (None, Some("no answer in time".into())));
         let found = findings(&servers, &[]);
-        assert_eq!((verdict(&servers, &found).as_str(), found.len()), ("None of the 3 servers is responding.", 4));
+        assert_eq!(
+            (verdict(&servers, &found).as_str(), found.len()),
+            ("None of the 3 servers is responding.", 4)
+        );
         let alone = &servers[..1];
         let found = findings(alone, &[]);
-        assert_eq!((verdict(alone, &found).as_str(), found.len()), ("Server 1 (zk1:2181) is not responding: no answer in time.", 1));
+        assert_eq!(
+            (verdict(alone, &found).as_str(), found.len()),
+            (
+                "Server 1 (zk1:2181) is not responding: no answer in time.",
+                1
+            )
+        );
         let mut starting = [server(0, "standalone")];
-        (status(&mut starting[0]).serving, status(&mut starting[0]).loaded_percent) = (false, Some(30));
-        assert_eq!(verdict(&starting, &findings(&starting, &[])), "zk0:2181 is loading its data (30%).");
+        (
+            status(&mut starting[0]).serving,
+            status(&mut starting[0]).loaded_percent,
+        ) = (false, Some(30));
+        assert_eq!(
+            verdict(&starting, &findings(&starting, &[])),
+            "zk0:2181 is loading its data (30%)."
+        );
     }
 
     #[test]
@@ -438,38 +750,84 @@ mod tests {
         let found = findings(&servers, &listed);
         assert_eq!(found[0].severity, Severity::Broken);
         assert!(found[0].advice.contains("until 2 of the 3"), "{found:?}");
-        assert!(found.iter().any(|f| f.what == "Server 3 (zk3:2181) is not responding: connection refused."), "{found:?}");
-        assert_eq!(verdict(&servers, &found), "No leader: writes are blocked and clients are not being served.");
+        assert!(
+            found
+                .iter()
+                .any(|f| f.what == "Server 3 (zk3:2181) is not responding: connection refused."),
+            "{found:?}"
+        );
+        assert_eq!(
+            verdict(&servers, &found),
+            "No leader: writes are blocked and clients are not being served."
+        );
         status(&mut servers[0]).obstacle = "not heard from: 2, 3".into();
         let found = findings(&servers, &listed);
         assert!(
-            found[0].advice.contains("reports below") && found.iter().any(|f| f.advice == "Reason: not heard from: 2, 3."),
+            found[0].advice.contains("reports below")
+                && found
+                    .iter()
+                    .any(|f| f.advice == "Reason: not heard from: 2, 3."),
             "{found:?}"
         );
-        (status(&mut servers[0]).serving, status(&mut servers[0]).mode) = (true, ServerMode::ReadOnly.name().into());
+        (
+            status(&mut servers[0]).serving,
+            status(&mut servers[0]).mode,
+        ) = (true, ServerMode::ReadOnly.name().into());
         let found = findings(&servers, &listed);
-        assert!(found.iter().any(|f| f.what.contains("read-only clients") && f.advice.contains("not heard from")), "{found:?}");
+        assert!(
+            found.iter().any(
+                |f| f.what.contains("read-only clients") && f.advice.contains("not heard from")
+            ),
+            "{found:?}"
+        );
     }
 
     #[test]
     fn a_catching_up_follower_and_a_second_leader_are_reported() {
         let (mut servers, listed) = three();
-        let behind = LearnerStatus { id: 3, is_voter: true, counts: true, synced: false, behind_txns: 40, fed_by: 0 };
+        let behind = LearnerStatus {
+            id: 3,
+            is_voter: true,
+            counts: true,
+            synced: false,
+            behind_txns: 40,
+            fed_by: 0,
+        };
         status(&mut servers[1]).learners = vec![behind];
         let found = findings(&servers, &listed);
-        assert_eq!(found[0].what, "Server 3 (zk3:2181) is catching up: 40 transactions behind.");
+        assert_eq!(
+            found[0].what,
+            "Server 3 (zk3:2181) is catching up: 40 transactions behind."
+        );
         servers[0] = server(1, "leader");
         assert!(
-            verdict(&servers, &findings(&servers, &listed)).starts_with("Found 2 separate ensembles with different data, led by server 1")
+            verdict(&servers, &findings(&servers, &listed))
+                .starts_with("Found 2 separate ensembles with different data, led by server 1")
         );
     }
 
     #[test]
     fn health_reports_the_most_severe_problem() {
-        let learner = |counts, synced| LearnerStatus { id: 1, is_voter: true, counts, synced, behind_txns: 0, fed_by: 0 };
+        let learner = |counts, synced| LearnerStatus {
+            id: 1,
+            is_voter: true,
+            counts,
+            synced,
+            behind_txns: 0,
+            fed_by: 0,
+        };
         let mut one = server(1, "follower");
-        assert_eq!((health(&one, Some(&learner(true, true))).as_str(), health(&one, None).as_str()), ("well", "well"));
-        assert_eq!(health(&one, Some(&learner(false, true))), "no vote yet: it has a new disk");
+        assert_eq!(
+            (
+                health(&one, Some(&learner(true, true))).as_str(),
+                health(&one, None).as_str()
+            ),
+            ("well", "well")
+        );
+        assert_eq!(
+            health(&one, Some(&learner(false, true))),
+            "no vote yet: it has a new disk"
+        );
         assert_eq!(health(&one, Some(&learner(false, false))), "catching up");
         status(&mut one).disks[0].free_bytes = 1 << 30;
         assert_eq!(health(&one, None), "its disk is nearly full");
@@ -482,16 +840,41 @@ mod tests {
     #[test]
     fn each_finding_names_its_server() {
         let (mut servers, listed) = three();
-        let learner = |id, counts, behind_txns| LearnerStatus { id, is_voter: true, counts, synced: true, behind_txns, fed_by: 0 };
+        let learner = |id, counts, behind_txns| LearnerStatus {
+            id,
+            is_voter: true,
+            counts,
+            synced: true,
+            behind_txns,
+            fed_by: 0,
+        };
         status(&mut servers[1]).learners = vec![learner(1, false, 0), learner(3, true, 20_000)];
         status(&mut servers[0]).disks[0].free_bytes = 1 << 30;
-        status(&mut servers[2]).recent = RecentStats { sync_p99_us: 120_000, writes_per_s: 10.0, ..RecentStats::default() };
+        status(&mut servers[2]).recent = RecentStats {
+            sync_p99_us: 120_000,
+            writes_per_s: 10.0,
+            ..RecentStats::default()
+        };
         status(&mut servers[2]).uptime_ms = 1000;
-        assert!(!findings(&servers, &listed).iter().any(|found| found.what.contains("slow")), "a recently started server is not reported");
+        assert!(
+            !findings(&servers, &listed)
+                .iter()
+                .any(|found| found.what.contains("slow")),
+            "a recently started server is not reported"
+        );
         status(&mut servers[2]).uptime_ms = MINUTE_MS;
-        status(&mut servers[2]).memory = MemoryUsage { used_bytes: 95, total_bytes: 100 };
-        status(&mut servers[0]).certificate = Some(CertificateStatus { days_left: 9, is_stale: false });
-        (status(&mut servers[1]).open_files, status(&mut servers[1]).open_files_max) = (1000, 1024);
+        status(&mut servers[2]).memory = MemoryUsage {
+            used_bytes: 95,
+            total_bytes: 100,
+        };
+        status(&mut servers[0]).certificate = Some(CertificateStatus {
+            days_left: 9,
+            is_stale: false,
+        });
+        (
+            status(&mut servers[1]).open_files,
+            status(&mut servers[1]).open_files_max,
+        ) = (1000, 1024);
         let found = findings(&servers, &listed);
         let printed: String = found.iter().map(|f| format!("{}\n", f.what)).collect();
         for part in [
@@ -506,7 +889,14 @@ mod tests {
             assert!(printed.contains(part), "{part} in\n{printed}");
         }
         assert_eq!((found.len(), found[0].severity), (7, Severity::Broken));
-        status(&mut servers[0]).certificate = Some(CertificateStatus { days_left: 1, is_stale: false });
-        assert!(findings(&servers, &listed).iter().any(|f| f.what.ends_with("expires in 1 day.")));
+        status(&mut servers[0]).certificate = Some(CertificateStatus {
+            days_left: 1,
+            is_stale: false,
+        });
+        assert!(
+            findings(&servers, &listed)
+                .iter()
+                .any(|f| f.what.ends_with("expires in 1 day."))
+        );
     }
 }

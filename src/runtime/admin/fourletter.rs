@@ -1,6 +1,8 @@
-//! Four-letter commands. A connection that starts with a command instead of a handshake receives a text response and is closed.
+//! Four-letter commands. A connection that starts with a command instead of a handshake receives a
+//! text response and is closed.
 //!
-//! The output matches ZooKeeper's byte for byte, including the whitelist error, because scripts and dashboards parse it.
+//! The output matches ZooKeeper's byte for byte, including the whitelist error, because scripts and
+//! dashboards parse it.
 
 pub(crate) use falconer_config::fourletter::{COMMANDS, PEER_STATUS};
 pub use falconer_config::fourletter::{STATUS, Whitelist};
@@ -29,22 +31,31 @@ pub const SESSIONS: [u8; 4] = *b"wses";
 /// Returns the watchers of a node as JSON. Followed by a two-byte length and the path.
 pub const WATCHERS: [u8; 4] = *b"wnod";
 
-/// Keeper's commands that move the leadership to this server, and away from it. The admin thread executes them.
+/// Keeper's commands that move the leadership to this server, and away from it. The admin thread
+/// executes them.
 pub(crate) const REQUEST_LEADERSHIP: [u8; 4] = *b"rqld";
 pub(crate) const YIELD_LEADERSHIP: [u8; 4] = *b"ydld";
 
 /// Commands that servers send each other for the console. Clients need the whitelist for them.
 pub const OWN: [[u8; 4]; 4] = [HISTORY, SESSIONS, TOP, WATCHERS];
 
-/// Returns the length of the argument that follows `word`. `rest` is the input received after it so far; the length can grow as more
-/// arrives. Returns `None` if `word` is not a command, in which case it is the length prefix of a handshake.
+/// Returns the length of the argument that follows `word`. `rest` is the input received after it so
+/// far; the length can grow as more arrives. Returns `None` if `word` is not a command, in which
+/// case it is the length prefix of a handshake.
 pub fn argument_bytes(word: [u8; 4], rest: &[u8]) -> Option<usize> {
     let bytes = match word {
-        WATCHERS => 2 + rest.first_chunk().map_or(0, |len| usize::from(u16::from_be_bytes(*len))),
+        WATCHERS => {
+            2 + rest
+                .first_chunk()
+                .map_or(0, |len| usize::from(u16::from_be_bytes(*len)))
+        }
         word if word == *b"stmk" => 8,
         _ => 0,
     };
-    COMMANDS.iter().any(|(known, _)| **known == word).then_some(bytes)
+    COMMANDS
+        .iter()
+        .any(|(known, _)| **known == word)
+        .then_some(bytes)
 }
 
 /// Encodes the argument of [`WATCHERS`]. A path taken from a URL always fits the two-byte length.
@@ -55,19 +66,30 @@ pub fn path_argument(path: &str) -> Box<[u8]> {
 
 /// Decodes an argument made by [`path_argument`].
 pub fn path_of(argument: &[u8]) -> &str {
-    argument.get(2..).and_then(|path| std::str::from_utf8(path).ok()).unwrap_or_default()
+    argument
+        .get(2..)
+        .and_then(|path| std::str::from_utf8(path).ok())
+        .unwrap_or_default()
 }
 
-/// Returns the response to a command that [`argument_bytes`] recognizes. The caller has already applied the side effects of `crst`, `srst`
-/// and `stmk`.
+/// Returns the response to a command that [`argument_bytes`] recognizes. The caller has already
+/// applied the side effects of `crst`, `srst` and `stmk`.
 pub fn answer(word: [u8; 4], allowed: Whitelist, stats: &ServerStats) -> String {
     answer_with(word, allowed, stats, &KeeperProfile::default())
 }
 
 /// Like [`answer`], with the features that `ftfl` reports.
-pub(crate) fn answer_with(word: [u8; 4], allowed: Whitelist, stats: &ServerStats, profile: &KeeperProfile) -> String {
+pub(crate) fn answer_with(
+    word: [u8; 4],
+    allowed: Whitelist,
+    stats: &ServerStats,
+    profile: &KeeperProfile,
+) -> String {
     if !allowed.allows(word) {
-        return format!("{} is not executed because it is not in the whitelist.\n", String::from_utf8_lossy(&word));
+        return format!(
+            "{} is not executed because it is not in the whitelist.\n",
+            String::from_utf8_lossy(&word)
+        );
     }
     let mut out = Lines::default();
     match &word {
@@ -86,8 +108,17 @@ pub(crate) fn answer_with(word: [u8; 4], allowed: Whitelist, stats: &ServerStats
         &PEER_STATUS => out.line("{}"),
         b"gtmk" | b"stmk" => return stats.trace_mask.to_string(),
         b"isro" if !stats.serving => return "null".into(),
-        _ if !stats.serving => out.line("This ZooKeeper instance is not currently serving requests"),
-        b"isro" => return if stats.mode == super::ServerMode::ReadOnly { "ro" } else { "rw" }.into(),
+        _ if !stats.serving => {
+            out.line("This ZooKeeper instance is not currently serving requests")
+        }
+        b"isro" => {
+            return if stats.mode == super::ServerMode::ReadOnly {
+                "ro"
+            } else {
+                "rw"
+            }
+            .into();
+        }
         b"srvr" | b"stat" => server(&mut out, stats, word == *b"stat"),
         b"cons" => connections(&mut out, stats, true),
         b"conf" => return settings(stats),
@@ -98,13 +129,20 @@ pub(crate) fn answer_with(word: [u8; 4], allowed: Whitelist, stats: &ServerStats
             line(&mut out, "logdir_size: ", stats.log_dir_bytes);
         }
         b"wchs" => {
-            out.line(format_args!("{} connections watching {} paths", stats.watching_connections, stats.watched_paths));
+            out.line(format_args!(
+                "{} connections watching {} paths",
+                stats.watching_connections, stats.watched_paths
+            ));
             line(&mut out, "Total watches:", stats.data_watches);
         }
         b"wchc" => out = dump::watches_by_session(&stats.lists.watches),
         b"wchp" => out = dump::watches_by_path(&stats.lists.watches),
         b"dump" => out = dump::sessions(stats),
-        b"hash" => stats.lists.digest.iter().for_each(|digest| out.line(format_args!("{:x}: {}", stats.zxid, *digest as i64))),
+        b"hash" => stats
+            .lists
+            .digest
+            .iter()
+            .for_each(|digest| out.line(format_args!("{:x}: {}", stats.zxid, *digest as i64))),
         b"crst" => out.line("Connection stats reset."),
         b"srst" => out.line("Server stats reset."),
         _ => unreachable!("every allowed command has a response"),
@@ -126,7 +164,12 @@ fn server(out: &mut Lines, stats: &ServerStats, with_clients: bool) {
         connections(out, stats, false);
     }
     let latency = stats.latency;
-    out.line(format_args!("Latency min/avg/max: {}/{}/{}", latency.min_ms, java_double(latency.average_ms()), latency.max_ms));
+    out.line(format_args!(
+        "Latency min/avg/max: {}/{}/{}",
+        latency.min_ms,
+        java_double(latency.average_ms()),
+        latency.max_ms
+    ));
     line(out, "Received: ", stats.packets_received);
     line(out, "Sent: ", stats.packets_sent);
     line(out, "Connections: ", stats.connection_count);
@@ -142,31 +185,61 @@ fn line(out: &mut Lines, name: &str, value: impl fmt::Display) {
 
 fn connections(out: &mut Lines, stats: &ServerStats, with_sessions: bool) {
     for connection in &stats.connections {
-        let session = connection.session.as_ref().filter(|_| with_sessions).map(session_details);
-        out.line(format_args!("{}{})", brief(connection), session.unwrap_or_default()));
+        let session = connection
+            .session
+            .as_ref()
+            .filter(|_| with_sessions)
+            .map(session_details);
+        out.line(format_args!(
+            "{}{})",
+            brief(connection),
+            session.unwrap_or_default()
+        ));
     }
     out.line("");
 }
 
-/// Formats the prefix shared by `stat` and `cons`, without the closing parenthesis. The number in brackets is Java's NIO interest set: 1
-/// means reading.
+/// Formats the prefix shared by `stat` and `cons`, without the closing parenthesis. The number in
+/// brackets is Java's NIO interest set: 1 means reading.
 fn brief(connection: &ConnectionStats) -> String {
-    let ConnectionStats { peer, reading, queued, received, sent, .. } = connection;
+    let ConnectionStats {
+        peer,
+        reading,
+        queued,
+        received,
+        sent,
+        ..
+    } = connection;
     let (address, port) = (java_address(peer.ip()), peer.port());
-    format!(" /{address}:{port}[{}](queued={queued},recved={received},sent={sent}", u8::from(*reading))
+    format!(
+        " /{address}:{port}[{}](queued={queued},recved={received},sent={sent}",
+        u8::from(*reading)
+    )
 }
 
 /// Formats an address as Java does: IPv6 uncompressed, and IPv4-mapped addresses as IPv4.
 pub(super) fn java_address(address: std::net::IpAddr) -> String {
     match address.to_canonical() {
         std::net::IpAddr::V4(v4) => v4.to_string(),
-        std::net::IpAddr::V6(v6) => format!("[{}]", v6.segments().map(|part| format!("{part:x}")).join(":")),
+        std::net::IpAddr::V6(v6) => format!(
+            "[{}]",
+            v6.segments().map(|part| format!("{part:x}")).join(":")
+        ),
     }
 }
 
 fn session_details(session: &SessionStats) -> String {
-    let SessionStats { id, last_op, established_ms, timeout_ms, last_cxid, last_zxid, last_response_ms, last_latency_ms, latency } =
-        session;
+    let SessionStats {
+        id,
+        last_op,
+        established_ms,
+        timeout_ms,
+        last_cxid,
+        last_zxid,
+        last_response_ms,
+        last_latency_ms,
+        latency,
+    } = session;
     let mut out = format!(",sid={id:#x},lop={last_op},est={established_ms},to={timeout_ms}");
     if *last_cxid >= 0 {
         write!(out, ",lcxid={last_cxid:#x}").expect("writing to a String cannot fail");
@@ -181,7 +254,10 @@ fn session_details(session: &SessionStats) -> String {
 fn settings(stats: &ServerStats) -> String {
     let settings = &stats.settings;
     let mut out = Lines::default();
-    for (key, port) in [("clientPort=", settings.client_port), ("secureClientPort=", settings.secure_client_port)] {
+    for (key, port) in [
+        ("clientPort=", settings.client_port),
+        ("secureClientPort=", settings.secure_client_port),
+    ] {
         line(&mut out, key, port.map_or(-1, i32::from));
     }
     line(&mut out, "dataDir=", &settings.data_dir);
@@ -189,9 +265,21 @@ fn settings(stats: &ServerStats) -> String {
     line(&mut out, "dataLogDir=", &settings.log_dir);
     line(&mut out, "dataLogSize=", stats.log_dir_bytes);
     line(&mut out, "tickTime=", settings.tick_time_ms);
-    line(&mut out, "maxClientCnxns=", settings.connections_per_address_max);
-    line(&mut out, "minSessionTimeout=", settings.session_timeout_ms_min);
-    line(&mut out, "maxSessionTimeout=", settings.session_timeout_ms_max);
+    line(
+        &mut out,
+        "maxClientCnxns=",
+        settings.connections_per_address_max,
+    );
+    line(
+        &mut out,
+        "minSessionTimeout=",
+        settings.session_timeout_ms_min,
+    );
+    line(
+        &mut out,
+        "maxSessionTimeout=",
+        settings.session_timeout_ms_max,
+    );
     line(&mut out, "clientPortListenBacklog=", settings.backlog);
     line(&mut out, "serverId=", settings.server_id);
     if let Some(ensemble) = &settings.ensemble {
@@ -203,7 +291,10 @@ fn settings(stats: &ServerStats) -> String {
         line(&mut out, "quorumPort=", ensemble.peer_port);
         line(&mut out, "peerType=", u8::from(ensemble.is_observer));
         line(&mut out, "membership: ", "");
-        ensemble.membership.split('\n').for_each(|member| out.line(member));
+        ensemble
+            .membership
+            .split('\n')
+            .for_each(|member| out.line(member));
     }
     let mut text = String::from(out);
     if settings.ensemble.is_some() {
@@ -219,13 +310,16 @@ fn metrics(out: &mut Lines, stats: &ServerStats) {
     if let Some(replication) = &stats.replication {
         out.metric("peer_state", replication.state);
     }
-    metrics::plain(stats).iter().for_each(|(name, value)| out.metric(name, value));
+    metrics::plain(stats)
+        .iter()
+        .for_each(|(name, value)| out.metric(name, value));
     for (number, waits) in (1..).zip(&stats.rate_waits) {
         out.metric(&format!("falconer_rate_{number}_waits"), waits);
     }
 }
 
-/// Formats the response to `envi`. Tools look for `zookeeper.version`; JVM-specific properties are omitted.
+/// Formats the response to `envi`. Tools look for `zookeeper.version`; JVM-specific properties are
+/// omitted.
 pub(super) fn environment(stats: &ServerStats) -> Lines {
     let host = &stats.host;
     let mut out = Lines::default();
@@ -233,7 +327,15 @@ pub(super) fn environment(stats: &ServerStats) -> Lines {
     line(&mut out, "zookeeper.version=", VERSION);
     line(&mut out, "host.name=", &host.name);
     line(&mut out, "os.name=", "Linux");
-    line(&mut out, "os.arch=", if cfg!(target_arch = "x86_64") { "amd64" } else { std::env::consts::ARCH });
+    line(
+        &mut out,
+        "os.arch=",
+        if cfg!(target_arch = "x86_64") {
+            "amd64"
+        } else {
+            std::env::consts::ARCH
+        },
+    );
     line(&mut out, "os.version=", &host.os_version);
     line(&mut out, "user.name=", &host.user);
     line(&mut out, "user.home=", &host.home);
@@ -249,20 +351,42 @@ mod tests {
     use falconer_wire::zxid::Zxid;
 
     /// The version string in the captured responses.
-    const CAPTURED: &str = "3.9.3-c26634f34490bb0ea7a09cc51e05ede3b4e320ee, built on 2024-10-17 23:21 UTC";
+    const CAPTURED: &str =
+        "3.9.3-c26634f34490bb0ea7a09cc51e05ede3b4e320ee, built on 2024-10-17 23:21 UTC";
 
     macro_rules! captured {
         ($word:literal) => {
-            include_str!(concat!("../../../tests/golden/fourletter/", $word, ".txt")).replace(CAPTURED, VERSION)
+            include_str!(concat!("../../../tests/golden/fourletter/", $word, ".txt"))
+                .replace(CAPTURED, VERSION)
         };
     }
 
-    fn connection(port: u16, reading: bool, packets: (u64, u64), session: Option<SessionStats>) -> ConnectionStats {
+    fn connection(
+        port: u16,
+        reading: bool,
+        packets: (u64, u64),
+        session: Option<SessionStats>,
+    ) -> ConnectionStats {
         let peer = ([127, 0, 0, 1], port).into();
-        ConnectionStats { peer, is_secure: false, reading, queued: 0, received: packets.0, sent: packets.1, watches: 0, session }
+        ConnectionStats {
+            peer,
+            is_secure: false,
+            reading,
+            queued: 0,
+            received: packets.0,
+            sent: packets.1,
+            watches: 0,
+            session,
+        }
     }
 
-    fn session(id: i64, last_op: &'static str, established_ms: i64, last_response_ms: u64, latency: Latency) -> SessionStats {
+    fn session(
+        id: i64,
+        last_op: &'static str,
+        established_ms: i64,
+        last_response_ms: u64,
+        latency: Latency,
+    ) -> SessionStats {
         let last_latency_ms = u64::from(last_op == "CREA");
         SessionStats {
             id,
@@ -279,20 +403,57 @@ mod tests {
 
     /// Stats of the captured ZooKeeper server at the time of `srvr`.
     fn stats() -> ServerStats {
-        let first = Latency { min_ms: 0, max_ms: 5, sum_ms: 13, count: 4 };
-        let second = Latency { min_ms: 0, max_ms: 1, sum_ms: 2, count: 4 };
+        let first = Latency {
+            min_ms: 0,
+            max_ms: 5,
+            sum_ms: 13,
+            count: 4,
+        };
+        let second = Latency {
+            min_ms: 0,
+            max_ms: 1,
+            sum_ms: 2,
+            count: 4,
+        };
         ServerStats {
             serving: true,
             certificate: None,
             audit_lost: None,
-            latency: Latency { min_ms: 0, max_ms: 5, sum_ms: 15, count: 8 },
+            latency: Latency {
+                min_ms: 0,
+                max_ms: 5,
+                sum_ms: 15,
+                count: 8,
+            },
             packets_received: 13,
             packets_sent: 12,
             connection_count: 3,
             connections: vec![
                 connection(39322, false, (1, 0), None),
-                connection(39282, true, (4, 4), Some(session(0x100003a5b150000, "CREA", 1795548562534, 3824541, first))),
-                connection(39296, true, (4, 4), Some(session(0x100003a5b150001, "ADDW", 1795548562544, 3824545, second))),
+                connection(
+                    39282,
+                    true,
+                    (4, 4),
+                    Some(session(
+                        0x100003a5b150000,
+                        "CREA",
+                        1795548562534,
+                        3824541,
+                        first,
+                    )),
+                ),
+                connection(
+                    39296,
+                    true,
+                    (4, 4),
+                    Some(session(
+                        0x100003a5b150001,
+                        "ADDW",
+                        1795548562544,
+                        3824545,
+                        second,
+                    )),
+                ),
             ],
             outstanding: 0,
             zxid: Zxid(5),
@@ -302,7 +463,11 @@ mod tests {
             session_count: 2,
             watch_count: 3,
             data_watches: 2,
-            traffic: TrafficStats { bytes_received: 370, connection_requests: 2, ..TrafficStats::default() },
+            traffic: TrafficStats {
+                bytes_received: 370,
+                connection_requests: 2,
+                ..TrafficStats::default()
+            },
             trace_mask: TRACE_MASK,
             watching_connections: 1,
             watched_paths: 2,
@@ -341,14 +506,20 @@ mod tests {
         assert_eq!(ask("cons", &stats()), captured!("cons"));
         assert_eq!(ask("dirs", &stats()), captured!("dirs"));
         assert_eq!(ask("wchs", &stats()), captured!("wchs"));
-        assert_eq!((ask("crst", &stats()), ask("srst", &stats())), (captured!("crst"), captured!("srst")));
+        assert_eq!(
+            (ask("crst", &stats()), ask("srst", &stats())),
+            (captured!("crst"), captured!("srst"))
+        );
         assert_eq!(ask("gtmk", &stats()), captured!("gtmk"));
         let mut masked = stats();
         (masked.trace_mask, masked.serving) = (10, false);
         assert_eq!(ask("stmk", &masked), captured!("stmk"));
         assert_eq!(ask("hash", &stats()), captured!("hash"));
         // Falconer reports its backlog; ZooKeeper leaves it to the JDK and reports -1.
-        assert_eq!(ask("conf", &stats()), captured!("conf").replace("Backlog=-1", "Backlog=50"));
+        assert_eq!(
+            ask("conf", &stats()),
+            captured!("conf").replace("Backlog=-1", "Backlog=50")
+        );
         let refused = answer(*b"ruok", Whitelist::default(), &stats());
         assert_eq!(refused, captured!("refused"));
     }
@@ -358,7 +529,10 @@ mod tests {
         let (first, second) = (0x100003a5b150000, 0x100003a5b150001);
         let mut stats = stats();
         stats.lists.watches = vec![(second, "/a/e1".into()), (second, "/a".into())];
-        assert_eq!((ask("wchc", &stats), ask("wchp", &stats)), (captured!("wchc"), captured!("wchp")));
+        assert_eq!(
+            (ask("wchc", &stats), ask("wchp", &stats)),
+            (captured!("wchc"), captured!("wchp"))
+        );
         // Both captured sessions are in the expiry bucket that ends at 19:29:54.
         let end_ms = 1_795_548_594_000;
         stats.lists.session_expiries = vec![(first, end_ms - 2000), (second, end_ms - 1)];
@@ -375,16 +549,29 @@ mod tests {
     #[test]
     fn stat_is_srvr_with_clients() {
         let mut stats = stats();
-        stats.connections = [(39282, true, (4, 4)), (39316, false, (1, 0)), (39296, true, (4, 4))]
-            .map(|(port, reading, packets)| connection(port, reading, packets, None))
-            .into();
+        stats.connections = [
+            (39282, true, (4, 4)),
+            (39316, false, (1, 0)),
+            (39296, true, (4, 4)),
+        ]
+        .map(|(port, reading, packets)| connection(port, reading, packets, None))
+        .into();
         (stats.packets_received, stats.packets_sent) = (14, 13);
         assert_eq!(ask("stat", &stats), captured!("stat"));
     }
 
-    /// Substrings of metric names whose values the fixture lacks or that depend on ZooKeeper's internals.
-    const MEASURED: [&str; 8] =
-        ["latency", "fsynctime", "snapshottime", "dbinittime", "response_size", "response_bytes", "cache_misses", "_node_"];
+    /// Substrings of metric names whose values the fixture lacks or that depend on ZooKeeper's
+    /// internals.
+    const MEASURED: [&str; 8] = [
+        "latency",
+        "fsynctime",
+        "snapshottime",
+        "dbinittime",
+        "response_size",
+        "response_bytes",
+        "cache_misses",
+        "_node_",
+    ];
 
     #[test]
     fn metrics_without_the_falconer_prefix_match_zookeepers() {
@@ -393,23 +580,45 @@ mod tests {
         let captured = captured!("mntr");
         let theirs: Vec<&str> = captured.lines().collect();
         let ours = ask("mntr", &stats);
-        let names: Vec<&str> = theirs.iter().map(|line| line.split('\t').next().unwrap()).collect();
-        for line in ours.lines().filter(|line| !line.starts_with(&format!("zk_{OWN_PREFIX}"))) {
+        let names: Vec<&str> = theirs
+            .iter()
+            .map(|line| line.split('\t').next().unwrap())
+            .collect();
+        for line in ours
+            .lines()
+            .filter(|line| !line.starts_with(&format!("zk_{OWN_PREFIX}")))
+        {
             let name = line.split('\t').next().unwrap();
-            assert!(theirs.contains(&line) || MEASURED.iter().any(|part| name.contains(part)) && names.contains(&name), "{line}");
+            assert!(
+                theirs.contains(&line)
+                    || MEASURED.iter().any(|part| name.contains(part)) && names.contains(&name),
+                "{line}"
+            );
         }
-        assert_eq!(captured.find(OWN_PREFIX), None, "ZooKeeper does not use this prefix");
+        assert_eq!(
+            captured.find(OWN_PREFIX),
+            None,
+            "ZooKeeper does not use this prefix"
+        );
         assert_eq!(ours.lines().take(2).collect::<Vec<_>>(), theirs[..2]);
     }
 
     #[test]
     fn the_keys_of_mntr_are_always_the_same() {
         let keys = |stats: &ServerStats| -> Vec<String> {
-            ask("mntr", stats).lines().map(|line| line.split('\t').next().unwrap().to_owned()).collect()
+            ask("mntr", stats)
+                .lines()
+                .map(|line| line.split('\t').next().unwrap().to_owned())
+                .collect()
         };
         let mut other = stats();
-        (other.mode, other.settings, other.host) = (ServerMode::Leader, ReportedSettings::default(), HostInfo::default());
-        (other.traffic, other.latency, other.watch_count) = (TrafficStats::default(), Latency::default(), 0);
+        (other.mode, other.settings, other.host) = (
+            ServerMode::Leader,
+            ReportedSettings::default(),
+            HostInfo::default(),
+        );
+        (other.traffic, other.latency, other.watch_count) =
+            (TrafficStats::default(), Latency::default(), 0);
         other.limits.watches_refused = 7;
         assert_eq!(keys(&stats()), keys(&other));
     }
@@ -417,37 +626,90 @@ mod tests {
     #[test]
     fn envi_uses_zookeepers_keys() {
         let captured = captured!("envi");
-        let names: Vec<&str> = captured.lines().map(|line| line.split('=').next().unwrap()).collect();
+        let names: Vec<&str> = captured
+            .lines()
+            .map(|line| line.split('=').next().unwrap())
+            .collect();
         let ours = ask("envi", &stats());
-        assert!(ours.lines().all(|line| names.contains(&line.split('=').next().unwrap())), "{ours}");
+        assert!(
+            ours.lines()
+                .all(|line| names.contains(&line.split('=').next().unwrap())),
+            "{ours}"
+        );
         assert!(ours.starts_with(&format!("Environment:\nzookeeper.version={VERSION}\n")));
     }
 
     #[test]
     fn averages_are_written_as_java_does() {
-        let average = |sum_ms, count| java_double(Latency { min_ms: 0, max_ms: 0, sum_ms, count }.average_ms());
-        assert_eq!([average(0, 0), average(0, 7), average(4, 3), average(5, 2), average(20, 2)], ["0.0", "0.0", "1.3333", "2.5", "10.0"]);
+        let average = |sum_ms, count| {
+            java_double(
+                Latency {
+                    min_ms: 0,
+                    max_ms: 0,
+                    sum_ms,
+                    count,
+                }
+                .average_ms(),
+            )
+        };
+        assert_eq!(
+            [
+                average(0, 0),
+                average(0, 7),
+                average(4, 3),
+                average(5, 2),
+                average(20, 2)
+            ],
+            ["0.0", "0.0", "1.3333", "2.5", "10.0"]
+        );
     }
 
     #[test]
     fn per_core_latencies_are_merged() {
         let mut all = Latency::default();
-        all.merge(Latency { min_ms: 2, max_ms: 4, sum_ms: 6, count: 2 });
+        all.merge(Latency {
+            min_ms: 2,
+            max_ms: 4,
+            sum_ms: 6,
+            count: 2,
+        });
         all.merge(Latency::default());
-        all.merge(Latency { min_ms: 1, max_ms: 1, sum_ms: 1, count: 1 });
-        assert_eq!(all, Latency { min_ms: 1, max_ms: 4, sum_ms: 7, count: 3 });
+        all.merge(Latency {
+            min_ms: 1,
+            max_ms: 1,
+            sum_ms: 1,
+            count: 1,
+        });
+        assert_eq!(
+            all,
+            Latency {
+                min_ms: 1,
+                max_ms: 4,
+                sum_ms: 7,
+                count: 3
+            }
+        );
     }
 
     #[test]
     fn commands_report_a_server_that_is_not_serving() {
         let mut stats = stats();
         stats.serving = false;
-        assert_eq!((ask("ruok", &stats).as_str(), ask("isro", &stats).as_str()), ("imok", "null"));
-        assert_eq!(ask("mntr", &stats), "This ZooKeeper instance is not currently serving requests\n");
+        assert_eq!(
+            (ask("ruok", &stats).as_str(), ask("isro", &stats).as_str()),
+            ("imok", "null")
+        );
+        assert_eq!(
+            ask("mntr", &stats),
+            "This ZooKeeper instance is not currently serving requests\n"
+        );
         stats.serving = true;
         stats.mode = ServerMode::ReadOnly;
         assert_eq!(ask("isro", &stats), "ro");
-        assert!(ask("srvr", &stats).contains("UTC\nREAD-ONLY mode; serving only read-only clients\nLatency"));
+        assert!(
+            ask("srvr", &stats)
+                .contains("UTC\nREAD-ONLY mode; serving only read-only clients\nLatency")
+        );
     }
 
     #[test]
@@ -465,8 +727,14 @@ mod tests {
     #[test]
     fn commands_and_whitelists_are_parsed() {
         let bytes = |word| argument_bytes(word, b"\0\x02/appendix");
-        assert_eq!((bytes(*b"stmk"), bytes(*b"ruok"), bytes(STATUS)), (Some(8), Some(0), Some(0)));
-        assert_eq!((bytes(WATCHERS), argument_bytes(WATCHERS, b"\0")), (Some(4), Some(2)));
+        assert_eq!(
+            (bytes(*b"stmk"), bytes(*b"ruok"), bytes(STATUS)),
+            (Some(8), Some(0), Some(0))
+        );
+        assert_eq!(
+            (bytes(WATCHERS), argument_bytes(WATCHERS, b"\0")),
+            (Some(4), Some(2))
+        );
         assert_eq!(path_of(&path_argument("/a/é")), "/a/é");
         for other in [*b"abcd", [0, 0, 0, 45], [0xff, 0xf4, 0xff, 0xfd]] {
             assert_eq!(bytes(other), None);
@@ -476,6 +744,9 @@ mod tests {
         assert!(list.allows(*b"stat") && list.allows(*b"dump") && !list.allows(*b"cons"));
         assert!(Whitelist::parse("*").unwrap().allows(*b"cons") && Whitelist::All.allows(*b"hash"));
         assert!(list.allows(*b"srvr") && Whitelist::Some(0).allows(STATUS));
-        assert_eq!((Whitelist::parse("stats"), Whitelist::parse("")), (None, Some(Whitelist::Some(0))));
+        assert_eq!(
+            (Whitelist::parse("stats"), Whitelist::parse("")),
+            (None, Some(Whitelist::Some(0)))
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Recent activity: sliding windows of ten seconds and one minute, and 15 minutes of points for charts.
+//! Recent activity: sliding windows of ten seconds and one minute, and 15 minutes of points for
+//! charts.
 //!
 //! The caller supplies cumulative totals and the time at every tick; this module reads no clock.
 
@@ -59,7 +60,8 @@ impl LatencyWindow {
     }
 
     pub fn recent(&self) -> RecentStats {
-        let per_s = |times: &LatencyHistogram| times.count() as f64 * 1000.0 / self.span_ms.max(1) as f64;
+        let per_s =
+            |times: &LatencyHistogram| times.count() as f64 * 1000.0 / self.span_ms.max(1) as f64;
         RecentStats {
             reads_per_s: per_s(&self.reads),
             writes_per_s: per_s(&self.writes),
@@ -89,7 +91,12 @@ struct HistorySample {
 
 impl HistorySample {
     fn of(at_ms: u64, totals: &LatencyTotals) -> HistorySample {
-        HistorySample { at_ms, reads: totals.answers(false), writes: totals.answers(true), syncs: totals.log.syncs.clone() }
+        HistorySample {
+            at_ms,
+            reads: totals.answers(false),
+            writes: totals.answers(true),
+            syncs: totals.log.syncs.clone(),
+        }
     }
 }
 
@@ -127,10 +134,18 @@ impl StatsHistory {
             });
         }
         self.samples.push_back(now);
-        while self.samples.get(1).is_some_and(|second| second.at_ms + MINUTE_MS <= stats.uptime_ms) {
+        while self
+            .samples
+            .get(1)
+            .is_some_and(|second| second.at_ms + MINUTE_MS <= stats.uptime_ms)
+        {
             self.samples.pop_front();
         }
-        while self.points.front().is_some_and(|first| first.at_ms + (CHART_MS as i64) < stats.now_ms) {
+        while self
+            .points
+            .front()
+            .is_some_and(|first| first.at_ms + (CHART_MS as i64) < stats.now_ms)
+        {
             self.points.pop_front();
         }
     }
@@ -140,10 +155,17 @@ impl StatsHistory {
         let now = HistorySample::of(now_ms, totals);
         let start = HistorySample::default();
         let window = |length_ms: u64| {
-            let begin = self.samples.iter().rev().find(|sample| sample.at_ms + length_ms <= now_ms);
+            let begin = self
+                .samples
+                .iter()
+                .rev()
+                .find(|sample| sample.at_ms + length_ms <= now_ms);
             LatencyWindow::between(begin.unwrap_or(&start), &now)
         };
-        LatencyWindows { ten_seconds: window(TEN_SECONDS_MS), minute: window(MINUTE_MS) }
+        LatencyWindows {
+            ten_seconds: window(TEN_SECONDS_MS),
+            minute: window(MINUTE_MS),
+        }
     }
 
     /// Returns the chart points, oldest first.
@@ -161,24 +183,45 @@ mod tests {
         let mut operations = vec![LatencyHistogram::default(); Operation::ALL.len()];
         operations[Operation::GetData as usize].record_n(us, reads);
         operations[Operation::Ping as usize].record_n(1, 1_000_000);
-        let totals = LatencyTotals { operations, ..LatencyTotals::default() };
-        ServerStats { uptime_ms, now_ms: uptime_ms as i64, totals, ..ServerStats::default() }
+        let totals = LatencyTotals {
+            operations,
+            ..LatencyTotals::default()
+        };
+        ServerStats {
+            uptime_ms,
+            now_ms: uptime_ms as i64,
+            totals,
+            ..ServerStats::default()
+        }
     }
 
     #[test]
     fn windows_exclude_older_samples() {
         let mut history = StatsHistory::default();
         let empty = history.windows(500, &stats(500, 5, 9).totals);
-        assert_eq!((empty.minute.span_ms, empty.minute.reads.count()), (500, 5), "the window covers the whole uptime");
+        assert_eq!(
+            (empty.minute.span_ms, empty.minute.reads.count()),
+            (500, 5),
+            "the window covers the whole uptime"
+        );
         // 100 reads per second, 1 ms each.
         for second in (0..=120).step_by(2) {
             history.tick(&stats(second * 1000, second * 100, 1000));
         }
         let windows = history.windows(121_000, &stats(121_000, 12_100, 1000).totals);
         let minute = windows.minute.recent();
-        assert!((minute.reads_per_s - 100.0).abs() < 0.1 && minute.read_p99_us / 100 == 10, "{minute:?}");
-        assert!((60_000..=62_000).contains(&windows.minute.span_ms) && (10_000..=12_000).contains(&windows.ten_seconds.span_ms));
-        assert_eq!((history.points().len(), history.points()[7].sessions), (60, 0));
+        assert!(
+            (minute.reads_per_s - 100.0).abs() < 0.1 && minute.read_p99_us / 100 == 10,
+            "{minute:?}"
+        );
+        assert!(
+            (60_000..=62_000).contains(&windows.minute.span_ms)
+                && (10_000..=12_000).contains(&windows.ten_seconds.span_ms)
+        );
+        assert_eq!(
+            (history.points().len(), history.points()[7].sessions),
+            (60, 0)
+        );
         assert!(history.samples.len() < 35);
     }
 }

@@ -1,5 +1,5 @@
-//! Lists the servers in the text of `/zookeeper/config`, for display and for contacting them. The text may come from a ZooKeeper server,
-//! so the membership as a whole is not validated.
+//! Lists the servers in the text of `/zookeeper/config`, for display and for contacting them. The
+//! text may come from a ZooKeeper server, so the membership as a whole is not validated.
 
 use falconer_wire::members::{Member, bracketed};
 
@@ -36,7 +36,9 @@ pub(super) fn address(host: &str, port: u16) -> String {
 
 /// Returns the member's client address, if the membership gives it a client port.
 pub(super) fn client_address(member: &Member) -> Option<String> {
-    member.client_port.map(|port| address(member.client_address.as_deref().unwrap_or("0.0.0.0"), port))
+    member
+        .client_port
+        .map(|port| address(member.client_address.as_deref().unwrap_or("0.0.0.0"), port))
 }
 
 fn listed(member: Member) -> ListedServer {
@@ -57,10 +59,26 @@ mod tests {
     fn the_membership_text_is_parsed() {
         let text = "server.1=zk1:2888:3888:participant;0.0.0.0:2181\nserver.12=[fe80::1]:2888:3888:observer\nversion=0";
         let found = servers(text);
-        assert_eq!((found.len(), found[0].client_address.as_deref()), (2, Some("0.0.0.0:2181")));
+        assert_eq!(
+            (found.len(), found[0].client_address.as_deref()),
+            (2, Some("0.0.0.0:2181"))
+        );
         let observer = &found[1];
-        assert_eq!((observer.id, observer.is_observer, observer.client_address.as_deref()), (12, true, None));
-        assert_eq!((observer.peer_address.as_str(), observer.election_address.as_str()), ("[fe80::1]:2888", "[fe80::1]:3888"));
+        assert_eq!(
+            (
+                observer.id,
+                observer.is_observer,
+                observer.client_address.as_deref()
+            ),
+            (12, true, None)
+        );
+        assert_eq!(
+            (
+                observer.peer_address.as_str(),
+                observer.election_address.as_str()
+            ),
+            ("[fe80::1]:2888", "[fe80::1]:3888")
+        );
     }
 
     #[test]
@@ -72,13 +90,22 @@ mod tests {
             client_address: Some("[::]:2181".into()),
             is_observer: true,
         };
-        assert_eq!(servers("server.3=a:2888:3888|[fe80::1]:2889:3889:observer;[::]:2181"), [expected]);
+        assert_eq!(
+            servers("server.3=a:2888:3888|[fe80::1]:2889:3889:observer;[::]:2181"),
+            [expected]
+        );
     }
 
     #[test]
     fn memberships_that_only_zookeeper_allows_are_listed() {
         let text = "server.0=a:1:2\nserver.1000=b:1:2:participant;;0.0.0.0:2281\nserver.2=c:1:2;2181\nserver.x=d:1:2\ngroup.1=0:2";
-        let found: Vec<_> = servers(text).into_iter().map(|server| (server.id, server.client_address)).collect();
-        assert_eq!(found, [(0, None), (1000, None), (2, Some("0.0.0.0:2181".into()))]);
+        let found: Vec<_> = servers(text)
+            .into_iter()
+            .map(|server| (server.id, server.client_address))
+            .collect();
+        assert_eq!(
+            found,
+            [(0, None), (1000, None), (2, Some("0.0.0.0:2181".into()))]
+        );
     }
 }

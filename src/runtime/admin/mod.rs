@@ -1,4 +1,5 @@
-//! Monitoring and administration interfaces. The runtime fills in [`ServerStats`] for each request, and the submodules format it.
+//! Monitoring and administration interfaces. The runtime fills in [`ServerStats`] for each request,
+//! and the submodules format it.
 //!
 //! Nothing here takes a lock, does I/O or reads a clock.
 
@@ -47,7 +48,12 @@ use std::collections::BTreeMap;
 use top::{NamespaceTraffic, Top};
 
 /// The version reported to clients: the compatible ZooKeeper release, then Falconer's own version.
-pub const VERSION: &str = concat!("3.9.5-falconer-", env!("CARGO_PKG_VERSION"), ", built on ", env!("FALCONER_BUILD_DATE"));
+pub const VERSION: &str = concat!(
+    "3.9.5-falconer-",
+    env!("CARGO_PKG_VERSION"),
+    ", built on ",
+    env!("FALCONER_BUILD_DATE")
+);
 
 /// The server's role as reported to clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -76,7 +82,8 @@ impl ServerMode {
 /// A point-in-time view of a server's stats, summed over all shards.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct ServerStats {
-    /// True while the server is ready, which means that it serves clients and counts for the quorum, and in [`ServerMode::ReadOnly`].
+    /// True while the server is ready, which means that it serves clients and counts for the
+    /// quorum, and in [`ServerMode::ReadOnly`].
     pub serving: bool,
     /// Time from startup until all data was loaded.
     pub loaded_in_ms: u64,
@@ -166,33 +173,62 @@ impl ServerStats {
         self.serving && self.mode != ServerMode::ReadOnly
     }
 
-    /// Merges the per-namespace stats under one label, because their keys are the names of top-level nodes.
+    /// Merges the per-namespace stats under one label, because their keys are the names of
+    /// top-level nodes.
     pub(crate) fn hide_namespaces(&mut self) {
-        let traffic = std::mem::take(&mut self.namespaces).into_values().reduce(|all, one| NamespaceTraffic {
-            read_bytes: all.read_bytes + one.read_bytes,
-            reads: all.reads + one.reads,
-            written_bytes: all.written_bytes + one.written_bytes,
-            writes: all.writes + one.writes,
-        });
-        self.namespaces.extend(traffic.map(|all| (top::OTHER_NAMESPACES.into(), all)));
-        let refusals = std::mem::take(&mut self.quota_refusals).into_values().reduce(|all, one| all + one);
-        self.quota_refusals.extend(refusals.map(|all| (top::OTHER_NAMESPACES.into(), all)));
+        let traffic = std::mem::take(&mut self.namespaces)
+            .into_values()
+            .reduce(|all, one| NamespaceTraffic {
+                read_bytes: all.read_bytes + one.read_bytes,
+                reads: all.reads + one.reads,
+                written_bytes: all.written_bytes + one.written_bytes,
+                writes: all.writes + one.writes,
+            });
+        self.namespaces
+            .extend(traffic.map(|all| (top::OTHER_NAMESPACES.into(), all)));
+        let refusals = std::mem::take(&mut self.quota_refusals)
+            .into_values()
+            .reduce(|all, one| all + one);
+        self.quota_refusals
+            .extend(refusals.map(|all| (top::OTHER_NAMESPACES.into(), all)));
     }
 
     /// Returns the reason the server should not receive clients, or `None` if it is ready.
     pub fn not_ready_reason(&self) -> Option<String> {
         if let Some(loading) = self.loading {
-            let bytes = || format!("loading data: {} of {} MiB", loading.done_bytes >> 20, loading.total_bytes >> 20);
-            return Some(self.replication.as_ref().map_or_else(bytes, |replication| replication.obstacle.clone()));
+            let bytes = || {
+                format!(
+                    "loading data: {} of {} MiB",
+                    loading.done_bytes >> 20,
+                    loading.total_bytes >> 20
+                )
+            };
+            return Some(
+                self.replication
+                    .as_ref()
+                    .map_or_else(bytes, |replication| replication.obstacle.clone()),
+            );
         }
         if self.serves_all() {
             return None;
         }
-        let rest = if self.mode == ServerMode::ReadOnly { ", serving only read-only clients" } else { "" };
+        let rest = if self.mode == ServerMode::ReadOnly {
+            ", serving only read-only clients"
+        } else {
+            ""
+        };
         Some(match &self.replication {
-            Some(ReplicationStats { leader: Some(_), obstacle, .. }) if !obstacle.is_empty() => obstacle.clone(),
-            Some(ReplicationStats { state, obstacle, .. }) if obstacle.is_empty() => format!("no leader: {state}{rest}"),
-            Some(ReplicationStats { state, obstacle, .. }) => format!("no leader: {state}{rest}. Reason: {obstacle}"),
+            Some(ReplicationStats {
+                leader: Some(_),
+                obstacle,
+                ..
+            }) if !obstacle.is_empty() => obstacle.clone(),
+            Some(ReplicationStats {
+                state, obstacle, ..
+            }) if obstacle.is_empty() => format!("no leader: {state}{rest}"),
+            Some(ReplicationStats {
+                state, obstacle, ..
+            }) => format!("no leader: {state}{rest}. Reason: {obstacle}"),
             None => "starting".into(),
         })
     }
@@ -219,8 +255,8 @@ pub struct ReplicationStats {
     pub mode: ServerMode,
     /// Role and phase in ZooKeeper's terms, such as `leading - broadcast`.
     pub state: &'static str,
-    /// The reason this server is not ready. On a server that is ready, a duplicate server id or peers with another history, or
-    /// else empty.
+    /// The reason this server is not ready. On a server that is ready, a duplicate server id or
+    /// peers with another history, or else empty.
     pub obstacle: String,
     /// Describes committed writes that only this server has.
     pub data_loss: Option<String>,
@@ -238,7 +274,8 @@ pub struct ReplicationStats {
     pub lookings: u64,
     /// Time taken to synchronize with each leader.
     pub syncs: LatencyHistogram,
-    /// On a leader, its followers and observers. On another server, the observers that it replicates to.
+    /// On a leader, its followers and observers. On another server, the observers that it
+    /// replicates to.
     pub learners: Vec<Learner>,
 }
 
@@ -247,12 +284,14 @@ pub struct ReplicationStats {
 pub struct Learner {
     pub server: u16,
     pub is_voter: bool,
-    /// True if its acknowledgements count toward a quorum. False for a voter that has lost its data.
+    /// True if its acknowledgements count toward a quorum. False for a voter that has lost its
+    /// data.
     pub counts: bool,
     pub synced: bool,
     pub behind_txns: u64,
     pub in_flight_bytes: u64,
-    /// Id of the server that relays batches to it; 0 if this server sends them directly, and 65535 for server 0.
+    /// Id of the server that relays batches to it; 0 if this server sends them directly, and 65535
+    /// for server 0.
     pub fed_by: u16,
 }
 
@@ -310,7 +349,14 @@ pub struct MemoryParts {
 
 impl MemoryParts {
     pub fn named(&self) -> [(&'static str, u64); 6] {
-        let MemoryParts { tree, watches, replies, requests, partial_requests, log } = *self;
+        let MemoryParts {
+            tree,
+            watches,
+            replies,
+            requests,
+            partial_requests,
+            log,
+        } = *self;
         [
             ("tree", tree),
             ("watches", watches),
@@ -322,7 +368,8 @@ impl MemoryParts {
     }
 }
 
-/// The limits of the resource plan, the shortages that the server has met, and the load of its threads.
+/// The limits of the resource plan, the shortages that the server has met, and the load of its
+/// threads.
 #[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ResourceStats {
@@ -356,7 +403,8 @@ pub struct LimitCounters {
     pub sessions_refused: u64,
     /// Requests rejected by a watch limit.
     pub watches_refused: u64,
-    /// Writes rejected with each error code that a limit can produce, whether or not a limit was the cause.
+    /// Writes rejected with each error code that a limit can produce, whether or not a limit was
+    /// the cause.
     pub writes_system_error: u64,
     pub writes_bad_arguments: u64,
     pub writes_invalid_acl: u64,

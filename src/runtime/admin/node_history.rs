@@ -48,14 +48,24 @@ struct NodeChange {
 
 impl NodeChange {
     fn new(change: &'static str, data: Option<&[u8]>) -> NodeChange {
-        let encoded = data.filter(|data| data.len() <= DATA_BYTES_MAX).map(|data| BASE64_STANDARD.encode(data));
-        NodeChange { change, data: encoded, data_length: data.map(<[u8]>::len), ..NodeChange::default() }
+        let encoded = data
+            .filter(|data| data.len() <= DATA_BYTES_MAX)
+            .map(|data| BASE64_STANDARD.encode(data));
+        NodeChange {
+            change,
+            data: encoded,
+            data_length: data.map(<[u8]>::len),
+            ..NodeChange::default()
+        }
     }
 }
 
 impl NodeHistory {
     pub(crate) fn new(path: String) -> NodeHistory {
-        NodeHistory { path, ..NodeHistory::default() }
+        NodeHistory {
+            path,
+            ..NodeHistory::default()
+        }
     }
 
     /// Processes the next transaction of the log.
@@ -65,8 +75,13 @@ impl NodeHistory {
         self.since_ms = self.since_ms.or(txn.known_time_ms());
         match &txn.op {
             ArchivedOp::Change(change) => self.scan_change(txn, change),
-            ArchivedOp::Multi(changes) => changes.iter().for_each(|change| self.scan_change(txn, change)),
-            ArchivedOp::Identify { address, user } => drop(self.clients.insert(session, (address.to_string(), user.to_string()))),
+            ArchivedOp::Multi(changes) => changes
+                .iter()
+                .for_each(|change| self.scan_change(txn, change)),
+            ArchivedOp::Identify { address, user } => drop(
+                self.clients
+                    .insert(session, (address.to_string(), user.to_string())),
+            ),
             ArchivedOp::CloseSession => {
                 if self.owner == Some(session) {
                     self.record_deletion(txn, "session_ended");
@@ -86,23 +101,51 @@ impl NodeHistory {
 
     fn scan_change(&mut self, txn: &ArchivedTxn<'_>, change: &ArchivedChange<'_>) {
         match change {
-            ArchivedChange::Create { path, data, owner, .. } if **path == *self.path => {
+            ArchivedChange::Create {
+                path, data, owner, ..
+            } if **path == *self.path => {
                 (self.owner, self.is_deleted) = (Some(owner.to_native()), false);
-                self.record(txn, NodeChange::new("create", data.as_ref().map(|data| &**data)));
+                self.record(
+                    txn,
+                    NodeChange::new("create", data.as_ref().map(|data| &**data)),
+                );
             }
             ArchivedChange::SetData { path, data, .. } if **path == *self.path => {
-                self.record(txn, NodeChange::new("set_data", data.as_ref().map(|data| &**data)));
+                self.record(
+                    txn,
+                    NodeChange::new("set_data", data.as_ref().map(|data| &**data)),
+                );
             }
             ArchivedChange::SetAcl { path, acl, .. } if **path == *self.path => {
-                let acl = acl.as_ref().map_or(vec!["world:anyone:cdrwa".into()], |acl| {
-                    acl.iter().map(|entry| acl_text::entry_text(entry.perms.to_native(), &entry.scheme, &entry.id)).collect()
-                });
-                self.record(txn, NodeChange { acl: Some(acl), ..NodeChange::new("set_acl", None) });
+                let acl = acl
+                    .as_ref()
+                    .map_or(vec!["world:anyone:cdrwa".into()], |acl| {
+                        acl.iter()
+                            .map(|entry| {
+                                acl_text::entry_text(
+                                    entry.perms.to_native(),
+                                    &entry.scheme,
+                                    &entry.id,
+                                )
+                            })
+                            .collect()
+                    });
+                self.record(
+                    txn,
+                    NodeChange {
+                        acl: Some(acl),
+                        ..NodeChange::new("set_acl", None)
+                    },
+                );
             }
-            ArchivedChange::Delete { path, .. } | ArchivedChange::DeleteTree { path, .. } if **path == *self.path => {
+            ArchivedChange::Delete { path, .. } | ArchivedChange::DeleteTree { path, .. }
+                if **path == *self.path =>
+            {
                 self.record_deletion(txn, "delete");
             }
-            ArchivedChange::DeleteTree { path: ancestor, .. } if !self.is_deleted && path::is_within(&self.path, ancestor) => {
+            ArchivedChange::DeleteTree { path: ancestor, .. }
+                if !self.is_deleted && path::is_within(&self.path, ancestor) =>
+            {
                 self.record_deletion(txn, "delete_ancestor");
             }
             _ => {}
@@ -115,10 +158,21 @@ impl NodeHistory {
     }
 
     fn record(&mut self, txn: &ArchivedTxn<'_>, change: NodeChange) {
-        let (zxid, time_ms, session) = (txn.zxid.to_native().to_string(), txn.time_ms.to_native(), txn.session.to_native());
+        let (zxid, time_ms, session) = (
+            txn.zxid.to_native().to_string(),
+            txn.time_ms.to_native(),
+            txn.session.to_native(),
+        );
         let (address, user) = self.clients.get(&session).cloned().unzip();
         self.total += 1;
-        self.changes.push_front(NodeChange { zxid, time_ms, session: format!("0x{session:x}"), address, user, ..change });
+        self.changes.push_front(NodeChange {
+            zxid,
+            time_ms,
+            session: format!("0x{session:x}"),
+            address,
+            user,
+            ..change
+        });
         self.changes.truncate(CHANGES_MAX);
     }
 }

@@ -1,4 +1,5 @@
-//! The status of a whole ensemble, as `falconer status`, `falconer members` and the console present it.
+//! The status of a whole ensemble, as `falconer status`, `falconer members` and the console present
+//! it.
 
 use super::details::{FullStatus, StatusDetails};
 use super::findings::{Finding, Severity, SurveyedServer, findings, verdict};
@@ -19,23 +20,39 @@ pub struct EnsembleReport {
 }
 
 impl EnsembleReport {
-    pub(crate) fn new(responses: Vec<(SurveyedServer, StatusDetails)>, listed: Vec<ListedServer>) -> EnsembleReport {
-        let details =
-            responses.iter().filter(|(seen, _)| seen.status.is_some()).map(|(seen, details)| (seen.id, details.clone())).collect();
-        EnsembleReport { servers: responses.into_iter().map(|(seen, _)| seen).collect(), listed, details }
+    pub(crate) fn new(
+        responses: Vec<(SurveyedServer, StatusDetails)>,
+        listed: Vec<ListedServer>,
+    ) -> EnsembleReport {
+        let details = responses
+            .iter()
+            .filter(|(seen, _)| seen.status.is_some())
+            .map(|(seen, details)| (seen.id, details.clone()))
+            .collect();
+        EnsembleReport {
+            servers: responses.into_iter().map(|(seen, _)| seen).collect(),
+            listed,
+            details,
+        }
     }
 
     /// Returns all findings, most severe first.
     pub fn findings(&self) -> Vec<Finding> {
         let mut found = findings(&self.servers, &self.listed);
         if let Some(lag) = sites::standby(&self.servers, &self.listed, &self.details) {
-            found.insert(found.partition_point(|finding| finding.severity == Severity::Broken), lag);
+            found.insert(
+                found.partition_point(|finding| finding.severity == Severity::Broken),
+                lag,
+            );
         }
         found
     }
 
     pub fn links(&self) -> Links {
-        self.details.iter().filter_map(|(id, details)| Some((*id, details.links.clone()?))).collect()
+        self.details
+            .iter()
+            .filter_map(|(id, details)| Some((*id, details.links.clone()?)))
+            .collect()
     }
 
     pub fn priority(&self, server: u16) -> Option<u32> {
@@ -44,7 +61,9 @@ impl EnsembleReport {
 
     /// Returns the leader's explanation of why a voter with a higher priority does not lead.
     pub fn preferred_leader(&self) -> Option<&str> {
-        self.details.values().find_map(|details| details.preferred_leader.as_deref())
+        self.details
+            .values()
+            .find_map(|details| details.preferred_leader.as_deref())
     }
 
     /// Whether any server is known to have a leader priority other than the default.
@@ -57,7 +76,9 @@ impl EnsembleReport {
     pub fn servers_json(&self) -> Vec<Value> {
         let with_details = |seen: &SurveyedServer| {
             let mut json = json!(seen);
-            if let Some((status, details)) = seen.status.clone().zip(self.details.get(&seen.id).cloned()) {
+            if let Some((status, details)) =
+                seen.status.clone().zip(self.details.get(&seen.id).cloned())
+            {
                 json["status"] = json!(FullStatus { status, details });
             }
             json
@@ -68,8 +89,7 @@ impl EnsembleReport {
     /// Returns the response to `/api/ensemble`.
     pub(crate) fn to_json(&self) -> String {
         let findings = self.findings();
-        let member =
-            |server: &ListedServer| json!({ "id": server.id, "peer_address": server.peer_address, "is_observer": server.is_observer });
+        let member = |server: &ListedServer| json!({ "id": server.id, "peer_address": server.peer_address, "is_observer": server.is_observer });
         let members: Vec<Value> = self.listed.iter().map(member).collect();
         json!({ "verdict": verdict(&self.servers, &findings), "findings": findings, "servers": self.servers_json(), "members": members })
             .to_string()

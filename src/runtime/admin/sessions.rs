@@ -1,5 +1,5 @@
-//! The console's session list: each server reports its busiest connected sessions. The tree adds the sessions that have no
-//! connection but still own ephemeral nodes.
+//! The console's session list: each server reports its busiest connected sessions. The tree adds
+//! the sessions that have no connection but still own ephemeral nodes.
 
 use super::api::{MergedResponse, UnresponsiveServer};
 use super::{ConnectionStats, ServerStats, SessionStats};
@@ -41,27 +41,48 @@ pub struct ConnectedSession {
 impl SessionList {
     /// Lists the sessions connected to this server.
     pub fn of(stats: &ServerStats) -> SessionList {
-        let owned: BTreeMap<i64, &Vec<String>> = stats.lists.ephemerals.iter().map(|(id, paths)| (*id, paths)).collect();
-        let mut connected: Vec<_> = stats.connections.iter().filter_map(|one| Some((one, one.session.as_ref()?))).collect();
+        let owned: BTreeMap<i64, &Vec<String>> = stats
+            .lists
+            .ephemerals
+            .iter()
+            .map(|(id, paths)| (*id, paths))
+            .collect();
+        let mut connected: Vec<_> = stats
+            .connections
+            .iter()
+            .filter_map(|one| Some((one, one.session.as_ref()?)))
+            .collect();
         let total = connected.len();
         connected.sort_unstable_by_key(|(connection, _)| Reverse(connection.received));
-        let sessions = connected.into_iter().take(SESSIONS_MAX).map(|(connection, session)| {
-            let paths = owned.get(&session.id).map_or(&[][..], |paths| paths);
-            ConnectedSession::of(stats, connection, session, paths)
-        });
-        SessionList { total, sessions: sessions.collect() }
+        let sessions = connected
+            .into_iter()
+            .take(SESSIONS_MAX)
+            .map(|(connection, session)| {
+                let paths = owned.get(&session.id).map_or(&[][..], |paths| paths);
+                ConnectedSession::of(stats, connection, session, paths)
+            });
+        SessionList {
+            total,
+            sessions: sessions.collect(),
+        }
     }
 
     /// Adds another server's sessions.
     pub fn merge(&mut self, other: SessionList) {
         self.total += other.total;
         self.sessions.extend(other.sessions);
-        self.sessions.sort_by_key(|session| Reverse(session.requests));
+        self.sessions
+            .sort_by_key(|session| Reverse(session.requests));
     }
 }
 
 impl ConnectedSession {
-    fn of(stats: &ServerStats, connection: &ConnectionStats, session: &SessionStats, paths: &[String]) -> ConnectedSession {
+    fn of(
+        stats: &ServerStats,
+        connection: &ConnectionStats,
+        session: &SessionStats,
+        paths: &[String],
+    ) -> ConnectedSession {
         ConnectedSession {
             id: format!("0x{:x}", session.id),
             server: stats.settings.server_id,
@@ -90,10 +111,22 @@ pub(crate) struct MemberSessions {
 impl MemberSessions {
     pub(crate) fn of(stats: &ServerStats) -> MemberSessions {
         let list = SessionList::of(stats);
-        let connected: BTreeSet<i64> = stats.connections.iter().filter_map(|connection| Some(connection.session.as_ref()?.id)).collect();
+        let connected: BTreeSet<i64> = stats
+            .connections
+            .iter()
+            .filter_map(|connection| Some(connection.session.as_ref()?.id))
+            .collect();
         let listed: BTreeSet<&String> = list.sessions.iter().map(|session| &session.id).collect();
-        let owners = stats.lists.ephemerals.iter().filter(|(id, _)| connected.contains(id)).map(|(id, _)| format!("0x{id:x}"));
-        MemberSessions { unlisted_owners: owners.filter(|id| !listed.contains(id)).collect(), list }
+        let owners = stats
+            .lists
+            .ephemerals
+            .iter()
+            .filter(|(id, _)| connected.contains(id))
+            .map(|(id, _)| format!("0x{id:x}"));
+        MemberSessions {
+            unlisted_owners: owners.filter(|id| !listed.contains(id)).collect(),
+            list,
+        }
     }
 
     pub(crate) fn merge(&mut self, other: MemberSessions) {
@@ -122,25 +155,47 @@ struct DisconnectedSession {
     timeout_ms: i32,
     ephemerals: usize,
     paths: Vec<String>,
-    /// `disconnected`, or `unknown` if it may be connected to a server that has not reported its sessions.
+    /// `disconnected`, or `unknown` if it may be connected to a server that has not reported its
+    /// sessions.
     state: &'static str,
 }
 
 impl EnsembleSessions {
-    /// `views` are the tree before and after the members were queried: a session that began or ended in between is not disconnected.
-    /// `has_learners` is true if ZooKeeper servers may hold connections too.
+    /// `views` are the tree before and after the members were queried: a session that began or
+    /// ended in between is not disconnected. `has_learners` is true if ZooKeeper servers may hold
+    /// connections too.
     pub(crate) fn of(
         members: MergedResponse<MemberSessions>,
         views: Option<(&TreeView, &TreeView)>,
         has_learners: bool,
     ) -> EnsembleSessions {
-        let (MemberSessions { list, unlisted_owners }, silent) = (members.answer, members.silent);
+        let (
+            MemberSessions {
+                list,
+                unlisted_owners,
+            },
+            silent,
+        ) = (members.answer, members.silent);
         let Some((before, after)) = views else {
-            return EnsembleSessions { connected: list, disconnected_total: None, disconnected: Vec::new(), silent };
+            return EnsembleSessions {
+                connected: list,
+                disconnected_total: None,
+                disconnected: Vec::new(),
+                silent,
+            };
         };
-        let connected: BTreeSet<&String> = list.sessions.iter().map(|session| &session.id).chain(&unlisted_owners).collect();
-        let owners = after.sessions().filter(|(id, session)| session.ephemeral_count() > 0 && before.session(*id).is_some());
-        let owners: Vec<_> = owners.filter(|(id, _)| !connected.contains(&format!("0x{id:x}"))).collect();
+        let connected: BTreeSet<&String> = list
+            .sessions
+            .iter()
+            .map(|session| &session.id)
+            .chain(&unlisted_owners)
+            .collect();
+        let owners = after
+            .sessions()
+            .filter(|(id, session)| session.ephemeral_count() > 0 && before.session(*id).is_some());
+        let owners: Vec<_> = owners
+            .filter(|(id, _)| !connected.contains(&format!("0x{id:x}")))
+            .collect();
         let disconnected = owners.iter().take(SESSIONS_MAX).map(|(id, session)| {
             let server = session.owner.server;
             let is_unknown = has_learners || silent.iter().any(|member| member.server == server);
@@ -150,14 +205,31 @@ impl EnsembleSessions {
                 timeout_ms: session.timeout_ms,
                 ephemerals: session.ephemeral_count(),
                 paths: after.ephemerals(*id).into_iter().take(PATHS_MAX).collect(),
-                state: if is_unknown { "unknown" } else { "disconnected" },
+                state: if is_unknown {
+                    "unknown"
+                } else {
+                    "disconnected"
+                },
             }
         });
-        EnsembleSessions { disconnected_total: Some(owners.len()), disconnected: disconnected.collect(), connected: list, silent }
+        EnsembleSessions {
+            disconnected_total: Some(owners.len()),
+            disconnected: disconnected.collect(),
+            connected: list,
+            silent,
+        }
     }
 
     pub(crate) fn paths_mut(&mut self) -> impl Iterator<Item = &mut String> {
-        let connected = self.connected.sessions.iter_mut().flat_map(|session| &mut session.paths);
-        connected.chain(self.disconnected.iter_mut().flat_map(|session| &mut session.paths))
+        let connected = self
+            .connected
+            .sessions
+            .iter_mut()
+            .flat_map(|session| &mut session.paths);
+        connected.chain(
+            self.disconnected
+                .iter_mut()
+                .flat_map(|session| &mut session.paths),
+        )
     }
 }

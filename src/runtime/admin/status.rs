@@ -1,6 +1,8 @@
-//! A server's status for `falconer status` and the console, sent as JSON in response to `stts`. `findings` evaluates it.
+//! A server's status for `falconer status` and the console, sent as JSON in response to `stts`.
+//! `findings` evaluates it.
 //!
-//! Any client may send `stts`, so the status holds only operational stats, addresses and the membership, and no node data.
+//! Any client may send `stts`, so the status holds only operational stats, addresses and the
+//! membership, and no node data.
 
 use super::integrity::IntegrityStatus;
 use super::{CertificateStatus, Learner, MemoryParts, ServerMode, ServerStats, VERSION};
@@ -20,8 +22,8 @@ pub struct ServerStatus {
     pub mode: String,
     /// Role and phase in ZooKeeper's terms; empty for a standalone server.
     pub state: String,
-    /// The reason this server is not ready. On a server that is ready, a duplicate server id or peers with another history, or
-    /// else empty.
+    /// The reason this server is not ready. On a server that is ready, a duplicate server id or
+    /// peers with another history, or else empty.
     pub obstacle: String,
     pub epoch: u32,
     /// The leader known to this server.
@@ -48,11 +50,13 @@ pub struct ServerStatus {
     pub open_files_max: u64,
     /// Rates and latencies over the last minute.
     pub recent: RecentStats,
-    /// On a leader, its followers and observers. On another server, the observers that it replicates to.
+    /// On a leader, its followers and observers. On another server, the observers that it
+    /// replicates to.
     pub learners: Vec<LearnerStatus>,
     /// The text of `/zookeeper/config`; empty for a standalone server.
     pub membership: String,
-    /// Random id of this process, in hex. Clients compare it to check that two ports belong to one server.
+    /// Random id of this process, in hex. Clients compare it to check that two ports belong to one
+    /// server.
     pub instance_id: Option<String>,
     /// Id of the ensemble's history, in hex. Ensembles restored from the same backup share it.
     pub cluster_id: Option<String>,
@@ -73,13 +77,17 @@ pub struct ServerStatus {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ListChangeStatus {
     pub description: String,
-    /// The servers that still have to start or restart with the list, as far as the reporting server knows.
+    /// The servers that still have to start or restart with the list, as far as the reporting
+    /// server knows.
     pub waiting_for: Vec<u16>,
 }
 
 impl From<&PendingListChange> for ListChangeStatus {
     fn from(change: &PendingListChange) -> ListChangeStatus {
-        ListChangeStatus { description: change.to_string(), waiting_for: change.waiting_for.clone() }
+        ListChangeStatus {
+            description: change.to_string(),
+            waiting_for: change.waiting_for.clone(),
+        }
     }
 }
 
@@ -137,7 +145,8 @@ pub struct LearnerStatus {
     pub counts: bool,
     pub synced: bool,
     pub behind_txns: u64,
-    /// Id of the server that relays batches to it; 0 if this server sends them directly, and 65535 for server 0.
+    /// Id of the server that relays batches to it; 0 if this server sends them directly, and 65535
+    /// for server 0.
     #[serde(default)]
     pub fed_by: u16,
 }
@@ -146,8 +155,23 @@ impl ServerStatus {
     pub fn of(stats: &ServerStats, asked_by_client: bool) -> ServerStatus {
         let replication = stats.replication.clone().unwrap_or_default();
         let learner = |learner: &Learner| {
-            let Learner { server, is_voter, counts, synced, behind_txns, fed_by, .. } = *learner;
-            LearnerStatus { id: server, is_voter, counts, synced, behind_txns, fed_by }
+            let Learner {
+                server,
+                is_voter,
+                counts,
+                synced,
+                behind_txns,
+                fed_by,
+                ..
+            } = *learner;
+            LearnerStatus {
+                id: server,
+                is_voter,
+                counts,
+                synced,
+                behind_txns,
+                fed_by,
+            }
         };
         ServerStatus {
             id: stats.settings.server_id,
@@ -166,10 +190,14 @@ impl ServerStatus {
             data_bytes: stats.data_bytes,
             sessions: stats.session_count,
             // Excludes the connection that requested the status.
-            connections: stats.connection_count.saturating_sub(u64::from(asked_by_client)),
+            connections: stats
+                .connection_count
+                .saturating_sub(u64::from(asked_by_client)),
             outstanding: stats.outstanding,
             watches: stats.watch_count,
-            loaded_percent: stats.loading.map(|loading| (loading.done_bytes * 100 / loading.total_bytes.max(1)).min(99) as u8),
+            loaded_percent: stats.loading.map(|loading| {
+                (loading.done_bytes * 100 / loading.total_bytes.max(1)).min(99) as u8
+            }),
             disks: stats.disks.clone(),
             memory: stats.memory,
             memory_parts: stats.memory_parts,
@@ -178,11 +206,18 @@ impl ServerStatus {
             open_files_max: stats.open_files_max,
             recent: stats.windows.minute.recent(),
             learners: replication.learners.iter().map(learner).collect(),
-            membership: stats.settings.ensemble.as_ref().map_or(String::new(), |ensemble| ensemble.membership.clone()),
+            membership: stats
+                .settings
+                .ensemble
+                .as_ref()
+                .map_or(String::new(), |ensemble| ensemble.membership.clone()),
             instance_id: Some(format!("{:016x}", stats.instance_id)),
             cluster_id: (stats.cluster_id != 0).then(|| format!("{:032x}", stats.cluster_id)),
             admin: Some(stats.admin),
-            client_port: stats.settings.client_port.or(stats.settings.secure_client_port),
+            client_port: stats
+                .settings
+                .client_port
+                .or(stats.settings.secure_client_port),
             data_loss: replication.data_loss,
             list_change: replication.list_change,
             integrity: stats.integrity.clone(),
@@ -191,11 +226,18 @@ impl ServerStatus {
         }
     }
 
-    /// Parses a ZooKeeper server's response to `srvr`. Returns `None` if it lacks a version or mode.
+    /// Parses a ZooKeeper server's response to `srvr`. Returns `None` if it lacks a version or
+    /// mode.
     pub fn of_srvr(answer: &str) -> Option<ServerStatus> {
-        let field = |name: &str| answer.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
+        let field = |name: &str| {
+            answer
+                .lines()
+                .find_map(|line| line.strip_prefix(name))
+                .map(str::trim)
+        };
         let number = |name| field(name).and_then(|text| text.parse().ok()).unwrap_or(0);
-        let zxid = field("Zxid:").and_then(|text| Zxid::from_hex(text.trim_start_matches("0x")).ok());
+        let zxid =
+            field("Zxid:").and_then(|text| Zxid::from_hex(text.trim_start_matches("0x")).ok());
         Some(ServerStatus {
             version: field("Zookeeper version:")?.into(),
             serving: true,
@@ -212,7 +254,8 @@ impl ServerStatus {
         self.mode == ServerMode::Leader.name()
     }
 
-    /// Returns this server's view of learner `id`, or `None` if that server does not replicate from it.
+    /// Returns this server's view of learner `id`, or `None` if that server does not replicate from
+    /// it.
     pub fn learner(&self, id: u16) -> Option<&LearnerStatus> {
         self.learners.iter().find(|learner| learner.id == id)
     }

@@ -30,7 +30,8 @@ impl ThreadStats {
     }
 }
 
-/// The [`ThreadStats`] of one server in a table of fixed size, because [`ResourceStats`] is `Copy` and `Eq`.
+/// The [`ThreadStats`] of one server in a table of fixed size, because [`ResourceStats`] is `Copy`
+/// and `Eq`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct ThreadLoads([Option<ThreadLoad>; 2 + SHARDS_MAX]);
 
@@ -46,16 +47,33 @@ struct ThreadLoad {
 impl ThreadLoads {
     /// Returns the name of each slot.
     fn names() -> impl Iterator<Item = String> {
-        [PIPELINE_THREAD.into(), APPLY_THREAD.into()].into_iter().chain((0..SHARDS_MAX).map(shard_name))
+        [PIPELINE_THREAD.into(), APPLY_THREAD.into()]
+            .into_iter()
+            .chain((0..SHARDS_MAX).map(shard_name))
     }
 
     /// Returns the serial threads, and then the shards by number.
     pub(crate) fn iter(&self) -> impl Iterator<Item = ThreadStats> {
-        self.0.iter().zip(ThreadLoads::names()).filter_map(|(load, name)| {
-            let ThreadLoad { server, shares, busy_us, waiting_us } = (*load)?;
-            let [busy_percent, waiting_percent] = shares.map(|share| f64::from(share) / 100.0);
-            Some(ThreadStats { server, name, busy_percent, waiting_percent, busy_us, waiting_us })
-        })
+        self.0
+            .iter()
+            .zip(ThreadLoads::names())
+            .filter_map(|(load, name)| {
+                let ThreadLoad {
+                    server,
+                    shares,
+                    busy_us,
+                    waiting_us,
+                } = (*load)?;
+                let [busy_percent, waiting_percent] = shares.map(|share| f64::from(share) / 100.0);
+                Some(ThreadStats {
+                    server,
+                    name,
+                    busy_percent,
+                    waiting_percent,
+                    busy_us,
+                    waiting_us,
+                })
+            })
     }
 }
 
@@ -68,10 +86,26 @@ impl Default for ThreadLoads {
 impl FromIterator<ThreadStats> for ThreadLoads {
     fn from_iter<I: IntoIterator<Item = ThreadStats>>(threads: I) -> ThreadLoads {
         let mut loads = ThreadLoads::default();
-        for ThreadStats { server, name, busy_percent, waiting_percent, busy_us, waiting_us } in threads {
-            let slot = ThreadLoads::names().position(|known| known == name).expect("the thread is a shard or a serial stage");
-            let shares = [busy_percent, waiting_percent].map(|percent| (percent * 100.0).round() as u16);
-            loads.0[slot] = Some(ThreadLoad { server, shares, busy_us, waiting_us });
+        for ThreadStats {
+            server,
+            name,
+            busy_percent,
+            waiting_percent,
+            busy_us,
+            waiting_us,
+        } in threads
+        {
+            let slot = ThreadLoads::names()
+                .position(|known| known == name)
+                .expect("the thread is a shard or a serial stage");
+            let shares =
+                [busy_percent, waiting_percent].map(|percent| (percent * 100.0).round() as u16);
+            loads.0[slot] = Some(ThreadLoad {
+                server,
+                shares,
+                busy_us,
+                waiting_us,
+            });
         }
         loads
     }
@@ -81,11 +115,15 @@ impl ResourceStats {
     /// Returns how busy a shard is; 0 if that is unknown.
     pub(crate) fn shard_percent(&self, shard: usize) -> f64 {
         let name = shard_name(shard);
-        self.threads.iter().find(|thread| thread.name == name).map_or(0.0, |thread| thread.busy_percent)
+        self.threads
+            .iter()
+            .find(|thread| thread.name == name)
+            .map_or(0.0, |thread| thread.busy_percent)
     }
 }
 
-/// The response to `wtop`: the sources of the load, and the threads that carry it. Release 0.2.0 reports no threads.
+/// The response to `wtop`: the sources of the load, and the threads that carry it. Release 0.2.0
+/// reports no threads.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct LoadReport {
     #[serde(flatten)]
@@ -96,7 +134,10 @@ pub struct LoadReport {
 
 impl LoadReport {
     pub(crate) fn of(stats: &ServerStats) -> LoadReport {
-        LoadReport { top: stats.top.clone().unwrap_or_default(), threads: stats.resources.threads.iter().collect() }
+        LoadReport {
+            top: stats.top.clone().unwrap_or_default(),
+            threads: stats.resources.threads.iter().collect(),
+        }
     }
 
     /// Adds another server's report.

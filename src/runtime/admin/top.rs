@@ -1,5 +1,6 @@
-//! Load attribution from request samples: the heaviest addresses, identities, sessions, paths and operations of the last minute by
-//! requests, bytes, CPU time and watches, and the slowest requests.
+//! Load attribution from request samples: the heaviest addresses, identities, sessions, paths and
+//! operations of the last minute by requests, bytes, CPU time and watches, and the slowest
+//! requests.
 //!
 //! Every list is bounded, regardless of the number of clients and paths.
 
@@ -14,7 +15,8 @@ const KEPT: usize = 100;
 const SHOWN: usize = 10;
 /// Slow requests shown, for reads and for writes separately.
 const SLOWEST_SHOWN: usize = 10;
-/// Maximum number of top-level path components tracked. Further ones are counted as [`OTHER_NAMESPACES`].
+/// Maximum number of top-level path components tracked. Further ones are counted as
+/// [`OTHER_NAMESPACES`].
 const NAMESPACES_MAX: usize = 100;
 pub(super) const OTHER_NAMESPACES: &str = "other";
 
@@ -51,8 +53,12 @@ pub struct TopEntry {
 
 impl TopEntry {
     /// Sort keys: requests, bytes, CPU and watches.
-    pub const MEASURES: [fn(&TopEntry) -> f64; 4] =
-        [|entry| entry.requests_per_s, |entry| entry.bytes_per_s, |entry| entry.cpu_percent, |entry| entry.watches as f64];
+    pub const MEASURES: [fn(&TopEntry) -> f64; 4] = [
+        |entry| entry.requests_per_s,
+        |entry| entry.bytes_per_s,
+        |entry| entry.cpu_percent,
+        |entry| entry.watches as f64,
+    ];
 
     fn add(&mut self, other: &TopEntry) {
         self.requests_per_s += other.requests_per_s;
@@ -80,8 +86,18 @@ fn grouped(all: impl Iterator<Item = LoadSample>) -> TopGroups {
     let mut groups = TopGroups::default();
     for one in all {
         let (path, session) = (prefix(&one.path).to_owned(), format!("0x{:x}", one.session));
-        let names = [one.address, one.identity, path, one.operation.to_owned(), session];
-        for (group, name) in groups.iter_mut().zip(names).filter(|(_, name)| !name.is_empty()) {
+        let names = [
+            one.address,
+            one.identity,
+            path,
+            one.operation.to_owned(),
+            session,
+        ];
+        for (group, name) in groups
+            .iter_mut()
+            .zip(names)
+            .filter(|(_, name)| !name.is_empty())
+        {
             group.push(TopEntry {
                 name,
                 requests_per_s: one.requests / TICK_S,
@@ -94,7 +110,8 @@ fn grouped(all: impl Iterator<Item = LoadSample>) -> TopGroups {
     groups
 }
 
-/// Merges entries by name and keeps the top `most` by each measure, sorted by descending request rate.
+/// Merges entries by name and keeps the top `most` by each measure, sorted by descending request
+/// rate.
 fn heaviest(entries: impl Iterator<Item = TopEntry>, most: usize) -> Vec<TopEntry> {
     let mut all: HashMap<String, TopEntry> = HashMap::new();
     for entry in entries {
@@ -106,13 +123,23 @@ fn heaviest(entries: impl Iterator<Item = TopEntry>, most: usize) -> Vec<TopEntr
     let mut all: Vec<(TopEntry, bool)> = all.into_values().map(|entry| (entry, false)).collect();
     // Requests are sorted last, which determines the final order.
     for measure in TopEntry::MEASURES.into_iter().rev() {
-        all.sort_unstable_by(|(a, _), (b, _)| measure(b).total_cmp(&measure(a)).then_with(|| a.name.cmp(&b.name)));
-        all.iter_mut().take(most).filter(|(entry, _)| measure(entry) > 0.0).for_each(|(_, is_heavy)| *is_heavy = true);
+        all.sort_unstable_by(|(a, _), (b, _)| {
+            measure(b)
+                .total_cmp(&measure(a))
+                .then_with(|| a.name.cmp(&b.name))
+        });
+        all.iter_mut()
+            .take(most)
+            .filter(|(entry, _)| measure(entry) > 0.0)
+            .for_each(|(_, is_heavy)| *is_heavy = true);
     }
-    all.into_iter().filter_map(|(entry, is_heavy)| is_heavy.then_some(entry)).collect()
+    all.into_iter()
+        .filter_map(|(entry, is_heavy)| is_heavy.then_some(entry))
+        .collect()
 }
 
-/// A request's latency by [`falconer_core::timing::WriteStage`], in microseconds. A read's `queue` time is spent waiting for earlier writes.
+/// A request's latency by [`falconer_core::timing::WriteStage`], in microseconds. A read's `queue`
+/// time is spent waiting for earlier writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StageLatencies {
@@ -155,7 +182,14 @@ pub struct Top {
 impl Top {
     /// Adds another server's entries.
     pub fn merge(&mut self, other: Top) {
-        let Top { addresses, identities, prefixes, operations, sessions, slowest } = other;
+        let Top {
+            addresses,
+            identities,
+            prefixes,
+            operations,
+            sessions,
+            slowest,
+        } = other;
         merge(&mut self.addresses, addresses);
         merge(&mut self.identities, identities);
         merge(&mut self.prefixes, prefixes);
@@ -165,13 +199,18 @@ impl Top {
     }
 }
 
-/// Returns the slowest writes and the most expensive reads, sorted by latency. Reads are selected by CPU cost, because an expensive read
-/// delays other clients even though it is usually faster than any write.
+/// Returns the slowest writes and the most expensive reads, sorted by latency. Reads are selected
+/// by CPU cost, because an expensive read delays other clients even though it is usually faster
+/// than any write.
 fn slowest_of(all: impl Iterator<Item = Slow>) -> Vec<Slow> {
     let (mut writes, mut reads): (Vec<Slow>, Vec<Slow>) = all.partition(|slow| slow.is_write);
     writes.sort_by_key(|slow| Reverse(slow.us));
     reads.sort_by_key(|slow| Reverse(slow.cpu_us));
-    let mut slowest: Vec<Slow> = writes.into_iter().take(SLOWEST_SHOWN).chain(reads.into_iter().take(SLOWEST_SHOWN)).collect();
+    let mut slowest: Vec<Slow> = writes
+        .into_iter()
+        .take(SLOWEST_SHOWN)
+        .chain(reads.into_iter().take(SLOWEST_SHOWN))
+        .collect();
     slowest.sort_by_key(|slow| Reverse(slow.us));
     slowest
 }
@@ -204,21 +243,45 @@ pub struct TopTracker {
 
 impl TopTracker {
     /// Records the samples taken since the last tick.
-    pub fn tick(&mut self, at_ms: u64, samples: impl Iterator<Item = LoadSample>, slowest: Vec<Slow>) {
+    pub fn tick(
+        &mut self,
+        at_ms: u64,
+        samples: impl Iterator<Item = LoadSample>,
+        slowest: Vec<Slow>,
+    ) {
         let groups = grouped(samples.inspect(|one| self.count_namespace(one)));
         let groups = groups.map(|group| heaviest(group.into_iter(), KEPT));
-        self.ticks.push_back(TopTick { at_ms, groups, slowest });
-        while self.ticks.front().is_some_and(|tick| tick.at_ms + MINUTE_MS <= at_ms) {
+        self.ticks.push_back(TopTick {
+            at_ms,
+            groups,
+            slowest,
+        });
+        while self
+            .ticks
+            .front()
+            .is_some_and(|tick| tick.at_ms + MINUTE_MS <= at_ms)
+        {
             self.ticks.pop_front();
         }
     }
 
     fn count_namespace(&mut self, one: &LoadSample) {
-        let Some(name) = one.path.strip_prefix('/').and_then(|rest| rest.split('/').next()).filter(|name| !name.is_empty()) else { return };
+        let Some(name) = one
+            .path
+            .strip_prefix('/')
+            .and_then(|rest| rest.split('/').next())
+            .filter(|name| !name.is_empty())
+        else {
+            return;
+        };
         // Reads do not validate their paths.
         let is_valid = falconer_core::tree::path::validate(&one.path[..1 + name.len()]);
-        let is_known = is_valid && (self.namespaces.len() < NAMESPACES_MAX || self.namespaces.contains_key(name));
-        let namespace = self.namespaces.entry(if is_known { name } else { OTHER_NAMESPACES }.to_owned()).or_default();
+        let is_known = is_valid
+            && (self.namespaces.len() < NAMESPACES_MAX || self.namespaces.contains_key(name));
+        let namespace = self
+            .namespaces
+            .entry(if is_known { name } else { OTHER_NAMESPACES }.to_owned())
+            .or_default();
         let (bytes, count) = if one.is_write {
             (&mut namespace.written_bytes, &mut namespace.writes)
         } else {
@@ -237,16 +300,32 @@ impl TopTracker {
         let ticks = self.ticks.len().max(1) as f64;
         let mut groups = grouped(watches);
         for (number, group) in groups.iter_mut().enumerate() {
-            let sampled = self.ticks.iter().flat_map(|tick| &tick.groups[number]).map(|entry| entry.averaged_over(ticks));
+            let sampled = self
+                .ticks
+                .iter()
+                .flat_map(|tick| &tick.groups[number])
+                .map(|entry| entry.averaged_over(ticks));
             *group = heaviest(group.drain(..).chain(sampled), SHOWN);
         }
         let [addresses, identities, prefixes, operations, sessions] = groups;
-        let slowest = slowest_of(self.ticks.iter().flat_map(|tick| tick.slowest.iter().cloned()));
-        Top { addresses, identities, prefixes, operations, sessions, slowest }
+        let slowest = slowest_of(
+            self.ticks
+                .iter()
+                .flat_map(|tick| tick.slowest.iter().cloned()),
+        );
+        Top {
+            addresses,
+            identities,
+            prefixes,
+            operations,
+            sessions,
+            slowest,
+        }
     }
 }
 
-/// Returns the first two components of a path. Deeper ones, such as sequential node names, would fragment the stats.
+/// Returns the first two components of a path. Deeper ones, such as sequential node names, would
+/// fragment the stats.
 fn prefix(path: &str) -> &str {
     match path.match_indices('/').nth(2) {
         Some((end, _)) => &path[..end],
@@ -261,11 +340,22 @@ mod tests {
 
     fn sample(path: &str, address: &str, requests: f64) -> LoadSample {
         let (address, path) = (address.into(), path.into());
-        LoadSample { address, session: 1, operation: "get_data", path, requests, bytes: requests * 10.0, ..LoadSample::default() }
+        LoadSample {
+            address,
+            session: 1,
+            operation: "get_data",
+            path,
+            requests,
+            bytes: requests * 10.0,
+            ..LoadSample::default()
+        }
     }
 
     fn names(entries: &[TopEntry], measure: usize) -> Vec<(&str, f64)> {
-        entries.iter().map(|entry| (entry.name.as_str(), TopEntry::MEASURES[measure](entry))).collect()
+        entries
+            .iter()
+            .map(|entry| (entry.name.as_str(), TopEntry::MEASURES[measure](entry)))
+            .collect()
     }
 
     #[test]
@@ -273,20 +363,46 @@ mod tests {
         let mut heaviest = TopTracker::default();
         heaviest.tick(
             2000,
-            [sample("/a/b/c", "10.0.0.1", 5.0), sample("/a/b/d", "10.0.0.2", 7.0), sample("/x", "10.0.0.1", 4.0)].into_iter(),
+            [
+                sample("/a/b/c", "10.0.0.1", 5.0),
+                sample("/a/b/d", "10.0.0.2", 7.0),
+                sample("/x", "10.0.0.1", 4.0),
+            ]
+            .into_iter(),
             Vec::new(),
         );
         let top = heaviest.top(std::iter::empty());
-        assert_eq!(names(&top.addresses, 0), [("10.0.0.1", 4.5), ("10.0.0.2", 3.5)]);
+        assert_eq!(
+            names(&top.addresses, 0),
+            [("10.0.0.1", 4.5), ("10.0.0.2", 3.5)]
+        );
         assert_eq!(names(&top.prefixes, 0), [("/a/b", 6.0), ("/x", 2.0)]);
         assert_eq!(top.operations[0].bytes_per_s, 80.0);
-        let writes = (1..=30).map(|ms| Slow { us: 1000 * ms, is_write: true, ..Slow::default() });
-        let reads = [(70, 2), (40, 30)].map(|(us, cpu_us)| Slow { us, cpu_us, ..Slow::default() });
+        let writes = (1..=30).map(|ms| Slow {
+            us: 1000 * ms,
+            is_write: true,
+            ..Slow::default()
+        });
+        let reads = [(70, 2), (40, 30)].map(|(us, cpu_us)| Slow {
+            us,
+            cpu_us,
+            ..Slow::default()
+        });
         heaviest.tick(62_001, std::iter::empty(), writes.chain(reads).collect());
         let top = heaviest.top(std::iter::empty());
         let slowest: Vec<u64> = top.slowest.iter().map(|slow| slow.us).collect();
-        assert_eq!((top.addresses.len(), slowest.len(), slowest[0], slowest[10]), (0, 12, 30_000, 70));
-        assert_eq!(heaviest.namespaces()["a"], NamespaceTraffic { read_bytes: 120, reads: 12, ..NamespaceTraffic::default() });
+        assert_eq!(
+            (top.addresses.len(), slowest.len(), slowest[0], slowest[10]),
+            (0, 12, 30_000, 70)
+        );
+        assert_eq!(
+            heaviest.namespaces()["a"],
+            NamespaceTraffic {
+                read_bytes: 120,
+                reads: 12,
+                ..NamespaceTraffic::default()
+            }
+        );
     }
 
     #[test]
@@ -294,15 +410,27 @@ mod tests {
         let mut heaviest = TopTracker::default();
         let busy = (0..50).map(|n| sample("/a", &format!("10.0.0.{n}"), 100.0));
         // Half a second of CPU time in a two-second tick.
-        let expensive = LoadSample { cpu_ns: 5e8, ..sample("/big", "10.9.9.9", 1.0) };
+        let expensive = LoadSample {
+            cpu_ns: 5e8,
+            ..sample("/big", "10.9.9.9", 1.0)
+        };
         heaviest.tick(0, busy.chain([expensive]), Vec::new());
-        let watches = LoadSample { address: "10.8.8.8".into(), path: "/w".into(), watches: 70, ..LoadSample::default() };
+        let watches = LoadSample {
+            address: "10.8.8.8".into(),
+            path: "/w".into(),
+            watches: 70,
+            ..LoadSample::default()
+        };
         let mut top = heaviest.top([watches.clone(), watches].into_iter());
         assert!(
-            names(&top.addresses, 2).contains(&("10.9.9.9", 25.0)) && names(&top.addresses, 3).contains(&("10.8.8.8", 140.0)),
+            names(&top.addresses, 2).contains(&("10.9.9.9", 25.0))
+                && names(&top.addresses, 3).contains(&("10.8.8.8", 140.0)),
             "{top:?}"
         );
-        assert_eq!((top.addresses.len(), names(&top.operations, 3)), (12, vec![("get_data", 0.0)]));
+        assert_eq!(
+            (top.addresses.len(), names(&top.operations, 3)),
+            (12, vec![("get_data", 0.0)])
+        );
         top.merge(top.clone());
         assert!(names(&top.prefixes, 3).contains(&("/w", 280.0)) && top.addresses.len() == 12);
     }
@@ -310,7 +438,8 @@ mod tests {
     #[test]
     fn the_number_of_tracked_names_is_bounded() {
         let mut heaviest = TopTracker::default();
-        let many = (0..10_000).map(|n| sample(&format!("/n{n}"), "10.0.0.1", f64::from(1 + n % 100)));
+        let many =
+            (0..10_000).map(|n| sample(&format!("/n{n}"), "10.0.0.1", f64::from(1 + n % 100)));
         heaviest.tick(0, many, Vec::new());
         assert_eq!(heaviest.ticks[0].groups[2].len(), KEPT);
         assert_eq!(heaviest.namespaces().len(), NAMESPACES_MAX + 1);

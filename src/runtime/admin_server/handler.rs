@@ -1,7 +1,7 @@
 //! The admin thread, which serves four-letter commands and stats for HTTP.
 //!
-//! It collects a report from every core and aggregates them; `admin` formats the result. Slow directory scans and long connection lists
-//! therefore do not delay clients.
+//! It collects a report from every core and aggregates them; `admin` formats the result. Slow
+//! directory scans and long connection lists therefore do not delay clients.
 
 use crate::admin::api::{NodeWatchers, WATCHERS_MAX, Watcher};
 use crate::admin::details::{FullStatus, StatusDetails};
@@ -10,12 +10,16 @@ use crate::admin::integrity::IntegrityStatus;
 use crate::admin::status::{AdminListener, DiskUsage, MemoryUsage, ServerStatus};
 use crate::admin::top::{LoadSample, Slow, StageLatencies, TopTracker};
 use crate::admin::{
-    CertificateStatus, HostInfo, LastSnapshot, Latency, LimitCounters, MemoryParts, ReportedSettings, ResourceStats, ServerMode,
-    ServerStats, StatsListings, TrafficStats, fourletter, keeper, membership,
+    CertificateStatus, HostInfo, LastSnapshot, Latency, LimitCounters, MemoryParts,
+    ReportedSettings, ResourceStats, ServerMode, ServerStats, StatsListings, TrafficStats,
+    fourletter, keeper, membership,
 };
 use crate::audit::AuditLog;
 use crate::config::{AdminConfig, Config};
-use crate::control::{CoreHandle, CoreMessage, CoreReport, FourLetterRequest, FourLetterRequester, PipelineMessage, ServerShared, TAKE};
+use crate::control::{
+    CoreHandle, CoreMessage, CoreReport, FourLetterRequest, FourLetterRequester, PipelineMessage,
+    ServerShared, TAKE,
+};
 use crate::os::files::FileDisk;
 use crate::os::{memory, sys};
 use crate::peer::links::SharedClusterState;
@@ -60,24 +64,49 @@ pub(crate) fn start(
 ) -> std::io::Result<mpsc::Sender<FourLetterRequest>> {
     let (sender, queries) = mpsc::channel::<FourLetterRequest>();
     server.admin_thread.get_or_init(|| sender.clone());
-    let peer_status = config.ensemble.is_some().then(|| start_peer_status(server.clone())).transpose()?;
+    let peer_status = config
+        .ensemble
+        .is_some()
+        .then(|| start_peer_status(server.clone()))
+        .transpose()?;
     let read_only_mode = config.replication.read_only_mode;
-    let AdminConfig { enabled, https, https_only, .. } = config.admin;
+    let AdminConfig {
+        enabled,
+        https,
+        https_only,
+        ..
+    } = config.admin;
     // Mandatory TLS certificates need no such care, because they apply to four-letter commands too.
     let enforces_authentication = !config.auth.required.is_empty();
     let whitelist = config.admin.four_letter_words;
-    let whitelist = if enforces_authentication { whitelist.with_enforced_authentication() } else { whitelist };
+    let whitelist = if enforces_authentication {
+        whitelist.with_enforced_authentication()
+    } else {
+        whitelist
+    };
     let mut handler = AdminHandler {
         enforces_authentication,
         identity,
         instance_id: getrandom::u64().map_err(|error| std::io::Error::other(error.to_string()))?,
-        admin: AdminListener { enabled, address: None, https: https || https_only, https_only },
+        admin: AdminListener {
+            enabled,
+            address: None,
+            https: https || https_only,
+            https_only,
+        },
         keeper: server.extra.keeper.profile(config),
-        settings: ReportedSettings { text: config.to_toml_with(Some(&server.extra)), ..config.admin_settings() },
+        settings: ReportedSettings {
+            text: config.to_toml_with(Some(&server.extra)),
+            ..config.admin_settings()
+        },
         server,
         disk,
         // Read-only clients use `isro` to find a server that has a leader.
-        allowed: if read_only_mode { whitelist.with(*b"isro") } else { whitelist },
+        allowed: if read_only_mode {
+            whitelist.with(*b"isro")
+        } else {
+            whitelist
+        },
         reads_without_leader: read_only_mode && config.ensemble.is_some(),
         data_dir: config.data.dir.clone(),
         log_dir: config.data.log_dir.clone(),
@@ -125,17 +154,29 @@ pub(crate) fn start(
     Ok(sender)
 }
 
-/// Starts the thread that answers [`fourletter::PEER_STATUS`]. The admin thread cannot wait for peers, whose admin threads may be waiting
-/// for it. Clients that ask at the same time share one query.
+/// Starts the thread that answers [`fourletter::PEER_STATUS`]. The admin thread cannot wait for
+/// peers, whose admin threads may be waiting for it. Clients that ask at the same time share one
+/// query.
 fn start_peer_status(server: Arc<ServerShared>) -> std::io::Result<mpsc::Sender<(usize, ConnId)>> {
     let (sender, clients) = mpsc::channel::<(usize, ConnId)>();
-    thread::Builder::new().name("peer-status".into()).spawn(move || {
-        for first in &clients {
-            let waiting: Vec<_> = std::iter::once(first).chain(clients.try_iter()).collect();
-            let text = format!("{}\n", serde_json::json!(query_peers::<serde_json::Value>(&server, &fourletter::STATUS, PEER_STATUS_WAIT)));
-            waiting.into_iter().for_each(|(core, conn)| server.cores[core].post(CoreMessage::Answer(conn, text.clone())));
-        }
-    })?;
+    thread::Builder::new()
+        .name("peer-status".into())
+        .spawn(move || {
+            for first in &clients {
+                let waiting: Vec<_> = std::iter::once(first).chain(clients.try_iter()).collect();
+                let text = format!(
+                    "{}\n",
+                    serde_json::json!(query_peers::<serde_json::Value>(
+                        &server,
+                        &fourletter::STATUS,
+                        PEER_STATUS_WAIT
+                    ))
+                );
+                waiting.into_iter().for_each(|(core, conn)| {
+                    server.cores[core].post(CoreMessage::Answer(conn, text.clone()))
+                });
+            }
+        })?;
     Ok(sender)
 }
 
@@ -166,30 +207,46 @@ impl AdminHandler {
     fn text(&mut self, word: [u8; 4], argument: &[u8], allowed: fourletter::Whitelist) -> String {
         match word {
             fourletter::STATUS => return self.status(true) + "\n",
-            fourletter::REQUEST_LEADERSHIP if allowed.allows(word) => return keeper::requested(self.move_leadership(LeadershipMove::Here)),
-            fourletter::YIELD_LEADERSHIP if allowed.allows(word) => return keeper::yielded(self.move_leadership(LeadershipMove::Away)),
+            fourletter::REQUEST_LEADERSHIP if allowed.allows(word) => {
+                return keeper::requested(self.move_leadership(LeadershipMove::Here));
+            }
+            fourletter::YIELD_LEADERSHIP if allowed.allows(word) => {
+                return keeper::yielded(self.move_leadership(LeadershipMove::Away));
+            }
             _ => {}
         }
         // A command that is not allowed must have no side effects, and costs as little as `ruok`.
-        let mut stats =
-            if allowed.allows(word) && word != *b"ruok" { self.collect_stats(word, argument).0 } else { ServerStats::default() };
+        let mut stats = if allowed.allows(word) && word != *b"ruok" {
+            self.collect_stats(word, argument).0
+        } else {
+            ServerStats::default()
+        };
         if self.enforces_authentication {
             stats.hide_namespaces();
         }
         let text = fourletter::answer_with(word, allowed, &stats, &self.keeper);
-        if self.server.extra.keeper.enabled { keeper::adapt(word, text, &stats) } else { text }
+        if self.server.extra.keeper.enabled {
+            keeper::adapt(word, text, &stats)
+        } else {
+            text
+        }
     }
 
     fn status(&mut self, asked_by_client: bool) -> String {
         let (stats, details) = self.collect_stats(fourletter::STATUS, &[]);
-        serde_json::to_string(&FullStatus { status: ServerStatus::of(&stats, asked_by_client), details }).expect("serializable value")
+        serde_json::to_string(&FullStatus {
+            status: ServerStatus::of(&stats, asked_by_client),
+            details,
+        })
+        .expect("serializable value")
     }
 
     /// Returns whether the transfer has begun.
     fn move_leadership(&self, place: LeadershipMove) -> bool {
         let (to, has_begun) = mpsc::channel();
         self.server.is_ready() && {
-            self.server.post_pipeline(PipelineMessage::MoveLeadership(place, to));
+            self.server
+                .post_pipeline(PipelineMessage::MoveLeadership(place, to));
             has_begun.recv_timeout(LIST_WAIT).unwrap_or(false)
         }
     }
@@ -205,16 +262,34 @@ impl AdminHandler {
             stats.watchers = self.watchers(fourletter::path_of(argument));
         }
         if matches!(&word, b"wchc" | b"wchp") {
-            stats.lists.watches = self.server.cores[..self.server.shards].iter().flat_map(|core| self.data_watches(core)).collect();
+            stats.lists.watches = self.server.cores[..self.server.shards]
+                .iter()
+                .flat_map(|core| self.data_watches(core))
+                .collect();
         }
         stats.lists.session_expiries.sort_unstable();
-        (stats, reports.into_iter().find(|report| report.core == self.server.pipeline).map(|report| report.details).unwrap_or_default())
+        (
+            stats,
+            reports
+                .into_iter()
+                .find(|report| report.core == self.server.pipeline)
+                .map(|report| report.details)
+                .unwrap_or_default(),
+        )
     }
 
     /// Lists one core's data watches in pages, so that the core can serve clients in between.
     fn data_watches(&self, core: &CoreHandle) -> impl Iterator<Item = (i64, String)> {
-        let page = move |from| self.query_cores(std::slice::from_ref(core), LIST_WAIT, |to| CoreMessage::DataWatches { from, to }).pop();
-        std::iter::successors(page(WatchTableCursor::default()), move |last| page(last.next?)).flat_map(|page| page.watches)
+        let page = move |from| {
+            self.query_cores(std::slice::from_ref(core), LIST_WAIT, |to| {
+                CoreMessage::DataWatches { from, to }
+            })
+            .pop()
+        };
+        std::iter::successors(page(WatchTableCursor::default()), move |last| {
+            page(last.next?)
+        })
+        .flat_map(|page| page.watches)
     }
 
     /// Collects the cores' stats and samples since the last tick.
@@ -223,37 +298,65 @@ impl AdminHandler {
         let stats = self.aggregate(TAKE, &reports);
         self.history.tick(&stats);
         self.server.threads.tick(stats.uptime_ms);
-        self.server.admission.set_loads(|shard| stats.resources.shard_percent(shard));
+        self.server
+            .admission
+            .set_loads(|shard| stats.resources.shard_percent(shard));
         if stats.serving {
-            let budget = self.server.plan.tree_budget(stats.memory_parts.tree, memory::anonymous_bytes());
-            self.server.post_pipeline(PipelineMessage::TreeBudget(budget));
+            let budget = self
+                .server
+                .plan
+                .tree_budget(stats.memory_parts.tree, memory::anonymous_bytes());
+            self.server
+                .post_pipeline(PipelineMessage::TreeBudget(budget));
         }
         let to_wall = stats.now_ms - stats.uptime_ms as i64;
-        let slowest = reports.iter_mut().flat_map(|report| std::mem::take(&mut report.slowest));
+        let slowest = reports
+            .iter_mut()
+            .flat_map(|report| std::mem::take(&mut report.slowest));
         let slowest = slowest.map(|request| slow(&request, to_wall)).collect();
-        let samples = reports.iter_mut().flat_map(|report| std::mem::take(&mut report.samples));
-        self.heaviest.tick(stats.uptime_ms, samples.map(sample_usage), slowest);
+        let samples = reports
+            .iter_mut()
+            .flat_map(|report| std::mem::take(&mut report.samples));
+        self.heaviest
+            .tick(stats.uptime_ms, samples.map(sample_usage), slowest);
         self.last_reports = reports;
     }
 
     fn aggregate(&self, word: [u8; 4], reports: &[CoreReport]) -> ServerStats {
-        let pipeline = reports.iter().find(|r| r.core == self.server.pipeline).or(reports.first()).cloned().unwrap_or_default();
+        let pipeline = reports
+            .iter()
+            .find(|r| r.core == self.server.pipeline)
+            .or(reports.first())
+            .cloned()
+            .unwrap_or_default();
         let sum = |of: fn(&CoreReport) -> u64| reports.iter().map(of).sum::<u64>();
         let mut latency = Latency::default();
-        reports.iter().for_each(|report| latency.merge(report.stats.answers.latency()));
+        reports
+            .iter()
+            .for_each(|report| latency.merge(report.stats.answers.latency()));
         let (now, totals) = (self.server.now(), totals(reports, &pipeline));
         let (loading, progress) = self.server.progress.report().unzip();
-        let reads_only = self.reads_without_leader && !self.server.is_serving() && loading.is_none();
+        let reads_only =
+            self.reads_without_leader && !self.server.is_serving() && loading.is_none();
         let mode = match &pipeline.replication {
             _ if reads_only => ServerMode::ReadOnly,
             Some(replication) => replication.mode,
             None => ServerMode::Standalone,
         };
-        // The status and the readiness check give the progress of a start as the reason why the server is not ready.
-        let progress = progress.filter(|_| word == *b"srvr" || word == crate::admin::fourletter::STATUS);
-        let starting = progress.map(|obstacle| crate::admin::ReplicationStats { obstacle, ..Default::default() });
+        // The status and the readiness check give the progress of a start as the reason why the
+        // server is not ready.
+        let progress =
+            progress.filter(|_| word == *b"srvr" || word == crate::admin::fourletter::STATUS);
+        let starting = progress.map(|obstacle| crate::admin::ReplicationStats {
+            obstacle,
+            ..Default::default()
+        });
         let data_dir_bytes = directory_bytes(&self.data_dir);
-        let log_dir_bytes = if self.log_dir == self.data_dir { data_dir_bytes } else { directory_bytes(&self.log_dir) };
+        let log_dir_bytes = if self.log_dir == self.data_dir {
+            data_dir_bytes
+        } else {
+            directory_bytes(&self.log_dir)
+        };
         ServerStats {
             serving: self.server.is_ready() || reads_only,
             loading,
@@ -267,7 +370,10 @@ impl AdminHandler {
             packets_received: sum(|r| r.stats.received),
             packets_sent: sum(|r| r.stats.sent()),
             connection_count: sum(|r| r.stats.connections),
-            connections: reports.iter().flat_map(|r| r.connections.iter().cloned()).collect(),
+            connections: reports
+                .iter()
+                .flat_map(|r| r.connections.iter().cloned())
+                .collect(),
             outstanding: sum(|r| r.stats.outstanding),
             zxid: pipeline.zxid,
             node_count: pipeline.nodes,
@@ -286,7 +392,12 @@ impl AdminHandler {
                 skip: sum(|r| r.stats.ensemble_auth.skip),
             },
             limits: limits(reports),
-            rate_waits: self.server.rates().waits().map(|(_, waits)| waits).collect(),
+            rate_waits: self
+                .server
+                .rates()
+                .waits()
+                .map(|(_, waits)| waits)
+                .collect(),
             trace_mask: self.trace_mask,
             lists: self.lists(reports, &pipeline),
             watching_connections: sum(|r| r.watching_connections),
@@ -298,13 +409,28 @@ impl AdminHandler {
             namespaces: self.heaviest.namespaces().clone(),
             quota_refusals: pipeline.quota_refusals.clone(),
             watchers: NodeWatchers::default(),
-            points: if word == fourletter::HISTORY { self.history.points().iter().cloned().collect() } else { Vec::new() },
-            top: (word == fourletter::TOP).then(|| self.heaviest.top(reports.iter().flat_map(|r| &r.some_watches).map(watch_usage))),
+            points: if word == fourletter::HISTORY {
+                self.history.points().iter().cloned().collect()
+            } else {
+                Vec::new()
+            },
+            top: (word == fourletter::TOP).then(|| {
+                self.heaviest.top(
+                    reports
+                        .iter()
+                        .flat_map(|r| &r.some_watches)
+                        .map(watch_usage),
+                )
+            }),
             disks: self.disks(data_dir_bytes, log_dir_bytes),
             memory_parts: memory_parts(reports, &pipeline),
-            memory: MemoryUsage { used_bytes: memory::used_bytes(), total_bytes: self.server.plan.memory_bytes },
+            memory: MemoryUsage {
+                used_bytes: memory::used_bytes(),
+                total_bytes: self.server.plan.memory_bytes,
+            },
             resources: self.resources(&pipeline, now.ms),
-            open_files: std::fs::read_dir("/proc/self/fd").map_or(0, |entries| entries.count() as u64),
+            open_files: std::fs::read_dir("/proc/self/fd")
+                .map_or(0, |entries| entries.count() as u64),
             open_files_max: sys::open_files().soft,
             data_dir_bytes,
             log_dir_bytes,
@@ -313,7 +439,10 @@ impl AdminHandler {
             host: self.host.clone(),
             instance_id: self.instance_id,
             cluster_id: self.identity.get().cluster,
-            admin: AdminListener { address: self.server.admin_address.get().copied(), ..self.admin },
+            admin: AdminListener {
+                address: self.server.admin_address.get().copied(),
+                ..self.admin
+            },
         }
     }
 
@@ -335,10 +464,17 @@ impl AdminHandler {
     fn disks(&self, data_dir_bytes: u64, log_dir_bytes: u64) -> Vec<DiskUsage> {
         let disk = |(dir, used_bytes): (&PathBuf, u64)| {
             let (free_bytes, total_bytes) = sys::room(dir).ok()?;
-            Some(DiskUsage { used_bytes, free_bytes, total_bytes })
+            Some(DiskUsage {
+                used_bytes,
+                free_bytes,
+                total_bytes,
+            })
         };
         let log = (self.log_dir != self.data_dir).then_some((&self.log_dir, log_dir_bytes));
-        std::iter::once((&self.data_dir, data_dir_bytes)).chain(log).filter_map(disk).collect()
+        std::iter::once((&self.data_dir, data_dir_bytes))
+            .chain(log)
+            .filter_map(disk)
+            .collect()
     }
 
     /// Returns the settings with the current membership, which may differ from the configured one.
@@ -347,7 +483,9 @@ impl AdminHandler {
         if let (Some(ensemble), Some(text)) = (&mut settings.ensemble, members) {
             let listed = membership::servers(text);
             ensemble.voters = listed.iter().filter(|server| !server.is_observer).count() as u64;
-            ensemble.is_observer = !listed.iter().any(|server| server.id == settings.server_id && !server.is_observer);
+            ensemble.is_observer = !listed
+                .iter()
+                .any(|server| server.id == settings.server_id && !server.is_observer);
             ensemble.membership = text.to_owned();
         }
         settings
@@ -357,13 +495,19 @@ impl AdminHandler {
         let state = &self.server.certificates;
         let expires_unix_s = state.expires_unix_s()?;
         let left_s = expires_unix_s - self.server.now().wall_ms / 1000;
-        let certificate = CertificateStatus { days_left: left_s.max(0) as u64 / 86_400, is_stale: state.is_stale.load(Ordering::Relaxed) };
+        let certificate = CertificateStatus {
+            days_left: left_s.max(0) as u64 / 86_400,
+            is_stale: state.is_stale.load(Ordering::Relaxed),
+        };
         Some(certificate)
     }
 
     fn lists(&self, reports: &[CoreReport], pipeline: &CoreReport) -> StatsListings {
         StatsListings {
-            sessionless: reports.iter().flat_map(|r| r.lists.sessionless.iter().copied()).collect(),
+            sessionless: reports
+                .iter()
+                .flat_map(|r| r.lists.sessionless.iter().copied())
+                .collect(),
             ephemerals: pipeline.view.as_deref().map(ephemerals).unwrap_or_default(),
             expiry_step_ms: i64::from(self.settings.tick_time_ms),
             ..pipeline.lists.clone()
@@ -372,9 +516,17 @@ impl AdminHandler {
 
     /// Returns the cores' reports, sorted by core.
     fn reports(&self, word: [u8; 4]) -> Vec<CoreReport> {
-        let wait = if matches!(&word, b"cons" | b"dump") || word == fourletter::SESSIONS { LIST_WAIT } else { REPORT_WAIT };
-        let mut found = self.query_cores(&self.server.cores, wait, |to| CoreMessage::Report { to, word });
-        // Leaving a stalled core out would make counters go backwards, and an ensemble member look standalone.
+        let wait = if matches!(&word, b"cons" | b"dump") || word == fourletter::SESSIONS {
+            LIST_WAIT
+        } else {
+            REPORT_WAIT
+        };
+        let mut found = self.query_cores(&self.server.cores, wait, |to| CoreMessage::Report {
+            to,
+            word,
+        });
+        // Leaving a stalled core out would make counters go backwards, and an ensemble member look
+        // standalone.
         for last in &self.last_reports {
             if found.iter().all(|report| report.core != last.core) {
                 found.push(last.clone());
@@ -386,16 +538,30 @@ impl AdminHandler {
 
     /// Returns this server's clients that watch `path`.
     fn watchers(&self, path: &str) -> NodeWatchers {
-        let message = |to| CoreMessage::Watchers { path: path.to_owned(), most: WATCHERS_MAX, to };
+        let message = |to| CoreMessage::Watchers {
+            path: path.to_owned(),
+            most: WATCHERS_MAX,
+            to,
+        };
         let mut all = NodeWatchers::default();
-        for (clients, total) in self.query_cores(&self.server.cores[..self.server.shards], LIST_WAIT, message) {
-            all.merge(NodeWatchers { total, clients: clients.into_iter().map(watcher).collect() });
+        for (clients, total) in
+            self.query_cores(&self.server.cores[..self.server.shards], LIST_WAIT, message)
+        {
+            all.merge(NodeWatchers {
+                total,
+                clients: clients.into_iter().map(watcher).collect(),
+            });
         }
         all
     }
 
     /// Sends a request to each core and returns the responses that arrive in time.
-    fn query_cores<T>(&self, cores: &[CoreHandle], wait: Duration, message: impl Fn(mpsc::Sender<T>) -> CoreMessage) -> Vec<T> {
+    fn query_cores<T>(
+        &self,
+        cores: &[CoreHandle],
+        wait: Duration,
+        message: impl Fn(mpsc::Sender<T>) -> CoreMessage,
+    ) -> Vec<T> {
         if self.server.progress.is_loading() {
             // The event loops are not running yet.
             return Vec::new();
@@ -403,9 +569,15 @@ impl AdminHandler {
         let (to, answers) = mpsc::channel();
         cores.iter().for_each(|core| core.post(message(to.clone())));
         drop(to);
-        let responses: Vec<T> = cores.iter().map_while(|_| answers.recv_timeout(wait).ok()).collect();
+        let responses: Vec<T> = cores
+            .iter()
+            .map_while(|_| answers.recv_timeout(wait).ok())
+            .collect();
         if responses.len() < cores.len() && wait == LIST_WAIT {
-            tracing::warn!(missing = cores.len() - responses.len(), "a list is incomplete because some cores did not respond");
+            tracing::warn!(
+                missing = cores.len() - responses.len(),
+                "a list is incomplete because some cores did not respond"
+            );
         }
         responses
     }
@@ -413,27 +585,58 @@ impl AdminHandler {
 
 /// Returns the ephemeral nodes, grouped by session.
 fn ephemerals(view: &TreeView) -> Vec<(i64, Vec<String>)> {
-    let owners = view.sessions().filter(|(_, session)| session.ephemeral_count() > 0);
+    let owners = view
+        .sessions()
+        .filter(|(_, session)| session.ephemeral_count() > 0);
     owners.map(|(id, _)| (id, view.ephemerals(id))).collect()
 }
 
 fn watcher(client: shard::NodeWatcher) -> Watcher {
-    let shard::NodeWatcher { session, address, from_above } = client;
-    Watcher { session: format!("0x{session:x}"), address: address.to_string(), from_above }
+    let shard::NodeWatcher {
+        session,
+        address,
+        from_above,
+    } = client;
+    Watcher {
+        session: format!("0x{session:x}"),
+        address: address.to_string(),
+        from_above,
+    }
 }
 
 fn totals(reports: &[CoreReport], pipeline: &CoreReport) -> LatencyTotals {
-    let (mut operations, mut stages) =
-        (vec![LatencyHistogram::default(); Operation::ALL.len()], vec![LatencyHistogram::default(); WriteStage::ALL.len()]);
+    let (mut operations, mut stages) = (
+        vec![LatencyHistogram::default(); Operation::ALL.len()],
+        vec![LatencyHistogram::default(); WriteStage::ALL.len()],
+    );
     for report in reports {
-        operations.iter_mut().zip(&report.times).for_each(|(all, times)| all.merge(times));
-        stages.iter_mut().zip(&report.stages).for_each(|(all, times)| all.merge(times));
+        operations
+            .iter_mut()
+            .zip(&report.times)
+            .for_each(|(all, times)| all.merge(times));
+        stages
+            .iter_mut()
+            .zip(&report.stages)
+            .for_each(|(all, times)| all.merge(times));
     }
-    LatencyTotals { operations, stages, log: pipeline.log.clone() }
+    LatencyTotals {
+        operations,
+        stages,
+        log: pipeline.log.clone(),
+    }
 }
 
 fn sample_usage(sample: RequestSample) -> LoadSample {
-    let RequestSample { weight, address, session, identity, operation, path, bytes, work } = sample;
+    let RequestSample {
+        weight,
+        address,
+        session,
+        identity,
+        operation,
+        path,
+        bytes,
+        work,
+    } = sample;
     LoadSample {
         address: address.to_canonical().to_string(),
         session,
@@ -449,23 +652,54 @@ fn sample_usage(sample: RequestSample) -> LoadSample {
 }
 
 fn watch_usage(watch: &WatchSample) -> LoadSample {
-    let WatchSample { stands_for, address, session, identity, path } = watch.clone();
+    let WatchSample {
+        stands_for,
+        address,
+        session,
+        identity,
+        path,
+    } = watch.clone();
     let (address, watches) = (address.to_canonical().to_string(), stands_for as u64);
-    LoadSample { address, session, identity, path, watches, ..LoadSample::default() }
+    LoadSample {
+        address,
+        session,
+        identity,
+        path,
+        watches,
+        ..LoadSample::default()
+    }
 }
 
 /// `to_wall` is the offset in ms from the server's monotonic clock to wall time.
 fn slow(request: &SlowRequest, to_wall: i64) -> Slow {
-    let SlowRequest { came_us, turn_us, left_us, .. } = *request;
+    let SlowRequest {
+        came_us,
+        turn_us,
+        left_us,
+        ..
+    } = *request;
     let send = left_us - turn_us;
     let stages = match request.batch {
         Some(batch) => {
             let (log, quorum) = batch.log_and_quorum_us();
-            let (queue, apply) = (batch.ordered_us.saturating_sub(came_us), turn_us.saturating_sub(batch.committed_us));
-            Some(StageLatencies { queue, log, quorum, apply, send })
+            let (queue, apply) = (
+                batch.ordered_us.saturating_sub(came_us),
+                turn_us.saturating_sub(batch.committed_us),
+            );
+            Some(StageLatencies {
+                queue,
+                log,
+                quorum,
+                apply,
+                send,
+            })
         }
         None if request.operation.is_write() => None,
-        None => Some(StageLatencies { queue: turn_us - came_us, send, ..StageLatencies::default() }),
+        None => Some(StageLatencies {
+            queue: turn_us - came_us,
+            send,
+            ..StageLatencies::default()
+        }),
     };
     Slow {
         at_ms: (came_us / 1000) as i64 + to_wall,
@@ -483,8 +717,15 @@ fn slow(request: &SlowRequest, to_wall: i64) -> Slow {
 fn traffic(reports: &[CoreReport]) -> TrafficStats {
     let sum = |of: fn(&ShardStats) -> u64| reports.iter().map(|report| of(&report.stats)).sum();
     let (mut events, mut response_sizes) = ([0; 4], SizeStats::default());
-    reports.iter().for_each(|report| response_sizes.merge(report.stats.response_sizes));
-    reports.iter().for_each(|report| events.iter_mut().zip(report.stats.events).for_each(|(all, own)| *all += own));
+    reports
+        .iter()
+        .for_each(|report| response_sizes.merge(report.stats.response_sizes));
+    reports.iter().for_each(|report| {
+        events
+            .iter_mut()
+            .zip(report.stats.events)
+            .for_each(|(all, own)| *all += own)
+    });
     TrafficStats {
         bytes_received: sum(|f| f.bytes_received),
         connection_requests: sum(|f| f.connection_requests),
@@ -502,12 +743,14 @@ fn traffic(reports: &[CoreReport]) -> TrafficStats {
 
 fn memory_parts(reports: &[CoreReport], pipeline: &CoreReport) -> MemoryParts {
     let sum = |of: fn(&CoreReport) -> u64| reports.iter().map(of).sum::<u64>();
-    let of_pipeline = |of: fn(&SequencerQueueStats) -> usize| pipeline.waits.as_ref().map_or(0, of) as u64;
+    let of_pipeline =
+        |of: fn(&SequencerQueueStats) -> usize| pipeline.waits.as_ref().map_or(0, of) as u64;
     MemoryParts {
         tree: pipeline.tree_bytes,
         watches: sum(|r| r.watch_bytes),
         replies: sum(|r| r.stats.queued_bytes - r.stats.held_bytes),
-        requests: sum(|r| r.stats.held_bytes) + of_pipeline(|waits| waits.forwarded_bytes + waits.parked_bytes),
+        requests: sum(|r| r.stats.held_bytes)
+            + of_pipeline(|waits| waits.forwarded_bytes + waits.parked_bytes),
         partial_requests: sum(|r| r.stats.unparsed_bytes),
         log: of_pipeline(|waits| waits.proposed_bytes),
     }
@@ -534,41 +777,79 @@ fn limits(reports: &[CoreReport]) -> LimitCounters {
 
 fn directory_bytes(dir: &Path) -> u64 {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.metadata().ok()).filter(|m| m.is_file()).map(|m| m.len()).sum()
+    entries
+        .filter_map(|entry| entry.metadata().ok())
+        .filter(|m| m.is_file())
+        .map(|m| m.len())
+        .sum()
 }
 
 /// Finds the newest snapshot. Any file with a snapshot's name is complete.
 fn last_snapshot(dir: &Path) -> Option<LastSnapshot> {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
-    let newest = entries.filter_map(|entry| Some((snapshot::zxid_of(entry.file_name().to_str()?)?, entry))).max_by_key(|(zxid, _)| *zxid);
+    let newest = entries
+        .filter_map(|entry| Some((snapshot::zxid_of(entry.file_name().to_str()?)?, entry)))
+        .max_by_key(|(zxid, _)| *zxid);
     let (zxid, entry) = newest?;
-    let written = entry.metadata().ok()?.modified().ok()?.duration_since(UNIX_EPOCH).ok()?;
-    Some(LastSnapshot { zxid, at_ms: written.as_millis() as i64 })
+    let written = entry
+        .metadata()
+        .ok()?
+        .modified()
+        .ok()?
+        .duration_since(UNIX_EPOCH)
+        .ok()?;
+    Some(LastSnapshot {
+        zxid,
+        at_ms: written.as_millis() as i64,
+    })
 }
 
 fn host() -> HostInfo {
-    let kernel = |name: &str| std::fs::read_to_string(format!("/proc/sys/kernel/{name}")).unwrap_or_default().trim().to_string();
+    let kernel = |name: &str| {
+        std::fs::read_to_string(format!("/proc/sys/kernel/{name}"))
+            .unwrap_or_default()
+            .trim()
+            .to_string()
+    };
     let variable = |name: &str| std::env::var(name).unwrap_or_default();
     HostInfo {
         name: kernel("hostname"),
         os_version: kernel("osrelease"),
         user: variable("USER"),
         home: variable("HOME"),
-        working_dir: std::env::current_dir().map(|dir| dir.display().to_string()).unwrap_or_default(),
+        working_dir: std::env::current_dir()
+            .map(|dir| dir.display().to_string())
+            .unwrap_or_default(),
     }
 }
 
 /// Sends `command` to every connected peer, and waits up to `timeout` for their JSON responses.
-pub(crate) fn query_peers<T: DeserializeOwned>(server: &ServerShared, command: &[u8], timeout: Duration) -> BTreeMap<u16, PeerResponse<T>> {
+pub(crate) fn query_peers<T: DeserializeOwned>(
+    server: &ServerShared,
+    command: &[u8],
+    timeout: Duration,
+) -> BTreeMap<u16, PeerResponse<T>> {
     let ((to, responses), deadline) = (mpsc::channel(), Instant::now() + timeout);
-    server.post_pipeline(PipelineMessage::PeerQuery(PeerQueryMessage(QueryAction::Ask { command: command.to_vec(), to })));
-    let responses = std::iter::from_fn(|| responses.recv_timeout(deadline.saturating_duration_since(Instant::now())).ok());
+    server.post_pipeline(PipelineMessage::PeerQuery(PeerQueryMessage(
+        QueryAction::Ask {
+            command: command.to_vec(),
+            to,
+        },
+    )));
+    let responses = std::iter::from_fn(|| {
+        responses
+            .recv_timeout(deadline.saturating_duration_since(Instant::now()))
+            .ok()
+    });
     let parse = |response: PeerResponse<String>| match response {
-        PeerResponse::Value(text) => {
-            serde_json::from_str(&text).map_or_else(|_| PeerResponse::Failed(text.lines().take(1).collect()), PeerResponse::Value)
-        }
+        PeerResponse::Value(text) => serde_json::from_str(&text).map_or_else(
+            |_| PeerResponse::Failed(text.lines().take(1).collect()),
+            PeerResponse::Value,
+        ),
         PeerResponse::Failed(error) => PeerResponse::Failed(error),
         PeerResponse::Unsupported => PeerResponse::Unsupported,
     };
-    responses.map(|(peer, response)| (peer, parse(response))).collect()
+    responses
+        .map(|(peer, response)| (peer, parse(response)))
+        .collect()
 }

@@ -1,4 +1,5 @@
-//! The admin and metrics HTTP servers. They share one low-priority thread, so that HTTP requests do not slow clients down.
+//! The admin and metrics HTTP servers. They share one low-priority thread, so that HTTP requests do
+//! not slow clients down.
 //!
 //! ```text
 //! listener (connections, TLS, deadlines) ──> routes (path, right, handler) ──> guard (checks the right) ──> handler
@@ -23,7 +24,9 @@ use crate::admin::ServerStats;
 use crate::admin::web::HttpResponse;
 use crate::certificates::HttpTls;
 use crate::config::{AdminConfig, Config};
-use crate::control::{CoreHandle, CoreMessage, FourLetterRequest, FourLetterRequester, ServerShared};
+use crate::control::{
+    CoreHandle, CoreMessage, FourLetterRequest, FourLetterRequester, ServerShared,
+};
 use crate::os::files::FileDisk;
 use crate::os::sys;
 use axum::http::StatusCode;
@@ -39,7 +42,8 @@ use std::time::Duration;
 use std::{io, thread};
 use tokio::sync::{Semaphore, oneshot};
 
-const CONTENT_POLICY: &str = "default-src 'self'; style-src 'self' 'unsafe-inline'; frame-ancestors 'none'; base-uri 'none'";
+const CONTENT_POLICY: &str =
+    "default-src 'self'; style-src 'self' 'unsafe-inline'; frame-ancestors 'none'; base-uri 'none'";
 
 /// Workers for blocking tasks are kept for as long as any server runs.
 const WORKER_KEEP_ALIVE: Duration = Duration::from_secs(u32::MAX as u64);
@@ -72,7 +76,8 @@ struct HttpState {
 pub(crate) struct HttpServer(Option<Arc<HttpState>>);
 
 impl HttpServer {
-    /// Serves all routes from now on. Call once the data directory is recovered and the admin thread runs.
+    /// Serves all routes from now on. Call once the data directory is recovered and the admin
+    /// thread runs.
     pub(crate) fn open(&self, config: &Config, queries: mpsc::Sender<FourLetterRequest>) {
         if let Some(state) = &self.0 {
             state.operators.issue_token(&config.data.dir);
@@ -81,34 +86,56 @@ impl HttpServer {
     }
 }
 
-/// Starts the HTTP thread, unless all listeners are disabled. The thread runs until the process exits. Until
-/// [`HttpServer::open`], it serves only the liveness probe.
-pub(crate) fn start(server: Arc<ServerShared>, disk: Arc<FileDisk>, tls: Arc<HttpTls>, config: &Config) -> io::Result<HttpServer> {
+/// Starts the HTTP thread, unless all listeners are disabled. The thread runs until the process
+/// exits. Until [`HttpServer::open`], it serves only the liveness probe.
+pub(crate) fn start(
+    server: Arc<ServerShared>,
+    disk: Arc<FileDisk>,
+    tls: Arc<HttpTls>,
+    config: &Config,
+) -> io::Result<HttpServer> {
     let Config { admin, metrics, .. } = config;
-    let listener = |address, port, is_admin| HttpListener { address: SocketAddr::new(address, port), is_admin };
-    let admin = admin.enabled.then(|| listener(admin.address, admin.port, true));
-    let ports = [metrics.port, server.extra.keeper.control_port].into_iter().filter(|port| *port > 0);
-    let metrics: Vec<_> = ports.map(|port| listener(metrics.address, port, false)).collect();
+    let listener = |address, port, is_admin| HttpListener {
+        address: SocketAddr::new(address, port),
+        is_admin,
+    };
+    let admin = admin
+        .enabled
+        .then(|| listener(admin.address, admin.port, true));
+    let ports = [metrics.port, server.extra.keeper.control_port]
+        .into_iter()
+        .filter(|port| *port > 0);
+    let metrics: Vec<_> = ports
+        .map(|port| listener(metrics.address, port, false))
+        .collect();
     if admin.is_none() && metrics.is_empty() {
         return Ok(HttpServer(None));
     }
     let state = Arc::new(HttpState {
         downloads: Downloads::new(server.clone(), disk),
-        // Each consumer counts as a request in progress, and the other routes keep the other half of those.
+        // Each consumer counts as a request in progress, and the other routes keep the other half
+        // of those.
         feed_consumers: Arc::new(Semaphore::new(server.plan.http_connections / 4)),
         server,
         queries: OnceLock::new(),
         tls,
         config: config.admin.clone(),
-        client_address: config.tls_address().filter(|_| !config.client.uses_port()).unwrap_or(config.client_address()),
+        client_address: config
+            .tls_address()
+            .filter(|_| !config.client.uses_port())
+            .unwrap_or(config.client_address()),
         operators: OperatorAuth::new(config),
         traversals: Arc::new(Semaphore::new(1)),
         body_bytes_max: config.client.frame_bytes_max,
         enforces_authentication: config.requires_authentication(),
         enforces_encryption: !config.client.plaintext,
     });
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().thread_keep_alive(WORKER_KEEP_ALIVE).build()?;
-    // tokio panics if it has no worker for blocking tasks and cannot start one, so the first is started now.
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .thread_keep_alive(WORKER_KEEP_ALIVE)
+        .build()?;
+    // tokio panics if it has no worker for blocking tasks and cannot start one, so the first is
+    // started now.
     runtime.spawn_blocking(sys::lower_priority);
     for listener in admin.into_iter().chain(metrics) {
         runtime.spawn(listener.run(state.clone(), routes::router(&state, listener.is_admin)));
@@ -136,11 +163,22 @@ impl HttpState {
         self.stats_and_details(word, argument).await.0
     }
 
-    async fn stats_and_details(&self, word: [u8; 4], argument: Box<[u8]>) -> (ServerStats, crate::admin::details::StatusDetails) {
+    async fn stats_and_details(
+        &self,
+        word: [u8; 4],
+        argument: Box<[u8]>,
+    ) -> (ServerStats, crate::admin::details::StatusDetails) {
         let (asker, stats) = oneshot::channel();
-        let admin_thread = self.queries.get().expect("no handler that needs stats runs during recovery");
+        let admin_thread = self
+            .queries
+            .get()
+            .expect("no handler that needs stats runs during recovery");
         // The receiving thread runs until all senders are dropped.
-        let _ = admin_thread.send(FourLetterRequest { asker: FourLetterRequester::Http(asker), word, argument });
+        let _ = admin_thread.send(FourLetterRequest {
+            asker: FourLetterRequester::Http(asker),
+            word,
+            argument,
+        });
         *stats.await.expect("every stats request gets a response")
     }
 
@@ -149,7 +187,8 @@ impl HttpState {
         &self.server.cores[self.server.shards - 1]
     }
 
-    /// Returns the current tree. During startup and without a leader, when the shard might not respond, returns a 503 with the reason.
+    /// Returns the current tree. During startup and without a leader, when the shard might not
+    /// respond, returns a 503 with the reason.
     async fn view(&self) -> Outcome<Arc<TreeView>> {
         if self.server.is_serving() {
             let (to, view) = oneshot::channel();
@@ -158,21 +197,40 @@ impl HttpState {
                 return Ok(view);
             }
         }
-        let why = self.stats(*b"srvr", Box::default()).await.not_ready_reason().unwrap_or_else(|| "it has just started; try again".into());
-        Err(HttpResponse::refusal(503, &format!("This server is not serving clients: {why}.")))
+        let why = self
+            .stats(*b"srvr", Box::default())
+            .await
+            .not_ready_reason()
+            .unwrap_or_else(|| "it has just started; try again".into());
+        Err(HttpResponse::refusal(
+            503,
+            &format!("This server is not serving clients: {why}."),
+        ))
     }
 }
 
 /// Runs CPU-heavy or blocking work on another thread, so that it does not delay probes.
 async fn unblock<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Outcome<T> {
-    tokio::task::spawn_blocking(work).await.map_err(|error| HttpResponse::refusal(500, &error.to_string()))
+    tokio::task::spawn_blocking(work)
+        .await
+        .map_err(|error| HttpResponse::refusal(500, &error.to_string()))
 }
 
 impl IntoResponse for HttpResponse {
     fn into_response(self) -> Response {
         // Prevent clickjacking, and keep the console from loading resources from other origins.
-        let browser = [(CACHE_CONTROL, "no-cache"), (X_FRAME_OPTIONS, "DENY"), (CONTENT_SECURITY_POLICY, CONTENT_POLICY)];
+        let browser = [
+            (CACHE_CONTROL, "no-cache"),
+            (X_FRAME_OPTIONS, "DENY"),
+            (CONTENT_SECURITY_POLICY, CONTENT_POLICY),
+        ];
         let status = StatusCode::from_u16(self.status).expect("valid status code");
-        (status, [(CONTENT_TYPE, self.content_type)], browser, self.body).into_response()
+        (
+            status,
+            [(CONTENT_TYPE, self.content_type)],
+            browser,
+            self.body,
+        )
+            .into_response()
     }
 }

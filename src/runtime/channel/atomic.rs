@@ -1,4 +1,5 @@
-//! Atomics and cells for the inter-core rings: those of `std`, or loom's when the rings are model-checked (feature `loom`).
+//! Atomics and cells for the inter-core rings: those of `std`, or loom's when the rings are
+//! model-checked (feature `loom`).
 
 #[cfg(not(feature = "loom"))]
 pub(super) use std::{
@@ -12,6 +13,7 @@ pub(super) use loom::{
     sync::atomic::{AtomicU32, AtomicU64, Ordering},
 };
 
-/// Pads a value to 128 bytes to prevent false sharing. The hardware prefetches 64-byte cache lines in pairs.
+/// Pads a value to 128 bytes to prevent false sharing. The hardware prefetches 64-byte cache lines
+/// in pairs.
 #[repr(align(128))]
 pub(super) struct Padded<T>(pub T);

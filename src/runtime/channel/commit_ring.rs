@@ -1,8 +1,9 @@
 //! The commit ring, which broadcasts committed batches from the pipeline core to every shard.
 //!
-//! There is one producer, one reader per shard and one `published` index, so a single store makes a batch visible to all cores, and they
-//! read it in place. Each reader's cursor marks what it has applied; a batch is reclaimed once all cursors have passed it. Batches are
-//! never dropped, copied or reordered: publishing fails while the ring is full.
+//! There is one producer, one reader per shard and one `published` index, so a single store makes a
+//! batch visible to all cores, and they read it in place. Each reader's cursor marks what it has
+//! applied; a batch is reclaimed once all cursors have passed it. Batches are never dropped, copied
+//! or reordered: publishing fails while the ring is full.
 
 use crate::channel::atomic::{AtomicU64, Ordering, Padded, UnsafeCell};
 use std::sync::Arc;
@@ -13,9 +14,10 @@ struct CommitRingShared<T> {
     cursors: Box<[Padded<AtomicU64>]>,
 }
 
-// SAFETY: a slot is written only by the one producer, either at or beyond `published`, or below all cursors; readers look
-// only between their cursor and `published`. Release stores and Acquire loads of both order the accesses. The batches are
-// read from several threads and dropped on one of them, hence Send + Sync.
+// SAFETY: a slot is written only by the one producer, either at or beyond `published`, or below all
+// cursors; readers look only between their cursor and `published`. Release stores and Acquire loads
+// of both order the accesses. The batches are read from several threads and dropped on one of them,
+// hence Send + Sync.
 unsafe impl<T: Send + Sync> Send for CommitRingShared<T> {}
 // SAFETY: as above.
 unsafe impl<T: Send + Sync> Sync for CommitRingShared<T> {}
@@ -35,19 +37,41 @@ pub struct CommitReader<T> {
 }
 
 /// Creates a ring of `slots` batches (a power of two) with `shards` readers (at least 1).
-pub fn commit_ring<T: Send + Sync>(slots: usize, shards: usize) -> (CommitProducer<T>, Vec<CommitReader<T>>) {
-    assert!(slots.is_power_of_two() && shards > 0, "a commit ring has 2^n slots and at least one reader");
+pub fn commit_ring<T: Send + Sync>(
+    slots: usize,
+    shards: usize,
+) -> (CommitProducer<T>, Vec<CommitReader<T>>) {
+    assert!(
+        slots.is_power_of_two() && shards > 0,
+        "a commit ring has 2^n slots and at least one reader"
+    );
     let shared = Arc::new(CommitRingShared {
         slots: (0..slots).map(|_| UnsafeCell::new(None)).collect(),
         published: Padded(AtomicU64::new(0)),
         cursors: (0..shards).map(|_| Padded(AtomicU64::new(0))).collect(),
     });
-    let readers = (0..shards).map(|shard| CommitReader { shared: shared.clone(), shard, cursor: 0 }).collect();
-    (CommitProducer { shared, published: 0, reclaimed: 0 }, readers)
+    let readers = (0..shards)
+        .map(|shard| CommitReader {
+            shared: shared.clone(),
+            shard,
+            cursor: 0,
+        })
+        .collect();
+    (
+        CommitProducer {
+            shared,
+            published: 0,
+            reclaimed: 0,
+        },
+        readers,
+    )
 }
 
 /// Gives exclusive access to a slot, with either the `std` or the loom cell.
-fn with_mut<T, R>(slot: &UnsafeCell<Option<Arc<T>>>, f: impl FnOnce(*mut Option<Arc<T>>) -> R) -> R {
+fn with_mut<T, R>(
+    slot: &UnsafeCell<Option<Arc<T>>>,
+    f: impl FnOnce(*mut Option<Arc<T>>) -> R,
+) -> R {
     #[cfg(not(feature = "loom"))]
     return f(slot.get());
     #[cfg(feature = "loom")]
@@ -67,24 +91,36 @@ impl<T: Send + Sync> CommitProducer<T> {
         &self.shared.slots[(index & (self.shared.slots.len() as u64 - 1)) as usize]
     }
 
-    /// Makes the batch visible to every shard. If the ring is full, returns the batch: the caller must hold it, in order, and stop
-    /// admitting writes until `reclaim` frees a slot.
+    /// Makes the batch visible to every shard. If the ring is full, returns the batch: the caller
+    /// must hold it, in order, and stop admitting writes until `reclaim` frees a slot.
     pub fn publish(&mut self, batch: Arc<T>) -> Result<(), Arc<T>> {
         if self.published - self.reclaimed == self.shared.slots.len() as u64 {
             return Err(batch);
         }
         // SAFETY: the slot is at `published`, which no reader passes, and was emptied by `reclaim`.
-        with_mut(self.slot(self.published), |slot| unsafe { *slot = Some(batch) });
+        with_mut(self.slot(self.published), |slot| unsafe {
+            *slot = Some(batch)
+        });
         self.published += 1;
-        self.shared.published.0.store(self.published, Ordering::Release);
+        self.shared
+            .published
+            .0
+            .store(self.published, Ordering::Release);
         Ok(())
     }
 
     /// Passes the batches that every shard has applied to `f`, oldest first.
     pub fn reclaim(&mut self, mut f: impl FnMut(Arc<T>)) {
-        let passed = self.shared.cursors.iter().map(|c| c.0.load(Ordering::Acquire)).min().expect("at least one reader");
+        let passed = self
+            .shared
+            .cursors
+            .iter()
+            .map(|c| c.0.load(Ordering::Acquire))
+            .min()
+            .expect("at least one reader");
         while self.reclaimed < passed {
-            // SAFETY: every reader's cursor is beyond this slot, and the Acquire loads order their reads before this.
+            // SAFETY: every reader's cursor is beyond this slot, and the Acquire loads order their
+            // reads before this.
             let batch = with_mut(self.slot(self.reclaimed), |slot| unsafe { (*slot).take() });
             self.reclaimed += 1;
             f(batch.expect("a published slot holds a batch"));
@@ -108,23 +144,29 @@ impl<T: Send + Sync> CommitReader<T> {
         self.published() != self.cursor
     }
 
-    /// Returns the `published` index. Everything sent to this core before that index was stored is visible afterwards.
+    /// Returns the `published` index. Everything sent to this core before that index was stored is
+    /// visible afterwards.
     pub fn published(&self) -> u64 {
         self.shared.published.0.load(Ordering::Acquire)
     }
 
-    /// Passes every batch before `published`, an earlier result of [`CommitReader::published`], to `f` in order and advances the cursor.
-    /// Returns the number of batches.
+    /// Passes every batch before `published`, an earlier result of [`CommitReader::published`], to
+    /// `f` in order and advances the cursor. Returns the number of batches.
     pub fn drain(&mut self, published: u64, mut f: impl FnMut(&Arc<T>)) -> u64 {
         let count = published - self.cursor;
         let mask = self.shared.slots.len() as u64 - 1;
         while self.cursor < published {
             let slot = &self.shared.slots[(self.cursor & mask) as usize];
-            // SAFETY: the slot lies between cursor and published: the producer wrote it before the Release store that the
-            // Acquire load saw, and takes it out only when this cursor has passed.
-            with(slot, |batch| f(unsafe { (*batch).as_ref() }.expect("a published slot holds a batch")));
+            // SAFETY: the slot lies between cursor and published: the producer wrote it before the
+            // Release store that the Acquire load saw, and takes it out only when this cursor has
+            // passed.
+            with(slot, |batch| {
+                f(unsafe { (*batch).as_ref() }.expect("a published slot holds a batch"))
+            });
             self.cursor += 1;
-            self.shared.cursors[self.shard].0.store(self.cursor, Ordering::Release);
+            self.shared.cursors[self.shard]
+                .0
+                .store(self.cursor, Ordering::Release);
         }
         count
     }
@@ -149,14 +191,19 @@ mod tests {
         assert_eq!(*producer.publish(Arc::new(4)).unwrap_err(), 4);
         assert_eq!(drain_all(&mut readers[0], |_| ()), 4);
         producer.reclaim(|_| panic!("one reader has not moved"));
-        assert_eq!((producer.behind(0), producer.behind(1), producer.held()), (0, 4, 4));
+        assert_eq!(
+            (producer.behind(0), producer.behind(1), producer.held()),
+            (0, 4, 4)
+        );
         let mut expected = 0;
         drain_all(&mut readers[1], |batch| {
             assert_eq!(**batch, expected);
             expected += 1;
         });
         let mut back = Vec::new();
-        producer.reclaim(|batch| back.push(Arc::try_unwrap(batch).expect("no other reference remains")));
+        producer.reclaim(|batch| {
+            back.push(Arc::try_unwrap(batch).expect("no other reference remains"))
+        });
         assert_eq!(back, [0, 1, 2, 3]);
         producer.publish(Arc::new(4)).unwrap();
         assert!(readers[0].has_pending());
@@ -202,7 +249,8 @@ mod tests {
         assert_eq!(back, COUNT);
     }
 
-    /// Two readers of different speeds, one slot and two batches: publishing, a full ring and reclaiming interleave.
+    /// Two readers of different speeds, one slot and two batches: publishing, a full ring and
+    /// reclaiming interleave.
     #[cfg(feature = "loom")]
     #[test]
     fn loom_commit_ring() {
@@ -232,13 +280,17 @@ mod tests {
         });
     }
 
-    /// A shard sets a bit of its watch filter and goes to sleep while the pipeline publishes a batch that fires the watch.
+    /// A shard sets a bit of its watch filter and goes to sleep while the pipeline publishes a
+    /// batch that fires the watch.
     #[cfg(feature = "loom")]
     #[test]
     fn loom_a_watch_set_during_a_commit_is_not_slept_through() {
         loom::model(|| {
             let (mut producer, readers) = commit_ring::<u64>(1, 1);
-            let (sleep, filter) = (Arc::new(crate::channel::mesh::SleepFlag::default()), Arc::new(AtomicU64::new(0)));
+            let (sleep, filter) = (
+                Arc::new(crate::channel::mesh::SleepFlag::default()),
+                Arc::new(AtomicU64::new(0)),
+            );
             let shard = loom::thread::spawn({
                 let (sleep, filter) = (sleep.clone(), filter.clone());
                 move || {
@@ -248,7 +300,8 @@ mod tests {
                 }
             });
             producer.publish(Arc::new(0)).unwrap();
-            let is_woken = sleep.is_announced() && filter.load(Ordering::Relaxed) == 1 && sleep.claim();
+            let is_woken =
+                sleep.is_announced() && filter.load(Ordering::Relaxed) == 1 && sleep.claim();
             assert!(shard.join().unwrap() || is_woken);
         });
     }

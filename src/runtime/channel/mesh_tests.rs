@@ -1,4 +1,5 @@
-//! Tests of the inter-core rings: ordering, wrapping, full rings, two-thread stress, and exhaustive interleavings under loom.
+//! Tests of the inter-core rings: ordering, wrapping, full rings, two-thread stress, and exhaustive
+//! interleavings under loom.
 
 use super::*;
 
@@ -84,7 +85,9 @@ mod plain {
         let mut expected = 0;
         while expected < COUNT {
             let mut coming = expected..;
-            consumer.peek(10, |bytes| assert_eq!(bytes[..4], u32::to_le_bytes(coming.next().unwrap())));
+            consumer.peek(10, |bytes| {
+                assert_eq!(bytes[..4], u32::to_le_bytes(coming.next().unwrap()))
+            });
             let drained = consumer.drain(100, |bytes| {
                 assert_eq!(bytes.len(), (expected % 61) as usize + 4);
                 assert_eq!(bytes[..4], expected.to_le_bytes());
@@ -191,7 +194,8 @@ mod model {
         loom::model(|| {
             let (mut producer, mut consumer) = slot_ring::<u64>(2);
             let sleep = loom::sync::Arc::new(SleepFlag::default());
-            let waker = loom::sync::Arc::new((loom::sync::Mutex::new(false), loom::sync::Condvar::new()));
+            let waker =
+                loom::sync::Arc::new((loom::sync::Mutex::new(false), loom::sync::Condvar::new()));
             let (writers_sleep, writer_waker) = (sleep.clone(), waker.clone());
             let writer = thread::spawn(move || {
                 for value in 0..2 {

@@ -1,4 +1,5 @@
-//! One core's event loop. Each iteration runs in this order, so that a read sees every write acknowledged before it arrived:
+//! One core's event loop. Each iteration runs in this order, so that a read sees every write
+//! acknowledged before it arrived:
 //!
 //! ```text
 //! reap completions -> publish finished log writes -> apply published batches -> execute received requests
@@ -23,7 +24,8 @@ use std::time::{Duration, Instant};
 /// Upper bound on a sleep, so that a lost wake-up causes a delay and not a hang.
 const SLEEP_MS_MAX: u64 = 500;
 
-/// Interval for releasing this thread's empty pages. The allocator does so unprompted only while the thread allocates.
+/// Interval for releasing this thread's empty pages. The allocator does so unprompted only while
+/// the thread allocates.
 const RELEASE_EVERY_MS: u64 = 1000;
 
 /// Completions that are handled while the state for a later one is loaded.
@@ -84,11 +86,26 @@ impl CoreLoop {
     }
 
     fn run_iteration(&mut self) -> ClockReading {
-        let CoreLoop { ring, shard, pipeline, events, .. } = self;
+        let CoreLoop {
+            ring,
+            shard,
+            pipeline,
+            events,
+            ..
+        } = self;
         ring.reap(events).expect("cannot reap I/O completions");
         if self.wake_window.is_enabled() {
-            let sent = events.iter().filter(|event| matches!(event, IoEvent::Sent { .. })).count();
-            self.wake_window.record(sent, events.iter().filter(|event| matches!(event, IoEvent::Received { .. })).count());
+            let sent = events
+                .iter()
+                .filter(|event| matches!(event, IoEvent::Sent { .. }))
+                .count();
+            self.wake_window.record(
+                sent,
+                events
+                    .iter()
+                    .filter(|event| matches!(event, IoEvent::Received { .. }))
+                    .count(),
+            );
         }
         let now = self.server.now();
         self.server.cores[self.core].on_iteration(now);
@@ -97,13 +114,19 @@ impl CoreLoop {
         }
         shard.apply(now);
         self.handle_events(now);
-        let CoreLoop { ring, shard, pipeline, .. } = self;
+        let CoreLoop {
+            ring,
+            shard,
+            pipeline,
+            ..
+        } = self;
         shard.advance_handshakes(ring);
         shard.tick(ring, now);
         shard.submit(ring);
         if let Some(pipeline) = pipeline {
             if !self.poll_for.is_zero() && shard.has_responses() {
-                // A polling thread has time for an extra system call, so that responses do not wait for the pipeline.
+                // A polling thread has time for an extra system call, so that responses do not wait
+                // for the pipeline.
                 shard.perform_actions(ring, now);
                 ring.enter(None).expect("cannot submit to the I/O ring");
             }
@@ -130,7 +153,10 @@ impl CoreLoop {
             match event {
                 IoEvent::Bell => self.drain_mailbox(now),
                 IoEvent::LinkReceived { .. } | IoEvent::LinkSent { .. } => {
-                    self.pipeline.as_mut().expect("only the pipeline core has peer links").link_event(event);
+                    self.pipeline
+                        .as_mut()
+                        .expect("only the pipeline core has peer links")
+                        .link_event(event);
                 }
                 _ => self.shard.handle(&mut self.ring, event),
             }
@@ -144,7 +170,9 @@ impl CoreLoop {
             match (message, &mut self.pipeline) {
                 (CoreMessage::Exit, _) => self.exiting = true,
                 (CoreMessage::Pipeline(message), pipeline) => {
-                    let pipeline = pipeline.as_mut().expect("only the pipeline core receives pipeline messages");
+                    let pipeline = pipeline
+                        .as_mut()
+                        .expect("only the pipeline core receives pipeline messages");
                     pipeline.on_message(&mut self.ring, message, now);
                 }
                 (CoreMessage::Report { to, word }, pipeline) => {
@@ -166,9 +194,17 @@ impl CoreLoop {
 
     /// Waits for work. A thread that publishes for this core after the announcement wakes it.
     fn sleep(&mut self, now: ClockReading) {
-        let pipeline_ms = self.pipeline.as_ref().map_or(u64::MAX, |pipeline| pipeline.idle_ms(now));
-        let idle = Duration::from_millis(self.shard.idle_ms(now).min(pipeline_ms).min(SLEEP_MS_MAX));
-        let idle = self.pipeline.as_ref().and_then(|pipeline| pipeline.commit_window_left(now)).map_or(idle, |left| left.min(idle));
+        let pipeline_ms = self
+            .pipeline
+            .as_ref()
+            .map_or(u64::MAX, |pipeline| pipeline.idle_ms(now));
+        let idle =
+            Duration::from_millis(self.shard.idle_ms(now).min(pipeline_ms).min(SLEEP_MS_MAX));
+        let idle = self
+            .pipeline
+            .as_ref()
+            .and_then(|pipeline| pipeline.commit_window_left(now))
+            .map_or(idle, |left| left.min(idle));
         if idle.is_zero() {
             return self.submit();
         }
@@ -181,15 +217,19 @@ impl CoreLoop {
             self.submit();
         } else {
             let (completions, wait) = self.wake_window.plan(idle - polled);
-            self.ring.wait_for(completions, wait).expect("cannot submit to the I/O ring");
+            self.ring
+                .wait_for(completions, wait)
+                .expect("cannot submit to the I/O ring");
         }
         self.server.cores[self.core].sleep.awake();
     }
 
-    /// Spins until there is work or `limit` has passed, and returns whether there is work. Other threads need not wake this one meanwhile.
+    /// Spins until there is work or `limit` has passed, and returns whether there is work. Other
+    /// threads need not wake this one meanwhile.
     fn poll(&mut self, limit: Duration) -> bool {
         let end = Instant::now() + limit;
-        // The first submit sends this iteration's responses, and the last one receives requests. Both are work.
+        // The first submit sends this iteration's responses, and the last one receives requests.
+        // Both are work.
         let mut idle: Option<(Instant, Instant)> = None;
         loop {
             self.submit();
@@ -199,7 +239,8 @@ impl CoreLoop {
                 idle = Some((idle.map_or(now, |(since, _)| since), now));
             }
             if has_work || idle.is_some_and(|(_, now)| now >= end) {
-                idle.into_iter().for_each(|(since, until)| self.poll_time.add(until - since));
+                idle.into_iter()
+                    .for_each(|(since, until)| self.poll_time.add(until - since));
                 return has_work;
             }
             std::hint::spin_loop();
@@ -207,10 +248,16 @@ impl CoreLoop {
     }
 
     fn has_pending(&self) -> bool {
-        self.shard.has_pending() || self.pipeline.as_ref().is_some_and(PipelineDriver::has_pending)
+        self.shard.has_pending()
+            || self
+                .pipeline
+                .as_ref()
+                .is_some_and(PipelineDriver::has_pending)
     }
 
     fn submit(&mut self) {
-        self.ring.enter(None).expect("cannot submit to the I/O ring");
+        self.ring
+            .enter(None)
+            .expect("cannot submit to the I/O ring");
     }
 }

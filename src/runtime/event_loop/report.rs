@@ -1,4 +1,5 @@
-//! Builds one core's stats report: its counters, plus the lists that a command asks for. `admin_thread` aggregates the reports.
+//! Builds one core's stats report: its counters, plus the lists that a command asks for.
+//! `admin_thread` aggregates the reports.
 
 use crate::admin::fourletter::{SESSIONS, TOP};
 use crate::admin::{ConnectionStats, SessionStats, StatsListings};
@@ -10,11 +11,20 @@ use falconer_core::shard::conn::{ClientConn, ConnPhase};
 use falconer_wire::request::opcode;
 
 /// Builds the report of `core` for the command `word`.
-pub(super) fn of(core: usize, shard: &Shard, tls: &TlsLayer, word: [u8; 4], now: ClockReading) -> CoreReport {
+pub(super) fn of(
+    core: usize,
+    shard: &Shard,
+    tls: &TlsLayer,
+    word: [u8; 4],
+    now: ClockReading,
+) -> CoreReport {
     let (state, watches) = (shard.state(), shard.watches());
     let data = watches.data_watches();
     let lists_connections = matches!(&word, b"stat" | b"cons" | b"dump") || word == SESSIONS;
-    let mut lists = StatsListings { digest: state.digest(), ..StatsListings::default() };
+    let mut lists = StatsListings {
+        digest: state.digest(),
+        ..StatsListings::default()
+    };
     if word == *b"dump" {
         lists.sessionless = sessionless(shard, now);
     }
@@ -33,7 +43,10 @@ pub(super) fn of(core: usize, shard: &Shard, tls: &TlsLayer, word: [u8; 4], now:
         watched_paths: data.paths as u64,
         watching_connections: data.conns as u64,
         connections: if lists_connections {
-            shard.conns().map(|conn| connection_stats(shard, tls, conn, now)).collect()
+            shard
+                .conns()
+                .map(|conn| connection_stats(shard, tls, conn, now))
+                .collect()
         } else {
             Vec::new()
         },
@@ -42,27 +55,54 @@ pub(super) fn of(core: usize, shard: &Shard, tls: &TlsLayer, word: [u8; 4], now:
         members: state.members().map(str::to_owned),
         times: shard.meter().times().to_vec(),
         stages: shard.meter().stages().to_vec(),
-        some_watches: if word == TOP { shard.sample_watches() } else { Vec::new() },
+        some_watches: if word == TOP {
+            shard.sample_watches()
+        } else {
+            Vec::new()
+        },
         ..CoreReport::default()
     }
 }
 
 fn sessionless(shard: &Shard, now: ClockReading) -> Vec<(std::net::SocketAddr, i64)> {
-    let expires_ms = |conn: &ClientConn| now.wall_ms + (conn.established_ms + shard.handshake_timeout_ms()) as i64 - now.ms as i64;
-    shard.conns().filter(|conn| conn.phase != ConnPhase::Open).map(|conn| (conn.peer, expires_ms(conn))).collect()
+    let expires_ms = |conn: &ClientConn| {
+        now.wall_ms + (conn.established_ms + shard.handshake_timeout_ms()) as i64 - now.ms as i64
+    };
+    shard
+        .conns()
+        .filter(|conn| conn.phase != ConnPhase::Open)
+        .map(|conn| (conn.peer, expires_ms(conn)))
+        .collect()
 }
 
 /// Returns a connection's stats, as shown by `cons`.
-fn connection_stats(shard: &Shard, tls: &TlsLayer, conn: &ClientConn, now: ClockReading) -> ConnectionStats {
+fn connection_stats(
+    shard: &Shard,
+    tls: &TlsLayer,
+    conn: &ClientConn,
+    now: ClockReading,
+) -> ConnectionStats {
     let stats = &conn.figures;
     let has_responded = stats.answers.count() > 0;
     let session = (conn.phase == ConnPhase::Open).then(|| SessionStats {
         id: conn.session,
-        last_op: if has_responded { opcode::short_name(stats.last_opcode) } else { "NA" },
+        last_op: if has_responded {
+            opcode::short_name(stats.last_opcode)
+        } else {
+            "NA"
+        },
         established_ms: now.wall_ms - (now.ms - conn.established_ms) as i64,
         timeout_ms: conn.timeout_ms as u32,
-        last_cxid: if has_responded { i64::from(stats.last_xid) } else { -1 },
-        last_zxid: if has_responded { stats.last_zxid.into() } else { -1 },
+        last_cxid: if has_responded {
+            i64::from(stats.last_xid)
+        } else {
+            -1
+        },
+        last_zxid: if has_responded {
+            stats.last_zxid.into()
+        } else {
+            -1
+        },
         last_response_ms: stats.last_response_us / 1000,
         last_latency_ms: stats.last_latency_ms,
         latency: stats.answers.latency(),

@@ -1,12 +1,13 @@
 //! I/O driver of a shard's state machine, `Shard`.
 //!
-//! It moves bytes to and from client sockets, applies committed batches, and exchanges requests and responses with the pipeline. It runs on
-//! every core; a core without clients only applies batches.
+//! It moves bytes to and from client sockets, applies committed batches, and exchanges requests and
+//! responses with the pipeline. It runs on every core; a core without clients only applies batches.
 
 use crate::channel::commit_ring::CommitReader;
 use crate::channel::mesh::{ByteProducer, SlotConsumer};
 use crate::control::{
-    CoreHandle, CoreMessage, CoreReport, FourLetterRequest, FourLetterRequester, KerberosResult, PipelineMessage, ServerShared, TAKE,
+    CoreHandle, CoreMessage, CoreReport, FourLetterRequest, FourLetterRequester, KerberosResult,
+    PipelineMessage, ServerShared, TAKE,
 };
 use crate::event_loop::report;
 use crate::event_loop::sockets::{ClientSockets, ClosedSocket};
@@ -30,7 +31,8 @@ use std::time::{Duration, Instant};
 const HANDSHAKE_BUDGET: Duration = Duration::from_millis(1);
 /// Retry interval while the ring to the pipeline is full.
 const RETRY_MS: u64 = 1;
-/// Maximum wait at shutdown for clients that do not read their responses or whose requests are still queued.
+/// Maximum wait at shutdown for clients that do not read their responses or whose requests are
+/// still queued.
 const DRAIN_TIMEOUT_MS: u64 = 400;
 
 /// One core's ends of the inter-core rings, and its handles to other threads.
@@ -64,7 +66,8 @@ pub(crate) struct ShardDriver {
     listeners: Vec<ShardListener>,
     /// True once new connections are no longer accepted.
     closed: bool,
-    /// Time at which the pipeline began waiting for this shard's clients to get their outstanding responses.
+    /// Time at which the pipeline began waiting for this shard's clients to get their outstanding
+    /// responses.
     draining_since_ms: Option<u64>,
     /// True if some requests did not fit in the ring to the pipeline.
     stuck: bool,
@@ -75,9 +78,17 @@ pub(crate) struct ShardDriver {
 }
 
 impl ShardDriver {
-    /// `tick_ms` is the interval for reporting session activity. `limited` is true if the number of requests in flight is limited.
-    pub(crate) fn new(channels: ShardChannels, machine: Shard, tick_ms: u64, limited: bool) -> ShardDriver {
-        channels.server.cores[channels.core].watches.get_or_init(|| machine.watches().filter().clone());
+    /// `tick_ms` is the interval for reporting session activity. `limited` is true if the number of
+    /// requests in flight is limited.
+    pub(crate) fn new(
+        channels: ShardChannels,
+        machine: Shard,
+        tick_ms: u64,
+        limited: bool,
+    ) -> ShardDriver {
+        channels.server.cores[channels.core]
+            .watches
+            .get_or_init(|| machine.watches().filter().clone());
         ShardDriver {
             channels,
             machine,
@@ -108,18 +119,28 @@ impl ShardDriver {
 
     // ---- transactions and responses
 
-    /// Applies all published batches. Runs before the requests of the same iteration, so that a read sees every write that this server has
-    /// acknowledged.
+    /// Applies all published batches. Runs before the requests of the same iteration, so that a
+    /// read sees every write that this server has acknowledged.
     pub(crate) fn apply(&mut self, now: ClockReading) {
         self.machine.begin_iteration(now.us);
         self.share_outstanding();
-        let ShardDriver { channels, machine, .. } = self;
-        // Responses sent before a batch was published belong before or between its transactions. So read the published index first, then
-        // take the responses, then apply up to that index.
+        let ShardDriver {
+            channels, machine, ..
+        } = self;
+        // Responses sent before a batch was published belong before or between its transactions. So
+        // read the published index first, then take the responses, then apply up to that index.
         let published = channels.commits.published();
-        channels.responses.drain(|message| machine.on_sequencer_message(message));
-        let apply = if channels.core < channels.server.shards { Shard::apply } else { Shard::follow };
-        channels.commits.drain(published, |committed| apply(machine, committed));
+        channels
+            .responses
+            .drain(|message| machine.on_sequencer_message(message));
+        let apply = if channels.core < channels.server.shards {
+            Shard::apply
+        } else {
+            Shard::follow
+        };
+        channels
+            .commits
+            .drain(published, |committed| apply(machine, committed));
     }
 
     /// Records that this iteration's responses are being sent.
@@ -127,17 +148,26 @@ impl ShardDriver {
         self.machine.end_iteration(now.us);
     }
 
-    /// Shares this shard's count of requests in flight and reads the others'. The result may be one iteration old.
+    /// Shares this shard's count of requests in flight and reads the others'. The result may be one
+    /// iteration old.
     fn share_outstanding(&mut self) {
-        let Some(shared) = &mut self.outstanding_shared else { return };
-        let (ours, all) = (self.machine.stats().outstanding, &self.channels.server.outstanding);
+        let Some(shared) = &mut self.outstanding_shared else {
+            return;
+        };
+        let (ours, all) = (
+            self.machine.stats().outstanding,
+            &self.channels.server.outstanding,
+        );
         // A decrease wraps around, which still yields the correct sum.
         let total = match ours.wrapping_sub(*shared) {
             0 => all.load(Ordering::Relaxed),
-            change => all.fetch_add(change, Ordering::Relaxed).wrapping_add(change),
+            change => all
+                .fetch_add(change, Ordering::Relaxed)
+                .wrapping_add(change),
         };
         *shared = ours;
-        self.machine.set_outstanding_elsewhere(total.saturating_sub(ours));
+        self.machine
+            .set_outstanding_elsewhere(total.saturating_sub(ours));
     }
 
     /// Returns true if batches or responses are waiting for the next iteration.
@@ -147,11 +177,13 @@ impl ShardDriver {
 
     // ---- events
 
-    /// Starts loading the state that handling `event` needs. The kernel's work on many sockets evicts it from the CPU cache.
+    /// Starts loading the state that handling `event` needs. The kernel's work on many sockets
+    /// evicts it from the CPU cache.
     #[inline]
     pub(crate) fn prefetch(&self, event: &IoEvent) {
         if let IoEvent::Received { token, .. } | IoEvent::Sent { token, .. } = event {
-            self.machine.prefetch_conn(ConnId::new(token.slot, token.generation));
+            self.machine
+                .prefetch_conn(ConnId::new(token.slot, token.generation));
         }
     }
 
@@ -160,7 +192,11 @@ impl ShardDriver {
         match event {
             IoEvent::Received { token, data, more } => self.on_received(ring, token, data, more),
             IoEvent::ReceiveEnded { token, errno } => self.sockets.receive_ended(token, errno),
-            IoEvent::Sent { token, errno, buffer } => {
+            IoEvent::Sent {
+                token,
+                errno,
+                buffer,
+            } => {
                 if let Some(conn) = self.sockets.sent(token, errno) {
                     self.machine.sent(conn, buffer);
                     if self.sockets.is_flushing(conn) || self.tls.has_outgoing(conn) {
@@ -168,18 +204,30 @@ impl ShardDriver {
                     }
                 }
             }
-            IoEvent::Accepted { listener, socket, more } => {
+            IoEvent::Accepted {
+                listener,
+                socket,
+                more,
+            } => {
                 let acceptor = self.listener_mut(listener);
                 acceptor.accepting = more;
                 let port = acceptor.port;
                 self.assign_connection(ring, socket, port);
             }
             IoEvent::AcceptEnded { listener, errno } => self.on_accept_ended(listener, errno),
-            IoEvent::Bell | IoEvent::LinkReceived { .. } | IoEvent::LinkSent { .. } => unreachable!("the event loop handles these events"),
+            IoEvent::Bell | IoEvent::LinkReceived { .. } | IoEvent::LinkSent { .. } => {
+                unreachable!("the event loop handles these events")
+            }
         }
     }
 
-    fn on_received(&mut self, ring: &mut IoRing, token: SocketToken, mut data: ReceivedBuffer, more: bool) {
+    fn on_received(
+        &mut self,
+        ring: &mut IoRing,
+        token: SocketToken,
+        mut data: ReceivedBuffer,
+        more: bool,
+    ) {
         if let Some(conn) = self.sockets.received(token, more) {
             if self.tls.is_plain(conn) {
                 self.machine.receive(conn, ring.bytes(&data));
@@ -194,7 +242,8 @@ impl ShardDriver {
         ring.recycle(data);
     }
 
-    /// Advances TLS handshakes, then re-verifies the certificates of connected clients, within this iteration's budget.
+    /// Advances TLS handshakes, then re-verifies the certificates of connected clients, within this
+    /// iteration's budget.
     pub(crate) fn advance_handshakes(&mut self, ring: &mut IoRing) {
         if !self.tls.are_waiting() {
             return;
@@ -223,14 +272,18 @@ impl ShardDriver {
     }
 
     fn listener_mut(&mut self, listener: RawFd) -> &mut ShardListener {
-        self.listeners.iter_mut().find(|acceptor| acceptor.listener == listener).expect("listeners are never removed")
+        self.listeners
+            .iter_mut()
+            .find(|acceptor| acceptor.listener == listener)
+            .expect("listeners are never removed")
     }
 
     fn on_accept_ended(&mut self, listener: RawFd, errno: i32) {
         self.listener_mut(listener).accepting = false;
         // At shutdown the listener is closed before the cores are told.
         if !matches!(errno, libc::ECANCELED | libc::EINVAL) {
-            // Rearm at the next tick: most of these errors (out of descriptors or memory) take time to clear.
+            // Rearm at the next tick: most of these errors (out of descriptors or memory) take time
+            // to clear.
             let error = std::io::Error::from_raw_os_error(errno);
             tracing::warn!(%error, "cannot accept connections; retrying");
         }
@@ -249,12 +302,22 @@ impl ShardDriver {
     fn adopt(&mut self, ring: &mut IoRing, socket: OwnedFd, port: PortTransport) {
         match listener::welcome(&socket) {
             Some(peer) => drop(self.admit(ring, socket, port, peer)),
-            None => self.channels.server.admission.leave(self.channels.core, None),
+            None => self
+                .channels
+                .server
+                .admission
+                .leave(self.channels.core, None),
         }
     }
 
     /// Registers a connection. Returns `None` if a connection limit is reached.
-    fn admit(&mut self, ring: &mut IoRing, socket: OwnedFd, port: PortTransport, peer: SocketAddr) -> Option<ConnId> {
+    fn admit(
+        &mut self,
+        ring: &mut IoRing,
+        socket: OwnedFd,
+        port: PortTransport,
+        peer: SocketAddr,
+    ) -> Option<ConnId> {
         let admission = &self.channels.server.admission;
         let mut entropy = [0; 16];
         getrandom::fill(&mut entropy).expect("cannot get random bytes from the kernel");
@@ -273,27 +336,43 @@ impl ShardDriver {
         match message {
             CoreMessage::Certificates(acceptor) => self.tls.set_acceptor(acceptor),
             CoreMessage::Serve(listener, port) => {
-                self.listeners.push(ShardListener { listener, port, accepting: false });
+                self.listeners.push(ShardListener {
+                    listener,
+                    port,
+                    accepting: false,
+                });
                 self.accept(ring);
             }
             CoreMessage::Adopt(socket, port) => self.adopt(ring, socket, port),
             CoreMessage::Answer(conn, text) => self.machine.four_letter_answer(conn, text),
             CoreMessage::LongReply(reply) => self.machine.long_reply(reply),
             CoreMessage::Archive(reply) => self.machine.archive_reply(reply),
-            CoreMessage::Kerberos(KerberosResult { conn, step, exchange }) => {
+            CoreMessage::Kerberos(KerberosResult {
+                conn,
+                step,
+                exchange,
+            }) => {
                 if self.machine.kerberos_step(conn, step) {
                     self.exchanges.keep(conn, exchange);
                 }
             }
             // The requester may be gone.
-            CoreMessage::Look { frame, ids, to } => drop(to.send(self.machine.inspect(&frame, ids))),
-            CoreMessage::Watchers { path, most, to } => drop(to.send(self.machine.watchers(&path, most))),
+            CoreMessage::Look { frame, ids, to } => {
+                drop(to.send(self.machine.inspect(&frame, ids)))
+            }
+            CoreMessage::Watchers { path, most, to } => {
+                drop(to.send(self.machine.watchers(&path, most)))
+            }
             CoreMessage::DataWatches { from, to } => drop(to.send(self.machine.data_watches(from))),
             CoreMessage::Shed { percentage, to } => drop(to.send(self.machine.shed(percentage))),
             CoreMessage::View(to) => drop(to.send(self.machine.state().clone())),
             CoreMessage::Admit { socket, peer, ids } => {
                 if let Some(conn) = self.admit(ring, socket, PortTransport::Plain, peer) {
-                    if ids.is_empty() { self.machine.anonymize(conn) } else { self.machine.identified(conn, ids) }
+                    if ids.is_empty() {
+                        self.machine.anonymize(conn)
+                    } else {
+                        self.machine.identified(conn, ids)
+                    }
                 }
             }
             CoreMessage::Order(CoreControl::Evict) => {
@@ -318,7 +397,10 @@ impl ShardDriver {
 
     fn stop_accepting(&mut self, ring: &mut IoRing) {
         self.closed = true;
-        self.listeners.iter().filter(|acceptor| acceptor.accepting).for_each(|acceptor| ring.cancel_accept(acceptor.listener));
+        self.listeners
+            .iter()
+            .filter(|acceptor| acceptor.accepting)
+            .for_each(|acceptor| ring.cancel_accept(acceptor.listener));
     }
 
     // ---- requests and responses
@@ -328,7 +410,8 @@ impl ShardDriver {
         if now.ms < self.next_tick_ms {
             return;
         }
-        // All shards and the pipeline tick at the same times, so that an idle thread wakes once for them.
+        // All shards and the pipeline tick at the same times, so that an idle thread wakes once for
+        // them.
         self.next_tick_ms = (now.ms + 1).next_multiple_of(self.tick_ms);
         self.machine.tick();
         self.sockets.expire(now.ms);
@@ -336,13 +419,18 @@ impl ShardDriver {
     }
 
     fn accept(&mut self, ring: &mut IoRing) {
-        for acceptor in self.listeners.iter_mut().filter(|acceptor| !acceptor.accepting && !self.closed) {
+        for acceptor in self
+            .listeners
+            .iter_mut()
+            .filter(|acceptor| !acceptor.accepting && !self.closed)
+        {
             acceptor.accepting = true;
             ring.accept(acceptor.listener);
         }
     }
 
-    /// Moves requests into the pipeline's ring, and resumes connections that were waiting for space.
+    /// Moves requests into the pipeline's ring, and resumes connections that were waiting for
+    /// space.
     pub(crate) fn submit(&mut self, ring: &mut IoRing) {
         self.send_submits(ring);
         self.machine.resume();
@@ -352,7 +440,9 @@ impl ShardDriver {
 
     fn send_submits(&mut self, ring: &mut IoRing) {
         let mut has_sent = false;
-        while !self.machine.submits().is_empty() && self.channels.submits.push_all(self.machine.submits()) > 0 {
+        while !self.machine.submits().is_empty()
+            && self.channels.submits.push_all(self.machine.submits()) > 0
+        {
             has_sent = true;
         }
         if has_sent && self.channels.core != self.channels.server.pipeline {
@@ -371,23 +461,41 @@ impl ShardDriver {
             if closed.is_empty() {
                 break;
             }
-            closed.into_iter().for_each(|closed| self.on_socket_closed(closed));
+            closed
+                .into_iter()
+                .for_each(|closed| self.on_socket_closed(closed));
         }
         if let Some(read) = self.machine.next_long_read() {
-            self.channels.long_reads.send(read).expect("the long-read thread outlives the core");
+            self.channels
+                .long_reads
+                .send(read)
+                .expect("the long-read thread outlives the core");
         }
         if let Some(read) = self.machine.next_archive_read() {
-            self.channels.archive.send((self.channels.core, read)).expect("the archive thread outlives the core");
+            self.channels
+                .archive
+                .send((self.channels.core, read))
+                .expect("the archive thread outlives the core");
         }
-        let is_over =
-            |since_ms| now.ms >= since_ms + DRAIN_TIMEOUT_MS && self.machine.is_draining_all() && !self.machine.has_writes_in_flight();
-        if self.draining_since_ms.is_some_and(|since_ms| self.sockets.are_all_flushed() || is_over(since_ms)) {
+        let is_over = |since_ms| {
+            now.ms >= since_ms + DRAIN_TIMEOUT_MS
+                && self.machine.is_draining_all()
+                && !self.machine.has_writes_in_flight()
+        };
+        if self
+            .draining_since_ms
+            .is_some_and(|since_ms| self.sockets.are_all_flushed() || is_over(since_ms))
+        {
             self.draining_since_ms = None;
-            self.channels.server.post_pipeline(PipelineMessage::Answered);
+            self.channels
+                .server
+                .post_pipeline(PipelineMessage::Answered);
         }
         let awaits_any_commit = self.machine.awaits_any_commit();
         if awaits_any_commit != self.own_core().awaits_any_commit.load(Ordering::Relaxed) {
-            self.own_core().awaits_any_commit.store(awaits_any_commit, Ordering::Relaxed);
+            self.own_core()
+                .awaits_any_commit
+                .store(awaits_any_commit, Ordering::Relaxed);
         }
     }
 
@@ -403,20 +511,32 @@ impl ShardDriver {
             ShardAction::FourLetter(conn, word, argument) => {
                 self.sockets.on_four_letter_command(conn);
                 let address = self.machine.address_of(conn);
-                let query =
-                    FourLetterRequest { asker: FourLetterRequester::Client { core: self.channels.core, conn, address }, word, argument };
+                let query = FourLetterRequest {
+                    asker: FourLetterRequester::Client {
+                        core: self.channels.core,
+                        conn,
+                        address,
+                    },
+                    word,
+                    argument,
+                };
                 // The admin thread outlives this one.
                 let _ = self.channels.queries.send(query);
             }
             ShardAction::Kerberos(conn) => {
                 let token = self.machine.kerberos_token(conn);
-                let to = self.channels.kerberos.as_ref().expect("tokens are requested only if Kerberos is configured");
+                let to = self
+                    .channels
+                    .kerberos
+                    .as_ref()
+                    .expect("tokens are requested only if Kerberos is configured");
                 self.exchanges.ask(to, self.channels.core, conn, token);
             }
         }
     }
 
-    /// Sends the connection's output unless a send is in flight. Shuts down a closing connection that has sent everything.
+    /// Sends the connection's output unless a send is in flight. Shuts down a closing connection
+    /// that has sent everything.
     fn flush(&mut self, ring: &mut IoRing, conn: ConnId) {
         if self.sockets.may_send(conn) {
             let mut output = self.machine.take_output(conn);
@@ -436,7 +556,10 @@ impl ShardDriver {
         self.machine.closed(closed.conn);
         self.tls.remove(closed.conn);
         self.exchanges.remove(closed.conn);
-        self.channels.server.admission.leave(self.channels.core, Some(closed.address));
+        self.channels
+            .server
+            .admission
+            .leave(self.channels.core, Some(closed.address));
     }
 
     /// Returns how long this shard may sleep, in ms.

@@ -5,8 +5,9 @@
 //!   └── client closes, or an error ──> Broken ──────── last completion ─────────────> removed
 //! ```
 //!
-//! While draining, our side is shut down for writing and further input is discarded: closing a socket with unread bytes resets the
-//! connection and may destroy a response in transit. A descriptor is closed only after all operations on it have completed.
+//! While draining, our side is shut down for writing and further input is discarded: closing a
+//! socket with unread bytes resets the connection and may destroy a response in transit. A
+//! descriptor is closed only after all operations on it have completed.
 
 use crate::ring::{IoRing, SocketToken};
 use falconer_core::conn_id::ConnId;
@@ -17,12 +18,15 @@ use std::os::fd::{AsRawFd, OwnedFd};
 
 /// Time allowed for a graceful close.
 const CLOSE_MS: u64 = 1000;
-/// Further time for the response to a four-letter command, which can be many megabytes and has no length field to reveal a truncation.
+/// Further time for the response to a four-letter command, which can be many megabytes and has no
+/// length field to reveal a truncation.
 const SLOW_RESPONSE_MS: u64 = 60_000;
-/// Responses that may use that time at once. This bounds the memory that clients hold by not reading.
+/// Responses that may use that time at once. This bounds the memory that clients hold by not
+/// reading.
 const SLOW_RESPONSES_MAX: usize = 4;
-/// A socket is registered with the ring after this many sends without input, which means that it streams events. Others are not: they gain
-/// nothing measurable, and when the process crashes, the kernel closes registered sockets about 30 ms later.
+/// A socket is registered with the ring after this many sends without input, which means that it
+/// streams events. Others are not: they gain nothing measurable, and when the process crashes, the
+/// kernel closes registered sockets about 30 ms later.
 const REGISTERING_SEND: u8 = 8;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -48,7 +52,8 @@ struct ClientSocket {
     sends_since_input: u8,
     /// The client has closed its sending side.
     ended: bool,
-    /// A four-letter command awaits its response, which is sent even if the client has closed its sending side.
+    /// A four-letter command awaits its response, which is sent even if the client has closed its
+    /// sending side.
     awaits_four_letter_response: bool,
 }
 
@@ -63,19 +68,24 @@ pub(super) struct ClosedSocket {
 #[derive(Default)]
 pub(super) struct ClientSockets {
     slots: Vec<Option<ClientSocket>>,
-    /// Connections whose receive has ended without an error, such as for lack of buffers. Rearmed at the end of the iteration.
+    /// Connections whose receive has ended without an error, such as for lack of buffers. Rearmed
+    /// at the end of the iteration.
     rearm: Vec<ConnId>,
     /// Clients that closed their sending side in this iteration.
     ended: Vec<ConnId>,
     /// Closing connections in the order of their deadline.
     deadlines: VecDeque<(u64, ConnId)>,
-    /// Connections that were still sending a four-letter response at that deadline, each with its extended deadline.
+    /// Connections that were still sending a four-letter response at that deadline, each with its
+    /// extended deadline.
     slow_responses: Vec<(u64, ConnId)>,
     gone: Vec<ClosedSocket>,
 }
 
 fn token(conn: ConnId) -> SocketToken {
-    SocketToken { slot: conn.slot() as u32, generation: (conn.0 >> 32) as u32 }
+    SocketToken {
+        slot: conn.slot() as u32,
+        generation: (conn.0 >> 32) as u32,
+    }
 }
 
 impl ClientSockets {
@@ -85,7 +95,10 @@ impl ClientSockets {
         if slot >= self.slots.len() {
             self.slots.resize_with(slot + 1, || None);
         }
-        assert!(self.slots[slot].is_none(), "a slot is used again only after its socket is gone");
+        assert!(
+            self.slots[slot].is_none(),
+            "a slot is used again only after its socket is gone"
+        );
         ring.receive(fd.as_raw_fd(), token(conn));
         let phase = SocketPhase::Open;
         let socket = ClientSocket {
@@ -105,14 +118,23 @@ impl ClientSockets {
 
     /// Returns the socket of an operation. A socket is kept until its last completion.
     fn of(&mut self, of: SocketToken) -> &mut ClientSocket {
-        let socket = self.slots[of.slot as usize].as_mut().expect("a socket outlives its operations");
-        assert_eq!(token(socket.conn).generation & 0x0fff_ffff, of.generation, "a socket outlives its operations");
+        let socket = self.slots[of.slot as usize]
+            .as_mut()
+            .expect("a socket outlives its operations");
+        assert_eq!(
+            token(socket.conn).generation & 0x0fff_ffff,
+            of.generation,
+            "a socket outlives its operations"
+        );
         socket
     }
 
     /// Returns the socket of a connection, unless it has been closed.
     fn get(&mut self, conn: ConnId) -> Option<&mut ClientSocket> {
-        self.slots.get_mut(conn.slot())?.as_mut().filter(|socket| socket.conn == conn)
+        self.slots
+            .get_mut(conn.slot())?
+            .as_mut()
+            .filter(|socket| socket.conn == conn)
     }
 
     // ---- completions
@@ -161,7 +183,9 @@ impl ClientSockets {
 
     /// Returns true if a send can be started on this connection.
     pub(super) fn may_send(&mut self, conn: ConnId) -> bool {
-        self.get(conn).is_some_and(|socket| !socket.sending && matches!(socket.phase, SocketPhase::Open | SocketPhase::Flushing))
+        self.get(conn).is_some_and(|socket| {
+            !socket.sending && matches!(socket.phase, SocketPhase::Open | SocketPhase::Flushing)
+        })
     }
 
     /// Starts a send. `may_send` must have returned true.
@@ -213,15 +237,20 @@ impl ClientSockets {
 
     /// Returns true if the connection is closing and has no send in flight.
     pub(super) fn is_flushing(&mut self, conn: ConnId) -> bool {
-        self.get(conn).is_some_and(|socket| socket.phase == SocketPhase::Flushing && !socket.sending)
+        self.get(conn)
+            .is_some_and(|socket| socket.phase == SocketPhase::Flushing && !socket.sending)
     }
 
     /// Returns true if every connection has finished sending.
     pub(super) fn are_all_flushed(&self) -> bool {
-        self.slots.iter().flatten().all(|socket| matches!(socket.phase, SocketPhase::Draining | SocketPhase::Broken))
+        self.slots
+            .iter()
+            .flatten()
+            .all(|socket| matches!(socket.phase, SocketPhase::Draining | SocketPhase::Broken))
     }
 
-    /// Shuts down the sending side of a closing connection after its last output, and waits for the client to close.
+    /// Shuts down the sending side of a closing connection after its last output, and waits for the
+    /// client to close.
     pub(super) fn flushed(&mut self, conn: ConnId) {
         let Some(socket) = self.get(conn) else { return };
         socket.phase = SocketPhase::Draining;
@@ -245,7 +274,8 @@ impl ClientSockets {
     /// Closes the descriptor if the connection is finished and has no operation in flight.
     fn release_if_idle(&mut self, conn: ConnId) {
         let Some(socket) = self.get(conn) else { return };
-        let over = socket.phase == SocketPhase::Broken || (socket.phase == SocketPhase::Draining && socket.ended);
+        let over = socket.phase == SocketPhase::Broken
+            || (socket.phase == SocketPhase::Draining && socket.ended);
         if over && !socket.armed && !socket.sending {
             let address = socket.address;
             self.slots[conn.slot()] = None;
@@ -255,11 +285,13 @@ impl ClientSockets {
 
     // ---- once per loop iteration
 
-    /// Closes the connections whose clients have closed their side, and rearms receives. Call after the iteration's requests are executed
-    /// and its receive buffers are returned.
+    /// Closes the connections whose clients have closed their side, and rearms receives. Call after
+    /// the iteration's requests are executed and its receive buffers are returned.
     pub(super) fn end_iteration(&mut self, ring: &mut IoRing) {
         for conn in std::mem::take(&mut self.ended) {
-            if self.get(conn).is_some_and(|socket| socket.phase == SocketPhase::Open && !socket.awaits_four_letter_response) {
+            if self.get(conn).is_some_and(|socket| {
+                socket.phase == SocketPhase::Open && !socket.awaits_four_letter_response
+            }) {
                 self.abort(conn);
             }
             self.release_if_idle(conn);
@@ -276,7 +308,9 @@ impl ClientSockets {
             }
             self.release_if_idle(conn);
         }
-        self.gone.iter().for_each(|closed| ring.unregister_socket(token(closed.conn)));
+        self.gone
+            .iter()
+            .for_each(|closed| ring.unregister_socket(token(closed.conn)));
     }
 
     /// Aborts connections that have missed their close deadline.
@@ -289,8 +323,13 @@ impl ClientSockets {
                 self.release_if_idle(conn);
             }
         }
-        while let Some((_, conn)) = self.deadlines.pop_front_if(|(deadline_ms, _)| *deadline_ms <= now_ms) {
-            if self.slow_responses.len() < SLOW_RESPONSES_MAX && self.is_sending_four_letter_response(conn) {
+        while let Some((_, conn)) = self
+            .deadlines
+            .pop_front_if(|(deadline_ms, _)| *deadline_ms <= now_ms)
+        {
+            if self.slow_responses.len() < SLOW_RESPONSES_MAX
+                && self.is_sending_four_letter_response(conn)
+            {
                 self.slow_responses.push((now_ms + SLOW_RESPONSE_MS, conn));
             } else {
                 self.abort(conn);
@@ -300,7 +339,9 @@ impl ClientSockets {
     }
 
     fn is_sending_four_letter_response(&mut self, conn: ConnId) -> bool {
-        self.get(conn).is_some_and(|socket| socket.awaits_four_letter_response && socket.phase == SocketPhase::Flushing)
+        self.get(conn).is_some_and(|socket| {
+            socket.awaits_four_letter_response && socket.phase == SocketPhase::Flushing
+        })
     }
 
     /// Returns the connections whose sockets were closed since the last call.

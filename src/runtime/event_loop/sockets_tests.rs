@@ -1,5 +1,6 @@
-//! Tests of closing client sockets over loopback: responses arrive intact whatever the client still sends, every close is bounded in time,
-//! and a descriptor outlives its operations. The tests stand in for the shard's state machine.
+//! Tests of closing client sockets over loopback: responses arrive intact whatever the client still
+//! sends, every close is bounded in time, and a descriptor outlives its operations. The tests stand
+//! in for the shard's state machine.
 
 use super::*;
 use crate::os::sys::Waker;
@@ -31,7 +32,12 @@ const CONN: ConnId = ConnId(7 << 32 | 2);
 
 fn rig(host: IoBackend) -> (SocketsFixture, TcpStream) {
     let ring = IoRing::new(host, Arc::new(Waker::new().unwrap()), 4, 4096).unwrap();
-    let mut rig = SocketsFixture { ring, sockets: ClientSockets::default(), received: Vec::new(), gone: Vec::new() };
+    let mut rig = SocketsFixture {
+        ring,
+        sockets: ClientSockets::default(),
+        received: Vec::new(),
+        gone: Vec::new(),
+    };
     let client = rig.connect(CONN);
     (rig, client)
 }
@@ -41,9 +47,12 @@ impl SocketsFixture {
     fn connect(&mut self, conn: ConnId) -> TcpStream {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        client.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
+        client
+            .set_read_timeout(Some(Duration::from_secs(5)))
+            .unwrap();
         let (server, peer) = listener.accept().unwrap();
-        self.sockets.insert(&mut self.ring, conn, server.into(), peer.ip());
+        self.sockets
+            .insert(&mut self.ring, conn, server.into(), peer.ip());
         client
     }
 
@@ -179,7 +188,11 @@ fn a_registered_socket_is_released_and_its_slot_reused(host: IoBackend) {
     let exchange_and_close = |rig: &mut SocketsFixture, conn: ConnId, mut client: TcpStream| {
         for number in 0..2 * REGISTERING_SEND {
             rig.sockets.send(&mut rig.ring, conn, vec![number]);
-            rig.until(|rig| rig.sockets.slots[conn.slot()].as_ref().is_some_and(|socket| !socket.sending));
+            rig.until(|rig| {
+                rig.sockets.slots[conn.slot()]
+                    .as_ref()
+                    .is_some_and(|socket| !socket.sending)
+            });
             let mut byte = [0];
             client.read_exact(&mut byte).unwrap();
             assert_eq!(byte, [number]);
@@ -187,7 +200,10 @@ fn a_registered_socket_is_released_and_its_slot_reused(host: IoBackend) {
         drop(client);
         rig.until(|rig| rig.gone.iter().any(|gone| gone.conn == conn));
         let ring = std::fs::read_to_string(format!("/proc/self/fdinfo/{}", rig.ring.fd())).unwrap();
-        assert!(!ring.contains("socket:"), "the ring still holds the socket:\n{ring}");
+        assert!(
+            !ring.contains("socket:"),
+            "the ring still holds the socket:\n{ring}"
+        );
     };
     exchange_and_close(&mut rig, CONN, first);
 

@@ -1,12 +1,15 @@
-//! Wake-up batching: after responding to many clients, an event loop sleeps until most of them have sent their next request.
+//! Wake-up batching: after responding to many clients, an event loop sleeps until most of them have
+//! sent their next request.
 //!
-//! It waits only while such requests are outstanding. At other times, any completion wakes it at once.
+//! It waits only while such requests are outstanding. At other times, any completion wakes it at
+//! once.
 
 use std::time::Duration;
 
 /// Fewer requests than this indicate light load, such as a single client, and are not waited for.
 const COMPLETIONS_MIN: usize = 4;
-/// Waiting for more than this saves little, because the wake-up is already a small part of the iteration.
+/// Waiting for more than this saves little, because the wake-up is already a small part of the
+/// iteration.
 const COMPLETIONS_MAX: usize = 64;
 
 /// Decides how many completions an event loop sleeps for.
@@ -21,7 +24,11 @@ pub(crate) struct WakeWindow {
 
 impl WakeWindow {
     pub(super) fn from_micros(us: u32) -> WakeWindow {
-        WakeWindow { limit: Duration::from_micros(us.into()), expected: 0, has_waited: false }
+        WakeWindow {
+            limit: Duration::from_micros(us.into()),
+            expected: 0,
+            has_waited: false,
+        }
     }
 
     pub(super) fn is_enabled(&self) -> bool {
@@ -31,14 +38,25 @@ impl WakeWindow {
     /// Records the sends and receives that completed on client sockets in one iteration.
     pub(super) fn record(&mut self, sent: usize, received: usize) {
         let was_in_vain = std::mem::take(&mut self.has_waited) && sent + received < COMPLETIONS_MIN;
-        self.expected = if was_in_vain { 0 } else { (self.expected + sent).saturating_sub(received).min(COMPLETIONS_MAX) };
+        self.expected = if was_in_vain {
+            0
+        } else {
+            (self.expected + sent)
+                .saturating_sub(received)
+                .min(COMPLETIONS_MAX)
+        };
     }
 
-    /// Returns how many completions to wait for and for how long. `idle`: the time until the next deadline.
+    /// Returns how many completions to wait for and for how long. `idle`: the time until the next
+    /// deadline.
     pub(super) fn plan(&mut self, idle: Duration) -> (usize, Duration) {
         self.has_waited = self.is_enabled() && self.expected >= COMPLETIONS_MIN;
         // The last few clients would hold up all others.
-        if self.has_waited { (self.expected - self.expected / 4, idle.min(self.limit)) } else { (1, idle) }
+        if self.has_waited {
+            (self.expected - self.expected / 4, idle.min(self.limit))
+        } else {
+            (1, idle)
+        }
     }
 }
 

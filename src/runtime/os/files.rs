@@ -1,8 +1,9 @@
 //! The [`Disk`] implementation for real directories.
 //!
-//! Log segments use O_DIRECT where the file system supports it; all other files go through the page cache. Durability comes from syncing in
-//! both cases. A lock file restricts each directory to one process. Directories have mode 0700 and files 0600, because they hold session
-//! passwords and client data.
+//! Log segments use O_DIRECT where the file system supports it; all other files go through the page
+//! cache. Durability comes from syncing in both cases. A lock file restricts each directory to one
+//! process. Directories have mode 0700 and files 0600, because they hold session passwords and
+//! client data.
 
 mod read_only;
 mod removal;
@@ -30,7 +31,8 @@ const PROBE: &str = "probe";
 /// Staging directory for corrupt files while they are being quarantined.
 const QUARANTINE_STAGING: &str = "damaged";
 
-/// Besides the first quarantine directory, which has the data from before a recurring fault, this many of the latest are kept.
+/// Besides the first quarantine directory, which has the data from before a recurring fault, this
+/// many of the latest are kept.
 const LATEST_QUARANTINES_KEPT: usize = 2;
 
 /// Returns the name of the quarantine directory with this number.
@@ -38,7 +40,8 @@ fn quarantine_dir_name(number: impl std::fmt::Display) -> String {
     format!("{QUARANTINE_STAGING}-{number}")
 }
 
-/// Returns the directory that `dir` was quarantined from, or `dir` itself if it is not a quarantine directory.
+/// Returns the directory that `dir` was quarantined from, or `dir` itself if it is not a quarantine
+/// directory.
 #[doc(hidden)]
 pub fn outside_quarantine(dir: &Path) -> &Path {
     dir.parent().filter(|_| is_quarantine(dir)).unwrap_or(dir)
@@ -50,7 +53,11 @@ fn is_quarantine(path: &Path) -> bool {
 }
 
 fn quarantine_number(path: &Path) -> Option<u32> {
-    path.file_name()?.to_str()?.strip_prefix(&quarantine_dir_name(""))?.parse().ok()
+    path.file_name()?
+        .to_str()?
+        .strip_prefix(&quarantine_dir_name(""))?
+        .parse()
+        .ok()
 }
 
 /// Returns false if the superblock shows that the disk's acknowledgements have never counted.
@@ -58,11 +65,16 @@ fn was_admitted(disk: &impl Disk) -> bool {
     !matches!(superblock::Superblock::read(disk), Ok(Some((superblock, _))) if !superblock.member)
 }
 
-/// Deletes the server's own files in a quarantine directory, and then the directory unless an operator has put something else there.
+/// Deletes the server's own files in a quarantine directory, and then the directory unless an
+/// operator has put something else there.
 fn remove_quarantine(dir: &Path) -> io::Result<()> {
     for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
-        if entry.file_name().to_str().is_some_and(|name| is_data_file(name) || name == LOCK) {
+        if entry
+            .file_name()
+            .to_str()
+            .is_some_and(|name| is_data_file(name) || name == LOCK)
+        {
             std::fs::remove_file(entry.path())?;
         }
     }
@@ -85,16 +97,26 @@ pub enum FilesError {
          Correct dataDir and dataLogDir, or move the files",
         path.display(), log_dir.display(), data_dir.display()
     )]
-    Misplaced { path: PathBuf, data_dir: PathBuf, log_dir: PathBuf },
+    Misplaced {
+        path: PathBuf,
+        data_dir: PathBuf,
+        log_dir: PathBuf,
+    },
 }
 
 /// Returns the remedy if `errno` is caused by how the files were set up, and not by the disk.
 pub(crate) fn setup_remedy(errno: Errno) -> Option<&'static str> {
     match errno.0 {
-        libc::EACCES | libc::EPERM => Some("Give the server's user write access to the directory and its data files, with chown or chmod"),
+        libc::EACCES | libc::EPERM => Some(
+            "Give the server's user write access to the directory and its data files, with chown or chmod",
+        ),
         libc::EROFS => Some("Mount the volume read-write, and check dmesg for disk errors"),
-        libc::ELOOP | libc::EISDIR => Some("Replace it with a regular file: a data file cannot be a symbolic link or a directory"),
-        libc::ENOENT | libc::ENOTDIR | libc::EEXIST => Some("Check that the path names a directory and that its volume is mounted"),
+        libc::ELOOP | libc::EISDIR => Some(
+            "Replace it with a regular file: a data file cannot be a symbolic link or a directory",
+        ),
+        libc::ENOENT | libc::ENOTDIR | libc::EEXIST => {
+            Some("Check that the path names a directory and that its volume is mounted")
+        }
         _ => None,
     }
 }
@@ -112,7 +134,8 @@ pub(crate) fn io_remedy(errno: Errno) -> &'static str {
 /// Marker file that tells a server with an empty directory to bootstrap a new ensemble.
 pub const INITIALIZE: &str = "initialize";
 
-/// The data directory and the log directory, which may be the same. Both stay locked until this is dropped.
+/// The data directory and the log directory, which may be the same. Both stay locked until this is
+/// dropped.
 pub struct FileDisk {
     data_dir: PathBuf,
     log_dir: PathBuf,
@@ -132,7 +155,11 @@ impl FileDisk {
     /// Creates the directories if needed, locks them and tests whether O_DIRECT works in `log_dir`.
     pub fn open(data_dir: &Path, log_dir: &Path) -> Result<FileDisk, FilesError> {
         for dir in [data_dir, log_dir] {
-            DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(|error| io_error_at(dir, error))?;
+            DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(dir)
+                .map_err(|error| io_error_at(dir, error))?;
         }
         let disk = FileDisk::open_existing(data_dir, log_dir)?;
         if disk.data_dir != disk.log_dir {
@@ -144,8 +171,12 @@ impl FileDisk {
 
     /// Like [`FileDisk::open`], but fails if a directory does not exist.
     pub fn open_existing(data_dir: &Path, log_dir: &Path) -> Result<FileDisk, FilesError> {
-        let data_dir = data_dir.canonicalize().map_err(|error| io_error_at(data_dir, error))?;
-        let log_dir = log_dir.canonicalize().map_err(|error| io_error_at(log_dir, error))?;
+        let data_dir = data_dir
+            .canonicalize()
+            .map_err(|error| io_error_at(data_dir, error))?;
+        let log_dir = log_dir
+            .canonicalize()
+            .map_err(|error| io_error_at(log_dir, error))?;
         let mut locks = vec![lock(&data_dir)?];
         if log_dir != data_dir {
             locks.push(lock(&log_dir)?);
@@ -153,7 +184,15 @@ impl FileDisk {
         }
         let direct = probe_direct(&log_dir)?;
         let (shortages, free_bytes) = (AtomicU64::new(0), AtomicU64::new(u64::MAX));
-        Ok(FileDisk { data_dir, log_dir, direct, _locks: locks, reserves: OnceLock::new(), shortages, free_bytes })
+        Ok(FileDisk {
+            data_dir,
+            log_dir,
+            direct,
+            _locks: locks,
+            reserves: OnceLock::new(),
+            shortages,
+            free_bytes,
+        })
     }
 
     /// Returns the absolute paths of the data directory and the log directory.
@@ -162,50 +201,80 @@ impl FileDisk {
         (&self.data_dir, &self.log_dir)
     }
 
-    /// Opens a slot's segment for the event loop. O_DSYNC is not set: the loop requests it with each write.
+    /// Opens a slot's segment for the event loop. O_DSYNC is not set: the loop requests it with
+    /// each write.
     pub fn segment(&self, slot: u32) -> Result<File, Errno> {
-        self.options().open(self.full_path(&segment::file_name(slot))).map_err(errno)
+        self.options()
+            .open(self.full_path(&segment::file_name(slot)))
+            .map_err(errno)
     }
 
-    /// Moves the data files into a new quarantine directory and returns its path. Completes a move that a crash interrupted.
-    /// Deletes the earlier quarantine directories that exceed the limit.
+    /// Moves the data files into a new quarantine directory and returns its path. Completes a move
+    /// that a crash interrupted. Deletes the earlier quarantine directories that exceed the limit.
     pub fn quarantine(&self) -> Result<PathBuf, FilesError> {
         let mut dirs = vec![&self.data_dir];
         dirs.extend((self.log_dir != self.data_dir).then_some(&self.log_dir));
-        let earlier: BTreeSet<u32> = self.quarantine_dirs().filter_map(|path| quarantine_number(&path)).collect();
+        let earlier: BTreeSet<u32> = self
+            .quarantine_dirs()
+            .filter_map(|path| quarantine_number(&path))
+            .collect();
         let number = earlier.last().map_or(1, |last| u64::from(*last) + 1);
         self.prune_quarantines(&earlier);
         for dir in &dirs {
             let moving = dir.join(QUARANTINE_STAGING);
-            DirBuilder::new().recursive(true).mode(0o700).create(&moving).map_err(|error| io_error_at(&moving, error))?;
+            DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(&moving)
+                .map_err(|error| io_error_at(&moving, error))?;
         }
-        let names = self.list().map_err(|errno| io_error_at(&self.data_dir, io::Error::from_raw_os_error(errno.0)))?;
+        let names = self
+            .list()
+            .map_err(|errno| io_error_at(&self.data_dir, io::Error::from_raw_os_error(errno.0)))?;
         for name in names.iter().filter(|name| is_data_file(name)) {
             let path = self.full_path(name);
             let dir = path.parent().expect("a data file has a parent directory");
-            std::fs::rename(&path, dir.join(QUARANTINE_STAGING).join(name)).map_err(|error| io_error_at(&path, error))?;
+            std::fs::rename(&path, dir.join(QUARANTINE_STAGING).join(name))
+                .map_err(|error| io_error_at(&path, error))?;
         }
         for dir in &dirs {
-            let moved = sync_dir(&dir.join(QUARANTINE_STAGING))
-                .and_then(|()| std::fs::rename(dir.join(QUARANTINE_STAGING), dir.join(quarantine_dir_name(number))));
-            moved.and_then(|()| sync_dir(dir)).map_err(|error| io_error_at(dir, error))?;
+            let moved = sync_dir(&dir.join(QUARANTINE_STAGING)).and_then(|()| {
+                std::fs::rename(
+                    dir.join(QUARANTINE_STAGING),
+                    dir.join(quarantine_dir_name(number)),
+                )
+            });
+            moved
+                .and_then(|()| sync_dir(dir))
+                .map_err(|error| io_error_at(dir, error))?;
         }
         Ok(self.data_dir.join(quarantine_dir_name(number)))
     }
 
-    /// Makes room for another quarantine directory. The files of an admitted disk may be the last copy of acknowledged writes, so they
-    /// are deleted only if the current disk has caught up and been admitted since.
+    /// Makes room for another quarantine directory. The files of an admitted disk may be the last
+    /// copy of acknowledged writes, so they are deleted only if the current disk has caught up and
+    /// been admitted since.
     fn prune_quarantines(&self, earlier: &BTreeSet<u32>) {
         let is_superseded = was_admitted(self);
-        for surplus in earlier.iter().skip(1).rev().skip(LATEST_QUARANTINES_KEPT - 1) {
-            let paths = [&self.data_dir, &self.log_dir].map(|dir| dir.join(quarantine_dir_name(surplus)));
+        for surplus in earlier
+            .iter()
+            .skip(1)
+            .rev()
+            .skip(LATEST_QUARANTINES_KEPT - 1)
+        {
+            let paths =
+                [&self.data_dir, &self.log_dir].map(|dir| dir.join(quarantine_dir_name(surplus)));
             if !is_superseded && was_admitted(&ReadOnlyDisk::new(&paths[0], &paths[1])) {
                 continue;
             }
             for path in paths.iter().filter(|path| path.exists()) {
                 match remove_quarantine(path) {
-                    Ok(()) => tracing::warn!(path = %path.display(), "deleted an earlier quarantine directory to bound their size"),
-                    Err(error) => tracing::warn!(path = %path.display(), %error, "cannot delete an earlier quarantine directory"),
+                    Ok(()) => {
+                        tracing::warn!(path = %path.display(), "deleted an earlier quarantine directory to bound their size")
+                    }
+                    Err(error) => {
+                        tracing::warn!(path = %path.display(), %error, "cannot delete an earlier quarantine directory")
+                    }
                 }
             }
         }
@@ -214,18 +283,25 @@ impl FileDisk {
     /// Marks the data files for quarantine at the next start.
     pub fn condemn(&self) -> Result<(), FilesError> {
         let moving = self.data_dir.join(QUARANTINE_STAGING);
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(&moving);
-        made.and_then(|()| sync_dir(&self.data_dir)).map_err(|error| io_error_at(&moving, error))
+        let made = DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&moving);
+        made.and_then(|()| sync_dir(&self.data_dir))
+            .map_err(|error| io_error_at(&moving, error))
     }
 
     /// Returns true if a quarantine was requested or interrupted and has not completed.
     pub fn is_quarantine_pending(&self) -> bool {
-        [&self.data_dir, &self.log_dir].iter().any(|dir| dir.join(QUARANTINE_STAGING).exists())
+        [&self.data_dir, &self.log_dir]
+            .iter()
+            .any(|dir| dir.join(QUARANTINE_STAGING).exists())
     }
 
     /// Returns true if a quarantine directory exists, which means that this server has had data.
     pub fn has_quarantine(&self) -> bool {
-        self.quarantine_dirs().any(|path| !path.ends_with(QUARANTINE_STAGING))
+        self.quarantine_dirs()
+            .any(|path| !path.ends_with(QUARANTINE_STAGING))
     }
 
     /// Returns a quarantine directory, complete or not, if there is one.
@@ -234,8 +310,14 @@ impl FileDisk {
     }
 
     fn quarantine_dirs(&self) -> impl Iterator<Item = PathBuf> {
-        let entries = [&self.data_dir, &self.log_dir].into_iter().flat_map(std::fs::read_dir).flatten().flatten();
-        entries.map(|entry| entry.path()).filter(|path| is_quarantine(path))
+        let entries = [&self.data_dir, &self.log_dir]
+            .into_iter()
+            .flat_map(std::fs::read_dir)
+            .flatten()
+            .flatten();
+        entries
+            .map(|entry| entry.path())
+            .filter(|path| is_quarantine(path))
     }
 
     /// Returns true if the `initialize` file exists. As in ZooKeeper, it marks the ensemble as new.
@@ -243,17 +325,24 @@ impl FileDisk {
         self.data_dir.join(INITIALIZE).exists()
     }
 
-    /// Removes the `initialize` file, so that a disk that is emptied later does not bootstrap again.
+    /// Removes the `initialize` file, so that a disk that is emptied later does not bootstrap
+    /// again.
     pub fn forget_new(&self) -> Result<(), FilesError> {
         let marker = self.data_dir.join(INITIALIZE);
         match std::fs::remove_file(&marker) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io_error_at(&marker, error)),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                Err(io_error_at(&marker, error))
+            }
             _ => Ok(()),
         }
     }
 
     fn full_path(&self, name: &str) -> PathBuf {
-        if segment::slot_of(name).is_some() { self.log_dir.join(name) } else { self.data_dir.join(name) }
+        if segment::slot_of(name).is_some() {
+            self.log_dir.join(name)
+        } else {
+            self.data_dir.join(name)
+        }
     }
 
     fn options(&self) -> OpenOptions {
@@ -265,7 +354,11 @@ impl FileDisk {
     }
 
     fn options_for(&self, name: &str) -> OpenOptions {
-        if segment::slot_of(name).is_some() { self.options() } else { private_options() }
+        if segment::slot_of(name).is_some() {
+            self.options()
+        } else {
+            private_options()
+        }
     }
 }
 
@@ -278,30 +371,50 @@ fn role_of(name: &str) -> FileRole {
     }
 }
 
-/// Returns options for files that only this user may access. Symlinks are not followed, since one could redirect a write to any file.
+/// Returns options for files that only this user may access. Symlinks are not followed, since one
+/// could redirect a write to any file.
 fn private_options() -> OpenOptions {
     let mut options = OpenOptions::new();
-    options.read(true).write(true).mode(0o600).custom_flags(libc::O_NOFOLLOW);
+    options
+        .read(true)
+        .write(true)
+        .mode(0o600)
+        .custom_flags(libc::O_NOFOLLOW);
     options
 }
 
 fn io_error_at(path: &Path, error: io::Error) -> FilesError {
-    FilesError::Io { path: path.to_path_buf(), error }
+    FilesError::Io {
+        path: path.to_path_buf(),
+        error,
+    }
 }
 
 fn errno(error: io::Error) -> Errno {
     error.raw_os_error().map_or(Errno::EIO, Errno)
 }
 
-/// Fails if the log or the superblock exists only in the other directory. The server would not see it, and might start empty.
+/// Fails if the log or the superblock exists only in the other directory. The server would not see
+/// it, and might start empty.
 fn check_placement(data_dir: &Path, log_dir: &Path) -> Result<(), FilesError> {
     let check = |is_wanted: fn(&str) -> bool, right: &Path, wrong: &Path| {
         let find = |dir: &Path| {
-            let entries = std::fs::read_dir(dir).map_err(|error| io_error_at(dir, error))?.flatten();
-            Ok::<_, FilesError>(entries.filter(|entry| entry.file_name().to_str().is_some_and(is_wanted)).map(|entry| entry.path()).min())
+            let entries = std::fs::read_dir(dir)
+                .map_err(|error| io_error_at(dir, error))?
+                .flatten();
+            Ok::<_, FilesError>(
+                entries
+                    .filter(|entry| entry.file_name().to_str().is_some_and(is_wanted))
+                    .map(|entry| entry.path())
+                    .min(),
+            )
         };
         match (find(right)?, find(wrong)?) {
-            (None, Some(path)) => Err(FilesError::Misplaced { path, data_dir: data_dir.into(), log_dir: log_dir.into() }),
+            (None, Some(path)) => Err(FilesError::Misplaced {
+                path,
+                data_dir: data_dir.into(),
+                log_dir: log_dir.into(),
+            }),
             _ => Ok(()),
         }
     };
@@ -311,24 +424,42 @@ fn check_placement(data_dir: &Path, log_dir: &Path) -> Result<(), FilesError> {
 
 fn lock(dir: &Path) -> Result<File, FilesError> {
     let path = dir.join(LOCK);
-    let mut file = private_options().create(true).truncate(false).open(&path).map_err(|error| io_error_at(&path, error))?;
+    let mut file = private_options()
+        .create(true)
+        .truncate(false)
+        .open(&path)
+        .map_err(|error| io_error_at(&path, error))?;
     match file.try_lock() {
         Ok(()) => {}
         Err(TryLockError::Error(error)) => return Err(io_error_at(&path, error)),
         Err(TryLockError::WouldBlock) => {
             let mut pid = String::new();
-            file.read_to_string(&mut pid).map_err(|error| io_error_at(&path, error))?;
-            return Err(FilesError::Busy { path: dir.to_path_buf(), pid: pid.trim().to_string() });
+            file.read_to_string(&mut pid)
+                .map_err(|error| io_error_at(&path, error))?;
+            return Err(FilesError::Busy {
+                path: dir.to_path_buf(),
+                pid: pid.trim().to_string(),
+            });
         }
     }
-    match file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id())) {
+    match file
+        .set_len(0)
+        .and_then(|()| writeln!(file, "{}", std::process::id()))
+    {
         // The process id is only for messages, so a full disk must not prevent startup.
-        Err(error) if !error.raw_os_error().is_some_and(|code| Errno(code).is_full()) => Err(io_error_at(&path, error)),
+        Err(error)
+            if !error
+                .raw_os_error()
+                .is_some_and(|code| Errno(code).is_full()) =>
+        {
+            Err(io_error_at(&path, error))
+        }
         _ => Ok(file),
     }
 }
 
-/// Tests O_DIRECT with a write and a read: some file systems reject it on open, others on first use.
+/// Tests O_DIRECT with a write and a read: some file systems reject it on open, others on first
+/// use.
 fn probe_direct(dir: &Path) -> Result<bool, FilesError> {
     let path = dir.join(PROBE);
     let remove = || match std::fs::remove_file(&path) {
@@ -338,16 +469,28 @@ fn probe_direct(dir: &Path) -> Result<bool, FilesError> {
     // Remove a stale or planted probe file.
     remove()?;
     let mut block = AlignedBuf::with_capacity(falconer_wire::limits::BLOCK_BYTES);
-    let attempt = private_options().create_new(true).custom_flags(libc::O_NOFOLLOW | libc::O_DIRECT).open(&path).and_then(|file| {
-        file.write_all_at(&block, 0)?;
-        file.read_exact_at(&mut block, 0)
-    });
+    let attempt = private_options()
+        .create_new(true)
+        .custom_flags(libc::O_NOFOLLOW | libc::O_DIRECT)
+        .open(&path)
+        .and_then(|file| {
+            file.write_all_at(&block, 0)?;
+            file.read_exact_at(&mut block, 0)
+        });
     remove()?;
     match attempt {
         Ok(()) => Ok(true),
-        Err(error) if matches!(error.raw_os_error(), Some(libc::EINVAL | libc::EOPNOTSUPP)) => Ok(false),
+        Err(error) if matches!(error.raw_os_error(), Some(libc::EINVAL | libc::EOPNOTSUPP)) => {
+            Ok(false)
+        }
         // A full disk must not prevent startup: the data files are already allocated.
-        Err(error) if error.raw_os_error().is_some_and(|code| Errno(code).is_full()) => Ok(false),
+        Err(error)
+            if error
+                .raw_os_error()
+                .is_some_and(|code| Errno(code).is_full()) =>
+        {
+            Ok(false)
+        }
         Err(error) => Err(io_error_at(dir, error)),
     }
 }
@@ -358,13 +501,19 @@ impl Disk for FileDisk {
     fn list(&self) -> Result<Vec<String>, Errno> {
         let mut names = Vec::new();
         for (dir, is_log) in [(&self.data_dir, false), (&self.log_dir, true)] {
-            for entry in self.open_with_retries(|| std::fs::read_dir(dir)).map_err(errno)? {
+            for entry in self
+                .open_with_retries(|| std::fs::read_dir(dir))
+                .map_err(errno)?
+            {
                 let entry = entry.map_err(errno)?;
-                let Ok(name) = entry.file_name().into_string() else { continue };
+                let Ok(name) = entry.file_name().into_string() else {
+                    continue;
+                };
                 if entry.file_type().map_err(errno)?.is_dir() {
                     continue;
                 }
-                let ours = segment::slot_of(&name).is_some() == is_log && name != LOCK && name != PROBE;
+                let ours =
+                    segment::slot_of(&name).is_some() == is_log && name != LOCK && name != PROBE;
                 names.extend(ours.then_some(name));
             }
         }
@@ -386,12 +535,21 @@ impl Disk for FileDisk {
         if !self.may_create(role) {
             return Err(Errno::ENOSPC);
         }
-        let created = self.open_with_retries(|| self.options_for(name).create_new(true).open(self.full_path(name)));
-        created.map(|file| DataFile(file, role)).map_err(|error| self.on_write_error(role, errno(error)))
+        let created = self.open_with_retries(|| {
+            self.options_for(name)
+                .create_new(true)
+                .open(self.full_path(name))
+        });
+        created
+            .map(|file| DataFile(file, role))
+            .map_err(|error| self.on_write_error(role, errno(error)))
     }
 
     fn len(&self, file: &DataFile) -> Result<u64, Errno> {
-        file.0.metadata().map(|metadata| metadata.len()).map_err(errno)
+        file.0
+            .metadata()
+            .map(|metadata| metadata.len())
+            .map_err(errno)
     }
 
     fn allocate(&self, file: &DataFile, bytes: u64) -> Result<(), Errno> {
@@ -403,15 +561,27 @@ impl Disk for FileDisk {
     }
 
     fn write_at(&self, file: &DataFile, offset: u64, buf: &[u8]) -> Result<(), Errno> {
-        file.0.write_all_at(buf, offset).map_err(|error| self.on_write_error(file.1, errno(error)))
+        file.0
+            .write_all_at(buf, offset)
+            .map_err(|error| self.on_write_error(file.1, errno(error)))
     }
 
-    fn write_parts_at(&self, file: &DataFile, mut offset: u64, parts: &[&[u8]]) -> Result<(), Errno> {
-        let mut slices: Vec<IoSlice<'_>> = parts.iter().filter(|part| !part.is_empty()).map(|part| IoSlice::new(part)).collect();
+    fn write_parts_at(
+        &self,
+        file: &DataFile,
+        mut offset: u64,
+        parts: &[&[u8]],
+    ) -> Result<(), Errno> {
+        let mut slices: Vec<IoSlice<'_>> = parts
+            .iter()
+            .filter(|part| !part.is_empty())
+            .map(|part| IoSlice::new(part))
+            .collect();
         let mut rest = &mut slices[..];
         while !rest.is_empty() {
             let written = rustix::io::retry_on_intr(|| rustix::io::pwritev(&file.0, rest, offset));
-            let bytes = written.map_err(|error| self.on_write_error(file.1, errno(error.into())))?;
+            let bytes =
+                written.map_err(|error| self.on_write_error(file.1, errno(error.into())))?;
             if bytes == 0 {
                 return Err(Errno::EIO);
             }
@@ -422,7 +592,9 @@ impl Disk for FileDisk {
     }
 
     fn sync(&self, file: &DataFile) -> Result<(), Errno> {
-        file.0.sync_data().map_err(|error| self.on_write_error(file.1, errno(error)))
+        file.0
+            .sync_data()
+            .map_err(|error| self.on_write_error(file.1, errno(error)))
     }
 
     fn forget_cache(&self, file: &DataFile) -> Result<(), Errno> {
@@ -431,7 +603,12 @@ impl Disk for FileDisk {
 
     fn release_from(&self, file: &DataFile, offset: u64) -> Result<(), Errno> {
         let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-        match rustix::fs::fallocate(&file.0, flags, offset, self.len(file)?.saturating_sub(offset)) {
+        match rustix::fs::fallocate(
+            &file.0,
+            flags,
+            offset,
+            self.len(file)?.saturating_sub(offset),
+        ) {
             Ok(()) | Err(rustix::io::Errno::OPNOTSUPP) => Ok(()),
             Err(error) => Err(errno(error.into())),
         }
@@ -439,7 +616,9 @@ impl Disk for FileDisk {
 
     fn sync_names(&self) -> Result<(), Errno> {
         for dir in [&self.data_dir, &self.log_dir] {
-            self.open_with_retries(|| File::open(dir)).and_then(|dir| dir.sync_all()).map_err(errno)?;
+            self.open_with_retries(|| File::open(dir))
+                .and_then(|dir| dir.sync_all())
+                .map_err(errno)?;
         }
         Ok(())
     }
@@ -473,9 +652,19 @@ mod tests {
     fn more_parts_than_one_system_call_takes_are_written_in_order() {
         let directory = tempfile::tempdir().unwrap();
         let disk = FileDisk::open(directory.path(), directory.path()).unwrap();
-        let parts: Vec<Vec<u8>> = (0..3000).map(|number| vec![number as u8; number % 7]).collect();
-        disk.write_parts_at(&disk.create("changes.0").unwrap(), 5, &Vec::from_iter(parts.iter().map(Vec::as_slice))).unwrap();
-        assert_eq!(std::fs::read(directory.path().join("changes.0")).unwrap()[5..], parts.concat());
+        let parts: Vec<Vec<u8>> = (0..3000)
+            .map(|number| vec![number as u8; number % 7])
+            .collect();
+        disk.write_parts_at(
+            &disk.create("changes.0").unwrap(),
+            5,
+            &Vec::from_iter(parts.iter().map(Vec::as_slice)),
+        )
+        .unwrap();
+        assert_eq!(
+            std::fs::read(directory.path().join("changes.0")).unwrap()[5..],
+            parts.concat()
+        );
     }
 
     /// Runs a server several times on real files, with separate log and data directories.
@@ -492,10 +681,16 @@ mod tests {
         assert_eq!(found.superblock.boot, 4);
         assert!(log.join("log.0000").exists() && data.join("superblock").exists());
         for name in disk.list().unwrap() {
-            let mode = std::fs::metadata(disk.path(&name)).unwrap().permissions().mode();
+            let mode = std::fs::metadata(disk.path(&name))
+                .unwrap()
+                .permissions()
+                .mode();
             assert_eq!(mode & 0o777, 0o600, "{name}");
         }
-        assert_eq!(std::fs::metadata(&data).unwrap().permissions().mode() & 0o777, 0o700);
+        assert_eq!(
+            std::fs::metadata(&data).unwrap().permissions().mode() & 0o777,
+            0o700
+        );
     }
 
     #[test]
@@ -509,7 +704,9 @@ mod tests {
 
     #[test]
     fn the_log_works_on_tmpfs() {
-        let Ok(dir) = tempfile::tempdir_in("/dev/shm") else { return };
+        let Ok(dir) = tempfile::tempdir_in("/dev/shm") else {
+            return;
+        };
         run_repeatedly(dir.path());
     }
 
@@ -529,18 +726,50 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let (data, log) = (root.path().join("data"), root.path().join("log"));
         for number in 1..3 {
-            LogTestServer::run(&FileDisk::open(&data, &log).unwrap(), &mut LogModel::default(), 1, 120).unwrap();
+            LogTestServer::run(
+                &FileDisk::open(&data, &log).unwrap(),
+                &mut LogModel::default(),
+                1,
+                120,
+            )
+            .unwrap();
             let disk = FileDisk::open(&data, &log).unwrap();
-            let names: Vec<String> = disk.list().unwrap().into_iter().filter(|name| is_data_file(name)).collect();
+            let names: Vec<String> = disk
+                .list()
+                .unwrap()
+                .into_iter()
+                .filter(|name| is_data_file(name))
+                .collect();
             assert!(names.len() > 2 && disk.has_quarantine() == (number > 1));
             // Simulate a crash during the move, which the next start must complete.
             std::fs::create_dir(data.join(QUARANTINE_STAGING)).unwrap();
-            std::fs::rename(data.join("superblock"), data.join(QUARANTINE_STAGING).join("superblock")).unwrap();
+            std::fs::rename(
+                data.join("superblock"),
+                data.join(QUARANTINE_STAGING).join("superblock"),
+            )
+            .unwrap();
             assert!(disk.is_quarantine_pending());
-            assert_eq!(disk.quarantine().unwrap(), data.canonicalize().unwrap().join(quarantine_dir_name(number)));
-            assert!(!disk.is_quarantine_pending() && !disk.list().unwrap().iter().any(|name| is_data_file(name)));
-            let both = FileDisk::open_existing(&data.join(quarantine_dir_name(number)), &log.join(quarantine_dir_name(number))).unwrap();
-            let kept: Vec<String> = both.list().unwrap().into_iter().filter(|name| is_data_file(name)).collect();
+            assert_eq!(
+                disk.quarantine().unwrap(),
+                data.canonicalize()
+                    .unwrap()
+                    .join(quarantine_dir_name(number))
+            );
+            assert!(
+                !disk.is_quarantine_pending()
+                    && !disk.list().unwrap().iter().any(|name| is_data_file(name))
+            );
+            let both = FileDisk::open_existing(
+                &data.join(quarantine_dir_name(number)),
+                &log.join(quarantine_dir_name(number)),
+            )
+            .unwrap();
+            let kept: Vec<String> = both
+                .list()
+                .unwrap()
+                .into_iter()
+                .filter(|name| is_data_file(name))
+                .collect();
             assert_eq!(kept, names);
             assert!(recovery::inspect(&both).is_ok());
         }
@@ -552,22 +781,46 @@ mod tests {
         let disk = FileDisk::open(dir.path(), dir.path()).unwrap();
         let kept_after = |disks: &[bool]| {
             for member in disks {
-                recovery::format(&disk, &FormatOptions { member: *member, ..log_model::FORMAT }).unwrap();
+                recovery::format(
+                    &disk,
+                    &FormatOptions {
+                        member: *member,
+                        ..log_model::FORMAT
+                    },
+                )
+                .unwrap();
                 disk.quarantine().unwrap();
             }
-            (1..9).filter(|number| dir.path().join(quarantine_dir_name(number)).join("log.0000").exists()).collect::<Vec<_>>()
+            (1..9)
+                .filter(|number| {
+                    dir.path()
+                        .join(quarantine_dir_name(number))
+                        .join("log.0000")
+                        .exists()
+                })
+                .collect::<Vec<_>>()
         };
-        assert_eq!(kept_after(&[true, true, false, false, false, false]), [1, 2, 5, 6]);
+        assert_eq!(
+            kept_after(&[true, true, false, false, false, false]),
+            [1, 2, 5, 6]
+        );
         std::fs::write(dir.path().join("damaged-2/notes"), "").unwrap();
         assert_eq!(kept_after(&[true]), [1, 6, 7]);
-        assert!(dir.path().join("damaged-2/notes").exists() && !dir.path().join("damaged-5").exists());
+        assert!(
+            dir.path().join("damaged-2/notes").exists() && !dir.path().join("damaged-5").exists()
+        );
     }
 
     #[test]
     fn symlinks_in_the_directory_are_not_followed() {
-        let (dir, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::NamedTempFile::new().unwrap());
+        let (dir, elsewhere) = (
+            tempfile::tempdir().unwrap(),
+            tempfile::NamedTempFile::new().unwrap(),
+        );
         std::fs::write(&elsewhere, "precious").unwrap();
-        [PROBE, LOCK].iter().for_each(|name| std::os::unix::fs::symlink(&elsewhere, dir.path().join(name)).unwrap());
+        [PROBE, LOCK].iter().for_each(|name| {
+            std::os::unix::fs::symlink(&elsewhere, dir.path().join(name)).unwrap()
+        });
         assert!(FileDisk::open(dir.path(), dir.path()).is_err());
         std::fs::remove_file(dir.path().join(LOCK)).unwrap();
         FileDisk::open(dir.path(), dir.path()).unwrap();
@@ -578,8 +831,14 @@ mod tests {
     fn a_locked_directory_reports_the_holder() {
         let dir = tempfile::tempdir().unwrap();
         let _first = FileDisk::open(dir.path(), dir.path()).unwrap();
-        let second = FileDisk::open(dir.path(), dir.path()).err().unwrap().to_string();
-        assert!(second.ends_with(&format!("is in use by process {}", std::process::id())), "{second}");
+        let second = FileDisk::open(dir.path(), dir.path())
+            .err()
+            .unwrap()
+            .to_string();
+        assert!(
+            second.ends_with(&format!("is in use by process {}", std::process::id())),
+            "{second}"
+        );
     }
 
     #[test]
@@ -598,7 +857,14 @@ mod tests {
         const TXNS: u64 = 500;
         let dir = tempfile::tempdir_in("/var/tmp").unwrap();
         let disk = FileDisk::open(dir.path(), dir.path()).unwrap();
-        recovery::format(&disk, &FormatOptions { segment_bytes: 64 << 20, ..log_model::FORMAT }).unwrap();
+        recovery::format(
+            &disk,
+            &FormatOptions {
+                segment_bytes: 64 << 20,
+                ..log_model::FORMAT
+            },
+        )
+        .unwrap();
         let found = recovery::open(&disk).unwrap();
         let mut journal = Journal::new(&found, LogConfig::default(), 1);
         let (mut effects, mut after) = (Vec::new(), found.tail);
@@ -609,12 +875,24 @@ mod tests {
             journal.append(batch, |_| None, &mut effects);
             while let Some(effect) = effects.pop() {
                 match effect {
-                    JournalEffect::Write { op, slot, offset, frame } => {
-                        disk.segment(slot).unwrap().write_all_at(frame.bytes(), offset).unwrap();
+                    JournalEffect::Write {
+                        op,
+                        slot,
+                        offset,
+                        frame,
+                    } => {
+                        disk.segment(slot)
+                            .unwrap()
+                            .write_all_at(frame.bytes(), offset)
+                            .unwrap();
                         journal.on_written(op, Ok(()), 0, &mut effects);
                     }
-                    JournalEffect::Background(job) => journal.background_done(job.run(&disk), 0, &mut effects),
-                    JournalEffect::Durable(_) | JournalEffect::Promised(_) | JournalEffect::Installed(_) => {}
+                    JournalEffect::Background(job) => {
+                        journal.background_done(job.run(&disk), 0, &mut effects)
+                    }
+                    JournalEffect::Durable(_)
+                    | JournalEffect::Promised(_)
+                    | JournalEffect::Installed(_) => {}
                     JournalEffect::Fatal(failure) => panic!("{failure}"),
                 }
             }
@@ -623,8 +901,19 @@ mod tests {
         let found = recovery::open(&disk).unwrap();
         let opened = start.elapsed();
         let mut txns = 0;
-        found.replay(&disk, found.tail.zxid, |batch| txns += batch.txns().len() as u64, |_, _| ()).unwrap();
+        found
+            .replay(
+                &disk,
+                found.tail.zxid,
+                |batch| txns += batch.txns().len() as u64,
+                |_, _| (),
+            )
+            .unwrap();
         assert_eq!(txns, BATCHES * TXNS);
-        println!("{txns} transactions, {} bytes: open {opened:?}, replay {:?}", found.bytes_to_load(), start.elapsed() - opened);
+        println!(
+            "{txns} transactions, {} bytes: open {opened:?}, replay {:?}",
+            found.bytes_to_load(),
+            start.elapsed() - opened
+        );
     }
 }

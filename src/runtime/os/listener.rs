@@ -1,9 +1,11 @@
 //! Listening sockets, connection counts, and the assignment of connections to cores.
 //!
-//! Every shard accepts on the same listener. A core that is clearly busier than another, or has clearly more connections, hands new
-//! connections on. Ports are never shared: a second server on the same port fails to start.
+//! Every shard accepts on the same listener. A core that is clearly busier than another, or has
+//! clearly more connections, hands new connections on. Ports are never shared: a second server on
+//! the same port fails to start.
 //!
-//! As in Java, both wildcard addresses, `0.0.0.0` and `::`, accept IPv4 and IPv6. IPv4 clients are reported with IPv4 addresses.
+//! As in Java, both wildcard addresses, `0.0.0.0` and `::`, accept IPv4 and IPv6. IPv4 clients are
+//! reported with IPv4 addresses.
 
 use falconer_core::shard::ConnectionCounts;
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
@@ -17,9 +19,13 @@ use std::time::{Duration, Instant};
 /// Reason why listening on an address failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ListenError {
-    #[error("cannot listen on {0}: address already in use (`ss -ltnp` shows the process); choose another port with --client-port")]
+    #[error(
+        "cannot listen on {0}: address already in use (`ss -ltnp` shows the process); choose another port with --client-port"
+    )]
     Taken(SocketAddr),
-    #[error("cannot listen on {0}: not an address of this machine; set client.address to a local address or 0.0.0.0")]
+    #[error(
+        "cannot listen on {0}: not an address of this machine; set client.address to a local address or 0.0.0.0"
+    )]
     NotOurs(SocketAddr),
     #[error("cannot listen on {0}: permission denied; ports below 1024 need root privileges")]
     Forbidden(SocketAddr),
@@ -33,18 +39,21 @@ pub(crate) struct TcpListenSocket {
     address: SocketAddr,
 }
 
-/// How long to retry a port that is in use. The kernel releases a killed server's listener only after tearing down its io_uring instances,
-/// shortly after the process has exited.
+/// How long to retry a port that is in use. The kernel releases a killed server's listener only
+/// after tearing down its io_uring instances, shortly after the process has exited.
 const BIND_TIMEOUT: Duration = Duration::from_secs(2);
 const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 impl TcpListenSocket {
-    /// Binds with SO_REUSEADDR, so that a restart does not wait for old connections, and without SO_REUSEPORT.
+    /// Binds with SO_REUSEADDR, so that a restart does not wait for old connections, and without
+    /// SO_REUSEPORT.
     pub(crate) fn bind(address: SocketAddr) -> Result<TcpListenSocket, ListenError> {
         let start = Instant::now();
         loop {
             match TcpListenSocket::bind_once(address) {
-                Err(ListenError::Taken(_)) if start.elapsed() < BIND_TIMEOUT => std::thread::sleep(BIND_RETRY_INTERVAL),
+                Err(ListenError::Taken(_)) if start.elapsed() < BIND_TIMEOUT => {
+                    std::thread::sleep(BIND_RETRY_INTERVAL)
+                }
                 outcome => return outcome,
             }
         }
@@ -55,14 +64,19 @@ impl TcpListenSocket {
             let socket = bind_socket(address)?;
             let mut bound = address;
             bound.set_port(socket.local_addr()?.as_socket().unwrap_or(address).port());
-            Ok(TcpListenSocket { socket, address: bound })
+            Ok(TcpListenSocket {
+                socket,
+                address: bound,
+            })
         };
         attempt().map_err(|error| listen_error(address, error))
     }
 
     /// Starts listening, with room for `backlog` connections that are not yet accepted.
     pub(crate) fn listen(&self, backlog: u32) -> Result<(), ListenError> {
-        self.socket.listen(backlog.min(i32::MAX as u32) as i32).map_err(|error| listen_error(self.address, error))
+        self.socket
+            .listen(backlog.min(i32::MAX as u32) as i32)
+            .map_err(|error| listen_error(self.address, error))
     }
 
     /// Blocks until the next connection arrives.
@@ -88,8 +102,8 @@ impl TcpListenSocket {
     }
 }
 
-/// Listens on `address` like [`TcpListener::bind`], but a wildcard address covers both IPv4 and IPv6. The listener reports IPv4 clients with
-/// IPv4-mapped addresses.
+/// Listens on `address` like [`TcpListener::bind`], but a wildcard address covers both IPv4 and
+/// IPv6. The listener reports IPv4 clients with IPv4-mapped addresses.
 pub fn bind_tcp(address: SocketAddr) -> io::Result<TcpListener> {
     /// The backlog of [`TcpListener::bind`].
     const BACKLOG: i32 = 128;
@@ -107,7 +121,10 @@ fn bind_socket(address: SocketAddr) -> io::Result<Socket> {
         (socket, (Ipv6Addr::UNSPECIFIED, address.port()).into())
     } else {
         // The kernel or a sandbox has disabled IPv6.
-        (open(Domain::IPV4)?, (Ipv4Addr::UNSPECIFIED, address.port()).into())
+        (
+            open(Domain::IPV4)?,
+            (Ipv4Addr::UNSPECIFIED, address.port()).into(),
+        )
     };
     socket.set_reuse_address(true)?;
     socket.bind(&local.into())?;
@@ -129,23 +146,27 @@ fn listen_error(address: SocketAddr, error: io::Error) -> ListenError {
     }
 }
 
-/// Sets TCP_NODELAY on a new connection. Returns the client's address, or `None` if it has already disconnected.
+/// Sets TCP_NODELAY on a new connection. Returns the client's address, or `None` if it has already
+/// disconnected.
 pub(crate) fn welcome(socket: &impl AsFd) -> Option<SocketAddr> {
     let socket = SockRef::from(socket);
     socket.set_tcp_nodelay(true).ok()?;
     socket.peer_addr().ok()?.as_socket().map(canonical)
 }
 
-/// Loads that differ by less than this many percentage points count as equal, so that noise does not unbalance the connection counts.
+/// Loads that differ by less than this many percentage points count as equal, so that noise does
+/// not unbalance the connection counts.
 const LOAD_TOLERANCE: f64 = 20.0;
 
-/// Connection counts per core and per address. Updated on connect and disconnect, never per request.
+/// Connection counts per core and per address. Updated on connect and disconnect, never per
+/// request.
 pub(crate) struct ConnectionRegistry(Mutex<ConnectionTotals>);
 
 struct ConnectionTotals {
     per_core: Vec<usize>,
-    /// Each core's last measured load in percent, plus `connection_load` for each connection that it has received since. Without that
-    /// estimate, a burst of connections would all go to the core that was idle before it.
+    /// Each core's last measured load in percent, plus `connection_load` for each connection that
+    /// it has received since. Without that estimate, a burst of connections would all go to the
+    /// core that was idle before it.
     loads: Vec<f64>,
     /// The mean load of a connection at that measurement.
     connection_load: f64,
@@ -157,7 +178,13 @@ impl ConnectionRegistry {
     /// `cores` is the number of cores that serve clients.
     pub(crate) fn new(cores: usize) -> ConnectionRegistry {
         let (per_core, loads) = (vec![0; cores], vec![0.0; cores]);
-        ConnectionRegistry(Mutex::new(ConnectionTotals { per_core, loads, connection_load: 0.0, per_address: HashMap::new(), total: 0 }))
+        ConnectionRegistry(Mutex::new(ConnectionTotals {
+            per_core,
+            loads,
+            connection_load: 0.0,
+            per_address: HashMap::new(),
+            total: 0,
+        }))
     }
 
     fn totals(&self) -> std::sync::MutexGuard<'_, ConnectionTotals> {
@@ -171,15 +198,24 @@ impl ConnectionRegistry {
         totals.connection_load = totals.loads.iter().sum::<f64>() / totals.total.max(1) as f64;
     }
 
-    /// Assigns a connection to one of the least busy cores: to `acceptor`, unless it has over 1/16 more connections than another of them.
-    /// The connection counts against that core until `leave`.
+    /// Assigns a connection to one of the least busy cores: to `acceptor`, unless it has over 1/16
+    /// more connections than another of them. The connection counts against that core until
+    /// `leave`.
     pub(crate) fn place(&self, acceptor: usize) -> usize {
         let mut totals = self.totals();
-        let ConnectionTotals { per_core, loads, connection_load, .. } = &mut *totals;
+        let ConnectionTotals {
+            per_core,
+            loads,
+            connection_load,
+            ..
+        } = &mut *totals;
         let load_max = loads.iter().copied().fold(f64::INFINITY, f64::min) + LOAD_TOLERANCE;
-        let fewest =
-            (0..loads.len()).filter(|core| loads[*core] <= load_max).min_by_key(|core| per_core[*core]).expect("at least one core");
-        let stays = loads[acceptor] <= load_max && per_core[acceptor] <= per_core[fewest] + per_core[fewest] / 16;
+        let fewest = (0..loads.len())
+            .filter(|core| loads[*core] <= load_max)
+            .min_by_key(|core| per_core[*core])
+            .expect("at least one core");
+        let stays = loads[acceptor] <= load_max
+            && per_core[acceptor] <= per_core[fewest] + per_core[fewest] / 16;
         let core = if stays { acceptor } else { fewest };
         per_core[core] += 1;
         loads[core] += *connection_load;
@@ -191,18 +227,29 @@ impl ConnectionRegistry {
         let mut present = self.totals();
         let total = present.total;
         present.total += 1;
-        let here = present.per_address.entry(address.to_canonical()).or_default();
+        let here = present
+            .per_address
+            .entry(address.to_canonical())
+            .or_default();
         *here += 1;
-        ConnectionCounts { from_address: *here - 1, total }
+        ConnectionCounts {
+            from_address: *here - 1,
+            total,
+        }
     }
 
     /// Uncounts a connection assigned to `core`. Pass `address` if `enter` was called for it.
     pub(crate) fn leave(&self, core: usize, address: Option<IpAddr>) {
         let mut present = self.totals();
         present.per_core[core] -= 1;
-        let Some(address) = address.map(|a| a.to_canonical()) else { return };
+        let Some(address) = address.map(|a| a.to_canonical()) else {
+            return;
+        };
         present.total -= 1;
-        let here = present.per_address.get_mut(&address).expect("`enter` counted this address");
+        let here = present
+            .per_address
+            .get_mut(&address)
+            .expect("`enter` counted this address");
         *here -= 1;
         if *here == 0 {
             present.per_address.remove(&address);
@@ -224,14 +271,25 @@ mod tests {
         first.listen(16).unwrap();
         let second = TcpListenSocket::bind(first.address()).and_then(|second| second.listen(16));
         let text = second.unwrap_err().to_string();
-        assert!(text.starts_with(&format!("cannot listen on {}: address already in use", first.address())), "{text}");
-        assert!(matches!(TcpListenSocket::bind("192.0.2.1:0".parse().unwrap()), Err(ListenError::NotOurs(_))));
+        assert!(
+            text.starts_with(&format!(
+                "cannot listen on {}: address already in use",
+                first.address()
+            )),
+            "{text}"
+        );
+        assert!(matches!(
+            TcpListenSocket::bind("192.0.2.1:0".parse().unwrap()),
+            Err(ListenError::NotOurs(_))
+        ));
     }
 
     #[test]
     fn clients_connect_over_ipv4_and_ipv6() {
         for host in ["127.0.0.1", "[::1]"] {
-            let Ok(listener) = TcpListenSocket::bind(any_port(host)) else { continue };
+            let Ok(listener) = TcpListenSocket::bind(any_port(host)) else {
+                continue;
+            };
             listener.listen(16).unwrap();
             let client = TcpStream::connect(listener.address()).unwrap();
             let (accepted, _) = listener.socket.accept().unwrap();
@@ -250,7 +308,10 @@ mod tests {
             for host in std::iter::once("127.0.0.1").chain(has_ipv6.then_some("::1")) {
                 let client = TcpStream::connect((host, listener.address().port())).unwrap();
                 let (accepted, from) = listener.accept().unwrap();
-                assert_eq!((from, welcome(&accepted)), (client.local_addr().unwrap(), Some(from)));
+                assert_eq!(
+                    (from, welcome(&accepted)),
+                    (client.local_addr().unwrap(), Some(from))
+                );
             }
         }
     }

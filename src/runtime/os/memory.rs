@@ -1,4 +1,5 @@
-//! Measures this process's memory use and limit, and returns free memory to the system. A value that the kernel does not report is 0.
+//! Measures this process's memory use and limit, and returns free memory to the system. A value
+//! that the kernel does not report is 0.
 
 use super::{cgroup, sys};
 use falconer_core::tree::{self, PrefaultTask};
@@ -15,8 +16,8 @@ const EAGER_RELEASE_BYTES_MAX: u64 = 1 << 30;
 /// A task that waits longer comes too late.
 const PREFAULT_TASKS_MAX: usize = 2;
 
-/// Starts the thread that returns free memory to the system. Without it a core would do that work and delay its clients, and an idle server
-/// would never release memory.
+/// Starts the thread that returns free memory to the system. Without it a core would do that work
+/// and delay its clients, and an idle server would never release memory.
 pub(crate) fn release_regularly() -> io::Result<()> {
     if total_bytes() <= EAGER_RELEASE_BYTES_MAX {
         sys::release_memory_eagerly();
@@ -27,10 +28,14 @@ pub(crate) fn release_regularly() -> io::Result<()> {
             sys::release_free_memory();
         }
     };
-    thread::Builder::new().name("memory".into()).spawn(release).map(drop)
+    thread::Builder::new()
+        .name("memory".into())
+        .spawn(release)
+        .map(drop)
 }
 
-/// Allows transparent huge pages until [`stop_using_huge_pages`]. No client waits while a large tree is loaded, and it fills them.
+/// Allows transparent huge pages until [`stop_using_huge_pages`]. No client waits while a large
+/// tree is loaded, and it fills them.
 pub(crate) fn use_huge_pages() {
     tree::set_huge_pages(sys::allow_huge_pages());
 }
@@ -45,7 +50,9 @@ pub(crate) fn stop_using_huge_pages() {
 pub(crate) fn start_prefaulting() -> io::Result<()> {
     if thread::available_parallelism().is_ok_and(|cpus| cpus.get() > 1) {
         let (sender, tasks) = mpsc::sync_channel(PREFAULT_TASKS_MAX);
-        thread::Builder::new().name("prefault".into()).spawn(move || tasks.into_iter().for_each(PrefaultTask::run))?;
+        thread::Builder::new()
+            .name("prefault".into())
+            .spawn(move || tasks.into_iter().for_each(PrefaultTask::run))?;
         tree::set_prefaulter(Some(sender));
     }
     Ok(())
@@ -63,8 +70,19 @@ pub(crate) fn total_bytes() -> u64 {
 
 /// Returns how much more this process may map, if `ulimit -v` or `ulimit -d` limits that.
 pub(crate) fn mappable_bytes() -> Option<u64> {
-    let limits = [(sys::address_space(), "VmSize:"), (sys::data_size(), "VmData:")].into_iter().filter(|(limit, _)| limit.soft != u64::MAX);
-    limits.map(|(limit, mapped)| limit.soft.saturating_sub(field("/proc/self/status", mapped))).min()
+    let limits = [
+        (sys::address_space(), "VmSize:"),
+        (sys::data_size(), "VmData:"),
+    ]
+    .into_iter()
+    .filter(|(limit, _)| limit.soft != u64::MAX);
+    limits
+        .map(|(limit, mapped)| {
+            limit
+                .soft
+                .saturating_sub(field("/proc/self/status", mapped))
+        })
+        .min()
 }
 
 /// Returns the resident set size of this process.
@@ -80,6 +98,9 @@ pub(crate) fn anonymous_bytes() -> u64 {
 /// Reads a field given in kB from a procfs file, and returns it in bytes.
 fn field(file: &str, name: &str) -> u64 {
     let text = fs::read_to_string(file).unwrap_or_default();
-    let value = text.lines().find_map(|line| line.strip_prefix(name)).and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok());
+    let value = text
+        .lines()
+        .find_map(|line| line.strip_prefix(name))
+        .and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok());
     value.unwrap_or(0) << 10
 }

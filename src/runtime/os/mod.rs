@@ -1,4 +1,5 @@
-//! Thin wrappers around Linux: system calls, files, listening sockets, memory, CPU topology and systemd notifications.
+//! Thin wrappers around Linux: system calls, files, listening sockets, memory, CPU topology and
+//! systemd notifications.
 
 pub mod files;
 pub(crate) mod listener;

@@ -1,6 +1,9 @@
-//! Thin wrappers of system calls: eventfd, CPU affinity, resource limits, priorities, memory release and signals to child processes.
+//! Thin wrappers of system calls: eventfd, CPU affinity, resource limits, priorities, memory
+//! release and signals to child processes.
 
-pub(crate) use falconer_host::process::{allowed_cpus, background_cpus, confine_background_threads, cpu_set, stay_on};
+pub(crate) use falconer_host::process::{
+    allowed_cpus, background_cpus, confine_background_threads, cpu_set, stay_on,
+};
 pub use falconer_host::process::{die_with_parent, raise_open_files};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -30,12 +33,20 @@ impl Waker {
         let one = 1u64;
         // SAFETY: eight readable bytes; an eventfd takes exactly eight.
         let written = unsafe { libc::write(self.0.as_raw_fd(), (&raw const one).cast(), 8) };
-        assert_eq!(written, 8, "cannot write to the eventfd: {}", io::Error::last_os_error());
+        assert_eq!(
+            written,
+            8,
+            "cannot write to the eventfd: {}",
+            io::Error::last_os_error()
+        );
     }
 
     /// Blocks a thread that has no ring until it is woken or `most` has elapsed.
     pub fn wait(&self, most: Duration) -> io::Result<()> {
-        let most = Timespec { tv_sec: most.as_secs() as i64, tv_nsec: most.subsec_nanos().into() };
+        let most = Timespec {
+            tv_sec: most.as_secs() as i64,
+            tv_nsec: most.subsec_nanos().into(),
+        };
         match poll(&mut [PollFd::new(&self.0, PollFlags::IN)], Some(&most)) {
             Ok(0) | Err(Errno::INTR) => return Ok(()),
             Err(error) => return Err(error.into()),
@@ -50,21 +61,24 @@ impl Waker {
     }
 }
 
-/// Disables transparent huge pages for this process. Zeroing a huge page stalls the first thread that touches it for 100 µs or more, and
-/// one small buffer can keep a whole huge page resident.
+/// Disables transparent huge pages for this process. Zeroing a huge page stalls the first thread
+/// that touches it for 100 µs or more, and one small buffer can keep a whole huge page resident.
 pub fn use_small_pages() {
     // SAFETY: a plain system call without pointers.
-    WERE_HUGE_PAGES_ALLOWED.get_or_init(|| unsafe { libc::prctl(libc::PR_GET_THP_DISABLE, 0, 0, 0, 0) } == 0);
+    WERE_HUGE_PAGES_ALLOWED
+        .get_or_init(|| unsafe { libc::prctl(libc::PR_GET_THP_DISABLE, 0, 0, 0, 0) } == 0);
     // SAFETY: as above. A failure only leaves huge pages enabled.
     unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, 1, 0, 0, 0) };
 }
 
 static WERE_HUGE_PAGES_ALLOWED: OnceLock<bool> = OnceLock::new();
 
-/// Reverses [`use_small_pages`], unless the process was started with huge pages disabled. Returns whether it did.
+/// Reverses [`use_small_pages`], unless the process was started with huge pages disabled. Returns
+/// whether it did.
 pub(crate) fn allow_huge_pages() -> bool {
     // SAFETY: a plain system call without pointers.
-    WERE_HUGE_PAGES_ALLOWED.get() == Some(&true) && unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, 0, 0, 0, 0) } == 0
+    WERE_HUGE_PAGES_ALLOWED.get() == Some(&true)
+        && unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, 0, 0, 0, 0) } == 0
 }
 
 /// A set of NUMA nodes in the kernel's format, and the size argument that goes with it.
@@ -74,13 +88,23 @@ const NODE_MASK_BITS: usize = 8 * size_of::<NodeMask>() + 1;
 /// Set once [`prefer_node`] has taken effect.
 static PREFERRED_NODE: OnceLock<usize> = OnceLock::new();
 
-/// Makes the calling thread, and every thread that it starts later, allocate pages on `node` while that has any. Returns false, and changes
-/// nothing, if the process was started with another memory policy.
+/// Makes the calling thread, and every thread that it starts later, allocate pages on `node` while
+/// that has any. Returns false, and changes nothing, if the process was started with another memory
+/// policy.
 pub(crate) fn prefer_node(node: usize) -> io::Result<bool> {
     let wanted: NodeMask = std::array::from_fn(|word| u64::from(word == node / 64) << (node % 64));
     let (mut mode, mut nodes) = (libc::MPOL_DEFAULT, NodeMask::default());
     // SAFETY: the kernel writes one integer and one mask. After a failure, the next call fails too.
-    unsafe { libc::syscall(libc::SYS_get_mempolicy, &raw mut mode, &raw mut nodes, NODE_MASK_BITS, 0usize, 0usize) };
+    unsafe {
+        libc::syscall(
+            libc::SYS_get_mempolicy,
+            &raw mut mode,
+            &raw mut nodes,
+            NODE_MASK_BITS,
+            0usize,
+            0usize,
+        )
+    };
     // A server that has restarted itself inherits its own policy.
     if mode != libc::MPOL_DEFAULT && (mode, nodes) != (libc::MPOL_PREFERRED, wanted) {
         return Ok(false);
@@ -92,12 +116,21 @@ pub(crate) fn prefer_node(node: usize) -> io::Result<bool> {
 
 /// Undoes [`prefer_node`] for the calling thread, which then allocates on the node that it runs on.
 pub(crate) fn prefer_local_node() -> io::Result<()> {
-    PREFERRED_NODE.get().map_or(Ok(()), |_| set_memory_policy(libc::MPOL_DEFAULT, &NodeMask::default()))
+    PREFERRED_NODE.get().map_or(Ok(()), |_| {
+        set_memory_policy(libc::MPOL_DEFAULT, &NodeMask::default())
+    })
 }
 
 fn set_memory_policy(mode: libc::c_int, nodes: &NodeMask) -> io::Result<()> {
     // SAFETY: the kernel reads one mask.
-    match unsafe { libc::syscall(libc::SYS_set_mempolicy, libc::c_long::from(mode), nodes.as_ptr(), NODE_MASK_BITS) } {
+    match unsafe {
+        libc::syscall(
+            libc::SYS_set_mempolicy,
+            libc::c_long::from(mode),
+            nodes.as_ptr(),
+            NODE_MASK_BITS,
+        )
+    } {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
     }
@@ -116,10 +149,17 @@ pub struct ResourceLimit {
 }
 
 fn limit(resource: libc::__rlimit_resource_t) -> ResourceLimit {
-    let mut found = libc::rlimit { rlim_cur: u64::MAX, rlim_max: u64::MAX };
-    // SAFETY: the kernel writes one rlimit. On failure the initial values remain, which mean unlimited.
+    let mut found = libc::rlimit {
+        rlim_cur: u64::MAX,
+        rlim_max: u64::MAX,
+    };
+    // SAFETY: the kernel writes one rlimit. On failure the initial values remain, which mean
+    // unlimited.
     unsafe { libc::getrlimit(resource, &raw mut found) };
-    ResourceLimit { soft: found.rlim_cur, hard: found.rlim_max }
+    ResourceLimit {
+        soft: found.rlim_cur,
+        hard: found.rlim_max,
+    }
 }
 
 /// Returns the limit on locked memory in bytes, which io_uring counts against.
@@ -153,8 +193,8 @@ pub(crate) fn survive_file_size_limit() {
     unsafe { libc::signal(libc::SIGXFSZ, libc::SIG_IGN) };
 }
 
-/// If address space is limited, keeps the allocators from reserving most of it: mimalloc takes 1 GiB at a time, and glibc 64 MiB per
-/// thread.
+/// If address space is limited, keeps the allocators from reserving most of it: mimalloc takes 1
+/// GiB at a time, and glibc 64 MiB per thread.
 extern "C" fn economize_addresses() {
     /// `mi_option_arena_reserve`, in KiB, for which the bindings have no name.
     const ARENA_RESERVE: libmimalloc_sys::mi_option_t = 23;
@@ -167,16 +207,19 @@ extern "C" fn economize_addresses() {
     }
 }
 
-// SAFETY: the loader calls the function before `main`, and so before the first allocation. It needs nothing of Rust's runtime.
+// SAFETY: the loader calls the function before `main`, and so before the first allocation. It needs
+// nothing of Rust's runtime.
 #[unsafe(link_section = ".init_array")]
 #[used]
 static ECONOMIZE_ADDRESSES: extern "C" fn() = economize_addresses;
 
-/// Allocates disk space for the first `bytes` of the file. Returns false if the file system cannot do that without writing them.
+/// Allocates disk space for the first `bytes` of the file. Returns false if the file system cannot
+/// do that without writing them.
 pub(crate) fn preallocate(file: &std::fs::File, bytes: u64) -> io::Result<bool> {
     /// ZFS accepts the call and allocates nothing.
     const ZFS_MAGIC: libc::__fsword_t = 0x2fc1_2fc1;
-    // SAFETY: all zeros is a valid `statfs`, which the first call fills in. The descriptor is open as long as `file` is borrowed.
+    // SAFETY: all zeros is a valid `statfs`, which the first call fills in. The descriptor is open
+    // as long as `file` is borrowed.
     let failed = unsafe {
         let mut stat: libc::statfs = std::mem::zeroed();
         if libc::fstatfs(file.as_raw_fd(), &raw mut stat) == 0 && stat.f_type == ZFS_MAGIC {
@@ -191,35 +234,47 @@ pub(crate) fn preallocate(file: &std::fs::File, bytes: u64) -> io::Result<bool> 
     }
 }
 
-/// Grows the descriptor table to `count` entries. In a multithreaded process each doubling of the table stalls the accepting thread until
-/// all CPUs have released the old one. A failure only brings back those stalls.
+/// Grows the descriptor table to `count` entries. In a multithreaded process each doubling of the
+/// table stalls the accepting thread until all CPUs have released the old one. A failure only
+/// brings back those stalls.
 pub(crate) fn reserve_descriptors(count: u64) {
-    drop(rustix::io::fcntl_dupfd_cloexec(io::stderr(), count as RawFd - 1));
+    drop(rustix::io::fcntl_dupfd_cloexec(
+        io::stderr(),
+        count as RawFd - 1,
+    ));
 }
 
 /// Returns true if this process is exempt from the locked memory limit (CAP_IPC_LOCK).
 pub(crate) fn may_lock_memory() -> bool {
     const CAP_IPC_LOCK: u64 = 1 << 14;
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let effective = status.lines().find_map(|line| line.strip_prefix("CapEff:")).map(str::trim);
-    effective.and_then(|bits| u64::from_str_radix(bits, 16).ok()).is_some_and(|bits| bits & CAP_IPC_LOCK != 0)
+    let effective = status
+        .lines()
+        .find_map(|line| line.strip_prefix("CapEff:"))
+        .map(str::trim);
+    effective
+        .and_then(|bits| u64::from_str_radix(bits, 16).ok())
+        .is_some_and(|bits| bits & CAP_IPC_LOCK != 0)
 }
 
 /// Drops the file's clean pages from the page cache, so that the next read comes from the disk.
 pub(crate) fn drop_page_cache(file: &std::fs::File) -> io::Result<()> {
-    // SAFETY: the descriptor is open as long as `file` is borrowed, and the call touches no memory of ours.
+    // SAFETY: the descriptor is open as long as `file` is borrowed, and the call touches no memory
+    // of ours.
     match unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) } {
         0 => Ok(()),
         code => Err(io::Error::from_raw_os_error(code)),
     }
 }
 
-/// Returns true if no other descriptor in any process has the file open. Returns false where that is unknown.
+/// Returns true if no other descriptor in any process has the file open. Returns false where that
+/// is unknown.
 pub(crate) fn is_open_once(file: &std::fs::File) -> bool {
     try_lease(file).is_ok()
 }
 
-/// Returns whether another process has the file open. Fails unless the caller owns the file or is root.
+/// Returns whether another process has the file open. Fails unless the caller owns the file or is
+/// root.
 #[doc(hidden)]
 pub fn is_open_elsewhere(path: &std::path::Path) -> io::Result<bool> {
     match try_lease(&std::fs::File::open(path)?) {
@@ -232,7 +287,11 @@ pub fn is_open_elsewhere(path: &std::path::Path) -> io::Result<bool> {
 fn try_lease(file: &std::fs::File) -> io::Result<()> {
     // SAFETY: a plain system call without pointers, on a descriptor that is open.
     let lease = |kind: i32| unsafe { libc::fcntl(file.as_raw_fd(), libc::F_SETLEASE, kind) } == 0;
-    if lease(libc::F_WRLCK) && lease(libc::F_UNLCK) { Ok(()) } else { Err(io::Error::last_os_error()) }
+    if lease(libc::F_WRLCK) && lease(libc::F_UNLCK) {
+        Ok(())
+    } else {
+        Err(io::Error::last_os_error())
+    }
 }
 
 /// Returns the memory that all threads have freed to the system.
@@ -241,7 +300,8 @@ pub(crate) fn release_free_memory() {
     unsafe { libmimalloc_sys::mi_collect(true) }
 }
 
-/// Makes the allocator return free pages to the system at once. By default it keeps them for a second, to save page faults.
+/// Makes the allocator return free pages to the system at once. By default it keeps them for a
+/// second, to save page faults.
 pub(crate) fn release_memory_eagerly() {
     /// `mi_option_purge_delay`, for which the bindings have no name.
     const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
@@ -258,7 +318,8 @@ pub(crate) fn release_own_pages() {
 /// Returns the available and total bytes of the file system that contains `directory`.
 pub(crate) fn room(directory: &std::path::Path) -> io::Result<(u64, u64)> {
     let path = std::ffi::CString::new(directory.as_os_str().as_encoded_bytes())?;
-    // SAFETY: all zeros is a valid value, and the call fills it in; the path is NUL-terminated and outlives the call.
+    // SAFETY: all zeros is a valid value, and the call fills it in; the path is NUL-terminated and
+    // outlives the call.
     let stat = unsafe {
         let mut stat: libc::statvfs = std::mem::zeroed();
         if libc::statvfs(path.as_ptr(), &mut stat) != 0 {
@@ -274,7 +335,8 @@ pub(crate) fn lower_priority() {
     set_nice(10);
 }
 
-/// Gives the calling thread the lowest priority: about 1/70 of a CPU that it shares with a busy thread of normal priority.
+/// Gives the calling thread the lowest priority: about 1/70 of a CPU that it shares with a busy
+/// thread of normal priority.
 pub(crate) fn set_lowest_priority() {
     set_nice(19);
 }
@@ -284,8 +346,8 @@ fn set_nice(nice: i32) {
     unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, nice) };
 }
 
-/// Sends a signal to a child, or with `group` to the process group that it leads. The child must not have been reaped, or its pid could
-/// have been reused.
+/// Sends a signal to a child, or with `group` to the process group that it leads. The child must
+/// not have been reaped, or its pid could have been reused.
 pub fn send_signal(child: &Child, signal: i32, group: bool) {
     let process = child.id() as libc::pid_t;
     // SAFETY: a plain system call without pointers.
@@ -299,7 +361,8 @@ pub fn hash_seed() -> u64 {
     u64::from_le_bytes(seed)
 }
 
-/// Returns the one [`hash_seed`] of the served tree and the sequencer's overlay, which then hash each path once for both.
+/// Returns the one [`hash_seed`] of the served tree and the sequencer's overlay, which then hash
+/// each path once for both.
 pub(crate) fn server_hash_seed() -> u64 {
     static SEED: OnceLock<u64> = OnceLock::new();
     *SEED.get_or_init(hash_seed)
@@ -314,7 +377,11 @@ mod tests {
         let cpus = allowed_cpus();
         std::thread::spawn(move || {
             stay_on(&cpus[..1]).unwrap();
-            assert_eq!(allowed_cpus(), cpus, "the affinity is that of the process, not the thread");
+            assert_eq!(
+                allowed_cpus(),
+                cpus,
+                "the affinity is that of the process, not the thread"
+            );
             assert!(stay_on(&[]).is_err());
         })
         .join()

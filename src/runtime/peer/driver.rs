@@ -1,20 +1,23 @@
 //! Drives the established peer links on the pipeline core.
 //!
-//! Queued messages get a MAC and are sent many per operation. Received frames are verified and delivered with their batch in place. TLS is
-//! optional. An idle link sends pings; a silent link is closed so that it is redialled.
+//! Queued messages get a MAC and are sent many per operation. Received frames are verified and
+//! delivered with their batch in place. TLS is optional. An idle link sends pings; a silent link is
+//! closed so that it is redialled.
 //!
 //! ```text
 //! add ──> Up ── messages in order ──> Down      a link's events follow those of the peer's previous link
 //! ```
 //!
-//! A descriptor is closed only after all operations on it have completed. A link is closed if its send queue exceeds the limit.
+//! A descriptor is closed only after all operations on it have completed. A link is closed if its
+//! send queue exceeds the limit.
 
 use crate::peer::links::{LinkAdmission, PeerAddress, PeerConnector, PeerCredentials, PeerLink};
 use crate::peer::queries::{IncomingQuery, LinkQueries, QueryAction};
 use crate::ring::{IoEvent, IoRing, PIECES_MAX, SendBuffer, SocketToken};
 use falconer_auth::tls::{PeerTlsSession, TlsSessionError};
 use falconer_core::peer::{
-    FrameMac, FrameReceiver, PING, PeerFrame, PeerFrameError, Reassembly, ReceiveBuffers, ReplicationView, SendQueue, frame_around,
+    FrameMac, FrameReceiver, PING, PeerFrame, PeerFrameError, Reassembly, ReceiveBuffers,
+    ReplicationView, SendQueue, frame_around,
 };
 use falconer_core::pipeline::PeerEvent;
 use falconer_core::zab::message::EncodedPeerMessage;
@@ -56,7 +59,8 @@ struct PeerConn {
     receiving: bool,
     /// False after shutdown, while the link waits for its last completions.
     open: bool,
-    /// True once the link's `Up` event was consumed; messages for the peer are then meant for this link.
+    /// True once the link's `Up` event was consumed; messages for the peer are then meant for this
+    /// link.
     announced: bool,
     /// Number of received messages still in the event queue.
     unread: usize,
@@ -77,7 +81,8 @@ pub struct PeerLinkDriver {
     events: VecDeque<PeerEvent>,
     incoming_queries: Vec<IncomingQuery>,
     last_query_id: u64,
-    /// Peers whose `Down` event was consumed in this iteration. Pending effects for the old link must not reach a new one.
+    /// Peers whose `Down` event was consumed in this iteration. Pending effects for the old link
+    /// must not reach a new one.
     down_this_iteration: BTreeSet<u16>,
     /// The current link timeout, and the ping interval, which follows the configured one.
     silence_ms: u64,
@@ -112,22 +117,38 @@ impl PeerLinkDriver {
 
     // ---- inputs
 
-    /// Adds a link, replacing a previous one with the same process. Drops it if another process has a link as that peer.
+    /// Adds a link, replacing a previous one with the same process. Drops it if another process has
+    /// a link as that peer.
     pub fn add(&mut self, link: PeerLink) {
-        let PeerLink { peer, version, socket, keys, tls, incarnation, .. } = link;
+        let PeerLink {
+            peer,
+            version,
+            socket,
+            keys,
+            tls,
+            incarnation,
+            ..
+        } = link;
         if !self.links.take_link(peer, incarnation) {
             return;
         }
         if let Some(old) = self.current.remove(&peer) {
             self.shut(old, "replaced by a new link");
         }
-        tracing::info!(peer, run = format_args!("{incarnation:032x}"), "peer link up");
+        tracing::info!(
+            peer,
+            run = format_args!("{incarnation:032x}"),
+            "peer link up"
+        );
         if let Err(error) = SockRef::from(&socket).set_tcp_notsent_lowat(UNSENT_BYTES_MAX) {
             tracing::debug!(peer, %error, "cannot limit the send buffer of a peer link");
         }
         self.generation = (self.generation + 1) & 0x0fff_ffff;
         let vacant = self.conns.vacant_entry();
-        let token = SocketToken { slot: vacant.key() as u32, generation: self.generation };
+        let token = SocketToken {
+            slot: vacant.key() as u32,
+            generation: self.generation,
+        };
         self.current.insert(peer, vacant.key());
         vacant.insert(PeerConn {
             peer,
@@ -158,13 +179,16 @@ impl PeerLinkDriver {
         }
     }
 
-    /// Queues a message for `peer`. Drops it if there is no link or its `Up` event is unconsumed, since it was meant for an earlier link.
+    /// Queues a message for `peer`. Drops it if there is no link or its `Up` event is unconsumed,
+    /// since it was meant for an earlier link.
     pub fn send(&mut self, peer: u16, message: EncodedPeerMessage) {
         self.enqueue(peer, |queue| queue.push(message));
     }
 
     fn enqueue(&mut self, peer: u16, push: impl FnOnce(&mut SendQueue)) {
-        let Some(&index) = self.current.get(&peer) else { return };
+        let Some(&index) = self.current.get(&peer) else {
+            return;
+        };
         let conn = &mut self.conns[index];
         if !conn.announced {
             return;
@@ -180,14 +204,26 @@ impl PeerLinkDriver {
         let messages: Vec<_> = match action {
             QueryAction::Ask { command, to } => {
                 self.last_query_id += 1;
-                let ask = |(peer, index): (&u16, &usize)| Some((*peer, self.conns[*index].queries.ask(self.last_query_id, &command, &to)?));
+                let ask = |(peer, index): (&u16, &usize)| {
+                    Some((
+                        *peer,
+                        self.conns[*index]
+                            .queries
+                            .ask(self.last_query_id, &command, &to)?,
+                    ))
+                };
                 self.current.iter().filter_map(ask).collect()
             }
-            QueryAction::Respond { peer, id, text } => {
-                self.current.get(&peer).and_then(|index| Some((peer, self.conns[*index].queries.respond(id, &text)?))).into_iter().collect()
-            }
+            QueryAction::Respond { peer, id, text } => self
+                .current
+                .get(&peer)
+                .and_then(|index| Some((peer, self.conns[*index].queries.respond(id, &text)?)))
+                .into_iter()
+                .collect(),
         };
-        messages.into_iter().for_each(|(peer, message)| self.enqueue(peer, |queue| queue.push_urgent(message)));
+        messages
+            .into_iter()
+            .for_each(|(peer, message)| self.enqueue(peer, |queue| queue.push_urgent(message)));
     }
 
     /// Returns the peers that have a link.
@@ -202,15 +238,24 @@ impl PeerLinkDriver {
 
     /// Closes the link and discards its unconsumed messages.
     pub fn disconnect(&mut self, peer: u16, why: &str) {
-        let Some(&index) = self.current.get(&peer) else { return };
-        self.events.retain(|event| event.peer() != peer || matches!(event, PeerEvent::Up { .. } | PeerEvent::Down { .. }));
+        let Some(&index) = self.current.get(&peer) else {
+            return;
+        };
+        self.events.retain(|event| {
+            event.peer() != peer || matches!(event, PeerEvent::Up { .. } | PeerEvent::Down { .. })
+        });
         self.close(index, why);
     }
 
     /// Handles the completion of an operation on a link.
     pub fn handle(&mut self, event: IoEvent) {
         match event {
-            IoEvent::LinkReceived { token, room, bytes, errno } => {
+            IoEvent::LinkReceived {
+                token,
+                room,
+                bytes,
+                errno,
+            } => {
                 let conn = self.conn(token);
                 conn.receiving = false;
                 if !conn.open {
@@ -245,10 +290,14 @@ impl PeerLinkDriver {
                 if let Some(address) = LinkQueries::duplicate_in(&frame.fields) {
                     self.links.on_duplicate_notice(address);
                 } else if LinkQueries::is_query(&frame.fields) {
-                    self.incoming_queries.extend(conn.queries.on_frame(&frame.fields));
+                    self.incoming_queries
+                        .extend(conn.queries.on_frame(&frame.fields));
                 } else {
                     conn.unread += 1;
-                    self.events.push_back(PeerEvent::Message { peer: conn.peer, frame });
+                    self.events.push_back(PeerEvent::Message {
+                        peer: conn.peer,
+                        frame,
+                    });
                 }
             };
             match conn.fragments.on_frame(frame, deliver) {
@@ -271,14 +320,21 @@ impl PeerLinkDriver {
         conn
     }
 
-    /// Returns the next event. An `Up` that follows a `Down` of the same peer is held until the next iteration.
+    /// Returns the next event. An `Up` that follows a `Down` of the same peer is held until the
+    /// next iteration.
     pub fn next_news(&mut self) -> Option<PeerEvent> {
         let went_down = &mut self.down_this_iteration;
-        let event = self.events.pop_front_if(|event| !matches!(event, PeerEvent::Up { peer, .. } if went_down.contains(peer)))?;
+        let event = self.events.pop_front_if(
+            |event| !matches!(event, PeerEvent::Up { peer, .. } if went_down.contains(peer)),
+        )?;
         if let PeerEvent::Down { peer, .. } = event {
             went_down.insert(peer);
         }
-        if let Some(conn) = self.current.get(&event.peer()).map(|index| &mut self.conns[*index]) {
+        if let Some(conn) = self
+            .current
+            .get(&event.peer())
+            .map(|index| &mut self.conns[*index])
+        {
             match event {
                 PeerEvent::Up { .. } => conn.announced = true,
                 // The message may be from the peer's previous link.
@@ -291,15 +347,20 @@ impl PeerLinkDriver {
 
     /// Returns the fields of the messages among the next `max` events.
     pub(crate) fn queued_messages(&self, max: usize) -> impl Iterator<Item = &[u8]> {
-        self.events
-            .iter()
-            .take(max)
-            .filter_map(|event| if let PeerEvent::Message { frame, .. } = event { Some(&frame.fields[..]) } else { None })
+        self.events.iter().take(max).filter_map(|event| {
+            if let PeerEvent::Message { frame, .. } = event {
+                Some(&frame.fields[..])
+            } else {
+                None
+            }
+        })
     }
 
     /// Returns a peer from which part of a message has arrived since it was last returned.
     pub(crate) fn next_receiving(&mut self) -> Option<u16> {
-        self.conns.iter_mut().find_map(|(_, conn)| (std::mem::take(&mut conn.has_partial_message) && conn.open).then_some(conn.peer))
+        self.conns.iter_mut().find_map(|(_, conn)| {
+            (std::mem::take(&mut conn.has_partial_message) && conn.open).then_some(conn.peer)
+        })
     }
 
     /// Sets how long a link may receive nothing before it is closed.
@@ -314,12 +375,16 @@ impl PeerLinkDriver {
 
     // ---- once per loop iteration
 
-    /// Starts sends and receives, pings idle links and closes silent ones. Call at the end of an iteration, after events are consumed and
-    /// messages are queued.
+    /// Starts sends and receives, pings idle links and closes silent ones. Call at the end of an
+    /// iteration, after events are consumed and messages are queued.
     pub fn tick(&mut self, ring: &mut IoRing, now_ms: u64) {
         // Time during which this core was stalled does not count as a peer's silence.
         let slept_ms = now_ms.saturating_sub(self.now_ms);
-        let forgiven_ms = if slept_ms > self.silence_ms / 2 { slept_ms } else { 0 };
+        let forgiven_ms = if slept_ms > self.silence_ms / 2 {
+            slept_ms
+        } else {
+            0
+        };
         self.now_ms = now_ms;
         self.down_this_iteration.clear();
         let mut silent = Vec::new(); // does not allocate while empty
@@ -327,7 +392,11 @@ impl PeerLinkDriver {
             let conn = &mut self.conns[index];
             // A link with unconsumed messages is not being read, so it cannot be silent.
             let is_alive = std::mem::take(&mut conn.received) || conn.unread > 0;
-            conn.last_received_ms = if is_alive { now_ms } else { (conn.last_received_ms + forgiven_ms).min(now_ms) };
+            conn.last_received_ms = if is_alive {
+                now_ms
+            } else {
+                (conn.last_received_ms + forgiven_ms).min(now_ms)
+            };
             if now_ms >= conn.last_received_ms + self.silence_ms {
                 silent.push(index);
                 continue;
@@ -342,7 +411,9 @@ impl PeerLinkDriver {
                 ring.link_receive(conn.socket.as_raw_fd(), conn.token, room);
             }
         }
-        silent.into_iter().for_each(|index| self.close(index, "timed out waiting for data"));
+        silent
+            .into_iter()
+            .for_each(|index| self.close(index, "timed out waiting for data"));
         if now_ms >= self.next_certificate_check_ms {
             self.next_certificate_check_ms = now_ms + CERTIFICATE_CHECK_INTERVAL_MS;
             if self.links.have_changed(&mut self.verified_with) {
@@ -351,9 +422,13 @@ impl PeerLinkDriver {
         }
     }
 
-    /// Closes the links of peers that are not admitted. Must run before [`PeerLinkDriver::tick`] sends them what is queued.
+    /// Closes the links of peers that are not admitted. Must run before [`PeerLinkDriver::tick`]
+    /// sends them what is queued.
     pub(crate) fn enforce_admission(&mut self, view: &ReplicationView<'_>) {
-        if self.links.update_roster(view, |peer| self.current.contains_key(&peer)) {
+        if self
+            .links
+            .update_roster(view, |peer| self.current.contains_key(&peer))
+        {
             self.reverify_certificates();
         }
         if self.now_ms >= self.next_id_check_ms {
@@ -363,23 +438,40 @@ impl PeerLinkDriver {
         let mut rejected = Vec::new();
         for (&peer, &index) in &self.current {
             let PeerConn { admission, tls, .. } = &mut self.conns[index];
-            if !admission.review(peer, view, || self.links.is_listed(peer, tls.as_ref().map(|(channel, _)| &**channel))) {
+            if !admission.review(peer, view, || {
+                self.links
+                    .is_listed(peer, tls.as_ref().map(|(channel, _)| &**channel))
+            }) {
                 rejected.push(peer);
             }
         }
         for peer in rejected {
-            self.disconnect(peer, "it is not in the membership; to admit it, run `falconer members add` or reconfig");
+            self.disconnect(
+                peer,
+                "it is not in the membership; to admit it, run `falconer members add` or reconfig",
+            );
         }
     }
 
     /// Notifies the peers that have a duplicate, or closes all links if this process is one.
     fn check_ids(&mut self, is_serving: bool) {
-        let received = self.current.iter().map(|(peer, index)| (*peer, self.conns[*index].last_received_ms));
+        let received = self
+            .current
+            .iter()
+            .map(|(peer, index)| (*peer, self.conns[*index].last_received_ms));
         let Some(duplicates) = self.links.review_ids(is_serving, received, self.now_ms) else {
-            return self.current.clone().into_keys().for_each(|peer| self.disconnect(peer, "another process has this server's id"));
+            return self
+                .current
+                .clone()
+                .into_keys()
+                .for_each(|peer| self.disconnect(peer, "another process has this server's id"));
         };
         for (peer, address) in duplicates {
-            if let Some(notice) = self.current.get(&peer).and_then(|index| self.conns[*index].queries.duplicate_notice(address)) {
+            if let Some(notice) = self
+                .current
+                .get(&peer)
+                .and_then(|index| self.conns[*index].queries.duplicate_notice(address))
+            {
                 self.enqueue(peer, |queue| queue.push_urgent(notice));
             }
         }
@@ -392,7 +484,10 @@ impl PeerLinkDriver {
     /// Closes the links whose certificates fail against the current trust store and membership.
     fn reverify_certificates(&mut self) {
         for (peer, index) in self.current.clone() {
-            let verdict = self.conns[index].tls.as_ref().map_or(Ok(()), |(channel, _)| self.links.reverify(peer, channel));
+            let verdict = self.conns[index]
+                .tls
+                .as_ref()
+                .map_or(Ok(()), |(channel, _)| self.links.reverify(peer, channel));
             if let Err(bad) = verdict {
                 self.close(index, &bad.to_string());
             }
@@ -403,7 +498,11 @@ impl PeerLinkDriver {
     pub fn deadline_ms(&self) -> u64 {
         let deadlines = self.current.values().map(|index| {
             let conn = &self.conns[*index];
-            let ping_ms = if conn.sending { u64::MAX } else { conn.last_sent_ms + self.ping_ms };
+            let ping_ms = if conn.sending {
+                u64::MAX
+            } else {
+                conn.last_sent_ms + self.ping_ms
+            };
             ping_ms.min(conn.last_received_ms + self.silence_ms)
         });
         deadlines.min().unwrap_or(u64::MAX)
@@ -411,13 +510,23 @@ impl PeerLinkDriver {
 
     /// Returns the IP addresses of the connected peers.
     pub fn addresses(&self) -> Vec<IpAddr> {
-        let address = |index: &usize| SockRef::from(&self.conns[*index].socket).peer_addr().ok()?.as_socket();
-        self.current.values().filter_map(address).map(|address| address.ip().to_canonical()).collect()
+        let address = |index: &usize| {
+            SockRef::from(&self.conns[*index].socket)
+                .peer_addr()
+                .ok()?
+                .as_socket()
+        };
+        self.current
+            .values()
+            .filter_map(address)
+            .map(|address| address.ip().to_canonical())
+            .collect()
     }
 
     /// Replaces the set of peers to maintain links with.
     pub fn keep(&self, peers: Vec<PeerAddress>) -> std::io::Result<()> {
-        self.links.keep(peers, |peer| self.current.contains_key(&peer))
+        self.links
+            .keep(peers, |peer| self.current.contains_key(&peer))
     }
 
     // ---- closing a link
@@ -437,7 +546,10 @@ impl PeerLinkDriver {
         (conn.queue, conn.fragments) = (SendQueue::new(0), Reassembly::default());
         // This fails only if the connection is already closed, which also ends the operations.
         let _ = SockRef::from(&conn.socket).shutdown(Shutdown::Both);
-        self.events.push_back(PeerEvent::Down { peer: conn.peer, why: why.to_string() });
+        self.events.push_back(PeerEvent::Down {
+            peer: conn.peer,
+            why: why.to_string(),
+        });
         self.release_if_idle(index);
     }
 
@@ -451,7 +563,11 @@ impl PeerLinkDriver {
 }
 
 fn close_reason(errno: i32) -> String {
-    if errno == 0 { "connection closed by the peer".to_string() } else { std::io::Error::from_raw_os_error(errno).to_string() }
+    if errno == 0 {
+        "connection closed by the peer".to_string()
+    } else {
+        std::io::Error::from_raw_os_error(errno).to_string()
+    }
 }
 
 /// A fatal decoding error on a link.
@@ -487,9 +603,15 @@ impl PeerConn {
         if self.queue.is_empty() && now_ms < self.last_sent_ms + idle_ms {
             return;
         }
-        let mut pieces = if self.queue.is_empty() { vec![self.ping()] } else { self.gather(now_ms) };
+        let mut pieces = if self.queue.is_empty() {
+            vec![self.ping()]
+        } else {
+            self.gather(now_ms)
+        };
         if let Some((channel, _)) = &mut self.tls {
-            pieces = vec![SendBuffer::Own(channel.seal(pieces.iter().map(SendBuffer::bytes)))];
+            pieces = vec![SendBuffer::Own(
+                channel.seal(pieces.iter().map(SendBuffer::bytes)),
+            )];
         }
         self.sending = true;
         self.last_sent_ms = now_ms;
@@ -501,7 +623,8 @@ impl PeerConn {
         SendBuffer::Own([&before, PING, &mac].concat())
     }
 
-    /// Frames queued messages and adds their MACs. Small parts are coalesced; batches are not copied.
+    /// Frames queued messages and adds their MACs. Small parts are coalesced; batches are not
+    /// copied.
     fn gather(&mut self, now_ms: u64) -> Vec<SendBuffer> {
         let (mut pieces, mut run, mut bytes) = (Vec::new(), Vec::new(), 0);
         for message in self.queue.take(SEND_MESSAGES_MAX, now_ms) {
@@ -511,10 +634,16 @@ impl PeerConn {
             if message.head.len() <= COPIED_BYTES_MAX {
                 run.extend_from_slice(&message.head);
             } else {
-                pieces.extend([SendBuffer::Own(std::mem::take(&mut run)), SendBuffer::Shared(message.head)]);
+                pieces.extend([
+                    SendBuffer::Own(std::mem::take(&mut run)),
+                    SendBuffer::Shared(message.head),
+                ]);
             }
             if let Some(batch) = message.batch {
-                pieces.extend([SendBuffer::Own(std::mem::take(&mut run)), SendBuffer::Batch(batch)]);
+                pieces.extend([
+                    SendBuffer::Own(std::mem::take(&mut run)),
+                    SendBuffer::Batch(batch),
+                ]);
             }
             run.extend_from_slice(&mac);
         }

@@ -1,13 +1,19 @@
-//! Tests of peer links over loopback, with both ends on a ring or one end played by the test. Messages must arrive intact and in order
-//! however the kernel splits them, and a failed link must close.
+//! Tests of peer links over loopback, with both ends on a ring or one end played by the test.
+//! Messages must arrive intact and in order however the kernel splits them, and a failed link must
+//! close.
 
 use super::*;
 use crate::os::sys::Waker;
-use crate::peer::links::{DurableClusterState, PeerConnectorConfig, PeerCredentials, SharedClusterState, SharedPeerCredentials};
+use crate::peer::links::{
+    DurableClusterState, PeerConnectorConfig, PeerCredentials, SharedClusterState,
+    SharedPeerCredentials,
+};
 use crate::ring::IoBackend;
 use crate::ring::tests::on_each_host;
 use falconer_auth::tls::PeerTlsConfig;
-use falconer_core::peer::{HandshakeOutcome, PeerFrame, PeerHandshake, PeerHello, PeerSecretKey, SessionKeys};
+use falconer_core::peer::{
+    HandshakeOutcome, PeerFrame, PeerHandshake, PeerHello, PeerSecretKey, SessionKeys,
+};
 use falconer_core::zab::message::PeerMessage;
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::batch::{Batch, BatchBuilder};
@@ -54,12 +60,21 @@ fn core(host: IoBackend, server: u16) -> PeerTestCore {
     };
     let links = PeerConnector::start(
         config,
-        Arc::new(SharedClusterState::new(DurableClusterState { cluster: 0, has_history: false, version: 1 })),
+        Arc::new(SharedClusterState::new(DurableClusterState {
+            cluster: 0,
+            has_history: false,
+            version: 1,
+        })),
         |_| {},
     )
     .unwrap();
     let ring = IoRing::new(host, Arc::new(Waker::new().unwrap()), 4, 4096).unwrap();
-    PeerTestCore { ring, peers: PeerLinkDriver::new(links), incoming: Vec::new(), now_ms: 0 }
+    PeerTestCore {
+        ring,
+        peers: PeerLinkDriver::new(links),
+        incoming: Vec::new(),
+        now_ms: 0,
+    }
 }
 
 impl PeerTestCore {
@@ -71,7 +86,8 @@ impl PeerTestCore {
         for event in events {
             self.peers.handle(event);
         }
-        self.incoming.extend(std::iter::from_fn(|| self.peers.next_news()));
+        self.incoming
+            .extend(std::iter::from_fn(|| self.peers.next_news()));
         self.peers.tick(&mut self.ring, self.now_ms);
     }
 
@@ -82,13 +98,19 @@ impl PeerTestCore {
             self.ring.enter(Some(Duration::from_millis(10))).unwrap();
             self.ring.reap(&mut events).unwrap();
         }
-        events.into_iter().for_each(|event| self.peers.handle(event));
+        events
+            .into_iter()
+            .for_each(|event| self.peers.handle(event));
     }
 
     fn until(&mut self, done: impl Fn(&PeerTestCore) -> bool) {
         let deadline = Instant::now() + Duration::from_secs(10);
         while !done(self) {
-            assert!(Instant::now() < deadline, "timed out; last event: {:?}", self.incoming.last());
+            assert!(
+                Instant::now() < deadline,
+                "timed out; last event: {:?}",
+                self.incoming.last()
+            );
             self.run_iteration();
         }
     }
@@ -96,19 +118,39 @@ impl PeerTestCore {
     fn frames(&self) -> Vec<&PeerFrame> {
         self.incoming
             .iter()
-            .filter_map(|incoming| if let PeerEvent::Message { frame, .. } = incoming { Some(frame) } else { None })
+            .filter_map(|incoming| {
+                if let PeerEvent::Message { frame, .. } = incoming {
+                    Some(frame)
+                } else {
+                    None
+                }
+            })
             .collect()
     }
 
     fn down(&self) -> Option<&str> {
-        self.incoming.iter().find_map(|incoming| if let PeerEvent::Down { why, .. } = incoming { Some(why.as_str()) } else { None })
+        self.incoming.iter().find_map(|incoming| {
+            if let PeerEvent::Down { why, .. } = incoming {
+                Some(why.as_str())
+            } else {
+                None
+            }
+        })
     }
 }
 
 /// Returns the keys of one link, for server 2, which dialled, and for server 1.
 fn keys() -> (SessionKeys, SessionKeys) {
-    let us = |server| PeerHello { server, cluster: 1, has_history: false, incarnation: 1, uses: 1, reads: 1 };
-    let (mut first, mut second, mut third, mut fourth) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let us = |server| PeerHello {
+        server,
+        cluster: 1,
+        has_history: false,
+        incarnation: 1,
+        uses: 1,
+        reads: 1,
+    };
+    let (mut first, mut second, mut third, mut fourth) =
+        (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     let mut dials = PeerHandshake::dial(us(2), 1, PeerSecretKey::none(), [1; 32], &mut first);
     let mut listens = PeerHandshake::listen(us(1), vec![2], PeerSecretKey::none(), [2; 32]);
     let none = |step: Option<HandshakeOutcome>| assert!(step.is_none());
@@ -125,7 +167,15 @@ fn keys() -> (SessionKeys, SessionKeys) {
 }
 
 fn link(peer: u16, socket: TcpStream, keys: SessionKeys) -> PeerLink {
-    PeerLink { peer, version: 1, socket: socket.into(), keys, tls: None, incarnation: 1, cluster: 1 }
+    PeerLink {
+        peer,
+        version: 1,
+        socket: socket.into(),
+        keys,
+        tls: None,
+        incarnation: 1,
+        cluster: 1,
+    }
 }
 
 fn sockets() -> (TcpStream, TcpStream) {
@@ -149,15 +199,31 @@ fn lone(host: IoBackend) -> (PeerTestCore, TcpStream, SessionKeys) {
 
 fn batch(zxid: Zxid, bytes: usize) -> Arc<Batch> {
     let data: Vec<u8> = (0..bytes).map(|i| (i as u64 ^ zxid.0) as u8).collect();
-    let change = Change::SetData { path: "/x", path_hash: 1, data: Some(&data), version: 1 };
+    let change = Change::SetData {
+        path: "/x",
+        path_hash: 1,
+        data: Some(&data),
+        version: 1,
+    };
     let mut builder = BatchBuilder::default();
-    let txn = Txn { zxid, time_ms: 0, session: 1, origin: Origin::default(), op: Op::Change(change) };
+    let txn = Txn {
+        zxid,
+        time_ms: 0,
+        session: 1,
+        origin: Origin::default(),
+        op: Op::Change(change),
+    };
     builder.push(&txn).unwrap();
     Arc::new(builder.close(7, Zxid::ZERO, 0, AlignedBuf::with_capacity(4096)))
 }
 
 fn small(round: u64) -> EncodedPeerMessage {
-    EncodedPeerMessage::new(&PeerMessage::Append { epoch: 1, committed: Zxid::ZERO, round, batch: None })
+    EncodedPeerMessage::new(&PeerMessage::Append {
+        epoch: 1,
+        committed: Zxid::ZERO,
+        round,
+        batch: None,
+    })
 }
 
 fn sealed(keys: &mut SessionKeys, message: &EncodedPeerMessage) -> Vec<u8> {
@@ -179,7 +245,11 @@ fn channels(near: &TcpStream, far: &TcpStream) -> [Option<Box<PeerTlsSession>>; 
 fn batches_of_every_size_cross_between_two_cores_in_order(host: IoBackend) {
     for with_tls in [false, true] {
         let (near, far) = sockets();
-        let [at_two, at_one] = if with_tls { channels(&near, &far) } else { [None, None] };
+        let [at_two, at_one] = if with_tls {
+            channels(&near, &far)
+        } else {
+            [None, None]
+        };
         batches_cross(host, near, far, at_two, at_one);
     }
 }
@@ -196,14 +266,28 @@ fn batches_cross(
     SockRef::from(&far).set_recv_buffer_size(16 << 10).unwrap();
     let (at_two, at_one) = keys();
     let (mut two, mut one) = (core(host, 2), core(host, 1));
-    two.peers.add(PeerLink { tls: tls_at_two, ..link(1, near, at_two) });
-    one.peers.add(PeerLink { tls: tls_at_one, ..link(2, far, at_one) });
+    two.peers.add(PeerLink {
+        tls: tls_at_two,
+        ..link(1, near, at_two)
+    });
+    one.peers.add(PeerLink {
+        tls: tls_at_one,
+        ..link(2, far, at_one)
+    });
     two.run_iteration();
     one.run_iteration();
     let chunk = vec![9; 256 << 10];
     let mut sent = Vec::new();
-    for (round, bytes) in [10, 5000, 200_000, 8 << 20, 100, 250_000, 60_000].into_iter().enumerate() {
-        sent.push(EncodedPeerMessage::append(1, Zxid(5), round as u64, batch(Zxid::new(1, round as u32), bytes)));
+    for (round, bytes) in [10, 5000, 200_000, 8 << 20, 100, 250_000, 60_000]
+        .into_iter()
+        .enumerate()
+    {
+        sent.push(EncodedPeerMessage::append(
+            1,
+            Zxid(5),
+            round as u64,
+            batch(Zxid::new(1, round as u32), bytes),
+        ));
         sent.push(small(round as u64));
         sent.push(EncodedPeerMessage::new(&PeerMessage::SnapshotChunk {
             epoch: 1,
@@ -212,24 +296,41 @@ fn batches_cross(
             bytes: &chunk[..bytes.min(256 << 10)],
         }));
     }
-    sent.iter().for_each(|message| two.peers.send(1, message.clone()));
+    sent.iter()
+        .for_each(|message| two.peers.send(1, message.clone()));
     let deadline = Instant::now() + Duration::from_secs(20);
     while one.frames().len() < sent.len() {
-        assert!(Instant::now() < deadline, "received {} of {} frames", one.frames().len(), sent.len());
+        assert!(
+            Instant::now() < deadline,
+            "received {} of {} frames",
+            one.frames().len(),
+            sent.len()
+        );
         two.run_iteration();
         one.run_iteration();
     }
     for (incoming, message) in one.incoming.drain(..).skip(1).zip(&sent) {
-        let PeerEvent::Message { peer: 2, frame } = incoming else { panic!("{incoming:?}") };
+        let PeerEvent::Message { peer: 2, frame } = incoming else {
+            panic!("{incoming:?}")
+        };
         assert!(frame.fields == message.head[4..]);
         if let Some(batch) = &message.batch {
-            let came = frame.batch.expect("the frame has a batch").check().expect("the batch is intact");
-            assert!(came.position() == batch.position() && came.frame()[64..] == batch.frame()[64..]);
+            let came = frame
+                .batch
+                .expect("the frame has a batch")
+                .check()
+                .expect("the batch is intact");
+            assert!(
+                came.position() == batch.position() && came.frame()[64..] == batch.frame()[64..]
+            );
         }
     }
     assert!(two.down().is_none() && one.down().is_none());
     two.until(|core| core.peers.conns.iter().all(|(_, conn)| !conn.sending));
-    let held = sent.iter().filter_map(|message| message.batch.as_ref()).all(|batch| Arc::strong_count(batch) == 1);
+    let held = sent
+        .iter()
+        .filter_map(|message| message.batch.as_ref())
+        .all(|batch| Arc::strong_count(batch) == 1);
     assert!(held, "sent batches are released");
 }
 
@@ -240,19 +341,40 @@ fn a_batch_is_sent_from_its_own_memory(host: IoBackend) {
     core.peers.send(1, message.clone());
     core.peers.send(1, small(1));
     let pieces = core.peers.conns.iter_mut().next().unwrap().1.gather(0);
-    let [SendBuffer::Own(_), SendBuffer::Batch(batch), SendBuffer::Own(_)] = &pieces[..] else { panic!("{} pieces", pieces.len()) };
+    let [
+        SendBuffer::Own(_),
+        SendBuffer::Batch(batch),
+        SendBuffer::Own(_),
+    ] = &pieces[..]
+    else {
+        panic!("{} pieces", pieces.len())
+    };
     assert!(Arc::ptr_eq(batch, message.batch.as_ref().unwrap()));
 }
 
 fn what_a_peer_sends_in_crumbs_arrives_whole(host: IoBackend) {
     let (mut core, mut far, mut keys) = lone(host);
-    let messages = [small(1), EncodedPeerMessage::append(1, Zxid(5), 2, batch(Zxid::begin(1), 3000)), small(3)];
-    for byte in messages.iter().flat_map(|message| sealed(&mut keys, message)).collect::<Vec<_>>().chunks(101) {
+    let messages = [
+        small(1),
+        EncodedPeerMessage::append(1, Zxid(5), 2, batch(Zxid::begin(1), 3000)),
+        small(3),
+    ];
+    for byte in messages
+        .iter()
+        .flat_map(|message| sealed(&mut keys, message))
+        .collect::<Vec<_>>()
+        .chunks(101)
+    {
         far.write_all(byte).unwrap();
         core.run_iteration();
     }
     core.until(|core| core.frames().len() == 3);
-    assert!(core.frames()[1].batch.as_ref().is_some_and(|batch| batch.bytes() == messages[1].batch_bytes()));
+    assert!(
+        core.frames()[1]
+            .batch
+            .as_ref()
+            .is_some_and(|batch| batch.bytes() == messages[1].batch_bytes())
+    );
 }
 
 fn a_broken_seal_and_a_stream_that_ends_take_the_link_down(host: IoBackend) {
@@ -262,8 +384,18 @@ fn a_broken_seal_and_a_stream_that_ends_take_the_link_down(host: IoBackend) {
     *bytes.last_mut().unwrap() ^= 1;
     far.write_all(&bytes).unwrap();
     core.until(|core| core.down().is_some());
-    assert!(core.down().unwrap().contains("MAC") && core.frames().len() == 1, "the frame before the corrupt one is delivered");
-    assert!(matches!(core.incoming[..], [PeerEvent::Up { peer: 1, .. }, PeerEvent::Message { .. }, PeerEvent::Down { peer: 1, .. }]));
+    assert!(
+        core.down().unwrap().contains("MAC") && core.frames().len() == 1,
+        "the frame before the corrupt one is delivered"
+    );
+    assert!(matches!(
+        core.incoming[..],
+        [
+            PeerEvent::Up { peer: 1, .. },
+            PeerEvent::Message { .. },
+            PeerEvent::Down { peer: 1, .. }
+        ]
+    ));
     core.until(|core| core.peers.conns.is_empty());
     assert_eq!(far.read(&mut [0; 10]).unwrap(), 0);
 
@@ -285,8 +417,14 @@ fn an_idle_link_lives_and_a_silent_one_does_not(host: IoBackend) {
         one.run_iteration();
         assert!(two.peers.deadline_ms() <= ms + SILENCE_MS);
     }
-    assert!(two.down().is_none() && one.down().is_none(), "pings keep it alive");
-    assert!(two.frames().is_empty() && one.frames().is_empty(), "pings are not delivered as messages");
+    assert!(
+        two.down().is_none() && one.down().is_none(),
+        "pings keep it alive"
+    );
+    assert!(
+        two.frames().is_empty() && one.frames().is_empty(),
+        "pings are not delivered as messages"
+    );
     let from_ms = two.now_ms;
     while two.down().is_none() {
         two.now_ms += 20;
@@ -305,34 +443,56 @@ fn time_in_which_we_slept_ourselves_is_not_held_against_peers(host: IoBackend) {
 
 fn a_new_link_takes_the_place_of_the_old_one(host: IoBackend) {
     let (mut core, _far, _keys) = lone(host);
-    core.peers.send(1, EncodedPeerMessage::append(1, Zxid(5), 2, batch(Zxid::begin(1), 8 << 20)));
+    core.peers.send(
+        1,
+        EncodedPeerMessage::append(1, Zxid(5), 2, batch(Zxid::begin(1), 8 << 20)),
+    );
     core.run_iteration();
     let ((near, mut new_far), (at_two, _), (mut same, _)) = (sockets(), keys(), keys());
     core.peers.add(link(1, near, at_two));
     core.peers.send(1, small(7));
     core.run_iteration();
-    assert!(matches!(core.incoming[1..], [PeerEvent::Down { peer: 1, .. }]), "`Up` is held until the iteration after `Down`");
+    assert!(
+        matches!(core.incoming[1..], [PeerEvent::Down { peer: 1, .. }]),
+        "`Up` is held until the iteration after `Down`"
+    );
     core.peers.send(1, small(7));
     core.run_iteration();
     core.peers.send(1, small(8));
     core.run_iteration();
     core.run_iteration();
-    assert!(matches!(core.incoming[1..], [PeerEvent::Down { peer: 1, .. }, PeerEvent::Up { peer: 1, .. }]));
+    assert!(matches!(
+        core.incoming[1..],
+        [
+            PeerEvent::Down { peer: 1, .. },
+            PeerEvent::Up { peer: 1, .. }
+        ]
+    ));
     let expected = sealed(&mut same, &small(8));
     let mut came = vec![0; expected.len()];
     new_far.read_exact(&mut came).unwrap();
-    assert!(came == expected, "messages for the old link are not sent on the new one");
+    assert!(
+        came == expected,
+        "messages for the old link are not sent on the new one"
+    );
     core.until(|core| core.peers.conns.len() == 1);
 }
 
 fn a_disconnected_peer_says_nothing_more(host: IoBackend) {
     let (mut core, mut far, mut keys) = lone(host);
-    far.write_all(&[sealed(&mut keys, &small(1)), sealed(&mut keys, &small(2))].concat()).unwrap();
+    far.write_all(&[sealed(&mut keys, &small(1)), sealed(&mut keys, &small(2))].concat())
+        .unwrap();
     core.handle_some();
-    assert!(matches!(core.peers.next_news(), Some(PeerEvent::Message { peer: 1, .. })));
+    assert!(matches!(
+        core.peers.next_news(),
+        Some(PeerEvent::Message { peer: 1, .. })
+    ));
     core.peers.disconnect(1, "malformed message");
     core.peers.send(1, small(3));
-    assert!(matches!(core.peers.next_news(), Some(PeerEvent::Down { peer: 1, .. })));
+    assert!(matches!(
+        core.peers.next_news(),
+        Some(PeerEvent::Down { peer: 1, .. })
+    ));
     assert!(core.peers.next_news().is_none());
     core.until(|core| core.peers.conns.is_empty());
 }
@@ -359,7 +519,10 @@ fn a_peer_that_takes_nothing_loses_its_link(host: IoBackend) {
     assert!(core.down().is_none());
     core.peers.send(1, message.clone());
     core.run_iteration();
-    assert!(core.down().is_some_and(|why| why.contains("send queue is full")));
+    assert!(
+        core.down()
+            .is_some_and(|why| why.contains("send queue is full"))
+    );
     core.until(|core| core.peers.conns.is_empty());
     assert_eq!(Arc::strong_count(message.batch.as_ref().unwrap()), 1);
 }

@@ -1,14 +1,17 @@
-//! Establishes peer links on ordinary threads: one listens, and one dials each peer. The server with the higher id makes the connection.
-//! The other one dials too and is refused, which prompts an immediate dial in return, so a server that starts is linked without delay.
-//! If that dial fails, for example because the server has moved, its next connection is accepted.
-//! An authenticated [`PeerLink`] is handed to the pipeline's core, which does all further I/O. Host names are resolved on every attempt.
+//! Establishes peer links on ordinary threads: one listens, and one dials each peer. The server
+//! with the higher id makes the connection. The other one dials too and is refused, which prompts
+//! an immediate dial in return, so a server that starts is linked without delay. If that dial
+//! fails, for example because the server has moved, its next connection is accepted. An
+//! authenticated [`PeerLink`] is handed to the pipeline's core, which does all further I/O. Host
+//! names are resolved on every attempt.
 //!
 //! ```text
 //! listen ── accept ── handshake, one short-lived thread each ──┐
 //! dial, one per peer ── resolve, connect, handshake ───────────┴──> established(PeerLink)
 //!   ^── the link is lost, after 10 to 250 ms ──┘
 //! ```
-//! Without a peer secret or certificates, only loopback addresses are dialled or accepted, regardless of the configuration.
+//! Without a peer secret or certificates, only loopback addresses are dialled or accepted,
+//! regardless of the configuration.
 
 mod admission;
 mod conflicts;
@@ -38,7 +41,8 @@ use std::sync::{Arc, Mutex, MutexGuard, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Deadline for the TLS and peer handshakes together. It doubles whenever this server's own attempt is late, until a link comes up.
+/// Deadline for the TLS and peer handshakes together. It doubles whenever this server's own attempt
+/// is late, until a link comes up.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 const HANDSHAKE_TIMEOUT_MAX: Duration = Duration::from_secs(16);
 
@@ -69,7 +73,8 @@ pub struct PeerConnectorConfig {
     pub credentials: Arc<SharedPeerCredentials>,
     /// `reconfigEnabled`: servers outside the membership may join, subject to admission.
     pub takes_new: bool,
-    /// A link that receives nothing for this long is closed, unless the replication layer allows more.
+    /// A link that receives nothing for this long is closed, unless the replication layer allows
+    /// more.
     pub silence_ms: u64,
 }
 
@@ -115,7 +120,8 @@ impl SharedClusterState {
     }
 }
 
-/// A refused peer dials several times per second, so it has stopped if its last refusal is older than this.
+/// A refused peer dials several times per second, so it has stopped if its last refusal is older
+/// than this.
 const REFUSAL_KEPT: Duration = Duration::from_secs(3);
 
 /// State shared by the listener, dialler and handshake threads.
@@ -144,7 +150,11 @@ struct ConnectorState {
 
 impl ConnectorState {
     fn introduction(&self) -> PeerHello {
-        let DurableClusterState { cluster, has_history, version } = self.identity.get();
+        let DurableClusterState {
+            cluster,
+            has_history,
+            version,
+        } = self.identity.get();
         PeerHello {
             server: self.server,
             cluster,
@@ -181,7 +191,8 @@ impl ConnectorState {
     }
 
     fn set_handshake_timeout(&self, timeout: Duration) {
-        *self.handshake_timeout.lock().expect("lock is not poisoned") = timeout.min(HANDSHAKE_TIMEOUT_MAX);
+        *self.handshake_timeout.lock().expect("lock is not poisoned") =
+            timeout.min(HANDSHAKE_TIMEOUT_MAX);
     }
 
     /// Returns true if connections with `address` are allowed.
@@ -190,20 +201,39 @@ impl ConnectorState {
     }
 
     /// Logs a failure, unless the same kind was logged recently.
-    fn log_failure(&self, about: LinkFailureSource, kind: LinkFailureKind, peer: Option<u16>, address: Option<&str>, error: &str) {
-        let due = self.throttle.lock().expect("lock is not poisoned").is_due(about, kind, Instant::now());
+    fn log_failure(
+        &self,
+        about: LinkFailureSource,
+        kind: LinkFailureKind,
+        peer: Option<u16>,
+        address: Option<&str>,
+        error: &str,
+    ) {
+        let due =
+            self.throttle
+                .lock()
+                .expect("lock is not poisoned")
+                .is_due(about, kind, Instant::now());
         if due {
             tracing::warn!(peer, address = address.map(tracing::field::display), %error, "cannot establish peer link");
         }
     }
 
     fn reset_failure_throttle(&self, about: LinkFailureSource) {
-        self.throttle.lock().expect("lock is not poisoned").forget(about);
+        self.throttle
+            .lock()
+            .expect("lock is not poisoned")
+            .forget(about);
     }
 
     /// Notifies the dialler thread of `peer`, if there is one.
     fn notify_dialler(&self, peer: u16, word: DiallerEvent) {
-        if let Some((_, dialler)) = self.diallers.lock().expect("lock is not poisoned").get(&peer) {
+        if let Some((_, dialler)) = self
+            .diallers
+            .lock()
+            .expect("lock is not poisoned")
+            .get(&peer)
+        {
             // The thread has exited if the connector is stopping.
             let _ = dialler.send(word);
         }
@@ -214,7 +244,12 @@ impl ConnectorState {
     }
 
     /// Passes an established link to the `established` callback.
-    fn hand_over(&self, stream: TcpStream, established: falconer_core::peer::HandshakeOutcome, tls: Option<PeerTlsSession>) {
+    fn hand_over(
+        &self,
+        stream: TcpStream,
+        established: falconer_core::peer::HandshakeOutcome,
+        tls: Option<PeerTlsSession>,
+    ) {
         let peer = established.peer;
         self.reset_failure_throttle(LinkFailureSource::Server(peer.server));
         self.unreachable().remove(&peer.server);
@@ -224,8 +259,11 @@ impl ConnectorState {
         if self.is_stopped() {
             return;
         }
-        // Clear the handshake's timeouts. This fails only on a broken socket, which the link's owner will notice.
-        let _ = stream.set_read_timeout(None).and(stream.set_write_timeout(None));
+        // Clear the handshake's timeouts. This fails only on a broken socket, which the link's
+        // owner will notice.
+        let _ = stream
+            .set_read_timeout(None)
+            .and(stream.set_write_timeout(None));
         (self.established)(PeerLink {
             peer: peer.server,
             socket: stream.into(),
@@ -246,14 +284,17 @@ pub struct PeerConnector {
 }
 
 impl PeerConnector {
-    /// Starts listening and dialling. `established` may be called on any thread. A new link replaces an existing one with the same
-    /// process, which has abandoned it.
+    /// Starts listening and dialling. `established` may be called on any thread. A new link
+    /// replaces an existing one with the same process, which has abandoned it.
     pub fn start(
         config: PeerConnectorConfig,
         identity: Arc<SharedClusterState>,
         established: impl Fn(PeerLink) + Send + Sync + 'static,
     ) -> Result<PeerConnector, PeerConnectorError> {
-        let exposed = config.listen.iter().find(|address| !address.ip().to_canonical().is_loopback());
+        let exposed = config
+            .listen
+            .iter()
+            .find(|address| !address.ip().to_canonical().is_loopback());
         if let Some(exposed) = exposed.filter(|_| !config.credentials.get().authenticate()) {
             return Err(PeerConnectorError::NoSecret(*exposed));
         }
@@ -266,11 +307,21 @@ impl PeerConnector {
             listener.listen(listen::BACKLOG)?;
             Ok(Arc::new(listener))
         };
-        let listeners = config.listen.iter().map(listener).collect::<Result<Vec<_>, _>>().map_err(refused)?;
+        let listeners = config
+            .listen
+            .iter()
+            .map(listener)
+            .collect::<Result<Vec<_>, _>>()
+            .map_err(refused)?;
         let shared = Arc::new(ConnectorState {
             server: config.server,
             incarnation: config.incarnation,
-            roster: Mutex::new(Roster::new(config.server, config.peers, !config.takes_new, identity.get().has_history)),
+            roster: Mutex::new(Roster::new(
+                config.server,
+                config.peers,
+                !config.takes_new,
+                identity.get().has_history,
+            )),
             peers: Mutex::default(),
             unreachable: Mutex::default(),
             conflicts: Mutex::default(),
@@ -285,16 +336,25 @@ impl PeerConnector {
             diallers: Mutex::default(),
             stopped: AtomicBool::new(false),
         });
-        let mut links = PeerConnector { shared: shared.clone(), listeners, listening: Vec::new() };
+        let mut links = PeerConnector {
+            shared: shared.clone(),
+            listeners,
+            listening: Vec::new(),
+        };
         for listener in &links.listeners {
-            links.listening.push(listen::spawn(shared.clone(), listener.clone()).map_err(PeerConnectorError::Thread)?);
+            links.listening.push(
+                listen::spawn(shared.clone(), listener.clone())
+                    .map_err(PeerConnectorError::Thread)?,
+            );
         }
-        links.apply_roster(|_| false).map_err(PeerConnectorError::Thread)?;
+        links
+            .apply_roster(|_| false)
+            .map_err(PeerConnectorError::Thread)?;
         Ok(links)
     }
 
-    /// Sets the peers of the committed membership. Removed peers are no longer dialled, but keep their open links. `has_link` reports
-    /// whether a peer is currently connected.
+    /// Sets the peers of the committed membership. Removed peers are no longer dialled, but keep
+    /// their open links. `has_link` reports whether a peer is currently connected.
     pub fn keep(&self, peers: Vec<PeerAddress>, has_link: impl Fn(u16) -> bool) -> io::Result<()> {
         self.shared.roster().set_members(peers);
         self.apply_roster(has_link)
@@ -302,12 +362,22 @@ impl PeerConnector {
 
     /// Sets the peers of an edited configuration file. The next update of the roster dials them.
     pub(crate) fn set_server_list(&self, list: &falconer_wire::members::Members) {
-        let peers = list.servers().iter().filter(|server| server.id != self.shared.server);
-        self.shared.roster().set_configured(peers.map(PeerAddress::from).collect());
+        let peers = list
+            .servers()
+            .iter()
+            .filter(|server| server.id != self.shared.server);
+        self.shared
+            .roster()
+            .set_configured(peers.map(PeerAddress::from).collect());
     }
 
-    /// Passes the replication state to the roster. Returns true if the certificates of open links must be verified again.
-    pub(crate) fn update_roster(&self, view: &ReplicationView<'_>, has_link: impl Fn(u16) -> bool) -> bool {
+    /// Passes the replication state to the roster. Returns true if the certificates of open links
+    /// must be verified again.
+    pub(crate) fn update_roster(
+        &self,
+        view: &ReplicationView<'_>,
+        has_link: impl Fn(u16) -> bool,
+    ) -> bool {
         let (changed, verification_due) = {
             let mut roster = self.shared.roster();
             (roster.update(view), roster.take_verification_due())
@@ -320,12 +390,17 @@ impl PeerConnector {
 
     /// Returns the admission state of a new link.
     pub(crate) fn initial_admission(&self) -> LinkAdmission {
-        if self.shared.credentials.get().are_certificates_only() { LinkAdmission::Provisional } else { LinkAdmission::Confirmed }
+        if self.shared.credentials.get().are_certificates_only() {
+            LinkAdmission::Provisional
+        } else {
+            LinkAdmission::Confirmed
+        }
     }
 
     /// Returns true if `peer` is in the roster and presented a certificate for its address.
     pub(crate) fn is_listed(&self, peer: u16, channel: Option<&PeerTlsSession>) -> bool {
-        self.shared.peers().iter().any(|known| known.server == peer) && channel.is_some_and(|channel| self.reverify(peer, channel).is_ok())
+        self.shared.peers().iter().any(|known| known.server == peer)
+            && channel.is_some_and(|channel| self.reverify(peer, channel).is_ok())
     }
 
     /// Derives the peers from the roster, and starts and stops diallers to match.
@@ -334,10 +409,13 @@ impl PeerConnector {
         *self.shared.peers.lock().expect("lock is not poisoned") = Arc::new(peers.clone());
         let mut diallers = self.shared.diallers.lock().expect("lock is not poisoned");
         diallers.retain(|_, (address, _)| peers.contains(address));
-        self.shared.refusals().retain(|peer, _| diallers.contains_key(peer));
+        self.shared
+            .refusals()
+            .retain(|peer, _| diallers.contains_key(peer));
         for peer in peers {
             if let Entry::Vacant(vacant) = diallers.entry(peer.server) {
-                let dialler = dial::spawn(self.shared.clone(), peer.clone(), has_link(peer.server))?;
+                let dialler =
+                    dial::spawn(self.shared.clone(), peer.clone(), has_link(peer.server))?;
                 vacant.insert((peer, dialler));
             }
         }
@@ -353,24 +431,33 @@ impl PeerConnector {
         self.shared.silence.as_millis() as u64
     }
 
-    /// Returns true if the credentials differ from `verified_with`, and sets `verified_with` to the current ones.
+    /// Returns true if the credentials differ from `verified_with`, and sets `verified_with` to the
+    /// current ones.
     pub fn have_changed(&self, verified_with: &mut Option<Arc<PeerCredentials>>) -> bool {
         let now = self.shared.credentials.get();
         let before = verified_with.replace(now.clone());
         before.is_some_and(|before| !Arc::ptr_eq(&before, &now))
     }
 
-    /// Verifies the certificate of an open link against the current trust store and the address of `peer`.
+    /// Verifies the certificate of an open link against the current trust store and the address of
+    /// `peer`.
     pub fn reverify(&self, peer: u16, channel: &PeerTlsSession) -> Result<(), BadCertificate> {
         let peers = self.shared.peers();
         let named = peers.iter().filter(|known| known.server == peer);
-        let Some(within) = self.shared.credentials.get().within(channel, named) else { return Ok(()) };
+        let Some(within) = self.shared.credentials.get().within(channel, named) else {
+            return Ok(());
+        };
         // An unlisted server has no address to compare with.
         let is_new = peers.iter().all(|known| known.server != peer);
-        if within.vouched?.contains(&peer) || is_new { Ok(()) } else { Err(BadCertificate::Name) }
+        if within.vouched?.contains(&peer) || is_new {
+            Ok(())
+        } else {
+            Err(BadCertificate::Name)
+        }
     }
 
-    /// Returns false if a new link with process `run` must be dropped. Otherwise it is in use from now on, and `peer` is not dialled.
+    /// Returns false if a new link with process `run` must be dropped. Otherwise it is in use from
+    /// now on, and `peer` is not dialled.
     pub(crate) fn take_link(&self, peer: u16, run: u128) -> bool {
         let mut conflicts = self.shared.conflicts();
         if conflicts.holders.verdict(peer, run).is_some() {
@@ -382,8 +469,9 @@ impl PeerConnector {
         true
     }
 
-    /// Passes on when each open link last received bytes. Returns the peers that have a duplicate, each with the duplicate's address, or
-    /// `None` if this process is the duplicate and must close its links.
+    /// Passes on when each open link last received bytes. Returns the peers that have a duplicate,
+    /// each with the duplicate's address, or `None` if this process is the duplicate and must close
+    /// its links.
     pub(crate) fn review_ids(
         &self,
         is_serving: bool,
@@ -427,8 +515,14 @@ impl Drop for PeerConnector {
     /// Waits for the listeners only. Each dialler exits by itself after its current attempt.
     fn drop(&mut self) {
         self.shared.stopped.store(true, Ordering::Release);
-        self.shared.diallers.lock().expect("lock is not poisoned").clear();
-        self.listeners.iter().for_each(|listener| listener.interrupt());
+        self.shared
+            .diallers
+            .lock()
+            .expect("lock is not poisoned")
+            .clear();
+        self.listeners
+            .iter()
+            .for_each(|listener| listener.interrupt());
         for listening in self.listening.drain(..) {
             // The thread returns no result.
             let _ = listening.join();

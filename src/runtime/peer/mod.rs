@@ -1,4 +1,5 @@
-//! Connections to other servers. Threads establish them (`links`), and the pipeline's event loop then drives them (`driver`).
+//! Connections to other servers. Threads establish them (`links`), and the pipeline's event loop
+//! then drives them (`driver`).
 
 pub mod driver;
 pub mod links;

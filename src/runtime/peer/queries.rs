@@ -1,12 +1,14 @@
-//! Four-letter commands between servers, sent over the peer links. `status` and the console use them to cover the whole ensemble without
-//! knowing or reaching the other servers' client ports.
+//! Four-letter commands between servers, sent over the peer links. `status` and the console use
+//! them to cover the whole ensemble without knowing or reaching the other servers' client ports.
 //!
 //! ```text
 //! length u32 | kind u8 | id u64 | the command and its argument, or the response
 //! ```
-//! Queries never reach the replication state machine. They are sent only to peers that advertise `version::LINK_EXTENSIONS`.
+//! Queries never reach the replication state machine. They are sent only to peers that advertise
+//! `version::LINK_EXTENSIONS`.
 //!
-//! The request `dupl` gets no response. It tells the receiver the address of a second process with its id. Older releases drop it.
+//! The request `dupl` gets no response. It tells the receiver the address of a second process with
+//! its id. Older releases drop it.
 
 use falconer_core::zab::message::EncodedPeerMessage;
 use falconer_wire::limits::PEER_FRAME_BYTES_MAX;
@@ -69,7 +71,12 @@ pub(crate) struct LinkQueries {
 
 impl LinkQueries {
     pub(crate) fn new(peer: u16, version: u16) -> LinkQueries {
-        LinkQueries { peer, is_supported: version >= falconer_wire::version::LINK_EXTENSIONS, sent: VecDeque::new(), received: 0 }
+        LinkQueries {
+            peer,
+            is_supported: version >= falconer_wire::version::LINK_EXTENSIONS,
+            sent: VecDeque::new(),
+            received: 0,
+        }
     }
 
     /// Whether a frame, without its length prefix, belongs to a query.
@@ -77,10 +84,22 @@ impl LinkQueries {
         matches!(fields.first(), Some(&(REQUEST | RESPONSE)))
     }
 
-    /// Returns the request to send. `id` must not have been used with this peer before, on any link.
-    pub(crate) fn ask(&mut self, id: u64, command: &[u8], to: &ResponseSender) -> Option<EncodedPeerMessage> {
-        let until_answered = if self.is_supported { PeerResponse::Failed("timed out".into()) } else { PeerResponse::Unsupported };
-        to.send((self.peer, until_answered)).ok().filter(|()| self.is_supported)?;
+    /// Returns the request to send. `id` must not have been used with this peer before, on any
+    /// link.
+    pub(crate) fn ask(
+        &mut self,
+        id: u64,
+        command: &[u8],
+        to: &ResponseSender,
+    ) -> Option<EncodedPeerMessage> {
+        let until_answered = if self.is_supported {
+            PeerResponse::Failed("timed out".into())
+        } else {
+            PeerResponse::Unsupported
+        };
+        to.send((self.peer, until_answered))
+            .ok()
+            .filter(|()| self.is_supported)?;
         if self.sent.len() == IN_FLIGHT_MAX {
             self.sent.pop_front();
         }
@@ -94,13 +113,19 @@ impl LinkQueries {
             IpAddr::V4(address) => address.to_ipv6_mapped(),
             IpAddr::V6(address) => address,
         };
-        self.is_supported.then(|| encode(REQUEST, 0, &[&DUPLICATE[..], &address.octets()].concat()))
+        self.is_supported
+            .then(|| encode(REQUEST, 0, &[&DUPLICATE[..], &address.octets()].concat()))
     }
 
     /// Returns the address in a frame from [`LinkQueries::duplicate_notice`].
     pub(crate) fn duplicate_in(fields: &[u8]) -> Option<IpAddr> {
-        let ([REQUEST, ..], body) = fields.split_first_chunk::<HEADER_BYTES>()? else { return None };
-        Some(Ipv6Addr::from(<[u8; 16]>::try_from(body.strip_prefix(DUPLICATE)?).ok()?).to_canonical())
+        let ([REQUEST, ..], body) = fields.split_first_chunk::<HEADER_BYTES>()? else {
+            return None;
+        };
+        Some(
+            Ipv6Addr::from(<[u8; 16]>::try_from(body.strip_prefix(DUPLICATE)?).ok()?)
+                .to_canonical(),
+        )
     }
 
     /// Returns the response to send for an [`IncomingQuery`].
@@ -109,32 +134,52 @@ impl LinkQueries {
         Some(encode(
             RESPONSE,
             id,
-            if HEADER_BYTES + text.len() <= PEER_FRAME_BYTES_MAX { text } else { "the response is too large" }.as_bytes(),
+            if HEADER_BYTES + text.len() <= PEER_FRAME_BYTES_MAX {
+                text
+            } else {
+                "the response is too large"
+            }
+            .as_bytes(),
         ))
     }
 
-    /// Handles a frame for which [`LinkQueries::is_query`] is true. Malformed and excess frames are dropped, and their queries time out.
+    /// Handles a frame for which [`LinkQueries::is_query`] is true. Malformed and excess frames are
+    /// dropped, and their queries time out.
     pub(crate) fn on_frame(&mut self, fields: &[u8]) -> Option<IncomingQuery> {
         let (&[kind, id @ ..], body) = fields.split_first_chunk::<HEADER_BYTES>()?;
         let id = u64::from_le_bytes(id);
         if kind == RESPONSE {
-            let (_, to) = self.sent.remove(self.sent.iter().position(|(sent, _)| *sent == id)?)?;
+            let (_, to) = self
+                .sent
+                .remove(self.sent.iter().position(|(sent, _)| *sent == id)?)?;
             // The requester may have timed out.
-            let _ = to.send((self.peer, PeerResponse::Value(String::from_utf8_lossy(body).into_owned())));
+            let _ = to.send((
+                self.peer,
+                PeerResponse::Value(String::from_utf8_lossy(body).into_owned()),
+            ));
             return None;
         }
         let (&word, argument) = body.split_first_chunk()?;
-        let is_valid = crate::admin::fourletter::argument_bytes(word, argument) == Some(argument.len());
+        let is_valid =
+            crate::admin::fourletter::argument_bytes(word, argument) == Some(argument.len());
         (is_valid && self.received < IN_FLIGHT_MAX).then(|| {
             self.received += 1;
-            IncomingQuery { peer: self.peer, id, word, argument: argument.into() }
+            IncomingQuery {
+                peer: self.peer,
+                id,
+                word,
+                argument: argument.into(),
+            }
         })
     }
 }
 
 fn encode(kind: u8, id: u64, body: &[u8]) -> EncodedPeerMessage {
     let length = ((HEADER_BYTES + body.len()) as u32).to_le_bytes();
-    EncodedPeerMessage { head: Arc::new([&length[..], &[kind], &id.to_le_bytes(), body].concat()), batch: None }
+    EncodedPeerMessage {
+        head: Arc::new([&length[..], &[kind], &id.to_le_bytes(), body].concat()),
+        batch: None,
+    }
 }
 
 #[cfg(test)]
@@ -144,15 +189,25 @@ mod tests {
 
     #[test]
     fn a_query_times_out_until_its_response_arrives() {
-        let (mut at_one, mut at_two) = (LinkQueries::new(2, LINK_EXTENSIONS), LinkQueries::new(1, LINK_EXTENSIONS));
+        let (mut at_one, mut at_two) = (
+            LinkQueries::new(2, LINK_EXTENSIONS),
+            LinkQueries::new(1, LINK_EXTENSIONS),
+        );
         let (to, responses) = mpsc::channel();
         let request = at_one.ask(7, b"stts", &to).unwrap();
         assert!(LinkQueries::new(3, NEWEST).ask(8, b"stts", &to).is_none());
         let query = at_two.on_frame(&request.head[4..]).unwrap();
         assert_eq!((query.peer, &query.word), (1, b"stts"));
-        assert!(at_one.on_frame(&at_two.respond(query.id, "{}").unwrap().head[4..]).is_none());
-        let expected =
-            [(2, PeerResponse::Failed("timed out".into())), (3, PeerResponse::Unsupported), (2, PeerResponse::Value("{}".into()))];
+        assert!(
+            at_one
+                .on_frame(&at_two.respond(query.id, "{}").unwrap().head[4..])
+                .is_none()
+        );
+        let expected = [
+            (2, PeerResponse::Failed("timed out".into())),
+            (3, PeerResponse::Unsupported),
+            (2, PeerResponse::Value("{}".into())),
+        ];
         assert_eq!(responses.try_iter().collect::<Vec<_>>(), expected);
     }
 
@@ -160,8 +215,16 @@ mod tests {
     fn malformed_and_excess_requests_are_dropped() {
         let mut link = LinkQueries::new(2, LINK_EXTENSIONS);
         for bad in [&b""[..], b"nope", b"sttsx", b"wnod\0"] {
-            assert!(link.on_frame(&encode(REQUEST, 1, bad).head[4..]).is_none(), "{bad:?}");
+            assert!(
+                link.on_frame(&encode(REQUEST, 1, bad).head[4..]).is_none(),
+                "{bad:?}"
+            );
         }
-        assert_eq!((0..1000).filter_map(|id| link.on_frame(&encode(REQUEST, id, b"stts").head[4..])).count(), IN_FLIGHT_MAX);
+        assert_eq!(
+            (0..1000)
+                .filter_map(|id| link.on_frame(&encode(REQUEST, id, b"stts").head[4..]))
+                .count(),
+            IN_FLIGHT_MAX
+        );
     }
 }

@@ -1,12 +1,15 @@
 //! The epoll backend of the ring.
 //!
-//! A socket is registered edge-triggered at its first operation. Each operation is attempted when requested and again on readiness.
-//! Completions queue until they are reaped, and the ring does not sleep while any are queued. A thread performs the log writes. The kernel
-//! accesses buffers only during a call. Callers must not close a descriptor that has an operation in flight.
+//! A socket is registered edge-triggered at its first operation. Each operation is attempted when
+//! requested and again on readiness. Completions queue until they are reaped, and the ring does not
+//! sleep while any are queued. A thread performs the log writes. The kernel accesses buffers only
+//! during a call. Callers must not close a descriptor that has an operation in flight.
 
 mod writer;
 
-use super::{EVENTS_MAX, IoEvent, ReceivedBuffer, SendBuffer, SocketToken, WriteCompletion, WriteTarget};
+use super::{
+    EVENTS_MAX, IoEvent, ReceivedBuffer, SendBuffer, SocketToken, WriteCompletion, WriteTarget,
+};
 use crate::os::sys::Waker;
 use falconer_core::log::LogWriteBuffer;
 use falconer_core::peer::ReceiveBuffers;
@@ -32,7 +35,8 @@ const ACCEPTS_MAX: usize = 64;
 
 /// Borrows a caller's descriptor.
 fn borrow<'a>(fd: RawFd) -> BorrowedFd<'a> {
-    // SAFETY: callers keep a descriptor open until its last operation has completed, and it is not used after that.
+    // SAFETY: callers keep a descriptor open until its last operation has completed, and it is not
+    // used after that.
     unsafe { BorrowedFd::borrow_raw(fd) }
 }
 
@@ -59,12 +63,22 @@ impl EpollSend {
     fn send_more(&mut self, socket: RawFd) -> Result<bool, Errno> {
         let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
         self.sent += match &self.output {
-            EpollSendData::Buffer(buffer) => rustix::net::send(borrow(socket), &buffer[self.sent..], flags)?,
+            EpollSendData::Buffer(buffer) => {
+                rustix::net::send(borrow(socket), &buffer[self.sent..], flags)?
+            }
             EpollSendData::Pieces(pieces) => {
-                let mut rest: Vec<IoSlice<'_>> = pieces.iter().map(|piece| IoSlice::new(piece.bytes())).collect();
+                let mut rest: Vec<IoSlice<'_>> = pieces
+                    .iter()
+                    .map(|piece| IoSlice::new(piece.bytes()))
+                    .collect();
                 let mut rest = &mut rest[..];
                 IoSlice::advance_slices(&mut rest, self.sent);
-                rustix::net::sendmsg(borrow(socket), rest, &mut SendAncillaryBuffer::default(), flags)?
+                rustix::net::sendmsg(
+                    borrow(socket),
+                    rest,
+                    &mut SendAncillaryBuffer::default(),
+                    flags,
+                )?
             }
         };
         Ok(self.sent == self.bytes)
@@ -72,7 +86,11 @@ impl EpollSend {
 
     fn ended(self, token: SocketToken, errno: i32) -> IoEvent {
         match self.output {
-            EpollSendData::Buffer(buffer) => IoEvent::Sent { token, errno, buffer },
+            EpollSendData::Buffer(buffer) => IoEvent::Sent {
+                token,
+                errno,
+                buffer,
+            },
             EpollSendData::Pieces(_) => IoEvent::LinkSent { token, errno },
         }
     }
@@ -97,15 +115,18 @@ struct EpollSocket {
 pub struct Epoll {
     epoll: OwnedFd,
     waker: Arc<Waker>,
-    /// Client sockets and peer link sockets, by slot. A closed socket's entry stays until the slot is reused.
+    /// Client sockets and peer link sockets, by slot. A closed socket's entry stays until the slot
+    /// is reused.
     sockets: [Vec<EpollSocket>; 2],
-    /// Read queue: sockets that have a pending receive and may be readable. Each appears at most once.
+    /// Read queue: sockets that have a pending receive and may be readable. Each appears at most
+    /// once.
     read_queue: VecDeque<u64>,
     ended: VecDeque<IoEvent>,
     /// True if the last `enter` skipped `epoll_wait` because work was pending.
     skipped: bool,
     ready_events: Vec<epoll::Event>,
-    /// The receive buffers, contiguous. `free` lists the unused ones, which are reused in LIFO order.
+    /// The receive buffers, contiguous. `free` lists the unused ones, which are reused in LIFO
+    /// order.
     memory: AlignedBuf,
     buffer_bytes: usize,
     free: Vec<u16>,
@@ -116,7 +137,12 @@ impl Epoll {
     pub fn new(waker: Arc<Waker>, buffers: u16, buffer_bytes: u32) -> io::Result<Epoll> {
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
         // Every write to the eventfd triggers an edge, even if the previous one was not read.
-        epoll::add(&epoll, borrow(waker.fd()), epoll::EventData::new_u64(WAKER << 60), epoll::EventFlags::IN | epoll::EventFlags::ET)?;
+        epoll::add(
+            &epoll,
+            borrow(waker.fd()),
+            epoll::EventData::new_u64(WAKER << 60),
+            epoll::EventFlags::IN | epoll::EventFlags::ET,
+        )?;
         Ok(Epoll {
             epoll,
             writer: LogWriterThread::new(waker.clone()),
@@ -145,12 +171,17 @@ impl Epoll {
 
     pub fn accept(&mut self, listener: RawFd) {
         let fd = borrow(listener);
-        // Several cores accept on this listener. One is woken, but another may take the connection first.
+        // Several cores accept on this listener. One is woken, but another may take the connection
+        // first.
         let flags = epoll::EventFlags::IN | epoll::EventFlags::EXCLUSIVE;
         let data = epoll::EventData::new_u64(LISTENER << 60 | listener as u64);
-        let armed = rustix::io::ioctl_fionbio(fd, true).and_then(|()| epoll::add(&self.epoll, fd, data, flags));
+        let armed = rustix::io::ioctl_fionbio(fd, true)
+            .and_then(|()| epoll::add(&self.epoll, fd, data, flags));
         if let Err(errno) = armed {
-            self.ended.push_back(IoEvent::AcceptEnded { listener, errno: errno.raw_os_error() });
+            self.ended.push_back(IoEvent::AcceptEnded {
+                listener,
+                errno: errno.raw_os_error(),
+            });
         }
     }
 
@@ -161,14 +192,19 @@ impl Epoll {
     fn end_accept(&mut self, listener: RawFd, errno: i32) {
         // This fails only if accepting has already ended, which was reported then.
         if epoll::delete(&self.epoll, borrow(listener)).is_ok() {
-            self.ended.push_back(IoEvent::AcceptEnded { listener, errno });
+            self.ended
+                .push_back(IoEvent::AcceptEnded { listener, errno });
         }
     }
 
     fn accept_some(&mut self, listener: RawFd) {
         for _ in 0..ACCEPTS_MAX {
             match rustix::net::accept_with(borrow(listener), SocketFlags::CLOEXEC) {
-                Ok(socket) => self.ended.push_back(IoEvent::Accepted { listener, socket, more: true }),
+                Ok(socket) => self.ended.push_back(IoEvent::Accepted {
+                    listener,
+                    socket,
+                    more: true,
+                }),
                 Err(Errno::AGAIN) => return,
                 Err(Errno::INTR) => {}
                 Err(errno) => return self.end_accept(listener, errno.raw_os_error()),
@@ -179,11 +215,28 @@ impl Epoll {
     // ---- sockets
 
     /// Returns the socket of an operation, registering it with epoll on first use.
-    fn watch(&mut self, kind: u64, fd: RawFd, token: SocketToken) -> Result<&mut EpollSocket, Errno> {
-        let (sockets, slot, token) = (&mut self.sockets[kind as usize], token.slot as usize, SocketToken::of(token.data(kind)));
+    fn watch(
+        &mut self,
+        kind: u64,
+        fd: RawFd,
+        token: SocketToken,
+    ) -> Result<&mut EpollSocket, Errno> {
+        let (sockets, slot, token) = (
+            &mut self.sockets[kind as usize],
+            token.slot as usize,
+            SocketToken::of(token.data(kind)),
+        );
         if sockets.get(slot).is_none_or(|socket| socket.token != token) {
-            let flags = epoll::EventFlags::IN | epoll::EventFlags::OUT | epoll::EventFlags::RDHUP | epoll::EventFlags::ET;
-            epoll::add(&self.epoll, borrow(fd), epoll::EventData::new_u64(token.data(kind)), flags)?;
+            let flags = epoll::EventFlags::IN
+                | epoll::EventFlags::OUT
+                | epoll::EventFlags::RDHUP
+                | epoll::EventFlags::ET;
+            epoll::add(
+                &self.epoll,
+                borrow(fd),
+                epoll::EventData::new_u64(token.data(kind)),
+                flags,
+            )?;
             let new = |fd, token| EpollSocket {
                 fd,
                 token,
@@ -196,7 +249,13 @@ impl Epoll {
             };
             // Slots are allocated lowest first, but their first operations may come in any order.
             while sockets.len() <= slot {
-                sockets.push(new(-1, SocketToken { slot: u32::MAX, generation: 0 }));
+                sockets.push(new(
+                    -1,
+                    SocketToken {
+                        slot: u32::MAX,
+                        generation: 0,
+                    },
+                ));
             }
             sockets[slot] = new(fd, token);
         }
@@ -211,41 +270,78 @@ impl Epoll {
         self.start_receiving(LINK, socket, token, EpollReceive::Room(Box::new(room)));
     }
 
-    fn start_receiving(&mut self, kind: u64, fd: RawFd, token: SocketToken, receiving: EpollReceive) {
+    fn start_receiving(
+        &mut self,
+        kind: u64,
+        fd: RawFd,
+        token: SocketToken,
+        receiving: EpollReceive,
+    ) {
         match self.watch(kind, fd, token) {
             Ok(socket) => {
-                assert!(socket.receiving.is_none(), "one receive at a time per socket");
+                assert!(
+                    socket.receiving.is_none(),
+                    "one receive at a time per socket"
+                );
                 socket.receiving = Some(receiving);
                 self.enqueue_read(token.data(kind));
             }
-            Err(errno) => self.ended.push_back(receiving.ended(token, 0, errno.raw_os_error())),
+            Err(errno) => self
+                .ended
+                .push_back(receiving.ended(token, 0, errno.raw_os_error())),
         }
     }
 
     pub fn cancel_receive(&mut self, token: SocketToken) {
         let token = SocketToken::of(token.data(CLIENT));
-        let socket = self.sockets[CLIENT as usize].get_mut(token.slot as usize).filter(|socket| socket.token == token);
+        let socket = self.sockets[CLIENT as usize]
+            .get_mut(token.slot as usize)
+            .filter(|socket| socket.token == token);
         if socket.is_some_and(|socket| socket.receiving.take().is_some()) {
-            self.ended.push_back(IoEvent::ReceiveEnded { token, errno: libc::ECANCELED });
+            self.ended.push_back(IoEvent::ReceiveEnded {
+                token,
+                errno: libc::ECANCELED,
+            });
         }
     }
 
     /// Adds the socket to the read queue if it has a pending receive and may be readable.
     fn enqueue_read(&mut self, data: u64) {
         let socket = &mut self.sockets[(data >> 60) as usize][data as u32 as usize];
-        if socket.readable && socket.receiving.is_some() && !std::mem::replace(&mut socket.in_read_queue, true) {
+        if socket.readable
+            && socket.receiving.is_some()
+            && !std::mem::replace(&mut socket.in_read_queue, true)
+        {
             self.read_queue.push_back(data);
         }
     }
 
     pub fn send(&mut self, socket: RawFd, token: SocketToken, buffer: Vec<u8>) {
         let bytes = buffer.len();
-        self.start_sending(CLIENT, socket, token, EpollSend { output: EpollSendData::Buffer(buffer), sent: 0, bytes });
+        self.start_sending(
+            CLIENT,
+            socket,
+            token,
+            EpollSend {
+                output: EpollSendData::Buffer(buffer),
+                sent: 0,
+                bytes,
+            },
+        );
     }
 
     pub fn link_send(&mut self, socket: RawFd, token: SocketToken, pieces: Vec<SendBuffer>) {
         let bytes = pieces.iter().map(|piece| piece.bytes().len()).sum();
-        self.start_sending(LINK, socket, token, EpollSend { output: EpollSendData::Pieces(pieces), sent: 0, bytes });
+        self.start_sending(
+            LINK,
+            socket,
+            token,
+            EpollSend {
+                output: EpollSendData::Pieces(pieces),
+                sent: 0,
+                bytes,
+            },
+        );
     }
 
     fn start_sending(&mut self, kind: u64, fd: RawFd, token: SocketToken, sending: EpollSend) {
@@ -256,7 +352,9 @@ impl Epoll {
                 let ended = socket.continue_send();
                 self.ended.extend(ended);
             }
-            Err(errno) => self.ended.push_back(sending.ended(token, errno.raw_os_error())),
+            Err(errno) => self
+                .ended
+                .push_back(sending.ended(token, errno.raw_os_error())),
         }
     }
 
@@ -286,7 +384,8 @@ impl Epoll {
 
     // ---- waiting and completions
 
-    /// Polls for readiness. While work is pending it does not block, and it skips every other `epoll_wait`.
+    /// Polls for readiness. While work is pending it does not block, and it skips every other
+    /// `epoll_wait`.
     pub fn enter(&mut self, wait: Option<Duration>) -> io::Result<()> {
         let idle = !self.has_completions();
         self.skipped = !idle && !self.skipped;
@@ -294,13 +393,22 @@ impl Epoll {
             return Ok(());
         }
         let wait = wait.filter(|_| idle).unwrap_or_default();
-        let wait = Timespec { tv_sec: wait.as_secs() as i64, tv_nsec: i64::from(wait.subsec_nanos()) };
-        match epoll::wait(&self.epoll, spare_capacity(&mut self.ready_events), Some(&wait)) {
+        let wait = Timespec {
+            tv_sec: wait.as_secs() as i64,
+            tv_nsec: i64::from(wait.subsec_nanos()),
+        };
+        match epoll::wait(
+            &self.epoll,
+            spare_capacity(&mut self.ready_events),
+            Some(&wait),
+        ) {
             Ok(_) | Err(Errno::INTR) => {}
             Err(errno) => return Err(errno.into()),
         }
         let mut ready = std::mem::take(&mut self.ready_events);
-        ready.drain(..).for_each(|event| self.on_readiness(event.data.u64(), event.flags));
+        ready
+            .drain(..)
+            .for_each(|event| self.on_readiness(event.data.u64(), event.flags));
         self.ready_events = ready;
         Ok(())
     }
@@ -321,9 +429,11 @@ impl Epoll {
             // A stale event of a closed connection whose descriptor is still open elsewhere.
             return;
         }
-        socket.hung_up |= flags.intersects(epoll::EventFlags::RDHUP | epoll::EventFlags::HUP | epoll::EventFlags::ERR);
+        socket.hung_up |= flags
+            .intersects(epoll::EventFlags::RDHUP | epoll::EventFlags::HUP | epoll::EventFlags::ERR);
         socket.readable |= socket.hung_up || flags.contains(epoll::EventFlags::IN);
-        socket.writable |= flags.intersects(epoll::EventFlags::OUT | epoll::EventFlags::HUP | epoll::EventFlags::ERR);
+        socket.writable |= flags
+            .intersects(epoll::EventFlags::OUT | epoll::EventFlags::HUP | epoll::EventFlags::ERR);
         let ended = socket.continue_send();
         self.ended.extend(ended);
         self.enqueue_read(data);
@@ -339,7 +449,8 @@ impl Epoll {
             let data = self.read_queue.pop_front().expect("counted");
             let socket = &mut self.sockets[(data >> 60) as usize][data as u32 as usize];
             socket.in_read_queue = false;
-            let memory = &mut self.memory[usize::from(buffer) * self.buffer_bytes..][..self.buffer_bytes];
+            let memory =
+                &mut self.memory[usize::from(buffer) * self.buffer_bytes..][..self.buffer_bytes];
             let event = socket.read(buffer, memory);
             if !matches!(event, Some(IoEvent::Received { .. })) {
                 self.free.push(buffer);
@@ -355,7 +466,12 @@ impl EpollReceive {
     fn ended(self, token: SocketToken, bytes: usize, errno: i32) -> IoEvent {
         match self {
             EpollReceive::Stream => IoEvent::ReceiveEnded { token, errno },
-            EpollReceive::Room(room) => IoEvent::LinkReceived { token, room: *room, bytes, errno },
+            EpollReceive::Room(room) => IoEvent::LinkReceived {
+                token,
+                room: *room,
+                bytes,
+                errno,
+            },
         }
     }
 }
@@ -372,37 +488,61 @@ impl EpollSocket {
             }
             Err(errno) => errno.raw_os_error(),
         };
-        self.sending.take().map(|sending| sending.ended(self.token, errno))
+        self.sending
+            .take()
+            .map(|sending| sending.ended(self.token, errno))
     }
 
-    /// Performs the pending receive, if any: into `memory`, which is ring buffer `buffer`, or into the caller's buffers.
+    /// Performs the pending receive, if any: into `memory`, which is ring buffer `buffer`, or into
+    /// the caller's buffers.
     fn read(&mut self, buffer: u16, memory: &mut [u8]) -> Option<IoEvent> {
         let (result, room) = match self.receiving.as_mut()? {
             EpollReceive::Stream => {
                 let room = memory.len();
-                (retry_on_intr(|| rustix::net::recv(borrow(self.fd), &mut *memory, RecvFlags::DONTWAIT).map(|(bytes, _)| bytes)), room)
+                (
+                    retry_on_intr(|| {
+                        rustix::net::recv(borrow(self.fd), &mut *memory, RecvFlags::DONTWAIT)
+                            .map(|(bytes, _)| bytes)
+                    }),
+                    room,
+                )
             }
             EpollReceive::Room(room) => {
                 let mut parts = room.parts_mut().map(IoSliceMut::new);
                 let bytes = parts.iter().map(|part| part.len()).sum();
                 let mut none = RecvAncillaryBuffer::default();
-                let receive = || rustix::net::recvmsg(borrow(self.fd), &mut parts, &mut none, RecvFlags::DONTWAIT);
+                let receive = || {
+                    rustix::net::recvmsg(
+                        borrow(self.fd),
+                        &mut parts,
+                        &mut none,
+                        RecvFlags::DONTWAIT,
+                    )
+                };
                 (retry_on_intr(receive).map(|message| message.bytes), bytes)
             }
         };
-        // A short read has drained the socket, so wait for the next edge. After a hang-up there is none: read on until end of stream.
+        // A short read has drained the socket, so wait for the next edge. After a hang-up there is
+        // none: read on until end of stream.
         self.readable = self.hung_up || result == Ok(room);
         match (result, &self.receiving) {
             (Err(Errno::AGAIN), _) => {
                 self.readable = false;
                 None
             }
-            (Ok(bytes), Some(EpollReceive::Stream)) if bytes > 0 => {
-                Some(IoEvent::Received { token: self.token, data: ReceivedBuffer { buffer, len: bytes as u32 }, more: true })
-            }
+            (Ok(bytes), Some(EpollReceive::Stream)) if bytes > 0 => Some(IoEvent::Received {
+                token: self.token,
+                data: ReceivedBuffer {
+                    buffer,
+                    len: bytes as u32,
+                },
+                more: true,
+            }),
             (result, _) => {
                 let errno = result.err().map_or(0, Errno::raw_os_error);
-                self.receiving.take().map(|receiving| receiving.ended(self.token, result.unwrap_or(0), errno))
+                self.receiving
+                    .take()
+                    .map(|receiving| receiving.ended(self.token, result.unwrap_or(0), errno))
             }
         }
     }

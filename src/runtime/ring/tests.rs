@@ -1,4 +1,5 @@
-//! Tests of the ring against the kernel: an echo server on loopback, buffer exhaustion, cancellation, wake-ups and log writes.
+//! Tests of the ring against the kernel: an echo server on loopback, buffer exhaustion,
+//! cancellation, wake-ups and log writes.
 
 use super::*;
 use crate::os::sys;
@@ -57,10 +58,14 @@ fn pair() -> (TcpStream, TcpStream) {
 }
 
 fn token(slot: u32) -> SocketToken {
-    SocketToken { slot, generation: 3 }
+    SocketToken {
+        slot,
+        generation: 3,
+    }
 }
 
-/// Echoes until `conns` connections have ended. Each has one send in flight and buffers what arrives meanwhile.
+/// Echoes until `conns` connections have ended. Each has one send in flight and buffers what
+/// arrives meanwhile.
 fn echo(ring: &mut IoRing, listener: &TcpListener, conns: usize) {
     ring.accept(listener.as_raw_fd());
     let mut sockets: Vec<(OwnedFd, Vec<u8>, bool)> = Vec::new();
@@ -90,12 +95,18 @@ fn echo(ring: &mut IoRing, listener: &TcpListener, conns: usize) {
                     ring.send(socket.as_raw_fd(), token, std::mem::take(waiting));
                 }
             }
-            IoEvent::ReceiveEnded { token, errno: libc::ENOBUFS } => ring.receive(sockets[token.slot as usize].0.as_raw_fd(), token),
+            IoEvent::ReceiveEnded {
+                token,
+                errno: libc::ENOBUFS,
+            } => ring.receive(sockets[token.slot as usize].0.as_raw_fd(), token),
             IoEvent::ReceiveEnded { errno, .. } => {
                 assert_eq!(errno, 0);
                 ended += 1;
             }
-            IoEvent::AcceptEnded { .. } | IoEvent::LinkSent { .. } | IoEvent::LinkReceived { .. } | IoEvent::Bell => {}
+            IoEvent::AcceptEnded { .. }
+            | IoEvent::LinkSent { .. }
+            | IoEvent::LinkReceived { .. }
+            | IoEvent::Bell => {}
         }
         (ended == conns).then_some(())
     });
@@ -119,7 +130,9 @@ fn client(address: std::net::SocketAddr, bytes: usize) {
 fn echoes_many_connections_with_few_buffers(host: IoBackend) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
-    let clients: Vec<_> = (0..20).map(|i| std::thread::spawn(move || client(address, 1000 + i * 100_000))).collect();
+    let clients: Vec<_> = (0..20)
+        .map(|i| std::thread::spawn(move || client(address, 1000 + i * 100_000)))
+        .collect();
     let mut ring = ring(host, 4, 1024);
     echo(&mut ring, &listener, 20);
     assert_eq!(on!(&ring, host => host.lent()), 0);
@@ -177,7 +190,9 @@ fn an_idle_ring_sleeps_until_the_bell_or_another_ring_wakes_it(host: IoBackend) 
     assert!(before.elapsed() >= Duration::from_millis(50));
 
     let ringing = std::thread::spawn(move || waker.ring());
-    until(&mut first, |_, event| matches!(event, IoEvent::Bell).then_some(()));
+    until(&mut first, |_, event| {
+        matches!(event, IoEvent::Bell).then_some(())
+    });
     ringing.join().unwrap();
 
     let fd = first.fd();
@@ -198,7 +213,11 @@ fn log_writes_end_once_all_bytes_are_written(host: IoBackend) {
     for (op, byte) in [(7, b'a'), (8, b'b')] {
         let mut block = AlignedBuf::with_capacity(8192);
         block.fill(byte);
-        let target = WriteTarget { file: file.as_raw_fd(), offset: (op - 7) * 8192, dsync: true };
+        let target = WriteTarget {
+            file: file.as_raw_fd(),
+            offset: (op - 7) * 8192,
+            dsync: true,
+        };
         ring.write(op, target, LogWriteBuffer::Block(Arc::new(block)));
     }
     let mut done = Vec::new();
@@ -209,7 +228,13 @@ fn log_writes_end_once_all_bytes_are_written(host: IoBackend) {
         done.extend(std::iter::from_fn(|| ring.next_written()));
     }
     done.sort_by_key(|written| written.op);
-    assert_eq!(done, [WriteCompletion { op: 7, errno: 0 }, WriteCompletion { op: 8, errno: 0 }]);
+    assert_eq!(
+        done,
+        [
+            WriteCompletion { op: 7, errno: 0 },
+            WriteCompletion { op: 8, errno: 0 }
+        ]
+    );
     let mut back = vec![0; 16384];
     file.read_exact_at(&mut back, 0).unwrap();
     assert!(back[..8192].iter().all(|b| *b == b'a') && back[8192..].iter().all(|b| *b == b'b'));
@@ -222,21 +247,38 @@ fn a_log_worker_does_not_inherit_the_pinning_of_its_ring(host: IoBackend) {
         sys::stay_on(&[own]).unwrap();
         let (mut ring, file) = (ring(host, 4, 1024), tempfile::tempfile().unwrap());
         ring.set_worker_cpus(&[other]).unwrap();
-        let target = WriteTarget { file: file.as_raw_fd(), offset: 0, dsync: true };
-        ring.write_on_worker(1, target, LogWriteBuffer::Block(Arc::new(AlignedBuf::with_capacity(4096))));
+        let target = WriteTarget {
+            file: file.as_raw_fd(),
+            offset: 0,
+            dsync: true,
+        };
+        ring.write_on_worker(
+            1,
+            target,
+            LogWriteBuffer::Block(Arc::new(AlignedBuf::with_capacity(4096))),
+        );
         let written = std::iter::repeat_with(|| {
             ring.enter(Some(WAIT)).unwrap();
             ring.reap(&mut Vec::new()).unwrap();
             ring.next_written()
         });
-        assert_eq!(written.flatten().next(), Some(WriteCompletion { op: 1, errno: 0 }));
+        assert_eq!(
+            written.flatten().next(),
+            Some(WriteCompletion { op: 1, errno: 0 })
+        );
         if host == IoBackend::Uring {
             let own_id = std::fs::read_link("/proc/thread-self").unwrap();
             let name = format!("Name:\tiou-wrk-{}\n", own_id.file_name().unwrap().display());
             let tasks = std::fs::read_dir("/proc/self/task").unwrap().flatten();
-            let mut statuses = tasks.filter_map(|task| std::fs::read_to_string(task.path().join("status")).ok());
-            let worker = statuses.find(|status| status.starts_with(&name)).expect("the ring has a worker");
-            assert!(worker.contains(&format!("Cpus_allowed_list:\t{other}\n")), "{worker}");
+            let mut statuses =
+                tasks.filter_map(|task| std::fs::read_to_string(task.path().join("status")).ok());
+            let worker = statuses
+                .find(|status| status.starts_with(&name))
+                .expect("the ring has a worker");
+            assert!(
+                worker.contains(&format!("Cpus_allowed_list:\t{other}\n")),
+                "{worker}"
+            );
         }
     };
     // The test's own thread may be the main thread, whose CPUs other tests read.
@@ -246,9 +288,23 @@ fn a_log_worker_does_not_inherit_the_pinning_of_its_ring(host: IoBackend) {
 fn a_failed_log_write_carries_its_errno(host: IoBackend) {
     let file = std::fs::File::open("/proc/self/exe").unwrap();
     let mut ring = ring(host, 4, 1024);
-    let target = WriteTarget { file: file.as_raw_fd(), offset: 0, dsync: false };
-    ring.write(1, target, LogWriteBuffer::Block(Arc::new(AlignedBuf::with_capacity(4096))));
+    let target = WriteTarget {
+        file: file.as_raw_fd(),
+        offset: 0,
+        dsync: false,
+    };
+    ring.write(
+        1,
+        target,
+        LogWriteBuffer::Block(Arc::new(AlignedBuf::with_capacity(4096))),
+    );
     ring.enter(Some(WAIT)).unwrap();
     ring.reap(&mut Vec::new()).unwrap();
-    assert_eq!(ring.next_written(), Some(WriteCompletion { op: 1, errno: libc::EBADF }));
+    assert_eq!(
+        ring.next_written(),
+        Some(WriteCompletion {
+            op: 1,
+            errno: libc::EBADF
+        })
+    );
 }

@@ -1,13 +1,15 @@
 //! The io_uring backend of the ring.
 //!
-//! It owns every buffer that the kernel may access, from submission to completion, so that callers need no `unsafe`. An operation's
-//! `user_data` holds its kind and its token or slot.
+//! It owns every buffer that the kernel may access, from submission to completion, so that callers
+//! need no `unsafe`. An operation's `user_data` holds its kind and its token or slot.
 
 mod provided;
 mod registered;
 mod vectored;
 
-use super::{EVENTS_MAX, IoEvent, ReceivedBuffer, SocketToken, WRITES_MAX, WriteCompletion, WriteTarget};
+use super::{
+    EVENTS_MAX, IoEvent, ReceivedBuffer, SocketToken, WRITES_MAX, WriteCompletion, WriteTarget,
+};
 use crate::os::sys::{self, Waker};
 use falconer_core::log::LogWriteBuffer;
 use io_uring::types::{CancelBuilder, Fd, Fixed, Napi, SubmitArgs, Timespec};
@@ -63,7 +65,8 @@ pub struct Uring {
     sends_in_flight: usize,
     writes: [Option<UringWrite>; WRITES_MAX],
     written: Vec<WriteCompletion>,
-    /// Writes that the kernel cancelled because it could not start a worker. They are resubmitted without one.
+    /// Writes that the kernel cancelled because it could not start a worker. They are resubmitted
+    /// without one.
     writes_without_worker: Vec<UringWrite>,
     /// Slots whose send was partial and must be resubmitted.
     short_sends: Vec<u32>,
@@ -76,7 +79,8 @@ pub struct Uring {
 }
 
 impl Uring {
-    /// Creates a ring for the calling thread that is woken by `waker` and has `buffers` receive buffers of `buffer_bytes` each.
+    /// Creates a ring for the calling thread that is woken by `waker` and has `buffers` receive
+    /// buffers of `buffer_bytes` each.
     pub fn new(waker: Arc<Waker>, buffers: u16, buffer_bytes: u32) -> io::Result<Uring> {
         let uring = Uring::builder().build(SQ_ENTRIES)?;
         let provided = ProvidedBuffers::register(&uring, RECEIVE_GROUP, buffers, buffer_bytes)?;
@@ -103,7 +107,12 @@ impl Uring {
     /// Returns the io_uring configuration, which the startup probe also uses.
     pub fn builder() -> io_uring::Builder {
         let mut builder = IoUring::builder();
-        builder.setup_single_issuer().setup_defer_taskrun().setup_taskrun_flag().setup_cqsize(CQ_ENTRIES).dontfork();
+        builder
+            .setup_single_issuer()
+            .setup_defer_taskrun()
+            .setup_taskrun_flag()
+            .setup_cqsize(CQ_ENTRIES)
+            .dontfork();
         builder
     }
 
@@ -114,16 +123,20 @@ impl Uring {
 
     // ---- operations
 
-    /// Queues an operation. The caller must keep the memory that it references alive until it completes.
+    /// Queues an operation. The caller must keep the memory that it references alive until it
+    /// completes.
     fn push(&mut self, entry: &squeue::Entry) {
-        // SAFETY: buffers named by entries are owned by `self` and released only at their completion, see each caller.
+        // SAFETY: buffers named by entries are owned by `self` and released only at their
+        // completion, see each caller.
         while unsafe { self.uring.submission().push(entry) }.is_err() {
             self.enter(None).expect("cannot submit to io_uring");
         }
     }
 
     pub fn accept(&mut self, listener: RawFd) {
-        let entry = opcode::AcceptMulti::new(Fd(listener)).flags(libc::SOCK_CLOEXEC).build();
+        let entry = opcode::AcceptMulti::new(Fd(listener))
+            .flags(libc::SOCK_CLOEXEC)
+            .build();
         self.push(&entry.user_data(ACCEPT << 60 | listener as u64));
     }
 
@@ -141,7 +154,9 @@ impl Uring {
     }
 
     fn cancel(&mut self, data: u64) {
-        let entry = opcode::AsyncCancel::new(data).build().flags(squeue::Flags::SKIP_SUCCESS);
+        let entry = opcode::AsyncCancel::new(data)
+            .build()
+            .flags(squeue::Flags::SKIP_SUCCESS);
         self.push(&entry.user_data(UNWATCHED << 60));
     }
 
@@ -151,7 +166,12 @@ impl Uring {
             self.sends.resize_with(slot + 1, || None);
         }
         assert!(self.sends[slot].is_none(), "one send at a time per socket");
-        self.sends[slot] = Some(UringSend { buffer, socket, token, sent: 0 });
+        self.sends[slot] = Some(UringSend {
+            buffer,
+            socket,
+            token,
+            sent: 0,
+        });
         self.sends_in_flight += 1;
         self.push_send(slot);
     }
@@ -164,7 +184,12 @@ impl Uring {
             true => opcode::Send::new(Fixed(sending.token.slot), rest.as_ptr(), rest.len() as u32),
             false => opcode::Send::new(Fd(sending.socket), rest.as_ptr(), rest.len() as u32),
         };
-        self.push(&send.flags(libc::MSG_NOSIGNAL | libc::MSG_WAITALL).build().user_data(sending.token.data(SEND)));
+        self.push(
+            &send
+                .flags(libc::MSG_NOSIGNAL | libc::MSG_WAITALL)
+                .build()
+                .user_data(sending.token.data(SEND)),
+        );
     }
 
     pub(super) fn register_socket(&mut self, socket: RawFd, token: SocketToken) {
@@ -184,27 +209,52 @@ impl Uring {
     }
 
     pub(super) fn set_worker_cpus(&mut self, cpus: &[usize]) -> io::Result<()> {
-        self.uring.submitter().register_iowq_aff(&sys::cpu_set(cpus))?;
+        self.uring
+            .submitter()
+            .register_iowq_aff(&sys::cpu_set(cpus))?;
         self.may_use_workers = true;
         Ok(())
     }
 
-    fn push_write(&mut self, op: u64, target: WriteTarget, frame: LogWriteBuffer, is_on_worker: bool) {
-        let slot = self.writes.iter().position(Option::is_none).expect("at most WRITES_MAX log writes in flight");
+    fn push_write(
+        &mut self,
+        op: u64,
+        target: WriteTarget,
+        frame: LogWriteBuffer,
+        is_on_worker: bool,
+    ) {
+        let slot = self
+            .writes
+            .iter()
+            .position(Option::is_none)
+            .expect("at most WRITES_MAX log writes in flight");
         let vectors: Vec<libc::iovec> = frame.parts().into_iter().map(vectored::vector).collect();
-        // The frame and the vectors are kept in `writes` until the completion, in separate allocations that do not move.
+        // The frame and the vectors are kept in `writes` until the completion, in separate
+        // allocations that do not move.
         let entry = opcode::Writev::new(Fd(target.file), vectors.as_ptr(), vectors.len() as u32)
             .offset(target.offset)
             .rw_flags(if target.dsync { libc::RWF_DSYNC } else { 0 })
             .build()
-            .flags(if is_on_worker { squeue::Flags::ASYNC } else { squeue::Flags::empty() })
+            .flags(if is_on_worker {
+                squeue::Flags::ASYNC
+            } else {
+                squeue::Flags::empty()
+            })
             .user_data(WRITE << 60 | slot as u64);
-        self.writes[slot] = Some(UringWrite { op, target, is_on_worker, frame, _vectors: vectors });
+        self.writes[slot] = Some(UringWrite {
+            op,
+            target,
+            is_on_worker,
+            frame,
+            _vectors: vectors,
+        });
         self.push(&entry);
     }
 
     pub fn wake(&mut self, other: RawFd) {
-        let entry = opcode::MsgRingData::new(Fd(other), 0, WOKEN << 60, None).build().flags(squeue::Flags::SKIP_SUCCESS);
+        let entry = opcode::MsgRingData::new(Fd(other), 0, WOKEN << 60, None)
+            .build()
+            .flags(squeue::Flags::SKIP_SUCCESS);
         self.push(&entry.user_data(UNWATCHED << 60));
     }
 
@@ -235,7 +285,9 @@ impl Uring {
     // ---- waiting and completions
 
     pub(super) fn enable_napi(&self, busy_poll_us: u32) -> io::Result<()> {
-        self.uring.submitter().register_napi(&mut Napi::new().set_busy_poll_timeout(busy_poll_us))
+        self.uring
+            .submitter()
+            .register_napi(&mut Napi::new().set_busy_poll_timeout(busy_poll_us))
     }
 
     pub(super) fn has_completions(&mut self) -> bool {
@@ -246,7 +298,11 @@ impl Uring {
         self.enter_for(1, wait)
     }
 
-    pub(super) fn enter_for(&mut self, completions: usize, wait: Option<Duration>) -> io::Result<()> {
+    pub(super) fn enter_for(
+        &mut self,
+        completions: usize,
+        wait: Option<Duration>,
+    ) -> io::Result<()> {
         self.provided.publish();
         let result = match wait {
             None => {
@@ -260,25 +316,41 @@ impl Uring {
             Some(wait) => {
                 let timeout = Timespec::from(wait);
                 let flags = self.wait_flags();
-                self.uring.submitter().submit_with_args_and_flags(completions, &SubmitArgs::new().timespec(&timeout), flags)
+                self.uring.submitter().submit_with_args_and_flags(
+                    completions,
+                    &SubmitArgs::new().timespec(&timeout),
+                    flags,
+                )
             }
         };
         match result {
-            Err(error) if !matches!(error.raw_os_error(), Some(libc::ETIME | libc::EINTR | libc::EBUSY | libc::EAGAIN)) => Err(error),
+            Err(error)
+                if !matches!(
+                    error.raw_os_error(),
+                    Some(libc::ETIME | libc::EINTR | libc::EBUSY | libc::EAGAIN)
+                ) =>
+            {
+                Err(error)
+            }
             _ => Ok(()),
         }
     }
 
-    /// The kernel counts a wait as I/O wait while any operation is pending, which a receive always is. Only a wait for the log is one, and
-    /// the CPU frequency governor should see it as such.
+    /// The kernel counts a wait as I/O wait while any operation is pending, which a receive always
+    /// is. Only a wait for the log is one, and the CPU frequency governor should see it as such.
     fn wait_flags(&self) -> EnterFlags {
         let is_writing = self.writes.iter().any(Option::is_some);
-        if !is_writing && self.uring.params().is_feature_no_iowait() { EnterFlags::NO_IOWAIT } else { EnterFlags::empty() }
+        if !is_writing && self.uring.params().is_feature_no_iowait() {
+            EnterFlags::NO_IOWAIT
+        } else {
+            EnterFlags::empty()
+        }
     }
 
-    /// Collects completions. The kernel may have deferred more task work than one enter delivers, so this re-enters without waiting while
-    /// the task-run flag is set. It stops when an enter delivers nothing: the flag can be stale if another thread set it just after this
-    /// one ran the work.
+    /// Collects completions. The kernel may have deferred more task work than one enter delivers,
+    /// so this re-enters without waiting while the task-run flag is set. It stops when an enter
+    /// delivers nothing: the flag can be stale if another thread set it just after this one ran the
+    /// work.
     pub fn reap(&mut self, events: &mut Vec<IoEvent>) -> io::Result<()> {
         self.collect(events);
         while events.len() < EVENTS_MAX && self.uring.submission().taskrun() {
@@ -294,7 +366,9 @@ impl Uring {
     fn collect(&mut self, events: &mut Vec<IoEvent>) -> usize {
         let mut count = 0;
         while events.len() < EVENTS_MAX {
-            let Some(entry) = self.uring.completion().next() else { break };
+            let Some(entry) = self.uring.completion().next() else {
+                break;
+            };
             count += 1;
             if let Some(event) = self.translate(&entry) {
                 events.push(event);
@@ -303,7 +377,10 @@ impl Uring {
         for slot in std::mem::take(&mut self.short_sends) {
             self.push_send(slot as usize);
         }
-        while let Some(UringWrite { op, target, frame, .. }) = self.writes_without_worker.pop() {
+        while let Some(UringWrite {
+            op, target, frame, ..
+        }) = self.writes_without_worker.pop()
+        {
             if std::mem::take(&mut self.may_use_workers) {
                 tracing::warn!(
                     "cannot start an io_uring worker; check the limit on threads. The pipeline now submits all log writes itself"
@@ -327,11 +404,19 @@ impl Uring {
             SEND => self.on_sent(data as u32, result),
             LINK_SEND => self.on_link_sent(data as u32 as usize, result),
             LINK_RECEIVE => Some(self.on_link_received(data as u32 as usize, result)),
-            ACCEPT if result < 0 => Some(IoEvent::AcceptEnded { listener: data as u32 as RawFd, errno: -result }),
+            ACCEPT if result < 0 => Some(IoEvent::AcceptEnded {
+                listener: data as u32 as RawFd,
+                errno: -result,
+            }),
             ACCEPT => {
-                // SAFETY: the kernel has just created this descriptor for this accept, so it has no other owner.
+                // SAFETY: the kernel has just created this descriptor for this accept, so it has no
+                // other owner.
                 let socket = unsafe { OwnedFd::from_raw_fd(result) };
-                Some(IoEvent::Accepted { listener: data as u32 as RawFd, socket, more: cqueue::more(entry.flags()) })
+                Some(IoEvent::Accepted {
+                    listener: data as u32 as RawFd,
+                    socket,
+                    more: cqueue::more(entry.flags()),
+                })
             }
             WRITE => {
                 self.on_written(data as u32 as usize, result);
@@ -349,7 +434,11 @@ impl Uring {
     fn on_received(&mut self, token: SocketToken, entry: &cqueue::Entry) -> IoEvent {
         let (result, more) = (entry.result(), cqueue::more(entry.flags()));
         match cqueue::buffer_select(entry.flags()) {
-            Some(buffer) if result > 0 => IoEvent::Received { token, data: self.provided.filled(buffer, result as u32), more },
+            Some(buffer) if result > 0 => IoEvent::Received {
+                token,
+                data: self.provided.filled(buffer, result as u32),
+                more,
+            },
             used => {
                 // The end of the stream may come with an empty buffer.
                 if let Some(buffer) = used {
@@ -360,7 +449,10 @@ impl Uring {
                     self.provided.ran_out();
                 }
                 assert!(!more, "a receive without data must be final");
-                IoEvent::ReceiveEnded { token, errno: -result.min(0) }
+                IoEvent::ReceiveEnded {
+                    token,
+                    errno: -result.min(0),
+                }
             }
         }
     }
@@ -375,7 +467,11 @@ impl Uring {
         }
         let UringSend { buffer, token, .. } = place.take().expect("a send in flight");
         self.sends_in_flight -= 1;
-        Some(IoEvent::Sent { token, errno: -result.min(0), buffer })
+        Some(IoEvent::Sent {
+            token,
+            errno: -result.min(0),
+            buffer,
+        })
     }
 
     fn on_written(&mut self, slot: usize, result: i32) {
@@ -383,12 +479,19 @@ impl Uring {
         if write.is_on_worker && result == -libc::ECANCELED {
             self.writes_without_worker.push(write);
         } else {
-            self.written.push(WriteCompletion::new(write.op, &write.frame, usize::try_from(result).map_err(|_| -result)));
+            self.written.push(WriteCompletion::new(
+                write.op,
+                &write.frame,
+                usize::try_from(result).map_err(|_| -result),
+            ));
         }
     }
 
     fn holds_kernel_buffers(&self) -> bool {
-        self.sends_in_flight > 0 || !self.vectored.is_idle() || self.writes.iter().any(Option::is_some) || self.waker_armed
+        self.sends_in_flight > 0
+            || !self.vectored.is_idle()
+            || self.writes.iter().any(Option::is_some)
+            || self.waker_armed
     }
 }
 
@@ -405,7 +508,10 @@ impl Uring {
     /// Leaks the memory that the kernel may still access.
     fn leak_buffers(&mut self) {
         std::mem::forget(std::mem::take(&mut self.sends));
-        std::mem::forget(std::mem::replace(&mut self.writes, [const { None }; WRITES_MAX]));
+        std::mem::forget(std::mem::replace(
+            &mut self.writes,
+            [const { None }; WRITES_MAX],
+        ));
         std::mem::forget(std::mem::take(&mut self.waker_count));
         self.vectored.leak();
         self.provided.leak();
@@ -413,17 +519,26 @@ impl Uring {
 }
 
 impl Drop for Uring {
-    /// Cancels all operations and waits for their completions, because the kernel must be done with a buffer before it is freed.
+    /// Cancels all operations and waits for their completions, because the kernel must be done with
+    /// a buffer before it is freed.
     fn drop(&mut self) {
         let mut events = Vec::new();
         let second = Duration::from_secs(1);
         let flushed = self.enter(None);
-        let cancelled = self.uring.submitter().register_sync_cancel(Some(Timespec::from(second)), CancelBuilder::any().all());
-        let nothing_left = matches!(cancelled.as_ref().map_err(io::Error::raw_os_error), Ok(()) | Err(Some(libc::ENOENT)));
+        let cancelled = self
+            .uring
+            .submitter()
+            .register_sync_cancel(Some(Timespec::from(second)), CancelBuilder::any().all());
+        let nothing_left = matches!(
+            cancelled.as_ref().map_err(io::Error::raw_os_error),
+            Ok(()) | Err(Some(libc::ENOENT))
+        );
         let mut settled = flushed.is_ok() && nothing_left;
         for _ in 0..100 {
             loop {
-                let Some(entry) = self.uring.completion().next() else { break };
+                let Some(entry) = self.uring.completion().next() else {
+                    break;
+                };
                 events.extend(self.translate(&entry));
             }
             events.clear();

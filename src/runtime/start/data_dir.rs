@@ -1,7 +1,8 @@
-//! Decides what a starting server does with its data and log directories: use them, format them, quarantine them or refuse to start.
+//! Decides what a starting server does with its data and log directories: use them, format them,
+//! quarantine them or refuse to start.
 //!
-//! Files are quarantined only if peers can supply the data again. Existing files are otherwise not modified until [`begin_run`], which
-//! follows all checks.
+//! Files are quarantined only if peers can supply the data again. Existing files are otherwise not
+//! modified until [`begin_run`], which follows all checks.
 
 use super::random;
 use crate::config::{Config, DataDirConfig};
@@ -25,7 +26,10 @@ pub(super) fn recover(
 ) -> Result<RecoveredLog, StartError> {
     lifecycle::pause_after_repeated_restarts();
     // Recovery reports why a superblock is unreadable.
-    let superblock = Superblock::read(disk).ok().flatten().map(|(superblock, _)| superblock);
+    let superblock = Superblock::read(disk)
+        .ok()
+        .flatten()
+        .map(|(superblock, _)| superblock);
     if disk.is_quarantine_pending() {
         check_no_standalone_quarantine(disk, config)?;
         let path = disk.quarantine()?;
@@ -34,12 +38,21 @@ pub(super) fn recover(
     }
     check_server_id(config, superblock.as_ref())?;
     let is_new = is_new || disk.has_initialize_file();
-    let lists_peers =
-        config.ensemble.iter().flat_map(|ensemble| &ensemble.servers).any(|peer| peer.id != config.server.id && !peer.observer);
+    let lists_peers = config
+        .ensemble
+        .iter()
+        .flat_map(|ensemble| &ensemble.servers)
+        .any(|peer| peer.id != config.server.id && !peer.observer);
     // The ensemble may have grown since the configuration was written.
-    let has_peers = lists_peers || config.ensemble.is_some() && superblock.is_some_and(|superblock| superblock.has_seen_peers());
+    let has_peers = lists_peers
+        || config.ensemble.is_some()
+            && superblock.is_some_and(|superblock| superblock.has_seen_peers());
     let inspected = recovery::sync_and_inspect_beside(disk, settled);
-    let found = match if has_peers { repair::accept_repairable(disk, inspected) } else { inspected } {
+    let found = match if has_peers {
+        repair::accept_repairable(disk, inspected)
+    } else {
+        inspected
+    } {
         Ok(found) => found,
         Err(RecoveryError::Unformatted { directory }) => {
             if zookeeper_files(&config.data).next().is_some() {
@@ -60,22 +73,36 @@ pub(super) fn recover(
     check_zookeeper_is_older(&config.data, &found)?;
     // With peers, replication makes this check and fetches the missing writes.
     if !lists_peers && let Some(acknowledged) = found.lost_writes(disk) {
-        let (directory, log_dir) = (config.data.dir.display().to_string(), config.data.log_dir.display().to_string());
-        return Err(StartError::StaleLog { directory, log_dir, last: found.tail.zxid, acknowledged });
+        let (directory, log_dir) = (
+            config.data.dir.display().to_string(),
+            config.data.log_dir.display().to_string(),
+        );
+        return Err(StartError::StaleLog {
+            directory,
+            log_dir,
+            last: found.tail.zxid,
+            acknowledged,
+        });
     }
     if found.has_stale_superblock() {
         let problem = format!("{} is older than the log", disk.path(superblock::FILE_NAME));
         if has_peers {
             return quarantine(disk, config, &problem);
         }
-        tracing::warn!("{problem}: the data directory is an old copy; recovering the newer writes from the log");
+        tracing::warn!(
+            "{problem}: the data directory is an old copy; recovering the newer writes from the log"
+        );
     }
     if is_new && found.hole.is_none() && !found.is_empty() {
         tracing::warn!("ignoring bootstrap request: data directory is not empty");
     }
     let mut recovered = found.next_run(is_new);
-    // A server without peers has promised nothing to others, so it only must not use an epoch twice.
-    recovered.superblock.promised_epoch = recovered.superblock.promised_epoch.max(recovered.tail.zxid.epoch());
+    // A server without peers has promised nothing to others, so it only must not use an epoch
+    // twice.
+    recovered.superblock.promised_epoch = recovered
+        .superblock
+        .promised_epoch
+        .max(recovered.tail.zxid.epoch());
     Ok(recovered)
 }
 
@@ -107,7 +134,8 @@ fn format(disk: &FileDisk, config: &Config, is_new: bool) -> Result<RecoveredLog
         server: u64::from(config.server.id),
         incarnation: random()?,
         segment_bytes: SEGMENT_BYTES as u64,
-        // In an ensemble a new directory does not vote yet: an earlier disk with this server id may have made promises.
+        // In an ensemble a new directory does not vote yet: an earlier disk with this server id may
+        // have made promises.
         member: config.ensemble.is_none(),
         after_damage: disk.has_quarantine(),
         founds: is_new && !disk.has_quarantine(),
@@ -120,38 +148,65 @@ fn check_server_id(config: &Config, superblock: Option<&Superblock>) -> Result<(
     let id = config.server.id;
     match superblock.and_then(Superblock::bound_id) {
         Some(found) if config.ensemble.is_some() && found != u64::from(id) => {
-            Err(StartError::OtherServer { directory: config.data.dir.display().to_string(), found, id })
+            Err(StartError::OtherServer {
+                directory: config.data.dir.display().to_string(),
+                found,
+                id,
+            })
         }
         _ => Ok(()),
     }
 }
 
-/// Fails if a standalone server would start empty because of a quarantine. It has no peer to fetch the data from.
+/// Fails if a standalone server would start empty because of a quarantine. It has no peer to fetch
+/// the data from.
 fn check_no_standalone_quarantine(disk: &FileDisk, config: &Config) -> Result<(), StartError> {
     match disk.quarantine_dir().filter(|_| config.ensemble.is_none()) {
-        Some(path) => Err(StartError::Quarantined { path: path.display().to_string() }),
+        Some(path) => Err(StartError::Quarantined {
+            path: path.display().to_string(),
+        }),
         None => Ok(()),
     }
 }
 
-/// Fails if ZooKeeper has continued this history after a rollback. The files that an import leaves behind are from an earlier epoch.
+/// Fails if ZooKeeper has continued this history after a rollback. The files that an import leaves
+/// behind are from an earlier epoch.
 fn check_zookeeper_is_older(data: &DataDirConfig, found: &RecoveredLog) -> Result<(), StartError> {
-    let mut logs = zookeeper_files(data).flat_map(|(dir, files)| files.logs.into_iter().map(move |log| (dir.join(log.name), log.first)));
-    match logs.find(|(_, first)| !found.is_empty() && *first > found.tail.zxid && first.epoch() >= found.superblock.promised_epoch) {
-        Some((path, _)) => Err(StartError::ZooKeeperIsNewer { path: path.display().to_string() }),
+    let mut logs = zookeeper_files(data).flat_map(|(dir, files)| {
+        files
+            .logs
+            .into_iter()
+            .map(move |log| (dir.join(log.name), log.first))
+    });
+    match logs.find(|(_, first)| {
+        !found.is_empty()
+            && *first > found.tail.zxid
+            && first.epoch() >= found.superblock.promised_epoch
+    }) {
+        Some((path, _)) => Err(StartError::ZooKeeperIsNewer {
+            path: path.display().to_string(),
+        }),
         None => Ok(()),
     }
 }
 
-/// Returns each directory that holds ZooKeeper's data files, with those files. Starting empty next to them would look like total data loss.
+/// Returns each directory that holds ZooKeeper's data files, with those files. Starting empty next
+/// to them would look like total data loss.
 fn zookeeper_files(data: &DataDirConfig) -> impl Iterator<Item = (PathBuf, ZkDataFiles)> {
     let list = |dir: PathBuf| {
-        let names = std::fs::read_dir(&dir).ok()?.flatten().filter_map(|entry| entry.file_name().into_string().ok());
+        let names = std::fs::read_dir(&dir)
+            .ok()?
+            .flatten()
+            .filter_map(|entry| entry.file_name().into_string().ok());
         let files = ZkDataFiles::among(names.filter(|name| !is_data_file(name)));
         // Elsewhere, a name such as log.1 proves nothing by itself.
-        let is_zookeeper = !files.snapshots.is_empty() || !files.is_empty() && dir.ends_with(zookeeper::VERSION_DIR);
+        let is_zookeeper = !files.snapshots.is_empty()
+            || !files.is_empty() && dir.ends_with(zookeeper::VERSION_DIR);
         is_zookeeper.then_some((dir, files))
     };
     // The configuration may name ZooKeeper's inner directory by mistake.
-    [&data.dir, &data.log_dir].into_iter().flat_map(|dir| [dir.join(zookeeper::VERSION_DIR), dir.clone()]).filter_map(list)
+    [&data.dir, &data.log_dir]
+        .into_iter()
+        .flat_map(|dir| [dir.join(zookeeper::VERSION_DIR), dir.clone()])
+        .filter_map(list)
 }

@@ -1,4 +1,5 @@
-//! The election port for ZooKeeper learners, with one thread per connection. It reports the current leader and never votes.
+//! The election port for ZooKeeper learners, with one thread per connection. It reports the current
+//! leader and never votes.
 
 use super::ZkLearnerListeners;
 use crate::control::ServerShared;
@@ -14,7 +15,8 @@ use std::time::{Duration, Instant};
 /// Each learner uses one or two connections.
 const CONNECTIONS_MAX: usize = 64;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a request waits for a leader to be elected. The learner retries with increasing backoff.
+/// How long a request waits for a leader to be elected. The learner retries with increasing
+/// backoff.
 const LEADER_WAIT: Duration = Duration::from_secs(10);
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -27,11 +29,27 @@ struct ElectionResponder {
 }
 
 /// Starts the thread that accepts connections.
-pub(super) fn listen(listeners: Arc<ZkLearnerListeners>, server: Arc<ServerShared>, own: u16) -> io::Result<()> {
-    let responder = Arc::new(ElectionResponder { listeners, server, server_id: own, connections: AtomicUsize::new(0) });
-    let accept =
-        move || responder.listeners.accept_loop(&responder.listeners.election, |stream, _| responder.clone().on_connection(stream));
-    thread::Builder::new().name("election-door".into()).spawn(accept)?;
+pub(super) fn listen(
+    listeners: Arc<ZkLearnerListeners>,
+    server: Arc<ServerShared>,
+    own: u16,
+) -> io::Result<()> {
+    let responder = Arc::new(ElectionResponder {
+        listeners,
+        server,
+        server_id: own,
+        connections: AtomicUsize::new(0),
+    });
+    let accept = move || {
+        responder
+            .listeners
+            .accept_loop(&responder.listeners.election, |stream, _| {
+                responder.clone().on_connection(stream)
+            })
+    };
+    thread::Builder::new()
+        .name("election-door".into())
+        .spawn(accept)?;
     Ok(())
 }
 
@@ -48,7 +66,11 @@ impl ElectionResponder {
             }
             responder.connections.fetch_sub(1, Ordering::Relaxed);
         };
-        if thread::Builder::new().name("election".into()).spawn(exchange).is_err() {
+        if thread::Builder::new()
+            .name("election".into())
+            .spawn(exchange)
+            .is_err()
+        {
             self.connections.fetch_sub(1, Ordering::Relaxed);
         }
     }
@@ -66,15 +88,34 @@ impl ElectionResponder {
         self.respond(&stream, input)
     }
 
-    /// Closes the learner's connection and connects back to it, as ZooKeeper's election protocol requires.
-    fn connect_back(&self, greeting: &ElectionGreeting, theirs: TcpStream) -> io::Result<TcpStream> {
+    /// Closes the learner's connection and connects back to it, as ZooKeeper's election protocol
+    /// requires.
+    fn connect_back(
+        &self,
+        greeting: &ElectionGreeting,
+        theirs: TcpStream,
+    ) -> io::Result<TcpStream> {
         drop(theirs);
-        let found = greeting.address.to_socket_addrs()?.find(|address| self.listeners.admit(address.ip()));
-        let address = found.ok_or_else(|| io::Error::other(format!("{} is not listed in learners.allowed", greeting.address)))?;
+        let found = greeting
+            .address
+            .to_socket_addrs()?
+            .find(|address| self.listeners.admit(address.ip()));
+        let address = found.ok_or_else(|| {
+            io::Error::other(format!(
+                "{} is not listed in learners.allowed",
+                greeting.address
+            ))
+        })?;
         let mut stream = TcpStream::connect_timeout(&address, HANDSHAKE_TIMEOUT)?;
         let port = self.listeners.election.address().port();
         let own = format!("{}:{port}", stream.local_addr()?.ip());
-        stream.write_all(&ElectionGreeting { server: self.server_id.into(), address: own }.encode())?;
+        stream.write_all(
+            &ElectionGreeting {
+                server: self.server_id.into(),
+                address: own,
+            }
+            .encode(),
+        )?;
         Ok(stream)
     }
 

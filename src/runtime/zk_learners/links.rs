@@ -1,6 +1,8 @@
-//! Connections of ZooKeeper learners: one thread accepts, and each connection has a reader thread and a writer thread.
+//! Connections of ZooKeeper learners: one thread accepts, and each connection has a reader thread
+//! and a writer thread.
 //!
-//! A learner whose send queue exceeds `QUEUE_BYTES_MAX` is disconnected; it reconnects and gets a new snapshot.
+//! A learner whose send queue exceeds `QUEUE_BYTES_MAX` is disconnected; it reconnects and gets a
+//! new snapshot.
 
 use super::ZkLearnerListeners;
 use crate::control::ServerShared;
@@ -48,9 +50,18 @@ impl ZkLearnerMailbox {
 }
 
 /// Starts the thread that accepts learners from allowed addresses.
-pub(super) fn listen(listeners: Arc<ZkLearnerListeners>, mailbox: ZkLearnerMailbox) -> io::Result<()> {
-    let accept = move || listeners.accept_loop(&listeners.quorum, |stream, from| mailbox.post(ZkLearnerEvent::Accepted { stream, from }));
-    thread::Builder::new().name("learner-door".into()).spawn(accept)?;
+pub(super) fn listen(
+    listeners: Arc<ZkLearnerListeners>,
+    mailbox: ZkLearnerMailbox,
+) -> io::Result<()> {
+    let accept = move || {
+        listeners.accept_loop(&listeners.quorum, |stream, from| {
+            mailbox.post(ZkLearnerEvent::Accepted { stream, from })
+        })
+    };
+    thread::Builder::new()
+        .name("learner-door".into())
+        .spawn(accept)?;
     Ok(())
 }
 
@@ -60,7 +71,8 @@ pub(super) enum ZkLearnerOutput {
     Tree(Arc<TreeView>),
 }
 
-/// The sending side of a link. After it is dropped, queued data is still sent and then the connection is closed.
+/// The sending side of a link. After it is dropped, queued data is still sent and then the
+/// connection is closed.
 pub(super) struct ZkLearnerSender {
     queue: mpsc::Sender<ZkLearnerOutput>,
     queued_bytes: Arc<AtomicUsize>,
@@ -71,7 +83,11 @@ pub(super) struct ZkLearnerSender {
 
 impl ZkLearnerSender {
     /// Starts both threads of `link`.
-    pub(super) fn start(stream: TcpStream, link: ConnId, mailbox: ZkLearnerMailbox) -> io::Result<ZkLearnerSender> {
+    pub(super) fn start(
+        stream: TcpStream,
+        link: ConnId,
+        mailbox: ZkLearnerMailbox,
+    ) -> io::Result<ZkLearnerSender> {
         stream.set_nodelay(true)?;
         stream.set_write_timeout(Some(WRITE_TIMEOUT))?;
         let (stream, queued_bytes) = (Arc::new(stream), Arc::new(AtomicUsize::new(0)));
@@ -88,19 +104,33 @@ impl ZkLearnerSender {
             let why = receive(&from, link, &mailbox);
             mailbox.post(ZkLearnerEvent::Gone { link, why });
         };
-        thread::Builder::new().name("learner-out".into()).spawn(write)?;
-        thread::Builder::new().name("learner-in".into()).spawn(read)?;
-        Ok(ZkLearnerSender { queue, queued_bytes, stream, sent })
+        thread::Builder::new()
+            .name("learner-out".into())
+            .spawn(write)?;
+        thread::Builder::new()
+            .name("learner-in".into())
+            .spawn(read)?;
+        Ok(ZkLearnerSender {
+            queue,
+            queued_bytes,
+            stream,
+            sent,
+        })
     }
 
     pub(super) fn send(&self, piece: ZkLearnerOutput) {
-        let bytes = if let ZkLearnerOutput::Bytes(bytes) = &piece { bytes.len() } else { 0 };
+        let bytes = if let ZkLearnerOutput::Bytes(bytes) = &piece {
+            bytes.len()
+        } else {
+            0
+        };
         if self.queued_bytes.fetch_add(bytes, Ordering::Relaxed) > QUEUE_BYTES_MAX {
             tracing::warn!("closing the connection of a ZooKeeper learner: its send queue is full");
             // This fails only if the connection is already closed.
             let _ = self.stream.shutdown(Shutdown::Both);
         }
-        // The writer thread has exited if the connection is closed, which the reader thread reports.
+        // The writer thread has exited if the connection is closed, which the reader thread
+        // reports.
         let _ = self.queue.send(piece);
     }
 
@@ -113,7 +143,11 @@ impl ZkLearnerSender {
     }
 }
 
-fn send(mut to: &TcpStream, pieces: &mpsc::Receiver<ZkLearnerOutput>, queued_bytes: &AtomicUsize) -> io::Result<()> {
+fn send(
+    mut to: &TcpStream,
+    pieces: &mpsc::Receiver<ZkLearnerOutput>,
+    queued_bytes: &AtomicUsize,
+) -> io::Result<()> {
     for piece in pieces {
         match piece {
             ZkLearnerOutput::Bytes(bytes) => {
@@ -132,7 +166,8 @@ fn send(mut to: &TcpStream, pieces: &mpsc::Receiver<ZkLearnerOutput>, queued_byt
     Ok(())
 }
 
-/// Writes a snapshot to a learner, unless its view pins too much memory. The learner then reconnects and gets a newer one.
+/// Writes a snapshot to a learner, unless its view pins too much memory. The learner then
+/// reconnects and gets a newer one.
 struct ViewWriter<'a> {
     to: &'a TcpStream,
     view: &'a TreeView,
@@ -143,13 +178,18 @@ impl Write for ViewWriter<'_> {
         let (started, mut must_release) = (Instant::now(), self.view.is_revoked());
         while !must_release {
             match self.to.write(bytes) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock && started.elapsed() < WRITE_TIMEOUT => {
+                Err(error)
+                    if error.kind() == io::ErrorKind::WouldBlock
+                        && started.elapsed() < WRITE_TIMEOUT =>
+                {
                     must_release = self.view.is_recalled()
                 }
                 result => return result,
             }
         }
-        tracing::warn!("closing the connection of a ZooKeeper learner: its snapshot pins too much memory");
+        tracing::warn!(
+            "closing the connection of a ZooKeeper learner: its snapshot pins too much memory"
+        );
         Err(io::ErrorKind::OutOfMemory.into())
     }
 
@@ -163,10 +203,13 @@ fn receive(from: &TcpStream, link: ConnId, mailbox: &ZkLearnerMailbox) -> String
     let (mut input, mut has_copy) = (ZkInput::new(from), false);
     loop {
         match ZkLearnerPacket::read(&mut input) {
-            // Only the first ack, for the snapshot, matters: a learner's acks do not count towards a quorum.
+            // Only the first ack, for the snapshot, matters: a learner's acks do not count towards
+            // a quorum.
             Ok(ZkLearnerPacket::Ack) if std::mem::replace(&mut has_copy, true) => {}
             Ok(said) => mailbox.post(ZkLearnerEvent::Said { link, said }),
-            Err(damage) if damage.fault == ZkReadErrorKind::Early => return "connection closed by the learner".into(),
+            Err(damage) if damage.fault == ZkReadErrorKind::Early => {
+                return "connection closed by the learner".into();
+            }
             Err(damage) => return damage.to_string(),
         }
     }

@@ -1,7 +1,8 @@
-//! The core that serves ZooKeeper learners (ZooKeeper servers that follow this one). It exists only if their ports are configured.
+//! The core that serves ZooKeeper learners (ZooKeeper servers that follow this one). It exists only
+//! if their ports are configured.
 //!
-//! It is a plain thread without an I/O ring that reads the commit ring like a shard and drives `pipeline::learners`. Each link has a reader
-//! thread and a writer thread.
+//! It is a plain thread without an I/O ring that reads the commit ring like a shard and drives
+//! `pipeline::learners`. Each link has a reader thread and a writer thread.
 
 mod election;
 mod links;
@@ -45,7 +46,9 @@ pub(crate) struct ZkLearnerListeners {
 
 impl ZkLearnerListeners {
     /// Binds both ports without listening. Returns `None` if they are not configured.
-    pub(crate) fn bind(config: &config::LearnerPortsConfig) -> Result<Option<ZkLearnerListeners>, ListenError> {
+    pub(crate) fn bind(
+        config: &config::LearnerPortsConfig,
+    ) -> Result<Option<ZkLearnerListeners>, ListenError> {
         if !config.are_expected() {
             return Ok(None);
         }
@@ -65,7 +68,13 @@ impl ZkLearnerListeners {
         let address = address.to_canonical();
         let may_enter = address.is_loopback() || self.allowed.contains(&address);
         let mut complaints = self.log_throttle.lock().expect("lock poisoned");
-        if !may_enter && complaints.is_due(LinkFailureSource::Visitor(address), LinkFailureKind::Untrusted, Instant::now()) {
+        if !may_enter
+            && complaints.is_due(
+                LinkFailureSource::Visitor(address),
+                LinkFailureKind::Untrusted,
+                Instant::now(),
+            )
+        {
             tracing::warn!(%address, "rejected a ZooKeeper learner: its address is not in learners.allowed (learnersAllowed)");
         }
         may_enter
@@ -112,7 +121,8 @@ struct ZkLearnerDriver {
     events: mpsc::Receiver<ZkLearnerEvent>,
     tick_ms: u64,
     next_tick_ms: u64,
-    /// True during shutdown, while the pipeline waits for the learners to get their outstanding responses.
+    /// True during shutdown, while the pipeline waits for the learners to get their outstanding
+    /// responses.
     draining: bool,
     exiting: bool,
     listeners: Arc<ZkLearnerListeners>,
@@ -124,7 +134,14 @@ struct ZkLearnerDriver {
 pub(crate) fn spawn(args: ZkLearnerThreadArgs) -> Result<JoinHandle<()>, StartError> {
     let run = move || {
         let _abort = AbortOnPanic;
-        let ZkLearnerThreadArgs { ends, listeners, first_view, boot, config, milestones } = args;
+        let ZkLearnerThreadArgs {
+            ends,
+            listeners,
+            first_view,
+            boot,
+            config,
+            milestones,
+        } = args;
         // The core that failed to load the tree reports the error.
         let Ok(view) = first_view.recv() else { return };
         ends.server.progress.has_loaded(ends.server.now().ms);
@@ -135,7 +152,10 @@ pub(crate) fn spawn(args: ZkLearnerThreadArgs) -> Result<JoinHandle<()>, StartEr
             Err(error) => drop(milestones.send(LifecycleEvent::Failed(error))),
         }
     };
-    thread::Builder::new().name("learners".into()).spawn(run).map_err(|error| StartError::Thread(error.to_string()))
+    thread::Builder::new()
+        .name("learners".into())
+        .spawn(run)
+        .map_err(|error| StartError::Thread(error.to_string()))
 }
 
 impl ZkLearnerDriver {
@@ -158,7 +178,11 @@ impl ZkLearnerDriver {
         let (listeners, (to, incoming)) = (Arc::new(listeners), mpsc::sync_channel(EVENTS_MAX));
         listeners.quorum.listen(BACKLOG)?;
         listeners.election.listen(BACKLOG)?;
-        let mailbox = ZkLearnerMailbox { server: ends.server.clone(), core: ends.core, to };
+        let mailbox = ZkLearnerMailbox {
+            server: ends.server.clone(),
+            core: ends.core,
+            to,
+        };
         links::listen(listeners.clone(), mailbox.clone())?;
         election::listen(listeners.clone(), ends.server.clone(), config.server.id)?;
         tracing::info!(address = %listeners.quorum.address(), election_address = %listeners.election.address(), "listening for ZooKeeper learners");
@@ -194,13 +218,19 @@ impl ZkLearnerDriver {
         self.ends.server.cores[self.ends.core].on_iteration(now);
         self.machine.begin_turn(now.ms);
         self.drain_mailbox();
-        // Read the leader before the ring: everything committed before a leader change is published before the change is visible.
+        // Read the leader before the ring: everything committed before a leader change is published
+        // before the change is visible.
         let leader = self.ends.server.leader();
         let ZkLearnerDriver { ends, machine, .. } = self;
         let published = ends.commits.published();
         ends.responses.drain(|message| machine.down(message));
-        ends.commits.drain(published, |committed| machine.apply(committed));
-        machine.lead(leader.filter(|leader| leader.server == self.server_id).map(|leader| leader.epoch));
+        ends.commits
+            .drain(published, |committed| machine.apply(committed));
+        machine.lead(
+            leader
+                .filter(|leader| leader.server == self.server_id)
+                .map(|leader| leader.epoch),
+        );
         self.drain_events();
         if now.ms >= self.next_tick_ms {
             self.next_tick_ms = now.ms + self.tick_ms;
@@ -240,7 +270,8 @@ impl ZkLearnerDriver {
     fn send_submits(&mut self) {
         let records = self.machine.submits();
         let pipeline = self.ends.server.pipeline_core();
-        if !records.is_empty() && self.ends.submits.push_all(records) > 0 && pipeline.sleep.claim() {
+        if !records.is_empty() && self.ends.submits.push_all(records) > 0 && pipeline.sleep.claim()
+        {
             pipeline.waker.ring();
         }
     }
@@ -259,7 +290,9 @@ impl ZkLearnerDriver {
                 line.send(piece);
             }
         }
-        self.ends.server.cores[self.ends.core].awaits_any_commit.store(!self.machine.is_empty(), Ordering::Relaxed);
+        self.ends.server.cores[self.ends.core]
+            .awaits_any_commit
+            .store(!self.machine.is_empty(), Ordering::Relaxed);
     }
 
     fn drain_mailbox(&mut self) {
@@ -274,9 +307,15 @@ impl ZkLearnerDriver {
                 }
                 CoreMessage::Report { to, .. } => {
                     // The requester may have timed out.
-                    let _ = to.send(CoreReport { core: self.ends.core, zxid: self.machine.view().applied(), ..CoreReport::default() });
+                    let _ = to.send(CoreReport {
+                        core: self.ends.core,
+                        zxid: self.machine.view().applied(),
+                        ..CoreReport::default()
+                    });
                 }
-                CoreMessage::Order(CoreControl::Evict) => server.post_pipeline(PipelineMessage::Evicted),
+                CoreMessage::Order(CoreControl::Evict) => {
+                    server.post_pipeline(PipelineMessage::Evicted)
+                }
                 CoreMessage::Order(CoreControl::Swap(view)) => {
                     self.machine.replace(view);
                     server.post_pipeline(PipelineMessage::Swapped);
@@ -289,10 +328,16 @@ impl ZkLearnerDriver {
 
     fn sleep(&mut self, now: ClockReading) {
         let core = &self.ends.server.cores[self.ends.core];
-        let idle_ms = if self.machine.submits().is_empty() { self.next_tick_ms.saturating_sub(now.ms) } else { RETRY_MS };
+        let idle_ms = if self.machine.submits().is_empty() {
+            self.next_tick_ms.saturating_sub(now.ms)
+        } else {
+            RETRY_MS
+        };
         core.sleep.announce();
         if !self.ends.commits.has_pending() && !self.ends.responses.has_pending() && !self.exiting {
-            core.waker.wait(Duration::from_millis(idle_ms)).expect("cannot read the eventfd");
+            core.waker
+                .wait(Duration::from_millis(idle_ms))
+                .expect("cannot read the eventfd");
         }
         core.sleep.awake();
     }
@@ -306,10 +351,23 @@ mod tests {
     fn only_loopback_and_allowed_addresses_are_admitted() {
         let bind = || TcpListenSocket::bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
         let allowed = vec![IpAddr::from([192, 0, 2, 1])];
-        let listeners =
-            ZkLearnerListeners { quorum: bind(), election: bind(), allowed, log_throttle: Mutex::default(), shut: false.into() };
+        let listeners = ZkLearnerListeners {
+            quorum: bind(),
+            election: bind(),
+            allowed,
+            log_throttle: Mutex::default(),
+            shut: false.into(),
+        };
         let admits = |address: &str| listeners.admit(address.parse().unwrap());
-        assert!(["127.0.0.1", "::1", "192.0.2.1", "::ffff:192.0.2.1"].into_iter().all(admits));
-        assert!(!["192.0.2.2", "::ffff:192.0.2.2", "2001:db8::1"].into_iter().any(admits));
+        assert!(
+            ["127.0.0.1", "::1", "192.0.2.1", "::ffff:192.0.2.1"]
+                .into_iter()
+                .all(admits)
+        );
+        assert!(
+            !["192.0.2.2", "::ffff:192.0.2.2", "2001:db8::1"]
+                .into_iter()
+                .any(admits)
+        );
     }
 }

@@ -1,20 +1,25 @@
-//! Checks every response against the order of committed transactions. Each transaction is executed on the reference model and must have the
-//! same result, each response must match the model at its zxid, and watch events must be exactly those due. A violation is a panic that
-//! starts with the invariant's id:
+//! Checks every response against the order of committed transactions. Each transaction is executed
+//! on the reference model and must have the same result, each response must match the model at its
+//! zxid, and watch events must be exactly those due. A violation is a panic that starts with the
+//! invariant's id:
 //!
-//! * `A7` zxids are contiguous, `B5` a server's whole state equals the model's, `B6` clients see only committed state.
-//! * `E1` writes have the model's results (in real time, since transactions are observed as they are published), `E2` responses
-//!   and writes are in program order, `E3` a client's view never goes back, `E4` reads are exact, `E5` a sync covers earlier
-//!   acknowledged writes, `E6` clients read their own writes, `E7` a multi is atomic, `E8` only requested writes commit, at most
+//! * `A7` zxids are contiguous, `B5` a server's whole state equals the model's, `B6` clients see
+//!   only committed state.
+//! * `E1` writes have the model's results (in real time, since transactions are observed as they
+//!   are published), `E2` responses and writes are in program order, `E3` a client's view never
+//!   goes back, `E4` reads are exact, `E5` a sync covers earlier acknowledged writes, `E6` clients
+//!   read their own writes, `E7` a multi is atomic, `E8` only requested writes commit, at most
 //!   once, `E9` every `Stat` field is exact, `F1` sequence numbers increase.
-//! * `G1` an ephemeral's owner is open, `G2` ephemerals end with their session (a stale read fails as E4), `G3` no early expiry,
-//!   `G4` no late expiry, `G5` a closed session stays closed, `G6` session moves, `G7` local sessions (`local`).
+//! * `G1` an ephemeral's owner is open, `G2` ephemerals end with their session (a stale read fails
+//!   as E4), `G3` no early expiry, `G4` no late expiry, `G5` a closed session stays closed, `G6`
+//!   session moves, `G7` local sessions (`local`).
 //! * `X1` one holder of a lock, `X2` each item once, `X3` each increment counted (`recipes`).
-//! * `W1` events before data, `W2` once, `W3` none missed, `W4` exact kinds, `W5` persistent, `W6` readable, `W7` in order,
-//!   `W8` a commit wakes every shard whose watches it fires.
+//! * `W1` events before data, `W2` once, `W3` none missed, `W4` exact kinds, `W5` persistent, `W6`
+//!   readable, `W7` in order, `W8` a commit wakes every shard whose watches it fires.
 //! * `K1` to `K5` the change feed and watch replay (`feed`).
 //!
-//! The checker has no clock or network: the world reports events in the order in which they happened.
+//! The checker has no clock or network: the world reports events in the order in which they
+//! happened.
 
 pub(crate) mod feed;
 mod local;
@@ -57,7 +62,8 @@ pub struct CheckerSettings {
     pub refusals: bool,
     /// How much earlier than its timeout a session may expire, because touches are batched.
     pub touch_slack_ms: u64,
-    /// How long after a full timeout of silence a session may still expire, because commits can be slow.
+    /// How long after a full timeout of silence a session may still expire, because commits can be
+    /// slow.
     pub expiry_slack_ms: u64,
     /// Maximum clock drift of a server, in ppm.
     pub drift_ppm: u64,
@@ -99,13 +105,23 @@ pub struct ConnKey {
 
 impl From<&ArchivedOrigin> for ConnKey {
     fn from(o: &ArchivedOrigin) -> ConnKey {
-        ConnKey { server: o.server.to_native(), boot: o.boot.to_native(), shard: o.shard.to_native(), conn: o.conn.to_native() }
+        ConnKey {
+            server: o.server.to_native(),
+            boot: o.boot.to_native(),
+            shard: o.shard.to_native(),
+            conn: o.conn.to_native(),
+        }
     }
 }
 
 impl From<&Origin> for ConnKey {
     fn from(o: &Origin) -> ConnKey {
-        ConnKey { server: o.server, boot: o.boot, shard: o.shard, conn: o.conn }
+        ConnKey {
+            server: o.server,
+            boot: o.boot,
+            shard: o.shard,
+            conn: o.conn,
+        }
     }
 }
 
@@ -120,7 +136,8 @@ pub struct SimHandshake {
     pub password_right: bool,
     pub timeout_ms: i32,
     pub last_zxid_seen: Zxid,
-    /// The request has the readOnly byte. The response must have it if and only if the request does.
+    /// The request has the readOnly byte. The response must have it if and only if the request
+    /// does.
     pub read_only_field: bool,
 }
 
@@ -248,7 +265,8 @@ pub struct ClientChecker {
     keys: BTreeMap<ConnKey, CheckedConnId>,
     next_link: u64,
     consumer_conns: BTreeSet<ConnKey>,
-    /// The unknown session that the last transaction identified. It must be a consumer's local session, which is not modelled.
+    /// The unknown session that the last transaction identified. It must be a consumer's local
+    /// session, which is not modelled.
     identified: Option<i64>,
     keeps_history: bool,
     /// The owner and last activity of each open session.
@@ -279,7 +297,10 @@ pub(crate) fn violated(id: &str, what: std::fmt::Arguments<'_>) -> ! {
 
 impl ClientChecker {
     pub fn new(settings: CheckerSettings) -> ClientChecker {
-        let first_ids = Ids::from([AuthId { scheme: "ip".into(), id: settings.peer.clone() }]);
+        let first_ids = Ids::from([AuthId {
+            scheme: "ip".into(),
+            id: settings.peer.clone(),
+        }]);
         let mut model = Model::new();
         (model.in_ensemble, model.reconfigures) = (settings.in_ensemble, settings.reconfigures);
         ClientChecker {
@@ -321,18 +342,37 @@ impl ClientChecker {
     pub fn judged(&self) -> CheckCounts {
         let (windows, windows_unknown) = self.registers.windows();
         let (held, taken, added) = self.recipes.figures();
-        CheckCounts { windows, windows_unknown, held, taken, added, ..self.judged }
+        CheckCounts {
+            windows,
+            windows_unknown,
+            held,
+            taken,
+            added,
+            ..self.judged
+        }
     }
 
     /// Returns an open session, chosen by `pick`, for a client to take over.
     pub fn some_session(&self, pick: u64) -> Option<(i64, [u8; 16])> {
-        let is_of_client = |id: &i64| self.clocks.get(id).is_none_or(|clock| clock.owner != feed::CONSUMER);
-        let open = self.model.open_sessions().filter(|(id, _)| is_of_client(id)).map(|(id, session)| (id, session.password));
-        let all: Vec<_> = open.chain(self.locals.iter().map(|(id, local)| (*id, local.password))).collect();
+        let is_of_client = |id: &i64| {
+            self.clocks
+                .get(id)
+                .is_none_or(|clock| clock.owner != feed::CONSUMER)
+        };
+        let open = self
+            .model
+            .open_sessions()
+            .filter(|(id, _)| is_of_client(id))
+            .map(|(id, session)| (id, session.password));
+        let all: Vec<_> = open
+            .chain(self.locals.iter().map(|(id, local)| (*id, local.password)))
+            .collect();
         let (session, password) = all[pick.checked_rem(all.len() as u64)? as usize];
-        // The model knows a session before the shards do, and so before any client could have its password. Only a standalone server
-        // answers from the shard's view. A session id ends with the zxid that created it.
-        let is_known = self.has_membership || Zxid::from(session & 0x00ff_ffff_ffff_ffff) <= self.acknowledged;
+        // The model knows a session before the shards do, and so before any client could have its
+        // password. Only a standalone server answers from the shard's view. A session id ends with
+        // the zxid that created it.
+        let is_known =
+            self.has_membership || Zxid::from(session & 0x00ff_ffff_ffff_ffff) <= self.acknowledged;
         is_known.then_some((session, password))
     }
 
@@ -378,12 +418,25 @@ impl ClientChecker {
 
     /// Reports that a server accepted the connection. Call before delivering any of its bytes.
     pub fn accepted(&mut self, link: CheckedConnId, key: ConnKey) {
-        assert!(self.keys.insert(key, link).is_none(), "{key:?} must identify only one connection");
-        self.conns.get_mut(&link).expect("the connection is registered").home = (key.server, key.boot);
+        assert!(
+            self.keys.insert(key, link).is_none(),
+            "{key:?} must identify only one connection"
+        );
+        self.conns
+            .get_mut(&link)
+            .expect("the connection is registered")
+            .home = (key.server, key.boot);
     }
 
     /// Reports a request sent on the connection. `bytes` is the length of its frame.
-    pub fn sent(&mut self, link: CheckedConnId, xid: i32, request: Rc<SimRequest>, bytes: usize, token: Option<RegisterOpId>) {
+    pub fn sent(
+        &mut self,
+        link: CheckedConnId,
+        xid: i32,
+        request: Rc<SimRequest>,
+        bytes: usize,
+        token: Option<RegisterOpId>,
+    ) {
         let after = self.shown;
         let conn = self.conns.get_mut(&link).expect("a live connection");
         conn.grew(bytes);
@@ -405,19 +458,35 @@ impl ClientChecker {
                 outcome: SubmitOutcome::Sent,
             });
         }
-        conn.waiting.push_back(AwaitedResponse { xid, request, ids, sequence, after, token });
+        conn.waiting.push_back(AwaitedResponse {
+            xid,
+            request,
+            ids,
+            sequence,
+            after,
+            token,
+        });
     }
 
     /// Reports bytes received by the server. `in_touch` means that the server can reach the leader.
     pub fn delivered(&mut self, link: CheckedConnId, bytes: usize, now_ms: u64, in_touch: bool) {
-        let Some(conn) = self.conns.get_mut(&link) else { return };
+        let Some(conn) = self.conns.get_mut(&link) else {
+            return;
+        };
         conn.delivered_bytes += bytes as u64;
         let mut whole = false;
-        while conn.frame_ends.pop_front_if(|end| *end <= conn.delivered_bytes).is_some() {
+        while conn
+            .frame_ends
+            .pop_front_if(|end| *end <= conn.delivered_bytes)
+            .is_some()
+        {
             whole = true;
             conn.hello_ms.get_or_insert(now_ms);
         }
-        let local = self.locals.get_mut(&conn.session).map(|local| &mut local.clock);
+        let local = self
+            .locals
+            .get_mut(&conn.session)
+            .map(|local| &mut local.clock);
         if let Some(clock) = self.clocks.get_mut(&conn.session).or(local)
             && whole
             && clock.owner == link
@@ -426,19 +495,28 @@ impl ClientChecker {
         }
     }
 
-    /// Reports that the connection's server stopped. Call before [`ClientChecker::broken`]. A client whose session has already ended
-    /// expects no responses.
+    /// Reports that the connection's server stopped. Call before [`ClientChecker::broken`]. A
+    /// client whose session has already ended expects no responses.
     pub fn left_behind(&mut self, link: CheckedConnId) {
-        let Some(conn) = self.conns.get_mut(&link).filter(|conn| conn.end.is_none()) else { return };
+        let Some(conn) = self.conns.get_mut(&link).filter(|conn| conn.end.is_none()) else {
+            return;
+        };
         conn.left_behind = true;
         let first = conn.first_sequence;
-        let submits = conn.waiting.iter().filter_map(|waiting| conn.submits.get(waiting.sequence?.checked_sub(first)? as usize));
-        self.judged.unanswered += submits.filter(|submit| matches!(submit.outcome, SubmitOutcome::Committed { .. })).count() as u64;
+        let submits = conn.waiting.iter().filter_map(|waiting| {
+            conn.submits
+                .get(waiting.sequence?.checked_sub(first)? as usize)
+        });
+        self.judged.unanswered += submits
+            .filter(|submit| matches!(submit.outcome, SubmitOutcome::Committed { .. }))
+            .count() as u64;
     }
 
     /// Reports that the client lost the connection. Requests in flight have an unknown outcome.
     pub fn broken(&mut self, link: CheckedConnId) {
-        let Some(conn) = self.conns.get_mut(&link) else { return };
+        let Some(conn) = self.conns.get_mut(&link) else {
+            return;
+        };
         conn.live = false;
         conn.watching = ExpectedWatches::new(self.first_ids.clone());
         for waiting in conn.waiting.drain(..) {
@@ -449,9 +527,21 @@ impl ClientChecker {
     }
 
     /// Passes a response to a recipe: session, request, error code and record.
-    pub fn follow_recipe(&mut self, recipe: &mut Recipe, heard: (i64, &SimRequest, Code, &[u8]), rng: &mut SimRng) {
+    pub fn follow_recipe(
+        &mut self,
+        recipe: &mut Recipe,
+        heard: (i64, &SimRequest, Code, &[u8]),
+        rng: &mut SimRng,
+    ) {
         let (session, request, err, record) = heard;
-        recipe.heard(session, request, (err, record), &mut self.recipes, &self.model, rng);
+        recipe.heard(
+            session,
+            request,
+            (err, record),
+            &mut self.recipes,
+            &self.model,
+            rng,
+        );
     }
 
     /// Runs the end-of-run checks.
@@ -460,25 +550,42 @@ impl ClientChecker {
         self.recipes.finish(&self.model);
     }
 
-    /// Checks a connection whose server has applied everything up to `applied` and whose output has all been received.
+    /// Checks a connection whose server has applied everything up to `applied` and whose output has
+    /// all been received.
     pub fn caught_up(&mut self, link: CheckedConnId, applied: Zxid) {
-        let Some(conn) = self.conns.get_mut(&link).filter(|c| c.live && c.has_session && c.end.is_none()) else { return };
+        let Some(conn) = self
+            .conns
+            .get_mut(&link)
+            .filter(|c| c.live && c.has_session && c.end.is_none())
+        else {
+            return;
+        };
         conn.watching.advance(&self.model, applied);
         conn.watching.none_due("W3", applied);
     }
 
-    /// Drops model history that no future frame can refer to, as bounded by the slowest live connection.
+    /// Drops model history that no future frame can refer to, as bounded by the slowest live
+    /// connection.
     fn forget(&mut self) {
         // A new local session may see an older state than any other connection.
         if self.settings.local_sessions || self.keeps_history {
             return;
         }
-        let floor = self.conns.values().filter(|c| c.live && c.attached).map(|c| c.zxid).min();
+        let floor = self
+            .conns
+            .values()
+            .filter(|c| c.live && c.attached)
+            .map(|c| c.zxid)
+            .min();
         self.model.forget(floor.unwrap_or(self.model.zxid()));
         // Requests of a broken connection can still commit, unless its session ended long ago.
         let long_ago = std::mem::replace(&mut self.forgot_at, self.model.zxid());
         self.conns.retain(|_, conn| {
-            let may_commit = conn.end.is_none_or(|(at, _)| at >= long_ago) && conn.submits.iter().any(|s| s.outcome == SubmitOutcome::Sent);
+            let may_commit = conn.end.is_none_or(|(at, _)| at >= long_ago)
+                && conn
+                    .submits
+                    .iter()
+                    .any(|s| s.outcome == SubmitOutcome::Sent);
             conn.live || may_commit
         });
         self.keys.retain(|_, link| self.conns.contains_key(link));

@@ -1,5 +1,6 @@
-//! Continues the checks after an operator has started a new ensemble from one server's data. Guarantees do not span that moment, but
-//! clients keep their sessions, watches and zxids, and every guarantee holds again afterwards.
+//! Continues the checks after an operator has started a new ensemble from one server's data.
+//! Guarantees do not span that moment, but clients keep their sessions, watches and zxids, and
+//! every guarantee holds again afterwards.
 
 use super::sessions::CheckedSessionClock;
 use super::{CheckedConnId, ClientChecker};
@@ -13,11 +14,16 @@ impl ClientChecker {
     pub(crate) fn recovered(&mut self, tree: &TreeView, survivor: u16, now_ms: u64) {
         self.registers.finish();
         let fresh = ClientChecker::new(self.settings.clone());
-        let ClientChecker { registers, judged, .. } = std::mem::replace(self, fresh);
+        let ClientChecker {
+            registers, judged, ..
+        } = std::mem::replace(self, fresh);
         (self.registers, self.judged) = (registers, judged);
         self.model.restart_from(tree, survivor);
         for (id, session) in tree.sessions() {
-            self.clocks.insert(id, CheckedSessionClock::new(NO_CONNECTION, session.timeout_ms, now_ms, now_ms));
+            self.clocks.insert(
+                id,
+                CheckedSessionClock::new(NO_CONNECTION, session.timeout_ms, now_ms, now_ms),
+            );
         }
     }
 }

@@ -17,7 +17,12 @@ pub(super) struct CheckedSessionClock {
 
 impl CheckedSessionClock {
     /// Creates the clock of a session requested at `requested_ms` and committed at `now_ms`.
-    pub(super) fn new(owner: CheckedConnId, timeout_ms: i32, requested_ms: u64, now_ms: u64) -> CheckedSessionClock {
+    pub(super) fn new(
+        owner: CheckedConnId,
+        timeout_ms: i32,
+        requested_ms: u64,
+        now_ms: u64,
+    ) -> CheckedSessionClock {
         CheckedSessionClock {
             owner,
             received_ms: requested_ms,
@@ -39,29 +44,59 @@ impl CheckedSessionClock {
 }
 
 impl ClientChecker {
-    /// Moves the session to `link` at `zxid`. The previous connection must see nothing from then on.
-    pub(super) fn session_owned(&mut self, session: i64, link: CheckedConnId, timeout_ms: i32, zxid: Zxid, now_ms: u64) {
+    /// Moves the session to `link` at `zxid`. The previous connection must see nothing from then
+    /// on.
+    pub(super) fn session_owned(
+        &mut self,
+        session: i64,
+        link: CheckedConnId,
+        timeout_ms: i32,
+        zxid: Zxid,
+        now_ms: u64,
+    ) {
         let requested_ms = self.conns[&link].hello_ms.unwrap_or(now_ms);
-        if let Some(before) = self.clocks.insert(session, CheckedSessionClock::new(link, timeout_ms, requested_ms, now_ms)) {
+        if let Some(before) = self.clocks.insert(
+            session,
+            CheckedSessionClock::new(link, timeout_ms, requested_ms, now_ms),
+        ) {
             self.judged.moved += 1;
             if let Some(conn) = self.conns.get_mut(&before.owner) {
                 conn.end = Some((zxid, ConnEndReason::Moved));
             }
         }
-        let conn = self.conns.get_mut(&link).expect("the connection is registered");
+        let conn = self
+            .conns
+            .get_mut(&link)
+            .expect("the connection is registered");
         (conn.session, conn.attached) = (session, true);
         conn.zxid = conn.zxid.max(zxid);
     }
 
     /// Records that the session ended at `zxid`. `by` is the connection that closed it, if any.
-    pub(super) fn session_ended(&mut self, session: i64, by: Option<CheckedConnId>, zxid: Zxid, now_ms: u64) {
-        let clock = self.clocks.remove(&session).expect("an open session has a clock");
+    pub(super) fn session_ended(
+        &mut self,
+        session: i64,
+        by: Option<CheckedConnId>,
+        zxid: Zxid,
+        now_ms: u64,
+    ) {
+        let clock = self
+            .clocks
+            .remove(&session)
+            .expect("an open session has a clock");
         if by.is_none() {
             self.judged.expired += 1;
             self.not_too_early(session, &clock, now_ms);
         }
         if let Some(conn) = self.conns.get_mut(&clock.owner) {
-            conn.end = Some((zxid, if by == Some(clock.owner) { ConnEndReason::ClosedHere } else { ConnEndReason::Closed }));
+            conn.end = Some((
+                zxid,
+                if by == Some(clock.owner) {
+                    ConnEndReason::ClosedHere
+                } else {
+                    ConnEndReason::Closed
+                },
+            ));
         }
     }
 
@@ -69,13 +104,21 @@ impl ClientChecker {
     pub(super) fn all_sessions_ended(&mut self, by: CheckedConnId, zxid: Zxid) {
         for clock in std::mem::take(&mut self.clocks).into_values() {
             if let Some(conn) = self.conns.get_mut(&clock.owner) {
-                conn.end = Some((zxid, if by == clock.owner { ConnEndReason::ClosedHere } else { ConnEndReason::Closed }));
+                conn.end = Some((
+                    zxid,
+                    if by == clock.owner {
+                        ConnEndReason::ClosedHere
+                    } else {
+                        ConnEndReason::Closed
+                    },
+                ));
             }
         }
         self.sequences = Sequences::default();
     }
 
-    /// Returns the maximum error of a session timeout on a server's clock, including rounding at both ends.
+    /// Returns the maximum error of a session timeout on a server's clock, including rounding at
+    /// both ends.
     fn drift_ms(&self, clock: &CheckedSessionClock) -> u64 {
         match self.settings.drift_ppm {
             0 => 0,
@@ -86,24 +129,40 @@ impl ClientChecker {
     pub(super) fn not_too_early(&self, session: i64, clock: &CheckedSessionClock, now_ms: u64) {
         let slack_ms = self.settings.touch_slack_ms + self.drift_ms(clock);
         let silent = now_ms + slack_ms >= clock.received_ms + clock.timeout_ms;
-        let was_silent = clock.silent_until_ms.is_some_and(|until| now_ms <= until + self.settings.expiry_slack_ms);
+        let was_silent = clock
+            .silent_until_ms
+            .is_some_and(|until| now_ms <= until + self.settings.expiry_slack_ms);
         if !silent && !was_silent {
             let (received_ms, timeout_ms) = (clock.received_ms, clock.timeout_ms);
             violated(
                 "G3",
-                format_args!("session 0x{session:x} expired at {now_ms} ms, last active at {received_ms} ms, timeout {timeout_ms} ms"),
+                format_args!(
+                    "session 0x{session:x} expired at {now_ms} ms, last active at {received_ms} ms, timeout {timeout_ms} ms"
+                ),
             );
         }
     }
 
-    /// Asserts that no open session has been silent for its timeout plus `bound_ms` within the current epoch. Call only after a leader has
-    /// been stable for long enough.
+    /// Asserts that no open session has been silent for its timeout plus `bound_ms` within the
+    /// current epoch. Call only after a leader has been stable for long enough.
     pub fn none_overdue(&self, now_ms: u64, bound_ms: u64) {
         // The checker does not see a consumer's pings.
-        for (session, clock) in self.clocks.iter().filter(|(_, clock)| clock.owner != super::feed::CONSUMER) {
-            let due_ms = clock.received_anywhere_ms.max(self.epoch_ms) + clock.timeout_ms + self.drift_ms(clock) + bound_ms;
+        for (session, clock) in self
+            .clocks
+            .iter()
+            .filter(|(_, clock)| clock.owner != super::feed::CONSUMER)
+        {
+            let due_ms = clock.received_anywhere_ms.max(self.epoch_ms)
+                + clock.timeout_ms
+                + self.drift_ms(clock)
+                + bound_ms;
             if now_ms > due_ms {
-                violated("G4", format_args!("session 0x{session:x} is open at {now_ms} ms, it was due at {due_ms} ms"));
+                violated(
+                    "G4",
+                    format_args!(
+                        "session 0x{session:x} is open at {now_ms} ms, it was due at {due_ms} ms"
+                    ),
+                );
             }
         }
     }

@@ -1,5 +1,5 @@
-//! Models the watches of one connection and computes which events are due, in order, from the changes committed between two frames. An
-//! extra, late or wrong event is a violation.
+//! Models the watches of one connection and computes which events are due, in order, from the
+//! changes committed between two frames. An extra, late or wrong event is a violation.
 
 use super::violated;
 use crate::model::access::{READ, permits};
@@ -95,7 +95,8 @@ impl ExpectedWatches {
         };
         let above = self.recursive > 0 && self.recursive_above(path);
         let notified = self.consume(path, DATA | PERSISTENT | RECURSIVE, DATA) || above;
-        let notified_of_children = kind == event::NODE_DELETED && self.consume(path, CHILD | PERSISTENT, CHILD);
+        let notified_of_children =
+            kind == event::NODE_DELETED && self.consume(path, CHILD | PERSISTENT, CHILD);
         if notified || notified_of_children {
             self.owe(notice.zxid, kind, path, &notice.acl);
         }
@@ -103,13 +104,20 @@ impl ExpectedWatches {
             && let Some(parent) = parent(path)
             && self.consume(parent, CHILD | PERSISTENT, CHILD)
         {
-            self.owe(notice.zxid, event::NODE_CHILDREN_CHANGED, parent, &notice.parent_acl);
+            self.owe(
+                notice.zxid,
+                event::NODE_CHILDREN_CHANGED,
+                parent,
+                &notice.parent_acl,
+            );
         }
     }
 
     /// Returns whether `path` is watched in one of `modes`, and removes the one-shot watch.
     fn consume(&mut self, path: &str, modes: u8, one_shot: u8) -> bool {
-        let Some(have) = self.paths.get_mut(path) else { return false };
+        let Some(have) = self.paths.get_mut(path) else {
+            return false;
+        };
         let found = *have & modes != 0;
         *have &= !one_shot;
         if *have == 0 {
@@ -119,13 +127,19 @@ impl ExpectedWatches {
     }
 
     fn recursive_above(&self, path: &str) -> bool {
-        std::iter::successors(parent(path), |above| parent(above)).any(|above| self.paths.get(above).is_some_and(|m| m & RECURSIVE != 0))
+        std::iter::successors(parent(path), |above| parent(above))
+            .any(|above| self.paths.get(above).is_some_and(|m| m & RECURSIVE != 0))
     }
 
     fn owe(&mut self, zxid: Zxid, kind: i32, path: &str, acl: &[falconer_wire::record::Acl]) {
         let must = permits(acl, self.ids_before.as_ref().unwrap_or(&self.ids), READ);
         if must || permits(acl, &self.ids, READ) {
-            self.due.push_back(DueEvent { zxid, kind, path: path.into(), must });
+            self.due.push_back(DueEvent {
+                zxid,
+                kind,
+                path: path.into(),
+                must,
+            });
         } else {
             self.hidden.push((zxid, path.into()));
         }
@@ -138,13 +152,30 @@ impl ExpectedWatches {
                 return;
             }
             if due.must {
-                let id = if due.zxid < zxid && *due.path != *path { "W7" } else { "W4" };
-                violated(id, format_args!("received event {kind} of {path} at {zxid}, expected {due:?}"));
+                let id = if due.zxid < zxid && *due.path != *path {
+                    "W7"
+                } else {
+                    "W4"
+                };
+                violated(
+                    id,
+                    format_args!("received event {kind} of {path} at {zxid}, expected {due:?}"),
+                );
             }
         }
-        let hidden = self.hidden.iter().any(|(at, of)| *at == zxid && **of == *path);
-        let (id, why) = if hidden { ("W6", "the client lacks read permission") } else { ("W2", "no watch is registered") };
-        violated(id, format_args!("event {kind} of {path} at {zxid} is not due: {why}"));
+        let hidden = self
+            .hidden
+            .iter()
+            .any(|(at, of)| *at == zxid && **of == *path);
+        let (id, why) = if hidden {
+            ("W6", "the client lacks read permission")
+        } else {
+            ("W2", "no watch is registered")
+        };
+        violated(
+            id,
+            format_args!("event {kind} of {path} at {zxid} is not due: {why}"),
+        );
     }
 
     /// Records a catch-up event, which has no zxid.
@@ -155,12 +186,18 @@ impl ExpectedWatches {
     /// Asserts that no event is outstanding.
     pub(super) fn none_due(&mut self, id: &str, zxid: Zxid) {
         if let Some(due) = self.due.iter().find(|due| due.must) {
-            violated(id, format_args!("a client saw {zxid} without an earlier event: {due:?}"));
+            violated(
+                id,
+                format_args!("a client saw {zxid} without an earlier event: {due:?}"),
+            );
         }
         self.due.clear();
         self.hidden.clear();
         if let Some((kind, path)) = self.caught_up.first() {
-            violated("W3", format_args!("unexpected catch-up event {kind} of {path}"));
+            violated(
+                "W3",
+                format_args!("unexpected catch-up event {kind} of {path}"),
+            );
         }
     }
 
@@ -194,7 +231,9 @@ impl ExpectedWatches {
 
     /// Whether the path is watched in a mode that `kind` names.
     pub(super) fn has(&self, path: &str, kind: i32) -> bool {
-        self.paths.get(path).is_some_and(|have| have & ExpectedWatches::named(kind) != 0)
+        self.paths
+            .get(path)
+            .is_some_and(|have| have & ExpectedWatches::named(kind) != 0)
     }
 
     /// Removes the watches of type `kind`. Returns false if there were none.
@@ -212,8 +251,8 @@ impl ExpectedWatches {
         true
     }
 
-    /// Checks the catch-up events of a setWatches and registers its remaining watches, at the current zxid. `ids` are the client's
-    /// identities at the time of the request.
+    /// Checks the catch-up events of a setWatches and registers its remaining watches, at the
+    /// current zxid. `ids` are the client's identities at the time of the request.
     pub(super) fn set(&mut self, model: &Model, lists: &WatchLists, ids: &Ids) -> usize {
         let zxid = self.upto;
         let mut notified = Vec::new();
@@ -223,7 +262,9 @@ impl ExpectedWatches {
         for path in &lists.data {
             match at(path) {
                 None => notified.push((event::NODE_DELETED, path.clone())),
-                Some((mzxid, _)) if mzxid > since => notified.push((event::NODE_DATA_CHANGED, path.clone())),
+                Some((mzxid, _)) if mzxid > since => {
+                    notified.push((event::NODE_DATA_CHANGED, path.clone()))
+                }
                 Some(_) => arm.push((path, CheckedWatchMode::Data)),
             }
         }
@@ -236,12 +277,24 @@ impl ExpectedWatches {
         for path in &lists.child {
             match at(path) {
                 None => notified.push((event::NODE_DELETED, path.clone())),
-                Some((_, pzxid)) if pzxid > since => notified.push((event::NODE_CHILDREN_CHANGED, path.clone())),
+                Some((_, pzxid)) if pzxid > since => {
+                    notified.push((event::NODE_CHILDREN_CHANGED, path.clone()))
+                }
                 Some(_) => arm.push((path, CheckedWatchMode::Child)),
             }
         }
-        arm.extend(lists.persistent.iter().map(|path| (path, CheckedWatchMode::Persistent)));
-        arm.extend(lists.recursive.iter().map(|path| (path, CheckedWatchMode::Recursive)));
+        arm.extend(
+            lists
+                .persistent
+                .iter()
+                .map(|path| (path, CheckedWatchMode::Persistent)),
+        );
+        arm.extend(
+            lists
+                .recursive
+                .iter()
+                .map(|path| (path, CheckedWatchMode::Recursive)),
+        );
         let came = std::mem::take(&mut self.caught_up);
         // A client gets no events for nodes that it may not read.
         notified.retain(|(_, path)| {
@@ -249,9 +302,15 @@ impl ExpectedWatches {
             acl.is_none_or(|acl| permits(acl, ids, READ))
         });
         if came != notified {
-            violated("W3", format_args!("{lists:?} at {zxid} must trigger {notified:?}, but triggered {came:?}"));
+            violated(
+                "W3",
+                format_args!(
+                    "{lists:?} at {zxid} must trigger {notified:?}, but triggered {came:?}"
+                ),
+            );
         }
-        arm.into_iter().for_each(|(path, mode)| self.register(model, path, mode));
+        arm.into_iter()
+            .for_each(|(path, mode)| self.register(model, path, mode));
         notified.len()
     }
 }

@@ -1,4 +1,5 @@
-//! The one deliberate loss of history: an operator starts a new ensemble from a single server's data.
+//! The one deliberate loss of history: an operator starts a new ensemble from a single server's
+//! data.
 
 use super::{InvariantChecker, ObservedServer};
 use falconer_core::zab::quorum::Ensemble;
@@ -6,14 +7,25 @@ use falconer_wire::batch::LogPosition;
 use falconer_wire::zxid::Zxid;
 
 impl InvariantChecker {
-    /// Checks that the recovered tree, which ends at `kept`, has all that `survivor` could have acknowledged (R5). Then restarts the
-    /// committed history at `start`, with `survivor` as the only voter. The epochs of the old history remain taken (A2).
+    /// Checks that the recovered tree, which ends at `kept`, has all that `survivor` could have
+    /// acknowledged (R5). Then restarts the committed history at `start`, with `survivor` as the
+    /// only voter. The epochs of the old history remain taken (A2).
     pub(crate) fn recovered(&mut self, survivor: u16, kept: Zxid, start: LogPosition) {
-        let old = std::mem::replace(self.seen(survivor), ObservedServer { floor: start.zxid, ..ObservedServer::default() });
+        let old = std::mem::replace(
+            self.seen(survivor),
+            ObservedServer {
+                floor: start.zxid,
+                ..ObservedServer::default()
+            },
+        );
         let last = old.durable.last().map_or(old.floor, |last| last.zxid);
-        assert_eq!(kept, last, "R5: the ensemble recovered from server {survivor} does not continue from the end of its log");
+        assert_eq!(
+            kept, last,
+            "R5: the ensemble recovered from server {survivor} does not continue from the end of its log"
+        );
         (self.committed, self.called) = (vec![start], start.zxid);
-        (self.ensemble, self.voters, self.leaving) = (Ensemble::alone(survivor), [survivor].into(), None);
+        (self.ensemble, self.voters, self.leaving) =
+            (Ensemble::alone(survivor), [survivor].into(), None);
         self.lists.clear();
         self.proposed.clear();
         self.non_members.clear();

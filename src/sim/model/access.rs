@@ -1,4 +1,5 @@
-//! Reference implementation of ACLs for the schemes world, auth, digest, ip and super. Shares no code with the server.
+//! Reference implementation of ACLs for the schemes world, auth, digest, ip and super. Shares no
+//! code with the server.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -12,7 +13,8 @@ pub const CREATE: i32 = 4;
 pub const DELETE: i32 = 8;
 pub const ADMIN: i32 = 16;
 
-/// Credentials that make a simulated client the super user: the world configures its servers with their digest.
+/// Credentials that make a simulated client the super user: the world configures its servers with
+/// their digest.
 pub const SUPER: &[u8] = b"super:secret";
 
 /// Whether `acl` grants `ids` any of the permissions in `need`.
@@ -21,7 +23,9 @@ pub fn permits(acl: &[Acl], ids: &[AuthId], need: i32) -> bool {
         return true;
     }
     acl.iter().any(|entry| {
-        let named = ids.iter().any(|id| id.scheme == entry.scheme && names(id, &entry.id));
+        let named = ids
+            .iter()
+            .any(|id| id.scheme == entry.scheme && names(id, &entry.id));
         entry.perms & need != 0 && (named || entry.scheme == "world" && entry.id == "anyone")
     })
 }
@@ -32,7 +36,9 @@ pub fn is_super(ids: &[AuthId]) -> bool {
 
 fn names(id: &AuthId, wanted: &str) -> bool {
     match (id.scheme.as_str(), network(&id.id), network(wanted)) {
-        ("ip", Some((address, _)), Some((net, bits))) => bits == 0 || (address ^ net) >> (32 - bits) == 0,
+        ("ip", Some((address, _)), Some((net, bits))) => {
+            bits == 0 || (address ^ net) >> (32 - bits) == 0
+        }
         ("ip", ..) => false,
         _ => id.id == wanted,
     }
@@ -41,7 +47,10 @@ fn names(id: &AuthId, wanted: &str) -> bool {
 /// `a.b.c.d` or `a.b.c.d/bits`. The simulator has no other addresses.
 fn network(text: &str) -> Option<(u32, u32)> {
     let (address, bits) = text.split_once('/').unwrap_or((text, "32"));
-    let bytes: Vec<u8> = address.split('.').map(|part| part.parse().ok()).collect::<Option<_>>()?;
+    let bytes: Vec<u8> = address
+        .split('.')
+        .map(|part| part.parse().ok())
+        .collect::<Option<_>>()?;
     let bits: u32 = bits.parse().ok().filter(|bits| *bits <= 32)?;
     Some((u32::from_be_bytes(bytes.try_into().ok()?), bits))
 }
@@ -63,7 +72,11 @@ pub fn stored(requested: &[Acl], ids: &[AuthId]) -> Result<Vec<Acl>, Code> {
             }
             "auth" => {
                 let own = ids.iter().filter(|id| id.scheme == "digest");
-                list.extend(own.map(|id| Acl { perms: entry.perms, scheme: id.scheme.clone(), id: id.id.clone() }));
+                list.extend(own.map(|id| Acl {
+                    perms: entry.perms,
+                    scheme: id.scheme.clone(),
+                    id: id.id.clone(),
+                }));
                 if !ids.iter().any(|id| id.scheme == "digest") {
                     return Err(Code::INVALID_ACL);
                 }
@@ -76,20 +89,35 @@ pub fn stored(requested: &[Acl], ids: &[AuthId]) -> Result<Vec<Acl>, Code> {
         }
         list.push(entry.clone());
     }
-    if list.is_empty() { Err(Code::INVALID_ACL) } else { Ok(list) }
+    if list.is_empty() {
+        Err(Code::INVALID_ACL)
+    } else {
+        Ok(list)
+    }
 }
 
 /// Returns the id for `digest` credentials.
 pub fn digest_id(credentials: &[u8]) -> String {
-    let user: Vec<u8> = credentials.iter().copied().take_while(|byte| *byte != b':').collect();
-    format!("{}:{}", String::from_utf8_lossy(&user), STANDARD.encode(Sha1::digest(credentials)))
+    let user: Vec<u8> = credentials
+        .iter()
+        .copied()
+        .take_while(|byte| *byte != b':')
+        .collect();
+    format!(
+        "{}:{}",
+        String::from_utf8_lossy(&user),
+        STANDARD.encode(Sha1::digest(credentials))
+    )
 }
 
 /// The identities after an auth packet with `credentials`.
 pub fn authenticated(ids: &[AuthId], credentials: &[u8]) -> Vec<AuthId> {
     let mut all = ids.to_vec();
     let mut add = |scheme: &str, id: String| {
-        let id = AuthId { scheme: scheme.into(), id };
+        let id = AuthId {
+            scheme: scheme.into(),
+            id,
+        };
         if !all.contains(&id) {
             all.push(id);
         }
@@ -114,25 +142,48 @@ mod tests {
     use super::*;
 
     fn acl(perms: i32, scheme: &str, id: &str) -> Acl {
-        Acl { perms, scheme: scheme.into(), id: id.into() }
+        Acl {
+            perms,
+            scheme: scheme.into(),
+            id: id.into(),
+        }
     }
 
     fn id(scheme: &str, id: &str) -> AuthId {
-        AuthId { scheme: scheme.into(), id: id.into() }
+        AuthId {
+            scheme: scheme.into(),
+            id: id.into(),
+        }
     }
 
     #[test]
     fn acls_are_stored_and_checked_as_specified() {
         let me = [id("ip", "10.1.2.3"), id("digest", "bob:h")];
-        assert_eq!(stored(&[acl(3, "auth", "x"), acl(3, "auth", "x")], &me).unwrap(), [acl(3, "digest", "bob:h")]);
-        for bad in [acl(1, "auth", ""), acl(1, "world", "all"), acl(1, "ip", "10.0.0.0/33"), acl(1, "digest", "u:"), acl(1, "sasl", "a")] {
+        assert_eq!(
+            stored(&[acl(3, "auth", "x"), acl(3, "auth", "x")], &me).unwrap(),
+            [acl(3, "digest", "bob:h")]
+        );
+        for bad in [
+            acl(1, "auth", ""),
+            acl(1, "world", "all"),
+            acl(1, "ip", "10.0.0.0/33"),
+            acl(1, "digest", "u:"),
+            acl(1, "sasl", "a"),
+        ] {
             assert_eq!(stored(&[bad], &me[..1]), Err(Code::INVALID_ACL));
         }
         assert!(permits(&[acl(READ, "ip", "10.1.0.0/16")], &me, READ));
         assert!(!permits(&[acl(READ, "ip", "10.2.0.0/16")], &me, READ));
         assert!(!permits(&[acl(READ, "world", "anyone")], &me, WRITE));
-        assert!(permits(&[acl(READ, "world", "anyone")], &authenticated(&me, SUPER), WRITE));
+        assert!(permits(
+            &[acl(READ, "world", "anyone")],
+            &authenticated(&me, SUPER),
+            WRITE
+        ));
         assert_eq!(shown(&acl(1, "digest", "bob:hash"), false), "bob:x");
-        assert_eq!(digest_id(b"user:password"), "user:tpUq/4Pn5A64fVZyQ0gOJ8ZWqkY=");
+        assert_eq!(
+            digest_id(b"user:password"),
+            "user:tpUq/4Pn5A64fVZyQ0gOJ8ZWqkY="
+        );
     }
 }

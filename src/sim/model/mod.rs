@@ -1,5 +1,6 @@
-//! The reference model of ZooKeeper's tree and sessions, written independently of the server. Nodes keep their versions by zxid, so a read
-//! is checked against the state at its response's zxid. Versions that no response can refer to are dropped.
+//! The reference model of ZooKeeper's tree and sessions, written independently of the server. Nodes
+//! keep their versions by zxid, so a read is checked against the state at its response's zxid.
+//! Versions that no response can refer to are dropped.
 //!
 //! Size limits are not modelled; simulated clients do not reach them.
 
@@ -24,7 +25,8 @@ pub type Ids = Rc<[AuthId]>;
 /// A stored access control list.
 pub type AclList = Rc<[Acl]>;
 
-/// The owner field of containers. TTL nodes have a tag there, with the time to live in ms in the low 40 bits.
+/// The owner field of containers. TTL nodes have a tag there, with the time to live in ms in the
+/// low 40 bits.
 const CONTAINER: i64 = i64::MIN;
 const TTL_MARK: i64 = 0xff00_0000_0000_0000_u64 as i64;
 const TTL_MS_MAX: i64 = 0xff_ffff_ffff;
@@ -144,7 +146,13 @@ impl Default for Model {
 impl Model {
     /// Creates the tree as it is before the first transaction.
     pub fn new() -> Model {
-        let world = |perms| AclList::from([Acl { perms, scheme: "world".into(), id: "anyone".into() }]);
+        let world = |perms| {
+            AclList::from([Acl {
+                perms,
+                scheme: "world".into(),
+                id: "anyone".into(),
+            }])
+        };
         let mut model = Model {
             nodes: BTreeMap::new(),
             sessions: BTreeMap::new(),
@@ -169,12 +177,31 @@ impl Model {
             ("/zookeeper/quota", model.open.clone(), 0, 0),
             ("/zookeeper/config", world(1), -1, 0),
         ] {
-            let stat = Stat { aversion, num_children: children, cversion: -children, ..Stat::default() };
-            let version = ModelNodeVersion { data: Some(Rc::from([])), acl, owner: 0, creates: 0, stat };
-            let node = ModelNodeHistory { versions: VecDeque::from([(Zxid::ZERO, Some(version))]), ..ModelNodeHistory::default() };
+            let stat = Stat {
+                aversion,
+                num_children: children,
+                cversion: -children,
+                ..Stat::default()
+            };
+            let version = ModelNodeVersion {
+                data: Some(Rc::from([])),
+                acl,
+                owner: 0,
+                creates: 0,
+                stat,
+            };
+            let node = ModelNodeHistory {
+                versions: VecDeque::from([(Zxid::ZERO, Some(version))]),
+                ..ModelNodeHistory::default()
+            };
             model.nodes.insert(path.into(), node);
             if let Some(above) = parent(path) {
-                model.nodes.get_mut(above).expect("just made").children.insert(name(path).into());
+                model
+                    .nodes
+                    .get_mut(above)
+                    .expect("just made")
+                    .children
+                    .insert(name(path).into());
             }
         }
         model
@@ -195,23 +222,37 @@ impl Model {
     }
 
     pub fn is_open(&self, session: i64) -> bool {
-        self.sessions.get(&session).is_some_and(|s| s.closed.is_none())
+        self.sessions
+            .get(&session)
+            .is_some_and(|s| s.closed.is_none())
     }
 
     pub fn open_sessions(&self) -> impl Iterator<Item = (i64, &ModelSession)> {
-        self.sessions.iter().filter(|(_, s)| s.closed.is_none()).map(|(id, s)| (*id, s))
+        self.sessions
+            .iter()
+            .filter(|(_, s)| s.closed.is_none())
+            .map(|(id, s)| (*id, s))
     }
 
     /// Creates a session. Returns false if the id was used before.
     #[must_use]
     pub fn create_session(&mut self, id: i64, timeout_ms: i32, password: [u8; 16]) -> bool {
-        let session = ModelSession { timeout_ms, password, closed: None, ephemerals: BTreeSet::new(), log: VecDeque::new() };
+        let session = ModelSession {
+            timeout_ms,
+            password,
+            closed: None,
+            ephemerals: BTreeSet::new(),
+            log: VecDeque::new(),
+        };
         self.sessions.insert(id, session).is_none()
     }
 
     /// Updates the timeout of a resumed session.
     pub fn attach_session(&mut self, id: i64, timeout_ms: i32) {
-        self.sessions.get_mut(&id).expect("checked by the caller").timeout_ms = timeout_ms;
+        self.sessions
+            .get_mut(&id)
+            .expect("checked by the caller")
+            .timeout_ms = timeout_ms;
     }
 
     /// Closes the session and deletes its ephemeral nodes, in path order.
@@ -232,12 +273,18 @@ impl Model {
     fn at(&self, path: &str, zxid: Zxid) -> Option<&ModelNodeVersion> {
         debug_assert!(zxid >= self.forgotten);
         let versions = &self.nodes.get(path)?.versions;
-        versions.iter().rev().find(|(at, _)| *at <= zxid)?.1.as_ref()
+        versions
+            .iter()
+            .rev()
+            .find(|(at, _)| *at <= zxid)?
+            .1
+            .as_ref()
     }
 
     /// Returns the czxid and the create count of the parent of `path`.
     pub fn parent_counter(&self, path: &str) -> Option<(Zxid, u32)> {
-        self.now(parent(path)?).map(|v| (v.stat.czxid.into(), v.creates))
+        self.now(parent(path)?)
+            .map(|v| (v.stat.czxid.into(), v.creates))
     }
 
     /// Returns the owner session of an ephemeral node.
@@ -260,7 +307,16 @@ impl Model {
         for (path, node) in &self.nodes {
             if let Some((_, Some(v))) = node.versions.back() {
                 match self.reported_usage(path) {
-                    Some(text) => visit(path, Some(text.as_bytes()), &Stat { data_length: text.len() as i32, ..v.stat }, &v.acl, v.owner),
+                    Some(text) => visit(
+                        path,
+                        Some(text.as_bytes()),
+                        &Stat {
+                            data_length: text.len() as i32,
+                            ..v.stat
+                        },
+                        &v.acl,
+                        v.owner,
+                    ),
                     None => visit(path, v.data.as_deref(), &v.stat, &v.acl, v.owner),
                 }
             }
@@ -269,12 +325,17 @@ impl Model {
 
     /// Returns the names of the existing children, sorted.
     pub fn children(&self, path: &str) -> impl Iterator<Item = &str> {
-        self.nodes.get(path).into_iter().flat_map(|node| &node.children).map(|name| &**name)
+        self.nodes
+            .get(path)
+            .into_iter()
+            .flat_map(|node| &node.children)
+            .map(|name| &**name)
     }
 
     /// Returns the mzxid and pzxid of the node as of `zxid`.
     pub fn changed_at(&self, path: &str, zxid: Zxid) -> Option<(Zxid, Zxid)> {
-        self.at(path, zxid).map(|v| (v.stat.mzxid.into(), v.stat.pzxid.into()))
+        self.at(path, zxid)
+            .map(|v| (v.stat.mzxid.into(), v.stat.pzxid.into()))
     }
 
     /// Returns a node's ACL at `zxid`.
@@ -282,12 +343,15 @@ impl Model {
         self.at(path, zxid).map(|v| &*v.acl)
     }
 
-    /// Whether the server may reap the node: it is an empty container that has had children, or its TTL has expired.
+    /// Whether the server may reap the node: it is an empty container that has had children, or its
+    /// TTL has expired.
     pub fn may_reap(&self, path: &str) -> bool {
         self.now(path).is_some_and(|v| {
             let due = match v.owner {
                 CONTAINER => v.creates > 0,
-                owner if owner & !TTL_MS_MAX == TTL_MARK => v.stat.mtime + (owner & TTL_MS_MAX) < self.time_ms,
+                owner if owner & !TTL_MS_MAX == TTL_MARK => {
+                    v.stat.mtime + (owner & TTL_MS_MAX) < self.time_ms
+                }
                 _ => false,
             };
             due && v.stat.num_children == 0
@@ -314,12 +378,17 @@ impl Model {
         let mut version = self.now(above).expect("a node's parent exists").clone();
         version.creates += u32::from(came);
         version.stat.num_children += if came { 1 } else { -1 };
-        version.stat.cversion = (version.creates as i32).wrapping_mul(2).wrapping_sub(version.stat.num_children);
+        version.stat.cversion = (version.creates as i32)
+            .wrapping_mul(2)
+            .wrapping_sub(version.stat.num_children);
         version.stat.pzxid = self.zxid.into();
         let (above, _) = self.nodes.get_key_value(above).expect("just seen");
         let above = above.clone();
         self.put(&above, Some(version));
-        let (node, name) = (self.nodes.get_mut(&above).expect("just seen"), Rc::<str>::from(name(path)));
+        let (node, name) = (
+            self.nodes.get_mut(&above).expect("just seen"),
+            Rc::<str>::from(name(path)),
+        );
         match came {
             true => node.children.insert(name.clone()),
             false => node.children.remove(&name),
@@ -328,7 +397,9 @@ impl Model {
     }
 
     fn owned(&mut self, owner: i64, path: &Rc<str>, came: bool) {
-        let Some(session) = self.sessions.get_mut(&owner) else { return };
+        let Some(session) = self.sessions.get_mut(&owner) else {
+            return;
+        };
         match came {
             true => session.ephemerals.insert(path.clone()),
             false => session.ephemerals.remove(path),
@@ -338,9 +409,21 @@ impl Model {
     }
 
     fn notice(&mut self, kind: WatchTriggerKind, path: &Rc<str>) {
-        let acl = self.now(path).expect("the node exists when its notice is recorded").acl.clone();
-        let parent_acl = parent(path).and_then(|above| self.now(above)).map_or(acl.clone(), |v| v.acl.clone());
-        self.notices.push_back(WatchTrigger { zxid: self.zxid, kind, path: path.clone(), acl, parent_acl });
+        let acl = self
+            .now(path)
+            .expect("the node exists when its notice is recorded")
+            .acl
+            .clone();
+        let parent_acl = parent(path)
+            .and_then(|above| self.now(above))
+            .map_or(acl.clone(), |v| v.acl.clone());
+        self.notices.push_back(WatchTrigger {
+            zxid: self.zxid,
+            kind,
+            path: path.clone(),
+            acl,
+            parent_acl,
+        });
         let kind = match kind {
             WatchTriggerKind::Created => FeedChangeKind::Created,
             WatchTriggerKind::Deleted => FeedChangeKind::Deleted,
@@ -383,7 +466,11 @@ impl Model {
                 }
             }
         }
-        while self.notices.pop_back_if(|notice| notice.zxid == zxid).is_some() {}
+        while self
+            .notices
+            .pop_back_if(|notice| notice.zxid == zxid)
+            .is_some()
+        {}
         while self.changes.pop_if(|change| change.zxid == zxid).is_some() {}
     }
 
@@ -393,7 +480,11 @@ impl Model {
     }
 
     pub fn notice_at(&self, number: u64) -> Option<&WatchTrigger> {
-        self.notices.get(number.checked_sub(self.notices_before).expect("not forgotten") as usize)
+        self.notices.get(
+            number
+                .checked_sub(self.notices_before)
+                .expect("not forgotten") as usize,
+        )
     }
 
     /// Drops the history before `before`, which no later response may refer to.
@@ -402,29 +493,55 @@ impl Model {
         while let Some((_, touched)) = self.stale.pop_front_if(|(zxid, _)| *zxid <= before) {
             match touched {
                 TouchedEntry::Path(path) => {
-                    let Some(node) = self.nodes.get_mut(&path) else { continue };
-                    while node.versions.get(1).is_some_and(|(zxid, _)| *zxid <= before) {
+                    let Some(node) = self.nodes.get_mut(&path) else {
+                        continue;
+                    };
+                    while node
+                        .versions
+                        .get(1)
+                        .is_some_and(|(zxid, _)| *zxid <= before)
+                    {
                         node.versions.pop_front();
                     }
-                    while node.child_log.pop_front_if(|(zxid, ..)| *zxid <= before).is_some() {}
-                    if matches!(node.versions.front(), Some((zxid, None)) if node.versions.len() == 1 && *zxid <= before) {
+                    while node
+                        .child_log
+                        .pop_front_if(|(zxid, ..)| *zxid <= before)
+                        .is_some()
+                    {}
+                    if matches!(node.versions.front(), Some((zxid, None)) if node.versions.len() == 1 && *zxid <= before)
+                    {
                         self.nodes.remove(&path);
                     }
                 }
                 TouchedEntry::Session(id) => {
-                    let session = self.sessions.get_mut(&id).expect("sessions are never removed");
-                    while session.log.pop_front_if(|(zxid, ..)| *zxid <= before).is_some() {}
+                    let session = self
+                        .sessions
+                        .get_mut(&id)
+                        .expect("sessions are never removed");
+                    while session
+                        .log
+                        .pop_front_if(|(zxid, ..)| *zxid <= before)
+                        .is_some()
+                    {}
                 }
             }
         }
-        while self.notices.pop_front_if(|notice| notice.zxid <= before).is_some() {
+        while self
+            .notices
+            .pop_front_if(|notice| notice.zxid <= before)
+            .is_some()
+        {
             self.notices_before += 1;
         }
     }
 }
 
 /// Undoes the newest entries of `log` in `set`.
-fn undo(set: &mut BTreeSet<Rc<str>>, log: &mut VecDeque<(Zxid, Rc<str>, bool)>, which: impl Fn(Zxid) -> bool) {
+fn undo(
+    set: &mut BTreeSet<Rc<str>>,
+    log: &mut VecDeque<(Zxid, Rc<str>, bool)>,
+    which: impl Fn(Zxid) -> bool,
+) {
     while let Some((_, name, came)) = log.pop_back_if(|(zxid, ..)| which(*zxid)) {
         match came {
             true => set.remove(&name),
@@ -434,7 +551,11 @@ fn undo(set: &mut BTreeSet<Rc<str>>, log: &mut VecDeque<(Zxid, Rc<str>, bool)>, 
 }
 
 /// Returns the set as of `zxid`.
-fn set_at(set: &BTreeSet<Rc<str>>, log: &VecDeque<(Zxid, Rc<str>, bool)>, zxid: Zxid) -> BTreeSet<Rc<str>> {
+fn set_at(
+    set: &BTreeSet<Rc<str>>,
+    log: &VecDeque<(Zxid, Rc<str>, bool)>,
+    zxid: Zxid,
+) -> BTreeSet<Rc<str>> {
     let mut set = set.clone();
     for (_, name, came) in log.iter().rev().take_while(|(at, ..)| *at > zxid) {
         match came {
@@ -454,24 +575,54 @@ mod tests {
     use falconer_wire::jute::JuteReader;
     use falconer_wire::request::opcode;
 
-    const ME: ModelRequestContext<'_> = ModelRequestContext { session: 7, ids: &[] };
+    const ME: ModelRequestContext<'_> = ModelRequestContext {
+        session: 7,
+        ids: &[],
+    };
 
     fn create(path: &str) -> SimRequest {
         create_as(path, CreateMode::Persistent)
     }
 
     fn create_as(path: &str, mode: CreateMode) -> SimRequest {
-        let acl = vec![Acl { perms: 31, scheme: "world".into(), id: "anyone".into() }];
-        SimRequest::Create { op: opcode::CREATE, path: path.into(), data: Some(vec![1]), acl, mode, ttl_ms: 0 }
+        let acl = vec![Acl {
+            perms: 31,
+            scheme: "world".into(),
+            id: "anyone".into(),
+        }];
+        SimRequest::Create {
+            op: opcode::CREATE,
+            path: path.into(),
+            data: Some(vec![1]),
+            acl,
+            mode,
+            ttl_ms: 0,
+        }
     }
 
     fn stat(model: &Model, zxid: u64, path: &str) -> Result<Stat, Code> {
-        let record = model.read(Zxid(zxid), ME, &SimRequest::Exists { path: path.into(), watch: false })?;
+        let record = model.read(
+            Zxid(zxid),
+            ME,
+            &SimRequest::Exists {
+                path: path.into(),
+                watch: false,
+            },
+        )?;
         Ok(Stat::decode(&mut JuteReader::new(&record)).unwrap())
     }
 
     fn children(model: &Model, zxid: u64, path: &str) -> i32 {
-        let record = model.read(Zxid(zxid), ME, &SimRequest::GetChildren { path: path.into(), watch: false }).unwrap();
+        let record = model
+            .read(
+                Zxid(zxid),
+                ME,
+                &SimRequest::GetChildren {
+                    path: path.into(),
+                    watch: false,
+                },
+            )
+            .unwrap();
         i32::from_be_bytes(record[..4].try_into().unwrap())
     }
 
@@ -481,21 +632,55 @@ mod tests {
         for (zxid, request) in [
             (1, create("/a")),
             (2, create_as("/a/x-", CreateMode::PersistentSequential)),
-            (3, SimRequest::SetData { path: "/a".into(), data: None, version: 0 }),
-            (4, SimRequest::Delete { path: "/a/x-0000000000".into(), version: -1 }),
-            (5, SimRequest::Delete { path: "/a".into(), version: 1 }),
+            (
+                3,
+                SimRequest::SetData {
+                    path: "/a".into(),
+                    data: None,
+                    version: 0,
+                },
+            ),
+            (
+                4,
+                SimRequest::Delete {
+                    path: "/a/x-0000000000".into(),
+                    version: -1,
+                },
+            ),
+            (
+                5,
+                SimRequest::Delete {
+                    path: "/a".into(),
+                    version: 1,
+                },
+            ),
         ] {
             model.begin(Zxid(zxid), 100 + zxid as i64);
-            assert!(matches!(model.execute(ME, &request), ModelOutcome::One(_)), "{request:?}");
+            assert!(
+                matches!(model.execute(ME, &request), ModelOutcome::One(_)),
+                "{request:?}"
+            );
         }
         model.begin(Zxid(6), 106);
         assert_eq!(stat(&model, 0, "/a"), Err(Code::NO_NODE));
-        assert_eq!([1, 2, 3, 4].map(|zxid| children(&model, zxid, "/a")), [0, 1, 1, 0]);
+        assert_eq!(
+            [1, 2, 3, 4].map(|zxid| children(&model, zxid, "/a")),
+            [0, 1, 1, 0]
+        );
         let a = stat(&model, 4, "/a").unwrap();
-        assert_eq!((a.czxid, a.mzxid, a.pzxid, a.version, a.cversion, a.mtime), (1, 3, 4, 1, 2, 103));
-        assert_eq!((stat(&model, 5, "/a"), children(&model, 5, "/")), (Err(Code::NO_NODE), 1));
+        assert_eq!(
+            (a.czxid, a.mzxid, a.pzxid, a.version, a.cversion, a.mtime),
+            (1, 3, 4, 1, 2, 103)
+        );
+        assert_eq!(
+            (stat(&model, 5, "/a"), children(&model, 5, "/")),
+            (Err(Code::NO_NODE), 1)
+        );
         model.forget(Zxid(5));
-        assert_eq!((stat(&model, 5, "/a"), children(&model, 5, "/")), (Err(Code::NO_NODE), 1));
+        assert_eq!(
+            (stat(&model, 5, "/a"), children(&model, 5, "/")),
+            (Err(Code::NO_NODE), 1)
+        );
         model.begin(Zxid(7), 107);
         model.forget(Zxid(6));
         assert_eq!(model.nodes.len(), 4);
@@ -507,13 +692,39 @@ mod tests {
         let mut model = Model::new();
         assert!(model.create_session(7, 1000, [0; 16]));
         model.begin(Zxid(1), 1);
-        let requests = vec![create_as("/a", CreateMode::Ephemeral), create("/b"), create("/b/c"), create("/a/x"), create("/d")];
-        let ModelOutcome::MultiError(codes) = model.execute(ME, &SimRequest::Multi(requests)) else {
+        let requests = vec![
+            create_as("/a", CreateMode::Ephemeral),
+            create("/b"),
+            create("/b/c"),
+            create("/a/x"),
+            create("/d"),
+        ];
+        let ModelOutcome::MultiError(codes) = model.execute(ME, &SimRequest::Multi(requests))
+        else {
             panic!("an ephemeral has no children")
         };
-        assert_eq!(codes, [Code::OK, Code::OK, Code::OK, Code::NO_CHILDREN_FOR_EPHEMERALS, Code::RUNTIME_INCONSISTENCY]);
-        assert_eq!((model.nodes.len(), model.notices.len(), children(&model, 1, "/")), (4, 0, 1));
+        assert_eq!(
+            codes,
+            [
+                Code::OK,
+                Code::OK,
+                Code::OK,
+                Code::NO_CHILDREN_FOR_EPHEMERALS,
+                Code::RUNTIME_INCONSISTENCY
+            ]
+        );
+        assert_eq!(
+            (
+                model.nodes.len(),
+                model.notices.len(),
+                children(&model, 1, "/")
+            ),
+            (4, 0, 1)
+        );
         assert!(model.sessions[&7].ephemerals.is_empty() && model.sessions[&7].log.is_empty());
-        assert_eq!(stat(&model, 1, "/").unwrap(), stat(&Model::new(), 0, "/").unwrap());
+        assert_eq!(
+            stat(&model, 1, "/").unwrap(),
+            stat(&Model::new(), 0, "/").unwrap()
+        );
     }
 }

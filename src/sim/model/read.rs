@@ -12,16 +12,31 @@ use std::rc::Rc;
 
 impl Model {
     /// Returns the response body of a read served at `zxid`.
-    pub fn read(&self, zxid: Zxid, requester: ModelRequestContext<'_>, request: &SimRequest) -> Result<Vec<u8>, Code> {
+    pub fn read(
+        &self,
+        zxid: Zxid,
+        requester: ModelRequestContext<'_>,
+        request: &SimRequest,
+    ) -> Result<Vec<u8>, Code> {
         let mut out = Vec::new();
         self.answer(zxid, requester, request, &mut out)?;
         Ok(out)
     }
 
-    fn answer(&self, zxid: Zxid, requester: ModelRequestContext<'_>, request: &SimRequest, out: &mut Vec<u8>) -> Result<(), Code> {
+    fn answer(
+        &self,
+        zxid: Zxid,
+        requester: ModelRequestContext<'_>,
+        request: &SimRequest,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Code> {
         match request {
-            SimRequest::Exists { path, .. } if path.contains('\0') => return Err(Code::BAD_ARGUMENTS),
-            SimRequest::Exists { path, .. } => self.readable(zxid, requester, path)?.stat.encode(out),
+            SimRequest::Exists { path, .. } if path.contains('\0') => {
+                return Err(Code::BAD_ARGUMENTS);
+            }
+            SimRequest::Exists { path, .. } => {
+                self.readable(zxid, requester, path)?.stat.encode(out)
+            }
             SimRequest::GetData { path, .. } => {
                 let node = self.readable(zxid, requester, path)?;
                 write_buffer(out, node.data.as_deref());
@@ -51,17 +66,29 @@ impl Model {
                 }
                 write_multi_header(out, -1, true, -1);
             }
-            SimRequest::GetEphemerals { prefix } => self.ephemerals(zxid, requester.session, prefix, out),
+            SimRequest::GetEphemerals { prefix } => {
+                self.ephemerals(zxid, requester.session, prefix, out)
+            }
             SimRequest::GetAllChildrenNumber { path } => {
                 self.readable(zxid, requester, path)?;
                 // The root counts as a descendant of the empty path.
-                write_i32(out, self.below(zxid, rooted(path)) as i32 + i32::from(path.is_empty()));
+                write_i32(
+                    out,
+                    self.below(zxid, rooted(path)) as i32 + i32::from(path.is_empty()),
+                );
             }
             SimRequest::WhoAmI => {
                 write_i32(out, requester.ids.len() as i32);
                 for id in requester.ids {
                     write_string(out, &id.scheme);
-                    write_string(out, if id.scheme == "digest" { id.id.split(':').next().unwrap_or("") } else { &id.id });
+                    write_string(
+                        out,
+                        if id.scheme == "digest" {
+                            id.id.split(':').next().unwrap_or("")
+                        } else {
+                            &id.id
+                        },
+                    );
                 }
             }
             other => unreachable!("{other:?} is not a read"),
@@ -69,9 +96,18 @@ impl Model {
         Ok(())
     }
 
-    fn readable(&self, zxid: Zxid, requester: ModelRequestContext<'_>, path: &str) -> Result<&ModelNodeVersion, Code> {
+    fn readable(
+        &self,
+        zxid: Zxid,
+        requester: ModelRequestContext<'_>,
+        path: &str,
+    ) -> Result<&ModelNodeVersion, Code> {
         let node = self.at(rooted(path), zxid).ok_or(Code::NO_NODE)?;
-        if permits(&node.acl, requester.ids, access::READ) { Ok(node) } else { Err(Code::NO_AUTH) }
+        if permits(&node.acl, requester.ids, access::READ) {
+            Ok(node)
+        } else {
+            Err(Code::NO_AUTH)
+        }
     }
 
     fn write_children(&self, zxid: Zxid, path: &str, out: &mut Vec<u8>) {
@@ -81,12 +117,20 @@ impl Model {
             names.iter().for_each(|name| write_string(out, name));
         };
         match node.child_log.back() {
-            Some((last, ..)) if *last > zxid => write(&set_at(&node.children, &node.child_log, zxid), out),
+            Some((last, ..)) if *last > zxid => {
+                write(&set_at(&node.children, &node.child_log, zxid), out)
+            }
             _ => write(&node.children, out),
         }
     }
 
-    fn acl(&self, zxid: Zxid, requester: ModelRequestContext<'_>, path: &str, out: &mut Vec<u8>) -> Result<(), Code> {
+    fn acl(
+        &self,
+        zxid: Zxid,
+        requester: ModelRequestContext<'_>,
+        path: &str,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Code> {
         let node = self.at(rooted(path), zxid).ok_or(Code::NO_NODE)?;
         if !permits(&node.acl, requester.ids, access::READ | access::ADMIN) {
             return Err(Code::NO_AUTH);
@@ -103,21 +147,36 @@ impl Model {
     }
 
     fn ephemerals(&self, zxid: Zxid, session: i64, prefix: &str, out: &mut Vec<u8>) {
-        let owned = self.sessions.get(&session).map_or(BTreeSet::new(), |s| set_at(&s.ephemerals, &s.log, zxid));
+        let owned = self
+            .sessions
+            .get(&session)
+            .map_or(BTreeSet::new(), |s| set_at(&s.ephemerals, &s.log, zxid));
         // Java trims all characters up to U+0020. The root matches everything.
         let all = matches!(prefix.trim_matches(|c| c <= ' '), "" | "/");
         let prefix = if all { "" } else { prefix };
-        let named: Vec<_> = owned.iter().filter(|path| path.starts_with(prefix)).collect();
+        let named: Vec<_> = owned
+            .iter()
+            .filter(|path| path.starts_with(prefix))
+            .collect();
         write_i32(out, named.len() as i32);
         named.iter().for_each(|path| write_string(out, path));
     }
 
     /// Returns the number of descendants of `path`.
     fn below(&self, zxid: Zxid, path: &str) -> usize {
-        let prefix = if path == "/" { "/".to_string() } else { format!("{path}/") };
+        let prefix = if path == "/" {
+            "/".to_string()
+        } else {
+            format!("{path}/")
+        };
         let after: (Bound<&str>, Bound<&str>) = (Bound::Excluded(&prefix), Bound::Unbounded);
-        let inside = self.nodes.range::<str, _>(after).take_while(|(path, _)| path.starts_with(&prefix));
-        inside.filter(|(path, _)| self.at(path, zxid).is_some()).count()
+        let inside = self
+            .nodes
+            .range::<str, _>(after)
+            .take_while(|(path, _)| path.starts_with(&prefix));
+        inside
+            .filter(|(path, _)| self.at(path, zxid).is_some())
+            .count()
     }
 }
 

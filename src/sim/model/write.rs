@@ -1,9 +1,10 @@
-//! Writes of the reference model, with checks in ZooKeeper's order. Outcomes are exact, including every `Stat` field.
+//! Writes of the reference model, with checks in ZooKeeper's order. Outcomes are exact, including
+//! every `Stat` field.
 
 use super::access::{self, permits};
 use super::{
-    AclList, CONTAINER, Model, ModelMembership, ModelNodeVersion, ModelRequestContext, TTL_MARK, TTL_MS_MAX, WatchTriggerKind, old_tree,
-    parent,
+    AclList, CONTAINER, Model, ModelMembership, ModelNodeVersion, ModelRequestContext, TTL_MARK,
+    TTL_MS_MAX, WatchTriggerKind, old_tree, parent,
 };
 use crate::ask::{ReconfigSpec, SimRequest, write_multi_header};
 use crate::server_list::MOVED_PORT;
@@ -102,13 +103,20 @@ impl ModelOutcome {
 impl ModelChange {
     fn record(&self, out: &mut Vec<u8>) {
         match self {
-            ModelChange::Create { path, with_stat, stat, .. } => {
+            ModelChange::Create {
+                path,
+                with_stat,
+                stat,
+                ..
+            } => {
                 write_string(out, path);
                 if *with_stat {
                     stat.encode(out);
                 }
             }
-            ModelChange::SetData { stat, .. } | ModelChange::SetAcl { stat, .. } => stat.encode(out),
+            ModelChange::SetData { stat, .. } | ModelChange::SetAcl { stat, .. } => {
+                stat.encode(out)
+            }
             ModelChange::CreateSkipped { path } => write_string(out, path),
             ModelChange::Members { data, stat } => {
                 write_buffer(out, data.as_deref());
@@ -125,9 +133,14 @@ impl ModelChange {
     /// Returns the opcode of its result in a multi.
     fn kind(&self) -> i32 {
         match self {
-            ModelChange::Create { with_stat: false, .. } | ModelChange::CreateSkipped { .. } => opcode::CREATE,
+            ModelChange::Create {
+                with_stat: false, ..
+            }
+            | ModelChange::CreateSkipped { .. } => opcode::CREATE,
             ModelChange::Create { .. } => opcode::CREATE2,
-            ModelChange::Delete { .. } | ModelChange::DeleteTree { .. } | ModelChange::DeleteSkipped => opcode::DELETE,
+            ModelChange::Delete { .. }
+            | ModelChange::DeleteTree { .. }
+            | ModelChange::DeleteSkipped => opcode::DELETE,
             ModelChange::SetData { .. } => opcode::SET_DATA,
             ModelChange::SetAcl { .. } => opcode::SET_ACL,
             ModelChange::Check => opcode::CHECK,
@@ -148,7 +161,12 @@ fn next(current: i32, expected: i32) -> Result<i32, Code> {
 /// Validates a path like ZooKeeper's `PathUtils.validatePath`.
 fn valid(path: &str) -> bool {
     let bad = |c: char| matches!(c as u32, 0..=0x1f | 0x7f..=0x9f | 0xd800..=0xf8ff | 0xfff0..=0xffff | 0x10000..);
-    path == "/" || path.starts_with('/') && !path[1..].split('/').any(|part| ["", ".", ".."].contains(&part)) && !path.chars().any(bad)
+    path == "/"
+        || path.starts_with('/')
+            && !path[1..]
+                .split('/')
+                .any(|part| ["", ".", ".."].contains(&part))
+            && !path.chars().any(bad)
 }
 
 fn parent_or_bad(path: &str) -> Result<&str, Code> {
@@ -160,21 +178,40 @@ fn parent_or_bad(path: &str) -> Result<&str, Code> {
 
 impl Model {
     /// Executes a write of an open session.
-    pub fn execute(&mut self, requester: ModelRequestContext<'_>, ask: &SimRequest) -> ModelOutcome {
+    pub fn execute(
+        &mut self,
+        requester: ModelRequestContext<'_>,
+        ask: &SimRequest,
+    ) -> ModelOutcome {
         match ask {
             SimRequest::Multi(requests) => self.multi(requester, requests),
-            ask => self.one(requester, ask, false).map_or_else(ModelOutcome::Error, ModelOutcome::One),
+            ask => self
+                .one(requester, ask, false)
+                .map_or_else(ModelOutcome::Error, ModelOutcome::One),
         }
     }
 
-    /// Returns the expected response to a reconfig. If the membership has changed, it must be the requested one: its record directly
-    /// precedes the response. Only the servers know whether the new voters have caught up, so their error is passed as `refused`.
-    pub fn reconfigured(&self, requester: ModelRequestContext<'_>, intent: &ReconfigSpec, refused: Option<Code>) -> ModelOutcome {
-        let before = if refused.is_some() { &self.lists[1] } else { &self.lists[0] };
+    /// Returns the expected response to a reconfig. If the membership has changed, it must be the
+    /// requested one: its record directly precedes the response. Only the servers know whether the
+    /// new voters have caught up, so their error is passed as `refused`.
+    pub fn reconfigured(
+        &self,
+        requester: ModelRequestContext<'_>,
+        intent: &ReconfigSpec,
+        refused: Option<Code>,
+    ) -> ModelOutcome {
+        let before = if refused.is_some() {
+            &self.lists[1]
+        } else {
+            &self.lists[0]
+        };
         match self.listed_after(requester, intent, before, refused) {
             Ok(listed) if refused.is_none() && listed == self.lists[1].servers => {
                 let config = self.now(CONFIG).expect("a system node always exists");
-                ModelOutcome::One(ModelChange::Members { data: config.data.clone(), stat: config.stat })
+                ModelOutcome::One(ModelChange::Members {
+                    data: config.data.clone(),
+                    stat: config.stat,
+                })
             }
             // The request is valid, but the servers have not applied it.
             Ok(_) => ModelOutcome::Error(Code::OK),
@@ -196,34 +233,54 @@ impl Model {
         if intent.version != -1 && intent.version != before.version {
             return Err(Code::BAD_VERSION);
         }
-        let mut listed = if intent.all { BTreeMap::new() } else { before.servers.clone() };
+        let mut listed = if intent.all {
+            BTreeMap::new()
+        } else {
+            before.servers.clone()
+        };
         listed.retain(|server, _| !intent.leaving.contains(server));
         listed.extend(intent.joining.iter().copied());
-        if listed.values().all(|observer| *observer) || listed.contains_key(&ReconfigSpec::MALFORMED) {
+        if listed.values().all(|observer| *observer)
+            || listed.contains_key(&ReconfigSpec::MALFORMED)
+        {
             return Err(Code::BAD_ARGUMENTS);
         }
         if refused == Some(Code::NEW_CONFIG_NO_QUORUM) {
             return Err(Code::NEW_CONFIG_NO_QUORUM);
         }
-        if permits(&config.acl, requester.ids, access::WRITE) { Ok(listed) } else { Err(Code::NO_AUTH) }
+        if permits(&config.acl, requester.ids, access::WRITE) {
+            Ok(listed)
+        } else {
+            Err(Code::NO_AUTH)
+        }
     }
 
     /// Sets the membership and returns its text.
     pub fn list(&mut self, listed: BTreeMap<u16, bool>) -> Rc<str> {
-        let line = |(server, observer): (&u16, &bool)| match ReconfigSpec::line(*server, *observer) + "\n" {
-            line if self.moved.contains(server) => line.replacen(":1:", &format!(":{MOVED_PORT}:"), 1),
+        let line = |(server, observer): (&u16, &bool)| match ReconfigSpec::line(*server, *observer)
+            + "\n"
+        {
+            line if self.moved.contains(server) => {
+                line.replacen(":1:", &format!(":{MOVED_PORT}:"), 1)
+            }
             line => line,
         };
         let lines: String = listed.iter().map(line).collect();
         let text: Rc<str> = format!("{lines}version={:x}", self.zxid).into();
-        let mut node = self.now(CONFIG).expect("a system node always exists").clone();
+        let mut node = self
+            .now(CONFIG)
+            .expect("a system node always exists")
+            .clone();
         node.data = Some(text.as_bytes().into());
         (node.stat.version, node.stat.data_length) = (-1, text.len() as i32);
         (node.stat.mzxid, node.stat.mtime) = (self.zxid.into(), self.time_ms);
         self.put(&CONFIG.into(), Some(node));
         self.notice(WatchTriggerKind::Changed, &CONFIG.into());
         self.lists.swap(0, 1);
-        self.lists[1] = ModelMembership { servers: listed, version: self.zxid.into() };
+        self.lists[1] = ModelMembership {
+            servers: listed,
+            version: self.zxid.into(),
+        };
         text
     }
 
@@ -232,7 +289,11 @@ impl Model {
         self.remove(&path.into());
     }
 
-    fn multi(&mut self, requester: ModelRequestContext<'_>, requests: &[SimRequest]) -> ModelOutcome {
+    fn multi(
+        &mut self,
+        requester: ModelRequestContext<'_>,
+        requests: &[SimRequest],
+    ) -> ModelOutcome {
         let mut changes = Vec::new();
         for (at, ask) in requests.iter().enumerate() {
             match self.one(requester, ask, true) {
@@ -249,9 +310,19 @@ impl Model {
         ModelOutcome::Multi(changes)
     }
 
-    fn one(&mut self, requester: ModelRequestContext<'_>, ask: &SimRequest, in_multi: bool) -> Result<ModelChange, Code> {
+    fn one(
+        &mut self,
+        requester: ModelRequestContext<'_>,
+        ask: &SimRequest,
+        in_multi: bool,
+    ) -> Result<ModelChange, Code> {
         match ask {
-            SimRequest::Create { op: extension::CREATE_IF_NOT_EXISTS, path, mode, .. } => {
+            SimRequest::Create {
+                op: extension::CREATE_IF_NOT_EXISTS,
+                path,
+                mode,
+                ..
+            } => {
                 if let Some(skipped) = self.skip_create(requester, path, *mode)? {
                     Ok(skipped)
                 } else {
@@ -259,7 +330,8 @@ impl Model {
                 }
             }
             SimRequest::Create { op, mode, .. } => {
-                // Inside a multi, the create mode decides whether the operation is createContainer or createTTL.
+                // Inside a multi, the create mode decides whether the operation is createContainer
+                // or createTTL.
                 let op = match (*op, *mode) {
                     (op, _) if !in_multi => op,
                     (_, CreateMode::Container) => opcode::CREATE_CONTAINER,
@@ -269,25 +341,39 @@ impl Model {
                 self.create(requester, op, ask)
             }
             SimRequest::Delete { path, version } => self.delete(requester, path, *version),
-            SimRequest::TryRemove { path, version } => match self.delete(requester, path, *version) {
-                Err(Code::NO_NODE | Code::BAD_VERSION | Code::NOT_EMPTY) => Ok(ModelChange::DeleteSkipped),
+            SimRequest::TryRemove { path, version } => match self.delete(requester, path, *version)
+            {
+                Err(Code::NO_NODE | Code::BAD_VERSION | Code::NOT_EMPTY) => {
+                    Ok(ModelChange::DeleteSkipped)
+                }
                 other => other,
             },
-            SimRequest::RemoveRecursive { path, nodes_max } => match self.delete_tree(requester, path, *nodes_max as u32) {
-                Err(Code::NO_NODE) => Ok(ModelChange::DeleteSkipped),
-                other => other,
-            },
-            SimRequest::SetData { path, data, version } => {
+            SimRequest::RemoveRecursive { path, nodes_max } => {
+                match self.delete_tree(requester, path, *nodes_max as u32) {
+                    Err(Code::NO_NODE) => Ok(ModelChange::DeleteSkipped),
+                    other => other,
+                }
+            }
+            SimRequest::SetData {
+                path,
+                data,
+                version,
+            } => {
                 let mut node = self.existing(requester, path, access::WRITE)?;
                 if self.in_ensemble && path == CONFIG {
                     return Err(Code::BAD_ARGUMENTS);
                 }
-                self.check_quota(path, 0, data.as_ref().map_or(0, Vec::len) as i64 - i64::from(node.stat.data_length))?;
+                self.check_quota(
+                    path,
+                    0,
+                    data.as_ref().map_or(0, Vec::len) as i64 - i64::from(node.stat.data_length),
+                )?;
                 node.stat.version = next(node.stat.version, *version)?;
                 node.data = data.as_deref().map(Rc::from);
                 node.stat.data_length = data.as_ref().map_or(0, Vec::len) as i32;
                 (node.stat.mzxid, node.stat.mtime) = (self.zxid.into(), self.time_ms);
-                let (path, data, stat) = (Rc::<str>::from(path.as_str()), node.data.clone(), node.stat);
+                let (path, data, stat) =
+                    (Rc::<str>::from(path.as_str()), node.data.clone(), node.stat);
                 self.put(&path, Some(node));
                 self.notice(WatchTriggerKind::Changed, &path);
                 Ok(ModelChange::SetData { path, data, stat })
@@ -310,7 +396,11 @@ impl Model {
                 next(node.stat.version, *version).map(|_| ModelChange::Check)
             }
             SimRequest::Replace if !access::is_super(requester.ids) => Err(Code::NO_AUTH),
-            SimRequest::Replace if self.staged_snapshot(requester.session) != old_tree::records() => Err(Code::BAD_ARGUMENTS),
+            SimRequest::Replace
+                if self.staged_snapshot(requester.session) != old_tree::records() =>
+            {
+                Err(Code::BAD_ARGUMENTS)
+            }
             SimRequest::Replace => {
                 self.replace();
                 Ok(ModelChange::Replaced)
@@ -320,19 +410,47 @@ impl Model {
     }
 
     fn shared(&self, acl: Vec<falconer_wire::record::Acl>) -> AclList {
-        if acl[..] == self.open[..] { self.open.clone() } else { acl.into() }
+        if acl[..] == self.open[..] {
+            self.open.clone()
+        } else {
+            acl.into()
+        }
     }
 
-    fn existing(&self, requester: ModelRequestContext<'_>, path: &str, need: i32) -> Result<ModelNodeVersion, Code> {
+    fn existing(
+        &self,
+        requester: ModelRequestContext<'_>,
+        path: &str,
+        need: i32,
+    ) -> Result<ModelNodeVersion, Code> {
         if !valid(path) {
             return Err(Code::BAD_ARGUMENTS);
         }
         let node = self.now(path).ok_or(Code::NO_NODE)?;
-        if permits(&node.acl, requester.ids, need) { Ok(node.clone()) } else { Err(Code::NO_AUTH) }
+        if permits(&node.acl, requester.ids, need) {
+            Ok(node.clone())
+        } else {
+            Err(Code::NO_AUTH)
+        }
     }
 
-    fn create(&mut self, requester: ModelRequestContext<'_>, op: i32, ask: &SimRequest) -> Result<ModelChange, Code> {
-        let SimRequest::Create { path, data, acl, mode, ttl_ms, .. } = ask else { unreachable!("checked by the caller") };
+    fn create(
+        &mut self,
+        requester: ModelRequestContext<'_>,
+        op: i32,
+        ask: &SimRequest,
+    ) -> Result<ModelChange, Code> {
+        let SimRequest::Create {
+            path,
+            data,
+            acl,
+            mode,
+            ttl_ms,
+            ..
+        } = ask
+        else {
+            unreachable!("checked by the caller")
+        };
         let owner = owner(requester.session, op, *mode, *ttl_ms)?;
         let above = parent_or_bad(path)?;
         let acl = self.shared(access::stored(acl, requester.ids)?);
@@ -368,16 +486,38 @@ impl Model {
         };
         let data: Option<Rc<[u8]>> = data.as_deref().map(Rc::from);
         self.child(&path, true);
-        self.put(&path, Some(ModelNodeVersion { data: data.clone(), acl: acl.clone(), owner, creates: 0, stat }));
+        self.put(
+            &path,
+            Some(ModelNodeVersion {
+                data: data.clone(),
+                acl: acl.clone(),
+                owner,
+                creates: 0,
+                stat,
+            }),
+        );
         if is_session(owner) {
             self.owned(owner, &path, true);
         }
         self.notice(WatchTriggerKind::Created, &path);
-        Ok(ModelChange::Create { path, data, acl, owner, parent_creates, with_stat: op != opcode::CREATE, stat })
+        Ok(ModelChange::Create {
+            path,
+            data,
+            acl,
+            owner,
+            parent_creates,
+            with_stat: op != opcode::CREATE,
+            stat,
+        })
     }
 
     /// Handles createIfNotExists: returns `Some` if the node exists. Sequential modes are rejected.
-    fn skip_create(&self, requester: ModelRequestContext<'_>, path: &str, mode: CreateMode) -> Result<Option<ModelChange>, Code> {
+    fn skip_create(
+        &self,
+        requester: ModelRequestContext<'_>,
+        path: &str,
+        mode: CreateMode,
+    ) -> Result<Option<ModelChange>, Code> {
         if !matches!(mode, CreateMode::Persistent | CreateMode::Ephemeral) {
             return Err(Code::BAD_ARGUMENTS);
         }
@@ -385,10 +525,17 @@ impl Model {
         if !permits(&parent.acl, requester.ids, access::CREATE) {
             return Err(Code::NO_AUTH);
         }
-        Ok(self.now(path).map(|_| ModelChange::CreateSkipped { path: path.into() }))
+        Ok(self
+            .now(path)
+            .map(|_| ModelChange::CreateSkipped { path: path.into() }))
     }
 
-    fn delete(&mut self, requester: ModelRequestContext<'_>, path: &str, version: i32) -> Result<ModelChange, Code> {
+    fn delete(
+        &mut self,
+        requester: ModelRequestContext<'_>,
+        path: &str,
+        version: i32,
+    ) -> Result<ModelChange, Code> {
         let node = self.deletable(requester, path)?;
         next(node.stat.version, version)?;
         if node.stat.num_children > 0 {
@@ -401,7 +548,11 @@ impl Model {
     }
 
     /// Returns the node if the client may delete it, ignoring its version and children.
-    fn deletable(&self, requester: ModelRequestContext<'_>, path: &str) -> Result<&ModelNodeVersion, Code> {
+    fn deletable(
+        &self,
+        requester: ModelRequestContext<'_>,
+        path: &str,
+    ) -> Result<&ModelNodeVersion, Code> {
         let above = parent_or_bad(path)?;
         if ["/", "/zookeeper", "/zookeeper/quota", "/zookeeper/config"].contains(&path) {
             return Err(Code::BAD_ARGUMENTS);
@@ -413,7 +564,12 @@ impl Model {
         self.now(path).ok_or(Code::NO_NODE)
     }
 
-    fn delete_tree(&mut self, requester: ModelRequestContext<'_>, path: &str, nodes_max: u32) -> Result<ModelChange, Code> {
+    fn delete_tree(
+        &mut self,
+        requester: ModelRequestContext<'_>,
+        path: &str,
+        nodes_max: u32,
+    ) -> Result<ModelChange, Code> {
         self.deletable(requester, path)?;
         let mut removed = Vec::new();
         self.gather(path, &mut removed);
@@ -421,16 +577,22 @@ impl Model {
             return Err(Code::NOT_EMPTY);
         }
         let node = |path: &Rc<str>| self.now(path).expect("a collected node exists");
-        if removed.iter().map(node).any(|v| v.stat.num_children > 0 && !permits(&v.acl, requester.ids, access::DELETE)) {
+        if removed
+            .iter()
+            .map(node)
+            .any(|v| v.stat.num_children > 0 && !permits(&v.acl, requester.ids, access::DELETE))
+        {
             return Err(Code::NO_AUTH);
         }
         removed.iter().for_each(|path| self.remove(path));
         Ok(ModelChange::DeleteTree { path: path.into() })
     }
 
-    /// Collects a subtree, children first and sorted by name. Recursion is safe because the simulator's trees are shallow.
+    /// Collects a subtree, children first and sorted by name. Recursion is safe because the
+    /// simulator's trees are shallow.
     fn gather(&self, path: &str, out: &mut Vec<Rc<str>>) {
-        self.children(path).for_each(|name| self.gather(&format!("{path}/{name}"), out));
+        self.children(path)
+            .for_each(|name| self.gather(&format!("{path}/{name}"), out));
         out.push(path.into());
     }
 }
@@ -441,7 +603,9 @@ fn is_session(owner: i64) -> bool {
 
 /// Returns the owner field for a create, or BADARGUMENTS. TTL nodes are enabled in the simulator.
 fn owner(session: i64, op: i32, mode: CreateMode, ttl_ms: i64) -> Result<i64, Code> {
-    if mode.has_ttl() != (op == opcode::CREATE_TTL) || mode.has_ttl() && !(1..=TTL_MS_MAX).contains(&ttl_ms) {
+    if mode.has_ttl() != (op == opcode::CREATE_TTL)
+        || mode.has_ttl() && !(1..=TTL_MS_MAX).contains(&ttl_ms)
+    {
         return Err(Code::BAD_ARGUMENTS);
     }
     match mode {

@@ -2,7 +2,9 @@
 
 use super::*;
 use crate::checker::ConnKey;
-use crate::workload::RequestClass::{Create, Delete, Ephemeral, Get, Register, RemoveTree, Set, Sync};
+use crate::workload::RequestClass::{
+    Create, Delete, Ephemeral, Get, Register, RemoveTree, Set, Sync,
+};
 use crate::workload::RequestMix;
 
 /// A client and its connection.
@@ -28,7 +30,9 @@ impl ClientSlot {
         let mut client = SimClient::new(id, plan.focus, plan.linearizable_reads, rng);
         if plan.has_sustained_slowness() {
             // No request transfers leadership, so every election is the servers' own decision.
-            client.swarm = RequestMix::only(&[Create, Ephemeral, Delete, RemoveTree, Set, Get, Sync, Register]);
+            client.swarm = RequestMix::only(&[
+                Create, Ephemeral, Delete, RemoveTree, Set, Get, Sync, Register,
+            ]);
             client.is_patient = id == 0;
             client.behave();
         }
@@ -38,12 +42,24 @@ impl ClientSlot {
         if plan.reconfigures && id == 0 {
             client.operate();
         }
-        ClientSlot { client, link: None, generation: 0 }
+        ClientSlot {
+            client,
+            link: None,
+            generation: 0,
+        }
     }
 
     /// Describes the client's state for a violation report.
     pub(super) fn describe(&self) -> String {
-        let at = self.link.as_ref().map(|l| (l.server, l.shard, l.closing, l.to_server.len(), l.to_client.len()));
+        let at = self.link.as_ref().map(|l| {
+            (
+                l.server,
+                l.shard,
+                l.closing,
+                l.to_server.len(),
+                l.to_client.len(),
+            )
+        });
         format!("{} at {at:?}", self.client.describe())
     }
 
@@ -59,7 +75,11 @@ impl ClientSlot {
 
 impl World {
     pub(super) fn client_turn(&mut self, client: usize) {
-        let busy_us = if self.plan.has_sustained_slowness() { 200_000 } else { 1000 };
+        let busy_us = if self.plan.has_sustained_slowness() {
+            200_000
+        } else {
+            1000
+        };
         let next_us = if self.faults_over { 40_000 } else { busy_us } + self.rng.below(8000) as u64;
         self.after(next_us, SimEvent::ClientTurn { client });
         if self.plan.read_only {
@@ -101,13 +121,21 @@ impl World {
             return;
         }
         let (run, is_standalone) = (machine.run, machine.list.is_none());
-        let Some(process) = &mut machine.process else { return };
+        let Some(process) = &mut machine.process else {
+            return;
+        };
         // A standalone server listens only once it serves.
         if is_standalone && !process.pipeline.sequencer().serves() {
             return;
         }
         let peer = "127.0.0.1:1000".parse().expect("an address");
-        let Some(conn) = process.shards[shard].replica.accept(peer, ConnectionCounts::default(), entropy) else { return };
+        let Some(conn) =
+            process.shards[shard]
+                .replica
+                .accept(peer, ConnectionCounts::default(), entropy)
+        else {
+            return;
+        };
         let slot = &mut self.clients[client];
         slot.generation += 1;
         slot.link = Some(SimClientLink {
@@ -121,7 +149,15 @@ impl World {
             closing: false,
         });
         let name = slot.client.connect(&mut self.checker, now_ms);
-        self.checker.accepted(name, ConnKey { server, boot: run, shard: shard as u16, conn: conn.0 });
+        self.checker.accepted(
+            name,
+            ConnKey {
+                server,
+                boot: run,
+                shard: shard as u16,
+                conn: conn.0,
+            },
+        );
         self.push(client);
     }
 
@@ -141,17 +177,26 @@ impl World {
         let cut = self.rng.chance(5);
         let (now_ms, quiet) = (self.now_ms(), self.quiet);
         let slot = &mut self.clients[client];
-        let Some(link) = slot.link.as_mut().filter(|l| l.generation == generation) else { return };
-        let len = if cut { self.rng.below(link.to_server.len() + 1) } else { link.to_server.len() };
+        let Some(link) = slot.link.as_mut().filter(|l| l.generation == generation) else {
+            return;
+        };
+        let len = if cut {
+            self.rng.below(link.to_server.len() + 1)
+        } else {
+            link.to_server.len()
+        };
         let bytes: Vec<u8> = link.to_server.drain(..len).collect();
-        let (server, incarnation, shard, conn) = (link.server, link.incarnation, link.shard, link.conn);
+        let (server, incarnation, shard, conn) =
+            (link.server, link.incarnation, link.shard, link.conn);
         let more = !link.to_server.is_empty();
         let name = slot.client.link().expect("the client is connected");
         if more {
             self.after(100, SimEvent::ToServer { client, generation });
         }
         let machine = self.machines.get_mut(&server).expect("a machine");
-        let Some(mut process) = machine.process.take_if(|p| p.incarnation == incarnation) else { return };
+        let Some(mut process) = machine.process.take_if(|p| p.incarnation == incarnation) else {
+            return;
+        };
         if !bytes.is_empty() {
             // During faults it is unknown whether this server can reach a leader.
             self.checker.delivered(name, bytes.len(), now_ms, quiet);
@@ -162,13 +207,31 @@ impl World {
     }
 
     /// Queues a shard's output for delivery to its client.
-    pub(super) fn shard_sends(&mut self, server: u16, incarnation: u64, shard: usize, conn: ConnId, bytes: &[u8], close: bool) {
-        let owns = |l: &SimClientLink| l.server == server && l.incarnation == incarnation && l.shard == shard && l.conn == conn;
-        let Some(client) = self.clients.iter().position(|c| c.link.as_ref().is_some_and(owns)) else { return };
+    pub(super) fn shard_sends(
+        &mut self,
+        server: u16,
+        incarnation: u64,
+        shard: usize,
+        conn: ConnId,
+        bytes: &[u8],
+        close: bool,
+    ) {
+        let owns = |l: &SimClientLink| {
+            l.server == server && l.incarnation == incarnation && l.shard == shard && l.conn == conn
+        };
+        let Some(client) = self
+            .clients
+            .iter()
+            .position(|c| c.link.as_ref().is_some_and(owns))
+        else {
+            return;
+        };
         if let Some(name) = self.clients[client].client.link() {
             self.checker.on_sent(name, bytes, self.now_ms());
         }
-        let Some(link) = &mut self.clients[client].link else { return };
+        let Some(link) = &mut self.clients[client].link else {
+            return;
+        };
         link.to_client.extend_from_slice(bytes);
         link.closing |= close;
         let generation = link.generation;
@@ -179,17 +242,32 @@ impl World {
     pub(super) fn client_receives(&mut self, client: usize, generation: u64) {
         let now_ms = self.now_ms();
         let slot = &mut self.clients[client];
-        let Some(link) = slot.link.as_mut().filter(|l| l.generation == generation && slot.client.reads(now_ms)) else { return };
+        let Some(link) = slot
+            .link
+            .as_mut()
+            .filter(|l| l.generation == generation && slot.client.reads(now_ms))
+        else {
+            return;
+        };
         let bytes = std::mem::take(&mut link.to_client);
         let (closing, server) = (link.closing, link.server);
         for byte in &bytes {
-            self.report.trace = self.report.trace.rotate_left(5).wrapping_mul(0x100_0000_01b3) ^ u64::from(*byte);
+            self.report.trace = self
+                .report
+                .trace
+                .rotate_left(5)
+                .wrapping_mul(0x100_0000_01b3)
+                ^ u64::from(*byte);
         }
         slot.client.receive(&bytes, &mut self.checker, now_ms);
         if closing {
-            let leaves = self.machines[&server].process.as_ref().is_some_and(|process| process.stops);
+            let leaves = self.machines[&server]
+                .process
+                .as_ref()
+                .is_some_and(|process| process.stops);
             let name = self.clients[client].client.link().filter(|_| leaves);
-            name.into_iter().for_each(|name| self.checker.left_behind(name));
+            name.into_iter()
+                .for_each(|name| self.checker.left_behind(name));
             self.hang_up(client);
         }
     }
@@ -205,9 +283,17 @@ impl World {
 
     /// Breaks the connection at both ends.
     pub(super) fn cut_client(&mut self, client: usize) {
-        let Some(link) = &self.clients[client].link else { return };
-        let (server, incarnation, shard, conn) = (link.server, link.incarnation, link.shard, link.conn);
-        if let Some(process) = self.machines.get_mut(&server).and_then(|m| m.process.as_mut()).filter(|p| p.incarnation == incarnation) {
+        let Some(link) = &self.clients[client].link else {
+            return;
+        };
+        let (server, incarnation, shard, conn) =
+            (link.server, link.incarnation, link.shard, link.conn);
+        if let Some(process) = self
+            .machines
+            .get_mut(&server)
+            .and_then(|m| m.process.as_mut())
+            .filter(|p| p.incarnation == incarnation)
+        {
             process.shards[shard].inbox.retain(|(c, _)| *c != conn);
             process.shards[shard].replica.closed(conn);
         }
@@ -217,7 +303,13 @@ impl World {
     /// Disconnects all clients of a server that has stopped.
     pub(super) fn hang_up_all(&mut self, server: u16) {
         for client in 0..self.clients.len() {
-            let Some(link) = self.clients[client].link.as_ref().filter(|link| link.server == server) else { continue };
+            let Some(link) = self.clients[client]
+                .link
+                .as_ref()
+                .filter(|link| link.server == server)
+            else {
+                continue;
+            };
             // A client whose connection was closing may not have read its responses yet.
             if let Some(name) = self.clients[client].client.link().filter(|_| !link.closing) {
                 self.checker.left_behind(name);
@@ -230,8 +322,18 @@ impl World {
     pub(super) fn check_clients(&mut self) {
         for client in 0..self.clients.len() {
             let slot = &self.clients[client];
-            let Some(link) = slot.link.as_ref().filter(|l| l.to_client.is_empty() && slot.client.is_idle()) else { continue };
-            let Some(process) = self.machines[&link.server].process.as_ref().filter(|p| p.incarnation == link.incarnation) else {
+            let Some(link) = slot
+                .link
+                .as_ref()
+                .filter(|l| l.to_client.is_empty() && slot.client.is_idle())
+            else {
+                continue;
+            };
+            let Some(process) = self.machines[&link.server]
+                .process
+                .as_ref()
+                .filter(|p| p.incarnation == link.incarnation)
+            else {
                 continue;
             };
             // The run may end while the shard is still matching the changes of a large transaction.

@@ -1,6 +1,8 @@
-//! Connects simulated consumers to random servers. A consumer reads each frame as soon as a shard sends it.
+//! Connects simulated consumers to random servers. A consumer reads each frame as soon as a shard
+//! sends it.
 //!
-//! The first consumer is a watcher. It uses an extra shard, the only one with watch replay, because other clients do not expect repeats.
+//! The first consumer is a watcher. It uses an extra shard, the only one with watch replay, because
+//! other clients do not expect repeats.
 
 use super::*;
 use crate::checker::ConnKey;
@@ -25,7 +27,10 @@ impl World {
         for consumer in 0..self.plan.consumers {
             self.checker.expect_consumers();
             let rng = SimRng::new(self.rng.roll());
-            self.consumers.push(ConsumerSlot { consumer: SimConsumer::new(consumer == 0, &self.checker, rng), link: None });
+            self.consumers.push(ConsumerSlot {
+                consumer: SimConsumer::new(consumer == 0, &self.checker, rng),
+                link: None,
+            });
             self.at(1000, SimEvent::ConsumerTurn { consumer });
         }
     }
@@ -38,8 +43,15 @@ impl World {
         match slot.link.as_ref().map(|link| link.place) {
             None => self.dial_consumer(index),
             Some((server, incarnation, shard, conn)) => {
-                let (bytes, mut is_gone) = (std::mem::take(&mut slot.consumer.outgoing), slot.consumer.is_gone);
-                match self.machines.get_mut(&server).and_then(|machine| machine.process.take_if(|p| p.incarnation == incarnation)) {
+                let (bytes, mut is_gone) = (
+                    std::mem::take(&mut slot.consumer.outgoing),
+                    slot.consumer.is_gone,
+                );
+                match self
+                    .machines
+                    .get_mut(&server)
+                    .and_then(|machine| machine.process.take_if(|p| p.incarnation == incarnation))
+                {
                     Some(mut process) => {
                         if is_gone {
                             process.shards[shard].replica.closed(conn);
@@ -53,7 +65,11 @@ impl World {
                 }
                 if is_gone {
                     self.consumers[index].link = None;
-                    next_us += if self.faults_over { 0 } else { self.rng.below(300_000) as u64 };
+                    next_us += if self.faults_over {
+                        0
+                    } else {
+                        self.rng.below(300_000) as u64
+                    };
                 }
             }
         }
@@ -61,29 +77,88 @@ impl World {
     }
 
     fn dial_consumer(&mut self, index: usize) {
-        let (server, now_ms) = (1 + self.rng.below(usize::from(self.plan.servers())) as u16, self.now_ms());
+        let (server, now_ms) = (
+            1 + self.rng.below(usize::from(self.plan.servers())) as u16,
+            self.now_ms(),
+        );
         let slot = &mut self.consumers[index];
-        let shard = if slot.consumer.is_watcher() { self.plan.shards } else { self.rng.below(self.plan.shards + 1) };
+        let shard = if slot.consumer.is_watcher() {
+            self.plan.shards
+        } else {
+            self.rng.below(self.plan.shards + 1)
+        };
         let machine = self.machines.get_mut(&server).expect("a machine");
         // A standalone server listens only once it serves.
-        let listens = |process: &&mut SimProcess| machine.list.is_some() || process.pipeline.sequencer().serves();
-        let Some(process) = machine.process.as_mut().filter(listens).filter(|_| machine.paused_until_us <= self.now_us) else { return };
-        let (peer, entropy) = ("127.0.0.1:1000".parse().expect("an address"), u128::from(self.rng.roll()).to_be_bytes());
-        let Some(conn) = process.shards[shard].replica.accept(peer, ConnectionCounts::default(), entropy) else { return };
-        let (place, replays_failed) = ((server, process.incarnation, shard, conn), process.feed.stats().replays_failed);
-        slot.link = Some(ConsumerLink { place, replays_failed, partial_frame: Vec::new() });
+        let listens = |process: &&mut SimProcess| {
+            machine.list.is_some() || process.pipeline.sequencer().serves()
+        };
+        let Some(process) = machine
+            .process
+            .as_mut()
+            .filter(listens)
+            .filter(|_| machine.paused_until_us <= self.now_us)
+        else {
+            return;
+        };
+        let (peer, entropy) = (
+            "127.0.0.1:1000".parse().expect("an address"),
+            u128::from(self.rng.roll()).to_be_bytes(),
+        );
+        let Some(conn) =
+            process.shards[shard]
+                .replica
+                .accept(peer, ConnectionCounts::default(), entropy)
+        else {
+            return;
+        };
+        let (place, replays_failed) = (
+            (server, process.incarnation, shard, conn),
+            process.feed.stats().replays_failed,
+        );
+        slot.link = Some(ConsumerLink {
+            place,
+            replays_failed,
+            partial_frame: Vec::new(),
+        });
         slot.consumer.connect(now_ms);
-        self.checker.consumer_connected(ConnKey { server, boot: machine.run, shard: shard as u16, conn: conn.0 });
+        self.checker.consumer_connected(ConnKey {
+            server,
+            boot: machine.run,
+            shard: shard as u16,
+            conn: conn.0,
+        });
     }
 
     /// Passes a shard's output to the consumer at `place`, if there is one.
-    pub(super) fn consumer_receives(&mut self, place: (u16, u64, usize, ConnId), bytes: &[u8], close: bool) {
+    pub(super) fn consumer_receives(
+        &mut self,
+        place: (u16, u64, usize, ConnId),
+        bytes: &[u8],
+        close: bool,
+    ) {
         let now_ms = self.now_ms();
-        let is_there = |slot: &&mut ConsumerSlot| slot.link.as_ref().is_some_and(|link| link.place == place);
-        let Some(ConsumerSlot { consumer, link: Some(link) }) = self.consumers.iter_mut().find(is_there) else { return };
-        let Some(process) = self.machines[&place.0].process.as_ref().filter(|process| process.incarnation == place.1) else { return };
+        let is_there =
+            |slot: &&mut ConsumerSlot| slot.link.as_ref().is_some_and(|link| link.place == place);
+        let Some(ConsumerSlot {
+            consumer,
+            link: Some(link),
+        }) = self.consumers.iter_mut().find(is_there)
+        else {
+            return;
+        };
+        let Some(process) = self.machines[&place.0]
+            .process
+            .as_ref()
+            .filter(|process| process.incarnation == place.1)
+        else {
+            return;
+        };
         let applied = process.shards[place.2].replica.state().applied();
-        let context = ConsumerContext { now_ms, applied, replays_failed: process.feed.stats().replays_failed - link.replays_failed };
+        let context = ConsumerContext {
+            now_ms,
+            applied,
+            replays_failed: process.feed.stats().replays_failed - link.replays_failed,
+        };
         link.partial_frame.extend_from_slice(bytes);
         let mut frames = JuteReader::new(&link.partial_frame);
         let mut rest = frames.rest();
@@ -111,6 +186,9 @@ mod tests {
     #[test]
     fn consumers_receive_exactly_the_committed_history() {
         let reports = [17, 27, 37].map(|seed| run(SimPlan::of_seed(seed)));
-        assert!(reports.iter().map(|report| report.consumed).sum::<u64>() > 100, "{reports:?}");
+        assert!(
+            reports.iter().map(|report| report.consumed).sum::<u64>() > 100,
+            "{reports:?}"
+        );
     }
 }

@@ -19,9 +19,13 @@ impl World {
             return;
         }
         let fault = self.plan.faults[index].1;
-        let kind =
-            self.inject_process_fault(fault).or_else(|| self.inject_network_fault(fault)).or_else(|| self.inject_disk_fault(fault, index));
-        let kind = kind.or_else(|| self.inject_slowness(fault, index)).or_else(|| self.inject_memory_fault(fault, index));
+        let kind = self
+            .inject_process_fault(fault)
+            .or_else(|| self.inject_network_fault(fault))
+            .or_else(|| self.inject_disk_fault(fault, index));
+        let kind = kind
+            .or_else(|| self.inject_slowness(fault, index))
+            .or_else(|| self.inject_memory_fault(fault, index));
         if let Some(kind) = kind.or_else(|| self.inject_as_operator(fault, index)) {
             *self.report.faults.entry(kind).or_default() += 1;
         }
@@ -36,10 +40,15 @@ impl World {
             RoleStatus::Leading { epoch, .. } => Some(epoch),
             _ => None,
         };
-        self.machines.iter().filter_map(|(server, m)| Some((epoch(m)?, *server))).max().map(|(_, server)| server)
+        self.machines
+            .iter()
+            .filter_map(|(server, m)| Some((epoch(m)?, *server)))
+            .max()
+            .map(|(_, server)| server)
     }
 
-    /// Injects a process or clock fault and returns its name; `None` for other faults or if there is no target.
+    /// Injects a process or clock fault and returns its name; `None` for other faults or if there
+    /// is no target.
     fn inject_process_fault(&mut self, fault: SimFault) -> Option<&'static str> {
         let now_us = self.now_us;
         match fault {
@@ -65,7 +74,8 @@ impl World {
                 Some("power cut")
             }
             SimFault::Blackout { down_ms } => {
-                (1..=self.plan.servers()).for_each(|server| self.crash(server, true, down_ms * 1000));
+                (1..=self.plan.servers())
+                    .for_each(|server| self.crash(server, true, down_ms * 1000));
                 Some("blackout")
             }
             SimFault::Pause { server, for_ms } => {
@@ -87,8 +97,11 @@ impl World {
                 Some("clock step")
             }
             SimFault::StaleConfig { server } => {
-                // An empty server that is a quorum by its file may bootstrap before the others have data.
-                recovery::inspect(&self.machine(server).disk).ok().filter(|found| !found.is_empty())?;
+                // An empty server that is a quorum by its file may bootstrap before the others have
+                // data.
+                recovery::inspect(&self.machine(server).disk)
+                    .ok()
+                    .filter(|found| !found.is_empty())?;
                 self.machine(server).has_stale_config = true;
                 Some("stale configuration")
             }
@@ -127,7 +140,9 @@ impl World {
                 self.cut_off(server, for_ms * 1000, false, true);
                 Some("deafened")
             }
-            SimFault::Lie { server, for_ms } if !self.invariants.ensemble().is_voter(server) && !self.plan.reconfigures => {
+            SimFault::Lie { server, for_ms }
+                if !self.invariants.ensemble().is_voter(server) && !self.plan.reconfigures =>
+            {
                 self.faulty_peers.insert(server);
                 self.send_faulty_message(server, self.now_us + for_ms * 1000);
                 Some("lies")
@@ -139,7 +154,11 @@ impl World {
     fn inject_disk_fault(&mut self, fault: SimFault, index: usize) -> Option<&'static str> {
         let now_us = self.now_us;
         match fault {
-            SimFault::SlowDisk { server, factor, for_ms } => {
+            SimFault::SlowDisk {
+                server,
+                factor,
+                for_ms,
+            } => {
                 let server = self.fault_target(server)?;
                 let machine = self.machine(server);
                 (machine.slow_factor, machine.slow_until_us) = (factor, now_us + for_ms * 1000);
@@ -152,7 +171,11 @@ impl World {
                 machine.fail_next_job |= job;
                 Some("disk error")
             }
-            SimFault::BadStart { server, down_ms, read } => {
+            SimFault::BadStart {
+                server,
+                down_ms,
+                read,
+            } => {
                 let server = self.fault_target(server)?;
                 self.crash(server, false, down_ms * 1000);
                 self.machine(server).fail_read = Some(read);
@@ -172,19 +195,29 @@ impl World {
             }
             SimFault::RotSnapshot { server, pick } => {
                 let server = self.fault_target(server)?;
-                self.damage(server, damage::rot_snapshot, pick).then_some("rotten snapshot")
+                self.damage(server, damage::rot_snapshot, pick)
+                    .then_some("rotten snapshot")
             }
-            SimFault::Rot { server, pick } => self.damage(server, damage::rot, pick).then_some("bit rot"),
-            SimFault::Misdirect { server, pick } => self.damage(server, damage::misdirect, pick).then_some("misdirected write"),
+            SimFault::Rot { server, pick } => {
+                self.damage(server, damage::rot, pick).then_some("bit rot")
+            }
+            SimFault::Misdirect { server, pick } => self
+                .damage(server, damage::misdirect, pick)
+                .then_some("misdirected write"),
             // Wiping the last disk with any history would bootstrap a new ensemble.
             SimFault::Wipe { server, down_ms } if self.invariants.others_have_history(server) => {
                 self.wipe(server, down_ms * 1000);
                 Some("wipe")
             }
             SimFault::Replace { server, down_ms } => {
-                let others_do = self.invariants.is_quorum(|other| other != server && self.is_member(other));
-                // The other voters of an ensemble that began with one have its history, or they would not be a quorum.
-                if !others_do || !self.invariants.others_have_history(server) && self.plan.voters > 1 {
+                let others_do = self
+                    .invariants
+                    .is_quorum(|other| other != server && self.is_member(other));
+                // The other voters of an ensemble that began with one have its history, or they
+                // would not be a quorum.
+                if !others_do
+                    || !self.invariants.others_have_history(server) && self.plan.voters > 1
+                {
                     self.after(30_000, SimEvent::Fault { index });
                     return None;
                 }
@@ -198,11 +231,14 @@ impl World {
             }
             SimFault::LoseLog { server, pick } => {
                 self.crash(server, true, 500_000);
-                self.damage(server, damage::lose_log, pick).then_some("lost file")
+                self.damage(server, damage::lose_log, pick)
+                    .then_some("lost file")
             }
             SimFault::PutBack { server, down_ms } => {
                 let copy = self.machine(server).copy.take()?;
-                if self.plan.story == Some(Scenario::OldCopy) && !self.do_peers_know_rollback(server, &copy) {
+                if self.plan.story == Some(Scenario::OldCopy)
+                    && !self.do_peers_know_rollback(server, &copy)
+                {
                     return None;
                 }
                 self.crash(server, true, down_ms * 1000);
@@ -214,7 +250,8 @@ impl World {
                 if !self.is_rollback_detectable(server, &copy) {
                     return None;
                 }
-                (1..=self.plan.servers()).for_each(|server| self.crash(server, true, down_ms * 1000));
+                (1..=self.plan.servers())
+                    .for_each(|server| self.crash(server, true, down_ms * 1000));
                 self.put_back(server, copy);
                 Some("old disk after a stop")
             }
@@ -229,50 +266,95 @@ impl World {
         self.invariants.put_back(server);
     }
 
-    /// Whether all other voters have received a watermark beyond the end of `copy`. They learn of a commit only with the next heartbeat.
+    /// Whether all other voters have received a watermark beyond the end of `copy`. They learn of a
+    /// commit only with the next heartbeat.
     fn do_peers_know_rollback(&self, server: u16, copy: &SimDisk) -> bool {
-        let Ok(RecoveredLog { tail, .. }) = recovery::inspect(copy) else { return false };
+        let Ok(RecoveredLog { tail, .. }) = recovery::inspect(copy) else {
+            return false;
+        };
         let knows = |other: u16| {
             let process = self.machines[&other].process.as_ref();
-            process.is_some_and(|process| process.pipeline.sequencer().zab().knows_rollback(server, tail.zxid))
+            process.is_some_and(|process| {
+                process
+                    .pipeline
+                    .sequencer()
+                    .zab()
+                    .knows_rollback(server, tail.zxid)
+            })
         };
-        self.invariants.ensemble().voters().all(|other| other == server || knows(other))
+        self.invariants
+            .ensemble()
+            .voters()
+            .all(|other| other == server || knows(other))
     }
 
-    /// Whether all other voters have persisted a watermark beyond the end of `copy`. Otherwise the rollback is undetectable.
+    /// Whether all other voters have persisted a watermark beyond the end of `copy`. Otherwise the
+    /// rollback is undetectable.
     fn is_rollback_detectable(&self, server: u16, copy: &SimDisk) -> bool {
-        let Ok(RecoveredLog { superblock, tail, .. }) = recovery::inspect(copy) else { return false };
+        let Ok(RecoveredLog {
+            superblock, tail, ..
+        }) = recovery::inspect(copy)
+        else {
+            return false;
+        };
         let knows = |other: u16| {
             let process = self.machines[&other].process.as_ref();
-            let seen = process.map_or_else(Default::default, |process| process.pipeline.journal().superblock().seen);
-            seen.iter().any(|seen| (seen.server, seen.incarnation) == (server, superblock.incarnation) && seen.zxid > tail.zxid)
+            let seen = process.map_or_else(Default::default, |process| {
+                process.pipeline.journal().superblock().seen
+            });
+            seen.iter().any(|seen| {
+                (seen.server, seen.incarnation) == (server, superblock.incarnation)
+                    && seen.zxid > tail.zxid
+            })
         };
-        self.invariants.ensemble().voters().all(|other| other == server || knows(other))
+        self.invariants
+            .ensemble()
+            .voters()
+            .all(|other| other == server || knows(other))
     }
 
-    /// Quarantines a server's disk, asserting that it was rolled back, retired or under repair (A8).
+    /// Quarantines a server's disk, asserting that it was rolled back, retired or under repair
+    /// (A8).
     pub(super) fn quarantine(&mut self, server: u16) {
         let (is_repairing, machine) = (self.is_repairing(server), self.machine(server));
         let has_lost = is_repairing || std::mem::take(&mut machine.put_back);
         // A faulty observer may have had a made-up disk admitted in place of its own.
-        assert!(has_lost || self.faulty_peers.contains(&server), "A8: server {server} is quarantined although it has lost nothing");
+        assert!(
+            has_lost || self.faulty_peers.contains(&server),
+            "A8: server {server} is quarantined although it has lost nothing"
+        );
         falconer_wire::mark!("disk quarantined for lost acknowledged writes");
         self.crash(server, false, 1000);
         self.put_in_empty_disk(server, true);
     }
 
-    /// Sends a faulty message from an observer and schedules the next. At `until_us` its connections are reset, because its peers' view of
-    /// it is wrong.
+    /// Sends a faulty message from an observer and schedules the next. At `until_us` its
+    /// connections are reset, because its peers' view of it is wrong.
     pub(super) fn send_faulty_message(&mut self, server: u16, until_us: u64) {
         if self.now_us >= until_us || self.faults_over {
             return (1..=self.plan.servers()).for_each(|peer| self.break_link(server, peer));
         }
         let peer = 1 + self.rng.below(usize::from(self.plan.servers())) as u16;
-        let linked = self.machines[&server].process.as_ref().and_then(|process| process.links.current(peer));
-        if let Some(generation) = linked.filter(|linked| self.net.generation(server, peer) == Some(*linked)) {
+        let linked = self.machines[&server]
+            .process
+            .as_ref()
+            .and_then(|process| process.links.current(peer));
+        if let Some(generation) =
+            linked.filter(|linked| self.net.generation(server, peer) == Some(*linked))
+        {
             let frame = faulty_peer::invent(&self.invariants.known(), &mut |n| self.rng.below(n));
-            if let Some(at_us) = self.net.send(server, peer, &frame, self.now_us, &mut self.rng) {
-                self.at(at_us, SimEvent::Arrive { from: server, to: peer, generation });
+            if let Some(at_us) = self
+                .net
+                .send(server, peer, &frame, self.now_us, &mut self.rng)
+            {
+                self.at(
+                    at_us,
+                    SimEvent::Arrive {
+                        from: server,
+                        to: peer,
+                        generation,
+                    },
+                );
             }
         }
         let delay_us = 100 + self.rng.below(10_000) as u64;
@@ -292,8 +374,8 @@ impl World {
         }
     }
 
-    /// Schedules the deposing of a new leader during [`SimFault::Usurp`]: sometimes before its first batch, sometimes after it has served
-    /// requests.
+    /// Schedules the deposing of a new leader during [`SimFault::Usurp`]: sometimes before its
+    /// first batch, sometimes after it has served requests.
     pub(super) fn claim_epoch(&mut self, server: u16, epoch: u32) {
         if self.claimed_until_us > self.now_us && self.claimed_epoch < epoch && !self.faults_over {
             self.claimed_epoch = epoch;
@@ -303,16 +385,29 @@ impl World {
             }
             let most_us = *self.rng.pick(&[3000, 20_000, 60_000, 100_000]);
             let delay_us = self.rng.below(most_us) as u64;
-            self.after(delay_us, SimEvent::Depose { server, alone: false });
+            self.after(
+                delay_us,
+                SimEvent::Depose {
+                    server,
+                    alone: false,
+                },
+            );
         }
     }
 
-    /// During [`SimFault::Usurp`], often deposes a new leader just as a follower acknowledges batches of earlier epochs but none of the new
-    /// one. The other servers lose their unsynced writes.
+    /// During [`SimFault::Usurp`], often deposes a new leader just as a follower acknowledges
+    /// batches of earlier epochs but none of the new one. The other servers lose their unsynced
+    /// writes.
     pub(super) fn claim_epoch_between(&mut self, server: u16, received_us: u64) {
         if self.claimed_until_us > self.now_us && !self.faults_over && self.rng.chance(20) {
             let delay_us = self.rng.below(60) as u64;
-            self.at(received_us + delay_us, SimEvent::Depose { server, alone: true });
+            self.at(
+                received_us + delay_us,
+                SimEvent::Depose {
+                    server,
+                    alone: true,
+                },
+            );
         }
     }
 
@@ -323,7 +418,13 @@ impl World {
             Some((server, _)) if *server == to => {
                 self.usurper = None;
                 let delay_us = self.rng.below(60) as u64;
-                self.after(delay_us, SimEvent::Depose { server: to, alone: false });
+                self.after(
+                    delay_us,
+                    SimEvent::Depose {
+                        server: to,
+                        alone: false,
+                    },
+                );
             }
             _ => {}
         }
@@ -341,7 +442,9 @@ impl World {
         }
         if alone {
             self.cut_off(server, for_us, true, true);
-            return (1..=self.plan.voters).filter(|other| *other != server).for_each(|other| self.crash(other, true, 1000));
+            return (1..=self.plan.voters)
+                .filter(|other| *other != server)
+                .for_each(|other| self.crash(other, true, 1000));
         }
         match self.rng.below(6) {
             0 => self.crash(server, false, for_us),
@@ -350,7 +453,8 @@ impl World {
         }
     }
 
-    /// During [`SimFault::Interrupt`], kills a server right after it installs a snapshot, or soon afterwards.
+    /// During [`SimFault::Interrupt`], kills a server right after it installs a snapshot, or soon
+    /// afterwards.
     pub(super) fn interrupt(&mut self, server: u16) {
         if self.interrupted_until_us > self.now_us && self.rng.chance(40) && !self.faults_over {
             let most_us = *self.rng.pick(&[10, 300, 5000]);
@@ -374,8 +478,8 @@ impl World {
         }
     }
 
-    /// Corrupts a server's disk. Recovery must detect every loss except that of a last write with no durability marker; that case is
-    /// undetectable and is not injected.
+    /// Corrupts a server's disk. Recovery must detect every loss except that of a last write with
+    /// no durability marker; that case is undetectable and is not injected.
     fn damage(&mut self, server: u16, change: fn(&SimDisk, u32) -> bool, pick: u32) -> bool {
         if self.invariants.batches_committed() == 0 {
             return false;
@@ -383,15 +487,25 @@ impl World {
         let machine = self.machine(server);
         // After a failed write, the page cache can hold a durability marker that the disk lacks.
         let inspect = |disk: &SimDisk| recovery::sync_and_inspect(disk, || None);
-        let Ok(before) = inspect(&machine.disk.fork()) else { return false };
+        let Ok(before) = inspect(&machine.disk.fork()) else {
+            return false;
+        };
         let changed = machine.disk.fork();
         if !change(&changed, pick) {
             return false;
         }
         if let Ok(after) = inspect(&changed) {
             let promised = |found: &RecoveredLog| (found.promise().epoch, found.promise().to);
-            assert_eq!(promised(&after), promised(&before), "D22: server {server} loses a promise through one corrupt block");
-            assert!(after.tail.zxid >= before.vouched.zxid, "D22: server {server} loses {:x?} through one corrupt block", before.vouched);
+            assert_eq!(
+                promised(&after),
+                promised(&before),
+                "D22: server {server} loses a promise through one corrupt block"
+            );
+            assert!(
+                after.tail.zxid >= before.vouched.zxid,
+                "D22: server {server} loses {:x?} through one corrupt block",
+                before.vouched
+            );
             if after.tail != before.tail {
                 return false;
             }
@@ -400,9 +514,18 @@ impl World {
         true
     }
 
-    /// Stops a server that has read corrupt data. Recovery handles the corruption at its next start.
-    pub(super) fn on_corrupt_read(&self, process: &mut SimProcess, server: u16, what: &dyn std::fmt::Display) {
-        assert!(self.machines[&server].damaged, "server {server} reports corruption on an intact disk: {what}");
+    /// Stops a server that has read corrupt data. Recovery handles the corruption at its next
+    /// start.
+    pub(super) fn on_corrupt_read(
+        &self,
+        process: &mut SimProcess,
+        server: u16,
+        what: &dyn std::fmt::Display,
+    ) {
+        assert!(
+            self.machines[&server].damaged,
+            "server {server} reports corruption on an intact disk: {what}"
+        );
         falconer_wire::mark!("server exits after a corrupt read");
         process.outs.push(ProcessEffect::Died);
     }
@@ -411,43 +534,87 @@ impl World {
         self.machines.get_mut(&server).expect("a machine")
     }
 
-    /// Requests a graceful stop. The process ends when it has drained or the shutdown timeout expires.
+    /// Requests a graceful stop. The process ends when it has drained or the shutdown timeout
+    /// expires.
     pub(super) fn stop(&mut self, server: u16, down_us: u64) {
         let now = self.clock(server);
-        let Some(mut process) = self.machine(server).process.take_if(|process| !process.stops) else { return };
+        let Some(mut process) = self
+            .machine(server)
+            .process
+            .take_if(|process| !process.stops)
+        else {
+            return;
+        };
         let incarnation = process.incarnation;
         process.stop(now);
         (0..process.shards.len()).for_each(|shard| self.wake_shard(&mut process, server, shard, 5));
         self.wake_pipeline(&mut process, server, 5);
         self.machine(server).process = Some(process);
         let until_us = self.now_us + (ANSWERS_MS + 700) * 1000;
-        self.after(1000, SimEvent::Stopping { server, incarnation, down_us, until_us });
+        self.after(
+            1000,
+            SimEvent::Stopping {
+                server,
+                incarnation,
+                down_us,
+                until_us,
+            },
+        );
     }
 
     pub(super) fn stopping(&mut self, server: u16, incarnation: u64, down_us: u64, until_us: u64) {
-        let Some(process) = self.machines[&server].process.as_ref().filter(|process| process.incarnation == incarnation) else { return };
+        let Some(process) = self.machines[&server]
+            .process
+            .as_ref()
+            .filter(|process| process.incarnation == incarnation)
+        else {
+            return;
+        };
         if process.pipeline.is_settled() || self.now_us >= until_us {
             return self.crash(server, false, down_us);
         }
-        self.after(1000, SimEvent::Stopping { server, incarnation, down_us, until_us });
+        self.after(
+            1000,
+            SimEvent::Stopping {
+                server,
+                incarnation,
+                down_us,
+                until_us,
+            },
+        );
     }
 
     /// Kills the process. With `power`, unsynced writes may be lost in whole or in part.
     pub(super) fn crash(&mut self, server: u16, power: bool, down_us: u64) {
         let roll = self.rng.roll();
         let machine = self.machine(server);
-        let Some(process) = machine.process.take() else { return };
+        let Some(process) = machine.process.take() else {
+            return;
+        };
         machine.paused_until_us = 0;
         let disk = &machine.disk;
         disk.restart();
         if let Some(write) = &process.write {
-            let file = disk.open(&file_name(write.slot)).expect("the disk works").expect("the slot exists");
+            let file = disk
+                .open(&file_name(write.slot))
+                .expect("the disk works")
+                .expect("the slot exists");
             // An oversized frame extends its segment, which a full disk refuses.
             let written = disk.write_at(&file, write.offset, write.frame.bytes());
-            assert!(!written.is_err_and(|errno| errno.is_failure()), "the disk works");
+            assert!(
+                !written.is_err_and(|errno| errno.is_failure()),
+                "the disk works"
+            );
         }
-        for SimThread { mut tasks, mut worker, .. } in process.threads.into_values() {
-            let Some(task) = tasks.pop_front() else { continue };
+        for SimThread {
+            mut tasks,
+            mut worker,
+            ..
+        } in process.threads.into_values()
+        {
+            let Some(task) = tasks.pop_front() else {
+                continue;
+            };
             disk.strike(disk.ops() + 1 + roll % 6, DiskFault::Kill);
             // The task may be interrupted at any point, or complete.
             let _ = worker.run(task);
@@ -480,33 +647,49 @@ impl World {
             return;
         }
         let now = self.clock(server);
-        let listed = self.machines[&server].list.map(|list| list.members(self.plan.wildcards.then_some(server)));
-        let own_line = || Members::parse(&ReconfigSpec::line(server, false)).expect("one voter is a membership");
+        let listed = self.machines[&server]
+            .list
+            .map(|list| list.members(self.plan.wildcards.then_some(server)));
+        let own_line = || {
+            Members::parse(&ReconfigSpec::line(server, false)).expect("one voter is a membership")
+        };
         let settings = ProcessSettings {
             server,
             version: self.machines[&server].reads,
-            members: if self.machines[&server].has_stale_config { Some(own_line()) } else { listed },
+            members: if self.machines[&server].has_stale_config {
+                Some(own_line())
+            } else {
+                listed
+            },
             reconfigures: self.plan.reconfigures,
             shards: self.plan.shards + usize::from(self.plan.consumers > 0),
             has_consumers: self.plan.consumers > 0,
             election_timeout_ms: self.plan.election_timeout_ms,
-            sync_limit_ms: if self.plan.has_sustained_slowness() { 10_000 } else { 5 * self.plan.election_timeout_ms },
+            sync_limit_ms: if self.plan.has_sustained_slowness() {
+                10_000
+            } else {
+                5 * self.plan.election_timeout_ms
+            },
             counter_max: self.plan.counter_max,
             snapshot_txns: self.plan.snapshot_txns,
             linearizable_reads: self.plan.linearizable_reads,
             local_sessions: self.plan.local_sessions,
             read_only: self.plan.read_only,
-            priority: self.plan.priority(server).filter(|_| self.machines[&server].reads == version::NEWEST),
+            priority: self
+                .plan
+                .priority(server)
+                .filter(|_| self.machines[&server].reads == version::NEWEST),
             relays: self.plan.relays,
             tight: self.plan.tight,
             small_writes: self.plan.small_writes,
             offloads: self.plan.offloads,
             tunes: self.plan.tunes,
-            takes_notes: self
-                .plan
-                .faults
-                .iter()
-                .any(|(_, fault)| matches!(fault, SimFault::RollBack { .. } | SimFault::RestoreVolumes { .. })),
+            takes_notes: self.plan.faults.iter().any(|(_, fault)| {
+                matches!(
+                    fault,
+                    SimFault::RollBack { .. } | SimFault::RestoreVolumes { .. }
+                )
+            }),
             rollback_protection: self.plan.rollback_protection,
             scrubs: self.plan.scrubs && self.machines[&server].reads == version::NEWEST,
             edits_list: self.plan.edited_list().is_some(),
@@ -514,7 +697,9 @@ impl World {
         };
         let machine = self.machine(server);
         let fails = machine.fail_read.take();
-        fails.into_iter().for_each(|read| machine.disk.strike_read(read));
+        fails
+            .into_iter()
+            .for_each(|read| machine.disk.strike_read(read));
         let incarnation = machine.next_incarnation;
         // A plan counts the reads of a plain start to select the one that fails.
         let mut preload = None;
@@ -526,7 +711,12 @@ impl World {
         let started = opened
             .map(|found| found.salted(machine.salt))
             .map_err(LoadError::from)
-            .and_then(|found| Ok((SimProcess::start(&settings, &machine.disk, &found, incarnation, now)?, found)));
+            .and_then(|found| {
+                Ok((
+                    SimProcess::start(&settings, &machine.disk, &found, incarnation, now)?,
+                    found,
+                ))
+            });
         let read_failed = !machine.disk.spare_reads() && fails.is_some();
         let (mut process, found) = match started {
             Ok(started) => started,
@@ -547,14 +737,23 @@ impl World {
         machine.run = found.run();
         machine.next_incarnation += 1;
         if self.plan.limited_server() == Some(server) {
-            process.pipeline.cap_tree_bytes(*majority::LOW_TREE_LIMIT, now);
+            process
+                .pipeline
+                .cap_tree_bytes(*majority::LOW_TREE_LIMIT, now);
         }
         let is_current = !self.has_old_data(server);
         if found.hole.is_none() && is_current {
             let snapshot = found.snapshot.map(|s| s.position);
-            self.invariants.restarted(server, found.promise().epoch, found.positions(), snapshot, found.committed);
+            self.invariants.restarted(
+                server,
+                found.promise().epoch,
+                found.positions(),
+                snapshot,
+                found.committed,
+            );
         }
-        self.invariants.has_disk(server, found.superblock.incarnation);
+        self.invariants
+            .has_disk(server, found.superblock.incarnation);
         for shard in process.shards.iter().filter(|_| is_current) {
             self.agree(server, shard.replica.state());
         }
@@ -577,13 +776,18 @@ impl World {
             let machine = self.machine(server);
             machine.paused_until_us = machine.paused_until_us.min(now_us);
             machine.slow_until_us = 0;
-            (machine.fail_next_write, machine.fail_next_job, machine.fail_read) = (false, false, None);
+            (
+                machine.fail_next_write,
+                machine.fail_next_job,
+                machine.fail_read,
+            ) = (false, false, None);
             machine.full_until_us = 0;
             machine.disk.set_full(false);
             if machine.process.is_none() {
                 self.after(1000, SimEvent::Restart { server });
             }
-            if std::mem::replace(&mut self.machine(server).reads, version::NEWEST) < version::NEWEST {
+            if std::mem::replace(&mut self.machine(server).reads, version::NEWEST) < version::NEWEST
+            {
                 self.crash(server, false, 1000);
             }
         }

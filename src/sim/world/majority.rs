@@ -1,4 +1,5 @@
-//! Checks that the other servers keep committing, whatever one server's file, id, disk or memory limit is (M3).
+//! Checks that the other servers keep committing, whatever one server's file, id, disk or memory
+//! limit is (M3).
 
 use super::*;
 use falconer_core::pipeline::Pipeline;
@@ -9,7 +10,8 @@ use std::sync::LazyLock;
 const OUTAGE_US_MAX: u64 = 1_500_000;
 
 /// The limit of [`SimPlan::limited_server`], which leaves room for a few nodes.
-pub(super) static LOW_TREE_LIMIT: LazyLock<usize> = LazyLock::new(|| TreeState::new(true).memory_bytes() + 2500);
+pub(super) static LOW_TREE_LIMIT: LazyLock<usize> =
+    LazyLock::new(|| TreeState::new(true).memory_bytes() + 2500);
 
 /// When the ensemble was last seen to accept writes.
 #[derive(Default)]
@@ -21,19 +23,43 @@ pub(super) struct MajorityProgress {
 impl World {
     /// Call after each step of a server.
     pub(super) fn check_majority_commits(&mut self, server: u16, pipeline: &Pipeline) {
-        let Some(progress) = &mut self.majority_progress else { return };
+        let Some(progress) = &mut self.majority_progress else {
+            return;
+        };
         let (sequencer, tree) = (pipeline.sequencer(), pipeline.tree());
-        // A member's limit applies to the current version of the tree, until that member is removed.
-        let is_member = |limited| limited == server || self.invariants.ensemble().servers().any(|member| member == limited);
-        let may_reject =
-            self.plan.limited_server().is_some_and(is_member) && tree.memory_bytes() - tree.view().pinned_bytes() > *LOW_TREE_LIMIT;
-        let commits = sequencer.committed() > progress.committed || sequencer.waits().proposed_bytes == 0;
-        // An operator may make the limited server one of two voters, and then no majority is healthy.
-        let is_needed = self.plan.limited_server().is_some_and(|limited| !self.invariants.is_quorum(|other| other != limited));
-        if is_needed || sequencer.proposes() && commits && (may_reject || !sequencer.is_tree_full()) {
-            *progress = MajorityProgress { at_us: self.now_us, committed: sequencer.committed() };
+        // A member's limit applies to the current version of the tree, until that member is
+        // removed.
+        let is_member = |limited| {
+            limited == server
+                || self
+                    .invariants
+                    .ensemble()
+                    .servers()
+                    .any(|member| member == limited)
+        };
+        let may_reject = self.plan.limited_server().is_some_and(is_member)
+            && tree.memory_bytes() - tree.view().pinned_bytes() > *LOW_TREE_LIMIT;
+        let commits =
+            sequencer.committed() > progress.committed || sequencer.waits().proposed_bytes == 0;
+        // An operator may make the limited server one of two voters, and then no majority is
+        // healthy.
+        let is_needed = self
+            .plan
+            .limited_server()
+            .is_some_and(|limited| !self.invariants.is_quorum(|other| other != limited));
+        if is_needed || sequencer.proposes() && commits && (may_reject || !sequencer.is_tree_full())
+        {
+            *progress = MajorityProgress {
+                at_us: self.now_us,
+                committed: sequencer.committed(),
+            };
         }
         let outage_us = self.now_us - progress.at_us;
-        assert!(outage_us <= OUTAGE_US_MAX, "M3: one mistake stops writes for {} ms: {}", outage_us / 1000, self.describe());
+        assert!(
+            outage_us <= OUTAGE_US_MAX,
+            "M3: one mistake stops writes for {} ms: {}",
+            outage_us / 1000,
+            self.describe()
+        );
     }
 }

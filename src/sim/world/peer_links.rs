@@ -8,21 +8,33 @@ impl World {
             return;
         }
         self.count_message(to);
-        let Some(mut process) = self.machines.get_mut(&to).and_then(|m| m.process.take()) else { return };
+        let Some(mut process) = self.machines.get_mut(&to).and_then(|m| m.process.take()) else {
+            return;
+        };
         // Bytes wait in the network until the server knows of the connection.
         if process.links.know(from, generation) {
-            process.links.receive(from, &self.net.arrived(from, to, self.now_us));
+            process
+                .links
+                .receive(from, &self.net.arrived(from, to, self.now_us));
             self.wake_pipeline(&mut process, to, 5);
         }
-        self.machines.get_mut(&to).expect("the machine exists").process = Some(process);
+        self.machines
+            .get_mut(&to)
+            .expect("the machine exists")
+            .process = Some(process);
     }
 
-    /// Connects two servers if both are up, not partitioned and compatible in version. Always schedules the next attempt.
+    /// Connects two servers if both are up, not partitioned and compatible in version. Always
+    /// schedules the next attempt.
     pub(super) fn connect(&mut self, a: u16, b: u16) {
         let again_us = 20_000 + self.rng.below(60_000) as u64;
         self.after(again_us, SimEvent::Connect { a, b });
-        let runs = |server: u16| self.machines[&server].process.is_some() && self.machines[&server].paused_until_us <= self.now_us;
-        let open = self.net.open_us(a, b, self.now_us) == self.now_us && self.net.open_us(b, a, self.now_us) == self.now_us;
+        let runs = |server: u16| {
+            self.machines[&server].process.is_some()
+                && self.machines[&server].paused_until_us <= self.now_us
+        };
+        let open = self.net.open_us(a, b, self.now_us) == self.now_us
+            && self.net.open_us(b, a, self.now_us) == self.now_us;
         if self.net.generation(a, b).is_none()
             && open
             && runs(a)
@@ -34,56 +46,137 @@ impl World {
         {
             let generation = self.net.connect(a, b);
             let delay_us = self.rng.below(2000) as u64;
-            self.after(delay_us, SimEvent::LinkUp { server: a, peer: b, generation });
-            self.after(delay_us / 2, SimEvent::LinkUp { server: b, peer: a, generation });
+            self.after(
+                delay_us,
+                SimEvent::LinkUp {
+                    server: a,
+                    peer: b,
+                    generation,
+                },
+            );
+            self.after(
+                delay_us / 2,
+                SimEvent::LinkUp {
+                    server: b,
+                    peer: a,
+                    generation,
+                },
+            );
         }
     }
 
     /// Returns the newest protocol version that `server` supports.
     pub(super) fn reads(&self, server: u16) -> u16 {
         let machine = &self.machines[&server];
-        machine.process.as_ref().map_or(machine.reads, |process| process.reads)
+        machine
+            .process
+            .as_ref()
+            .map_or(machine.reads, |process| process.reads)
     }
 
-    /// Returns the version that `server` advertises in its handshake. In one plan of four, snapshots are sent as by release 0.3.0.
+    /// Returns the version that `server` advertises in its handshake. In one plan of four,
+    /// snapshots are sent as by release 0.3.0.
     pub(super) fn link_version(&self, server: u16) -> u16 {
-        let extended = if self.plan.seed.is_multiple_of(4) { version::LINK_EXTENSIONS } else { version::SNAPSHOT_WINDOW };
-        if self.reads(server) == version::NEWEST { extended } else { self.reads(server) }
+        let extended = if self.plan.seed.is_multiple_of(4) {
+            version::LINK_EXTENSIONS
+        } else {
+            version::SNAPSHOT_WINDOW
+        };
+        if self.reads(server) == version::NEWEST {
+            extended
+        } else {
+            self.reads(server)
+        }
     }
 
-    /// Returns the protocol version that `server` has persisted for its ensemble, or the oldest if it is down.
+    /// Returns the protocol version that `server` has persisted for its ensemble, or the oldest if
+    /// it is down.
     pub(super) fn uses(&self, server: u16) -> u16 {
-        self.machines[&server].process.as_ref().map_or(version::OLDEST, |process| process.pipeline.journal().superblock().version)
+        self.machines[&server]
+            .process
+            .as_ref()
+            .map_or(version::OLDEST, |process| {
+                process.pipeline.journal().superblock().version
+            })
     }
 
     pub(super) fn link_up(&mut self, server: u16, peer: u16, generation: u64) {
         if self.net.generation(server, peer) != Some(generation) {
             return;
         }
-        let Some(incarnation) = self.machines[&server].process.as_ref().map(|p| p.incarnation) else { return };
-        self.with_process(server, incarnation, SimEvent::LinkUp { server, peer, generation }, |world, process| {
-            process.links.up(peer, world.link_version(peer), generation);
-            // Deliver the bytes that arrived before the link was announced.
-            world.at(world.now_us, SimEvent::Arrive { from: peer, to: server, generation });
-            world.wake_pipeline(process, server, 5);
-        });
+        let Some(incarnation) = self.machines[&server]
+            .process
+            .as_ref()
+            .map(|p| p.incarnation)
+        else {
+            return;
+        };
+        self.with_process(
+            server,
+            incarnation,
+            SimEvent::LinkUp {
+                server,
+                peer,
+                generation,
+            },
+            |world, process| {
+                process.links.up(peer, world.link_version(peer), generation);
+                // Deliver the bytes that arrived before the link was announced.
+                world.at(
+                    world.now_us,
+                    SimEvent::Arrive {
+                        from: peer,
+                        to: server,
+                        generation,
+                    },
+                );
+                world.wake_pipeline(process, server, 5);
+            },
+        );
     }
 
     pub(super) fn link_down(&mut self, server: u16, peer: u16, generation: u64) {
-        let Some(incarnation) = self.machines[&server].process.as_ref().map(|p| p.incarnation) else { return };
-        self.with_process(server, incarnation, SimEvent::LinkDown { server, peer, generation }, |world, process| {
-            process.links.down(peer, generation);
-            world.wake_pipeline(process, server, 5);
-        });
+        let Some(incarnation) = self.machines[&server]
+            .process
+            .as_ref()
+            .map(|p| p.incarnation)
+        else {
+            return;
+        };
+        self.with_process(
+            server,
+            incarnation,
+            SimEvent::LinkDown {
+                server,
+                peer,
+                generation,
+            },
+            |world, process| {
+                process.links.down(peer, generation);
+                world.wake_pipeline(process, server, 5);
+            },
+        );
     }
 
     /// Breaks a connection. Each end notices when the reset reaches it, or after a timeout.
     pub(super) fn break_link(&mut self, a: u16, b: u16) {
-        let Some(generation) = self.net.disconnect(a, b) else { return };
+        let Some(generation) = self.net.disconnect(a, b) else {
+            return;
+        };
         for (server, peer) in [(a, b), (b, a)] {
-            let open_us = self.net.open_us(peer, server, self.now_us).min(self.now_us + 2_000_000);
+            let open_us = self
+                .net
+                .open_us(peer, server, self.now_us)
+                .min(self.now_us + 2_000_000);
             let delay_us = self.rng.below(500) as u64;
-            self.at(open_us + delay_us, SimEvent::LinkDown { server, peer, generation });
+            self.at(
+                open_us + delay_us,
+                SimEvent::LinkDown {
+                    server,
+                    peer,
+                    generation,
+                },
+            );
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The end of a run: all faults heal, and the ensemble must settle on one state, or stay stopped if it has lost data.
+//! The end of a run: all faults heal, and the ensemble must settle on one state, or stay stopped if
+//! it has lost data.
 
 use super::*;
 
@@ -6,13 +7,17 @@ use super::*;
 const PROBATION_TIMEOUTS_MAX: u64 = 300;
 
 impl World {
-    /// Heals all faults and waits until a leader serves, all work is done and all states are equal (L1).
+    /// Heals all faults and waits until a leader serves, all work is done and all states are equal
+    /// (L1).
     pub(super) fn settle(&mut self) {
         self.faults_over = true;
         self.heal();
-        self.clients.iter_mut().for_each(|slot| slot.client.behave());
+        self.clients
+            .iter_mut()
+            .for_each(|slot| slot.client.behave());
         let mut end_us = self.now_us + SETTLE_MS * 1000;
-        let last_transfer_us = end_us + PROBATION_TIMEOUTS_MAX * self.plan.election_timeout_ms * 1000;
+        let last_transfer_us =
+            end_us + PROBATION_TIMEOUTS_MAX * self.plan.election_timeout_ms * 1000;
         // Work delayed by a pause or a slow disk is done by then.
         let mut next_look_us = self.now_us + 1_500_000;
         while let Some(Reverse((at_us, _, event))) = self.queue.pop_if_before(end_us) {
@@ -22,11 +27,16 @@ impl World {
             if self.now_us >= next_look_us {
                 next_look_us = self.now_us + 100_000;
                 if self.must_stop() {
-                    assert!(self.plan.story != Some(Scenario::VolumeSnapshots), "L6: the servers quarantine a quorum of their disks");
+                    assert!(
+                        self.plan.story != Some(Scenario::VolumeSnapshots),
+                        "L6: the servers quarantine a quorum of their disks"
+                    );
                     return self.stay_stopped();
                 }
                 if self.complete_edit() && self.is_recovery_complete() && self.is_settled() {
-                    let Some(server) = self.outranking_voter() else { return self.stay_quiet() };
+                    let Some(server) = self.outranking_voter() else {
+                        return self.stay_quiet();
+                    };
                     assert!(
                         self.now_us < last_transfer_us,
                         "L10: server {server} has a higher priority than the leader: {}",
@@ -36,52 +46,100 @@ impl World {
                 }
             }
         }
-        if !self.invariants.is_quorum(|server| self.is_member(server)) && self.is_repair_impossible() {
+        if !self.invariants.is_quorum(|server| self.is_member(server))
+            && self.is_repair_impossible()
+        {
             // A reconfiguration is in flight, and the servers that it needs have lost their disks.
             return falconer_wire::mark!("reconfiguration blocked by lost disks");
         }
-        panic!("L1: no convergence within {SETTLE_MS} ms of the last fault: {}", self.describe());
+        panic!(
+            "L1: no convergence within {SETTLE_MS} ms of the last fault: {}",
+            self.describe()
+        );
     }
 
-    /// Returns a voter with disk space whose priority is above the leader's, unless a client has chosen that leader (L10).
+    /// Returns a voter with disk space whose priority is above the leader's, unless a client has
+    /// chosen that leader (L10).
     fn outranking_voter(&self) -> Option<u16> {
-        let running = || self.machines.iter().filter_map(|(id, machine)| Some((*id, &machine.process.as_ref()?.pipeline)));
+        let running = || {
+            self.machines
+                .iter()
+                .filter_map(|(id, machine)| Some((*id, &machine.process.as_ref()?.pipeline)))
+        };
         let leader = running()
             .map(|(_, pipeline)| pipeline.sequencer().zab())
             .find(|zab| matches!(zab.role_status(), RoleStatus::Leading { .. }))?;
-        let mut voters = running().filter(|(_, pipeline)| pipeline.sequencer().votes() && !pipeline.journal().space_low());
+        let mut voters = running().filter(|(_, pipeline)| {
+            pipeline.sequencer().votes() && !pipeline.journal().space_low()
+        });
         voters
-            .find(|(_, pipeline)| pipeline.sequencer().zab().priority() > leader.priority() && !leader.is_chosen_leader())
+            .find(|(_, pipeline)| {
+                pipeline.sequencer().zab().priority() > leader.priority()
+                    && !leader.is_chosen_leader()
+            })
             .map(|(id, _)| id)
     }
 
     /// Whether `server` is running, its disk is admitted and its log is not under repair.
     pub(super) fn is_member(&self, server: u16) -> bool {
         let process = self.machines[&server].process.as_ref();
-        process.is_some_and(|process| process.pipeline.journal().superblock().member) && !self.is_repairing(server)
+        process.is_some_and(|process| process.pipeline.journal().superblock().member)
+            && !self.is_repairing(server)
     }
 
     pub(super) fn is_repairing(&self, server: u16) -> bool {
-        self.machines[&server].process.as_ref().is_some_and(|process| process.pipeline.sequencer().is_repairing())
+        self.machines[&server]
+            .process
+            .as_ref()
+            .is_some_and(|process| process.pipeline.sequencer().is_repairing())
     }
 
-    /// Whether no running server has the batch that any server under repair needs next. True if no repair is in progress.
+    /// Whether no running server has the batch that any server under repair needs next. True if no
+    /// repair is in progress.
     fn is_repair_impossible(&self) -> bool {
         let has = |missing: MissingBatch| {
-            let mut processes = self.machines.values().filter_map(|machine| Some((&machine.disk, machine.process.as_ref()?)));
-            processes.any(|(disk, process)| matches!(repair::find(disk, &process.pipeline.journal().reader_map(), missing), Ok(Some(_))))
+            let mut processes = self
+                .machines
+                .values()
+                .filter_map(|machine| Some((&machine.disk, machine.process.as_ref()?)));
+            processes.any(|(disk, process)| {
+                matches!(
+                    repair::find(disk, &process.pipeline.journal().reader_map(), missing),
+                    Ok(Some(_))
+                )
+            })
         };
-        let nodes = self.machines.values().filter_map(|machine| Some(machine.process.as_ref()?.pipeline.sequencer()));
-        nodes.filter(|node| node.is_repairing()).all(|node| node.missing().is_some_and(|missing| !has(missing)))
+        let nodes = self
+            .machines
+            .values()
+            .filter_map(|machine| Some(machine.process.as_ref()?.pipeline.sequencer()));
+        nodes
+            .filter(|node| node.is_repairing())
+            .all(|node| node.missing().is_some_and(|missing| !has(missing)))
     }
 
-    /// Whether the servers with intact disks no longer form a quorum, in which case the ensemble must stop.
+    /// Whether the servers with intact disks no longer form a quorum, in which case the ensemble
+    /// must stop.
     fn must_stop(&self) -> bool {
-        let has_history =
-            |machine: &SimMachine| machine.process.as_ref().is_some_and(|process| process.pipeline.journal().durable().zxid > Zxid::ZERO);
-        let all_run = self.machines.values().all(|machine| machine.process.is_some());
-        let began = self.invariants.batches_committed() > 0 || self.machines.values().any(has_history);
-        all_run && began && !self.invariants.ensemble().is_quorum(|server| self.is_member(server)) && self.is_repair_impossible()
+        let has_history = |machine: &SimMachine| {
+            machine
+                .process
+                .as_ref()
+                .is_some_and(|process| process.pipeline.journal().durable().zxid > Zxid::ZERO)
+        };
+        let all_run = self
+            .machines
+            .values()
+            .all(|machine| machine.process.is_some());
+        let began =
+            self.invariants.batches_committed() > 0 || self.machines.values().any(has_history);
+        all_run
+            && began
+            && !self
+                .invariants
+                .ensemble()
+                .is_quorum(|server| self.is_member(server))
+            && self.is_repair_impossible()
     }
 
     /// Asserts that an ensemble that has lost too many disks commits nothing (R4).
@@ -94,7 +152,11 @@ impl World {
             self.report.events += 1;
             self.handle(event);
         }
-        assert_eq!(self.invariants.batches_committed(), committed, "R4: batches are committed without a quorum of intact disks");
+        assert_eq!(
+            self.invariants.batches_committed(),
+            committed,
+            "R4: batches are committed without a quorum of intact disks"
+        );
     }
 
     /// Asserts that without faults the leader stays (L2) and active sessions survive (G3).
@@ -110,13 +172,22 @@ impl World {
             self.report.events += 1;
             self.handle(event);
             may_end |= self.is_any_disk_full();
-            assert!(may_end || self.invariants.last_committed().epoch() == epoch, "L2: a new epoch starts without any fault");
+            assert!(
+                may_end || self.invariants.last_committed().epoch() == epoch,
+                "L2: a new epoch starts without any fault"
+            );
         }
         self.check_clients();
         self.check_consumers(settled_at);
         let last = self.invariants.last_committed();
-        let shards = self.machines.values().filter_map(|m| m.process.as_ref()).flat_map(|p| &p.shards);
-        shards.filter(|s| s.replica.applied() == last).for_each(|s| self.checker.same_state(s.replica.state()));
+        let shards = self
+            .machines
+            .values()
+            .filter_map(|m| m.process.as_ref())
+            .flat_map(|p| &p.shards);
+        shards
+            .filter(|s| s.replica.applied() == last)
+            .for_each(|s| self.checker.same_state(s.replica.state()));
         if self.plan.seed.is_multiple_of(LEAVING_SEEDS) {
             self.close_all_sessions();
         }
@@ -124,7 +195,10 @@ impl World {
 
     /// Whether any server's disk is currently full.
     fn is_any_disk_full(&self) -> bool {
-        let mut processes = self.machines.values().filter_map(|machine| machine.process.as_ref());
+        let mut processes = self
+            .machines
+            .values()
+            .filter_map(|machine| machine.process.as_ref());
         processes.any(|process| process.pipeline.journal().space_low())
     }
 
@@ -136,30 +210,58 @@ impl World {
         while let Some(Reverse((at_us, _, event))) = self.queue.pop_if_before(end_us) {
             self.now_us = at_us;
             self.report.events += 1;
-            if !matches!(event, SimEvent::ClientTurn { .. } | SimEvent::ConsumerTurn { .. }) {
+            if !matches!(
+                event,
+                SimEvent::ClientTurn { .. } | SimEvent::ConsumerTurn { .. }
+            ) {
                 self.handle(event);
             }
         }
         self.checker.none_overdue(self.now_ms(), ENDING_MS);
-        let local = self.machines.values().filter_map(|m| m.process.as_ref()).map(|p| p.pipeline.sequencer().local_sessions());
-        assert_eq!(self.checker.open_sessions() + local.sum::<usize>(), 0, "G4: every session ends");
+        let local = self
+            .machines
+            .values()
+            .filter_map(|m| m.process.as_ref())
+            .map(|p| p.pipeline.sequencer().local_sessions());
+        assert_eq!(
+            self.checker.open_sessions() + local.sum::<usize>(),
+            0,
+            "G4: every session ends"
+        );
     }
 
     pub(super) fn is_settled(&self) -> bool {
         let last = self.invariants.last_committed();
         // Skip a leader that is transferring leadership.
         let leads = |m: &&SimMachine| {
-            let node = m.process.as_ref().map(|process| process.pipeline.sequencer());
-            node.is_some_and(|node| matches!(node.role_status(), RoleStatus::Leading { established: true, .. }) && node.proposes())
+            let node = m
+                .process
+                .as_ref()
+                .map(|process| process.pipeline.sequencer());
+            node.is_some_and(|node| {
+                matches!(
+                    node.role_status(),
+                    RoleStatus::Leading {
+                        established: true,
+                        ..
+                    }
+                ) && node.proposes()
+            })
         };
         let caught_up = |m: &SimMachine| {
-            m.process
-                .as_ref()
-                .is_some_and(|p| p.pipeline.sequencer().serves() && !p.stops && p.shards.iter().all(|s| s.replica.applied() == last))
+            m.process.as_ref().is_some_and(|p| {
+                p.pipeline.sequencer().serves()
+                    && !p.stops
+                    && p.shards.iter().all(|s| s.replica.applied() == last)
+            })
         };
         let mut in_use = self.machines.iter().filter(|(_, machine)| !machine.is_off);
         self.machines.values().filter(leads).count() == 1
-            && in_use.all(|(server, machine)| caught_up(machine) && self.is_member(*server) && self.uses(*server) == version::NEWEST)
+            && in_use.all(|(server, machine)| {
+                caught_up(machine)
+                    && self.is_member(*server)
+                    && self.uses(*server) == version::NEWEST
+            })
             && self.clients.iter().all(clients::ClientSlot::is_idle)
     }
 
@@ -167,18 +269,51 @@ impl World {
         let server = |(server, m): (&u16, &SimMachine)| match &m.process {
             None => format!("server {server} is down"),
             Some(p) => {
-                let applied: Vec<String> = p.shards.iter().map(|s| s.replica.applied().to_string()).collect();
-                let (standing, serves) = (p.pipeline.sequencer().role_status(), p.pipeline.sequencer().serves());
-                let (promise, tail) = (p.pipeline.journal().superblock().promise(), p.pipeline.journal().durable().zxid);
-                let (ready, low, writing) = (p.pipeline.journal().ready(), p.pipeline.journal().space_low(), p.writing);
-                let tasks: Vec<usize> = p.threads.values().map(|thread| thread.tasks.len()).collect();
+                let applied: Vec<String> = p
+                    .shards
+                    .iter()
+                    .map(|s| s.replica.applied().to_string())
+                    .collect();
+                let (standing, serves) = (
+                    p.pipeline.sequencer().role_status(),
+                    p.pipeline.sequencer().serves(),
+                );
+                let (promise, tail) = (
+                    p.pipeline.journal().superblock().promise(),
+                    p.pipeline.journal().durable().zxid,
+                );
+                let (ready, low, writing) = (
+                    p.pipeline.journal().ready(),
+                    p.pipeline.journal().space_low(),
+                    p.writing,
+                );
+                let tasks: Vec<usize> = p
+                    .threads
+                    .values()
+                    .map(|thread| thread.tasks.len())
+                    .collect();
                 let log = format!("log ready {ready} low {low} writing {writing} tasks {tasks:?}");
-                let obstacle = p.pipeline.sequencer().no_leader_reason().unwrap_or_default();
-                format!("server {server} {standing:?} serves {serves} {promise:x?} durable {tail} applied {applied:?} {log} {obstacle}")
+                let obstacle = p
+                    .pipeline
+                    .sequencer()
+                    .no_leader_reason()
+                    .unwrap_or_default();
+                format!(
+                    "server {server} {standing:?} serves {serves} {promise:x?} durable {tail} applied {applied:?} {log} {obstacle}"
+                )
             }
         };
         let servers: Vec<String> = self.machines.iter().map(server).collect();
-        let waiting: Vec<String> = self.clients.iter().filter(|c| !c.is_idle()).map(clients::ClientSlot::describe).collect();
-        format!("{}; committed {}; clients wait: {waiting:?}", servers.join("; "), self.invariants.last_committed())
+        let waiting: Vec<String> = self
+            .clients
+            .iter()
+            .filter(|c| !c.is_idle())
+            .map(clients::ClientSlot::describe)
+            .collect();
+        format!(
+            "{}; committed {}; clients wait: {waiting:?}",
+            servers.join("; "),
+            self.invariants.last_committed()
+        )
     }
 }

@@ -1,4 +1,5 @@
-//! Shortages of descriptors, memory and disk space. While one lasts, a server's writes fail partway with errors that must not be fatal.
+//! Shortages of descriptors, memory and disk space. While one lasts, a server's writes fail partway
+//! with errors that must not be fatal.
 
 use super::*;
 use falconer_core::log::disk::Errno;

@@ -6,7 +6,8 @@ use crate::plan::WorkloadFocus;
 use falconer_core::zab::message::EncodedPeerMessage;
 
 const CHECK_EVERY_MS: u64 = 100;
-/// Allowance for an election with slow disks or long round trips, including campaigns that fail and back off.
+/// Allowance for an election with slow disks or long round trips, including campaigns that fail and
+/// back off.
 const ELECTION_MS: u64 = 15_000;
 /// The most bulk data that a heartbeat may wait for.
 const HEARTBEAT_WAIT_BYTES: usize = 256 << 10;
@@ -17,34 +18,63 @@ pub(super) struct SlowProgress {
     next_check_ms: u64,
     committed: Zxid,
     committed_ms: u64,
-    /// Number of epochs that have committed anything, except renewals and those in which a fast disk took over from a slow one.
+    /// Number of epochs that have committed anything, except renewals and those in which a fast
+    /// disk took over from a slow one.
     epochs: usize,
     leader: Option<u16>,
     has_slow_leader: bool,
 }
 
 impl World {
-    /// Injects a fault of this module and returns its name; `None` for other faults or if it is not possible yet.
-    pub(super) fn inject_slowness(&mut self, fault: SimFault, index: usize) -> Option<&'static str> {
+    /// Injects a fault of this module and returns its name; `None` for other faults or if it is not
+    /// possible yet.
+    pub(super) fn inject_slowness(
+        &mut self,
+        fault: SimFault,
+        index: usize,
+    ) -> Option<&'static str> {
         match fault {
-            SimFault::SlowNetwork { kbit_per_s, round_trip_ms, for_ms } => {
-                self.net.slow_down(LinkSpeed { kbit_per_s, delay_us: round_trip_ms * 500 }, self.now_us + for_ms * 1000);
+            SimFault::SlowNetwork {
+                kbit_per_s,
+                round_trip_ms,
+                for_ms,
+            } => {
+                self.net.slow_down(
+                    LinkSpeed {
+                        kbit_per_s,
+                        delay_us: round_trip_ms * 500,
+                    },
+                    self.now_us + for_ms * 1000,
+                );
                 Some("slow network")
             }
             // A recipe would take the response for that of its own request.
             SimFault::LargeWrite { .. } if self.plan.focus == WorkloadFocus::Recipes => None,
-            SimFault::LargeWrite { client, frame_bytes } => {
+            SimFault::LargeWrite {
+                client,
+                frame_bytes,
+            } => {
                 let now_ms = self.now_ms();
-                if !self.clients.get_mut(client)?.client.create_large(frame_bytes, &mut self.checker, now_ms) {
+                if !self.clients.get_mut(client)?.client.create_large(
+                    frame_bytes,
+                    &mut self.checker,
+                    now_ms,
+                ) {
                     self.after(20_000, SimEvent::Fault { index });
                     return None;
                 }
                 Some("large write")
             }
             SimFault::LoseServerAndClients { server } => {
-                let clients: Vec<usize> = (0..self.clients.len()).filter(|client| self.clients[*client].server() == Some(server)).collect();
+                let clients: Vec<usize> = (0..self.clients.len())
+                    .filter(|client| self.clients[*client].server() == Some(server))
+                    .collect();
                 self.wipe(server, 50_000);
-                clients.into_iter().for_each(|client| self.clients[client].client.forget_session(&mut self.checker));
+                clients.into_iter().for_each(|client| {
+                    self.clients[client]
+                        .client
+                        .forget_session(&mut self.checker)
+                });
                 Some("server lost with its clients")
             }
             _ => None,
@@ -52,8 +82,17 @@ impl World {
     }
 
     /// Queues a message on a slow link.
-    pub(super) fn send_slowly(&mut self, from: u16, to: u16, generation: u64, message: EncodedPeerMessage) {
-        if self.net.enqueue(from, to, self.link_version(to), message, self.now_us) {
+    pub(super) fn send_slowly(
+        &mut self,
+        from: u16,
+        to: u16,
+        generation: u64,
+        message: EncodedPeerMessage,
+    ) {
+        if self
+            .net
+            .enqueue(from, to, self.link_version(to), message, self.now_us)
+        {
             self.transmit(from, to, generation);
         }
     }
@@ -63,36 +102,83 @@ impl World {
         if self.net.generation(from, to) != Some(generation) {
             return;
         }
-        let Some(sent) = self.net.transmit(from, to, self.now_us) else { return };
-        sent.arrivals_us.into_iter().for_each(|at_us| self.at(at_us, SimEvent::Arrive { from, to, generation }));
-        self.at(sent.done_us, SimEvent::Transmit { from, to, generation });
+        let Some(sent) = self.net.transmit(from, to, self.now_us) else {
+            return;
+        };
+        sent.arrivals_us.into_iter().for_each(|at_us| {
+            self.at(
+                at_us,
+                SimEvent::Arrive {
+                    from,
+                    to,
+                    generation,
+                },
+            )
+        });
+        self.at(
+            sent.done_us,
+            SimEvent::Transmit {
+                from,
+                to,
+                generation,
+            },
+        );
         // Messages that start or end a role are not overtaken, so judge only runs without a crash.
         if self.plan.has_sustained_slowness() && self.crashes_planned() == 0 && !self.faults_over {
-            let (waited_us, limit_us) = (sent.heartbeat_waited_us, self.net.transfer_us(HEARTBEAT_WAIT_BYTES, self.now_us));
-            assert!(waited_us <= limit_us, "L8: a heartbeat of server {from} waits {waited_us} µs behind data for server {to}");
+            let (waited_us, limit_us) = (
+                sent.heartbeat_waited_us,
+                self.net.transfer_us(HEARTBEAT_WAIT_BYTES, self.now_us),
+            );
+            assert!(
+                waited_us <= limit_us,
+                "L8: a heartbeat of server {from} waits {waited_us} µs behind data for server {to}"
+            );
         }
     }
 
     fn crashes_planned(&self) -> usize {
-        let is_crash = |fault| matches!(fault, SimFault::Kill { .. } | SimFault::Stop { .. } | SimFault::LoseServerAndClients { .. });
-        self.plan.faults.iter().filter(|(_, fault)| is_crash(*fault)).count()
+        let is_crash = |fault| {
+            matches!(
+                fault,
+                SimFault::Kill { .. }
+                    | SimFault::Stop { .. }
+                    | SimFault::LoseServerAndClients { .. }
+            )
+        };
+        self.plan
+            .faults
+            .iter()
+            .filter(|(_, fault)| is_crash(*fault))
+            .count()
     }
 
     /// Returns the planned faults from the start of the slow network on.
     fn faults_while_slow(&self) -> impl Iterator<Item = SimFault> {
         let faults = &self.plan.faults;
-        let from_ms = faults.iter().find(|(_, fault)| matches!(fault, SimFault::SlowNetwork { .. })).map_or(0, |(at_ms, _)| *at_ms);
-        faults.iter().filter(move |(at_ms, _)| *at_ms >= from_ms).map(|(_, fault)| *fault)
+        let from_ms = faults
+            .iter()
+            .find(|(_, fault)| matches!(fault, SimFault::SlowNetwork { .. }))
+            .map_or(0, |(at_ms, _)| *at_ms);
+        faults
+            .iter()
+            .filter(move |(at_ms, _)| *at_ms >= from_ms)
+            .map(|(_, fault)| *fault)
     }
 
     /// Returns how long commits may pause for large writes, which cross two links.
     fn large_writes_ms(&self) -> u64 {
-        let bytes =
-            self.faults_while_slow().map(|fault| if let SimFault::LargeWrite { frame_bytes, .. } = fault { frame_bytes } else { 0 });
+        let bytes = self.faults_while_slow().map(|fault| {
+            if let SimFault::LargeWrite { frame_bytes, .. } = fault {
+                frame_bytes
+            } else {
+                0
+            }
+        });
         2 * self.net.transfer_us(bytes.sum(), self.now_us) / 1000
     }
 
-    /// Asserts that a slow ensemble keeps committing, changes its leader only after a crash or for a faster disk (L7), and expires sessions in time (G4).
+    /// Asserts that a slow ensemble keeps committing, changes its leader only after a crash or for
+    /// a faster disk (L7), and expires sessions in time (G4).
     pub(super) fn check_slow_progress(&mut self) {
         let (now_ms, committed) = (self.now_ms(), self.invariants.last_committed());
         if !self.plan.has_sustained_slowness() || now_ms < self.slow_progress.next_check_ms {
@@ -104,29 +190,62 @@ impl World {
         progress.next_check_ms = now_ms + CHECK_EVERY_MS;
         if committed > progress.committed {
             if committed.epoch() > progress.committed.epoch() {
-                let is_faster = std::mem::replace(&mut progress.has_slow_leader, has_slow_leader) && !has_slow_leader;
-                // A leader renews its epoch to move past one that a defeated candidate has promised.
-                let is_same = std::mem::replace(&mut progress.leader, leader) == leader && leader.is_some();
+                let is_faster = std::mem::replace(&mut progress.has_slow_leader, has_slow_leader)
+                    && !has_slow_leader;
+                // A leader renews its epoch to move past one that a defeated candidate has
+                // promised.
+                let is_same =
+                    std::mem::replace(&mut progress.leader, leader) == leader && leader.is_some();
                 let is_renewal = is_same && committed.epoch() > progress.committed.epoch() + 1;
                 progress.epochs += usize::from(!is_faster && !is_renewal);
             }
             (progress.committed, progress.committed_ms) = (committed, now_ms);
         }
         let (epochs, idle_ms) = (progress.epochs, now_ms - progress.committed_ms);
-        assert!(epochs <= 1 + self.crashes_planned(), "L7: a slow ensemble replaces a live leader at {now_ms} ms: {}", self.describe());
+        assert!(
+            epochs <= 1 + self.crashes_planned(),
+            "L7: a slow ensemble replaces a live leader at {now_ms} ms: {}",
+            self.describe()
+        );
         let writes_ms = self.large_writes_ms();
-        assert!(idle_ms <= ELECTION_MS + writes_ms, "L7: a slow ensemble commits nothing for {idle_ms} ms: {}", self.describe());
-        let delays_commits = |fault| matches!(fault, SimFault::SlowDisk { .. } | SimFault::Kill { .. } | SimFault::Stop { .. });
-        let commit_ms = if self.faults_while_slow().any(delays_commits) { ELECTION_MS } else { writes_ms };
+        assert!(
+            idle_ms <= ELECTION_MS + writes_ms,
+            "L7: a slow ensemble commits nothing for {idle_ms} ms: {}",
+            self.describe()
+        );
+        let delays_commits = |fault| {
+            matches!(
+                fault,
+                SimFault::SlowDisk { .. } | SimFault::Kill { .. } | SimFault::Stop { .. }
+            )
+        };
+        let commit_ms = if self.faults_while_slow().any(delays_commits) {
+            ELECTION_MS
+        } else {
+            writes_ms
+        };
         self.checker.none_overdue(now_ms, ENDING_MS + commit_ms);
     }
 
     /// Asserts, before lasting slowness ends, that every server has caught up (L7).
     pub(super) fn check_slow_catch_up(&self) {
-        let serves = |machine: &SimMachine| machine.process.as_ref().is_some_and(|process| process.pipeline.sequencer().serves());
-        let had_time = self.plan.faults.last().is_some_and(|(at_ms, _)| self.now_ms() >= at_ms + ELECTION_MS);
+        let serves = |machine: &SimMachine| {
+            machine
+                .process
+                .as_ref()
+                .is_some_and(|process| process.pipeline.sequencer().serves())
+        };
+        let had_time = self
+            .plan
+            .faults
+            .last()
+            .is_some_and(|(at_ms, _)| self.now_ms() >= at_ms + ELECTION_MS);
         if self.plan.has_sustained_slowness() && had_time {
-            assert!(self.machines.values().all(serves), "L7: a server of a slow ensemble has not caught up: {}", self.describe());
+            assert!(
+                self.machines.values().all(serves),
+                "L7: a server of a slow ensemble has not caught up: {}",
+                self.describe()
+            );
         }
     }
 }

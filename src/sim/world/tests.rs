@@ -80,20 +80,37 @@ const RAREST: &[&str] = &[
 #[test]
 fn many_seeds_hold_every_invariant_and_cover_rare_paths() {
     let run_seeds = |seeds: std::ops::Range<u64>| {
-        let tallies: Vec<SimClientStats> = seeds.map(|seed| run(SimPlan::of_seed(seed)).tally).collect();
+        let tallies: Vec<SimClientStats> = seeds
+            .map(|seed| run(SimPlan::of_seed(seed)).tally)
+            .collect();
         // Each thread counts its own marks.
         (tallies, falconer_wire::marks::take_hits())
     };
     let (mut total, mut hits) = (SimClientStats::default(), std::collections::BTreeMap::new());
-    for thread in [160..180, 180..200, 200..220].map(|seeds| std::thread::spawn(move || run_seeds(seeds))) {
+    for thread in
+        [160..180, 180..200, 200..220].map(|seeds| std::thread::spawn(move || run_seeds(seeds)))
+    {
         let (tallies, own_hits) = thread.join().expect("every seed passes");
         tallies.iter().for_each(|tally| total.add(tally));
         hits.extend(own_hits);
     }
-    assert!(total.events > 100 && total.reads_checked > 1000 && total.writes_acknowledged > 1000, "{total:?}");
-    let missed: Vec<&str> = RARE.iter().copied().filter(|name| !hits.contains_key(name)).collect();
-    let unlisted: Vec<&&str> = hits.keys().filter(|name| !RARE.contains(name) && !RAREST.contains(name)).collect();
-    assert!(missed.is_empty() && unlisted.is_empty(), "missed {missed:?}, not listed {unlisted:?}");
+    assert!(
+        total.events > 100 && total.reads_checked > 1000 && total.writes_acknowledged > 1000,
+        "{total:?}"
+    );
+    let missed: Vec<&str> = RARE
+        .iter()
+        .copied()
+        .filter(|name| !hits.contains_key(name))
+        .collect();
+    let unlisted: Vec<&&str> = hits
+        .keys()
+        .filter(|name| !RARE.contains(name) && !RAREST.contains(name))
+        .collect();
+    assert!(
+        missed.is_empty() && unlisted.is_empty(),
+        "missed {missed:?}, not listed {unlisted:?}"
+    );
 }
 
 /// Runs three voters and five clients with a single fault after one second.
@@ -138,17 +155,43 @@ fn plan_with(seed: u64, fault: SimFault, end_ms: u64) -> SimPlan {
 }
 
 fn slow_leader(seed: u64, factor: u64, for_ms: u64, end_ms: u64) -> SimReport {
-    one_fault(seed, SimFault::SlowDisk { server: 0, factor, for_ms }, end_ms)
+    one_fault(
+        seed,
+        SimFault::SlowDisk {
+            server: 0,
+            factor,
+            for_ms,
+        },
+        end_ms,
+    )
 }
 
 /// Requests sent to a partitioned leader are answered once it follows the next leader.
 #[test]
 fn clients_of_a_deposed_leader_keep_their_connections() {
     falconer_wire::marks::take_hits();
-    let epochs: u64 = (0..20).map(|seed| one_fault(seed, SimFault::Isolate { server: 0, for_ms: 700 }, 2500).epochs).sum();
+    let epochs: u64 = (0..20)
+        .map(|seed| {
+            one_fault(
+                seed,
+                SimFault::Isolate {
+                    server: 0,
+                    for_ms: 700,
+                },
+                2500,
+            )
+            .epochs
+        })
+        .sum();
     let hits = falconer_wire::marks::take_hits();
-    assert!(epochs >= 40 && hits.contains_key("clients of a deposed leader wait for the next leader"), "{epochs} epochs, {hits:?}");
-    assert!(!hits.contains_key("requests in flight abandoned"), "{hits:?}");
+    assert!(
+        epochs >= 40 && hits.contains_key("clients of a deposed leader wait for the next leader"),
+        "{epochs} epochs, {hits:?}"
+    );
+    assert!(
+        !hits.contains_key("requests in flight abandoned"),
+        "{hits:?}"
+    );
 }
 
 /// D21: the followers' disks commit batches that the leader's disk is late with.
@@ -160,7 +203,10 @@ fn a_leaders_slow_disk_does_not_stop_the_ensemble() {
         usual += slow_leader(seed, 1, 800, 1800).batches - before;
         slow += slow_leader(seed, 1000, 800, 1800).batches - before;
     }
-    assert!(slow > usual / 2, "{usual} batches as usual, and {slow} with a slow disk");
+    assert!(
+        slow > usual / 2,
+        "{usual} batches as usual, and {slow} with a slow disk"
+    );
 }
 
 /// A leader whose disk stays slow steps down, and the ensemble continues after one election.
@@ -168,34 +214,68 @@ fn a_leaders_slow_disk_does_not_stop_the_ensemble() {
 fn a_leader_whose_disk_lags_hands_over() {
     let (mut batches_before, mut batches_after) = (0, 0);
     for seed in 5..9 {
-        let (before, after) = (slow_leader(seed, 1, 1, 1000), slow_leader(seed, 20_000, 4000, 4500));
+        let (before, after) = (
+            slow_leader(seed, 1, 1, 1000),
+            slow_leader(seed, 20_000, 4000, 4500),
+        );
         assert!(after.epochs > before.epochs, "{before:?} {after:?}");
-        (batches_before, batches_after) = (batches_before + before.batches, batches_after + after.batches);
+        (batches_before, batches_after) = (
+            batches_before + before.batches,
+            batches_after + after.batches,
+        );
     }
-    assert!(batches_after > 2 * batches_before, "{batches_before} batches before the fault, and {batches_after} in all");
+    assert!(
+        batches_after > 2 * batches_before,
+        "{batches_before} batches before the fault, and {batches_after} in all"
+    );
 }
 
 /// A graceful stop of a leader or a follower leaves no committed request without a response.
 #[test]
 fn a_graceful_stop_leaves_no_request_unanswered() {
     let unanswered = |server, fault: fn(u16, u64) -> SimFault| -> u64 {
-        (0..4).map(|seed| one_fault(seed, fault(server, 300), 1500).judged.unanswered).sum()
+        (0..4)
+            .map(|seed| one_fault(seed, fault(server, 300), 1500).judged.unanswered)
+            .sum()
     };
     for server in 0..=3 {
-        assert_eq!(unanswered(server, |server, down_ms| SimFault::Stop { server, down_ms }), 0, "server {server}");
+        assert_eq!(
+            unanswered(server, |server, down_ms| SimFault::Stop { server, down_ms }),
+            0,
+            "server {server}"
+        );
     }
-    assert!(unanswered(0, |server, down_ms| SimFault::Kill { server, down_ms }) > 0, "clients have requests in flight");
+    assert!(
+        unanswered(0, |server, down_ms| SimFault::Kill { server, down_ms }) > 0,
+        "clients have requests in flight"
+    );
 }
 
-/// Frequent snapshots, and a log that grows for lagging peers. A rollback enables that, even if it is never due.
+/// Frequent snapshots, and a log that grows for lagging peers. A rollback enables that, even if it
+/// is never due.
 fn retaining_plan(seed: u64, fault: SimFault, end_ms: u64) -> SimPlan {
-    let faults = vec![(1000, fault), (1_000_000, SimFault::RollBack { server: 1, down_ms: 1 })];
-    SimPlan { snapshot_txns: 15, faults, ..plan_with(seed, fault, end_ms) }
+    let faults = vec![
+        (1000, fault),
+        (
+            1_000_000,
+            SimFault::RollBack {
+                server: 1,
+                down_ms: 1,
+            },
+        ),
+    ];
+    SimPlan {
+        snapshot_txns: 15,
+        faults,
+        ..plan_with(seed, fault, end_ms)
+    }
 }
 
 /// Like [`run`], but calls `observe` after each event of the fault phase.
 fn run_observed(mut world: World, mut observe: impl FnMut(&World)) {
-    while let Some(Reverse((at_us, _, event))) = world.queue.pop_if_before(world.plan.duration_ms * 1000) {
+    while let Some(Reverse((at_us, _, event))) =
+        world.queue.pop_if_before(world.plan.duration_ms * 1000)
+    {
         world.now_us = at_us;
         world.handle(event);
         observe(&world);
@@ -204,26 +284,57 @@ fn run_observed(mut world: World, mut observe: impl FnMut(&World)) {
 }
 
 fn pipeline_of(world: &World, server: u16) -> Option<&falconer_core::pipeline::Pipeline> {
-    world.machines[&server].process.as_ref().map(|process| &process.pipeline)
+    world.machines[&server]
+        .process
+        .as_ref()
+        .map(|process| &process.pipeline)
 }
 
 fn snapshot_of(world: &World, server: u16) -> Option<Zxid> {
-    Some(pipeline_of(world, server)?.journal().superblock().snapshot?.position.zxid)
+    Some(
+        pipeline_of(world, server)?
+            .journal()
+            .superblock()
+            .snapshot?
+            .position
+            .zxid,
+    )
 }
 
 #[test]
 fn a_learner_that_is_slower_than_the_snapshot_interval_needs_one_snapshot() {
     for seed in 0..3 {
-        let mut plan = retaining_plan(seed, SimFault::Replace { server: 3, down_ms: 300 }, 2500);
-        plan.faults.push((1290, SimFault::SlowDisk { server: 3, factor: 25, for_ms: 400 }));
+        let mut plan = retaining_plan(
+            seed,
+            SimFault::Replace {
+                server: 3,
+                down_ms: 300,
+            },
+            2500,
+        );
+        plan.faults.push((
+            1290,
+            SimFault::SlowDisk {
+                server: 3,
+                factor: 25,
+                for_ms: 400,
+            },
+        ));
         let (mut installed, mut overtaken) = (BTreeSet::new(), false);
         run_observed(World::new(plan), |world| {
-            if pipeline_of(world, 3).is_some_and(|pipeline| pipeline.is_installing()) && world.now_ms() > 1000 {
+            if pipeline_of(world, 3).is_some_and(|pipeline| pipeline.is_installing())
+                && world.now_ms() > 1000
+            {
                 installed.insert(snapshot_of(world, 3));
-                overtaken |= snapshot_of(world, 1).min(snapshot_of(world, 2)) > snapshot_of(world, 3);
+                overtaken |=
+                    snapshot_of(world, 1).min(snapshot_of(world, 2)) > snapshot_of(world, 3);
             }
         });
-        assert_eq!((installed.len(), overtaken), (1, true), "seed {seed}: {installed:?}");
+        assert_eq!(
+            (installed.len(), overtaken),
+            (1, true),
+            "seed {seed}: {installed:?}"
+        );
     }
 }
 
@@ -232,10 +343,27 @@ fn a_learner_that_is_slower_than_the_snapshot_interval_needs_one_snapshot() {
 fn a_stopped_voter_does_not_fill_the_small_disks_of_the_others() {
     for seed in 0..2 {
         let used_bytes_max = |capacity_bytes| {
-            let world = World::new(retaining_plan(seed, SimFault::Stop { server: 3, down_ms: 2000 }, 3500));
-            world.machines.values().for_each(|machine| machine.disk.set_capacity(capacity_bytes));
+            let world = World::new(retaining_plan(
+                seed,
+                SimFault::Stop {
+                    server: 3,
+                    down_ms: 2000,
+                },
+                3500,
+            ));
+            world
+                .machines
+                .values()
+                .for_each(|machine| machine.disk.set_capacity(capacity_bytes));
             let mut free_bytes = capacity_bytes;
-            run_observed(world, |world| free_bytes = free_bytes.min(world.machines[&1].disk.free_bytes().expect("the disk has a limit")));
+            run_observed(world, |world| {
+                free_bytes = free_bytes.min(
+                    world.machines[&1]
+                        .disk
+                        .free_bytes()
+                        .expect("the disk has a limit"),
+                )
+            });
             capacity_bytes - free_bytes
         };
         let small_bytes = used_bytes_max(1 << 30) - 2 * SEGMENT_BYTES;

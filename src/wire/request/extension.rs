@@ -1,7 +1,8 @@
 //! Extensions to the ZooKeeper protocol. `docs/reference/extensions.md` specifies the encoding.
 //!
-//! Opcodes 500 to 506 come from ClickHouse Keeper and are encoded as its clients expect. Paged child listing (2000), leadership transfer
-//! (2001), tree replacement (2002) and the typed Stat (2010) are specific to Falconer. Keeper's recursive list is in `keeper`.
+//! Opcodes 500 to 506 come from ClickHouse Keeper and are encoded as its clients expect. Paged
+//! child listing (2000), leadership transfer (2001), tree replacement (2002) and the typed Stat
+//! (2010) are specific to Falconer. Keeper's recursive list is in `keeper`.
 
 use super::CreateRequest;
 use crate::jute::{JuteReader, Malformed, write_bool, write_i32, write_string};
@@ -22,14 +23,21 @@ pub mod opcode {
     pub const REPLACE: i32 = 2002;
     pub const TYPED_STAT: i32 = 2010;
 
-    /// Returns whether the leader orders this request. Other requests are handled by the server that receives them.
+    /// Returns whether the leader orders this request. Other requests are handled by the server
+    /// that receives them.
     pub fn is_write(op: i32) -> bool {
-        matches!(op, CREATE_IF_NOT_EXISTS | REMOVE_RECURSIVE | TRY_REMOVE | REPLACE)
+        matches!(
+            op,
+            CREATE_IF_NOT_EXISTS | REMOVE_RECURSIVE | TRY_REMOVE | REPLACE
+        )
     }
 
     /// Returns whether the request is allowed in a multi.
     pub fn in_multi(op: i32) -> bool {
-        matches!(op, CREATE_IF_NOT_EXISTS | REMOVE_RECURSIVE | TRY_REMOVE | CHECK_NOT_EXISTS | CHECK_STAT)
+        matches!(
+            op,
+            CREATE_IF_NOT_EXISTS | REMOVE_RECURSIVE | TRY_REMOVE | CHECK_NOT_EXISTS | CHECK_STAT
+        )
     }
 
     /// Returns whether the request is allowed in a multiRead.
@@ -54,7 +62,8 @@ pub enum ExtensionRequest<'a> {
         watch: bool,
         filter: ChildFilter,
     },
-    /// Succeeds if the node does not exist or has a different version. Version -1 matches any version.
+    /// Succeeds if the node does not exist or has a different version. Version -1 matches any
+    /// version.
     CheckNotExists {
         path: Cow<'a, str>,
         version: i32,
@@ -71,7 +80,8 @@ pub enum ExtensionRequest<'a> {
         version: i32,
         stat: Stat,
     },
-    /// Like delete, but succeeds without effect if the node is missing, has a different version or has children.
+    /// Like delete, but succeeds without effect if the node is missing, has a different version or
+    /// has children.
     TryRemove {
         path: Cow<'a, str>,
         version: i32,
@@ -88,9 +98,11 @@ pub enum ExtensionRequest<'a> {
     Lead {
         server: i32,
     },
-    /// Replaces the tree with the data that this session staged under `/zookeeper/restore`, and closes all sessions.
+    /// Replaces the tree with the data that this session staged under `/zookeeper/restore`, and
+    /// closes all sessions.
     Replace,
-    /// Returns the node's Stat with the stored owner field, which identifies containers and TTL nodes. Other responses report 0 for them.
+    /// Returns the node's Stat with the stored owner field, which identifies containers and TTL
+    /// nodes. Other responses report 0 for them.
     TypedStat {
         path: Cow<'a, str>,
     },
@@ -104,7 +116,8 @@ pub struct ChildrenPageRequest<'a> {
     pub after: Cow<'a, str>,
     /// Maximum number of names. 0 selects the server's limit.
     pub names_max: i32,
-    /// Maximum encoded size of the names. 0 selects the server's limit. The first name is returned even if it is larger.
+    /// Maximum encoded size of the names. 0 selects the server's limit. The first name is returned
+    /// even if it is larger.
     pub bytes_max: i32,
     /// Sets a one-shot child watch, as getChildren does.
     pub watch: bool,
@@ -122,17 +135,38 @@ impl ChildFilter {
 }
 
 impl<'a> ExtensionRequest<'a> {
-    /// Decodes the record of an extension request. Returns `None` if `op` is not an extension opcode.
-    pub(crate) fn decode(op: i32, r: &mut JuteReader<'a>) -> Result<Option<ExtensionRequest<'a>>, Malformed> {
+    /// Decodes the record of an extension request. Returns `None` if `op` is not an extension
+    /// opcode.
+    pub(crate) fn decode(
+        op: i32,
+        r: &mut JuteReader<'a>,
+    ) -> Result<Option<ExtensionRequest<'a>>, Malformed> {
         Ok(Some(match op {
-            opcode::FILTERED_LIST => {
-                ExtensionRequest::FilteredList { path: r.required()?, watch: r.bool()?, filter: ChildFilter::read(r)? }
+            opcode::FILTERED_LIST => ExtensionRequest::FilteredList {
+                path: r.required()?,
+                watch: r.bool()?,
+                filter: ChildFilter::read(r)?,
+            },
+            opcode::CHECK_NOT_EXISTS => ExtensionRequest::CheckNotExists {
+                path: r.required()?,
+                version: r.i32()?,
+            },
+            opcode::CREATE_IF_NOT_EXISTS => {
+                ExtensionRequest::CreateIfNotExists(CreateRequest::read(r)?)
             }
-            opcode::CHECK_NOT_EXISTS => ExtensionRequest::CheckNotExists { path: r.required()?, version: r.i32()? },
-            opcode::CREATE_IF_NOT_EXISTS => ExtensionRequest::CreateIfNotExists(CreateRequest::read(r)?),
-            opcode::REMOVE_RECURSIVE => ExtensionRequest::RemoveRecursive { path: r.required()?, nodes_max: r.i32()? as u32 },
-            opcode::CHECK_STAT => ExtensionRequest::CheckStat { path: r.required()?, version: r.i32()?, stat: Stat::decode(r)? },
-            opcode::TRY_REMOVE => ExtensionRequest::TryRemove { path: r.required()?, version: r.i32()? },
+            opcode::REMOVE_RECURSIVE => ExtensionRequest::RemoveRecursive {
+                path: r.required()?,
+                nodes_max: r.i32()? as u32,
+            },
+            opcode::CHECK_STAT => ExtensionRequest::CheckStat {
+                path: r.required()?,
+                version: r.i32()?,
+                stat: Stat::decode(r)?,
+            },
+            opcode::TRY_REMOVE => ExtensionRequest::TryRemove {
+                path: r.required()?,
+                version: r.i32()?,
+            },
             opcode::LIST_WITH_STATS_AND_DATA => ExtensionRequest::ListWithStatsAndData {
                 path: r.required()?,
                 watch: r.bool()?,
@@ -149,7 +183,9 @@ impl<'a> ExtensionRequest<'a> {
             }),
             opcode::LEAD => ExtensionRequest::Lead { server: r.i32()? },
             opcode::REPLACE => ExtensionRequest::Replace,
-            opcode::TYPED_STAT => ExtensionRequest::TypedStat { path: r.required()? },
+            opcode::TYPED_STAT => ExtensionRequest::TypedStat {
+                path: r.required()?,
+            },
             _ => return Ok(None),
         }))
     }
@@ -190,7 +226,8 @@ impl<'a> ExtensionRequest<'a> {
     /// Returns whether the request sets a watch.
     pub fn watches(&self) -> bool {
         match self {
-            ExtensionRequest::FilteredList { watch, .. } | ExtensionRequest::ListWithStatsAndData { watch, .. } => *watch,
+            ExtensionRequest::FilteredList { watch, .. }
+            | ExtensionRequest::ListWithStatsAndData { watch, .. } => *watch,
             ExtensionRequest::ChildrenPage(page) => page.watch,
             _ => false,
         }
@@ -199,12 +236,17 @@ impl<'a> ExtensionRequest<'a> {
     /// Appends the record, without header.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         match self {
-            ExtensionRequest::FilteredList { path, watch, filter } => {
+            ExtensionRequest::FilteredList {
+                path,
+                watch,
+                filter,
+            } => {
                 write_string(out, path);
                 write_bool(out, *watch);
                 out.push(*filter as u8);
             }
-            ExtensionRequest::CheckNotExists { path, version } | ExtensionRequest::TryRemove { path, version } => {
+            ExtensionRequest::CheckNotExists { path, version }
+            | ExtensionRequest::TryRemove { path, version } => {
                 write_string(out, path);
                 write_i32(out, *version);
             }
@@ -213,12 +255,22 @@ impl<'a> ExtensionRequest<'a> {
                 write_string(out, path);
                 write_i32(out, *nodes_max as i32);
             }
-            ExtensionRequest::CheckStat { path, version, stat } => {
+            ExtensionRequest::CheckStat {
+                path,
+                version,
+                stat,
+            } => {
                 write_string(out, path);
                 write_i32(out, *version);
                 stat.encode(out);
             }
-            ExtensionRequest::ListWithStatsAndData { path, watch, filter, stats, data } => {
+            ExtensionRequest::ListWithStatsAndData {
+                path,
+                watch,
+                filter,
+                stats,
+                data,
+            } => {
                 write_string(out, path);
                 write_bool(out, *watch);
                 out.push(*filter as u8);
@@ -251,17 +303,56 @@ mod tests {
 
     fn all() -> Vec<ExtensionRequest<'static>> {
         let path = Cow::Borrowed("/p");
-        let stat = Stat { czxid: -1, mzxid: 2, version: 3, ..Stat::default() };
-        let create = CreateRequest { path: path.clone(), data: Some(b"d"), acl: OPEN_ACL, mode: CreateMode::Ephemeral };
+        let stat = Stat {
+            czxid: -1,
+            mzxid: 2,
+            version: 3,
+            ..Stat::default()
+        };
+        let create = CreateRequest {
+            path: path.clone(),
+            data: Some(b"d"),
+            acl: OPEN_ACL,
+            mode: CreateMode::Ephemeral,
+        };
         vec![
-            ExtensionRequest::FilteredList { path: path.clone(), watch: true, filter: ChildFilter::Ephemeral },
-            ExtensionRequest::CheckNotExists { path: path.clone(), version: -1 },
+            ExtensionRequest::FilteredList {
+                path: path.clone(),
+                watch: true,
+                filter: ChildFilter::Ephemeral,
+            },
+            ExtensionRequest::CheckNotExists {
+                path: path.clone(),
+                version: -1,
+            },
             ExtensionRequest::CreateIfNotExists(create),
-            ExtensionRequest::RemoveRecursive { path: path.clone(), nodes_max: u32::MAX },
-            ExtensionRequest::CheckStat { path: path.clone(), version: 3, stat },
-            ExtensionRequest::TryRemove { path: path.clone(), version: 7 },
-            ExtensionRequest::ListWithStatsAndData { path: path.clone(), watch: false, filter: ChildFilter::All, stats: true, data: false },
-            ExtensionRequest::ChildrenPage(ChildrenPageRequest { path, after: "x".into(), names_max: 10, bytes_max: 0, watch: false }),
+            ExtensionRequest::RemoveRecursive {
+                path: path.clone(),
+                nodes_max: u32::MAX,
+            },
+            ExtensionRequest::CheckStat {
+                path: path.clone(),
+                version: 3,
+                stat,
+            },
+            ExtensionRequest::TryRemove {
+                path: path.clone(),
+                version: 7,
+            },
+            ExtensionRequest::ListWithStatsAndData {
+                path: path.clone(),
+                watch: false,
+                filter: ChildFilter::All,
+                stats: true,
+                data: false,
+            },
+            ExtensionRequest::ChildrenPage(ChildrenPageRequest {
+                path,
+                after: "x".into(),
+                names_max: 10,
+                bytes_max: 0,
+                watch: false,
+            }),
             ExtensionRequest::Lead { server: 3 },
             ExtensionRequest::Replace,
         ]
@@ -276,7 +367,11 @@ mod tests {
             assert_eq!(format!("{again:?}"), format!("Extension({extension:?})"));
             assert_eq!(again.opcode(), op);
             for end in 0..body.len() {
-                assert_eq!(Request::decode(op, &body[..end]).unwrap_err(), RequestDecodeError::Malformed, "{op} truncated at {end}");
+                assert_eq!(
+                    Request::decode(op, &body[..end]).unwrap_err(),
+                    RequestDecodeError::Malformed,
+                    "{op} truncated at {end}"
+                );
             }
         }
     }
@@ -300,11 +395,23 @@ mod tests {
         for extension in all() {
             let op = extension.opcode();
             let raw = MultiOps::encode_ops(&[Request::Extension(extension)]);
-            assert_eq!(Request::decode(stock::MULTI, &raw).is_ok(), opcode::in_multi(op), "{op}");
-            assert_eq!(Request::decode(stock::MULTI_READ, &raw).is_ok(), opcode::in_multi_read(op), "{op}");
+            assert_eq!(
+                Request::decode(stock::MULTI, &raw).is_ok(),
+                opcode::in_multi(op),
+                "{op}"
+            );
+            assert_eq!(
+                Request::decode(stock::MULTI_READ, &raw).is_ok(),
+                opcode::in_multi_read(op),
+                "{op}"
+            );
         }
         for op in [499, 507, 997, 1000, 1999, 2003] {
-            assert_eq!(Request::decode(op, &[0; 100]).unwrap_err(), RequestDecodeError::Unimplemented, "{op}");
+            assert_eq!(
+                Request::decode(op, &[0; 100]).unwrap_err(),
+                RequestDecodeError::Unimplemented,
+                "{op}"
+            );
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The reads of ClickHouse Keeper that [`Request`] cannot represent: the recursive list, and multiReads that may contain one.
+//! The reads of ClickHouse Keeper that [`Request`] cannot represent: the recursive list, and
+//! multiReads that may contain one.
 
 use super::{MultiOps, Request, is_keeper_read};
 use crate::jute::{JuteReader, Malformed};
@@ -16,7 +17,10 @@ pub struct ListRecursive<'a> {
 
 impl<'a> ListRecursive<'a> {
     pub fn decode(r: &mut JuteReader<'a>) -> Result<ListRecursive<'a>, Malformed> {
-        Ok(ListRecursive { path: r.required()?, paths_max: r.i32()? as u32 })
+        Ok(ListRecursive {
+            path: r.required()?,
+            paths_max: r.i32()? as u32,
+        })
     }
 }
 

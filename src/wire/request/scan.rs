@@ -13,7 +13,8 @@ pub struct NodeWrite<'a> {
 }
 
 impl<'a> NodeWrite<'a> {
-    /// Returns the write in a request's record, or those of a multi up to its first uncommon operation.
+    /// Returns the write in a request's record, or those of a multi up to its first uncommon
+    /// operation.
     #[inline]
     pub fn all(op: i32, body: &'a [u8]) -> impl Iterator<Item = NodeWrite<'a>> {
         let mut r = JuteReader::new(body);
@@ -23,24 +24,39 @@ impl<'a> NodeWrite<'a> {
         })
     }
 
-    /// Skips the next operation of a multi. Returns `None` and reads nothing if that is anything else.
+    /// Skips the next operation of a multi. Returns `None` and reads nothing if that is anything
+    /// else.
     #[inline(always)]
     pub(super) fn skip_in_multi(r: &mut JuteReader<'a>) -> Option<NodeWrite<'a>> {
         let mut after = *r;
-        let (op, false, _err) = (after.i32().ok()?, after.bool().ok()?, after.i32().ok()?) else { return None };
+        let (op, false, _err) = (after.i32().ok()?, after.bool().ok()?, after.i32().ok()?) else {
+            return None;
+        };
         NodeWrite::skip(op, &mut after).inspect(|_| *r = after)
     }
 
     #[inline(always)]
     fn skip(op: i32, r: &mut JuteReader<'a>) -> Option<NodeWrite<'a>> {
-        let write = NodeWrite { opcode: op, path: r.buffer().ok()??, is_sequential: false };
+        let write = NodeWrite {
+            opcode: op,
+            path: r.buffer().ok()??,
+            is_sequential: false,
+        };
         match op {
             opcode::DELETE | opcode::CHECK => r.i32().ok().map(|_| write),
             opcode::SET_DATA => r.buffer().and_then(|_| r.i32()).ok().map(|_| write),
             opcode::CREATE | opcode::CREATE2 => {
-                let mode = CreateMode::from(r.buffer().and_then(|_| AclList::read(r)).and_then(|_| r.i32()).ok()?);
+                let mode = CreateMode::from(
+                    r.buffer()
+                        .and_then(|_| AclList::read(r))
+                        .and_then(|_| r.i32())
+                        .ok()?,
+                );
                 let is_common = !matches!(mode, CreateMode::Unknown(_)) && !mode.has_ttl();
-                is_common.then_some(NodeWrite { is_sequential: mode.is_sequential(), ..write })
+                is_common.then_some(NodeWrite {
+                    is_sequential: mode.is_sequential(),
+                    ..write
+                })
             }
             _ => None,
         }
@@ -56,9 +72,13 @@ impl<'a> NodeWrite<'a> {
 #[inline]
 pub(super) fn skip_read_in_multi(r: &mut JuteReader<'_>) -> Option<i32> {
     let mut after = *r;
-    let (op, false, _err) = (after.i32().ok()?, after.bool().ok()?, after.i32().ok()?) else { return None };
+    let (op, false, _err) = (after.i32().ok()?, after.bool().ok()?, after.i32().ok()?) else {
+        return None;
+    };
     let (_path, _watch) = (after.buffer().ok()??, after.bool().ok()?);
-    matches!(op, opcode::GET_DATA | opcode::GET_CHILDREN | opcode::EXISTS).then_some(op).inspect(|_| *r = after)
+    matches!(op, opcode::GET_DATA | opcode::GET_CHILDREN | opcode::EXISTS)
+        .then_some(op)
+        .inspect(|_| *r = after)
 }
 
 impl<'a> MultiOps<'a> {

@@ -56,21 +56,74 @@ const PLAIN: Bounds = Bounds {
     rollback_protection: false,
     in_any_order: false,
     disk_faults: &[],
-    budget: Budget { delays: 0, timeouts: 0, faults: 0, writes: 0, changes: 0 },
+    budget: Budget {
+        delays: 0,
+        timeouts: 0,
+        faults: 0,
+        writes: 0,
+        changes: 0,
+    },
 };
 
 const BOUNDS: &[Bounds] = &[
-    Bounds { name: "any-order", in_any_order: true, ..PLAIN },
-    Bounds { name: "bootstrap", starts_serving: false, ..PLAIN },
-    Bounds { name: "bootstrap-loss", starts_serving: false, disk_faults: &[DiskFault::Loss], ..PLAIN },
-    Bounds { name: "bootstrap-two-losses", starts_serving: false, disk_faults: &[DiskFault::Loss, DiskFault::Loss], ..PLAIN },
-    Bounds { name: "plain", ..PLAIN },
-    Bounds { name: "observer", voters: Voters(0b011), ..PLAIN },
-    Bounds { name: "loss", disk_faults: &[DiskFault::Loss], ..PLAIN },
-    Bounds { name: "protected-loss", rollback_protection: true, disk_faults: &[DiskFault::Loss], ..PLAIN },
-    Bounds { name: "protected-rollback", rollback_protection: true, disk_faults: &[DiskFault::Rollback], ..PLAIN },
-    Bounds { name: "witnessed-rollback", disk_faults: &[DiskFault::WitnessedRollback], ..PLAIN },
-    Bounds { name: "return", disk_faults: &[DiskFault::Loss, DiskFault::Return], ..PLAIN },
+    Bounds {
+        name: "any-order",
+        in_any_order: true,
+        ..PLAIN
+    },
+    Bounds {
+        name: "bootstrap",
+        starts_serving: false,
+        ..PLAIN
+    },
+    Bounds {
+        name: "bootstrap-loss",
+        starts_serving: false,
+        disk_faults: &[DiskFault::Loss],
+        ..PLAIN
+    },
+    Bounds {
+        name: "bootstrap-two-losses",
+        starts_serving: false,
+        disk_faults: &[DiskFault::Loss, DiskFault::Loss],
+        ..PLAIN
+    },
+    Bounds {
+        name: "plain",
+        ..PLAIN
+    },
+    Bounds {
+        name: "observer",
+        voters: Voters(0b011),
+        ..PLAIN
+    },
+    Bounds {
+        name: "loss",
+        disk_faults: &[DiskFault::Loss],
+        ..PLAIN
+    },
+    Bounds {
+        name: "protected-loss",
+        rollback_protection: true,
+        disk_faults: &[DiskFault::Loss],
+        ..PLAIN
+    },
+    Bounds {
+        name: "protected-rollback",
+        rollback_protection: true,
+        disk_faults: &[DiskFault::Rollback],
+        ..PLAIN
+    },
+    Bounds {
+        name: "witnessed-rollback",
+        disk_faults: &[DiskFault::WitnessedRollback],
+        ..PLAIN
+    },
+    Bounds {
+        name: "return",
+        disk_faults: &[DiskFault::Loss, DiskFault::Return],
+        ..PLAIN
+    },
 ];
 
 const SMALL: &[&str] = &[
@@ -97,7 +150,8 @@ const LARGE: &[&str] = &[
     "protected-rollback:timeouts=1,faults=1,writes=1",
 ];
 
-/// Each known bug of elections, commits and membership changes that is within reach, with the bounds above in which it is found.
+/// Each known bug of elections, commits and membership changes that is within reach, with the
+/// bounds above in which it is found.
 pub const MUTANTS: &[(&str, &str)] = &[
     ("AcksEpochWhileWriting", "plain:faults=2,writes=1"),
     ("AcksUnconfirmed", "plain:faults=2,writes=1"),
@@ -109,12 +163,18 @@ pub const MUTANTS: &[(&str, &str)] = &[
     ("KeepsDivergedTail", "plain:faults=2,writes=1"),
     ("LeaderCountsUnconfirmed", "plain:faults=2,writes=1"),
     ("LeadsWithoutQuorum", "plain:faults=2,writes=1"),
-    ("LostAcksVote", "witnessed-rollback:timeouts=3,faults=1,writes=1"),
+    (
+        "LostAcksVote",
+        "witnessed-rollback:timeouts=3,faults=1,writes=1",
+    ),
     ("NewDiskAdmitsItself", "loss:changes=1"),
     ("NewDiskNeverLeads", "protected-loss:faults=1"),
     ("NewListAloneCounts", "plain:faults=1,changes=1"),
     ("ReplacedDiskVotes", "loss:changes=1"),
-    ("RestartedServerVotesAtOnce", "protected-rollback:timeouts=1,faults=1,writes=1"),
+    (
+        "RestartedServerVotesAtOnce",
+        "protected-rollback:timeouts=1,faults=1,writes=1",
+    ),
     ("RetiredDiskVotes", "return:faults=1"),
     ("SyncsByZxidAlone", "plain:faults=2,writes=1"),
     ("VotesByApplied", "plain:faults=2,writes=1"),
@@ -141,7 +201,12 @@ impl Bounds {
         let mut bounds = *BOUNDS.iter().find(|bounds| bounds.name == name)?;
         for count in counts.split_terminator(',') {
             let (key, value) = count.split_once('=')?;
-            *bounds.budget.counts().into_iter().find(|(known, _)| *known == key)?.1 = value.parse().ok()?;
+            *bounds
+                .budget
+                .counts()
+                .into_iter()
+                .find(|(known, _)| *known == key)?
+                .1 = value.parse().ok()?;
         }
         (bounds.budget.changes <= 1).then_some(bounds)
     }
@@ -149,16 +214,34 @@ impl Bounds {
 
 impl Budget {
     fn counts(&mut self) -> [(&'static str, &mut u8); 5] {
-        let Budget { delays, timeouts, faults, writes, changes } = self;
-        [("delays", delays), ("timeouts", timeouts), ("faults", faults), ("writes", writes), ("changes", changes)]
+        let Budget {
+            delays,
+            timeouts,
+            faults,
+            writes,
+            changes,
+        } = self;
+        [
+            ("delays", delays),
+            ("timeouts", timeouts),
+            ("faults", faults),
+            ("writes", writes),
+            ("changes", changes),
+        ]
     }
 }
 
 impl fmt::Display for Bounds {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut budget = self.budget;
-        let counts = budget.counts().into_iter().filter(|(_, count)| **count > 0).map(|(key, count)| format!("{key}={count}"));
-        f.write_str(format!("{}:{}", self.name, counts.collect::<Vec<_>>().join(",")).trim_end_matches(':'))
+        let counts = budget
+            .counts()
+            .into_iter()
+            .filter(|(_, count)| **count > 0)
+            .map(|(key, count)| format!("{key}={count}"));
+        f.write_str(
+            format!("{}:{}", self.name, counts.collect::<Vec<_>>().join(",")).trim_end_matches(':'),
+        )
     }
 }
 
@@ -176,7 +259,8 @@ impl Voters {
     }
 
     pub fn ensemble(self) -> Ensemble {
-        let (voters, observers): (Vec<u16>, Vec<u16>) = SERVERS.into_iter().partition(|server| self.has(*server));
+        let (voters, observers): (Vec<u16>, Vec<u16>) =
+            SERVERS.into_iter().partition(|server| self.has(*server));
         Ensemble::majority(voters, observers)
     }
 }

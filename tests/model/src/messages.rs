@@ -26,18 +26,42 @@ impl Messages {
     }
 
     pub fn get(&self, message: Message) -> PeerMessage<'_> {
-        PeerMessage::decode(&self.frames[message.0 as usize][4..]).expect("servers send valid messages")
+        PeerMessage::decode(&self.frames[message.0 as usize][4..])
+            .expect("servers send valid messages")
     }
 
-    /// Returns `message` as it reads once its sender, or else its receiver, has started another pre-vote round.
+    /// Returns `message` as it reads once its sender, or else its receiver, has started another
+    /// pre-vote round.
     pub fn outdate(&mut self, message: Message, of_sender: bool) -> Message {
         let outdated = match self.get(message) {
-            PeerMessage::PreVote { last, members, ended, .. } if of_sender => {
-                PeerMessage::PreVote { round: OLD_ROUND, last, members, ended }
-            }
-            PeerMessage::PreVoteReply { granted, member, founds, cluster, promised, last, .. } if !of_sender => {
-                PeerMessage::PreVoteReply { round: OLD_ROUND, granted, member, founds, cluster, promised, last }
-            }
+            PeerMessage::PreVote {
+                last,
+                members,
+                ended,
+                ..
+            } if of_sender => PeerMessage::PreVote {
+                round: OLD_ROUND,
+                last,
+                members,
+                ended,
+            },
+            PeerMessage::PreVoteReply {
+                granted,
+                member,
+                founds,
+                cluster,
+                promised,
+                last,
+                ..
+            } if !of_sender => PeerMessage::PreVoteReply {
+                round: OLD_ROUND,
+                granted,
+                member,
+                founds,
+                cluster,
+                promised,
+                last,
+            },
             _ => return message,
         };
         self.add(&outdated)

@@ -1,5 +1,6 @@
-//! One server: the real `Zab`, a disk, and the part of the sequencer that proposes epochs, admissions and memberships. There is no tree.
-//! Checks the invariants that concern one server, and reports the events that `history` needs for the others.
+//! One server: the real `Zab`, a disk, and the part of the sequencer that proposes epochs,
+//! admissions and memberships. There is no tree. Checks the invariants that concern one server, and
+//! reports the events that `history` needs for the others.
 
 use crate::bounds::{Bounds, SERVERS, Voters};
 use crate::logs::{Log, Logs};
@@ -83,7 +84,8 @@ pub struct Server {
     reconfig: Option<Zxid>,
     /// The vote request that this server has accepted.
     ballot: Option<(u32, u16)>,
-    /// The latest epoch that this server has followed on any disk, and the number of sync attempts since.
+    /// The latest epoch that this server has followed on any disk, and the number of sync attempts
+    /// since.
     attempts: (u32, u64),
     formats: u128,
 }
@@ -91,23 +93,54 @@ pub struct Server {
 impl Disk {
     pub fn format(server: u16, formats: u128, after_damage: bool) -> Disk {
         let id = u128::from(server) * 100 + formats;
-        let promise = EpochPromise { epoch: 0, to: 0, cluster: id, member: false, version: version::OLDEST };
-        Disk { id, promise, watermarks: Vec::new(), log: Log::default(), after_damage, voted: (0, 0) }
+        let promise = EpochPromise {
+            epoch: 0,
+            to: 0,
+            cluster: id,
+            member: false,
+            version: version::OLDEST,
+        };
+        Disk {
+            id,
+            promise,
+            watermarks: Vec::new(),
+            log: Log::default(),
+            after_damage,
+            voted: (0, 0),
+        }
     }
 }
 
 impl Server {
     /// Recovers from `disk`, as far as its batches record the commit.
     pub fn start(id: u16, disk: Disk, Shared { bounds, logs, .. }: &Shared) -> Server {
-        let committed = logs.batches(disk.log).map(|batch| batch.header().committed).max().unwrap_or_default();
+        let committed = logs
+            .batches(disk.log)
+            .map(|batch| batch.header().committed)
+            .max()
+            .unwrap_or_default();
         let applied = logs.upto(disk.log, committed);
-        let (ensemble, ensemble_since) = logs.membership(applied).unwrap_or((bounds.voters.ensemble(), Zxid::ZERO));
-        let config = ZabConfig { ensemble_since, rollback_protection: bounds.rollback_protection, ..ZabConfig::new(id, ensemble) };
+        let (ensemble, ensemble_since) = logs
+            .membership(applied)
+            .unwrap_or((bounds.voters.ensemble(), Zxid::ZERO));
+        let config = ZabConfig {
+            ensemble_since,
+            rollback_protection: bounds.rollback_protection,
+            ..ZabConfig::new(id, ensemble)
+        };
         let start = ZabStartState {
             promise: disk.promise,
-            positions: Positions::new([LogPosition::default()].into_iter().chain(logs.batches(disk.log).map(|batch| batch.position()))),
+            positions: Positions::new(
+                [LogPosition::default()]
+                    .into_iter()
+                    .chain(logs.batches(disk.log).map(|batch| batch.position())),
+            ),
             committed,
-            pending: logs.batches(disk.log).filter(|batch| batch.position().zxid > committed).cloned().collect(),
+            pending: logs
+                .batches(disk.log)
+                .filter(|batch| batch.position().zxid > committed)
+                .cloned()
+                .collect(),
             incarnation: disk.id,
             after_damage: disk.after_damage,
             seen: disk.watermarks.clone(),
@@ -129,7 +162,10 @@ impl Server {
 
     /// Replaces the disk of this server, which must restart next.
     pub fn with_disk(&self, disk: Disk) -> Server {
-        Server { disk, ..self.clone() }
+        Server {
+            disk,
+            ..self.clone()
+        }
     }
 
     fn id(&self) -> u16 {
@@ -145,12 +181,21 @@ impl Server {
     }
 
     fn is_established(&self) -> bool {
-        matches!(self.zab.0.role_status(), RoleStatus::Leading { established: true, .. }) && !self.zab.0.wants_renewal()
+        matches!(
+            self.zab.0.role_status(),
+            RoleStatus::Leading {
+                established: true,
+                ..
+            }
+        ) && !self.zab.0.wants_renewal()
     }
 
     /// See `Sequencer::proposes`.
     pub fn proposes(&self) -> bool {
-        self.is_established() && !self.zab.0.is_yielding() && self.reconfig.is_none() && self.zab.0.is_voter()
+        self.is_established()
+            && !self.zab.0.is_yielding()
+            && self.reconfig.is_none()
+            && self.zab.0.is_voter()
     }
 
     /// Handles `input` and finishes the loop iteration. Panics at a violation.
@@ -162,54 +207,96 @@ impl Server {
             self.perform_effects(shared, &mut outputs, &mut sent);
             let has_acted = self.act_as_sequencer(shared);
             self.zab.0.flush(NOW_MS);
-            if !self.perform_effects(shared, &mut outputs, &mut sent) && !has_acted && self.zab.0.deadline_ms() > NOW_MS {
+            if !self.perform_effects(shared, &mut outputs, &mut sent)
+                && !has_acted
+                && self.zab.0.deadline_ms() > NOW_MS
+            {
                 break;
             }
         }
         self.zab.assert_invariants();
         let (epoch, count) = self.attempts;
-        let attempts = if self.zab.0.epoch() > epoch { (self.zab.0.epoch(), 1) } else { (epoch, count + 1) };
+        let attempts = if self.zab.0.epoch() > epoch {
+            (self.zab.0.epoch(), 1)
+        } else {
+            (epoch, count + 1)
+        };
         let attempt = u64::from(attempts.0) << 8 | attempts.1;
         let drawn = self.zab.normalize(attempt);
         if drawn.attempt.is_some() {
             self.attempts = attempts;
         }
         // A message is sent before its link is closed.
-        let renamed = sent.iter().map(|(peer, message)| Output::Send(*peer, rename(message, drawn, attempt, &mut shared.messages)));
-        drawn.round.map(|_| Output::NewRound).into_iter().chain(renamed).chain(outputs).collect()
+        let renamed = sent.iter().map(|(peer, message)| {
+            Output::Send(*peer, rename(message, drawn, attempt, &mut shared.messages))
+        });
+        drawn
+            .round
+            .map(|_| Output::NewRound)
+            .into_iter()
+            .chain(renamed)
+            .chain(outputs)
+            .collect()
     }
 
     fn apply(&mut self, input: Input, shared: &mut Shared) {
         let zab = &mut self.zab.0;
         match input {
             Input::Receive(peer, message) => {
-                let (message, before) = (shared.messages.get(message), (zab.role_status(), zab.epoch()));
-                let call = if let PeerMessage::NewEpoch { epoch, term, .. } = message { Some((epoch, term)) } else { None };
+                let (message, before) = (
+                    shared.messages.get(message),
+                    (zab.role_status(), zab.epoch()),
+                );
+                let call = if let PeerMessage::NewEpoch { epoch, term, .. } = message {
+                    Some((epoch, term))
+                } else {
+                    None
+                };
                 zab.receive(peer, message, NOW_MS);
-                if let Some((epoch, term)) = call.filter(|_| before != (zab.role_status(), zab.epoch())) {
+                if let Some((epoch, term)) =
+                    call.filter(|_| before != (zab.role_status(), zab.epoch()))
+                {
                     self.ballot = (term != EpochKind::Established).then_some((epoch, peer));
                 }
             }
             Input::LinkDown(peer) => zab.peer_down(peer, NOW_MS),
             Input::LinkUp(peer) => zab.peer_up(peer, version::NEWEST, NOW_MS),
             Input::LogWritten => {
-                self.durable = shared.logs.prefixes(self.appended)[shared.logs.prefixes(self.durable).len()];
+                self.durable =
+                    shared.logs.prefixes(self.appended)[shared.logs.prefixes(self.durable).len()];
                 self.disk.log = self.durable;
                 zab.on_durable(shared.logs.end(self.durable), NOW_MS);
             }
             Input::SuperblockWritten => {
-                self.disk.watermarks = self.next_watermarks.take().unwrap_or_else(|| self.disk.watermarks.clone());
+                self.disk.watermarks = self
+                    .next_watermarks
+                    .take()
+                    .unwrap_or_else(|| self.disk.watermarks.clone());
                 if let Some(promise) = self.next_promise.take() {
-                    assert!(promise.epoch >= self.disk.promise.epoch, "A1: the promised epoch decreases");
+                    assert!(
+                        promise.epoch >= self.disk.promise.epoch,
+                        "A1: the promised epoch decreases"
+                    );
                     self.disk.promise = promise;
                     zab.promised_durably(promise, NOW_MS);
                 }
             }
             Input::Timeout(timeout) => self.zab.expire(timeout),
-            Input::Write => _ = self.propose(Op::Error { code: Code::SYSTEM_ERROR }, shared),
+            Input::Write => {
+                _ = self.propose(
+                    Op::Error {
+                        code: Code::SYSTEM_ERROR,
+                    },
+                    shared,
+                )
+            }
             Input::Reconfigure(voters) => self.propose_members(voters, shared),
             Input::Restart => {
-                *self = Server { attempts: self.attempts, formats: self.formats, ..Server::start(self.id(), self.disk.clone(), shared) }
+                *self = Server {
+                    attempts: self.attempts,
+                    formats: self.formats,
+                    ..Server::start(self.id(), self.disk.clone(), shared)
+                }
             }
             Input::Format { after_damage } => {
                 self.formats += 1;
@@ -226,32 +313,80 @@ impl Server {
             self.append(batch, &mut shared.logs);
         } else if self.zab.0.wants_renewal() {
             self.zab.0.renew(NOW_MS);
-        } else if self.is_established() && self.reconfig.take_if(|zxid| *zxid <= self.zab.0.committed()).is_some() {
+        } else if self.is_established()
+            && self
+                .reconfig
+                .take_if(|zxid| *zxid <= self.zab.0.committed())
+                .is_some()
+        {
             self.propose(Op::MembersSettled, shared);
-        } else if self.zab.0.is_yielding() && self.reconfig.is_none() && self.zab.0.appended().zxid == self.zab.0.committed() {
+        } else if self.zab.0.is_yielding()
+            && self.reconfig.is_none()
+            && self.zab.0.appended().zxid == self.zab.0.committed()
+        {
             self.zab.0.yield_to_others(NOW_MS);
         } else if self.proposes() && self.zab.0.members_version() == Zxid::ZERO {
-            let voters = if self.zab.0.is_alone() { Voters::only(self.id()) } else { shared.bounds.voters };
+            let voters = if self.zab.0.is_alone() {
+                Voters::only(self.id())
+            } else {
+                shared.bounds.voters
+            };
             self.propose_members(voters, shared);
         } else if self.proposes()
             && let Some((server, disk_id)) = self.zab.0.next_admission()
         {
-            self.propose(Op::Admit { server, incarnation: disk_id.to_le_bytes() }, shared);
+            self.propose(
+                Op::Admit {
+                    server,
+                    incarnation: disk_id.to_le_bytes(),
+                },
+                shared,
+            );
         }
         before != (self.appended, self.zab.0.role_status())
     }
 
     fn propose_members(&mut self, voters: Voters, shared: &mut Shared) {
-        let line = |server| format!("server.{server}=s{server}:1:2{}", if voters.has(server) { "" } else { ":observer" });
-        self.reconfig = Some(self.propose(Op::Members { text: &SERVERS.map(line).join("\n") }, shared));
+        let line = |server| {
+            format!(
+                "server.{server}=s{server}:1:2{}",
+                if voters.has(server) { "" } else { ":observer" }
+            )
+        };
+        self.reconfig = Some(self.propose(
+            Op::Members {
+                text: &SERVERS.map(line).join("\n"),
+            },
+            shared,
+        ));
     }
 
     fn propose(&mut self, op: Op<'_>, shared: &mut Shared) -> Zxid {
         let zab = &self.zab.0;
-        let zxid = if matches!(op, Op::NewEpoch { .. }) { Zxid::begin(zab.epoch()) } else { zab.appended().zxid.next() };
+        let zxid = if matches!(op, Op::NewEpoch { .. }) {
+            Zxid::begin(zab.epoch())
+        } else {
+            zab.appended().zxid.next()
+        };
         let mut builder = BatchBuilder::default();
-        builder.push(&Txn { zxid, time_ms: 0, session: 0, origin: Origin::default(), op }).expect("the batch is empty");
-        self.append(builder.close(zab.cluster(), zab.committed(), zab.appended().chain, AlignedBuf::with_capacity(4096)), &mut shared.logs);
+        builder
+            .push(&Txn {
+                zxid,
+                time_ms: 0,
+                session: 0,
+                origin: Origin::default(),
+                op,
+            })
+            .expect("the batch is empty");
+        self.append(
+            builder.close(
+                zab.cluster(),
+                zab.committed(),
+                zab.appended().chain,
+                AlignedBuf::with_capacity(4096),
+            ),
+            &mut shared.logs,
+        );
         zxid
     }
 
@@ -261,7 +396,12 @@ impl Server {
     }
 
     /// Returns false if there were no effects.
-    fn perform_effects(&mut self, shared: &mut Shared, outputs: &mut Vec<Output>, sent: &mut Vec<(u16, EncodedPeerMessage)>) -> bool {
+    fn perform_effects(
+        &mut self,
+        shared: &mut Shared,
+        outputs: &mut Vec<Output>,
+        sent: &mut Vec<(u16, EncodedPeerMessage)>,
+    ) -> bool {
         let mut has_performed = false;
         while let Some(effect) = self.zab.0.next_effect() {
             has_performed = true;
@@ -275,23 +415,42 @@ impl Server {
                 ZabEffect::Remember(watermarks) => self.next_watermarks = Some(watermarks),
                 ZabEffect::Truncate(to) => {
                     let to = shared.logs.with_chain(to.chain);
-                    outputs.push(Output::Truncates { from: self.appended, to });
+                    outputs.push(Output::Truncates {
+                        from: self.appended,
+                        to,
+                    });
                     (self.appended, self.durable) = (to, to);
                 }
-                ZabEffect::Commit(batch) => outputs.push(Output::Commits(shared.logs.with_chain(batch.position().chain))),
+                ZabEffect::Commit(batch) => outputs.push(Output::Commits(
+                    shared.logs.with_chain(batch.position().chain),
+                )),
                 ZabEffect::Feed { after, token } => {
-                    let batches = shared.logs.batches(self.durable).filter(|batch| batch.position().zxid > after.zxid);
-                    self.zab.0.on_batches_read(token, Some(batches.map(|batch| Batch::clone(batch)).collect()), NOW_MS);
+                    let batches = shared
+                        .logs
+                        .batches(self.durable)
+                        .filter(|batch| batch.position().zxid > after.zxid);
+                    self.zab.0.on_batches_read(
+                        token,
+                        Some(batches.map(|batch| Batch::clone(batch)).collect()),
+                        NOW_MS,
+                    );
                 }
                 ZabEffect::SetAside => outputs.push(Output::Quarantine),
                 ZabEffect::Change(RoleChange::Lead { epoch }) => {
                     outputs.push(Output::Leads(epoch, self.appended));
-                    self.reconfig = self.reconfig.or(self.zab.0.changes_members().then(|| self.zab.0.members_version()));
+                    self.reconfig = self.reconfig.or(self
+                        .zab
+                        .0
+                        .changes_members()
+                        .then(|| self.zab.0.members_version()));
                     self.propose(Op::NewEpoch { leader: self.id() }, shared);
                 }
                 ZabEffect::Change(RoleChange::Lost) => self.reconfig = None,
                 ZabEffect::Change(RoleChange::Follow { .. }) => {}
-                ZabEffect::ReadSnapshot { .. } | ZabEffect::WriteSnapshot { .. } | ZabEffect::Find { .. } | ZabEffect::Fill { .. } => {
+                ZabEffect::ReadSnapshot { .. }
+                | ZabEffect::WriteSnapshot { .. }
+                | ZabEffect::Find { .. }
+                | ZabEffect::Fill { .. } => {
                     unreachable!("logs are neither trimmed nor corrupt")
                 }
             }
@@ -299,37 +458,85 @@ impl Server {
         has_performed
     }
 
-    /// Checks that a message reports only durable state (D1 to D3), and that it is no second vote (A3).
-    fn check_message(&mut self, peer: u16, message: &EncodedPeerMessage, logs: &Logs, outputs: &mut Vec<Output>) {
-        let is_durable = |position: LogPosition| logs.has(self.disk.log, logs.with_chain(position.chain));
-        let (epoch, candidate) = match PeerMessage::decode(&message.to_frame()[4..]).expect("servers send valid messages") {
-            PeerMessage::Ack { upto, .. } => return assert!(is_durable(upto), "D1: a server acknowledges a batch that is not durable"),
-            PeerMessage::PreVote { last, .. } => return assert!(is_durable(last), "D3: a candidate claims a batch that is not durable"),
-            PeerMessage::NewEpoch { epoch, term, .. } => (epoch, (term != EpochKind::Established).then_some(self.id())),
-            PeerMessage::AckEpoch { epoch, granted: true, member, table, .. } => {
-                assert!(table.into_iter().all(is_durable), "D3: a voter claims a batch that is not durable");
+    /// Checks that a message reports only durable state (D1 to D3), and that it is no second vote
+    /// (A3).
+    fn check_message(
+        &mut self,
+        peer: u16,
+        message: &EncodedPeerMessage,
+        logs: &Logs,
+        outputs: &mut Vec<Output>,
+    ) {
+        let is_durable =
+            |position: LogPosition| logs.has(self.disk.log, logs.with_chain(position.chain));
+        let (epoch, candidate) = match PeerMessage::decode(&message.to_frame()[4..])
+            .expect("servers send valid messages")
+        {
+            PeerMessage::Ack { upto, .. } => {
+                return assert!(
+                    is_durable(upto),
+                    "D1: a server acknowledges a batch that is not durable"
+                );
+            }
+            PeerMessage::PreVote { last, .. } => {
+                return assert!(
+                    is_durable(last),
+                    "D3: a candidate claims a batch that is not durable"
+                );
+            }
+            PeerMessage::NewEpoch { epoch, term, .. } => {
+                (epoch, (term != EpochKind::Established).then_some(self.id()))
+            }
+            PeerMessage::AckEpoch {
+                epoch,
+                granted: true,
+                member,
+                table,
+                ..
+            } => {
+                assert!(
+                    table.into_iter().all(is_durable),
+                    "D3: a voter claims a batch that is not durable"
+                );
                 outputs.extend(member.then_some(Output::VotesAsMember));
                 (epoch, (self.ballot == Some((epoch, peer))).then_some(peer))
             }
             _ => return,
         };
-        assert!(self.disk.promise.epoch >= epoch, "D2: a server acts on a promise that is not durable");
+        assert!(
+            self.disk.promise.epoch >= epoch,
+            "D2: a server acts on a promise that is not durable"
+        );
         if let Some(candidate) = candidate {
             let before = std::mem::replace(&mut self.disk.voted, (epoch, candidate));
-            assert!(before.0 < epoch || before == (epoch, candidate), "A3: a server votes twice in an epoch");
+            assert!(
+                before.0 < epoch || before == (epoch, candidate),
+                "A3: a server votes twice in an epoch"
+            );
         }
     }
 }
 
 /// Renames the numbers in a message as `ExploredZab::normalize` has renamed them in its sender.
-fn rename(message: &EncodedPeerMessage, drawn: Drawn, new_attempt: u64, messages: &mut Messages) -> Message {
+fn rename(
+    message: &EncodedPeerMessage,
+    drawn: Drawn,
+    new_attempt: u64,
+    messages: &mut Messages,
+) -> Message {
     let frame = message.to_frame();
     let mut message = PeerMessage::decode(&frame[4..]).expect("servers send valid messages");
     match &mut message {
         PeerMessage::PreVote { round, .. } => {
-            *round = if *round == drawn.round.unwrap_or(CURRENT_ROUND) { CURRENT_ROUND } else { OLD_ROUND };
+            *round = if *round == drawn.round.unwrap_or(CURRENT_ROUND) {
+                CURRENT_ROUND
+            } else {
+                OLD_ROUND
+            };
         }
-        PeerMessage::AckEpoch { attempt, .. } if drawn.attempt == Some(*attempt) => *attempt = new_attempt,
+        PeerMessage::AckEpoch { attempt, .. } if drawn.attempt == Some(*attempt) => {
+            *attempt = new_attempt
+        }
         PeerMessage::Append { round, .. } => *round = (*round).min(1),
         PeerMessage::Ack { round, .. } => *round = 0,
         _ => {}

@@ -1,5 +1,5 @@
-//! All server states that the search has met. A server is deterministic, so it handles each input once per state, and the result is reused
-//! whatever the other servers and the network are doing.
+//! All server states that the search has met. A server is deterministic, so it handles each input
+//! once per state, and the result is reused whatever the other servers and the network are doing.
 
 use crate::server::{Disk, Input, Output, Server, Shared};
 use rustc_hash::FxHashMap;
@@ -31,7 +31,12 @@ impl Index<ServerState> for Servers {
 
 impl Servers {
     pub fn new(shared: Shared) -> Servers {
-        Servers { shared, states: Vec::new(), by_fingerprint: FxHashMap::default(), transitions: FxHashMap::default() }
+        Servers {
+            shared,
+            states: Vec::new(),
+            by_fingerprint: FxHashMap::default(),
+            transitions: FxHashMap::default(),
+        }
     }
 
     pub fn count(&self) -> usize {
@@ -39,10 +44,13 @@ impl Servers {
     }
 
     pub fn add(&mut self, server: Server) -> ServerState {
-        *self.by_fingerprint.entry(xxh3_128(format!("{server:?}").as_bytes())).or_insert_with(|| {
-            self.states.push(server);
-            ServerState(self.states.len() as u32 - 1)
-        })
+        *self
+            .by_fingerprint
+            .entry(xxh3_128(format!("{server:?}").as_bytes()))
+            .or_insert_with(|| {
+                self.states.push(server);
+                ServerState(self.states.len() as u32 - 1)
+            })
     }
 
     pub fn format(&mut self, id: u16) -> ServerState {
@@ -54,13 +62,17 @@ impl Servers {
             return known.clone();
         }
         let mut server = self[state].clone();
-        let transition = match catch_unwind(AssertUnwindSafe(|| server.step(input, &mut self.shared))) {
-            Ok(outputs) => Ok((self.add(server), outputs.into())),
-            Err(panic) => Err(match panic.downcast::<String>() {
-                Ok(text) => &*text.leak(),
-                Err(panic) => panic.downcast_ref::<&str>().copied().unwrap_or("a server panics"),
-            }),
-        };
+        let transition =
+            match catch_unwind(AssertUnwindSafe(|| server.step(input, &mut self.shared))) {
+                Ok(outputs) => Ok((self.add(server), outputs.into())),
+                Err(panic) => Err(match panic.downcast::<String>() {
+                    Ok(text) => &*text.leak(),
+                    Err(panic) => panic
+                        .downcast_ref::<&str>()
+                        .copied()
+                        .unwrap_or("a server panics"),
+                }),
+            };
         self.transitions.insert((state, input), transition.clone());
         transition
     }

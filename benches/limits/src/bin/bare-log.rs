@@ -1,5 +1,6 @@
-//! `bare-log`: appends durable blocks the way the server writes its log, to a preallocated file with `O_DIRECT`, `O_DSYNC` and
-//! io_uring. This bounds the write rate of any durable server. Prints one line of JSON and deletes its file.
+//! `bare-log`: appends durable blocks the way the server writes its log, to a preallocated file
+//! with `O_DIRECT`, `O_DSYNC` and io_uring. This bounds the write rate of any durable server.
+//! Prints one line of JSON and deletes its file.
 
 use clap::Parser;
 use falconer_core::log::LogWriteBuffer;
@@ -55,18 +56,37 @@ fn cpu_time() -> Duration {
 }
 
 fn measure(options: &Options, log: &LogFile) -> io::Result<AppendReport> {
-    let host = if options.epoll { IoBackend::Epoll } else { IoBackend::Uring };
+    let host = if options.epoll {
+        IoBackend::Epoll
+    } else {
+        IoBackend::Uring
+    };
     let mut ring = IoRing::new(host, Arc::new(Waker::new()?), 1, 4096)?;
     let block = Arc::new(AlignedBuf::with_capacity(options.bytes as usize));
     let bytes = block.len() as u64;
-    let mut latencies = Histogram::<u64>::new_with_bounds(1000, 60_000_000_000, 3).expect("constant bounds");
+    let mut latencies =
+        Histogram::<u64>::new_with_bounds(1000, 60_000_000_000, 3).expect("constant bounds");
     let (mut started, mut offset, mut next, mut events) = ([None; WRITES_MAX], 0, 0, Vec::new());
     let (begin, cpu_before) = (Instant::now(), cpu_time());
     while begin.elapsed().as_secs_f64() < options.seconds {
-        while let Some(slot) = started[..usize::from(options.in_flight)].iter().position(Option::is_none) {
+        while let Some(slot) = started[..usize::from(options.in_flight)]
+            .iter()
+            .position(Option::is_none)
+        {
             started[slot] = Some((next, Instant::now()));
-            ring.write(next, WriteTarget { file: log.file.as_raw_fd(), offset, dsync: false }, LogWriteBuffer::Block(block.clone()));
-            (next, offset) = (next + 1, (offset + bytes) % (FILE_BYTES - FILE_BYTES % bytes));
+            ring.write(
+                next,
+                WriteTarget {
+                    file: log.file.as_raw_fd(),
+                    offset,
+                    dsync: false,
+                },
+                LogWriteBuffer::Block(block.clone()),
+            );
+            (next, offset) = (
+                next + 1,
+                (offset + bytes) % (FILE_BYTES - FILE_BYTES % bytes),
+            );
         }
         ring.enter(Some(Duration::from_secs(1)))?;
         ring.reap(&mut events)?;
@@ -75,7 +95,10 @@ fn measure(options: &Options, log: &LogFile) -> io::Result<AppendReport> {
             if written.errno != 0 {
                 return Err(io::Error::from_raw_os_error(written.errno));
             }
-            let slot = started.iter().position(|entry| entry.is_some_and(|(op, _)| op == written.op)).expect("the write was started");
+            let slot = started
+                .iter()
+                .position(|entry| entry.is_some_and(|(op, _)| op == written.op))
+                .expect("the write was started");
             let (_, since) = started[slot].take().expect("the slot is occupied");
             latencies.saturating_record(since.elapsed().as_nanos() as u64);
         }

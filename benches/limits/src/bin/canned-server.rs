@@ -1,5 +1,6 @@
-//! `canned-server`: returns a response of the correct size for every ZooKeeper request and stores nothing. It measures the load
-//! generator's own cost and the minimum cost of a server's socket I/O.
+//! `canned-server`: returns a response of the correct size for every ZooKeeper request and stores
+//! nothing. It measures the load generator's own cost and the minimum cost of a server's socket
+//! I/O.
 
 use clap::Parser;
 use falconer_limits::answers::CannedResponder;
@@ -29,11 +30,26 @@ fn main() -> io::Result<()> {
     falconer_runtime::raise_open_files();
     let listener = TcpListener::bind(("127.0.0.1", options.port))?;
     eprintln!("canned-server: answering on {}", listener.local_addr()?);
-    let host = if options.epoll { IoBackend::Epoll } else { IoBackend::Uring };
-    let serve = |thread: u8| CannedLoop::new(host, CannedResponder::new(options.size, i64::from(thread) << 48))?.run(&listener);
+    let host = if options.epoll {
+        IoBackend::Epoll
+    } else {
+        IoBackend::Uring
+    };
+    let serve = |thread: u8| {
+        CannedLoop::new(
+            host,
+            CannedResponder::new(options.size, i64::from(thread) << 48),
+        )?
+        .run(&listener)
+    };
     std::thread::scope(|scope| {
-        let threads: Vec<_> = (1..options.threads).map(|thread| scope.spawn(move || serve(thread))).collect();
+        let threads: Vec<_> = (1..options.threads)
+            .map(|thread| scope.spawn(move || serve(thread)))
+            .collect();
         let first = serve(0);
-        threads.into_iter().map(|thread| thread.join().expect("a thread does not panic")).fold(first, Result::and)
+        threads
+            .into_iter()
+            .map(|thread| thread.join().expect("a thread does not panic"))
+            .fold(first, Result::and)
     })
 }

@@ -1,5 +1,6 @@
-//! `log-only`: parses frames, appends the write requests to a group-committed log, and responds once they are durable. It has no tree
-//! and no sessions, so it shows the minimum cost of a durable write. It runs on one thread and never reads its log.
+//! `log-only`: parses frames, appends the write requests to a group-committed log, and responds
+//! once they are durable. It has no tree and no sessions, so it shows the minimum cost of a durable
+//! write. It runs on one thread and never reads its log.
 
 use clap::Parser;
 use falconer_limits::answers::CannedResponder;
@@ -33,6 +34,12 @@ fn main() -> io::Result<()> {
     let log = GroupLog::new(LogFile::create(&options.dir)?);
     let listener = TcpListener::bind(("127.0.0.1", options.port))?;
     eprintln!("log-only: listening on {}", listener.local_addr()?);
-    let host = if options.epoll { IoBackend::Epoll } else { IoBackend::Uring };
-    CannedLoop::new(host, CannedResponder::new(options.size, 0))?.with_log(log).run(&listener)
+    let host = if options.epoll {
+        IoBackend::Epoll
+    } else {
+        IoBackend::Uring
+    };
+    CannedLoop::new(host, CannedResponder::new(options.size, 0))?
+        .with_log(log)
+        .run(&listener)
 }

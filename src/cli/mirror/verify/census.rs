@@ -1,7 +1,9 @@
-//! Reads every node of one side of a verification, and detects writes that the side receives meanwhile.
+//! Reads every node of one side of a verification, and detects writes that the side receives
+//! meanwhile.
 //!
-//! An unchanged zxid proves that nothing was written. Otherwise another listing must find every `Stat` unchanged. A recursive watch, where
-//! the server has one, also covers the time of that listing.
+//! An unchanged zxid proves that nothing was written. Otherwise another listing must find every
+//! `Stat` unchanged. A recursive watch, where the server has one, also covers the time of that
+//! listing.
 
 use crate::connection::{OwnedReply, WINDOW};
 use crate::error::CliError;
@@ -57,7 +59,11 @@ pub(super) struct TreeReader {
 
 impl TreeReader {
     pub(super) fn new(server: MirrorEndpoint, limiter: MirrorRateLimiter) -> TreeReader {
-        TreeReader { server, limiter, zxid: 0 }
+        TreeReader {
+            server,
+            limiter,
+            zxid: 0,
+        }
     }
 
     pub(super) fn read(&mut self) -> Result<Census, CliError> {
@@ -71,11 +77,18 @@ impl TreeReader {
         let mut roots = vec![top.clone()];
         if top != ROOT {
             let quotas = join(QUOTAS, &top);
-            let exist = self.server.connection.call_all(&[&top, &quotas].map(|path| exists(path)))?;
-            roots =
-                [top.clone(), quotas].into_iter().zip(exist).filter_map(|(path, reply)| (!is_missing(&reply)).then_some(path)).collect();
+            let exist = self
+                .server
+                .connection
+                .call_all(&[&top, &quotas].map(|path| exists(path)))?;
+            roots = [top.clone(), quotas]
+                .into_iter()
+                .zip(exist)
+                .filter_map(|(path, reply)| (!is_missing(&reply)).then_some(path))
+                .collect();
         }
-        let (mut nodes, mut waiting, mut progress) = (BTreeMap::new(), roots.clone(), ProgressTimer::new());
+        let (mut nodes, mut waiting, mut progress) =
+            (BTreeMap::new(), roots.clone(), ProgressTimer::new());
         while !waiting.is_empty() {
             let paths = waiting.split_off(waiting.len().saturating_sub(WINDOW / REQUESTS_PER_NODE));
             for (path, (node, names)) in paths.iter().zip(self.read_nodes(&paths)?) {
@@ -86,11 +99,21 @@ impl TreeReader {
                 stderr_line!("{}: {} nodes read", self.server.name, nodes.len());
             }
         }
-        for path in roots.iter().flat_map(|root| std::iter::successors(parent(root), |path| parent(path))) {
+        for path in roots
+            .iter()
+            .flat_map(|root| std::iter::successors(parent(root), |path| parent(path)))
+        {
             let (node, _) = self.read_nodes(&[path.into()])?.remove(0);
-            nodes.entry(path.into()).or_insert(CensusNode { is_ancestor: true, ..node });
+            nodes.entry(path.into()).or_insert(CensusNode {
+                is_ancestor: true,
+                ..node
+            });
         }
-        Ok(Census { top, nodes, is_keeper: is_keeper(&mut self.server)? })
+        Ok(Census {
+            top,
+            nodes,
+            is_keeper: is_keeper(&mut self.server)?,
+        })
     }
 
     /// Returns each node with the names of its children.
@@ -98,16 +121,39 @@ impl TreeReader {
         self.limiter.spend(paths.len())?;
         let mut requests = Vec::new();
         for path in paths {
-            requests.push(Request::GetChildren2 { path: path.as_str().into(), watch: false });
-            requests.push(Request::GetData { path: path.as_str().into(), watch: false });
-            requests.push(Request::GetAcl { path: path.as_str().into() });
+            requests.push(Request::GetChildren2 {
+                path: path.as_str().into(),
+                watch: false,
+            });
+            requests.push(Request::GetData {
+                path: path.as_str().into(),
+                watch: false,
+            });
+            requests.push(Request::GetAcl {
+                path: path.as_str().into(),
+            });
             requests.extend(self.server.reads_types.then(|| typed_stat(path.clone())));
         }
         let mut replies = self.server.connection.call_all(&requests)?.into_iter();
-        paths.iter().map(|path| self.decode(path, replies.by_ref().take(requests.len() / paths.len()).collect())).collect()
+        paths
+            .iter()
+            .map(|path| {
+                self.decode(
+                    path,
+                    replies
+                        .by_ref()
+                        .take(requests.len() / paths.len())
+                        .collect(),
+                )
+            })
+            .collect()
     }
 
-    fn decode(&self, path: &str, replies: Vec<OwnedReply>) -> Result<(CensusNode, Vec<String>), CliError> {
+    fn decode(
+        &self,
+        path: &str,
+        replies: Vec<OwnedReply>,
+    ) -> Result<(CensusNode, Vec<String>), CliError> {
         let (mut node, mut names) = (CensusNode::default(), Vec::new());
         // The comparison excludes the membership, so it need not be readable.
         if path == CONFIG {
@@ -128,17 +174,28 @@ impl TreeReader {
             match reply?.response()? {
                 Response::Data(data, _) => node.data = data.map(xxh3_128),
                 Response::Stat(stat) => {
-                    (node.typed_owner, node.typed_counter) = (Some(stat.ephemeral_owner), Some(crate::transfer::sequence::counter(&stat)))
+                    (node.typed_owner, node.typed_counter) = (
+                        Some(stat.ephemeral_owner),
+                        Some(crate::transfer::sequence::counter(&stat)),
+                    )
                 }
-                Response::Acl(list, _) if list.iter().any(|entry| entry.scheme == "digest" && entry.id.ends_with(":x")) => {
+                Response::Acl(list, _)
+                    if list
+                        .iter()
+                        .any(|entry| entry.scheme == "digest" && entry.id.ends_with(":x")) =>
+                {
                     let name = &self.server.name;
                     return Err(CliError::Failed(format!(
                         "cannot read the full ACL of {path} on {name}: authenticate with the admin permission"
                     )));
                 }
                 Response::Acl(list, _) => {
-                    let text: String = list.iter().map(|entry| format!("{} {:?} {:?}\n", entry.perms, entry.scheme, entry.id)).collect();
-                    node.acl = (!list.is_open() && !text.is_empty()).then(|| xxh3_128(text.as_bytes()));
+                    let text: String = list
+                        .iter()
+                        .map(|entry| format!("{} {:?} {:?}\n", entry.perms, entry.scheme, entry.id))
+                        .collect();
+                    node.acl =
+                        (!list.is_open() && !text.is_empty()).then(|| xxh3_128(text.as_bytes()));
                 }
                 _ => unreachable!("the response to one of the other requests"),
             }
@@ -146,7 +203,8 @@ impl TreeReader {
         Ok((node, names))
     }
 
-    /// Fails if a node has changed since `census`. Returns false if the zxid made a listing unnecessary.
+    /// Fails if a node has changed since `census`. Returns false if the zxid made a listing
+    /// unnecessary.
     pub(super) fn list_again_if_advanced(&mut self, census: &Census) -> Result<bool, CliError> {
         let zxid = self.current_zxid()?;
         self.check_events()?;
@@ -160,19 +218,34 @@ impl TreeReader {
         {
             return Err(self.changed(&quotas));
         }
-        let mut nodes = census.nodes.iter().filter(|(path, _)| &***path != CONFIG).peekable();
+        let mut nodes = census
+            .nodes
+            .iter()
+            .filter(|(path, _)| &***path != CONFIG)
+            .peekable();
         while nodes.peek().is_some() {
             let batch: Vec<_> = nodes.by_ref().take(WINDOW).collect();
             self.limiter.spend(batch.len())?;
-            let replies = self.server.connection.call_all(&batch.iter().map(|(path, _)| exists(path)).collect::<Vec<_>>())?;
+            let replies = self.server.connection.call_all(
+                &batch
+                    .iter()
+                    .map(|(path, _)| exists(path))
+                    .collect::<Vec<_>>(),
+            )?;
             for ((path, node), reply) in batch.into_iter().zip(replies) {
                 if is_missing(&reply) {
                     return Err(self.changed(path));
                 }
                 // Creating or deleting a child changes the parent's `Stat`.
-                let Response::Stat(now) = reply.checked(path)?.response()? else { unreachable!("the response to exists") };
+                let Response::Stat(now) = reply.checked(path)?.response()? else {
+                    unreachable!("the response to exists")
+                };
                 let own_fields = |stat: Stat| (stat.czxid, stat.mzxid, stat.aversion);
-                if if node.is_ancestor { own_fields(now) != own_fields(node.stat) } else { now != node.stat } {
+                if if node.is_ancestor {
+                    own_fields(now) != own_fields(node.stat)
+                } else {
+                    now != node.stat
+                } {
                     return Err(self.changed(path));
                 }
             }
@@ -188,7 +261,9 @@ impl TreeReader {
 
     fn check_events(&mut self) -> Result<(), CliError> {
         let changed = self.server.changed(Instant::now())?;
-        changed.first().map_or(Ok(()), |path| Err(self.changed(&join(&self.server.top, path))))
+        changed.first().map_or(Ok(()), |path| {
+            Err(self.changed(&join(&self.server.top, path)))
+        })
     }
 
     fn current_zxid(&mut self) -> Result<i64, CliError> {
@@ -200,12 +275,17 @@ impl TreeReader {
 
     fn changed(&self, path: &str) -> CliError {
         let name = &self.server.name;
-        CliError::Failed(format!("{path} changed on {name} during the comparison; stop the clients, and do not move them to the target"))
+        CliError::Failed(format!(
+            "{path} changed on {name} during the comparison; stop the clients, and do not move them to the target"
+        ))
     }
 }
 
 fn exists(path: &str) -> Request<'_> {
-    Request::Exists { path: path.into(), watch: false }
+    Request::Exists {
+        path: path.into(),
+        watch: false,
+    }
 }
 
 fn is_missing(reply: &OwnedReply) -> bool {

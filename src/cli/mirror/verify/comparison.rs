@@ -1,4 +1,5 @@
-//! Classifies every node of the source and the target as equal, different or excluded. Performs no I/O.
+//! Classifies every node of the source and the target as equal, different or excluded. Performs no
+//! I/O.
 
 use super::census::{Census, CensusNode, QUOTAS};
 use crate::path::{ROOT, below};
@@ -11,7 +12,11 @@ use xxhash_rust::xxh3::xxh3_128;
 
 /// Clients take a server with one of these nodes for Keeper.
 const KEEPER_MARKS: [&str; 2] = ["/keeper/api_version", "/keeper/feature_flags"];
-const KEEPER_SETTINGS: [&str; 3] = ["/keeper/availability_zone", "/keeper/config", "/keeper/max_request_size"];
+const KEEPER_SETTINGS: [&str; 3] = [
+    "/keeper/availability_zone",
+    "/keeper/config",
+    "/keeper/max_request_size",
+];
 
 #[derive(Default)]
 pub(super) struct Comparison {
@@ -27,28 +32,52 @@ impl Comparison {
         let mut other_usage = Vec::new();
         for (path, node) in &source.nodes {
             match (target.nodes.get(path), source.why_not_copied(path, node)) {
-                _ if &**path == CONFIG => result.exclude(path, "each ensemble has its own membership"),
+                _ if &**path == CONFIG => {
+                    result.exclude(path, "each ensemble has its own membership")
+                }
                 (None, Some(reason)) => result.exclude(path, reason),
-                (None, None) => result.differences.push((path.to_string(), "only in the source".into())),
+                (None, None) => result
+                    .differences
+                    .push((path.to_string(), "only in the source".into())),
                 (Some(copy), _) => match differing_fields(node, copy, source.is_keeper)[..] {
-                    [] if node.is_ancestor => result.exclude(path, "an ancestor, of which only the data and the ACL were compared"),
+                    [] if node.is_ancestor => result.exclude(
+                        path,
+                        "an ancestor, of which only the data and the ACL were compared",
+                    ),
                     [] => {
                         result.equal += 1;
                         other_cversions += usize::from(node.stat.cversion != copy.stat.cversion);
                     }
-                    ["data"] if let Some(top) = quota_of_usage(path) => match is_recounted(top, copy, source, target) {
-                        true => result.exclude(path, "the quota's usage was recounted without ephemeral nodes"),
-                        false => other_usage.push((path.to_string(), "differs in the quota's usage".into())),
-                    },
-                    ref fields => result.differences.push((path.to_string(), format!("differs in {}", fields.join(", ")))),
+                    ["data"] if let Some(top) = quota_of_usage(path) => {
+                        match is_recounted(top, copy, source, target) {
+                            true => result.exclude(
+                                path,
+                                "the quota's usage was recounted without ephemeral nodes",
+                            ),
+                            false => other_usage
+                                .push((path.to_string(), "differs in the quota's usage".into())),
+                        }
+                    }
+                    ref fields => result.differences.push((
+                        path.to_string(),
+                        format!("differs in {}", fields.join(", ")),
+                    )),
                 },
             }
         }
-        for (path, node) in target.nodes.iter().filter(|(path, _)| !source.nodes.contains_key(*path)) {
+        for (path, node) in target
+            .nodes
+            .iter()
+            .filter(|(path, _)| !source.nodes.contains_key(*path))
+        {
             match &**path {
                 CONFIG => result.exclude(path, "each ensemble has its own membership"),
-                SYSTEM | QUOTAS if node.stat.czxid == 0 => result.exclude(path, "the source has no such system node"),
-                _ => result.differences.push((path.to_string(), "only in the target".into())),
+                SYSTEM | QUOTAS if node.stat.czxid == 0 => {
+                    result.exclude(path, "the source has no such system node")
+                }
+                _ => result
+                    .differences
+                    .push((path.to_string(), "only in the target".into())),
             }
         }
         // Otherwise the usage only repeats the other differences.
@@ -62,7 +91,11 @@ impl Comparison {
         if other_cversions > 0 {
             result.exclude(top, &format!("cversion differs in {other_cversions} of the nodes; their sequence counters are not lower"));
         }
-        if [source, target].iter().any(|side| side.nodes.get(top.as_str()).is_some_and(|node| node.typed_owner.is_none())) {
+        if [source, target].iter().any(|side| {
+            side.nodes
+                .get(top.as_str())
+                .is_some_and(|node| node.typed_owner.is_none())
+        }) {
             result.exclude(top, "container and TTL types, which only Falconer reports");
         }
         result
@@ -76,18 +109,27 @@ impl Comparison {
 impl Census {
     fn why_not_copied(&self, path: &str, node: &CensusNode) -> Option<&'static str> {
         let is_within = |tops: &[&str]| tops.iter().any(|top| below(top, path).is_some());
-        let has_marks = || KEEPER_MARKS.iter().any(|mark| self.nodes.contains_key(*mark));
+        let has_marks = || {
+            KEEPER_MARKS
+                .iter()
+                .any(|mark| self.nodes.contains_key(*mark))
+        };
         if is_ephemeral(node) {
             return Some("an ephemeral node");
         }
-        let is_keepers =
-            path == "/keeper" && node.stat.czxid == 0 || is_within(&KEEPER_MARKS) || is_within(&KEEPER_SETTINGS) && has_marks();
+        let is_keepers = path == "/keeper" && node.stat.czxid == 0
+            || is_within(&KEEPER_MARKS)
+            || is_within(&KEEPER_SETTINGS) && has_marks();
         is_keepers.then_some("describes the server to ClickHouse; the target has its own")
     }
 
     fn subtree<'c>(&'c self, top: &'c str) -> impl Iterator<Item = &'c CensusNode> {
-        let from = self.nodes.range::<str, _>((Bound::Included(top), Bound::Unbounded)).take_while(move |(path, _)| path.starts_with(top));
-        from.filter(move |(path, _)| below(top, path).is_some()).map(|(_, node)| node)
+        let from = self
+            .nodes
+            .range::<str, _>((Bound::Included(top), Bound::Unbounded))
+            .take_while(move |(path, _)| path.starts_with(top));
+        from.filter(move |(path, _)| below(top, path).is_some())
+            .map(|(_, node)| node)
     }
 }
 
@@ -98,22 +140,42 @@ fn is_ephemeral(node: &CensusNode) -> bool {
 fn differing_fields(node: &CensusNode, copy: &CensusNode, is_keeper: bool) -> Vec<&'static str> {
     let (ours, theirs) = (node.stat, copy.stat);
     // A server may report -1 for a node that no transaction has touched.
-    let zxids = |node: &CensusNode| [node.stat.czxid, node.stat.mzxid, node.stat.pzxid].map(|zxid| zxid.max(0));
-    let owners = node.typed_owner.zip(copy.typed_owner).unwrap_or((ours.ephemeral_owner, theirs.ephemeral_owner));
+    let zxids = |node: &CensusNode| {
+        [node.stat.czxid, node.stat.mzxid, node.stat.pzxid].map(|zxid| zxid.max(0))
+    };
+    let owners = node
+        .typed_owner
+        .zip(copy.typed_owner)
+        .unwrap_or((ours.ephemeral_owner, theirs.ephemeral_owner));
     // The counter of a Keeper whose data came from ZooKeeper can be as high as its cversion.
-    let [wanted, copied] = [node, copy].map(|node| node.typed_counter.unwrap_or_else(|| counter(&node.stat)));
-    let has_counter = wanted == copied || is_keeper && i64::from(copied) == i64::from(ours.cversion);
+    let [wanted, copied] =
+        [node, copy].map(|node| node.typed_counter.unwrap_or_else(|| counter(&node.stat)));
+    let has_counter =
+        wanted == copied || is_keeper && i64::from(copied) == i64::from(ours.cversion);
     let fields = [
         ("data", node.data == copy.data),
         ("ACL", node.acl == copy.acl),
         ("type", owners.0 == owners.1),
-        ("versions", (ours.version, ours.aversion) == (theirs.version, theirs.aversion)),
-        ("times", (ours.ctime, ours.mtime) == (theirs.ctime, theirs.mtime)),
+        (
+            "versions",
+            (ours.version, ours.aversion) == (theirs.version, theirs.aversion),
+        ),
+        (
+            "times",
+            (ours.ctime, ours.mtime) == (theirs.ctime, theirs.mtime),
+        ),
         ("zxids", zxids(node) == zxids(copy)),
         ("sequence counter", has_counter),
     ];
-    let compared = if node.is_ancestor { &fields[..2] } else { &fields[..] };
-    compared.iter().filter_map(|(field, is_equal)| (!is_equal).then_some(*field)).collect()
+    let compared = if node.is_ancestor {
+        &fields[..2]
+    } else {
+        &fields[..]
+    };
+    compared
+        .iter()
+        .filter_map(|(field, is_equal)| (!is_equal).then_some(*field))
+        .collect()
 }
 
 /// Returns the root of the limited subtree, if `path` holds a quota's usage.
@@ -121,8 +183,12 @@ fn quota_of_usage(path: &str) -> Option<&str> {
     below(QUOTAS, path.strip_suffix("/zookeeper_stats")?)
 }
 
-/// Whether the source has ephemeral nodes, and the usage in `copy` is that of the target's subtree at `top`.
+/// Whether the source has ephemeral nodes, and the usage in `copy` is that of the target's subtree
+/// at `top`.
 fn is_recounted(top: &str, copy: &CensusNode, source: &Census, target: &Census) -> bool {
-    let (count, bytes) = target.subtree(top).fold((0, 0), |(count, bytes), node| (count + 1, bytes + i64::from(node.stat.data_length)));
-    source.nodes.values().any(is_ephemeral) && copy.data == Some(xxh3_128(format!("count={count},bytes={bytes}").as_bytes()))
+    let (count, bytes) = target.subtree(top).fold((0, 0), |(count, bytes), node| {
+        (count + 1, bytes + i64::from(node.stat.data_length))
+    });
+    source.nodes.values().any(is_ephemeral)
+        && copy.data == Some(xxh3_128(format!("count={count},bytes={bytes}").as_bytes()))
 }

@@ -30,40 +30,78 @@ struct Ensemble {
 impl Ensemble {
     fn survey(server: &MirrorEndpoint) -> Result<Ensemble, CliError> {
         let access = server.connection.access();
-        let options = SurveyOptions { patience: server.connection.request_timeout(), tls: access.tls_config()? };
-        let status = |address: &str| survey::status(address, &options).ok().filter(|status| status.instance_id.is_some());
-        let addresses = split_chroot(&access.server).0.split(',').map(str::trim).filter(|address| !address.is_empty());
-        let named: Vec<_> = addresses.map(|address| (address.to_owned(), status(address))).collect();
+        let options = SurveyOptions {
+            patience: server.connection.request_timeout(),
+            tls: access.tls_config()?,
+        };
+        let status = |address: &str| {
+            survey::status(address, &options)
+                .ok()
+                .filter(|status| status.instance_id.is_some())
+        };
+        let addresses = split_chroot(&access.server)
+            .0
+            .split(',')
+            .map(str::trim)
+            .filter(|address| !address.is_empty());
+        let named: Vec<_> = addresses
+            .map(|address| (address.to_owned(), status(address)))
+            .collect();
         let first = named.iter().find(|(_, status)| status.is_some());
-        let members = first.map_or_else(Vec::new, |(address, _)| survey::survey(std::slice::from_ref(address), &options).servers);
+        let members = first.map_or_else(Vec::new, |(address, _)| {
+            survey::survey(std::slice::from_ref(address), &options).servers
+        });
         Ok(Ensemble { named, members })
     }
 
     fn statuses(&self) -> impl Iterator<Item = &ServerStatus> {
-        self.members.iter().filter_map(|member| member.status.as_ref())
+        self.members
+            .iter()
+            .filter_map(|member| member.status.as_ref())
     }
 
     fn contains(&self, server: &ServerStatus) -> bool {
-        self.statuses().any(|member| member.instance_id == server.instance_id)
+        self.statuses()
+            .any(|member| member.instance_id == server.instance_id)
     }
 
-    /// Returns why reading one server does not prove anything about the others. Members that serve one history have the same tree.
+    /// Returns why reading one server does not prove anything about the others. Members that serve
+    /// one history have the same tree.
     fn flaw(&self) -> Option<String> {
         let history = &self.statuses().next()?.cluster_id;
-        let named = self.named.iter().find_map(|(address, status)| match status {
-            None => Some(format!("{address} does not respond as a Falconer server")),
-            Some(status) => (!self.contains(status)).then(|| format!("{address} is not in one ensemble with the other addresses")),
-        });
-        let member = |SurveyedServer { id, address, status, error }: &SurveyedServer| match status {
-            None => Some(format!("server {id} ({address}) does not respond: {}", error.as_deref().unwrap_or_default())),
-            Some(status) if status.cluster_id != *history => Some(format!("server {id} ({address}) holds another copy")),
-            Some(status) => (!status.serving || status.mode == "read-only").then(|| format!("server {id} ({address}) is not serving")),
+        let named = self
+            .named
+            .iter()
+            .find_map(|(address, status)| match status {
+                None => Some(format!("{address} does not respond as a Falconer server")),
+                Some(status) => (!self.contains(status))
+                    .then(|| format!("{address} is not in one ensemble with the other addresses")),
+            });
+        let member = |SurveyedServer {
+                          id,
+                          address,
+                          status,
+                          error,
+                      }: &SurveyedServer| match status {
+            None => Some(format!(
+                "server {id} ({address}) does not respond: {}",
+                error.as_deref().unwrap_or_default()
+            )),
+            Some(status) if status.cluster_id != *history => {
+                Some(format!("server {id} ({address}) holds another copy"))
+            }
+            Some(status) => (!status.serving || status.mode == "read-only")
+                .then(|| format!("server {id} ({address}) is not serving")),
         };
         self.members.iter().find_map(member).or(named)
     }
 
     fn describe(&self, name: &str) -> String {
-        match self.named.iter().find_map(|(address, status)| Some((address, status.as_ref()?))) {
+        match self
+            .named
+            .iter()
+            .find_map(|(address, status)| Some((address, status.as_ref()?)))
+        {
             Some((address, status)) => format!("Falconer {}", describe_ensemble(address, status)),
             None => format!("ZooKeeper or Keeper at {name}"),
         }
@@ -71,34 +109,64 @@ impl Ensemble {
 }
 
 /// Describes both sides, or fails if they may be one ensemble or the target is not whole.
-pub(super) fn identify(source: &MirrorEndpoint, target: &MirrorEndpoint) -> Result<[String; 2], CliError> {
+pub(super) fn identify(
+    source: &MirrorEndpoint,
+    target: &MirrorEndpoint,
+) -> Result<[String; 2], CliError> {
     let (old, new) = (Ensemble::survey(source)?, Ensemble::survey(target)?);
     if source.name == target.name || old.statuses().any(|server| new.contains(server)) {
-        return Err(CliError::Usage(format!("{} and {} are the same ensemble", source.name, target.name)));
+        return Err(CliError::Usage(format!(
+            "{} and {} are the same ensemble",
+            source.name, target.name
+        )));
     }
-    // On the way back to ZooKeeper, the source is the Falconer ensemble. A Falconer target that has sent no status is not ZooKeeper.
+    // On the way back to ZooKeeper, the source is the Falconer ensemble. A Falconer target that has
+    // sent no status is not ZooKeeper.
     if new.members.is_empty() && (old.members.is_empty() || target.reads_types) {
         let name = &target.name;
-        return Err(CliError::Failed(format!("{name} does not respond as a Falconer server, so it may belong to the source's ensemble")));
+        return Err(CliError::Failed(format!(
+            "{name} does not respond as a Falconer server, so it may belong to the source's ensemble"
+        )));
     }
     if let Some(flaw) = new.flaw() {
-        return Err(CliError::Failed(format!("cannot verify every server of the target: {flaw}")));
+        return Err(CliError::Failed(format!(
+            "cannot verify every server of the target: {flaw}"
+        )));
     }
-    Ok([format!("source: {}", old.describe(&source.name)), format!("target: {}", new.describe(&target.name))])
+    Ok([
+        format!("source: {}", old.describe(&source.name)),
+        format!("target: {}", new.describe(&target.name)),
+    ])
 }
 
 /// Fails if the target would reject writes for lack of memory or disk space.
 pub(super) fn check_capacity(target: &MirrorEndpoint) -> Result<(), CliError> {
-    let problem = Ensemble::survey(target)?.statuses().find_map(|status| match status {
-        ServerStatus { is_tree_full: true, .. } => Some("the tree exceeds its memory limit; raise limits.tree_bytes_max or add memory"),
-        ServerStatus { is_disk_full: true, .. } => Some("a disk is full"),
-        _ => None,
-    });
-    problem.map_or(Ok(()), |problem| Err(CliError::Failed(format!("the target has all nodes, but rejects writes: {problem}"))))
+    let problem = Ensemble::survey(target)?
+        .statuses()
+        .find_map(|status| match status {
+            ServerStatus {
+                is_tree_full: true, ..
+            } => {
+                Some("the tree exceeds its memory limit; raise limits.tree_bytes_max or add memory")
+            }
+            ServerStatus {
+                is_disk_full: true, ..
+            } => Some("a disk is full"),
+            _ => None,
+        });
+    problem.map_or(Ok(()), |problem| {
+        Err(CliError::Failed(format!(
+            "the target has all nodes, but rejects writes: {problem}"
+        )))
+    })
 }
 
-/// Returns the nodes that clients could write in the source but cannot in the target, with the reasons.
-pub(super) fn unusable_nodes(target: &mut MirrorEndpoint, source: &Census) -> Result<Vec<(String, String)>, CliError> {
+/// Returns the nodes that clients could write in the source but cannot in the target, with the
+/// reasons.
+pub(super) fn unusable_nodes(
+    target: &mut MirrorEndpoint,
+    source: &Census,
+) -> Result<Vec<(String, String)>, CliError> {
     let (mut unusable, mut highest) = (Vec::new(), BTreeMap::new());
     let limit = request_size_limit(&mut target.connection)?;
     for (path, node) in source.nodes.iter().filter(|(_, node)| !node.is_ancestor) {
@@ -107,36 +175,64 @@ pub(super) fn unusable_nodes(target: &mut MirrorEndpoint, source: &Census) -> Re
             unusable.push((path.to_string(), format!("a write takes {bytes} bytes, but the target's client.frame_bytes_max is {limit}")));
         }
         if let Some((parent, number)) = parent(path).zip(sequence_number(path)) {
-            highest.entry(parent).and_modify(|most: &mut u64| *most = number.max(*most)).or_insert(number);
+            highest
+                .entry(parent)
+                .and_modify(|most: &mut u64| *most = number.max(*most))
+                .or_insert(number);
         }
     }
     for (path, number) in highest {
-        let Some(node) = source.nodes.get(path).filter(|node| !node.is_ancestor) else { continue };
+        let Some(node) = source.nodes.get(path).filter(|node| !node.is_ancestor) else {
+            continue;
+        };
         let visible = node.typed_counter.unwrap_or_else(|| counter(&node.stat));
         let next = unwrapped_counter(visible, number, source.is_keeper);
         if next != u64::from(visible) && !issues_next(&mut target.connection, path, next)? {
-            unusable.push((path.into(), format!("the target would not name its next sequential child {next}")));
+            unusable.push((
+                path.into(),
+                format!("the target would not name its next sequential child {next}"),
+            ));
         }
     }
     Ok(unusable)
 }
 
 fn request_size_limit(target: &mut ClientConnection) -> Result<Option<usize>, CliError> {
-    let reply = match target.call(&Request::GetData { path: REQUEST_SIZE.into(), watch: false }, REQUEST_SIZE) {
+    let reply = match target.call(
+        &Request::GetData {
+            path: REQUEST_SIZE.into(),
+            watch: false,
+        },
+        REQUEST_SIZE,
+    ) {
         Err(error) if error.is(Code::NO_NODE) || error.is(Code::NO_AUTH) => return Ok(None),
         reply => reply?,
     };
     let (data, stat) = reply.reply().data_and_stat()?;
-    Ok(data.filter(|_| stat.czxid == 0).and_then(|data| str::from_utf8(data).ok()?.parse().ok()).filter(|limit| *limit > 0))
+    Ok(data
+        .filter(|_| stat.czxid == 0)
+        .and_then(|data| str::from_utf8(data).ok()?.parse().ok())
+        .filter(|limit| *limit > 0))
 }
 
-/// A `Stat` lacks the counter's highest bit, so this tries a sequential create in a multi whose last operation always fails.
+/// A `Stat` lacks the counter's highest bit, so this tries a sequential create in a multi whose
+/// last operation always fails.
 fn issues_next(target: &mut ClientConnection, path: &str, number: u64) -> Result<bool, CliError> {
     let prefix = child(path, "falconer-verify-");
-    let create = CreateRequest { path: prefix.as_str().into(), data: None, acl: OPEN_ACL, mode: CreateMode::PersistentSequential };
-    let check = |version| Request::Check { path: format!("{prefix}{number:010}").into(), version };
+    let create = CreateRequest {
+        path: prefix.as_str().into(),
+        data: None,
+        acl: OPEN_ACL,
+        mode: CreateMode::PersistentSequential,
+    };
+    let check = |version| Request::Check {
+        path: format!("{prefix}{number:010}").into(),
+        version,
+    };
     match target.transaction(&[Request::Create(create), check(0), check(1)])? {
-        Some((0, Code::NO_AUTH)) => Err(CliError::Failed(format!("cannot check the counter of {path} without the create permission"))),
+        Some((0, Code::NO_AUTH)) => Err(CliError::Failed(format!(
+            "cannot check the counter of {path} without the create permission"
+        ))),
         failure => Ok(failure == Some((2, Code::BAD_VERSION))),
     }
 }

@@ -1,4 +1,5 @@
-//! Injects a power cut, a process kill or an I/O error at every disk operation of a history, and further power cuts during recovery.
+//! Injects a power cut, a process kill or an I/O error at every disk operation of a history, and
+//! further power cuts during recovery.
 
 use crate::log::disk::Errno;
 use crate::testing::disk::{DiskFault, SimDisk};
@@ -29,7 +30,10 @@ fn run_scenario(seed: u64, at: u64, fault: DiskFault, subset: u64) {
     let mut model = LogModel::default();
     let disk = SimDisk::new(subset);
     disk.strike(at, fault);
-    assert!(LogTestServer::run(&disk, &mut model, seed, STEPS).is_err(), "seed {seed}, operation {at}: {fault:?} went unnoticed");
+    assert!(
+        LogTestServer::run(&disk, &mut model, seed, STEPS).is_err(),
+        "seed {seed}, operation {at}: {fault:?} went unnoticed"
+    );
     let mut rng = SimRng::new(at << 32 | subset);
     if fault == DiskFault::Kill {
         disk.restart();
@@ -78,6 +82,9 @@ fn the_crash_scenario_covers_snapshots_and_segment_reuse() {
         let superblock = server.journal.superblock();
         assert!(superblock.snapshot.is_some(), "a snapshot was switched in");
         let found = start(&disk, &mut model).unwrap();
-        assert!(found.segments.last().unwrap().header.sequence > u64::from(superblock.slots), "a segment was reused");
+        assert!(
+            found.segments.last().unwrap().header.sequence > u64::from(superblock.slots),
+            "a segment was reused"
+        );
     }
 }

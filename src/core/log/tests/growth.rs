@@ -9,26 +9,50 @@ use falconer_wire::batch::LogPosition;
 
 const OVERSIZED: usize = 3 * SEGMENT_BYTES as usize / 2;
 
-/// Recovers the log and appends a batch of each size, each followed by a durability mark. Records what was reported as durable.
+/// Recovers the log and appends a batch of each size, each followed by a durability mark. Records
+/// what was reported as durable.
 fn append(disk: &SimDisk, sizes: &[usize], durable: &mut Vec<LogPosition>) -> Result<(), Errno> {
     let found = recovery::open(disk).map_err(|_| Errno::EIO)?;
-    assert!(durable.iter().all(|position| found.positions().contains(position)), "a durable batch is lost");
-    let (mut journal, mut effects) = (Journal::new(&found, LogConfig::default(), u128::from(disk.ops())), Vec::new());
-    for (step, size) in sizes.iter().flat_map(|size| [None, Some(*size), None]).enumerate() {
+    assert!(
+        durable
+            .iter()
+            .all(|position| found.positions().contains(position)),
+        "a durable batch is lost"
+    );
+    let (mut journal, mut effects) = (
+        Journal::new(&found, LogConfig::default(), u128::from(disk.ops())),
+        Vec::new(),
+    );
+    for (step, size) in sizes
+        .iter()
+        .flat_map(|size| [None, Some(*size), None])
+        .enumerate()
+    {
         let (tail, now_ms) = (journal.appended(), 1000 * step as u64);
         match size {
-            Some(size) => drop(journal.append(batch_of(tail, tail.zxid.next(), &[size]), |_| None, &mut effects)),
+            Some(size) => drop(journal.append(
+                batch_of(tail, tail.zxid.next(), &[size]),
+                |_| None,
+                &mut effects,
+            )),
             None => journal.tick(now_ms, &mut effects),
         }
         while let Some(effect) = effects.pop() {
             match effect {
-                JournalEffect::Write { op, slot, offset, frame } => {
+                JournalEffect::Write {
+                    op,
+                    slot,
+                    offset,
+                    frame,
+                } => {
                     let file = disk.open(&file_name(slot))?.expect("the slot exists");
                     disk.write_at(&file, offset, frame.bytes())?;
                     disk.sync(&file)?;
                     journal.on_written(op, Ok(()), now_ms, &mut effects);
                 }
-                JournalEffect::Background(job) => journal.background_done(Ok(job.run(disk)?), now_ms, &mut effects),
+                JournalEffect::Background(job) => {
+                    journal.background_done(Ok(job.run(disk)?), now_ms, &mut effects)
+                }
                 JournalEffect::Durable(position) => durable.push(position),
                 _ => unreachable!("the test makes no promise and installs no snapshot"),
             }

@@ -1,4 +1,5 @@
-//! Scenario tests of the log on a simulated disk: everything reported as durable is recovered, whatever faults occur.
+//! Scenario tests of the log on a simulated disk: everything reported as durable is recovered,
+//! whatever faults occur.
 
 mod corruption;
 mod crash;
@@ -15,7 +16,8 @@ mod superblock;
 mod sync_driver;
 mod truncation;
 
-/// Returns the number of histories to test: one in debug builds, and all of them in `.ci/long histories`.
+/// Returns the number of histories to test: one in debug builds, and all of them in
+/// `.ci/long histories`.
 const fn histories(all: u64) -> u64 {
     if cfg!(debug_assertions) { 1 } else { all }
 }

@@ -11,7 +11,10 @@ use falconer_wire::limits::BLOCK_BYTES;
 
 fn settled_log(seed: u64, steps: u32) -> (SimDisk, LogModel) {
     let (disk, mut model) = (SimDisk::new(seed), LogModel::default());
-    LogTestServer::run(&disk, &mut model, seed, steps).unwrap().tick(&mut model, 1000).unwrap();
+    LogTestServer::run(&disk, &mut model, seed, steps)
+        .unwrap()
+        .tick(&mut model, 1000)
+        .unwrap();
     (disk, model)
 }
 
@@ -24,11 +27,15 @@ fn fetch_batch(from: &SimDisk, found: &RecoveredLog, missing: MissingBatch) -> O
 fn repair_all(corrupt: &SimDisk, other: &SimDisk) -> bool {
     let peer_log = repair::open(&other.fork(), false, || ()).unwrap();
     for _ in 0..50 {
-        let Ok(found) = repair::open(corrupt, false, || ()) else { return false };
+        let Ok(found) = repair::open(corrupt, false, || ()) else {
+            return false;
+        };
         let Some(hole) = found.hole else { return true };
         let (mut batches, mut missing) = (Vec::new(), hole.last);
         while missing.chain != hole.after.chain {
-            let Some(batch) = fetch_batch(other, &peer_log, missing) else { return false };
+            let Some(batch) = fetch_batch(other, &peer_log, missing) else {
+                return false;
+            };
             missing = MissingBatch::before(batch.header());
             batches.insert(0, batch);
         }
@@ -45,8 +52,13 @@ fn corruption_anywhere_in_the_log_is_repaired() {
         for slot in 0..inspect(&disk).unwrap().superblock.slots {
             for at in (BLOCK_BYTES as u64..SEGMENT_BYTES).step_by(BLOCK_BYTES) {
                 let copy = disk.fork();
-                // Zero two blocks, so that a batch is lost together with the frame that identifies it.
-                copy.zero(&file_name(slot), at, (2 * BLOCK_BYTES as u64).min(SEGMENT_BYTES - at));
+                // Zero two blocks, so that a batch is lost together with the frame that identifies
+                // it.
+                copy.zero(
+                    &file_name(slot),
+                    at,
+                    (2 * BLOCK_BYTES as u64).min(SEGMENT_BYTES - at),
+                );
                 if inspect(&copy).is_ok() {
                     continue;
                 }
@@ -56,11 +68,18 @@ fn corruption_anywhere_in_the_log_is_repaired() {
                 }
                 repaired += 1;
                 let found = inspect(&copy).unwrap();
-                assert_eq!((model.check(&copy, &found), found.cut), (model.history.len(), None), "slot {slot} byte {at}");
+                assert_eq!(
+                    (model.check(&copy, &found), found.cut),
+                    (model.history.len(), None),
+                    "slot {slot} byte {at}"
+                );
             }
         }
     }
-    assert!(repaired > 50 && lost * 10 < repaired, "{repaired} repaired, {lost} not");
+    assert!(
+        repaired > 50 && lost * 10 < repaired,
+        "{repaired} repaired, {lost} not"
+    );
 }
 
 /// Each log has the batches that the other lacks.
@@ -68,7 +87,9 @@ fn corruption_anywhere_in_the_log_is_repaired() {
 fn two_corrupt_logs_repair_each_other() {
     let (first, model) = settled_log(3, 12);
     let second = first.fork();
-    let blocks: Vec<u64> = (1..SEGMENT_BYTES / BLOCK_BYTES as u64).map(|block| block * BLOCK_BYTES as u64).collect();
+    let blocks: Vec<u64> = (1..SEGMENT_BYTES / BLOCK_BYTES as u64)
+        .map(|block| block * BLOCK_BYTES as u64)
+        .collect();
     let breaks = |at: u64| {
         let copy = first.fork();
         copy.flip("log.0000", at + 100, 1);
@@ -81,7 +102,10 @@ fn two_corrupt_logs_repair_each_other() {
     let second_before = second.fork();
     assert!(repair_all(&second, &first) && repair_all(&first, &second_before));
     for disk in [first, second] {
-        assert_eq!(model.check(&disk, &inspect(&disk).unwrap()), model.history.len());
+        assert_eq!(
+            model.check(&disk, &inspect(&disk).unwrap()),
+            model.history.len()
+        );
     }
 }
 
@@ -92,6 +116,11 @@ fn a_range_lost_on_all_servers_is_not_repaired() {
     let found = inspect(&disk).unwrap();
     let last = found.end - 2 * BLOCK_BYTES as u64;
     disk.flip("log.0000", last + 100, 1);
-    assert!(repair::open(&disk.fork(), false, || ()).unwrap().hole.is_some());
+    assert!(
+        repair::open(&disk.fork(), false, || ())
+            .unwrap()
+            .hole
+            .is_some()
+    );
     assert!(!repair_all(&disk.fork(), &disk));
 }

@@ -1,5 +1,6 @@
-//! Tests of the guarantees that replication relies on, with a power cut, process kill or disk error at every operation. A promise is never
-//! lost, truncated batches never override their replacements, and a log replaced by a snapshot never reappears.
+//! Tests of the guarantees that replication relies on, with a power cut, process kill or disk error
+//! at every operation. A promise is never lost, truncated batches never override their
+//! replacements, and a log replaced by a snapshot never reappears.
 
 use super::follower::{FollowerLogModel, TestFollower, start};
 use crate::log::disk::Errno;
@@ -30,7 +31,10 @@ fn run_scenario(seed: u64, at: u64, fault: DiskFault, subset: u64) -> FollowerLo
     let disk = SimDisk::new(subset);
     disk.strike(at, fault);
     let run = TestFollower::run(&disk, &mut model, seed, STEPS);
-    assert!(run.is_err(), "seed {seed}, operation {at}: {fault:?} went unnoticed");
+    assert!(
+        run.is_err(),
+        "seed {seed}, operation {at}: {fault:?} went unnoticed"
+    );
     let mut rng = SimRng::new(at << 32 | subset);
     if fault == DiskFault::Kill {
         disk.restart();
@@ -49,10 +53,15 @@ fn run_scenarios(fault: DiskFault, subsets: u64) {
     let mut reverted = 0;
     for seed in SEEDS {
         for at in 1..=ops(seed) {
-            reverted += (0..subsets).map(|subset| run_scenario(seed, at, fault, subset).tally.reverted).sum::<u32>();
+            reverted += (0..subsets)
+                .map(|subset| run_scenario(seed, at, fault, subset).tally.reverted)
+                .sum::<u32>();
         }
     }
-    assert!(reverted > 0, "no crash happened before a truncation became durable");
+    assert!(
+        reverted > 0,
+        "no crash happened before a truncation became durable"
+    );
 }
 
 #[test]
@@ -76,7 +85,10 @@ fn disk_full_at_every_operation() {
         let (disk, mut model) = (SimDisk::new(at), FollowerLogModel::default());
         disk.strike(at, DiskFault::Full);
         let Ok(mut follower) = TestFollower::run(&disk, &mut model, 1, 150) else {
-            assert!(model.now.history.is_empty(), "only formatting may fail on a full disk");
+            assert!(
+                model.now.history.is_empty(),
+                "only formatting may fail on a full disk"
+            );
             continue;
         };
         disk.free_space();
@@ -86,7 +98,10 @@ fn disk_full_at_every_operation() {
             follower.snapshot(&mut model).unwrap();
         }
         follower.settle(&mut model).unwrap();
-        assert!(follower.journal.ready() && !follower.journal.space_low(), "operation {at}");
+        assert!(
+            follower.journal.ready() && !follower.journal.space_low(),
+            "operation {at}"
+        );
         follower.append(&mut model).unwrap();
         follower.settle(&mut model).unwrap();
         assert_eq!(model.now.acked, model.now.history.len());
@@ -117,6 +132,12 @@ fn many_restarts() {
         total.gone += t.gone;
         total.reverted += t.reverted;
     }
-    let enough = total.cuts > 500 && total.cuts_in_flight > 200 && total.promises > 200 && total.installs > 50;
-    assert!(enough && total.snapshots > 50 && total.fed > 500 && total.gone > 20 && total.reverted > 5, "{total:?}");
+    let enough = total.cuts > 500
+        && total.cuts_in_flight > 200
+        && total.promises > 200
+        && total.installs > 50;
+    assert!(
+        enough && total.snapshots > 50 && total.fed > 500 && total.gone > 20 && total.reverted > 5,
+        "{total:?}"
+    );
 }

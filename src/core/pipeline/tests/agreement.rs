@@ -1,4 +1,5 @@
-//! Regression tests for byte-level differences found by differential testing against ZooKeeper. See also traps.rs.
+//! Regression tests for byte-level differences found by differential testing against ZooKeeper. See
+//! also traps.rs.
 
 use super::*;
 use crate::acl::identities::Identities;
@@ -10,11 +11,18 @@ use falconer_wire::zxid::Zxid;
 /// Returns the type and code of each result in a multi response.
 fn results(server: &mut SoloServer, client: SoloClient, ops: &[Request<'_>]) -> Vec<(i32, i32)> {
     let raw = MultiOps::encode_ops(ops);
-    let (header, body) = server.call(client, &Request::Multi(MultiOps::from_encoded(&raw).unwrap()));
+    let (header, body) = server.call(
+        client,
+        &Request::Multi(MultiOps::from_encoded(&raw).unwrap()),
+    );
     assert_eq!(header.err, Code::OK);
     let (mut reader, mut found) = (JuteReader::new(&body), Vec::new());
     loop {
-        let (kind, done, err) = (reader.i32().unwrap(), reader.bool().unwrap(), reader.i32().unwrap());
+        let (kind, done, err) = (
+            reader.i32().unwrap(),
+            reader.bool().unwrap(),
+            reader.i32().unwrap(),
+        );
         if done {
             assert!(reader.rest().is_empty());
             return found;
@@ -33,7 +41,12 @@ fn results(server: &mut SoloServer, client: SoloClient, ops: &[Request<'_>]) -> 
 }
 
 fn plain(path: &str, mode: CreateMode) -> CreateRequest<'_> {
-    CreateRequest { path: path.into(), data: None, acl: OPEN_ACL, mode }
+    CreateRequest {
+        path: path.into(),
+        data: None,
+        acl: OPEN_ACL,
+        mode,
+    }
 }
 
 #[test]
@@ -51,20 +64,46 @@ fn in_a_multi_only_container_and_ttl_flags_change_the_opcode() {
         Request::Create2(plain("/two", Persistent)),
         Request::Create(plain("/one", Persistent)),
     ];
-    let kinds: Vec<i32> = results(&mut server, one, &ops).iter().map(|result| result.0).collect();
+    let kinds: Vec<i32> = results(&mut server, one, &ops)
+        .iter()
+        .map(|result| result.0)
+        .collect();
     let (create, create2) = (opcode::CREATE, opcode::CREATE2);
-    assert_eq!(kinds, [create2, create2, create2, create2, create, create2, create2, create]);
+    assert_eq!(
+        kinds,
+        [
+            create2, create2, create2, create2, create, create2, create2, create
+        ]
+    );
     // Those that are containers are deleted after their last child.
-    let containers = ["/container-0000000000", "/c", "/flag", "/flag2", "/ttl-flag"];
+    let containers = [
+        "/container-0000000000",
+        "/c",
+        "/flag",
+        "/flag2",
+        "/ttl-flag",
+    ];
     for path in containers.iter().chain(&["/ttl", "/two"]) {
         let child = format!("{path}/x");
-        assert_eq!((server.err(one, &create_of(&child)), server.err(one, &delete(&child))), (Code::OK, Code::OK));
+        assert_eq!(
+            (
+                server.err(one, &create_of(&child)),
+                server.err(one, &delete(&child))
+            ),
+            (Code::OK, Code::OK)
+        );
     }
     server.wait(1000);
     for path in containers {
         assert_eq!(server.err(one, &get(path, false)), Code::NO_NODE, "{path}");
     }
-    assert_eq!((server.err(one, &get("/ttl", false)), server.err(one, &get("/two", false))), (Code::OK, Code::OK));
+    assert_eq!(
+        (
+            server.err(one, &get("/ttl", false)),
+            server.err(one, &get("/two", false))
+        ),
+        (Code::OK, Code::OK)
+    );
 }
 
 fn create_of(path: &str) -> Request<'_> {
@@ -88,10 +127,21 @@ fn a_prefix_of_javas_white_space_names_all_ephemerals() {
     let one = server.session(0);
     server.call(one, &create_as("/e", CreateMode::Ephemeral));
     let mut count = |prefix: &str| {
-        let (_, body) = server.call(one, &Request::GetEphemerals { prefix: prefix.into() });
+        let (_, body) = server.call(
+            one,
+            &Request::GetEphemerals {
+                prefix: prefix.into(),
+            },
+        );
         JuteReader::new(&body).i32().unwrap()
     };
-    for (prefix, found) in [("\0", 1), (" / \x1f", 1), (" /e", 0), ("\u{a0}", 0), ("\u{3000}/", 0)] {
+    for (prefix, found) in [
+        ("\0", 1),
+        (" / \x1f", 1),
+        (" /e", 0),
+        ("\u{a0}", 0),
+        ("\u{3000}/", 0),
+    ] {
         assert_eq!(count(prefix), found, "{prefix:?}");
     }
 }
@@ -101,18 +151,54 @@ fn a_recursive_watch_of_the_empty_path_never_fires() {
     let mut server = SoloServer::new();
     let (writer, watcher) = (server.session(0), server.session(1));
     for path in ["", "/"] {
-        assert_eq!(server.err(watcher, &Request::AddWatch { path: path.into(), mode: 1 }), Code::OK);
+        assert_eq!(
+            server.err(
+                watcher,
+                &Request::AddWatch {
+                    path: path.into(),
+                    mode: 1
+                }
+            ),
+            Code::OK
+        );
     }
-    assert_eq!(server.err(watcher, &Request::RemoveWatches { path: "/".into(), kind: 5 }), Code::OK);
+    assert_eq!(
+        server.err(
+            watcher,
+            &Request::RemoveWatches {
+                path: "/".into(),
+                kind: 5
+            }
+        ),
+        Code::OK
+    );
     for request in [create("/a"), set("/a", 0), delete("/a")] {
         assert_eq!(server.err(writer, &request), Code::OK);
     }
     assert_eq!(server.frames(watcher).len(), 0);
-    assert_eq!(server.err(watcher, &Request::CheckWatches { path: "".into(), kind: 5 }), Code::OK);
+    assert_eq!(
+        server.err(
+            watcher,
+            &Request::CheckWatches {
+                path: "".into(),
+                kind: 5
+            }
+        ),
+        Code::OK
+    );
     // A recursive watch on "/" does fire.
-    server.call(watcher, &Request::AddWatch { path: "/".into(), mode: 1 });
+    server.call(
+        watcher,
+        &Request::AddWatch {
+            path: "/".into(),
+            mode: 1,
+        },
+    );
     server.call(writer, &create("/a"));
-    assert_eq!(JuteReader::new(&server.frames(watcher)[0].1).i32(), Ok(event::NODE_CREATED));
+    assert_eq!(
+        JuteReader::new(&server.frames(watcher)[0].1).i32(),
+        Ok(event::NODE_CREATED)
+    );
 }
 
 #[test]
@@ -134,19 +220,46 @@ fn a_negative_length_is_null_only_if_it_is_minus_one() {
     const BELOW: &[u8] = &(-2i32).to_be_bytes();
     const ROOT: &[u8] = b"\0\0\0\x01/";
     for op in [opcode::SET_DATA, opcode::SET_ACL] {
-        assert_eq!(err(op, &[NULL, NULL, NULL]), Code::BAD_ARGUMENTS, "null is a bad path");
+        assert_eq!(
+            err(op, &[NULL, NULL, NULL]),
+            Code::BAD_ARGUMENTS,
+            "null is a bad path"
+        );
         assert_eq!(err(op, &[BELOW, NULL, NULL]), Code::MARSHALLING_ERROR);
     }
-    let (begin, end): (&[u8], &[u8]) = (b"\0\0\0\x05\0\xff\xff\xff\xff", b"\xff\xff\xff\xff\x01\xff\xff\xff\xff");
-    assert_eq!(err(opcode::MULTI, &[begin, ROOT, NULL, NULL, end]), Code::OK);
-    assert_eq!(err(opcode::MULTI, &[begin, NULL, NULL, NULL, end]), Code::MARSHALLING_ERROR, "in a multi, null fails the whole request");
+    let (begin, end): (&[u8], &[u8]) = (
+        b"\0\0\0\x05\0\xff\xff\xff\xff",
+        b"\xff\xff\xff\xff\x01\xff\xff\xff\xff",
+    );
+    assert_eq!(
+        err(opcode::MULTI, &[begin, ROOT, NULL, NULL, end]),
+        Code::OK
+    );
+    assert_eq!(
+        err(opcode::MULTI, &[begin, NULL, NULL, NULL, end]),
+        Code::MARSHALLING_ERROR,
+        "in a multi, null fails the whole request"
+    );
     assert_eq!(err(opcode::SET_DATA, &[ROOT, NULL, NULL]), Code::OK);
-    assert_eq!(err(opcode::SET_DATA, &[ROOT, BELOW, NULL]), Code::MARSHALLING_ERROR);
-    // A list with a negative count is empty. Only null is rejected, and only where a list is required.
-    assert_eq!(err(opcode::SET_ACL, &[ROOT, BELOW, NULL]), Code::INVALID_ACL);
+    assert_eq!(
+        err(opcode::SET_DATA, &[ROOT, BELOW, NULL]),
+        Code::MARSHALLING_ERROR
+    );
+    // A list with a negative count is empty. Only null is rejected, and only where a list is
+    // required.
+    assert_eq!(
+        err(opcode::SET_ACL, &[ROOT, BELOW, NULL]),
+        Code::INVALID_ACL
+    );
     let zxid: &[u8] = &[0; 8];
-    assert_eq!(err(opcode::SET_WATCHES, &[zxid, BELOW, BELOW, BELOW]), Code::OK);
-    assert_eq!(err(opcode::SET_WATCHES, &[zxid, BELOW, NULL, BELOW]), Code::MARSHALLING_ERROR);
+    assert_eq!(
+        err(opcode::SET_WATCHES, &[zxid, BELOW, BELOW, BELOW]),
+        Code::OK
+    );
+    assert_eq!(
+        err(opcode::SET_WATCHES, &[zxid, BELOW, NULL, BELOW]),
+        Code::MARSHALLING_ERROR
+    );
 }
 
 #[test]
@@ -155,7 +268,17 @@ fn with_ttl_nodes_disabled_only_their_flags_are_unimplemented() {
     let state = TreeState::new(false);
     let anonymous = Identities::default();
     let requester = RequestContext::new(&state, 1, &anonymous, Zxid(1), 0);
-    let refused = |mode, ttl_ms| Preparer::default().change(&requester, &Request::CreateTtl(plain("/t", mode), ttl_ms)).err();
-    assert_eq!((refused(Ttl, 1000), refused(TtlSequential, 0)), (Some(Code::UNIMPLEMENTED), Some(Code::UNIMPLEMENTED)));
-    assert_eq!((refused(Persistent, 1000), refused(Unknown(7), 1000)), (Some(Code::BAD_ARGUMENTS), Some(Code::BAD_ARGUMENTS)));
+    let refused = |mode, ttl_ms| {
+        Preparer::default()
+            .change(&requester, &Request::CreateTtl(plain("/t", mode), ttl_ms))
+            .err()
+    };
+    assert_eq!(
+        (refused(Ttl, 1000), refused(TtlSequential, 0)),
+        (Some(Code::UNIMPLEMENTED), Some(Code::UNIMPLEMENTED))
+    );
+    assert_eq!(
+        (refused(Persistent, 1000), refused(Unknown(7), 1000)),
+        (Some(Code::BAD_ARGUMENTS), Some(Code::BAD_ARGUMENTS))
+    );
 }

@@ -1,4 +1,5 @@
-//! Tests of work that runs on background threads: other clients are served meanwhile, and none sees a partial result.
+//! Tests of work that runs on background threads: other clients are served meanwhile, and none sees
+//! a partial result.
 
 use super::*;
 use falconer_wire::extension::ExtensionRequest;
@@ -8,8 +9,22 @@ use falconer_wire::limits::LARGE_STEP_NODES;
 fn grow(server: &mut SoloServer, client: SoloClient, children: u64, mode: CreateMode) {
     server.call(client, &create("/d"));
     let paths: Vec<String> = (0..children).map(|n| format!("/d/{n}")).collect();
-    let raw = MultiOps::encode_ops(&paths.iter().map(|path| create_as(path, mode)).collect::<Vec<_>>());
-    assert_eq!(server.large_step(client, &Request::Multi(MultiOps::from_encoded(&raw).unwrap())).0.err, Code::OK);
+    let raw = MultiOps::encode_ops(
+        &paths
+            .iter()
+            .map(|path| create_as(path, mode))
+            .collect::<Vec<_>>(),
+    );
+    assert_eq!(
+        server
+            .large_step(
+                client,
+                &Request::Multi(MultiOps::from_encoded(&raw).unwrap())
+            )
+            .0
+            .err,
+        Code::OK
+    );
 }
 
 #[test]
@@ -17,19 +32,32 @@ fn reads_continue_while_a_long_multi_is_validated() {
     let mut server = SoloServer::new();
     let (one, other) = (server.session(0), server.session(0));
     // The last operation fails, so there is nothing to apply.
-    let ops: Vec<_> = (0..LARGE_STEP_NODES as i32).chain([0]).map(|version| set("/", version)).collect();
+    let ops: Vec<_> = (0..LARGE_STEP_NODES as i32)
+        .chain([0])
+        .map(|version| set("/", version))
+        .collect();
     server.without_background(|server| {
-        server.send(one, 1, &Request::Multi(MultiOps::from_encoded(&MultiOps::encode_ops(&ops)).unwrap()));
+        server.send(
+            one,
+            1,
+            &Request::Multi(MultiOps::from_encoded(&MultiOps::encode_ops(&ops)).unwrap()),
+        );
         server.settle();
         assert_eq!(server.err(other, &get("/", false)), Code::OK);
         assert!(server.frames(one).is_empty());
     });
-    assert_eq!((server.frames(one).len(), server.err(other, &set("/", 0))), (1, Code::OK));
+    assert_eq!(
+        (server.frames(one).len(), server.err(other, &set("/", 0))),
+        (1, Code::OK)
+    );
 }
 
 #[test]
 fn reads_continue_while_many_nodes_are_removed() {
-    let removal = Request::Extension(ExtensionRequest::RemoveRecursive { path: "/d".into(), nodes_max: 100_000 });
+    let removal = Request::Extension(ExtensionRequest::RemoveRecursive {
+        path: "/d".into(),
+        nodes_max: 100_000,
+    });
     for request in [removal, Request::CloseSession] {
         let mut server = SoloServer::new();
         let (one, reader, writer) = (server.session(0), server.session(0), server.session(0));
@@ -41,8 +69,15 @@ fn reads_continue_while_many_nodes_are_removed() {
             assert_eq!(server.err(reader, &get("/d/7", true)), Code::OK);
             assert!(server.frames(one).is_empty() && server.frames(writer).is_empty());
         });
-        assert_eq!((server.frames(one)[0].0.err, server.frames(writer)[0].0.err), (Code::OK, Code::NO_NODE));
-        assert_eq!(server.frames(reader).len(), 1, "a watch set in the meantime must fire");
+        assert_eq!(
+            (server.frames(one)[0].0.err, server.frames(writer)[0].0.err),
+            (Code::OK, Code::NO_NODE)
+        );
+        assert_eq!(
+            server.frames(reader).len(),
+            1,
+            "a watch set in the meantime must fire"
+        );
         assert_eq!(server.err(reader, &get("/d/7", false)), Code::NO_NODE);
     }
 }
@@ -50,18 +85,39 @@ fn reads_continue_while_many_nodes_are_removed() {
 #[test]
 fn nodes_with_long_or_deep_paths_count_as_many() {
     let long = "x".repeat(256_000);
-    for (levels, folder, name, most) in [(1, &*long, "", 99), (1, "f", &*long, 99), (1000, "f", "", 1408)] {
+    for (levels, folder, name, most) in [
+        (1, &*long, "", 99),
+        (1, "f", &*long, 99),
+        (1000, "f", "", 1408),
+    ] {
         let mut server = SoloServer::new();
-        let (client, folder) = (server.session(0), format!("{}/{folder}", "/d".repeat(levels)));
-        (1..=levels).map(|level| "/d".repeat(level)).chain([folder.clone()]).for_each(|path| drop(server.call(client, &create(&path))));
+        let (client, folder) = (
+            server.session(0),
+            format!("{}/{folder}", "/d".repeat(levels)),
+        );
+        (1..=levels)
+            .map(|level| "/d".repeat(level))
+            .chain([folder.clone()])
+            .for_each(|path| drop(server.call(client, &create(&path))));
         let path = |n| format!("{folder}/{name}{n}");
-        let mut creates = (0..2000).map(|n| server.err(client, &create_as(&path(n), CreateMode::Ephemeral)));
-        assert_eq!(creates.position(|code| code == Code::SYSTEM_ERROR), Some(most));
-        let removal = Request::Extension(ExtensionRequest::RemoveRecursive { path: folder.clone().into(), nodes_max: 2000 });
+        let mut creates =
+            (0..2000).map(|n| server.err(client, &create_as(&path(n), CreateMode::Ephemeral)));
+        assert_eq!(
+            creates.position(|code| code == Code::SYSTEM_ERROR),
+            Some(most)
+        );
+        let removal = Request::Extension(ExtensionRequest::RemoveRecursive {
+            path: folder.clone().into(),
+            nodes_max: 2000,
+        });
         server.send(client, 1, &create(&path(most)));
         server.send(client, 2, &removal);
         server.settle();
-        assert_eq!(server.frames(client)[1].0.err, Code::NOT_EMPTY, "while one more is proposed");
+        assert_eq!(
+            server.frames(client)[1].0.err,
+            Code::NOT_EMPTY,
+            "while one more is proposed"
+        );
         assert_eq!(server.large_step(client, &removal).0.err, Code::NOT_EMPTY);
         server.call(client, &delete(&path(0)));
         assert_eq!(server.large_step(client, &removal).0.err, Code::OK);
@@ -71,7 +127,10 @@ fn nodes_with_long_or_deep_paths_count_as_many() {
 /// Returns a server in which listing `/d` is a long read, and two clients on one shard.
 fn with_long_list() -> (SoloServer, SoloClient, SoloClient) {
     let mut server = SoloServer::with(ScenarioSetup {
-        shard_config: ShardConfig { read_work_max: 5000, ..ShardConfig::default() },
+        shard_config: ShardConfig {
+            read_work_max: 5000,
+            ..ShardConfig::default()
+        },
         ..ScenarioSetup::default()
     });
     let (one, other) = (server.session(0), server.session(0));
@@ -80,7 +139,10 @@ fn with_long_list() -> (SoloServer, SoloClient, SoloClient) {
 }
 
 fn list(watch: bool) -> Request<'static> {
-    Request::GetChildren { path: "/d".into(), watch }
+    Request::GetChildren {
+        path: "/d".into(),
+        watch,
+    }
 }
 
 fn xids(frames: &[DecodedReply]) -> Vec<i32> {
@@ -97,40 +159,85 @@ fn a_long_list_reflects_its_request_time_and_precedes_its_event() {
         assert!(server.frames(one).is_empty());
     });
     let frames = server.frames(one);
-    assert_eq!((xids(&frames), JuteReader::new(&frames[0].1).i32(), frames[2].0.err), (vec![1, -1, 2], Ok(100), Code::NO_NODE));
+    assert_eq!(
+        (
+            xids(&frames),
+            JuteReader::new(&frames[0].1).i32(),
+            frames[2].0.err
+        ),
+        (vec![1, -1, 2], Ok(100), Code::NO_NODE)
+    );
 }
 
 #[test]
 fn long_lists_between_writes_see_those_before_them_and_are_answered_before_the_end() {
     let (mut server, one, _) = with_long_list();
-    let requests = [delete("/d/1"), list(false), delete("/d/2"), list(false), Request::CloseSession];
-    (1..).zip(&requests).for_each(|(xid, request)| server.send(one, xid, request));
+    let requests = [
+        delete("/d/1"),
+        list(false),
+        delete("/d/2"),
+        list(false),
+        Request::CloseSession,
+    ];
+    (1..)
+        .zip(&requests)
+        .for_each(|(xid, request)| server.send(one, xid, request));
     server.without_background(SoloServer::settle);
     let frames = server.frames(one);
-    assert_eq!((xids(&frames), [1, 3].map(|at| JuteReader::new(&frames[at].1).i32())), (vec![1, 2, 3, 4, 5], [Ok(99), Ok(98)]));
+    assert_eq!(
+        (
+            xids(&frames),
+            [1, 3].map(|at| JuteReader::new(&frames[at].1).i32())
+        ),
+        (vec![1, 2, 3, 4, 5], [Ok(99), Ok(98)])
+    );
 }
 
 #[test]
 fn a_disconnect_during_a_long_list_leaks_nothing() {
     let (mut server, one, other) = with_long_list();
-    [one, other].into_iter().for_each(|client| server.send(client, 1, &list(true)));
+    [one, other]
+        .into_iter()
+        .for_each(|client| server.send(client, 1, &list(true)));
     let in_flight = server.shards[0].next_long_read().unwrap();
     assert!(server.shards[0].next_long_read().is_none(), "one at a time");
-    [one, other].into_iter().for_each(|client| server.hang_up(client));
+    [one, other]
+        .into_iter()
+        .for_each(|client| server.hang_up(client));
     let shard = &mut server.shards[0];
     shard.long_reply(in_flight.answer());
-    assert!(shard.next_long_read().is_none() && shard.watches().is_empty() && shard.stats().queued_bytes == 0);
+    assert!(
+        shard.next_long_read().is_none()
+            && shard.watches().is_empty()
+            && shard.stats().queued_bytes == 0
+    );
 }
 
-/// Sets up many watchers of every change to `/a` and one watcher of another node, all on one shard, and submits the changes to `/a`.
+/// Sets up many watchers of every change to `/a` and one watcher of another node, all on one shard,
+/// and submits the changes to `/a`.
 fn before_many_events(changes: usize) -> (SoloServer, Vec<SoloClient>, SoloClient) {
     let mut server = SoloServer::new();
-    let (many_clients, other): (Vec<SoloClient>, _) = ((0..30).map(|_| server.session(0)).collect(), server.session(0));
+    let (many_clients, other): (Vec<SoloClient>, _) = (
+        (0..30).map(|_| server.session(0)).collect(),
+        server.session(0),
+    );
     server.call(other, &create("/a"));
     server.call(other, &get("/zookeeper", true));
-    many_clients.iter().for_each(|client| drop(server.call(*client, &Request::AddWatch { path: "/".into(), mode: 1 })));
+    many_clients.iter().for_each(|client| {
+        drop(server.call(
+            *client,
+            &Request::AddWatch {
+                path: "/".into(),
+                mode: 1,
+            },
+        ))
+    });
     let raw = MultiOps::encode_ops(&vec![set("/a", -1); changes]);
-    server.send(other, 1, &Request::Multi(MultiOps::from_encoded(&raw).unwrap()));
+    server.send(
+        other,
+        1,
+        &Request::Multi(MultiOps::from_encoded(&raw).unwrap()),
+    );
     server.pass(1);
     (server, many_clients, other)
 }
@@ -138,13 +245,21 @@ fn before_many_events(changes: usize) -> (SoloServer, Vec<SoloClient>, SoloClien
 #[test]
 fn many_events_span_iterations_and_delay_only_their_watchers() {
     let (mut server, many_clients, other) = before_many_events(10_000);
-    many_clients[..20].iter().for_each(|client| server.send(*client, 7, &set("/a", -1)));
+    many_clients[..20]
+        .iter()
+        .for_each(|client| server.send(*client, 7, &set("/a", -1)));
     server.prepare();
     server.commit();
-    many_clients.iter().chain([&other]).for_each(|client| server.send(*client, 8, &get("/a", false)));
+    many_clients
+        .iter()
+        .chain([&other])
+        .for_each(|client| server.send(*client, 8, &get("/a", false)));
     server.act();
     assert_eq!(xids(&server.frames(other)), [1, 8]);
-    assert!(server.shards[0].stats().events.iter().sum::<u64>() < 150_000, "of 300,000");
+    assert!(
+        server.shards[0].stats().events.iter().sum::<u64>() < 150_000,
+        "of 300,000"
+    );
     server.settle();
     for (at, client) in many_clients.into_iter().enumerate() {
         let mut expected = [vec![-1; 10_020], vec![8]].concat();
@@ -160,7 +275,9 @@ fn many_events_span_iterations_and_delay_only_their_watchers() {
 fn a_client_reading_between_writes_gets_all_events_first_or_is_closed() {
     let (mut server, many_clients, other) = before_many_events(20_000);
     for client in many_clients.iter().chain([&other]) {
-        (1..).zip([delete("/none"), get("/a", false), delete("/none")]).for_each(|(xid, request)| server.send(*client, xid, &request));
+        (1..)
+            .zip([delete("/none"), get("/a", false), delete("/none")])
+            .for_each(|(xid, request)| server.send(*client, xid, &request));
     }
     server.settle();
     server.wait(1000);
@@ -184,7 +301,9 @@ fn watchers_with_a_growing_event_backlog_are_closed() {
     }
     assert!(server.shards[0].watches().backlog_bytes() > falconer_wire::limits::ARREARS_BYTES_MAX);
     server.settle();
-    assert!(many_clients.iter().all(|client| server.is_closed(*client)) && !server.is_closed(other));
+    assert!(
+        many_clients.iter().all(|client| server.is_closed(*client)) && !server.is_closed(other)
+    );
 }
 
 #[test]
@@ -192,18 +311,42 @@ fn reads_continue_while_a_large_transaction_is_matched_against_watches() {
     let mut server = SoloServer::new();
     let [one, concerned, other, late] = [0; 4].map(|shard| server.session(shard));
     server.call(one, &create("/d"));
-    let raw = MultiOps::encode_ops(&vec![create_as("/d/", CreateMode::PersistentSequential); 10_000]);
-    (0..4).for_each(|_| drop(server.large_step(one, &Request::Multi(MultiOps::from_encoded(&raw).unwrap()))));
+    let raw = MultiOps::encode_ops(&vec![
+        create_as("/d/", CreateMode::PersistentSequential);
+        10_000
+    ]);
+    (0..4).for_each(|_| {
+        drop(server.large_step(one, &Request::Multi(MultiOps::from_encoded(&raw).unwrap())))
+    });
     server.call(concerned, &get("/d", true));
     server.call(other, &get("/zookeeper", true));
-    server.send(one, 1, &Request::Extension(ExtensionRequest::RemoveRecursive { path: "/d".into(), nodes_max: 100_000 }));
+    server.send(
+        one,
+        1,
+        &Request::Extension(ExtensionRequest::RemoveRecursive {
+            path: "/d".into(),
+            nodes_max: 100_000,
+        }),
+    );
     server.prepare();
     server.commit();
     let readers = [concerned, other, late];
-    readers.iter().for_each(|client| server.send(*client, 2, &Request::Exists { path: "/d".into(), watch: true }));
+    readers.iter().for_each(|client| {
+        server.send(
+            *client,
+            2,
+            &Request::Exists {
+                path: "/d".into(),
+                watch: true,
+            },
+        )
+    });
     server.act();
     let codes = readers.map(|client| server.frames(client).pop().map(|reply| reply.0.err));
     assert_eq!(codes, [None, Some(Code::NO_NODE), Some(Code::NO_NODE)]);
     server.settle();
-    assert_eq!(readers.map(|client| xids(&server.frames(client))), [vec![-1, 2], vec![], vec![]]);
+    assert_eq!(
+        readers.map(|client| xids(&server.frames(client))),
+        [vec![-1, 2], vec![], vec![]]
+    );
 }

@@ -13,11 +13,28 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 fn server_with_node(was_reloaded: bool) -> SoloServer {
-    let mut server = SoloServer::with(ScenarioSetup { state: || TreeState::new(true), ..ScenarioSetup::default() });
+    let mut server = SoloServer::with(ScenarioSetup {
+        state: || TreeState::new(true),
+        ..ScenarioSetup::default()
+    });
     let client = server.session(0);
-    let request = CreateRequest { path: "/a".into(), data: Some(b"value"), acl: OPEN_ACL, mode: CreateMode::Persistent };
-    assert_eq!(server.call(client, &Request::Create(request)).0.err, Code::OK);
-    server.pipeline.enable_integrity_checks(IntegrityConfig { scrub_interval_ms: 100, was_reloaded }, server.now.ms);
+    let request = CreateRequest {
+        path: "/a".into(),
+        data: Some(b"value"),
+        acl: OPEN_ACL,
+        mode: CreateMode::Persistent,
+    };
+    assert_eq!(
+        server.call(client, &Request::Create(request)).0.err,
+        Code::OK
+    );
+    server.pipeline.enable_integrity_checks(
+        IntegrityConfig {
+            scrub_interval_ms: 100,
+            was_reloaded,
+        },
+        server.now.ms,
+    );
     server
 }
 
@@ -28,10 +45,18 @@ fn flip(server: &mut SoloServer) {
 /// Runs the next scrub, and returns whether the server closes its clients.
 fn scrub(server: &mut SoloServer) -> bool {
     server.wait(100);
-    let view = server.pipeline.next_scrub(server.now).expect("a scrub is due");
-    server.pipeline.scrubbed(view.applied(), view.scrub(), 0, server.now);
-    let effects: Vec<PipelineEffect> = std::iter::from_fn(|| server.pipeline.next_effect()).collect();
-    effects.iter().any(|effect| matches!(effect, PipelineEffect::TellAll(CoreControl::Evict)))
+    let view = server
+        .pipeline
+        .next_scrub(server.now)
+        .expect("a scrub is due");
+    server
+        .pipeline
+        .scrubbed(view.applied(), view.scrub(), 0, server.now);
+    let effects: Vec<PipelineEffect> =
+        std::iter::from_fn(|| server.pipeline.next_effect()).collect();
+    effects
+        .iter()
+        .any(|effect| matches!(effect, PipelineEffect::TellAll(CoreControl::Evict)))
 }
 
 #[test]
@@ -46,7 +71,16 @@ fn a_standalone_server_closes_its_clients_and_reloads() {
             server.prepare();
             server.publish();
         }
-        assert!(matches!(server.pipeline.repair(), Some((Corruption::Memory { damage: TreeDamage::Digest, .. }, Repair::Reload))));
+        assert!(matches!(
+            server.pipeline.repair(),
+            Some((
+                Corruption::Memory {
+                    damage: TreeDamage::Digest,
+                    ..
+                },
+                Repair::Reload
+            ))
+        ));
     }
 }
 
@@ -54,7 +88,10 @@ fn a_standalone_server_closes_its_clients_and_reloads() {
 fn a_snapshot_takes_the_place_of_a_periodic_scrub() {
     let mut server = server_with_node(false);
     server.wait(60);
-    server.pipeline.integrity.on_snapshot_verified(server.now.ms);
+    server
+        .pipeline
+        .integrity
+        .on_snapshot_verified(server.now.ms);
     server.wait(60);
     assert!(server.pipeline.next_scrub(server.now).is_none() && !scrub(&mut server));
     assert_eq!(server.pipeline.integrity_stats().scrubs_passed, 2);
@@ -65,26 +102,59 @@ fn damage_that_a_reload_reproduces_causes_no_restart_loop() {
     let mut server = server_with_node(true);
     flip(&mut server);
     assert!(!scrub(&mut server) && !scrub(&mut server));
-    assert!(server.pipeline.repair().is_none() && server.pipeline.integrity_stats().corruption.is_some());
+    assert!(
+        server.pipeline.repair().is_none()
+            && server.pipeline.integrity_stats().corruption.is_some()
+    );
 }
 
 #[test]
 fn a_snapshot_of_a_corrupt_tree_is_neither_kept_nor_accepted() {
     let (mut server, own, peer) = (server_with_node(false), SimDisk::new(1), SimDisk::new(2));
     flip(&mut server);
-    let (view, position) = (server.pipeline.tree().view().clone(), server.pipeline.tree().position());
-    let source = SnapshotSource { view: view.clone(), position, cluster: 1, still: Arc::new(AtomicBool::new(true)) };
-    assert!(matches!(LaneWorker::new(&own).run(BackgroundTask::Snapshot(source)), Ok(TaskResult::SnapshotCancelled)));
+    let (view, position) = (
+        server.pipeline.tree().view().clone(),
+        server.pipeline.tree().position(),
+    );
+    let source = SnapshotSource {
+        view: view.clone(),
+        position,
+        cluster: 1,
+        still: Arc::new(AtomicBool::new(true)),
+    };
+    assert!(matches!(
+        LaneWorker::new(&own).run(BackgroundTask::Snapshot(source)),
+        Ok(TaskResult::SnapshotCancelled)
+    ));
     assert!(own.list().unwrap().is_empty());
 
     // Release 0.1.0 writes such a file with valid checksums.
-    let (mut file, mut records) = (SnapshotFile::create(&peer, 1, position).unwrap(), Vec::new());
+    let (mut file, mut records) = (
+        SnapshotFile::create(&peer, 1, position).unwrap(),
+        Vec::new(),
+    );
     SnapshotEncoder::new(view).write(usize::MAX, &mut records);
     file.push(&records).unwrap();
     let pointer = file.finish().unwrap();
-    let store = BackgroundTask::StorePiece { pointer, cluster: 1, offset: 0, bytes: peer.contents(&pointer.file_name()), last: true };
-    assert!(matches!(LaneWorker::new(&own).run(store), Ok(TaskResult::SnapshotReceived(_))));
-    let verify = BackgroundTask::Verify { pointer, cluster: 1, hash_seed: 0 };
-    assert!(matches!(LaneWorker::new(&own).run(verify), Ok(TaskResult::PieceStored { end: None, .. })));
+    let store = BackgroundTask::StorePiece {
+        pointer,
+        cluster: 1,
+        offset: 0,
+        bytes: peer.contents(&pointer.file_name()),
+        last: true,
+    };
+    assert!(matches!(
+        LaneWorker::new(&own).run(store),
+        Ok(TaskResult::SnapshotReceived(_))
+    ));
+    let verify = BackgroundTask::Verify {
+        pointer,
+        cluster: 1,
+        hash_seed: 0,
+    };
+    assert!(matches!(
+        LaneWorker::new(&own).run(verify),
+        Ok(TaskResult::PieceStored { end: None, .. })
+    ));
     assert!(own.list().unwrap().is_empty());
 }

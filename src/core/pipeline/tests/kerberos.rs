@@ -1,4 +1,5 @@
-//! Tests of asynchronous Kerberos token verification: which requests wait for it, and what happens if the connection closes first.
+//! Tests of asynchronous Kerberos token verification: which requests wait for it, and what happens
+//! if the connection closes first.
 
 use super::*;
 use falconer_auth::kerberos::{FIRST_BYTE, KerberosStep};
@@ -9,7 +10,10 @@ use falconer_wire::response;
 
 fn server() -> SoloServer {
     let mut setup = ScenarioSetup::default();
-    (setup.shard_config.auth.schemes.sasl, setup.shard_config.auth.schemes.kerberos) = (true, true);
+    (
+        setup.shard_config.auth.schemes.sasl,
+        setup.shard_config.auth.schemes.kerberos,
+    ) = (true, true);
     setup.shard_config.connections_per_address_max = 0;
     SoloServer::with(setup)
 }
@@ -42,10 +46,22 @@ fn requests_after_a_token_use_its_principal() {
     server.settle();
     assert_eq!(server.tokens[0].1, [FIRST_BYTE, 7]);
     // Other connections do not wait.
-    assert_eq!((server.frames(client).len(), server.err(other, &create("/a"))), (0, Code::OK));
+    assert_eq!(
+        (
+            server.frames(client).len(),
+            server.err(other, &create("/a"))
+        ),
+        (0, Code::OK)
+    );
     assert!(server.step(KerberosStep::Say(b"offer".to_vec())));
     let frames = server.frames(client);
-    assert_eq!(frames.iter().map(|frame| (frame.0.xid, frame.0.err)).collect::<Vec<_>>(), [(1, Code::OK), (2, Code::OK)]);
+    assert_eq!(
+        frames
+            .iter()
+            .map(|frame| (frame.0.xid, frame.0.err))
+            .collect::<Vec<_>>(),
+        [(1, Code::OK), (2, Code::OK)]
+    );
     assert!(!String::from_utf8_lossy(&frames[1].1).contains("alice"));
     // Later tokens need not start with the GSSAPI marker byte.
     server.send_token(client, 3, &[]);
@@ -53,7 +69,10 @@ fn requests_after_a_token_use_its_principal() {
     server.settle();
     assert!(!server.step(KerberosStep::Known("alice@R".into())));
     let frames = server.frames(client);
-    assert_eq!((frames[0].0.xid, &frames[0].1[..]), (3, &(-1i32).to_be_bytes()[..]));
+    assert_eq!(
+        (frames[0].0.xid, &frames[0].1[..]),
+        (3, &(-1i32).to_be_bytes()[..])
+    );
     assert!(String::from_utf8_lossy(&frames[1].1).contains("alice@R"));
 }
 
@@ -66,14 +85,19 @@ fn a_failed_login_closes_and_a_closed_connection_is_forgotten() {
     server.settle();
     server.hang_up(gone);
     assert!(!server.step(KerberosStep::Refused("a wrong key".into())));
-    assert_eq!((server.frames(client)[0].0.err, server.is_closed(client)), (Code::AUTH_FAILED, true));
+    assert_eq!(
+        (server.frames(client)[0].0.err, server.is_closed(client)),
+        (Code::AUTH_FAILED, true)
+    );
     assert!(!server.step(KerberosStep::Say(Vec::new())));
 }
 
 #[test]
 fn tokens_queue_while_many_are_being_verified() {
     let mut server = server();
-    let clients: Vec<SoloClient> = (0..=KERBEROS_TOKENS_MAX).map(|_| server.session(0)).collect();
+    let clients: Vec<SoloClient> = (0..=KERBEROS_TOKENS_MAX)
+        .map(|_| server.session(0))
+        .collect();
     for client in clients {
         server.send_token(client, 1, &[FIRST_BYTE]);
     }

@@ -1,4 +1,5 @@
-//! Tests of quotas: which writes are rejected, the order of checks, and the accounting of writes in flight.
+//! Tests of quotas: which writes are rejected, the order of checks, and the accounting of writes in
+//! flight.
 
 use super::*;
 
@@ -9,8 +10,12 @@ fn limit(server: &mut SoloServer, client: SoloClient, text: &str) {
         ("/zookeeper/quota/q/zookeeper_limits", text),
         ("/zookeeper/quota/q/zookeeper_stats", "count=0,bytes=0"),
     ] {
-        let request =
-            Request::Create(CreateRequest { path: path.into(), data: Some(data.as_bytes()), acl: OPEN_ACL, mode: CreateMode::Persistent });
+        let request = Request::Create(CreateRequest {
+            path: path.into(),
+            data: Some(data.as_bytes()),
+            acl: OPEN_ACL,
+            mode: CreateMode::Persistent,
+        });
         assert_eq!(server.err(client, &request), Code::OK);
     }
 }
@@ -24,9 +29,16 @@ fn stats(server: &mut SoloServer, client: SoloClient) -> String {
 fn hard_quotas_reject_writes_and_soft_quotas_do_not() {
     let mut server = SoloServer::new();
     let one = server.session(0);
-    limit(&mut server, one, "count=1,bytes=1=;byteHardLimit=4;countHardLimit=3");
+    limit(
+        &mut server,
+        one,
+        "count=1,bytes=1=;byteHardLimit=4;countHardLimit=3",
+    );
     assert_eq!(server.err(one, &create("/q/a")), Code::OK);
-    assert_eq!(server.err(one, &create_as("/q/b", CreateMode::Ephemeral)), Code::OK);
+    assert_eq!(
+        server.err(one, &create_as("/q/b", CreateMode::Ephemeral)),
+        Code::OK
+    );
     assert_eq!(stats(&mut server, one), "count=3,bytes=2");
     assert_eq!(server.err(one, &create("/q/c")), Code::QUOTA_EXCEEDED);
     // Existence is checked before the quota, and the quota before the version.
@@ -62,10 +74,19 @@ fn quota_stats_overwritten_by_a_client_do_no_harm() {
         data: Some(text.as_bytes()),
         version: -1,
     };
-    assert_eq!(server.err(one, &corrupt("count=9223372036854775807,bytes=9223372036854775807")), Code::OK);
+    assert_eq!(
+        server.err(
+            one,
+            &corrupt("count=9223372036854775807,bytes=9223372036854775807")
+        ),
+        Code::OK
+    );
     assert_eq!(server.err(one, &create("/q/a")), Code::QUOTA_EXCEEDED);
     assert_eq!(server.err(one, &set("/q", -1)), Code::OK);
-    assert_eq!(stats(&mut server, one), "count=9223372036854775807,bytes=-9223372036854775806");
+    assert_eq!(
+        stats(&mut server, one),
+        "count=9223372036854775807,bytes=-9223372036854775806"
+    );
     assert_eq!(server.err(one, &corrupt("count=what")), Code::OK);
     assert_eq!(server.err(one, &create("/q/a")), Code::OK);
     assert_eq!(stats(&mut server, one), "count=what");
@@ -76,18 +97,33 @@ fn writes_in_flight_count() {
     let mut server = SoloServer::new();
     let one = server.session(0);
     limit(&mut server, one, "count=-1,bytes=-1,countHardLimit=3");
-    for (xid, request) in [create("/q/a"), create("/q/b"), create("/q/c"), delete("/q/a"), create("/q/d")].iter().enumerate() {
+    for (xid, request) in [
+        create("/q/a"),
+        create("/q/b"),
+        create("/q/c"),
+        delete("/q/a"),
+        create("/q/d"),
+    ]
+    .iter()
+    .enumerate()
+    {
         server.send(one, xid as i32, request);
     }
     server.settle();
     let errs: Vec<Code> = server.frames(one).iter().map(|frame| frame.0.err).collect();
-    assert_eq!(errs, [Code::OK, Code::OK, Code::QUOTA_EXCEEDED, Code::OK, Code::OK]);
+    assert_eq!(
+        errs,
+        [Code::OK, Code::OK, Code::QUOTA_EXCEEDED, Code::OK, Code::OK]
+    );
     assert_eq!(stats(&mut server, one), "count=3,bytes=2");
     // A multi is atomic, and the growth planned by a failed one is discarded.
     let raw = MultiOps::encode_ops(&[delete("/q/b"), create("/q/b2"), create("/q/b3")]);
     server.call(one, &Request::Multi(MultiOps::from_encoded(&raw).unwrap()));
     let raw = MultiOps::encode_ops(&[delete("/q/b"), create("/q/b2")]);
-    assert_eq!(server.err(one, &Request::Multi(MultiOps::from_encoded(&raw).unwrap())), Code::OK);
+    assert_eq!(
+        server.err(one, &Request::Multi(MultiOps::from_encoded(&raw).unwrap())),
+        Code::OK
+    );
     assert_eq!(server.err(one, &create("/q/e")), Code::QUOTA_EXCEEDED);
     assert_eq!(stats(&mut server, one), "count=3,bytes=2");
 }
@@ -97,10 +133,33 @@ fn writes_in_flight_count() {
 fn a_quota_stats_node_may_have_children_that_it_counts() {
     let mut server = SoloServer::new();
     let one = server.session(0);
-    let paths = ["", "/zookeeper_limits", "/zookeeper_stats", "/zookeeper_stats/a"].map(|end| format!("/zookeeper/quota/zookeeper{end}"));
-    let removal =
-        Request::Extension(falconer_wire::extension::ExtensionRequest::RemoveRecursive { path: paths[3].as_str().into(), nodes_max: 9 });
-    let ops: Vec<_> = paths.iter().map(|path| create(path)).chain([delete(&paths[3]), create(&paths[3]), removal]).collect();
-    assert_eq!(server.err(one, &Request::Multi(MultiOps::from_encoded(&MultiOps::encode_ops(&ops)).unwrap())), Code::OK);
-    assert_eq!([2, 3].map(|at| server.err(one, &get(&paths[at], false))), [Code::OK, Code::NO_NODE]);
+    let paths = [
+        "",
+        "/zookeeper_limits",
+        "/zookeeper_stats",
+        "/zookeeper_stats/a",
+    ]
+    .map(|end| format!("/zookeeper/quota/zookeeper{end}"));
+    let removal = Request::Extension(
+        falconer_wire::extension::ExtensionRequest::RemoveRecursive {
+            path: paths[3].as_str().into(),
+            nodes_max: 9,
+        },
+    );
+    let ops: Vec<_> = paths
+        .iter()
+        .map(|path| create(path))
+        .chain([delete(&paths[3]), create(&paths[3]), removal])
+        .collect();
+    assert_eq!(
+        server.err(
+            one,
+            &Request::Multi(MultiOps::from_encoded(&MultiOps::encode_ops(&ops)).unwrap())
+        ),
+        Code::OK
+    );
+    assert_eq!(
+        [2, 3].map(|at| server.err(one, &get(&paths[at], false))),
+        [Code::OK, Code::NO_NODE]
+    );
 }

@@ -9,19 +9,31 @@ use falconer_wire::extension::ExtensionRequest;
 const REPLACE: Request<'static> = Request::Extension(ExtensionRequest::Replace);
 
 fn guarded() -> SoloServer {
-    let mut shard_config = ShardConfig { server: 1, ..ShardConfig::default() };
+    let mut shard_config = ShardConfig {
+        server: 1,
+        ..ShardConfig::default()
+    };
     shard_config.auth.super_digest = Some(crate::acl::digest_id(digest::DEFAULT, b"super:secret"));
-    SoloServer::with(ScenarioSetup { shard_config, ..ScenarioSetup::default() })
+    SoloServer::with(ScenarioSetup {
+        shard_config,
+        ..ScenarioSetup::default()
+    })
 }
 
 fn become_super(server: &mut SoloServer, client: SoloClient) {
-    let credentials = Request::Auth { scheme: "digest".into(), credentials: Some(b"super:secret") };
+    let credentials = Request::Auth {
+        scheme: "digest".into(),
+        credentials: Some(b"super:secret"),
+    };
     assert_eq!(server.err(client, &credentials), Code::OK);
 }
 
 /// Returns the current tree in snapshot format.
 fn snapshot(server: &SoloServer) -> Vec<u8> {
-    let (mut walk, mut records) = (SnapshotEncoder::new(server.pipeline.tree().view().clone()), Vec::new());
+    let (mut walk, mut records) = (
+        SnapshotEncoder::new(server.pipeline.tree().view().clone()),
+        Vec::new(),
+    );
     while walk.write(records.len() + 1, &mut records) {}
     records
 }
@@ -30,7 +42,12 @@ fn upload(server: &mut SoloServer, client: SoloClient, records: &[u8], part_byte
     assert_eq!(server.err(client, &create(PARTS)), Code::OK);
     for part in records.chunks(part_bytes) {
         let path = format!("{PARTS}/").into();
-        let part = Request::Create(CreateRequest { path, data: Some(part), acl: OPEN_ACL, mode: CreateMode::EphemeralSequential });
+        let part = Request::Create(CreateRequest {
+            path,
+            data: Some(part),
+            acl: OPEN_ACL,
+            mode: CreateMode::EphemeralSequential,
+        });
         assert_eq!(server.err(client, &part), Code::OK);
     }
 }
@@ -39,23 +56,50 @@ fn upload(server: &mut SoloServer, client: SoloClient, records: &[u8], part_byte
 fn a_replacement_restores_the_tree_and_ends_all_sessions() {
     let mut server = guarded();
     let (writer, operator) = (server.session(0), server.session(1));
-    [create("/a"), create("/a/b"), create_as("/held", CreateMode::Ephemeral)]
-        .iter()
-        .for_each(|request| assert_eq!(server.err(writer, request), Code::OK));
+    [
+        create("/a"),
+        create("/a/b"),
+        create_as("/held", CreateMode::Ephemeral),
+    ]
+    .iter()
+    .for_each(|request| assert_eq!(server.err(writer, request), Code::OK));
     let (records, before) = (snapshot(&server), server.pipeline.tree().view().clone());
-    [create("/later"), Request::Delete { path: "/a/b".into(), version: -1 }]
-        .iter()
-        .for_each(|request| assert_eq!(server.err(writer, request), Code::OK));
+    [
+        create("/later"),
+        Request::Delete {
+            path: "/a/b".into(),
+            version: -1,
+        },
+    ]
+    .iter()
+    .for_each(|request| assert_eq!(server.err(writer, request), Code::OK));
     become_super(&mut server, operator);
     upload(&mut server, operator, &records, 37);
     let (header, _) = server.call(operator, &REPLACE);
     assert_eq!(header.err, Code::OK);
     assert!(server.is_closed(writer) && server.is_closed(operator));
     let now = server.pipeline.tree().view().clone();
-    let stat = |path| (before.find(path).map(|node| node.stat()), now.find(path).map(|node| node.stat()));
-    assert!(["/a", "/a/b"].map(stat).iter().all(|(before, now)| before.is_some() && before == now));
-    assert!(["/later", "/held", PARTS].iter().all(|path| now.find(path).is_none()));
-    assert_eq!((now.session_count(), now.ephemeral_count(), now.applied()), (0, 0, header.zxid.into()));
+    let stat = |path| {
+        (
+            before.find(path).map(|node| node.stat()),
+            now.find(path).map(|node| node.stat()),
+        )
+    };
+    assert!(
+        ["/a", "/a/b"]
+            .map(stat)
+            .iter()
+            .all(|(before, now)| before.is_some() && before == now)
+    );
+    assert!(
+        ["/later", "/held", PARTS]
+            .iter()
+            .all(|path| now.find(path).is_none())
+    );
+    assert_eq!(
+        (now.session_count(), now.ephemeral_count(), now.applied()),
+        (0, 0, header.zxid.into())
+    );
     assert_eq!(now.digest(), now.digest().map(|_| now.compute_digest()));
     // A new client sees the new tree too.
     let reader = server.session(0);
@@ -90,7 +134,11 @@ fn a_disabled_restore_is_denied_even_to_the_super_user() {
     server.send(client, 1, &create("/kept"));
     server.send(client, 2, &REPLACE);
     server.settle();
-    let responses: Vec<_> = server.frames(client).iter().map(|frame| (frame.0.xid, frame.0.err)).collect();
+    let responses: Vec<_> = server
+        .frames(client)
+        .iter()
+        .map(|frame| (frame.0.xid, frame.0.err))
+        .collect();
     assert_eq!(responses, [(1, Code::OK), (2, Code::NO_AUTH)]);
 }
 
@@ -110,22 +158,41 @@ fn the_estimate_covers_the_new_tree_and_an_unaffordable_one_is_rejected() {
         become_super(&mut server, operator);
         let empty_bytes = server.pipeline.tree().memory_bytes();
         for n in 0..600 {
-            let node = CreateRequest { path: path(n).into(), data: Some(data), acl: OPEN_ACL, mode: CreateMode::Persistent };
+            let node = CreateRequest {
+                path: path(n).into(),
+                data: Some(data),
+                acl: OPEN_ACL,
+                mode: CreateMode::Persistent,
+            };
             assert_eq!(server.err(operator, &Request::Create(node)), Code::OK);
         }
         let records = snapshot(&server);
         upload(&mut server, operator, &records, 10_007);
         let view = server.pipeline.tree().view().clone();
         let session = view.sessions().next().unwrap().0;
-        let built = view.replacement(session, view.applied(), 0).unwrap().memory_bytes() - empty_bytes;
+        let built = view
+            .replacement(session, view.applied(), 0)
+            .unwrap()
+            .memory_bytes()
+            - empty_bytes;
         let estimate = view.replacement_bytes(session);
         // Empty leaves are overestimated most, because their blocks are smaller than their records.
-        assert!(built <= estimate && estimate <= 5 * built, "{}: estimated {estimate}, built {built}", path(3));
+        assert!(
+            built <= estimate && estimate <= 5 * built,
+            "{}: estimated {estimate}, built {built}",
+            path(3)
+        );
 
         let current = server.pipeline.tree().memory_bytes();
-        server.pipeline.sequencer.set_peak_bytes_max(current + built / 2);
+        server
+            .pipeline
+            .sequencer
+            .set_peak_bytes_max(current + built / 2);
         assert_eq!(server.err(operator, &REPLACE), Code::SYSTEM_ERROR);
-        server.pipeline.sequencer.set_peak_bytes_max(2 * (current + estimate));
+        server
+            .pipeline
+            .sequencer
+            .set_peak_bytes_max(2 * (current + estimate));
         assert_eq!(server.err(operator, &REPLACE), Code::OK);
     }
 }

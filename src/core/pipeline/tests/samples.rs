@@ -1,4 +1,5 @@
-//! Tests of a shard's diagnostics: request costs, slow requests, write stage latencies and watch samples.
+//! Tests of a shard's diagnostics: request costs, slow requests, write stage latencies and watch
+//! samples.
 
 use super::*;
 use crate::timing::WriteStage;
@@ -14,17 +15,56 @@ fn an_expensive_read_is_sampled_with_its_cost_and_time() {
     server.call(one, &Request::Multi(MultiOps::from_encoded(&raw).unwrap()));
     server.shards[0].end_iteration(1);
     let (samples, _) = server.shards[0].take_samples();
-    assert!(samples.iter().any(|sample| sample.operation == Operation::Multi && sample.work > 6_000_000), "{samples:?}");
+    assert!(
+        samples
+            .iter()
+            .any(|sample| sample.operation == Operation::Multi && sample.work > 6_000_000),
+        "{samples:?}"
+    );
 
-    server.call(one, &Request::GetChildren { path: "/big".into(), watch: false });
+    server.call(
+        one,
+        &Request::GetChildren {
+            path: "/big".into(),
+            watch: false,
+        },
+    );
     server.call(one, &get("/big", false));
     assert!(server.shards[0].has_responses());
     server.shards[0].end_iteration(700);
     let (samples, slowest) = server.shards[0].take_samples();
-    let asked: Vec<_> = samples.iter().map(|sample| (sample.operation, sample.path.as_str(), sample.work > 300_000)).collect();
-    assert_eq!(asked, [(Operation::GetChildren, "/big", true), (Operation::GetData, "/big", false)]);
-    let slow: Vec<_> = slowest.iter().map(|slow| (slow.operation, slow.path.as_str(), slow.left_us - slow.came_us)).collect();
-    assert_eq!(slow, [(Operation::GetChildren, "/big", 700)], "the other read is too cheap to be kept");
+    let asked: Vec<_> = samples
+        .iter()
+        .map(|sample| {
+            (
+                sample.operation,
+                sample.path.as_str(),
+                sample.work > 300_000,
+            )
+        })
+        .collect();
+    assert_eq!(
+        asked,
+        [
+            (Operation::GetChildren, "/big", true),
+            (Operation::GetData, "/big", false)
+        ]
+    );
+    let slow: Vec<_> = slowest
+        .iter()
+        .map(|slow| {
+            (
+                slow.operation,
+                slow.path.as_str(),
+                slow.left_us - slow.came_us,
+            )
+        })
+        .collect();
+    assert_eq!(
+        slow,
+        [(Operation::GetChildren, "/big", 700)],
+        "the other read is too cheap to be kept"
+    );
 }
 
 #[test]
@@ -32,7 +72,9 @@ fn every_write_goes_through_every_stage() {
     let mut server = SoloServer::new();
     let one = server.session(0);
     server.shards[0].end_iteration(1);
-    let counts = |server: &SoloServer| WriteStage::ALL.map(|stage| server.shards[0].meter().stages()[stage as usize].count());
+    let counts = |server: &SoloServer| {
+        WriteStage::ALL.map(|stage| server.shards[0].meter().stages()[stage as usize].count())
+    };
     let before = counts(&server);
     for path in ["/a", "/b", "/c"] {
         server.send(one, 1, &create(path));
@@ -46,9 +88,34 @@ fn every_write_goes_through_every_stage() {
 fn watches_are_reported_with_their_clients() {
     let mut server = SoloServer::new();
     let (one, two) = (server.session(0), server.session(0));
-    (0..5000).for_each(|n| server.send(one, n, &Request::Exists { path: format!("/many/{n}").into(), watch: true }));
-    server.call(two, &Request::Exists { path: "/few".into(), watch: true });
+    (0..5000).for_each(|n| {
+        server.send(
+            one,
+            n,
+            &Request::Exists {
+                path: format!("/many/{n}").into(),
+                watch: true,
+            },
+        )
+    });
+    server.call(
+        two,
+        &Request::Exists {
+            path: "/few".into(),
+            watch: true,
+        },
+    );
     let watches = server.shards[0].sample_watches();
-    let by = |path: &str| watches.iter().filter(|watch| watch.path.starts_with(path)).map(|watch| watch.stands_for).sum::<usize>();
-    assert!(watches.len() <= 2000 && (4990..=5010).contains(&by("/many")) && by("/few") < 10, "{}", by("/many"));
+    let by = |path: &str| {
+        watches
+            .iter()
+            .filter(|watch| watch.path.starts_with(path))
+            .map(|watch| watch.stands_for)
+            .sum::<usize>()
+    };
+    assert!(
+        watches.len() <= 2000 && (4990..=5010).contains(&by("/many")) && by("/few") < 10,
+        "{}",
+        by("/many")
+    );
 }

@@ -1,5 +1,5 @@
-//! Runs random scripts of pipelined changes on a small tree, and compares every response with a model made of a set of paths. A transaction
-//! that passes `prepare` but cannot be applied panics.
+//! Runs random scripts of pipelined changes on a small tree, and compares every response with a
+//! model made of a set of paths. A transaction that passes `prepare` but cannot be applied panics.
 
 use super::*;
 use falconer_wire::extension::ExtensionRequest;
@@ -25,8 +25,14 @@ type ScriptModel = BTreeMap<String, bool>;
 impl ScriptStep {
     fn random(rng: &mut StdRng) -> ScriptStep {
         let depth = rng.random_range(1..=4);
-        let path: String = (0..depth).map(|_| ["/a", "/b", "/b-"][rng.random_range(0..3)]).collect();
-        let mode = if rng.random_bool(0.2) { CreateMode::Ephemeral } else { CreateMode::Persistent };
+        let path: String = (0..depth)
+            .map(|_| ["/a", "/b", "/b-"][rng.random_range(0..3)])
+            .collect();
+        let mode = if rng.random_bool(0.2) {
+            CreateMode::Ephemeral
+        } else {
+            CreateMode::Persistent
+        };
         match rng.random_range(0..12) {
             0..=4 => ScriptStep::Create(path, mode),
             5 | 6 => ScriptStep::CreateIfNotExists(path, mode),
@@ -41,24 +47,41 @@ impl ScriptStep {
         match self {
             ScriptStep::Create(path, mode) => create_as(path, *mode),
             ScriptStep::CreateIfNotExists(path, mode) => {
-                let record = CreateRequest { path: path.as_str().into(), data: None, acl: OPEN_ACL, mode: *mode };
+                let record = CreateRequest {
+                    path: path.as_str().into(),
+                    data: None,
+                    acl: OPEN_ACL,
+                    mode: *mode,
+                };
                 Request::Extension(ExtensionRequest::CreateIfNotExists(record))
             }
             ScriptStep::Delete(path) => delete(path),
-            ScriptStep::TryRemove(path) => Request::Extension(ExtensionRequest::TryRemove { path: path.as_str().into(), version: -1 }),
+            ScriptStep::TryRemove(path) => Request::Extension(ExtensionRequest::TryRemove {
+                path: path.as_str().into(),
+                version: -1,
+            }),
             ScriptStep::RemoveRecursive(path, nodes_max) => {
-                Request::Extension(ExtensionRequest::RemoveRecursive { path: path.as_str().into(), nodes_max: *nodes_max })
+                Request::Extension(ExtensionRequest::RemoveRecursive {
+                    path: path.as_str().into(),
+                    nodes_max: *nodes_max,
+                })
             }
             ScriptStep::CheckNotExists(path) => {
-                Request::Extension(ExtensionRequest::CheckNotExists { path: path.as_str().into(), version: -1 })
+                Request::Extension(ExtensionRequest::CheckNotExists {
+                    path: path.as_str().into(),
+                    version: -1,
+                })
             }
         }
     }
 
     /// Applies the step to the model and returns the expected result.
     fn play(&self, tree: &mut ScriptModel) -> Code {
-        let below =
-            |tree: &ScriptModel, path: &str| tree.keys().filter(|p| p.strip_prefix(path).is_some_and(|r| r.starts_with('/'))).count();
+        let below = |tree: &ScriptModel, path: &str| {
+            tree.keys()
+                .filter(|p| p.strip_prefix(path).is_some_and(|r| r.starts_with('/')))
+                .count()
+        };
         match self {
             ScriptStep::CreateIfNotExists(path, _) if tree.contains_key(path) => Code::OK,
             ScriptStep::Create(path, mode) | ScriptStep::CreateIfNotExists(path, mode) => {
@@ -86,21 +109,35 @@ impl ScriptStep {
             }
             ScriptStep::Delete(path) if !tree.contains_key(path) => Code::NO_NODE,
             ScriptStep::Delete(path) if below(tree, path) > 0 => Code::NOT_EMPTY,
-            ScriptStep::RemoveRecursive(path, nodes_max) if below(tree, path) > (*nodes_max).max(1) as usize - 1 => Code::NOT_EMPTY,
+            ScriptStep::RemoveRecursive(path, nodes_max)
+                if below(tree, path) > (*nodes_max).max(1) as usize - 1 =>
+            {
+                Code::NOT_EMPTY
+            }
             ScriptStep::Delete(path) | ScriptStep::RemoveRecursive(path, _) => {
-                tree.retain(|p, _| p != path && !p.strip_prefix(path.as_str()).is_some_and(|r| r.starts_with('/')));
+                tree.retain(|p, _| {
+                    p != path
+                        && !p
+                            .strip_prefix(path.as_str())
+                            .is_some_and(|r| r.starts_with('/'))
+                });
                 Code::OK
             }
         }
     }
 }
 
-/// Returns the expected results of a multi: its steps run in order until one fails and rolls all back.
+/// Returns the expected results of a multi: its steps run in order until one fails and rolls all
+/// back.
 fn play_multi(steps: &[ScriptStep], tree: &mut ScriptModel) -> Vec<Code> {
     let (mut wanted, before) = (Vec::new(), tree.clone());
     for step in steps {
         let failed = wanted.last().is_some_and(|&c| c != Code::OK);
-        wanted.push(if failed { Code::RUNTIME_INCONSISTENCY } else { step.play(tree) });
+        wanted.push(if failed {
+            Code::RUNTIME_INCONSISTENCY
+        } else {
+            step.play(tree)
+        });
     }
     if wanted.iter().any(|&c| c != Code::OK) {
         *tree = before;
@@ -113,13 +150,23 @@ fn codes(frame: &DecodedReply, multi: bool) -> Vec<Code> {
         return vec![frame.0.err];
     }
     assert_eq!(frame.0.err, Code::OK);
-    let Response::Multi(results) = Response::decode(opcode::MULTI, &mut JuteReader::new(&frame.1)).unwrap() else { panic!() };
-    results.iter().map(|one| one.result.as_ref().err().copied().unwrap_or(Code::OK)).collect()
+    let Response::Multi(results) =
+        Response::decode(opcode::MULTI, &mut JuteReader::new(&frame.1)).unwrap()
+    else {
+        panic!()
+    };
+    results
+        .iter()
+        .map(|one| one.result.as_ref().err().copied().unwrap_or(Code::OK))
+        .collect()
 }
 
 fn run(seed: u64) {
     let rng = &mut StdRng::seed_from_u64(seed);
-    let mut server = SoloServer::with(ScenarioSetup { state: || TreeState::new(true), ..ScenarioSetup::default() });
+    let mut server = SoloServer::with(ScenarioSetup {
+        state: || TreeState::new(true),
+        ..ScenarioSetup::default()
+    });
     let (client, mut tree) = (server.session(0), ScriptModel::new());
     for _ in 0..40 {
         let mut asked = Vec::new();
@@ -129,7 +176,11 @@ fn run(seed: u64) {
             let steps: Vec<ScriptStep> = (0..count).map(|_| ScriptStep::random(rng)).collect();
             let requests: Vec<Request<'_>> = steps.iter().map(ScriptStep::request).collect();
             let raw = MultiOps::encode_ops(&requests);
-            let request = if multi { Request::Multi(MultiOps::from_encoded(&raw).unwrap()) } else { requests[0].clone() };
+            let request = if multi {
+                Request::Multi(MultiOps::from_encoded(&raw).unwrap())
+            } else {
+                requests[0].clone()
+            };
             server.send(client, 1, &request);
             asked.push((multi, play_multi(&steps, &mut tree), steps));
             match rng.random_range(0..10) {
@@ -147,8 +198,15 @@ fn run(seed: u64) {
             assert_eq!(&codes(frame, *multi), wanted, "seed {seed}: {steps:?}");
         }
         let state = server.shards[1].state();
-        assert_eq!((state.node_count(), state.digest()), (4 + tree.len(), Some(state.compute_digest())), "seed {seed}");
-        assert_eq!(state.ephemeral_count(), tree.values().filter(|ephemeral| **ephemeral).count());
+        assert_eq!(
+            (state.node_count(), state.digest()),
+            (4 + tree.len(), Some(state.compute_digest())),
+            "seed {seed}"
+        );
+        assert_eq!(
+            state.ephemeral_count(),
+            tree.values().filter(|ephemeral| **ephemeral).count()
+        );
     }
 }
 

@@ -34,16 +34,21 @@ pub(super) struct Block<'a> {
 impl<'a> Block<'a> {
     /// Returns the block at the start of `input`, or `None` if it is incomplete.
     pub(super) fn first(input: &'a [u8]) -> Result<Option<Block<'a>>, BlockError> {
-        let Some(&[method, ref sizes @ ..]) = input.get(CHECKSUM_BYTES..HEADER_BYTES) else { return Ok(None) };
+        let Some(&[method, ref sizes @ ..]) = input.get(CHECKSUM_BYTES..HEADER_BYTES) else {
+            return Ok(None);
+        };
         let size = |index: usize| u32::from_le_bytes(sizes.as_chunks().0[index]) as usize;
         let (block_bytes, plain_bytes) = (CHECKSUM_BYTES + size(0), size(1));
         if method != LZ4 {
             return Err(BlockError::Method(method));
         }
-        if !(HEADER_BYTES..=BLOCK_BYTES_MAX).contains(&block_bytes) || plain_bytes > PLAIN_BYTES_MAX {
+        if !(HEADER_BYTES..=BLOCK_BYTES_MAX).contains(&block_bytes) || plain_bytes > PLAIN_BYTES_MAX
+        {
             return Err(BlockError::Size);
         }
-        Ok(input.get(..block_bytes).map(|bytes| Block { bytes, plain_bytes }))
+        Ok(input
+            .get(..block_bytes)
+            .map(|bytes| Block { bytes, plain_bytes }))
     }
 
     pub(super) fn decompress(&self) -> Result<Vec<u8>, BlockError> {
@@ -61,8 +66,12 @@ impl<'a> Block<'a> {
 /// Appends one block.
 pub(super) fn compress(plain: &[u8], out: &mut Vec<u8>) {
     let mark = out.len();
-    out.resize(mark + HEADER_BYTES + get_maximum_output_size(plain.len()), 0);
-    let compressed_bytes = compress_into(plain, &mut out[mark + HEADER_BYTES..]).expect("the buffer has the maximum size");
+    out.resize(
+        mark + HEADER_BYTES + get_maximum_output_size(plain.len()),
+        0,
+    );
+    let compressed_bytes = compress_into(plain, &mut out[mark + HEADER_BYTES..])
+        .expect("the buffer has the maximum size");
     out.truncate(mark + HEADER_BYTES + compressed_bytes);
     let block = &mut out[mark..];
     let sizes = [block.len() - CHECKSUM_BYTES, plain.len()].map(|size| (size as u32).to_le_bytes());
@@ -74,7 +83,9 @@ pub(super) fn compress(plain: &[u8], out: &mut Vec<u8>) {
 
 fn checksum(block: &[u8]) -> [u8; CHECKSUM_BYTES] {
     // The crate puts CityHash's first word in the upper half.
-    cityhash_rs::cityhash_102_128(&block[CHECKSUM_BYTES..]).rotate_right(64).to_le_bytes()
+    cityhash_rs::cityhash_102_128(&block[CHECKSUM_BYTES..])
+        .rotate_right(64)
+        .to_le_bytes()
 }
 
 #[cfg(test)]
@@ -83,11 +94,14 @@ mod tests {
     use proptest::prelude::*;
 
     /// The first request of ClickHouse 26.11.
-    const CAPTURED: &[u8] = b"\x5b\x33\x1a\xd8\x21\x02\xb3\x89\x40\xe3\x12\xb3\x55\x25\x6d\xd8\x82\x31\0\0\0\x26\0\0\0\
+    const CAPTURED: &[u8] =
+        b"\x5b\x33\x1a\xd8\x21\x02\xb3\x89\x40\xe3\x12\xb3\x55\x25\x6d\xd8\x82\x31\0\0\0\x26\0\0\0\
         \xf0\x17\0\0\0\x22\0\0\0\x01\0\0\0\x04\0\0\0\x15/keeper/feature_flags\0";
 
     fn open(input: &[u8]) -> Result<Option<Vec<u8>>, BlockError> {
-        Block::first(input)?.map(|block| block.decompress()).transpose()
+        Block::first(input)?
+            .map(|block| block.decompress())
+            .transpose()
     }
 
     #[test]
@@ -95,7 +109,14 @@ mod tests {
         assert_eq!(open(CAPTURED), Ok(Some(CAPTURED[27..].to_vec())));
         assert!((0..CAPTURED.len()).all(|end| open(&CAPTURED[..end]) == Ok(None)));
         use BlockError::*;
-        for (at, error) in [(0, Checksum), (16, Method(1)), (17, Size), (20, Size), (24, Size), (50, Checksum)] {
+        for (at, error) in [
+            (0, Checksum),
+            (16, Method(1)),
+            (17, Size),
+            (20, Size),
+            (24, Size),
+            (50, Checksum),
+        ] {
             let mut damaged = CAPTURED.to_vec();
             damaged[at] = 1;
             assert_eq!(open(&damaged), Err(error));

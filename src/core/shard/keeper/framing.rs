@@ -1,5 +1,6 @@
-//! Translates between ZooKeeper's frames and those of Keeper's handshake versions 10 to 12, which add compression, 64-bit xids and a
-//! tracing context. `docs/reference/extensions.md` specifies them. Both directions are streams that may be cut at any byte.
+//! Translates between ZooKeeper's frames and those of Keeper's handshake versions 10 to 12, which
+//! add compression, 64-bit xids and a tracing context. `docs/reference/extensions.md` specifies
+//! them. Both directions are streams that may be cut at any byte.
 
 use super::blocks::{self, Block, BlockError};
 use crate::shard::backlog::CHUNK_BYTES;
@@ -10,7 +11,8 @@ use smallvec::SmallVec;
 pub(super) const SIGNATURE_BYTES: usize = 8;
 const COMPRESSION_VERSION: i32 = 10;
 const TRACING_VERSION: i32 = 12;
-/// A ConnectRequest with the readOnly byte. Keeper's clients declare this length even if they insert options.
+/// A ConnectRequest with the readOnly byte. Keeper's clients declare this length even if they
+/// insert options.
 const CONNECT_BYTES: i32 = 45;
 /// Trace id, span id, trace state and flags.
 const TRACE_LINES: u8 = 4;
@@ -57,7 +59,14 @@ impl Header {
         let mut missing = 4 + xid_bytes - self.0.len();
         self.0.extend_from_slice(take(input, &mut missing));
         let mut fields = JuteReader::new(&self.0);
-        Some((fields.i32().ok()?, if xid_bytes == 8 { fields.i64().ok()? } else { fields.i32().ok()?.into() }))
+        Some((
+            fields.i32().ok()?,
+            if xid_bytes == 8 {
+                fields.i64().ok()?
+            } else {
+                fields.i32().ok()?.into()
+            },
+        ))
     }
 }
 
@@ -68,8 +77,9 @@ fn take<'a>(input: &mut &'a [u8], left: &mut usize) -> &'a [u8] {
     taken
 }
 
-/// Maps 64-bit xids to 32 bits and back. Clients count their xids up, so a response gets the xid with its low bits that is nearest to the
-/// latest request's. The negative xids and the largest one have fixed meanings.
+/// Maps 64-bit xids to 32 bits and back. Clients count their xids up, so a response gets the xid
+/// with its low bits that is nearest to the latest request's. The negative xids and the largest one
+/// have fixed meanings.
 #[derive(Default)]
 struct WideXids {
     latest: i64,
@@ -91,7 +101,9 @@ impl WideXids {
         match xid {
             i32::MAX => i64::MAX,
             ..0 => xid.into(),
-            _ => self.latest.wrapping_add((i64::from(xid) - self.latest) << (64 - XID_BITS) >> (64 - XID_BITS)),
+            _ => self
+                .latest
+                .wrapping_add((i64::from(xid) - self.latest) << (64 - XID_BITS) >> (64 - XID_BITS)),
         }
     }
 }
@@ -109,11 +121,21 @@ impl Framing {
     /// Recognizes a Keeper handshake by its first [`SIGNATURE_BYTES`].
     pub(crate) fn detect(first: &[u8]) -> Option<Framing> {
         let mut fields = JuteReader::new(first);
-        let (len @ 44..=47, version @ COMPRESSION_VERSION..=TRACING_VERSION) = (fields.i32().ok()?, fields.i32().ok()?) else {
+        let (len @ 44..=47, version @ COMPRESSION_VERSION..=TRACING_VERSION) =
+            (fields.i32().ok()?, fields.i32().ok()?)
+        else {
             return None;
         };
-        let request = RequestPart::Handshake { connect_bytes: len.min(CONNECT_BYTES) as usize };
-        Some(Framing { version, is_compressed: false, wide_xids: None, request, response: ResponsePart::Handshake })
+        let request = RequestPart::Handshake {
+            connect_bytes: len.min(CONNECT_BYTES) as usize,
+        };
+        Some(Framing {
+            version,
+            is_compressed: false,
+            wide_xids: None,
+            request,
+            response: ResponsePart::Handshake,
+        })
     }
 
     /// Each version inserts one more option into the handshake.
@@ -124,16 +146,28 @@ impl Framing {
     /// Returns how many bytes [`Framing::decode`] would process, or `None` if it needs more input.
     pub(crate) fn next_step_bytes(&self, input: &[u8]) -> Option<usize> {
         match self.request {
-            RequestPart::Handshake { connect_bytes } => Some(4 + connect_bytes + self.option_bytes()).filter(|all| *all <= input.len()),
-            _ if self.is_compressed => Some(Block::first(input).transpose()?.map_or(0, |block| block.bytes.len().max(block.plain_bytes))),
+            RequestPart::Handshake { connect_bytes } => {
+                Some(4 + connect_bytes + self.option_bytes()).filter(|all| *all <= input.len())
+            }
+            _ if self.is_compressed => Some(
+                Block::first(input)
+                    .transpose()?
+                    .map_or(0, |block| block.bytes.len().max(block.plain_bytes)),
+            ),
             _ => Some(input.len().min(CHUNK_BYTES)).filter(|bytes| *bytes > 0),
         }
     }
 
     /// Translates the handshake, one block or one chunk. Returns the number of bytes consumed.
-    pub(crate) fn decode(&mut self, input: &[u8], out: &mut Vec<u8>) -> Result<usize, FramingError> {
+    pub(crate) fn decode(
+        &mut self,
+        input: &[u8],
+        out: &mut Vec<u8>,
+    ) -> Result<usize, FramingError> {
         if self.is_compressed {
-            let Some(block) = Block::first(input)? else { return Ok(0) };
+            let Some(block) = Block::first(input)? else {
+                return Ok(0);
+            };
             self.decode_plain(&block.decompress()?, out)?;
             return Ok(block.bytes.len());
         }
@@ -151,11 +185,23 @@ impl Framing {
                 }
                 RequestPart::Header(header) => {
                     let xid_bytes = if self.wide_xids.is_some() { 8 } else { 4 };
-                    let Some((len, xid)) = header.read(&mut input, xid_bytes) else { break };
-                    let left = len.checked_sub(xid_bytes as i32).filter(|left| *left >= 4).ok_or(FramingError::Length(len))?;
+                    let Some((len, xid)) = header.read(&mut input, xid_bytes) else {
+                        break;
+                    };
+                    let left = len
+                        .checked_sub(xid_bytes as i32)
+                        .filter(|left| *left >= 4)
+                        .ok_or(FramingError::Length(len))?;
                     write_i32(out, 4 + left);
-                    write_i32(out, self.wide_xids.as_mut().map_or(Ok(xid as i32), |xids| xids.narrow(xid))?);
-                    RequestPart::Body { left: left as usize }
+                    write_i32(
+                        out,
+                        self.wide_xids
+                            .as_mut()
+                            .map_or(Ok(xid as i32), |xids| xids.narrow(xid))?,
+                    );
+                    RequestPart::Body {
+                        left: left as usize,
+                    }
                 }
                 RequestPart::Body { left } => {
                     out.extend_from_slice(take(&mut input, left));
@@ -167,14 +213,25 @@ impl Framing {
                 }
                 RequestPart::TraceFlag => match input.split_off_first() {
                     Some(0) => next_header(),
-                    Some(1) => RequestPart::Trace { lines_left: TRACE_LINES, bytes: 0 },
+                    Some(1) => RequestPart::Trace {
+                        lines_left: TRACE_LINES,
+                        bytes: 0,
+                    },
                     _ => return Err(FramingError::Trace),
                 },
-                RequestPart::Trace { bytes: TRACE_BYTES_MAX, .. } => return Err(FramingError::Trace),
-                RequestPart::Trace { lines_left, bytes } => match *lines_left - u8::from(input.split_off_first() == Some(&b'\n')) {
-                    0 => next_header(),
-                    lines_left => RequestPart::Trace { lines_left, bytes: *bytes + 1 },
-                },
+                RequestPart::Trace {
+                    bytes: TRACE_BYTES_MAX,
+                    ..
+                } => return Err(FramingError::Trace),
+                RequestPart::Trace { lines_left, bytes } => {
+                    match *lines_left - u8::from(input.split_off_first() == Some(&b'\n')) {
+                        0 => next_header(),
+                        lines_left => RequestPart::Trace {
+                            lines_left,
+                            bytes: *bytes + 1,
+                        },
+                    }
+                }
             };
         }
         Ok(())
@@ -187,23 +244,31 @@ impl Framing {
             [compression] => (true, compression != 0),
             [wide_xids, compression, ..] => (wide_xids != 0, compression != 0),
         };
-        (self.wide_xids, self.is_compressed) = (has_wide_xids.then(WideXids::default), is_compressed);
+        (self.wide_xids, self.is_compressed) =
+            (has_wide_xids.then(WideXids::default), is_compressed);
         write_i32(out, 4 + fields.len() as i32);
         write_i32(out, 0);
         out.extend_from_slice(fields);
     }
 
-    /// Translates the next bytes of output. The first ones hold the whole handshake response, which is never compressed.
+    /// Translates the next bytes of output. The first ones hold the whole handshake response, which
+    /// is never compressed.
     ///
-    /// A block ends with its frame. ClickHouse waits for the socket after each response, so it would not notice a second one in the block.
+    /// A block ends with its frame. ClickHouse waits for the socket after each response, so it
+    /// would not notice a second one in the block.
     pub(crate) fn encode(&mut self, mut frames: &[u8]) -> Vec<u8> {
         // The shortest frame has 20 bytes, and gains 4 with a wide xid.
-        let (mut out, mut block) = (Vec::with_capacity(frames.len() + frames.len() / 5), Vec::new());
+        let (mut out, mut block) = (
+            Vec::with_capacity(frames.len() + frames.len() / 5),
+            Vec::new(),
+        );
         while !frames.is_empty() {
             if self.is_compressed && !matches!(self.response, ResponsePart::Handshake) {
                 block.clear();
                 self.encode_frame(&mut frames, &mut block);
-                block.chunks(2 * CHUNK_BYTES).for_each(|plain| blocks::compress(plain, &mut out));
+                block
+                    .chunks(2 * CHUNK_BYTES)
+                    .for_each(|plain| blocks::compress(plain, &mut out));
             } else {
                 self.encode_frame(&mut frames, &mut out);
             }
@@ -215,13 +280,17 @@ impl Framing {
     fn encode_frame(&mut self, frames: &mut &[u8], out: &mut Vec<u8>) {
         let mut left = match &mut self.response {
             ResponsePart::Handshake => {
-                let (len, _) = Header::default().read(frames, 4).expect("the handshake response is whole");
+                let (len, _) = Header::default()
+                    .read(frames, 4)
+                    .expect("the handshake response is whole");
                 write_i32(out, len);
                 write_i32(out, self.version);
                 len as usize - 4
             }
             ResponsePart::Header(header) => {
-                let Some((len, xid)) = header.read(frames, 4) else { return };
+                let Some((len, xid)) = header.read(frames, 4) else {
+                    return;
+                };
                 if let Some(xids) = &self.wide_xids {
                     write_i32(out, len + 4);
                     write_i64(out, xids.widen(xid as i32));
@@ -233,7 +302,11 @@ impl Framing {
             ResponsePart::Body { left } => *left,
         };
         out.extend_from_slice(take(frames, &mut left));
-        self.response = if left == 0 { ResponsePart::Header(Header::default()) } else { ResponsePart::Body { left } };
+        self.response = if left == 0 {
+            ResponsePart::Header(Header::default())
+        } else {
+            ResponsePart::Body { left }
+        };
     }
 }
 
@@ -244,7 +317,12 @@ mod tests {
     use proptest::prelude::*;
 
     fn handshake(options: &[u8]) -> Vec<u8> {
-        [&[0, 0, 0, 45, 0, 0, 0, 10 + options.len() as u8], options, &[7; 41]].concat()
+        [
+            &[0, 0, 0, 45, 0, 0, 0, 10 + options.len() as u8],
+            options,
+            &[7; 41],
+        ]
+        .concat()
     }
 
     fn frame(xid: &[u8], body: &[u8]) -> Vec<u8> {
@@ -253,7 +331,8 @@ mod tests {
 
     /// Decodes a stream that arrives `step` bytes at a time.
     fn decode(stream: &[u8], step: usize) -> Result<(Framing, Vec<u8>), FramingError> {
-        let (mut framing, mut input, mut out) = (Framing::detect(stream).unwrap(), Vec::new(), Vec::new());
+        let (mut framing, mut input, mut out) =
+            (Framing::detect(stream).unwrap(), Vec::new(), Vec::new());
         for bytes in stream.chunks(step) {
             input.extend(bytes);
             while framing.next_step_bytes(&input).is_some() {
@@ -265,18 +344,32 @@ mod tests {
     }
 
     fn open(mut sent: &[u8]) -> Vec<Vec<u8>> {
-        let blocks = std::iter::from_fn(|| Block::first(sent).unwrap().inspect(|block| sent = &sent[block.bytes.len()..]));
+        let blocks = std::iter::from_fn(|| {
+            Block::first(sent)
+                .unwrap()
+                .inspect(|block| sent = &sent[block.bytes.len()..])
+        });
         blocks.map(|block| block.decompress().unwrap()).collect()
     }
 
     #[test]
     fn malformed_requests_are_named() {
-        let error = |requests: &[&[u8]]| decode(&[handshake(&[1, 0]), requests.concat()].concat(), 1000).err().unwrap();
+        let error = |requests: &[&[u8]]| {
+            decode(&[handshake(&[1, 0]), requests.concat()].concat(), 1000)
+                .err()
+                .unwrap()
+        };
         let request = frame(&[0; 8], &[0; 4]);
         assert_eq!(error(&[&frame(&[0; 8], &[])]), FramingError::Length(8));
-        assert_eq!(error(&[&frame(&i64::MIN.to_be_bytes(), &[0; 4])]), FramingError::Xid(i64::MIN));
+        assert_eq!(
+            error(&[&frame(&i64::MIN.to_be_bytes(), &[0; 4])]),
+            FramingError::Xid(i64::MIN)
+        );
         assert_eq!(error(&[&request, &[2]]), FramingError::Trace);
-        assert_eq!(error(&[&request, &[1; TRACE_BYTES_MAX + 2]]), FramingError::Trace);
+        assert_eq!(
+            error(&[&request, &[1; TRACE_BYTES_MAX + 2]]),
+            FramingError::Trace
+        );
     }
 
     proptest! {

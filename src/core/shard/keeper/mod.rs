@@ -1,8 +1,9 @@
-//! Connections of ClickHouse Keeper's clients. One that asks for Keeper's framing is translated at its edges, so that the rest of the
-//! shard sees only ZooKeeper's frames.
+//! Connections of ClickHouse Keeper's clients. One that asks for Keeper's framing is translated at
+//! its edges, so that the rest of the shard sees only ZooKeeper's frames.
 //!
-//! Input is decoded only when the connection can execute a request and has no complete one. Compressed input therefore meets the same
-//! backpressure, memory limit and time budget as any other.
+//! Input is decoded only when the connection can execute a request and has no complete one.
+//! Compressed input therefore meets the same backpressure, memory limit and time budget as any
+//! other.
 
 mod blocks;
 mod framing;
@@ -25,12 +26,25 @@ pub(super) struct KeeperStream {
     pub undecoded: InputBuffer,
 }
 
-/// Switches a connection to Keeper's framing if its first bytes ask for it. `received` follows the buffered input.
+/// Switches a connection to Keeper's framing if its first bytes ask for it. `received` follows the
+/// buffered input.
 #[cold]
 pub(super) fn detect_framing(conn: &mut ClientConn, received: &[u8]) {
     if conn.keeper.is_none() {
-        let first: Vec<u8> = conn.input.waiting().iter().chain(received).take(SIGNATURE_BYTES).copied().collect();
-        conn.keeper = Framing::detect(&first).map(|framing| Box::new(KeeperStream { framing, undecoded: std::mem::take(&mut conn.input) }));
+        let first: Vec<u8> = conn
+            .input
+            .waiting()
+            .iter()
+            .chain(received)
+            .take(SIGNATURE_BYTES)
+            .copied()
+            .collect();
+        conn.keeper = Framing::detect(&first).map(|framing| {
+            Box::new(KeeperStream {
+                framing,
+                undecoded: std::mem::take(&mut conn.input),
+            })
+        });
     }
 }
 
@@ -45,10 +59,18 @@ impl Shard {
 impl ShardContext {
     /// Decodes the next part of the connection's input, if it needs more. Returns whether it did.
     pub(super) fn decode_input(&mut self, conn: &mut ClientConn) -> bool {
-        let Some(bytes) = conn.keeper.as_ref().and_then(|stream| stream.framing.next_step_bytes(stream.undecoded.waiting())) else {
+        let Some(bytes) = conn
+            .keeper
+            .as_ref()
+            .and_then(|stream| stream.framing.next_step_bytes(stream.undecoded.waiting()))
+        else {
             return false;
         };
-        let next_frame = conn.frame(conn.input.waiting(), &self.config.bounds, self.config.word_argument);
+        let next_frame = conn.frame(
+            conn.input.waiting(),
+            &self.config.bounds,
+            self.config.word_argument,
+        );
         if next_frame != InputFrame::Partial || !self.may_execute(conn) {
             return false;
         }
@@ -58,7 +80,8 @@ impl ShardContext {
             return false;
         }
         self.scheduler.charge(conn, work);
-        let KeeperStream { framing, undecoded } = conn.keeper.as_deref_mut().expect("checked above");
+        let KeeperStream { framing, undecoded } =
+            conn.keeper.as_deref_mut().expect("checked above");
         let mut frames = Vec::with_capacity(bytes);
         match framing.decode(undecoded.waiting(), &mut frames) {
             Ok(used) => {
@@ -80,17 +103,44 @@ mod tests {
     use crate::tree::TreeState;
     use falconer_wire::record::ConnectRequest;
 
-    /// Sends `plain` compressed on a read-only session, which needs no sequencer. The client never reads.
+    /// Sends `plain` compressed on a read-only session, which needs no sequencer. The client never
+    /// reads.
     fn flood(bounds: ShardLimits, plain: &[u8]) -> (Shard, ConnId) {
-        let config = ShardConfig { bounds, alone: false, read_only_mode: true, ..ShardConfig::default() };
-        let (mut shard, mut bytes) = (Shard::new(config, TreeState::new(false).publish()), Vec::new());
-        let id = shard.accept("127.0.0.1:9".parse().unwrap(), ConnectionCounts::default(), [1; 16]).unwrap();
-        ConnectRequest { protocol_version: 10, last_zxid_seen: 0, timeout_ms: 0, session: 0, password: &[0; 16], read_only: Some(true) }
-            .encode(&mut bytes);
+        let config = ShardConfig {
+            bounds,
+            alone: false,
+            read_only_mode: true,
+            ..ShardConfig::default()
+        };
+        let (mut shard, mut bytes) = (
+            Shard::new(config, TreeState::new(false).publish()),
+            Vec::new(),
+        );
+        let id = shard
+            .accept(
+                "127.0.0.1:9".parse().unwrap(),
+                ConnectionCounts::default(),
+                [1; 16],
+            )
+            .unwrap();
+        ConnectRequest {
+            protocol_version: 10,
+            last_zxid_seen: 0,
+            timeout_ms: 0,
+            session: 0,
+            password: &[0; 16],
+            read_only: Some(true),
+        }
+        .encode(&mut bytes);
         bytes.drain(..).for_each(|byte| shard.receive(id, &[byte]));
-        plain.chunks(1 << 20).for_each(|part| blocks::compress(part, &mut bytes));
+        plain
+            .chunks(1 << 20)
+            .for_each(|part| blocks::compress(part, &mut bytes));
         shard.receive(id, &bytes);
-        assert!(shard.ctx.conns.get(id).unwrap().unparsed() < 2 << 20, "one loop iteration opens one large block");
+        assert!(
+            shard.ctx.conns.get(id).unwrap().unparsed() < 2 << 20,
+            "one loop iteration opens one large block"
+        );
         for now_us in 0..100 {
             shard.begin_iteration(now_us);
             shard.resume();
@@ -101,8 +151,13 @@ mod tests {
 
     #[test]
     fn compressed_requests_stay_compressed_under_backpressure() {
-        let (shard, id) =
-            flood(ShardLimits { output_bytes_max: 1000, ..ShardLimits::default() }, &[0, 0, 0, 8, 0, 0, 0, 1, 0, 0, 0, 11].repeat(700_000));
+        let (shard, id) = flood(
+            ShardLimits {
+                output_bytes_max: 1000,
+                ..ShardLimits::default()
+            },
+            &[0, 0, 0, 8, 0, 0, 0, 1, 0, 0, 0, 11].repeat(700_000),
+        );
         let conn = shard.ctx.conns.get(id).unwrap();
         assert!(conn.paused && conn.unsent() >= 1000 && conn.unparsed() < 2 << 20);
     }
@@ -111,7 +166,19 @@ mod tests {
     fn a_partial_request_counts_with_its_plain_size() {
         let mut multi = vec![0, 0xf0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 14];
         multi.resize(5 << 20, 0);
-        let (shard, _) = flood(ShardLimits { unparsed_bytes_max: 3 << 20, ..ShardLimits::default() }, &multi);
-        assert_eq!((shard.stats().partial_requests_closed, shard.stats().unparsed_bytes), (1, 0));
+        let (shard, _) = flood(
+            ShardLimits {
+                unparsed_bytes_max: 3 << 20,
+                ..ShardLimits::default()
+            },
+            &multi,
+        );
+        assert_eq!(
+            (
+                shard.stats().partial_requests_closed,
+                shard.stats().unparsed_bytes
+            ),
+            (1, 0)
+        );
     }
 }

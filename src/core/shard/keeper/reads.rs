@@ -3,7 +3,9 @@
 use crate::cost;
 use crate::keeper::KeeperProfile;
 use crate::shard::audit::DeniedReads;
-use crate::shard::reads::{AfterRead, ReadContext, ReadResult, TOO_LONG, WatchLimit, watches_requested};
+use crate::shard::reads::{
+    AfterRead, ReadContext, ReadResult, TOO_LONG, WatchLimit, watches_requested,
+};
 use crate::tree::NodeRef;
 use crate::watch::WatchKind;
 use falconer_wire::code::Code;
@@ -22,7 +24,8 @@ impl ReadContext<'_> {
         denied: &mut DeniedReads,
     ) -> AfterRead {
         self.respond(xid, out, |reads, out| {
-            let list = ListRecursive::decode(&mut JuteReader::new(body)).map_err(|_| Code::MARSHALLING_ERROR)?;
+            let list = ListRecursive::decode(&mut JuteReader::new(body))
+                .map_err(|_| Code::MARSHALLING_ERROR)?;
             let result = reads.list_recursive(&list, out);
             if result == Err(Code::NO_AUTH) {
                 denied.push(LIST_RECURSIVE, &list.path);
@@ -48,14 +51,25 @@ impl ReadContext<'_> {
             let (more, more_bytes) = watches_of(&op);
             (count, bytes) = (count + more, bytes + more_bytes);
         }
-        let per_request = WatchLimit { most: MULTI_READ_WATCHES_MAX, what: "watches per multiRead" };
-        if let Some(limit) = self.exceeded_watch_limit(count, bytes).or((count > per_request.most).then_some(per_request)) {
+        let per_request = WatchLimit {
+            most: MULTI_READ_WATCHES_MAX,
+            what: "watches per multiRead",
+        };
+        if let Some(limit) = self
+            .exceeded_watch_limit(count, bytes)
+            .or((count > per_request.most).then_some(per_request))
+        {
             self.respond(xid, out, |_, _| Err(Code::SYSTEM_ERROR));
             return AfterRead::TooManyWatches(limit);
         }
         let ops = || ReadOp::decode_all(body).flatten();
-        ops().filter(|op| watches_of(op).0 > 0).take(count).for_each(|op| self.set_watch_of(keeper, &op));
-        let after = self.respond(xid, out, |reads, out| reads.multi_read(keeper, ops(), out, denied));
+        ops()
+            .filter(|op| watches_of(op).0 > 0)
+            .take(count)
+            .for_each(|op| self.set_watch_of(keeper, &op));
+        let after = self.respond(xid, out, |reads, out| {
+            reads.multi_read(keeper, ops(), out, denied)
+        });
         self.add_work(count as u64 * cost::WATCH);
         after
     }
@@ -64,15 +78,24 @@ impl ReadContext<'_> {
     fn set_watch_of(&mut self, keeper: &KeeperProfile, op: &ReadOp<'_>) {
         let path = op.path();
         let kind = match (op.opcode(), self.readable(path)) {
-            (opcode::EXISTS | opcode::GET_DATA, Ok(_)) | (opcode::EXISTS, Err(Code::NO_NODE)) => WatchKind::Data,
-            (opcode::GET_DATA, Err(Code::NO_NODE)) if self.virtual_node(keeper, path).is_ok() => WatchKind::Data,
+            (opcode::EXISTS | opcode::GET_DATA, Ok(_)) | (opcode::EXISTS, Err(Code::NO_NODE)) => {
+                WatchKind::Data
+            }
+            (opcode::GET_DATA, Err(Code::NO_NODE)) if self.virtual_node(keeper, path).is_ok() => {
+                WatchKind::Data
+            }
             (_, Ok(_)) => WatchKind::Child,
             (_, Err(_)) => return,
         };
         self.watches.add(path, self.conn, kind);
     }
 
-    fn respond(&mut self, xid: i32, out: &mut Vec<u8>, record: impl FnOnce(&mut Self, &mut Vec<u8>) -> ReadResult) -> AfterRead {
+    fn respond(
+        &mut self,
+        xid: i32,
+        out: &mut Vec<u8>,
+        record: impl FnOnce(&mut Self, &mut Vec<u8>) -> ReadResult,
+    ) -> AfterRead {
         let mark = response::begin_reply(out, xid, self.state.applied(), Code::OK);
         match record(self, out).inspect_err(|_| out.truncate(mark)) {
             Ok(()) => response::end_frame(out, mark),
@@ -82,36 +105,57 @@ impl ReadContext<'_> {
         AfterRead::Open
     }
 
-    /// Appends the paths below a node. A descendant that the client may not read is left out with its subtree.
-    pub(in crate::shard) fn list_recursive(&self, list: &ListRecursive<'_>, out: &mut Vec<u8>) -> ReadResult {
+    /// Appends the paths below a node. A descendant that the client may not read is left out with
+    /// its subtree.
+    pub(in crate::shard) fn list_recursive(
+        &self,
+        list: &ListRecursive<'_>,
+        out: &mut Vec<u8>,
+    ) -> ReadResult {
         let top = self.readable(&list.path)?;
-        // Every path repeats its ancestors' names, so a small tree can make a list that is too large to build.
+        // Every path repeats its ancestors' names, so a small tree can make a list that is too
+        // large to build.
         let (mut listed, mut bytes, mut next) = (Vec::new(), 4, 0);
         let mut parent = Some((top, list.path.trim_end_matches('/').len()));
-        while let Some((node, path_bytes)) = parent.filter(|_| listed.len() < list.paths_max as usize) {
+        while let Some((node, path_bytes)) =
+            parent.filter(|_| listed.len() < list.paths_max as usize)
+        {
             for child in node.child_nodes() {
                 let path_bytes = path_bytes + 1 + child.name().len();
                 self.visit_children(1 + path_bytes as u64 / 1024)?;
                 if self.may_read(child) {
                     bytes += 4 + path_bytes;
-                    listed.push(ListedNode { node: child, parent: next, path_bytes });
+                    listed.push(ListedNode {
+                        node: child,
+                        parent: next,
+                        path_bytes,
+                    });
                 }
                 self.check_size(bytes)?;
                 if listed.len() == list.paths_max as usize {
                     break;
                 }
             }
-            parent = listed.get(next).map(|listed| (listed.node, listed.path_bytes));
+            parent = listed
+                .get(next)
+                .map(|listed| (listed.node, listed.path_bytes));
             next += 1;
         }
         out.reserve(bytes);
         jute::write_i32(out, listed.len() as i32);
         let mut starts = Vec::with_capacity(listed.len());
-        for ListedNode { node, parent, path_bytes } in listed {
+        for ListedNode {
+            node,
+            parent,
+            path_bytes,
+        } in listed
+        {
             jute::write_i32(out, path_bytes as i32);
             starts.push(out.len());
             match parent.checked_sub(1) {
-                Some(parent) => out.extend_from_within(starts[parent]..starts[parent] + path_bytes - 1 - node.name().len()),
+                Some(parent) => out.extend_from_within(
+                    starts[parent]..starts[parent] + path_bytes - 1 - node.name().len(),
+                ),
                 None => out.extend_from_slice(list.path.trim_end_matches('/').as_bytes()),
             }
             out.push(b'/');

@@ -2,7 +2,8 @@
 
 use super::memory::{HeapRegion, LargeObject, shadow};
 use super::{
-    CHUNK_BITS, CHUNK_WORDS, DESCRIPTOR, EMPTY, HeapHandle, LARGE, LARGE_WORDS, LEN_BITS, LEN_MASK, LINE_WORDS, SMALL_WORDS, STEP_CHUNKS,
+    CHUNK_BITS, CHUNK_WORDS, DESCRIPTOR, EMPTY, HeapHandle, LARGE, LARGE_WORDS, LEN_BITS, LEN_MASK,
+    LINE_WORDS, SMALL_WORDS, STEP_CHUNKS,
 };
 use falconer_wire::prefetch;
 use std::collections::VecDeque;
@@ -12,13 +13,16 @@ use std::sync::Arc;
 const PREFAULT_FROM_CHUNKS: usize = 4 * STEP_CHUNKS;
 /// Number of empty chunks that keep their memory. The others are returned to the operating system.
 pub(super) const SPARE_CHUNKS: usize = 64;
-/// Chunks released per published version, at one system call each. Bounded because compaction empties all its chunks at the end.
+/// Chunks released per published version, at one system call each. Bounded because compaction
+/// empties all its chunks at the end.
 const RELEASED_PER_VERSION: usize = 16;
 /// Minimum amount freed since the last compaction check before another is made.
 const COMPACT_AFTER_FREED_WORDS: usize = 64 * CHUNK_WORDS;
-/// Compaction walks the whole tree, so it also requires that sparse chunks waste at least one part in this many of resident memory.
+/// Compaction walks the whole tree, so it also requires that sparse chunks waste at least one part
+/// in this many of resident memory.
 const COMPACT_WASTE_DIVISOR: usize = 32;
-/// Under load, writes reuse most free slots soon, and compaction delays them. It then requires this larger share, plus a fixed amount.
+/// Under load, writes reuse most free slots soon, and compaction delays them. It then requires this
+/// larger share, plus a fixed amount.
 const BUSY_WASTE_DIVISOR: usize = 8;
 const BUSY_WASTE_BYTES: usize = 8 << 20;
 /// End of a chunk's free list.
@@ -59,9 +63,30 @@ impl ChunkAllocator {
     pub(super) fn new(region: Arc<HeapRegion>) -> ChunkAllocator {
         region.open(0);
         // Chunk 0 holds no objects, because handle 0 is the null handle.
-        let none = HeapChunk { stride: 0, used: 1, fresh: 0, free: NO_SLOT, listed: false, closed: false, large: false };
-        let (available, spare, released) = (vec![Vec::new(); SMALL_WORDS + 1], VecDeque::new(), Vec::new());
-        ChunkAllocator { region, chunks: vec![none], available, spare, released, used_words: 0, freed_words: 0, awaits_idle: false }
+        let none = HeapChunk {
+            stride: 0,
+            used: 1,
+            fresh: 0,
+            free: NO_SLOT,
+            listed: false,
+            closed: false,
+            large: false,
+        };
+        let (available, spare, released) = (
+            vec![Vec::new(); SMALL_WORDS + 1],
+            VecDeque::new(),
+            Vec::new(),
+        );
+        ChunkAllocator {
+            region,
+            chunks: vec![none],
+            available,
+            spare,
+            released,
+            used_words: 0,
+            freed_words: 0,
+            awaits_idle: false,
+        }
     }
 
     /// Returns the size of all slots that are taken, and of the payloads of large objects.
@@ -115,13 +140,20 @@ impl ChunkAllocator {
                 if chunk.free != NO_SLOT {
                     let handle = HeapHandle((start + chunk.free as usize) as u64);
                     shadow::show(self.region.base.wrapping_add(handle.0 as usize), stride);
-                    // SAFETY: the slot is free, so its second word is the offset of the next free slot.
+                    // SAFETY: the slot is free, so its second word is the offset of the next free
+                    // slot.
                     chunk.free = unsafe { *self.region.base.add(handle.0 as usize + 1) } as u16;
-                    assert!(chunk.free == NO_SLOT || chunk.free < chunk.fresh, "the heap's free list is corrupt");
+                    assert!(
+                        chunk.free == NO_SLOT || chunk.free < chunk.fresh,
+                        "the heap's free list is corrupt"
+                    );
                     chunk.used += 1;
                     if chunk.free != NO_SLOT {
                         let next = HeapHandle((start + chunk.free as usize) as u64);
-                        prefetch::lines_for_write(self.at(next).cast(), (stride / LINE_WORDS + 2).min(6));
+                        prefetch::lines_for_write(
+                            self.at(next).cast(),
+                            (stride / LINE_WORDS + 2).min(6),
+                        );
                     }
                     return handle;
                 }
@@ -140,9 +172,21 @@ impl ChunkAllocator {
 
     #[cold]
     fn add_chunk(&mut self, stride: usize, large: bool) {
-        let chunk = HeapChunk { stride: stride as u16, used: 0, fresh: 0, free: NO_SLOT, listed: true, closed: false, large };
+        let chunk = HeapChunk {
+            stride: stride as u16,
+            used: 0,
+            fresh: 0,
+            free: NO_SLOT,
+            listed: true,
+            closed: false,
+            large,
+        };
         let has_memory = !self.spare.is_empty();
-        let at = self.spare.pop_back().or_else(|| self.released.pop()).unwrap_or(self.chunks.len() as u32);
+        let at = self
+            .spare
+            .pop_back()
+            .or_else(|| self.released.pop())
+            .unwrap_or(self.chunks.len() as u32);
         if at as usize == self.chunks.len() {
             // The last accessible chunk is beyond the limit for handles.
             let next = self.chunks.len() + 1;
@@ -171,10 +215,16 @@ impl ChunkAllocator {
         self.available[if large { 0 } else { stride }].push(at);
     }
 
-    /// Writes the descriptor of an empty chunk. `len` is the length in the headers of its objects, or 0.
+    /// Writes the descriptor of an empty chunk. `len` is the length in the headers of its objects,
+    /// or 0.
     fn describe(&mut self, at: u32, len: usize) {
-        // SAFETY: the chunk is accessible, and no thread reads its descriptor while it holds no objects.
-        unsafe { *self.at(HeapHandle(u64::from(at) << CHUNK_BITS)).add(DESCRIPTOR) = (len as u64) << LEN_BITS };
+        // SAFETY: the chunk is accessible, and no thread reads its descriptor while it holds no
+        // objects.
+        unsafe {
+            *self
+                .at(HeapHandle(u64::from(at) << CHUNK_BITS))
+                .add(DESCRIPTOR) = (len as u64) << LEN_BITS
+        };
     }
 
     #[inline(never)]
@@ -183,11 +233,18 @@ impl ChunkAllocator {
         let (place, chunk) = (self.at(handle), &mut self.chunks[at]);
         let stride = chunk.stride as usize;
         let offset = handle.0 as usize % CHUNK_WORDS;
-        assert!(at > 0 && chunk.used > 0 && offset + stride <= chunk.fresh as usize, "invalid heap handle {handle:?}");
+        assert!(
+            at > 0 && chunk.used > 0 && offset + stride <= chunk.fresh as usize,
+            "invalid heap handle {handle:?}"
+        );
         if chunk.large {
-            // SAFETY: the slot is accessible. Unless it is free, it holds what `Heap::add_large` stored.
+            // SAFETY: the slot is accessible. Unless it is free, it holds what `Heap::add_large`
+            // stored.
             let large = unsafe {
-                assert!(offset.is_multiple_of(LARGE_WORDS) && *place & LEN_MASK == LARGE as u64, "invalid heap handle {handle:?}");
+                assert!(
+                    offset.is_multiple_of(LARGE_WORDS) && *place & LEN_MASK == LARGE as u64,
+                    "invalid heap handle {handle:?}"
+                );
                 LargeObject::read(place)
             };
             self.used_words -= large.words;
@@ -196,7 +253,8 @@ impl ChunkAllocator {
         chunk.used -= 1;
         self.used_words -= stride;
         self.freed_words += stride;
-        // SAFETY: the object is unreachable by rules 2 and 3 of `heap`. Every slot has at least two words.
+        // SAFETY: the object is unreachable by rules 2 and 3 of `heap`. Every slot has at least two
+        // words.
         unsafe {
             *place = EMPTY;
             *place.add(1) = u64::from(chunk.free);
@@ -207,14 +265,18 @@ impl ChunkAllocator {
         chunk.free = offset as u16;
         shadow::hide(place, stride);
         let list = if chunk.large { 0 } else { stride };
-        // Keep the chunk that is allocated from next even if empty, or alternating creates and deletes would rebuild it each time.
+        // Keep the chunk that is allocated from next even if empty, or alternating creates and
+        // deletes would rebuild it each time.
         if chunk.used == 0 && (chunk.closed || self.available[list].last() != Some(&(at as u32))) {
             return self.recycle_chunk(at as u32);
         }
         if !chunk.listed && !chunk.closed {
             chunk.listed = true;
             // An empty chunk kept for that reason is no longer needed.
-            let is_kept = |last: &mut u32| self.chunks[*last as usize].used == 0 && self.chunks[*last as usize].stride as usize == stride;
+            let is_kept = |last: &mut u32| {
+                self.chunks[*last as usize].used == 0
+                    && self.chunks[*last as usize].stride as usize == stride
+            };
             if let Some(kept) = self.available[list].pop_if(is_kept) {
                 self.recycle_chunk(kept);
             }
@@ -230,10 +292,19 @@ impl ChunkAllocator {
         self.spare.push_back(at);
     }
 
-    /// Returns the memory of some empty chunks to the operating system if there are more than `kept`.
+    /// Returns the memory of some empty chunks to the operating system if there are more than
+    /// `kept`.
     pub(super) fn release_spare(&mut self, kept: usize) {
-        for _ in 0..self.spare.len().saturating_sub(kept).min(RELEASED_PER_VERSION) {
-            let at = self.spare.pop_front().expect("the loop is bounded by the length");
+        for _ in 0..self
+            .spare
+            .len()
+            .saturating_sub(kept)
+            .min(RELEASED_PER_VERSION)
+        {
+            let at = self
+                .spare
+                .pop_front()
+                .expect("the loop is bounded by the length");
             self.advise(at, libc::MADV_DONTNEED);
             self.released.push(at);
         }
@@ -241,20 +312,26 @@ impl ChunkAllocator {
 
     /// Populates or releases the memory of an empty chunk.
     fn advise(&self, at: u32, advice: i32) {
-        assert_eq!(self.chunks[at as usize].used, 0, "madvise may discard the contents of the chunk");
+        assert_eq!(
+            self.chunks[at as usize].used, 0,
+            "madvise may discard the contents of the chunk"
+        );
         // SAFETY: the range is a chunk of this heap that holds no objects.
         unsafe { self.region.advise(at as usize, advice) };
     }
 
     /// Returns whether enough has been freed to look for sparse chunks.
     pub(super) fn is_check_due(&self, is_idle: bool) -> bool {
-        self.freed_words >= COMPACT_AFTER_FREED_WORDS.max(self.resident_bytes() / 8 / 4) || is_idle && self.awaits_idle
+        self.freed_words >= COMPACT_AFTER_FREED_WORDS.max(self.resident_bytes() / 8 / 4)
+            || is_idle && self.awaits_idle
     }
 
     /// Closes the sparse chunks, and returns true, if they waste enough memory.
     pub(super) fn close_sparse(&mut self, is_idle: bool) -> bool {
         self.freed_words = 0;
-        let free_words = |at: usize| CHUNK_WORDS - self.chunks[at].used as usize * self.chunks[at].stride as usize;
+        let free_words = |at: usize| {
+            CHUNK_WORDS - self.chunks[at].used as usize * self.chunks[at].stride as usize
+        };
         let is_sparse = |at: &usize| {
             let chunk = &self.chunks[*at];
             // One chunk of each size class stays open to receive the moved objects.
@@ -264,11 +341,15 @@ impl ChunkAllocator {
         let sparse: Vec<usize> = (1..self.chunks.len()).filter(is_sparse).collect();
         let waste_bytes: usize = sparse.iter().map(|at| free_words(*at) * 8).sum();
         let is_wasteful = waste_bytes >= self.resident_bytes() / COMPACT_WASTE_DIVISOR;
-        self.awaits_idle = is_wasteful && !is_idle && waste_bytes < self.resident_bytes() / BUSY_WASTE_DIVISOR + BUSY_WASTE_BYTES;
+        self.awaits_idle = is_wasteful
+            && !is_idle
+            && waste_bytes < self.resident_bytes() / BUSY_WASTE_DIVISOR + BUSY_WASTE_BYTES;
         if !is_wasteful || self.awaits_idle {
             return false;
         }
-        sparse.into_iter().for_each(|at| self.chunks[at].closed = true);
+        sparse
+            .into_iter()
+            .for_each(|at| self.chunks[at].closed = true);
         true
     }
 }
@@ -276,12 +357,22 @@ impl ChunkAllocator {
 impl Drop for ChunkAllocator {
     /// Hands the large objects to the region, because published versions may outlive the heap.
     fn drop(&mut self) {
-        let mut orphans = self.region.orphans.lock().expect("no panic under this lock");
-        for (at, chunk) in self.chunks.iter().enumerate().filter(|(_, chunk)| chunk.large && chunk.used > 0) {
+        let mut orphans = self
+            .region
+            .orphans
+            .lock()
+            .expect("no panic under this lock");
+        for (at, chunk) in self
+            .chunks
+            .iter()
+            .enumerate()
+            .filter(|(_, chunk)| chunk.large && chunk.used > 0)
+        {
             for offset in (0..chunk.fresh as usize).step_by(LARGE_WORDS) {
                 let place = self.at(HeapHandle((at << CHUNK_BITS | offset) as u64));
                 shadow::show(place, LARGE_WORDS);
-                // SAFETY: the slot has been used, so it holds a large object unless its header marks it as free.
+                // SAFETY: the slot has been used, so it holds a large object unless its header
+                // marks it as free.
                 unsafe {
                     if *place != EMPTY {
                         orphans.push(LargeObject::read(place));

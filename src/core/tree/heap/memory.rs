@@ -1,4 +1,5 @@
-//! The memory behind a heap: one address range for its chunks, and separate allocations for large objects.
+//! The memory behind a heap: one address range for its chunks, and separate allocations for large
+//! objects.
 
 use super::{CHUNK_WORDS, HeapHandle, STEP_CHUNKS};
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
@@ -6,14 +7,17 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, Mutex};
 
-/// Where heaps are placed if address space is limited: from 32 to 64 TiB, between the areas that mimalloc and the kernel use.
+/// Where heaps are placed if address space is limited: from 32 to 64 TiB, between the areas that
+/// mimalloc and the kernel use.
 const UNRESERVED_ADDRESSES: std::ops::Range<usize> = 1 << 45..1 << 46;
 
-/// The address range of one heap. Pages are allocated on first use. Its first word is the [limit for handles](HeapRegion::handle_limit).
+/// The address range of one heap. Pages are allocated on first use. Its first word is the [limit
+/// for handles](HeapRegion::handle_limit).
 pub(super) struct HeapRegion {
     pub base: *mut u64,
     words: usize,
-    /// Length of the mapping. Less than `words` if the range is not reserved and the mapping grows with the heap.
+    /// Length of the mapping. Less than `words` if the range is not reserved and the mapping grows
+    /// with the heap.
     mapped_words: AtomicUsize,
     /// Large objects that outlived their heap.
     pub orphans: Mutex<Vec<LargeObject>>,
@@ -50,7 +54,8 @@ pub(super) struct LargeObject {
     pub words: usize,
 }
 
-// SAFETY: the value owns the allocation and only its owner frees it. Writes follow the three rules of `heap`.
+// SAFETY: the value owns the allocation and only its owner frees it. Writes follow the three rules
+// of `heap`.
 unsafe impl Send for LargeObject {}
 // SAFETY: the value owns the mapping and only its owner unmaps it.
 unsafe impl Send for HeapRegion {}
@@ -58,48 +63,88 @@ unsafe impl Send for HeapRegion {}
 unsafe impl Sync for HeapRegion {}
 
 impl HeapRegion {
-    /// Reserves address space of twice the physical memory, to allow for fragmentation. Unused addresses cost nothing.
+    /// Reserves address space of twice the physical memory, to allow for fragmentation. Unused
+    /// addresses cost nothing.
     pub(super) fn reserve() -> HeapRegion {
         if cfg!(miri) {
             return HeapRegion::allocated();
         }
-        let mut limit = libc::rlimit { rlim_cur: libc::RLIM_INFINITY, rlim_max: libc::RLIM_INFINITY };
+        let mut limit = libc::rlimit {
+            rlim_cur: libc::RLIM_INFINITY,
+            rlim_max: libc::RLIM_INFINITY,
+        };
         // SAFETY: the kernel writes one rlimit. On failure the initial values remain.
         unsafe { libc::getrlimit(libc::RLIMIT_AS, &raw mut limit) };
         if limit.rlim_cur != libc::RLIM_INFINITY {
             return HeapRegion::unreserved();
         }
         // SAFETY: `sysconf` only returns numbers.
-        let (pages, page_bytes) = unsafe { (libc::sysconf(libc::_SC_PHYS_PAGES), libc::sysconf(libc::_SC_PAGESIZE)) };
+        let (pages, page_bytes) = unsafe {
+            (
+                libc::sysconf(libc::_SC_PHYS_PAGES),
+                libc::sysconf(libc::_SC_PAGESIZE),
+            )
+        };
         let machine_words = (pages.max(0) as usize).saturating_mul(page_bytes.max(0) as usize) / 8;
         let words = (machine_words * 2).clamp(1 << 27, 1 << HeapHandle::BITS);
         let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE;
-        // SAFETY: creates a new mapping at an address of the kernel's choice. No existing memory is affected.
-        let base = unsafe { libc::mmap(std::ptr::null_mut(), words * 8, libc::PROT_NONE, flags, -1, 0) };
+        // SAFETY: creates a new mapping at an address of the kernel's choice. No existing memory is
+        // affected.
+        let base = unsafe {
+            libc::mmap(
+                std::ptr::null_mut(),
+                words * 8,
+                libc::PROT_NONE,
+                flags,
+                -1,
+                0,
+            )
+        };
         assert!(
             base != libc::MAP_FAILED,
             "cannot reserve {} MiB of address space for the tree: {}",
             words >> 17,
             std::io::Error::last_os_error()
         );
-        HeapRegion { base: base.cast(), words, mapped_words: AtomicUsize::new(words), orphans: Mutex::default() }
+        HeapRegion {
+            base: base.cast(),
+            words,
+            mapped_words: AtomicUsize::new(words),
+            orphans: Mutex::default(),
+        }
     }
 
-    /// Under `ulimit -v` unused addresses count too, so this maps only the start of a range that nothing else uses.
+    /// Under `ulimit -v` unused addresses count too, so this maps only the start of a range that
+    /// nothing else uses.
     fn unreserved() -> HeapRegion {
         let (words, first_words) = (1 << HeapHandle::BITS, STEP_CHUNKS * CHUNK_WORDS);
-        let mut starts = UNRESERVED_ADDRESSES.step_by(words * 8).map(std::ptr::with_exposed_provenance_mut::<u64>);
+        let mut starts = UNRESERVED_ADDRESSES
+            .step_by(words * 8)
+            .map(std::ptr::with_exposed_provenance_mut::<u64>);
         let Some(base) = starts.find(|start| map_at(*start, first_words)) else {
-            panic!("cannot allocate memory for the tree: {}", std::io::Error::last_os_error());
+            panic!(
+                "cannot allocate memory for the tree: {}",
+                std::io::Error::last_os_error()
+            );
         };
-        HeapRegion { base, words, mapped_words: AtomicUsize::new(first_words), orphans: Mutex::default() }
+        HeapRegion {
+            base,
+            words,
+            mapped_words: AtomicUsize::new(first_words),
+            orphans: Mutex::default(),
+        }
     }
 
     /// Miri cannot run the system calls, so there a heap is one small allocation.
     fn allocated() -> HeapRegion {
         let words = 4 * STEP_CHUNKS * CHUNK_WORDS;
         let base = Box::into_raw(vec![0u64; words].into_boxed_slice()).cast();
-        HeapRegion { base, words, mapped_words: AtomicUsize::new(words), orphans: Mutex::default() }
+        HeapRegion {
+            base,
+            words,
+            mapped_words: AtomicUsize::new(words),
+            orphans: Mutex::default(),
+        }
     }
 
     /// Returns an exclusive upper bound for handles. A whole accessible chunk follows it.
@@ -108,33 +153,61 @@ impl HeapRegion {
     /// `base` must be that of a live region whose first step is open.
     #[inline]
     pub(super) unsafe fn handle_limit(base: *mut u64) -> u64 {
-        // SAFETY: the word is accessible and aligned. It looks like a free header, so no object contains it.
+        // SAFETY: the word is accessible and aligned. It looks like a free header, so no object
+        // contains it.
         unsafe { AtomicU64::from_ptr(base) }.load(Ordering::Relaxed)
     }
 
     /// Makes the step that starts at chunk `first` accessible. All earlier steps must be.
     pub(super) fn open(&self, first: usize) {
-        assert!((first + STEP_CHUNKS) * CHUNK_WORDS <= self.words, "the tree is larger than the machine's memory");
+        assert!(
+            (first + STEP_CHUNKS) * CHUNK_WORDS <= self.words,
+            "the tree is larger than the machine's memory"
+        );
         if !cfg!(miri) {
             self.map_step(first);
         }
         // SAFETY: as in `handle_limit`.
-        unsafe { AtomicU64::from_ptr(self.base) }.fetch_max(((first + STEP_CHUNKS - 1) * CHUNK_WORDS) as u64, Ordering::Relaxed);
+        unsafe { AtomicU64::from_ptr(self.base) }.fetch_max(
+            ((first + STEP_CHUNKS - 1) * CHUNK_WORDS) as u64,
+            Ordering::Relaxed,
+        );
     }
 
     fn map_step(&self, first: usize) {
         let words = STEP_CHUNKS * CHUNK_WORDS;
         if first * CHUNK_WORDS == self.mapped_words.load(Ordering::Relaxed) {
             let is_mapped = map_at(self.base.wrapping_add(first * CHUNK_WORDS), words);
-            assert!(is_mapped, "cannot allocate memory for the tree: {}", std::io::Error::last_os_error());
+            assert!(
+                is_mapped,
+                "cannot allocate memory for the tree: {}",
+                std::io::Error::last_os_error()
+            );
             self.mapped_words.fetch_add(words, Ordering::Relaxed);
         }
         // SAFETY: the range lies within the mapping: both grow in steps of the same size.
-        let failed = unsafe { libc::mprotect(self.base.add(first * CHUNK_WORDS).cast(), words * 8, libc::PROT_READ | libc::PROT_WRITE) };
-        assert!(failed == 0, "cannot allocate memory for the tree: {}", std::io::Error::last_os_error());
+        let failed = unsafe {
+            libc::mprotect(
+                self.base.add(first * CHUNK_WORDS).cast(),
+                words * 8,
+                libc::PROT_READ | libc::PROT_WRITE,
+            )
+        };
+        assert!(
+            failed == 0,
+            "cannot allocate memory for the tree: {}",
+            std::io::Error::last_os_error()
+        );
         if WANTS_HUGE_PAGES.load(Ordering::Relaxed) {
-            // SAFETY: as above, and this advice changes no contents. After a failure the pages are small.
-            unsafe { libc::madvise(self.base.add(first * CHUNK_WORDS).cast(), words * 8, libc::MADV_HUGEPAGE) };
+            // SAFETY: as above, and this advice changes no contents. After a failure the pages are
+            // small.
+            unsafe {
+                libc::madvise(
+                    self.base.add(first * CHUNK_WORDS).cast(),
+                    words * 8,
+                    libc::MADV_HUGEPAGE,
+                )
+            };
         }
         // A dropped heap may have left these addresses poisoned.
         shadow::show(self.base.wrapping_add(first * CHUNK_WORDS), words);
@@ -146,30 +219,38 @@ impl HeapRegion {
     /// With `MADV_DONTNEED`, the chunk must hold no objects.
     pub(super) unsafe fn advise(&self, chunk: usize, advice: i32) {
         let start = self.base.wrapping_add(chunk * CHUNK_WORDS);
-        // SAFETY: the range is in this mapping. Populating changes no contents, and the caller vouches for releasing.
-        let is_done = !cfg!(miri) && unsafe { libc::madvise(start.cast(), CHUNK_WORDS * 8, advice) } == 0;
+        // SAFETY: the range is in this mapping. Populating changes no contents, and the caller
+        // vouches for releasing.
+        let is_done =
+            !cfg!(miri) && unsafe { libc::madvise(start.cast(), CHUNK_WORDS * 8, advice) } == 0;
         if !is_done && advice == libc::MADV_DONTNEED {
             shadow::show(start, CHUNK_WORDS);
-            // SAFETY: as above. Locked memory cannot be released, but the allocator relies on zeros.
+            // SAFETY: as above. Locked memory cannot be released, but the allocator relies on
+            // zeros.
             unsafe { start.write_bytes(0, CHUNK_WORDS) };
         }
     }
 
-    /// Has the pages of the step that starts at chunk `first` allocated on another thread, if the host has provided one.
+    /// Has the pages of the step that starts at chunk `first` allocated on another thread, if the
+    /// host has provided one.
     pub(super) fn prefault(self: &Arc<Self>, first: usize) {
         if let Some(prefaulter) = &*PREFAULTER.lock().expect("lock poisoned")
             && (first + STEP_CHUNKS) * CHUNK_WORDS <= self.words
         {
             self.open(first);
             // Without the task, the heap allocates the pages itself.
-            let _ = prefaulter.try_send(PrefaultTask { region: self.clone(), first });
+            let _ = prefaulter.try_send(PrefaultTask {
+                region: self.clone(),
+                first,
+            });
         }
     }
 }
 
 static WANTS_HUGE_PAGES: AtomicBool = AtomicBool::new(false);
 
-/// Sets whether the trees of this process ask for transparent huge pages as they grow. This never affects results.
+/// Sets whether the trees of this process ask for transparent huge pages as they grow. This never
+/// affects results.
 #[doc(hidden)]
 pub fn set_huge_pages(is_wanted: bool) {
     WANTS_HUGE_PAGES.store(is_wanted, Ordering::Relaxed);
@@ -177,7 +258,8 @@ pub fn set_huge_pages(is_wanted: bool) {
 
 static PREFAULTER: Mutex<Option<SyncSender<PrefaultTask>>> = Mutex::new(None);
 
-/// Sets where all growing trees of this process send their [`PrefaultTask`]s. This never affects results.
+/// Sets where all growing trees of this process send their [`PrefaultTask`]s. This never affects
+/// results.
 pub fn set_prefaulter(prefaulter: Option<SyncSender<PrefaultTask>>) {
     *PREFAULTER.lock().expect("lock poisoned") = prefaulter;
 }
@@ -198,22 +280,32 @@ impl PrefaultTask {
     }
 }
 
-/// Maps inaccessible memory at exactly this address. Returns false if it is in use or the address space limit is reached.
+/// Maps inaccessible memory at exactly this address. Returns false if it is in use or the address
+/// space limit is reached.
 fn map_at(at: *mut u64, words: usize) -> bool {
-    let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE | libc::MAP_FIXED_NOREPLACE;
-    // SAFETY: with MAP_FIXED_NOREPLACE, mmap never replaces an existing mapping, so no existing memory is affected.
+    let flags =
+        libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE | libc::MAP_FIXED_NOREPLACE;
+    // SAFETY: with MAP_FIXED_NOREPLACE, mmap never replaces an existing mapping, so no existing
+    // memory is affected.
     unsafe { libc::mmap(at.cast(), words * 8, libc::PROT_NONE, flags, -1, 0) == at.cast() }
 }
 
 impl Drop for HeapRegion {
     fn drop(&mut self) {
-        for large in self.orphans.get_mut().expect("no panic under this lock").drain(..) {
+        for large in self
+            .orphans
+            .get_mut()
+            .expect("no panic under this lock")
+            .drain(..)
+        {
             large.free();
         }
         // SAFETY: this value owns the memory, and every reader held an `Arc` of it.
         unsafe {
             if cfg!(miri) {
-                drop(Box::from_raw(std::ptr::slice_from_raw_parts_mut(self.base, self.words)));
+                drop(Box::from_raw(std::ptr::slice_from_raw_parts_mut(
+                    self.base, self.words,
+                )));
             } else {
                 libc::munmap(self.base.cast(), *self.mapped_words.get_mut() * 8);
             }
@@ -229,19 +321,27 @@ impl LargeObject {
     /// Allocates `words` that hold `bytes` at byte `offset`, and zeros elsewhere.
     pub(super) fn new(words: usize, offset: usize, bytes: &[u8]) -> LargeObject {
         let end = offset + bytes.len();
-        assert!(words > 0 && end <= 8 * words, "the bytes fit in an object that is not empty");
+        assert!(
+            words > 0 && end <= 8 * words,
+            "the bytes fit in an object that is not empty"
+        );
         // SAFETY: the layout is not empty.
         let at = unsafe { alloc(LargeObject::layout(words)) };
         if at.is_null() {
             handle_alloc_error(LargeObject::layout(words));
         }
-        // SAFETY: the three ranges make up the new allocation, which must be initialized before a slice of it is created.
+        // SAFETY: the three ranges make up the new allocation, which must be initialized before a
+        // slice of it is created.
         unsafe {
             at.write_bytes(0, offset);
-            at.add(offset).copy_from_nonoverlapping(bytes.as_ptr(), bytes.len());
+            at.add(offset)
+                .copy_from_nonoverlapping(bytes.as_ptr(), bytes.len());
             at.add(end).write_bytes(0, 8 * words - end);
         }
-        LargeObject { at: at.cast(), words }
+        LargeObject {
+            at: at.cast(),
+            words,
+        }
     }
 
     /// Stores the address and the length after the header at `slot`.
@@ -249,7 +349,8 @@ impl LargeObject {
     /// # Safety
     /// `slot` must be a slot for large objects that no other thread can reach.
     pub(super) unsafe fn write(self, slot: *mut u64) {
-        // SAFETY: the slot has three words. Storing a pointer, not its address, keeps its provenance.
+        // SAFETY: the slot has three words. Storing a pointer, not its address, keeps its
+        // provenance.
         unsafe {
             slot.add(1).cast::<*mut u64>().write(self.at);
             slot.add(2).write(self.words as u64);
@@ -261,7 +362,12 @@ impl LargeObject {
     #[inline]
     pub(super) unsafe fn read(slot: *const u64) -> LargeObject {
         // SAFETY: by the caller's promise.
-        unsafe { LargeObject { at: slot.add(1).cast::<*mut u64>().read(), words: slot.add(2).read() as usize } }
+        unsafe {
+            LargeObject {
+                at: slot.add(1).cast::<*mut u64>().read(),
+                words: slot.add(2).read() as usize,
+            }
+        }
     }
 
     pub(super) fn free(self) {

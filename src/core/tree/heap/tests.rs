@@ -3,7 +3,8 @@
 use super::*;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-/// What a client could store to make a stale handle look like a large object: the header, an address and a length.
+/// What a client could store to make a stale handle look like a large object: the header, an
+/// address and a length.
 const FORGED: [u64; 3] = [1 << LEN_BITS | LARGE as u64, 0x1000, 8];
 
 fn is_refused(access: impl FnOnce()) -> bool {
@@ -25,7 +26,8 @@ fn stale_handles(heap: &mut Heap) -> Vec<HeapHandle> {
 #[test]
 fn versions_keep_their_objects_while_the_writer_copies_and_frees() {
     let mut heap = Heap::new();
-    let mut objects = [1, PAGE_WORDS, SMALL_WORDS - 1, SMALL_WORDS].map(|words| heap.alloc_zeroed(words));
+    let mut objects =
+        [1, PAGE_WORDS, SMALL_WORDS - 1, SMALL_WORDS].map(|words| heap.alloc_zeroed(words));
     let mut readers = Vec::new();
     for version in 1..6 {
         for object in &mut objects {
@@ -38,7 +40,10 @@ fn versions_keep_their_objects_while_the_writer_copies_and_frees() {
     }
     drop(heap);
     for (version, reader, objects) in readers {
-        assert_eq!(objects.map(|object| reader.mem().words(object)[0]), [version; 4]);
+        assert_eq!(
+            objects.map(|object| reader.mem().words(object)[0]),
+            [version; 4]
+        );
         assert_eq!(reader.mem().page(objects[1])[1], version);
     }
 }
@@ -66,8 +71,18 @@ fn a_published_object_cannot_be_written() {
 #[test]
 fn a_handle_outside_the_heap_is_refused() {
     let heap = Heap::new();
-    for handle in [0, 1, CHUNK_WORDS, STEP_CHUNKS * CHUNK_WORDS - 1, 1 << 35, usize::MAX] {
-        assert!(is_refused(|| _ = heap.mem().words(HeapHandle(handle as u64))), "{handle}");
+    for handle in [
+        0,
+        1,
+        CHUNK_WORDS,
+        STEP_CHUNKS * CHUNK_WORDS - 1,
+        1 << 35,
+        usize::MAX,
+    ] {
+        assert!(
+            is_refused(|| _ = heap.mem().words(HeapHandle(handle as u64))),
+            "{handle}"
+        );
     }
 }
 
@@ -77,7 +92,12 @@ fn a_handle_into_a_released_chunk_is_refused() {
     let mut heap = Heap::new();
     let stale = stale_handles(&mut heap);
     heap.release_spare();
-    assert!(stale.into_iter().all(|handle| is_refused(|| _ = heap.mem().words(handle)) && is_refused(|| heap.retire(handle))));
+    assert!(
+        stale
+            .into_iter()
+            .all(|handle| is_refused(|| _ = heap.mem().words(handle))
+                && is_refused(|| heap.retire(handle)))
+    );
 }
 
 #[test]
@@ -85,13 +105,23 @@ fn a_handle_into_a_released_chunk_is_refused() {
 fn data_in_a_resized_chunk_is_never_taken_for_an_address() {
     let mut heap = Heap::new();
     let stale = stale_handles(&mut heap);
-    let live: Vec<_> = (0..2 * (DESCRIPTOR / 304)).map(|_| heap.alloc(303)).collect();
+    let live: Vec<_> = (0..2 * (DESCRIPTOR / 304))
+        .map(|_| heap.alloc(303))
+        .collect();
     for object in &live {
         heap.words_mut(*object).as_chunks_mut().0.fill(FORGED);
     }
-    let forged: Vec<_> = stale.into_iter().filter(|handle| heap.mem().header(*handle) == FORGED[0]).collect();
+    let forged: Vec<_> = stale
+        .into_iter()
+        .filter(|handle| heap.mem().header(*handle) == FORGED[0])
+        .collect();
     assert!(!forged.is_empty());
-    assert!(forged.into_iter().all(|handle| is_refused(|| _ = heap.mem().words(handle)) && is_refused(|| _ = heap.words_mut(handle))));
+    assert!(
+        forged
+            .into_iter()
+            .all(|handle| is_refused(|| _ = heap.mem().words(handle))
+                && is_refused(|| _ = heap.words_mut(handle)))
+    );
 }
 
 #[test]
@@ -100,19 +130,26 @@ fn old_data_in_a_chunk_for_large_objects_is_never_taken_for_an_address() {
     let mut heap = Heap::new();
     stale_handles(&mut heap);
     let large = heap.alloc_large(1);
-    assert!((1..500).all(|offset| is_refused(|| _ = heap.mem().words(HeapHandle(large.0 + offset)))));
+    assert!(
+        (1..500).all(|offset| is_refused(|| _ = heap.mem().words(HeapHandle(large.0 + offset))))
+    );
     heap.retire(large);
     assert!(is_refused(|| _ = heap.mem().words(large)) && is_refused(|| heap.chunks.free(large)));
 }
 
 #[test]
-#[cfg_attr(not(debug_assertions), ignore = "release builds check only that the access stays within the heap")]
+#[cfg_attr(
+    not(debug_assertions),
+    ignore = "release builds check only that the access stays within the heap"
+)]
 fn a_handle_into_an_object_is_refused() {
     let mut heap = Heap::new();
     let object = heap.alloc(PAGE_WORDS);
     let header = heap.mem().header(object);
     heap.words_mut(object).fill(header);
     let inside = HeapHandle(object.0 + 1);
-    assert!(is_refused(|| _ = heap.mem().words(inside)) && is_refused(|| _ = heap.mem().page(inside)));
+    assert!(
+        is_refused(|| _ = heap.mem().words(inside)) && is_refused(|| _ = heap.mem().page(inside))
+    );
     assert!(is_refused(|| _ = heap.page_mut(inside)) && is_refused(|| heap.retire(inside)));
 }

@@ -1,6 +1,8 @@
-//! Loads a snapshot. Nodes are stored as their records arrive, in any order, and `link` then makes a tree of them.
+//! Loads a snapshot. Nodes are stored as their records arrive, in any order, and `link` then makes
+//! a tree of them.
 //!
-//! The input is untrusted: a malformed snapshot produces an error with the record's offset, never a panic.
+//! The input is untrusted: a malformed snapshot produces an error with the record's offset, never a
+//! panic.
 
 use super::link::UnlinkedNodes;
 use super::siblings::{JobRunner, LoadJob, run_in_order};
@@ -22,7 +24,8 @@ use falconer_wire::zxid::Zxid;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("snapshot record at byte {offset}: {what}")]
 pub struct SnapshotLoadError {
-    /// Offset of the record within all pushed bytes, or the total length for an error detected at the end.
+    /// Offset of the record within all pushed bytes, or the total length for an error detected at
+    /// the end.
     pub offset: u64,
     pub what: &'static str,
 }
@@ -34,7 +37,10 @@ struct RecordFields<'a>(&'a [u8]);
 
 impl<'a> RecordFields<'a> {
     fn bytes(&mut self, len: usize) -> LoadResult<&'a [u8]> {
-        let (head, rest) = self.0.split_at_checked(len).ok_or("record is shorter than its fields")?;
+        let (head, rest) = self
+            .0
+            .split_at_checked(len)
+            .ok_or("record is shorter than its fields")?;
         self.0 = rest;
         Ok(head)
     }
@@ -64,7 +70,11 @@ impl<'a> RecordFields<'a> {
     }
 
     fn end(&self) -> LoadResult<()> {
-        if self.0.is_empty() { Ok(()) } else { Err("record is longer than its fields") }
+        if self.0.is_empty() {
+            Ok(())
+        } else {
+            Err("record is longer than its fields")
+        }
     }
 }
 
@@ -92,7 +102,8 @@ pub struct SnapshotLoader {
 }
 
 impl SnapshotLoader {
-    /// Creates a loader. If `with_digest` is set (see [`TreeState::new`]), it verifies the snapshot's digest if there is one.
+    /// Creates a loader. If `with_digest` is set (see [`TreeState::new`]), it verifies the
+    /// snapshot's digest if there is one.
     pub fn new(with_digest: bool) -> SnapshotLoader {
         SnapshotLoader::with_seed(with_digest, 0)
     }
@@ -100,13 +111,29 @@ impl SnapshotLoader {
     /// Like [`SnapshotLoader::new`], with a hash seed as in [`TreeState::with_seed`].
     pub fn with_seed(with_digest: bool, seed: u64) -> SnapshotLoader {
         let mut state = TreeState::empty(with_digest, seed);
-        let (acl_ids, nodes) = (IdMap::from_iter([(AclId::OPEN.0, AclId::OPEN)]), UnlinkedNodes::new(&mut state));
-        SnapshotLoader { state, offset: 0, error: None, zxid: None, until: Zxid::MAX, end: None, acl_ids, nodes, last_parent: None }
+        let (acl_ids, nodes) = (
+            IdMap::from_iter([(AclId::OPEN.0, AclId::OPEN)]),
+            UnlinkedNodes::new(&mut state),
+        );
+        SnapshotLoader {
+            state,
+            offset: 0,
+            error: None,
+            zxid: None,
+            until: Zxid::MAX,
+            end: None,
+            acl_ids,
+            nodes,
+            last_parent: None,
+        }
     }
 
     /// Clamps later zxids to `zxid`, for a snapshot from another history.
     pub(in crate::tree) fn until(self, zxid: Zxid) -> SnapshotLoader {
-        SnapshotLoader { until: zxid, ..self }
+        SnapshotLoader {
+            until: zxid,
+            ..self
+        }
     }
 
     /// Loads the next complete records. [`SnapshotLoader::finish`] reports any error.
@@ -116,14 +143,22 @@ impl SnapshotLoader {
             let before = rest.0.len();
             match self.read_record(&mut rest) {
                 Ok(()) => self.offset += (before - rest.0.len()) as u64,
-                Err(what) => self.error = Some(SnapshotLoadError { offset: self.offset, what }),
+                Err(what) => {
+                    self.error = Some(SnapshotLoadError {
+                        offset: self.offset,
+                        what,
+                    })
+                }
             }
         }
     }
 
     fn read_record(&mut self, rest: &mut RecordFields<'_>) -> LoadResult<()> {
         let len = rest.u32().map_err(|_| "record is truncated")?;
-        let mut fields = RecordFields(rest.bytes(len as usize).map_err(|_| "record is truncated")?);
+        let mut fields = RecordFields(
+            rest.bytes(len as usize)
+                .map_err(|_| "record is truncated")?,
+        );
         let [tag] = fields.array()?;
         if self.end.is_some() {
             return Err("record follows the end record");
@@ -159,35 +194,63 @@ impl SnapshotLoader {
         let mut list = Vec::with_capacity(count as usize);
         for _ in 0..count {
             let (perms, scheme_len, id_len) = (fields.u32()? as i32, fields.u32()?, fields.u32()?);
-            list.push(Acl { perms, scheme: fields.text(scheme_len)?.into(), id: fields.text(id_len)?.into() });
+            list.push(Acl {
+                perms,
+                scheme: fields.text(scheme_len)?.into(),
+                id: fields.text(id_len)?.into(),
+            });
         }
         let TreeState { acls, view, .. } = &mut self.state;
         let defined = acls.define(&mut view.acls, AclId(id), list);
-        if defined.is_some_and(|defined| self.acl_ids.insert(id, defined).is_none()) { Ok(()) } else { Err("duplicate ACL") }
+        if defined.is_some_and(|defined| self.acl_ids.insert(id, defined).is_none()) {
+            Ok(())
+        } else {
+            Err("duplicate ACL")
+        }
     }
 
     fn node(&mut self, fields: &mut RecordFields<'_>, zxid: Zxid) -> LoadResult<()> {
         let (slot, parent) = (fields.u32()?, fields.u32()?);
         let (czxid, mzxid, pzxid) = (fields.zxid()?, fields.zxid()?, fields.zxid()?);
-        let (ctime_ms, mtime_ms, owner) = (fields.u64()? as i64, fields.u64()? as i64, fields.u64()? as i64);
+        let (ctime_ms, mtime_ms, owner) = (
+            fields.u64()? as i64,
+            fields.u64()? as i64,
+            fields.u64()? as i64,
+        );
         let (version, aversion) = (fields.u32()? as i32, fields.u32()? as i32);
         let (creates, acl) = (fields.u32()?, fields.u32()?);
         let (data_len, name_len) = (fields.u32()?, fields.u32()?);
         let name = fields.text(name_len)?;
-        let data = if data_len == NULL { None } else { Some(fields.bytes(data_len as usize)?) };
+        let data = if data_len == NULL {
+            None
+        } else {
+            Some(fields.bytes(data_len as usize)?)
+        };
         if slot >= SLOTS_MAX || parent >= SLOTS_MAX {
             return Err("node slot is out of range");
         }
-        if (slot == ROOT) != name.is_empty() || (slot == ROOT) != (slot == parent) || path::last_slash(name.as_bytes()).is_some() {
+        if (slot == ROOT) != name.is_empty()
+            || (slot == ROOT) != (slot == parent)
+            || path::last_slash(name.as_bytes()).is_some()
+        {
             return Err("invalid node name");
         }
-        let Some(&acl) = self.acl_ids.get(&acl).filter(|_| czxid.max(mzxid).max(pzxid) <= zxid) else {
+        let Some(&acl) = self
+            .acl_ids
+            .get(&acl)
+            .filter(|_| czxid.max(mzxid).max(pzxid) <= zxid)
+        else {
             return Err("node refers to an unknown ACL or a zxid after the snapshot");
         };
         self.state.acls.add_ref(acl);
         let [czxid, mzxid, pzxid] = [czxid, mzxid, pzxid].map(|zxid| zxid.min(self.until));
         let parent = self.nodes.number_of(&mut self.state, parent);
-        let mut stored = NodeHeader { mzxid, mtime_ms, version, ..NodeHeader::of(czxid, ctime_ms, acl.0, parent) };
+        let mut stored = NodeHeader {
+            mzxid,
+            mtime_ms,
+            version,
+            ..NodeHeader::of(czxid, ctime_ms, acl.0, parent)
+        };
         if slot == ROOT || creates != 0 {
             stored.number = self.nodes.claim_number(&mut self.state, slot)?;
         }
@@ -203,12 +266,16 @@ impl SnapshotLoader {
             });
         }
         self.nodes.push(slot, parent, node);
-        self.last_parent = Some(stored.number).filter(|number| *number != NONE && !is_session(owner));
+        self.last_parent =
+            Some(stored.number).filter(|number| *number != NONE && !is_session(owner));
         Ok(())
     }
 
     fn child_sets(&mut self, fields: &mut RecordFields<'_>) -> LoadResult<()> {
-        let parent = self.last_parent.take().ok_or("count of sets follows no parent")?;
+        let parent = self
+            .last_parent
+            .take()
+            .ok_or("count of sets follows no parent")?;
         let (heap, root) = self.state.parts();
         root.child_sets.add(heap, parent, fields.u32()?);
         Ok(())
@@ -218,19 +285,30 @@ impl SnapshotLoader {
         let (id, timeout_ms) = (fields.u64()? as i64, fields.u32()? as i32);
         let password = fields.array()?;
         let (conn, sequence, boot) = (fields.u64()?, fields.u32()?, fields.u32()?);
-        let owner = Origin { conn, sequence, boot, server: fields.u16()?, shard: fields.u16()? };
+        let owner = Origin {
+            conn,
+            sequence,
+            boot,
+            server: fields.u16()?,
+            shard: fields.u16()?,
+        };
         if !is_session(id) || self.state.session(id).is_some() {
             return Err("session id is invalid or duplicated");
         }
         let (heap, root) = self.state.parts();
-        root.sessions.put(heap, id, &SessionRecord::new(timeout_ms, password, owner));
+        root.sessions
+            .put(heap, id, &SessionRecord::new(timeout_ms, password, owner));
         Ok(())
     }
 
     fn read_end(&mut self, fields: &mut RecordFields<'_>) -> LoadResult<()> {
         let (nodes, sessions, [has_digest]) = (fields.u64()?, fields.u64()?, fields.array()?);
         let digest = u128::from_le_bytes(fields.array()?);
-        self.end = Some(EndRecord { nodes, sessions, digest: (has_digest != 0).then_some(digest) });
+        self.end = Some(EndRecord {
+            nodes,
+            sessions,
+            digest: (has_digest != 0).then_some(digest),
+        });
         Ok(())
     }
 
@@ -239,8 +317,12 @@ impl SnapshotLoader {
         self.finish_on(run_in_order)
     }
 
-    /// Like [`SnapshotLoader::finish`]. `run_all` must run every job, in any order and on any threads.
-    pub fn finish_with(self, run_all: impl FnOnce(Vec<LoadJob<'_>>)) -> Result<TreeState, SnapshotLoadError> {
+    /// Like [`SnapshotLoader::finish`]. `run_all` must run every job, in any order and on any
+    /// threads.
+    pub fn finish_with(
+        self,
+        run_all: impl FnOnce(Vec<LoadJob<'_>>),
+    ) -> Result<TreeState, SnapshotLoadError> {
         let mut first = Some(run_all);
         self.finish_by(&mut |jobs| match first.take() {
             Some(run_all) => run_all(jobs),
@@ -254,30 +336,49 @@ impl SnapshotLoader {
         self.finish_by(&mut run_all)
     }
 
-    fn finish_by(mut self, run_all: &mut dyn FnMut(Vec<LoadJob<'_>>)) -> Result<TreeState, SnapshotLoadError> {
+    fn finish_by(
+        mut self,
+        run_all: &mut dyn FnMut(Vec<LoadJob<'_>>),
+    ) -> Result<TreeState, SnapshotLoadError> {
         if let Some(bad) = self.error {
             return Err(bad);
         }
-        self.complete(run_all).map_err(|what| SnapshotLoadError { offset: self.offset, what })?;
+        self.complete(run_all).map_err(|what| SnapshotLoadError {
+            offset: self.offset,
+            what,
+        })?;
         Ok(self.state)
     }
 
     fn complete(&mut self, run_all: &mut dyn FnMut(Vec<LoadJob<'_>>)) -> LoadResult<()> {
-        let (Some(zxid), Some(end)) = (self.zxid, self.end.take()) else { return Err("end record is missing") };
-        if self.nodes.len() as u64 != end.nodes || self.state.session_count() as u64 != end.sessions {
+        let (Some(zxid), Some(end)) = (self.zxid, self.end.take()) else {
+            return Err("end record is missing");
+        };
+        if self.nodes.len() as u64 != end.nodes || self.state.session_count() as u64 != end.sessions
+        {
             return Err("node or session count does not match the end record");
         }
         std::mem::take(&mut self.nodes).link(&mut self.state, run_all)?;
-        if ["/zookeeper", "/zookeeper/quota", path::CONFIG].iter().any(|path| self.state.locate_existing(path).is_none()) {
+        if ["/zookeeper", "/zookeeper/quota", path::CONFIG]
+            .iter()
+            .any(|path| self.state.locate_existing(path).is_none())
+        {
             return Err("a system node is missing");
         }
         if !self.state.acls.all_used() {
             return Err("ACL is not used by any node");
         }
         self.state.settle();
-        let sessions = self.state.sessions().fold(0u128, |sum, (id, session)| sum.wrapping_add(digest::session_item(id, &session)));
+        let sessions = self.state.sessions().fold(0u128, |sum, (id, session)| {
+            sum.wrapping_add(digest::session_item(id, &session))
+        });
         self.state.digest_with(|sum| sum.wrapping_add(sessions));
-        if zxid <= self.until && self.state.digest().is_some_and(|sum| end.digest.is_some_and(|written| written != sum)) {
+        if zxid <= self.until
+            && self
+                .state
+                .digest()
+                .is_some_and(|sum| end.digest.is_some_and(|written| written != sum))
+        {
             return Err("digest mismatch");
         }
         self.state.view.root.applied = zxid;
@@ -294,12 +395,39 @@ mod tests {
     fn load(acl_ids: [u32; 4]) -> LoadResult<TreeState> {
         let (mut records, zxid) = (Vec::new(), Zxid::ZERO);
         encode_head(&mut records, zxid);
-        for (slot, ((parent, name), acl)) in (0..).zip([(0, ""), (0, "zookeeper"), (1, "quota"), (1, "config")].into_iter().zip(acl_ids)) {
-            encode_acl(&mut records, AclId(acl), &[Acl { perms: slot as i32, scheme: "world".into(), id: "anyone".into() }]);
+        for (slot, ((parent, name), acl)) in (0..).zip(
+            [(0, ""), (0, "zookeeper"), (1, "quota"), (1, "config")]
+                .into_iter()
+                .zip(acl_ids),
+        ) {
+            encode_acl(
+                &mut records,
+                AclId(acl),
+                &[Acl {
+                    perms: slot as i32,
+                    scheme: "world".into(),
+                    id: "anyone".into(),
+                }],
+            );
             let (czxid, mzxid, pzxid, ctime_ms, mtime_ms, owner, version, aversion, creates, data) =
                 (zxid, zxid, zxid, 0, 0, 0, 0, 0, 0, None);
-            NodeRecord { slot, parent, czxid, mzxid, pzxid, ctime_ms, mtime_ms, owner, version, aversion, creates, acl, name, data }
-                .encode(&mut records);
+            NodeRecord {
+                slot,
+                parent,
+                czxid,
+                mzxid,
+                pzxid,
+                ctime_ms,
+                mtime_ms,
+                owner,
+                version,
+                aversion,
+                creates,
+                acl,
+                name,
+                data,
+            }
+            .encode(&mut records);
         }
         encode_end(&mut records, 4, 0, None);
         let mut loader = SnapshotLoader::new(true);
@@ -310,14 +438,22 @@ mod tests {
     #[test]
     fn a_high_acl_id_is_replaced_and_each_node_keeps_its_acl() {
         let state = load([SLOTS_MAX - 1, 1, 900, 1 << 30]).unwrap();
-        let ids = ["/", "/zookeeper", "/zookeeper/quota", path::CONFIG].map(|path| state.find(path).unwrap().acl_id());
-        assert_eq!((ids.map(|id| id.0), ids.map(|id| state.acl(id)[0].perms)), ([1, 2, 900, 3], [0, 1, 2, 3]));
+        let ids = ["/", "/zookeeper", "/zookeeper/quota", path::CONFIG]
+            .map(|path| state.find(path).unwrap().acl_id());
+        assert_eq!(
+            (ids.map(|id| id.0), ids.map(|id| state.acl(id)[0].perms)),
+            ([1, 2, 900, 3], [0, 1, 2, 3])
+        );
         assert_eq!(state.scrub(), Ok(()));
     }
 
     #[test]
     fn an_acl_id_is_defined_once() {
-        for ids in [[1, 2, 3, 1], [1 << 30, 2, 3, 1 << 30], [1, 2, 3, AclId::OPEN.0]] {
+        for ids in [
+            [1, 2, 3, 1],
+            [1 << 30, 2, 3, 1 << 30],
+            [1, 2, 3, AclId::OPEN.0],
+        ] {
             assert_eq!(load(ids).err(), Some("duplicate ACL"), "{ids:?}");
         }
     }

@@ -1,7 +1,9 @@
-//! The pass over all nodes of a snapshot: sorts the children of each parent, and computes everything that depends on their paths.
+//! The pass over all nodes of a snapshot: sorts the children of each parent, and computes
+//! everything that depends on their paths.
 //!
-//! The pass only reads the tree, so that the caller can run its jobs on several threads. It prefetches, because snapshots of release 0.3.0
-//! and earlier list nodes in hash order, which scatters siblings over the whole heap.
+//! The pass only reads the tree, so that the caller can run its jobs on several threads. It
+//! prefetches, because snapshots of release 0.3.0 and earlier list nodes in hash order, which
+//! scatters siblings over the whole heap.
 
 use crate::tree::block::NodeBlock;
 use crate::tree::heap::{HeapHandle, HeapRef};
@@ -51,8 +53,8 @@ pub(super) struct SiblingSummary {
     pub registered: Vec<HeapHandle>,
 }
 
-/// `entries` starts with the handles of the children of all `families`, which are replaced by their entries for the path index. Returns
-/// `None` if two siblings have the same name.
+/// `entries` starts with the handles of the children of all `families`, which are replaced by their
+/// entries for the path index. Returns `None` if two siblings have the same name.
 pub(super) fn summarize(
     tree: &TreeView,
     mut families: &[Family],
@@ -71,7 +73,9 @@ pub(super) fn summarize(
     }
     let jobs = parts
         .iter_mut()
-        .map(|(families, entries, summary)| -> LoadJob<'_> { Box::new(move || *summary = SiblingSummary::of(tree, families, entries)) });
+        .map(|(families, entries, summary)| -> LoadJob<'_> {
+            Box::new(move || *summary = SiblingSummary::of(tree, families, entries))
+        });
     run_all(jobs.collect());
     parts.into_iter().map(|(_, _, summary)| summary).collect()
 }
@@ -79,13 +83,21 @@ pub(super) fn summarize(
 /// Returns the index entry and the summary of the root, which is no node's child.
 pub(super) fn summarize_root(tree: &TreeView) -> (u64, SiblingSummary) {
     let mut summary = SiblingSummary::default();
-    (summary.add(tree, tree.root.nodes.numbered(tree.reader.mem(), ROOT), path::ROOT), summary)
+    (
+        summary.add(
+            tree,
+            tree.root.nodes.numbered(tree.reader.mem(), ROOT),
+            path::ROOT,
+        ),
+        summary,
+    )
 }
 
 impl SiblingSummary {
     fn of(tree: &TreeView, families: &[Family], mut entries: &mut [u64]) -> Option<SiblingSummary> {
         let (mem, nodes) = (tree.reader.mem(), tree.root.nodes);
-        let (mut summary, mut sorted, mut path) = (SiblingSummary::default(), Vec::new(), String::new());
+        let (mut summary, mut sorted, mut path) =
+            (SiblingSummary::default(), Vec::new(), String::new());
         for &Family { parent, count } in families {
             let siblings = entries.split_off_mut(..count)?;
             if !sort_by_name(mem, siblings, &mut sorted) {
@@ -93,15 +105,27 @@ impl SiblingSummary {
             }
             path.clear();
             if parent != ROOT {
-                nodes.push_path(mem, NodeBlock::at(mem, nodes.numbered(mem, parent)), &mut path);
+                nodes.push_path(
+                    mem,
+                    NodeBlock::at(mem, nodes.numbered(mem, parent)),
+                    &mut path,
+                );
             }
             path.push('/');
             let (name_start, mut totals) = (path.len(), SubtreeTotals::default());
-            for (entry, handle) in siblings.iter_mut().zip(prefetched(mem, &sorted, NODE_LINES + 1, |(_, handle)| *handle)) {
+            for (entry, handle) in
+                siblings
+                    .iter_mut()
+                    .zip(prefetched(mem, &sorted, NODE_LINES + 1, |(_, handle)| {
+                        *handle
+                    }))
+            {
                 let node = NodeBlock::at(mem, handle);
                 path.truncate(name_start);
                 path.push_str(node.name());
-                summary.names.extend_from_slice(&path.as_bytes()[name_start..]);
+                summary
+                    .names
+                    .extend_from_slice(&path.as_bytes()[name_start..]);
                 summary.names.push(b'/');
                 totals = totals.plus(SubtreeTotals::of_node(&path, node.data_bytes() as usize));
                 *entry = summary.add(tree, handle, &path);
@@ -114,13 +138,19 @@ impl SiblingSummary {
 
     /// Adds a node and returns its entry for the path index.
     fn add(&mut self, tree: &TreeView, handle: HeapHandle, path: &str) -> u64 {
-        let (node, key, hashed) = (tree.node(handle), tree.root.nodes.key(path), HashedPath::of(path));
+        let (node, key, hashed) = (
+            tree.node(handle),
+            tree.root.nodes.key(path),
+            HashedPath::of(path),
+        );
         let (extra, has_digest) = (node.extra(), tree.digest().is_some());
         self.bytes += (path.len() + node.data_bytes()) as u64;
         if extra.is_some_and(|extra| extra.owner != 0) || quota::is_limits(path) {
             self.registered.push(handle);
         } else if has_digest {
-            self.digest = self.digest.wrapping_add(node.stat_item(hashed, extra.as_ref()));
+            self.digest = self
+                .digest
+                .wrapping_add(node.stat_item(hashed, extra.as_ref()));
         }
         if has_digest {
             let item = node.data_item(hashed);
@@ -133,8 +163,9 @@ impl SiblingSummary {
     }
 }
 
-/// Fills `sorted` with the siblings in name order, and returns whether their names differ. Compares a contiguous copy of the eight bytes
-/// after the names' common prefix, and whole names only where those are equal.
+/// Fills `sorted` with the siblings in name order, and returns whether their names differ. Compares
+/// a contiguous copy of the eight bytes after the names' common prefix, and whole names only where
+/// those are equal.
 fn sort_by_name(mem: HeapRef<'_>, siblings: &[u64], sorted: &mut Vec<(u64, HeapHandle)>) -> bool {
     let name = |node: HeapHandle| NodeBlock::at(mem, node).name_bytes();
     let nodes = || prefetched(mem, siblings, NAME_LINES, |bits| HeapHandle::of(*bits));
@@ -146,19 +177,35 @@ fn sort_by_name(mem: HeapRef<'_>, siblings: &[u64], sorted: &mut Vec<(u64, HeapH
     let first = name(HeapHandle::of(siblings[0]));
     let mut shared = first.len();
     for node in nodes() {
-        shared = first[..shared].iter().zip(name(node)).take_while(|(a, b)| a == b).count();
+        shared = first[..shared]
+            .iter()
+            .zip(name(node))
+            .take_while(|(a, b)| a == b)
+            .count();
         if shared == 0 {
             break;
         }
     }
     sorted.extend(nodes().map(|node| (sort_key(&name(node)[shared..]), node)));
-    sorted.sort_unstable_by(|(a, one), (b, other)| a.cmp(b).then_with(|| name(*one).cmp(name(*other))));
-    sorted.windows(2).all(|pair| pair[0].0 != pair[1].0 || name(pair[0].1) != name(pair[1].1))
+    sorted.sort_unstable_by(|(a, one), (b, other)| {
+        a.cmp(b).then_with(|| name(*one).cmp(name(*other)))
+    });
+    sorted
+        .windows(2)
+        .all(|pair| pair[0].0 != pair[1].0 || name(pair[0].1) != name(pair[1].1))
 }
 
 /// Returns the node of each item, and prefetches `lines` cache lines of the next ones.
-fn prefetched<T>(mem: HeapRef<'_>, items: &[T], lines: usize, node: impl Fn(&T) -> HeapHandle) -> impl Iterator<Item = HeapHandle> {
-    items.iter().take(AHEAD).for_each(|item| mem.prefetch(node(item), lines));
+fn prefetched<T>(
+    mem: HeapRef<'_>,
+    items: &[T],
+    lines: usize,
+    node: impl Fn(&T) -> HeapHandle,
+) -> impl Iterator<Item = HeapHandle> {
+    items
+        .iter()
+        .take(AHEAD)
+        .for_each(|item| mem.prefetch(node(item), lines));
     items.iter().enumerate().map(move |(at, item)| {
         if let Some(ahead) = items.get(at + AHEAD) {
             mem.prefetch(node(ahead), lines);

@@ -1,4 +1,5 @@
-//! The candidate role: promises a new epoch to itself, then requests votes for it. A leader that renews its epoch is a candidate too.
+//! The candidate role: promises a new epoch to itself, then requests votes for it. A leader that
+//! renews its epoch is a candidate too.
 
 use super::EpochVote;
 use crate::log::EpochPromise;
@@ -30,7 +31,8 @@ pub(in crate::zab) struct CandidateState {
     granted: BTreeMap<u16, EpochVote>,
     has_requested: bool,
     started_ms: u64,
-    /// Time at which to resend the vote request to voters that have not granted it. The campaign is abandoned at `until_ms`.
+    /// Time at which to resend the vote request to voters that have not granted it. The campaign is
+    /// abandoned at `until_ms`.
     pub next_ms: u64,
     pub until_ms: u64,
 }
@@ -39,27 +41,77 @@ impl CandidateState {
     /// Votes for this server. Vote requests are sent once that promise is durable.
     pub(crate) fn start(cx: &mut ZabContext, campaign: Campaign) -> CandidateState {
         falconer_wire::mark!("election started");
-        let (Campaign { epoch, term, renews, cluster, .. }, started_ms) = (&campaign, cx.now_ms);
-        // Until the promise is durable. The followers of a renewing leader wait meanwhile, so its disk must not stall.
-        let until_ms = started_ms + if renews.is_some() { cx.timeouts.renewal_ms(started_ms) } else { cx.config.join_stall_ms };
-        cx.transitions.record_campaign(*epoch, if renews.is_some() { Cause::Renewal } else { Cause::PreVotesGranted });
+        let (
+            Campaign {
+                epoch,
+                term,
+                renews,
+                cluster,
+                ..
+            },
+            started_ms,
+        ) = (&campaign, cx.now_ms);
+        // Until the promise is durable. The followers of a renewing leader wait meanwhile, so its
+        // disk must not stall.
+        let until_ms = started_ms
+            + if renews.is_some() {
+                cx.timeouts.renewal_ms(started_ms)
+            } else {
+                cx.config.join_stall_ms
+            };
+        cx.transitions.record_campaign(
+            *epoch,
+            if renews.is_some() {
+                Cause::Renewal
+            } else {
+                Cause::PreVotesGranted
+            },
+        );
         if term.is_first() {
             cx.begin_history(true);
         }
-        let (member, version) = (cx.disk.is_member() || term.is_first(), cx.next_version(term.is_first()));
-        cx.start_promise(EpochPromise { epoch: *epoch, to: u64::from(cx.me()), cluster: *cluster, member, version });
+        let (member, version) = (
+            cx.disk.is_member() || term.is_first(),
+            cx.next_version(term.is_first()),
+        );
+        cx.start_promise(EpochPromise {
+            epoch: *epoch,
+            to: u64::from(cx.me()),
+            cluster: *cluster,
+            member,
+            version,
+        });
         let next_ms = started_ms + cx.config.heartbeat_ms;
-        CandidateState { campaign, granted: BTreeMap::new(), has_requested: false, started_ms, next_ms, until_ms }
+        CandidateState {
+            campaign,
+            granted: BTreeMap::new(),
+            has_requested: false,
+            started_ms,
+            next_ms,
+            until_ms,
+        }
     }
 
     pub(crate) fn assert_invariants(&self, cx: &ZabContext) {
-        let has_promised = (cx.disk.promise().epoch, cx.disk.promise().to) == (self.campaign.epoch, u64::from(cx.me()));
-        assert!(has_promised || cx.disk.is_writing_promise() && !self.has_requested, "a candidate votes for itself first");
-        assert_eq!(self.has_requested, !self.granted.is_empty(), "votes count only once they were requested");
-        assert!(self.campaign.epoch > cx.log.appended().zxid.epoch(), "a candidate's epoch is new");
+        let has_promised = (cx.disk.promise().epoch, cx.disk.promise().to)
+            == (self.campaign.epoch, u64::from(cx.me()));
+        assert!(
+            has_promised || cx.disk.is_writing_promise() && !self.has_requested,
+            "a candidate votes for itself first"
+        );
+        assert_eq!(
+            self.has_requested,
+            !self.granted.is_empty(),
+            "votes count only once they were requested"
+        );
+        assert!(
+            self.campaign.epoch > cx.log.appended().zxid.epoch(),
+            "a candidate's epoch is new"
+        );
     }
 
-    /// During a renewal, returns the epochs from the first that this server has led up to the new one.
+    /// During a renewal, returns the epochs from the first that this server has led up to the new
+    /// one.
     pub(crate) fn renewed_epochs(&self) -> Option<Range<u32>> {
         self.campaign.renews.map(|first| first..self.campaign.epoch)
     }
@@ -72,7 +124,12 @@ impl CandidateState {
     pub(crate) fn tick(&mut self, cx: &mut ZabContext) -> Option<NextRole> {
         if cx.now_ms >= self.until_ms {
             cx.timeouts.on_campaign_timeout();
-            return Some(NextRole::Looking(PreVoteDelay::Random, Cause::CampaignTimedOut { after_ms: cx.now_ms - self.started_ms }));
+            return Some(NextRole::Looking(
+                PreVoteDelay::Random,
+                Cause::CampaignTimedOut {
+                    after_ms: cx.now_ms - self.started_ms,
+                },
+            ));
         }
         if cx.now_ms < self.next_ms {
             return None;
@@ -82,10 +139,18 @@ impl CandidateState {
         self.send_vote_requests(cx)
     }
 
-    /// Tells the servers that wait for this candidate that it is alive: its voters, and during a renewal its followers.
+    /// Tells the servers that wait for this candidate that it is alive: its voters, and during a
+    /// renewal its followers.
     fn send_heartbeat(&self, cx: &mut ZabContext) {
-        let heartbeat = PeerMessage::Append { epoch: self.campaign.epoch, committed: Zxid::ZERO, round: 0, batch: None };
-        cx.outbox.broadcast(&heartbeat, |peer| self.campaign.renews.is_some() || self.granted.contains_key(&peer));
+        let heartbeat = PeerMessage::Append {
+            epoch: self.campaign.epoch,
+            committed: Zxid::ZERO,
+            round: 0,
+            batch: None,
+        };
+        cx.outbox.broadcast(&heartbeat, |peer| {
+            self.campaign.renews.is_some() || self.granted.contains_key(&peer)
+        });
     }
 
     /// Requests votes, if our own promise and the log that we report are durable.
@@ -98,7 +163,15 @@ impl CandidateState {
             self.until_ms = cx.now_ms + cx.timeouts.campaign_ms(cx.now_ms);
         }
         let member = cx.disk.is_member() || mutant!(ReplacedDiskVotes);
-        self.granted.insert(cx.me(), EpochVote { attempt: 0, member, disk_id: cx.disk.id(), table: cx.log.positions().epochs() });
+        self.granted.insert(
+            cx.me(),
+            EpochVote {
+                attempt: 0,
+                member,
+                disk_id: cx.disk.id(),
+                table: cx.log.positions().epochs(),
+            },
+        );
         for peer in cx.outbox.peers().collect::<Vec<_>>() {
             self.request_vote(cx, peer);
         }
@@ -115,9 +188,19 @@ impl CandidateState {
     }
 
     #[must_use]
-    pub(crate) fn on_message(&mut self, cx: &ZabContext, peer: u16, message: &PeerMessage<'_>) -> Option<NextRole> {
+    pub(crate) fn on_message(
+        &mut self,
+        cx: &ZabContext,
+        peer: u16,
+        message: &PeerMessage<'_>,
+    ) -> Option<NextRole> {
         match *message {
-            PeerMessage::AckEpoch { epoch, granted: false, promised, .. } => self.on_vote_rejected(cx, peer, epoch, promised),
+            PeerMessage::AckEpoch {
+                epoch,
+                granted: false,
+                promised,
+                ..
+            } => self.on_vote_rejected(cx, peer, epoch, promised),
             _ => None,
         }
     }
@@ -127,7 +210,13 @@ impl CandidateState {
     }
 
     #[must_use]
-    pub(super) fn on_vote_granted(&mut self, cx: &ZabContext, peer: u16, epoch: u32, vote: EpochVote) -> Option<NextRole> {
+    pub(super) fn on_vote_granted(
+        &mut self,
+        cx: &ZabContext,
+        peer: u16,
+        epoch: u32,
+        vote: EpochVote,
+    ) -> Option<NextRole> {
         if epoch != self.campaign.epoch || !self.has_requested {
             return None;
         }
@@ -137,23 +226,47 @@ impl CandidateState {
 
     /// Handles a rejected vote, which may reveal a later epoch.
     #[must_use]
-    fn on_vote_rejected(&mut self, cx: &ZabContext, peer: u16, epoch: u32, promised: u32) -> Option<NextRole> {
+    fn on_vote_rejected(
+        &mut self,
+        cx: &ZabContext,
+        peer: u16,
+        epoch: u32,
+        promised: u32,
+    ) -> Option<NextRole> {
         if epoch != self.campaign.epoch || promised < epoch {
             return None;
         }
-        // A rival rejects at once, while the votes that beat it may still be waiting for their disks.
+        // A rival rejects at once, while the votes that beat it may still be waiting for their
+        // disks.
         self.campaign.supporters.remove(&peer);
-        let may_vote = |server| self.granted.contains_key(&server) || self.campaign.supporters.contains(&server);
-        let has_lost = promised > epoch || self.campaign.term.is_first() || !cx.voters.is_quorum(may_vote);
-        has_lost.then_some(NextRole::Looking(PreVoteDelay::Random, Cause::VotesRejected))
+        let may_vote = |server| {
+            self.granted.contains_key(&server) || self.campaign.supporters.contains(&server)
+        };
+        let has_lost =
+            promised > epoch || self.campaign.term.is_first() || !cx.voters.is_quorum(may_vote);
+        has_lost.then_some(NextRole::Looking(
+            PreVoteDelay::Random,
+            Cause::VotesRejected,
+        ))
     }
 
     #[must_use]
     fn count_votes(&mut self, cx: &ZabContext) -> Option<NextRole> {
-        let Campaign { epoch, term, renews, .. } = self.campaign;
+        let Campaign {
+            epoch,
+            term,
+            renews,
+            ..
+        } = self.campaign;
         let voted = |server| self.granted.get(&server).is_some_and(|vote| vote.member);
-        let is_intact = |server| voted(server) && !cx.watermarks.is_behind(server, self.granted[&server].last());
-        let has_quorum = term != EpochKind::Bootstrap && (cx.voters.is_quorum(is_intact) || mutant!(LeadsWithoutQuorum));
+        let is_intact = |server| {
+            voted(server)
+                && !cx
+                    .watermarks
+                    .is_behind(server, self.granted[&server].last())
+        };
+        let has_quorum = term != EpochKind::Bootstrap
+            && (cx.voters.is_quorum(is_intact) || mutant!(LeadsWithoutQuorum));
         if !has_quorum && !cx.voters.is_unanimous(voted) {
             return None;
         }
@@ -166,7 +279,13 @@ impl CandidateState {
         let mut votes = std::mem::take(&mut self.granted);
         votes.remove(&cx.me());
         // A rolled-back disk that was not needed is quarantined once the epoch is established.
-        votes.retain(|peer, vote| !has_quorum || !vote.member || !cx.watermarks.is_behind(*peer, vote.last()));
-        Some(NextRole::Leader { epoch, first: renews.unwrap_or(epoch), votes })
+        votes.retain(|peer, vote| {
+            !has_quorum || !vote.member || !cx.watermarks.is_behind(*peer, vote.last())
+        });
+        Some(NextRole::Leader {
+            epoch,
+            first: renews.unwrap_or(epoch),
+            votes,
+        })
     }
 }

@@ -1,4 +1,5 @@
-//! The looking role: a server without a leader holds pre-vote rounds until it may campaign, or until it accepts another server's epoch.
+//! The looking role: a server without a leader holds pre-vote rounds until it may campaign, or
+//! until it accepts another server's epoch.
 
 use super::tally::{Mandate, Responses, tally};
 use super::{Campaign, PreVoteResponse};
@@ -18,40 +19,72 @@ pub(in crate::zab) struct LookingState {
     responses: Responses,
     /// Responses from the previous round, for status reports: the current round may be incomplete.
     pub previous: Responses,
-    /// The peers that have had the pre-vote lease. It is not renewed, or a peer that cannot win would block the others forever.
+    /// The peers that have had the pre-vote lease. It is not renewed, or a peer that cannot win
+    /// would block the others forever.
     leased: BTreeSet<u16>,
 }
 
 impl LookingState {
     pub(crate) fn new(next_round_ms: u64) -> LookingState {
         let (responses, previous, leased) = Default::default();
-        LookingState { next_round_ms, requested_ms: None, round: 0, responses, previous, leased }
+        LookingState {
+            next_round_ms,
+            requested_ms: None,
+            round: 0,
+            responses,
+            previous,
+            leased,
+        }
     }
 
     pub(crate) fn deadline_ms(&self, cx: &ZabContext) -> u64 {
-        if cx.may_pre_vote() { self.next_round_ms } else { self.next_round_ms.max(cx.now_ms + cx.config.heartbeat_ms) }
+        if cx.may_pre_vote() {
+            self.next_round_ms
+        } else {
+            self.next_round_ms.max(cx.now_ms + cx.config.heartbeat_ms)
+        }
     }
 
-    /// Starts a pre-vote round when one is due. If a disk write is pending, the round starts when it completes.
+    /// Starts a pre-vote round when one is due. If a disk write is pending, the round starts when
+    /// it completes.
     #[must_use]
     pub(crate) fn tick(&mut self, cx: &mut ZabContext) -> Option<NextRole> {
-        if cx.now_ms >= self.next_round_ms && cx.may_pre_vote() { self.start_pre_vote(cx) } else { None }
+        if cx.now_ms >= self.next_round_ms && cx.may_pre_vote() {
+            self.start_pre_vote(cx)
+        } else {
+            None
+        }
     }
 
-    /// Starts a pre-vote round. Observers send one too: it is never granted, but tells a leader that they no longer follow.
+    /// Starts a pre-vote round. Observers send one too: it is never granted, but tells a leader
+    /// that they no longer follow.
     #[must_use]
     fn start_pre_vote(&mut self, cx: &mut ZabContext) -> Option<NextRole> {
         let half_ms = cx.timeouts.response_ms(cx.now_ms) / 2;
-        let last = if mutant!(ClaimsWhatIsInMemory) { cx.log.appended() } else { cx.log.durable() };
+        let last = if mutant!(ClaimsWhatIsInMemory) {
+            cx.log.appended()
+        } else {
+            cx.log.durable()
+        };
         self.next_round_ms = cx.now_ms + half_ms + cx.random_below(half_ms);
         self.requested_ms = Some(cx.now_ms);
         self.round = cx.random_below(u64::MAX);
         self.previous = std::mem::take(&mut self.responses);
-        self.responses.insert(cx.me(), PreVoteResponse { last, ..cx.own_pre_vote() });
+        self.responses.insert(
+            cx.me(),
+            PreVoteResponse {
+                last,
+                ..cx.own_pre_vote()
+            },
+        );
         for peer in cx.outbox.peers().collect::<Vec<_>>() {
             cx.request_pre_vote(peer, self.round, last);
         }
-        if cx.is_voter() { self.campaign(cx) } else { None }
+        if cx.is_voter() {
+            self.campaign(cx)
+        } else {
+            None
+        }
     }
 
     /// Includes `peer` in the current round, because it has just connected or has lost its leader.
@@ -63,18 +96,22 @@ impl LookingState {
         }
     }
 
-    /// Grants `peer` the pre-vote lease if it goes first, and postpones the next round. Between two concurrent candidates with equal logs
-    /// the higher id wins, unless its disk is full.
+    /// Grants `peer` the pre-vote lease if it goes first, and postpones the next round. Between two
+    /// concurrent candidates with equal logs the higher id wins, unless its disk is full.
     pub(super) fn yields_to(&mut self, cx: &mut ZabContext, peer: u16, last: Zxid) -> bool {
         let goes_first = last == cx.log.durable().zxid && peer < cx.me() && !cx.full;
-        let is_recent = self.requested_ms.is_some_and(|requested_ms| cx.now_ms < requested_ms + cx.config.heartbeat_ms);
+        let is_recent = self
+            .requested_ms
+            .is_some_and(|requested_ms| cx.now_ms < requested_ms + cx.config.heartbeat_ms);
         if goes_first && (is_recent || cx.timeouts.awaits_pre_vote_reply(peer, self.round)) {
             return false;
         }
         if self.leased.contains(&peer) && !mutant!(LeaseNeverEnds) {
             return !cx.is_outranked(peer, last);
         }
-        let Some(until_ms) = cx.grant_lease(peer, last) else { return false };
+        let Some(until_ms) = cx.grant_lease(peer, last) else {
+            return false;
+        };
         self.leased.insert(peer);
         self.next_round_ms = self.next_round_ms.max(until_ms);
         true
@@ -111,27 +148,68 @@ impl LookingState {
     #[must_use]
     fn campaign(&self, cx: &mut ZabContext) -> Option<NextRole> {
         let responses = &self.responses;
-        let mandate = tally(cx, responses).ok().filter(|_| !cx.disk.is_writing_promise())?;
+        let mandate = tally(cx, responses)
+            .ok()
+            .filter(|_| !cx.disk.is_writing_promise())?;
         let term = mandate.kind();
-        let is_longest = cx.voters.is_unanimous(|server| responses.get(&server).is_some_and(|r| r.last.zxid <= cx.log.durable().zxid));
-        if term == EpochKind::Vote && !is_longest && cx.restart.is_in_grace_period(cx.now_ms, cx.timeouts.response_ms(cx.now_ms)) {
+        let is_longest = cx.voters.is_unanimous(|server| {
+            responses
+                .get(&server)
+                .is_some_and(|r| r.last.zxid <= cx.log.durable().zxid)
+        });
+        if term == EpochKind::Vote
+            && !is_longest
+            && cx
+                .restart
+                .is_in_grace_period(cx.now_ms, cx.timeouts.response_ms(cx.now_ms))
+        {
             return None;
         }
         if mandate == Mandate::LeadAlone {
             falconer_wire::mark!("standalone history becomes an ensemble");
-            tracing::info!("only this server has data; leading alone until the other servers have caught up");
+            tracing::info!(
+                "only this server has data; leading alone until the other servers have caught up"
+            );
             cx.voters.start_alone(cx.config.server);
         }
-        let last_promise = responses.values().max_by_key(|r| (r.member, r.promised)).expect("the responses include this server's own");
-        // An interrupted bootstrap may have left its first record on a server, so keep the same cluster id.
-        let cluster = if term == EpochKind::Found { last_promise.cluster } else { cx.disk.promise().cluster };
-        let highest = responses.values().map(|r| r.promised).max().unwrap_or(0).max(cx.disk.promise().epoch);
-        let supporters = responses.iter().filter(|(_, response)| response.granted).map(|(server, _)| *server).collect();
-        Some(NextRole::Candidate(Campaign { epoch: highest + 1, term, renews: None, cluster, supporters }))
+        let last_promise = responses
+            .values()
+            .max_by_key(|r| (r.member, r.promised))
+            .expect("the responses include this server's own");
+        // An interrupted bootstrap may have left its first record on a server, so keep the same
+        // cluster id.
+        let cluster = if term == EpochKind::Found {
+            last_promise.cluster
+        } else {
+            cx.disk.promise().cluster
+        };
+        let highest = responses
+            .values()
+            .map(|r| r.promised)
+            .max()
+            .unwrap_or(0)
+            .max(cx.disk.promise().epoch);
+        let supporters = responses
+            .iter()
+            .filter(|(_, response)| response.granted)
+            .map(|(server, _)| *server)
+            .collect();
+        Some(NextRole::Candidate(Campaign {
+            epoch: highest + 1,
+            term,
+            renews: None,
+            cluster,
+            supporters,
+        }))
     }
 
     pub(crate) fn no_leader_reason(&self, cx: &ZabContext) -> Option<String> {
-        let responses = self.previous.iter().chain(&self.responses).map(|(server, response)| (*server, *response)).collect();
+        let responses = self
+            .previous
+            .iter()
+            .chain(&self.responses)
+            .map(|(server, response)| (*server, *response))
+            .collect();
         tally(cx, &responses).err()?.explain(cx, &responses)
     }
 }

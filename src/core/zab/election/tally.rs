@@ -1,4 +1,5 @@
-//! Judges the responses to a pre-vote round. The same verdict decides whether a server campaigns, and tells an operator why it does not.
+//! Judges the responses to a pre-vote round. The same verdict decides whether a server campaigns,
+//! and tells an operator why it does not.
 
 use super::{PreVoteResponse, Rejection};
 use crate::zab::context::ZabContext;
@@ -18,16 +19,19 @@ pub(super) enum Mandate {
     Election,
     /// Only this server has data, which no ensemble has replicated yet.
     LeadAlone,
-    /// All voters are empty and agree. Unanimity keeps a server with data from being excluded for good.
+    /// All voters are empty and agree. Unanimity keeps a server with data from being excluded for
+    /// good.
     Bootstrap,
-    /// An empty quorum that an operator has declared new, or an empty server that is a quorum by itself.
+    /// An empty quorum that an operator has declared new, or an empty server that is a quorum by
+    /// itself.
     Found,
 }
 
 /// Why a server may not campaign.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Obstacle {
-    /// The log has no membership yet, and the configuration omits voters that this disk has bootstrapped with.
+    /// The log has no membership yet, and the configuration omits voters that this disk has
+    /// bootstrapped with.
     FirstVotersUnlisted,
     /// This server is empty, and a server whose vote it does not need has data.
     HistoryElsewhere,
@@ -36,7 +40,8 @@ pub(super) enum Obstacle {
     TooFewResponses,
     /// All servers that have responded are empty, and this one has quarantined its files.
     Quarantined,
-    /// All servers that have responded are empty. The others must respond too, and an existing ensemble must have had time to dial.
+    /// All servers that have responded are empty. The others must respond too, and an existing
+    /// ensemble must have had time to dial.
     BootstrapIncomplete,
     /// A standalone history waits for its new servers.
     NewServersMissing,
@@ -62,21 +67,28 @@ pub(super) fn tally(cx: &ZabContext, responses: &Responses) -> Result<Mandate, O
     if !cx.unlisted_first_voters().is_empty() {
         return Err(Obstacle::FirstVotersUnlisted);
     }
-    let own_log = cx.check_log(cx.log.durable().zxid).map_err(Obstacle::OwnLog);
+    let own_log = cx
+        .check_log(cx.log.durable().zxid)
+        .map_err(Obstacle::OwnLog);
     if let Some(mandate) = mandate(cx, responses) {
         return own_log.map(|()| mandate);
     }
     let responds = |server| responses.contains_key(&server);
     let is_admitted = |server| responses.get(&server).is_some_and(|r| r.member);
     let are_all_empty = cx.is_empty() && responses.values().all(|r| r.last.zxid == Zxid::ZERO);
-    let can_elect = cx.voters.is_quorum(|server| is_intact(cx, responses, server)) || cx.voters.is_unanimous(is_admitted);
+    let can_elect = cx
+        .voters
+        .is_quorum(|server| is_intact(cx, responses, server))
+        || cx.voters.is_unanimous(is_admitted);
     Err(match () {
         () if cx.is_empty() && cx.bootstrap.is_history_elsewhere() => Obstacle::HistoryElsewhere,
         () if !cx.is_voter() => Obstacle::NotVoter,
         () if !cx.voters.is_quorum(responds) => Obstacle::TooFewResponses,
         () if are_all_empty && cx.disk.replaces_corrupt_disk() => Obstacle::Quarantined,
         () if are_all_empty => Obstacle::BootstrapIncomplete,
-        () if cx.has_unreplicated_history() && !cx.voters.is_unanimous(responds) => Obstacle::NewServersMissing,
+        () if cx.has_unreplicated_history() && !cx.voters.is_unanimous(responds) => {
+            Obstacle::NewServersMissing
+        }
         () if !can_elect => Obstacle::NoIntactQuorum,
         () => own_log.err().unwrap_or(Obstacle::NotChosen),
     })
@@ -87,41 +99,67 @@ fn mandate(cx: &ZabContext, responses: &Responses) -> Option<Mandate> {
     let granted = |server| responses.get(&server).filter(|r| r.granted);
     if cx.is_empty() {
         let may_bootstrap = !cx.knows_of_history() && cx.bootstrap.has_waited_to_bootstrap(cx);
-        if may_bootstrap && voters.is_unanimous(|server| granted(server).is_some_and(|r| r.last.zxid == Zxid::ZERO)) {
+        if may_bootstrap
+            && voters
+                .is_unanimous(|server| granted(server).is_some_and(|r| r.last.zxid == Zxid::ZERO))
+        {
             return Some(Mandate::Bootstrap);
         }
         let is_declared_new = cx.may_bootstrap_by_majority()
             && responses.values().all(|r| r.last.zxid == Zxid::ZERO)
             && voters.is_quorum(|server| granted(server).is_some_and(|r| r.bootstraps));
-        return (is_declared_new || may_bootstrap && cx.is_quorum_by_itself()).then_some(Mandate::Found);
+        return (is_declared_new || may_bootstrap && cx.is_quorum_by_itself())
+            .then_some(Mandate::Found);
     }
-    // Two interrupted bootstraps can leave members of two clusters, which do not vote for each other.
-    let votes = |server| granted(server).is_some_and(|r| r.member && r.cluster == cx.disk.promise().cluster);
+    // Two interrupted bootstraps can leave members of two clusters, which do not vote for each
+    // other.
+    let votes = |server| {
+        granted(server).is_some_and(|r| r.member && r.cluster == cx.disk.promise().cluster)
+    };
     let is_elected = voters.is_quorum(|server| votes(server) && is_intact(cx, responses, server))
         || voters.is_unanimous(votes) && !mutant!(OldCopiesNeverVote);
     if is_elected {
-        // A new disk campaigns only if no admitted one is as long. Rollback protection then accepts no other candidate.
+        // A new disk campaigns only if no admitted one is as long. Rollback protection then accepts
+        // no other candidate.
         let own = cx.log.durable().zxid;
-        let is_needed = responses.values().all(|r| !r.member || r.last.zxid < own) && !mutant!(NewDiskNeverLeads);
+        let is_needed = responses.values().all(|r| !r.member || r.last.zxid < own)
+            && !mutant!(NewDiskNeverLeads);
         return (cx.disk.is_member() || is_needed).then_some(Mandate::Election);
     }
-    cx.bootstrap.may_lead_alone(cx, responses).then_some(Mandate::LeadAlone)
+    cx.bootstrap
+        .may_lead_alone(cx, responses)
+        .then_some(Mandate::LeadAlone)
 }
 
 /// Whether `server` has responded with an admitted disk that reaches its watermark.
 fn is_intact(cx: &ZabContext, responses: &Responses, server: u16) -> bool {
-    responses.get(&server).is_some_and(|r| r.member && !cx.watermarks.is_behind(server, r.last.zxid))
+    responses
+        .get(&server)
+        .is_some_and(|r| r.member && !cx.watermarks.is_behind(server, r.last.zxid))
 }
 
 /// Lists the servers, or returns `None` if there are none.
 fn list(servers: impl IntoIterator<Item = u16>) -> Option<String> {
-    Some(servers.into_iter().map(|server| server.to_string()).collect::<Vec<_>>().join(", ")).filter(|text| !text.is_empty())
+    Some(
+        servers
+            .into_iter()
+            .map(|server| server.to_string())
+            .collect::<Vec<_>>()
+            .join(", "),
+    )
+    .filter(|text| !text.is_empty())
 }
 
 impl Obstacle {
-    /// Returns the cause and the remedy for an operator, or `None` if the election only needs time or another server has the cause.
+    /// Returns the cause and the remedy for an operator, or `None` if the election only needs time
+    /// or another server has the cause.
     pub(super) fn explain(self, cx: &ZabContext, responses: &Responses) -> Option<String> {
-        let silent = list(cx.voters.voters().into_iter().filter(|server| *server != cx.me() && !responses.contains_key(server)));
+        let silent = list(
+            cx.voters
+                .voters()
+                .into_iter()
+                .filter(|server| *server != cx.me() && !responses.contains_key(server)),
+        );
         Some(match self {
             Obstacle::FirstVotersUnlisted => format!(
                 "this server stopped while it bootstrapped an ensemble with servers that its list omits: {}. Restore the list. To start \
@@ -167,11 +205,23 @@ impl Obstacle {
 
 fn explain_lost_disks(cx: &ZabContext, responses: &Responses, silent: Option<String>) -> String {
     let lost = |is_admitted| {
-        let servers = responses.iter().filter(|(server, r)| r.member == is_admitted && !is_intact(cx, responses, **server));
-        list(servers.map(|(server, _)| *server).filter(|server| cx.voters.is_voter(*server)))
+        let servers = responses
+            .iter()
+            .filter(|(server, r)| r.member == is_admitted && !is_intact(cx, responses, **server));
+        list(
+            servers
+                .map(|(server, _)| *server)
+                .filter(|server| cx.voters.is_voter(*server)),
+        )
     };
-    let (longest, _) = responses.iter().max_by_key(|(_, r)| r.last.zxid).expect("a quorum has responded");
-    let is_protected = matches!(cx.check_log(cx.log.durable().zxid), Err(Rejection::RollbackProtection(_)));
+    let (longest, _) = responses
+        .iter()
+        .max_by_key(|(_, r)| r.last.zxid)
+        .expect("a quorum has responded");
+    let is_protected = matches!(
+        cx.check_log(cx.log.durable().zxid),
+        Err(Rejection::RollbackProtection(_))
+    );
     let sentences = [
         lost(false).map(|servers| format!("servers with new disks cannot vote yet: {servers}. ")),
         lost(true).map(|servers| format!("servers lack writes that they have acknowledged: {servers}. ")),
@@ -186,15 +236,28 @@ fn explain_lost_disks(cx: &ZabContext, responses: &Responses, silent: Option<Str
     )
 }
 
-fn explain_protection(block: RestartBlock, responses: &Responses, silent: Option<String>) -> Option<String> {
+fn explain_protection(
+    block: RestartBlock,
+    responses: &Responses,
+    silent: Option<String>,
+) -> Option<String> {
     let cause = match block {
         RestartBlock::TooFewReports => {
-            format!("this server cannot yet rule out that its disk is an old copy; no response from: {}. Start those servers", silent?)
+            format!(
+                "this server cannot yet rule out that its disk is an old copy; no response from: {}. Start those servers",
+                silent?
+            )
         }
         RestartBlock::LongerLog(peer) => match responses.get(&peer) {
-            None => format!("server {peer}, which has reported the longest log, is not responding. Start that server"),
-            Some(_) => format!("only server {peer}, which has the longest log, may lead. See the status of that server"),
+            None => format!(
+                "server {peer}, which has reported the longest log, is not responding. Start that server"
+            ),
+            Some(_) => format!(
+                "only server {peer}, which has the longest log, may lead. See the status of that server"
+            ),
         },
     };
-    Some(format!("replication.rollback_protection is on, and {cause}. If no disk is an old copy, you can restart with the setting off"))
+    Some(format!(
+        "replication.rollback_protection is on, and {cause}. If no disk is an old copy, you can restart with the setting off"
+    ))
 }

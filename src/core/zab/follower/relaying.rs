@@ -50,15 +50,29 @@ pub(super) fn may_use_relay(cx: &ZabContext) -> bool {
 impl FollowerState {
     // ---- an observer
 
-    /// Switches to the preferred source if it has changed: at most once per heartbeat, or at once if the current one has stopped relaying.
+    /// Switches to the preferred source if it has changed: at most once per heartbeat, or at once
+    /// if the current one has stopped relaying.
     pub(super) fn reconsider_source(&mut self, cx: &mut ZabContext) {
-        let FollowerState { leader, source, epoch, .. } = *self;
+        let FollowerState {
+            leader,
+            source,
+            epoch,
+            ..
+        } = *self;
         let is_good = source == leader || cx.relays.is_available(source, epoch, cx.now_ms);
-        if is_good && (cx.now_ms < self.relay.next_choice_ms || self.stage != FollowerStage::Active) {
+        if is_good && (cx.now_ms < self.relay.next_choice_ms || self.stage != FollowerStage::Active)
+        {
             return;
         }
-        let best = if may_use_relay(cx) { cx.relays.best_source(cx, leader, epoch) } else { leader };
-        let waits = source == NO_SERVER && best == leader && cx.now_ms < self.relay.wait_until_ms && may_use_relay(cx);
+        let best = if may_use_relay(cx) {
+            cx.relays.best_source(cx, leader, epoch)
+        } else {
+            leader
+        };
+        let waits = source == NO_SERVER
+            && best == leader
+            && cx.now_ms < self.relay.wait_until_ms
+            && may_use_relay(cx);
         self.relay.next_choice_ms = cx.now_ms + cx.config.heartbeat_ms;
         if best != source && !waits {
             self.switch_source(cx, best);
@@ -72,7 +86,8 @@ impl FollowerState {
         cx.log.clear_queue();
         let (leader, epoch, before) = (self.leader, self.epoch, self.source);
         (self.source, self.attempt, self.stage) = (source, attempt, FollowerStage::Promising);
-        (self.received_ms, self.progress_ms, self.requested_ms) = (self.received_ms.max(now_ms), now_ms, now_ms);
+        (self.received_ms, self.progress_ms, self.requested_ms) =
+            (self.received_ms.max(now_ms), now_ms, now_ms);
         self.poll = None;
         if source != leader {
             falconer_wire::mark!("observer replicates from a relay");
@@ -80,36 +95,70 @@ impl FollowerState {
         if before != NO_SERVER && before != leader {
             falconer_wire::mark!("observer leaves its relay");
             let (member, incarnation) = (cx.disk.is_member(), cx.disk.id());
-            cx.outbox.send(before, &PeerMessage::FedBy { epoch, source, member, incarnation });
+            cx.outbox.send(
+                before,
+                &PeerMessage::FedBy {
+                    epoch,
+                    source,
+                    member,
+                    incarnation,
+                },
+            );
         }
         self.send_ack_epoch(cx);
     }
 
     fn report_to_leader(&mut self, cx: &mut ZabContext) {
-        if self.source != self.leader && self.stage == FollowerStage::Active && cx.now_ms >= self.relay.next_report_ms {
-            (self.relay.next_report_ms, self.relay.reported_round) = (cx.now_ms + REPORT_BEATS * cx.config.heartbeat_ms, self.round);
-            cx.outbox.send(self.leader, &PeerMessage::Ack { epoch: self.epoch, upto: cx.log.durable(), round: self.round, full: cx.full });
+        if self.source != self.leader
+            && self.stage == FollowerStage::Active
+            && cx.now_ms >= self.relay.next_report_ms
+        {
+            (self.relay.next_report_ms, self.relay.reported_round) = (
+                cx.now_ms + REPORT_BEATS * cx.config.heartbeat_ms,
+                self.round,
+            );
+            cx.outbox.send(
+                self.leader,
+                &PeerMessage::Ack {
+                    epoch: self.epoch,
+                    upto: cx.log.durable(),
+                    round: self.round,
+                    full: cx.full,
+                },
+            );
         }
     }
 
     /// Returns the last heartbeat round to report to the leader.
     pub(crate) fn reported_round(&self) -> u64 {
-        if self.source == self.leader { self.round } else { self.relay.reported_round }
+        if self.source == self.leader {
+            self.round
+        } else {
+            self.relay.reported_round
+        }
     }
 
     // ---- a relay
 
     /// Handles an observer's request to replicate from this server.
-    pub(crate) fn on_relay_request(&mut self, cx: &mut ZabContext, peer: u16, epoch: u32, vote: &EpochVote) {
+    pub(crate) fn on_relay_request(
+        &mut self,
+        cx: &mut ZabContext,
+        peer: u16,
+        epoch: u32,
+        vote: &EpochVote,
+    ) {
         let may_be_vote = cx.requested_votes.contains(epoch, peer) && !mutant!(RelaysToLateVoter);
         if epoch == self.epoch && self.relay.is_offered && !may_be_vote {
             self.observers.start_sync(cx, peer, vote);
         } else if cx.config.relays {
-            cx.outbox.send(peer, &PeerMessage::Feeds { epoch, on: false });
+            cx.outbox
+                .send(peer, &PeerMessage::Feeds { epoch, on: false });
         }
     }
 
-    /// Ends a follower's loop iteration: relays commits and heartbeats, and reports to the leader if this server uses a relay.
+    /// Ends a follower's loop iteration: relays commits and heartbeats, and reports to the leader
+    /// if this server uses a relay.
     pub(super) fn flush_relay(&mut self, cx: &mut ZabContext) {
         if !cx.config.relays {
             return;
@@ -125,13 +174,26 @@ impl FollowerState {
 
     /// Starts or stops relaying, depending on whether this server keeps up with the leader.
     fn update_relay_offer(&mut self, cx: &mut ZabContext) {
-        let (now_ms, committed, timeout_ms) = (cx.now_ms, cx.log.committed(), cx.timeouts.write_ms(cx.now_ms));
+        let (now_ms, committed, timeout_ms) = (
+            cx.now_ms,
+            cx.log.committed(),
+            cx.timeouts.write_ms(cx.now_ms),
+        );
         let is_understood = cx.version() >= version::RELAYS;
         let relay = &mut self.relay;
-        relay.behind_since_ms = if self.leader_commit > committed { relay.behind_since_ms.or(Some(now_ms)) } else { None };
-        let lags = relay.behind_since_ms.is_some_and(|since_ms| now_ms >= since_ms + timeout_ms);
+        relay.behind_since_ms = if self.leader_commit > committed {
+            relay.behind_since_ms.or(Some(now_ms))
+        } else {
+            None
+        };
+        let lags = relay
+            .behind_since_ms
+            .is_some_and(|since_ms| now_ms >= since_ms + timeout_ms);
         let has_leader = self.serving && self.poll.is_none();
-        let could = is_understood && has_leader && !matches!(self.stage, FollowerStage::Snapshot(_)) && !lags;
+        let could = is_understood
+            && has_leader
+            && !matches!(self.stage, FollowerStage::Snapshot(_))
+            && !lags;
         if relay.is_offered && !could {
             falconer_wire::mark!("lagging relay withdraws its offer");
             relay.offers_from_ms = now_ms + RECOVERY_TIMEOUTS * timeout_ms;
@@ -151,13 +213,25 @@ impl FollowerState {
     }
 
     fn notify_observers(&self, cx: &mut ZabContext) {
-        cx.outbox.broadcast(&PeerMessage::Feeds { epoch: self.epoch, on: self.relay.is_offered }, |peer| !cx.voters.is_voter(peer));
+        cx.outbox.broadcast(
+            &PeerMessage::Feeds {
+                epoch: self.epoch,
+                on: self.relay.is_offered,
+            },
+            |peer| !cx.voters.is_voter(peer),
+        );
     }
 
     /// Repeats the relay offer on a new connection.
     pub(crate) fn send_relay_offer(&self, cx: &mut ZabContext, peer: u16) {
         if self.relay.is_offered {
-            cx.outbox.send(peer, &PeerMessage::Feeds { epoch: self.epoch, on: true });
+            cx.outbox.send(
+                peer,
+                &PeerMessage::Feeds {
+                    epoch: self.epoch,
+                    on: true,
+                },
+            );
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Decides when a leader transfers the leadership to a voter with a higher priority (`zab::priority`). Equal priorities cause no transfer.
+//! Decides when a leader transfers the leadership to a voter with a higher priority
+//! (`zab::priority`). Equal priorities cause no transfer.
 
 use crate::zab::context::ZabContext;
 use crate::zab::learners::{Learner, Learners};
@@ -28,7 +29,11 @@ impl fmt::Display for Hindrance {
             Hindrance::DiskFull => write!(f, "its disk is full"),
             Hindrance::Behind => write!(f, "it has not caught up"),
             Hindrance::NoLink(voter) => write!(f, "it has no link to server {voter}"),
-            Hindrance::Probation { left_ms } => write!(f, "it must keep up for another {} s", left_ms.div_ceil(1000)),
+            Hindrance::Probation { left_ms } => write!(
+                f,
+                "it must keep up for another {} s",
+                left_ms.div_ceil(1000)
+            ),
         }
     }
 }
@@ -41,7 +46,9 @@ impl PreferredVoters {
     /// Call with each heartbeat.
     pub(super) fn update(&mut self, cx: &ZabContext, learners: &Learners) {
         let fit = preferred(cx).filter(|server| check_fitness(cx, learners, *server).is_ok());
-        self.0 = fit.map(|server| (server, self.0.get(&server).copied().unwrap_or(cx.now_ms))).collect();
+        self.0 = fit
+            .map(|server| (server, self.0.get(&server).copied().unwrap_or(cx.now_ms)))
+            .collect();
     }
 
     /// Starts every probation again.
@@ -51,20 +58,36 @@ impl PreferredVoters {
 
     /// Returns the voter that should get the leadership now.
     pub(super) fn due(&self, cx: &ZabContext, learners: &Learners) -> Option<u16> {
-        // Waiting a little longer for the best voter saves a second transfer. A leader with priority 0 does not wait.
-        let patience_ms = if cx.priorities.of(cx.me()) == 0 { 0 } else { cx.priorities.probation_ms() };
+        // Waiting a little longer for the best voter saves a second transfer. A leader with
+        // priority 0 does not wait.
+        let patience_ms = if cx.priorities.of(cx.me()) == 0 {
+            0
+        } else {
+            cx.priorities.probation_ms()
+        };
         let left_ms = |server| match self.check(cx, learners, server) {
             Ok(()) => Some(0),
-            Err(Hindrance::Probation { left_ms }) => Some(left_ms).filter(|left_ms| *left_ms <= patience_ms),
+            Err(Hindrance::Probation { left_ms }) => {
+                Some(left_ms).filter(|left_ms| *left_ms <= patience_ms)
+            }
             Err(_) => None,
         };
-        let ranked = self.0.keys().filter_map(|server| Some((cx.priorities.of(*server), left_ms(*server)? == 0, *server)));
-        ranked.max().and_then(|(_, is_due, server)| is_due.then_some(server))
+        let ranked = self.0.keys().filter_map(|server| {
+            Some((cx.priorities.of(*server), left_ms(*server)? == 0, *server))
+        });
+        ranked
+            .max()
+            .and_then(|(_, is_due, server)| is_due.then_some(server))
     }
 
     /// Returns the voter with the highest priority above the leader's, and why it does not lead.
-    pub(super) fn hindrance(&self, cx: &ZabContext, learners: &Learners) -> Option<(u16, Hindrance)> {
-        let server = preferred(cx).max_by_key(|server| (cx.priorities.of(*server), self.0.contains_key(server)))?;
+    pub(super) fn hindrance(
+        &self,
+        cx: &ZabContext,
+        learners: &Learners,
+    ) -> Option<(u16, Hindrance)> {
+        let server = preferred(cx)
+            .max_by_key(|server| (cx.priorities.of(*server), self.0.contains_key(server)))?;
         Some((server, self.check(cx, learners, server).err()?))
     }
 
@@ -84,8 +107,11 @@ impl PreferredVoters {
 /// Returns the voters whose priority is above this server's.
 fn preferred(cx: &ZabContext) -> impl Iterator<Item = u16> + '_ {
     let least = u64::from(cx.priorities.of(cx.me())) + u64::from(!mutant!(TransfersBetweenEquals));
-    let is_preferred = move |server: &u16| *server != cx.me() && u64::from(cx.priorities.of(*server)) >= least;
-    cx.voters.servers().filter(move |server| cx.voters.is_voter(*server) && is_preferred(server))
+    let is_preferred =
+        move |server: &u16| *server != cx.me() && u64::from(cx.priorities.of(*server)) >= least;
+    cx.voters
+        .servers()
+        .filter(move |server| cx.voters.is_voter(*server) && is_preferred(server))
 }
 
 fn check_fitness(cx: &ZabContext, learners: &Learners, server: u16) -> Result<(), Hindrance> {
@@ -96,6 +122,8 @@ fn check_fitness(cx: &ZabContext, learners: &Learners, server: u16) -> Result<()
     if !learner.could_lead() || !learners.keeps_up(cx, learner) {
         return Err(Hindrance::Behind);
     }
-    let unlinked = learners.ids().find(|other| *other != server && cx.voters.is_voter(*other) && cx.priorities.lacks_link(server, *other));
+    let unlinked = learners.ids().find(|other| {
+        *other != server && cx.voters.is_voter(*other) && cx.priorities.lacks_link(server, *other)
+    });
     unlinked.map_or(Ok(()), |voter| Err(Hindrance::NoLink(voter)))
 }

@@ -1,8 +1,10 @@
-//! Leadership transfer: on an operator's request, on shutdown, after removal from the voters, with a full disk, or to a voter with a higher
-//! priority (`preference`). The leader stops proposing, then names a successor that has the whole log and campaigns at once.
+//! Leadership transfer: on an operator's request, on shutdown, after removal from the voters, with
+//! a full disk, or to a voter with a higher priority (`preference`). The leader stops proposing,
+//! then names a successor that has the whole log and campaigns at once.
 //!
-//! Full disks: followers report them in every acknowledgement. Writes that grow the tree are rejected when too few voters have space. A
-//! leader with a full disk transfers leadership only if a quorum of the others has space.
+//! Full disks: followers report them in every acknowledgement. Writes that grow the tree are
+//! rejected when too few voters have space. A leader with a full disk transfers leadership only if
+//! a quorum of the others has space.
 
 use super::LeaderState;
 use crate::zab::context::ZabContext;
@@ -19,7 +21,8 @@ const TRANSFER_COOLDOWN_TIMEOUTS: u64 = 4;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TransferOutcome {
     Begun,
-    /// The target is not a voter, awaits admission, has a full disk, has not caught up or has priority 0.
+    /// The target is not a voter, awaits admission, has a full disk, has not caught up or has
+    /// priority 0.
     Unable,
     /// The leader was just elected, or a transfer is already in flight.
     TooSoon,
@@ -27,20 +30,38 @@ pub enum TransferOutcome {
 
 impl LeaderState {
     pub(crate) fn lacks_disk_space(&self, cx: &ZabContext) -> bool {
-        if !cx.full && !self.learners.iter().any(|(_, learner)| learner.counts && learner.full) {
+        if !cx.full
+            && !self
+                .learners
+                .iter()
+                .any(|(_, learner)| learner.counts && learner.full)
+        {
             return false;
         }
         let is_new = cx.now_ms < self.kept_since_ms + cx.timeouts.write_ms(cx.now_ms);
-        let has_space = |peer| self.learners.get(peer).map_or(is_new, |learner| learner.counts && !learner.full);
-        !cx.voters.is_quorum(|server| if server == cx.me() { !cx.full } else { has_space(server) })
+        let has_space = |peer| {
+            self.learners
+                .get(peer)
+                .map_or(is_new, |learner| learner.counts && !learner.full)
+        };
+        !cx.voters.is_quorum(|server| {
+            if server == cx.me() {
+                !cx.full
+            } else {
+                has_space(server)
+            }
+        })
     }
 
     /// Whether `server` has disk space and the log up to `zxid`.
     fn can_lead(&self, server: u16, zxid: Zxid) -> bool {
-        self.learners.get(server).is_some_and(|learner| learner.could_lead() && learner.acked >= zxid)
+        self.learners
+            .get(server)
+            .is_some_and(|learner| learner.could_lead() && learner.acked >= zxid)
     }
 
-    /// Whether the requested successor, or else a quorum without this server, has disk space and the log up to `zxid`.
+    /// Whether the requested successor, or else a quorum without this server, has disk space and
+    /// the log up to `zxid`.
     fn others_can_lead(&self, cx: &ZabContext, zxid: Zxid) -> bool {
         match self.successor {
             None => cx.voters.is_quorum(|server| self.can_lead(server, zxid)),
@@ -49,12 +70,22 @@ impl LeaderState {
         }
     }
 
-    /// Returns the requested successor, or else the best one: among responsive voters with disk space, the highest priority of those that
-    /// keep up, then the longest log, then the highest id.
+    /// Returns the requested successor, or else the best one: among responsive voters with disk
+    /// space, the highest priority of those that keep up, then the longest log, then the highest
+    /// id.
     pub(crate) fn best_successor(&self, cx: &ZabContext) -> Option<u16> {
-        let could = |(id, learner): &(u16, &Learner)| learner.could_lead() && cx.voters.is_voter(*id) && self.is_responsive(cx, *id);
-        let priority = |id, learner| (cx.priorities.are_used() && self.learners.keeps_up(cx, learner)).then(|| cx.priorities.of(id));
-        let ranked = self.learners.iter().filter(could).map(|(id, learner)| (priority(id, learner), learner.acked, id));
+        let could = |(id, learner): &(u16, &Learner)| {
+            learner.could_lead() && cx.voters.is_voter(*id) && self.is_responsive(cx, *id)
+        };
+        let priority = |id, learner| {
+            (cx.priorities.are_used() && self.learners.keeps_up(cx, learner))
+                .then(|| cx.priorities.of(id))
+        };
+        let ranked = self
+            .learners
+            .iter()
+            .filter(could)
+            .map(|(id, learner)| (priority(id, learner), learner.acked, id));
         self.successor.or_else(|| ranked.max().map(|(.., id)| id))
     }
 
@@ -63,11 +94,15 @@ impl LeaderState {
     }
 
     pub(crate) fn transfer_to(&mut self, cx: &ZabContext, server: u16) -> TransferOutcome {
-        if !cx.voters.is_voter(server) || cx.priorities.of(server) == 0 && cx.priorities.of(cx.me()) > 0 {
+        if !cx.voters.is_voter(server)
+            || cx.priorities.of(server) == 0 && cx.priorities.of(cx.me()) > 0
+        {
             return TransferOutcome::Unable;
         }
-        // Competing transfer requests must not stall the ensemble, and followers may still be catching up.
-        if self.is_transferring() || cx.now_ms < self.kept_since_ms + cx.config.election_timeout_ms {
+        // Competing transfer requests must not stall the ensemble, and followers may still be
+        // catching up.
+        if self.is_transferring() || cx.now_ms < self.kept_since_ms + cx.config.election_timeout_ms
+        {
             return TransferOutcome::TooSoon;
         }
         if !self.can_lead(server, Zxid::begin(self.epoch)) {
@@ -80,7 +115,10 @@ impl LeaderState {
     /// Starts a transfer to the best successor. Returns false if the others cannot take over.
     pub(crate) fn transfer_to_best(&mut self, cx: &ZabContext) -> bool {
         let successor = self.best_successor(cx);
-        if !self.established || successor.is_none() || !self.others_can_lead(cx, Zxid::begin(self.epoch)) {
+        if !self.established
+            || successor.is_none()
+            || !self.others_can_lead(cx, Zxid::begin(self.epoch))
+        {
             return false;
         }
         self.transfer_since_ms.get_or_insert(cx.now_ms);
@@ -88,8 +126,9 @@ impl LeaderState {
         true
     }
 
-    /// Starts a leadership transfer if this server is no longer a voter, or if its disk is full and a quorum of the others has space
-    /// (otherwise the next leader could not accept writes either). Abandons a transfer that has timed out, unless this server was removed.
+    /// Starts a leadership transfer if this server is no longer a voter, or if its disk is full and
+    /// a quorum of the others has space (otherwise the next leader could not accept writes either).
+    /// Abandons a transfer that has timed out, unless this server was removed.
     pub(super) fn consider_leadership_transfer(&mut self, cx: &ZabContext) {
         let (now_ms, timeout_ms) = (cx.now_ms, cx.timeouts.write_ms(cx.now_ms));
         let may = cx.full && self.others_can_lead(cx, Zxid::begin(self.epoch));
@@ -99,11 +138,16 @@ impl LeaderState {
                 self.transfer_since_ms = Some(now_ms);
             }
             Some(_) if !cx.is_voter() => {}
-            None if may && self.established && now_ms >= self.kept_since_ms + TRANSFER_COOLDOWN_TIMEOUTS * timeout_ms => {
+            None if may
+                && self.established
+                && now_ms >= self.kept_since_ms + TRANSFER_COOLDOWN_TIMEOUTS * timeout_ms =>
+            {
                 tracing::warn!("transferring leadership: disk is full");
                 self.transfer_since_ms = Some(now_ms);
             }
-            Some(since_ms) if !may && self.successor.is_none() || now_ms >= since_ms + timeout_ms => {
+            Some(since_ms)
+                if !may && self.successor.is_none() || now_ms >= since_ms + timeout_ms =>
+            {
                 self.transfer_since_ms = None;
                 self.successor = None;
                 self.kept_since_ms = now_ms;
@@ -112,7 +156,8 @@ impl LeaderState {
         }
     }
 
-    /// Starts a leadership transfer if a voter with a higher priority has kept up for long enough. Call with each heartbeat.
+    /// Starts a leadership transfer if a voter with a higher priority has kept up for long enough.
+    /// Call with each heartbeat.
     pub(super) fn consider_priorities(&mut self, cx: &mut ZabContext) {
         if !cx.priorities.are_used() || !self.established || mutant!(IgnoresPriorities) {
             return;
@@ -122,7 +167,10 @@ impl LeaderState {
             && self.transfer_to(cx, server) == TransferOutcome::Begun
         {
             falconer_wire::mark!("leadership offered to a voter with a higher priority");
-            tracing::info!(peer = server, "transferring leadership to a voter with a higher priority");
+            tracing::info!(
+                peer = server,
+                "transferring leadership to a voter with a higher priority"
+            );
             self.preferred.clear();
             cx.priorities.on_leader(server, cx.now_ms);
         }
@@ -131,16 +179,24 @@ impl LeaderState {
     /// Explains to an operator why a voter with a higher priority does not lead.
     pub(crate) fn preferred_leader_note(&self, cx: &ZabContext) -> Option<String> {
         let (server, hindrance) = self.preferred.hindrance(cx, &self.learners)?;
-        Some(format!("server {server} has a higher priority, but {hindrance}"))
+        Some(format!(
+            "server {server} has a higher priority, but {hindrance}"
+        ))
     }
 
-    /// Steps down if a transfer is in flight and the successors have the whole log. A removed leader can never propose again, so it does
-    /// not wait until they have disk space.
+    /// Steps down if a transfer is in flight and the successors have the whole log. A removed
+    /// leader can never propose again, so it does not wait until they have disk space.
     #[must_use]
     pub(crate) fn complete_transfer(&self, cx: &ZabContext) -> Option<NextRole> {
         let last = cx.log.appended().zxid;
-        let has_log = |server| self.learners.get(server).is_some_and(|learner| learner.is_live_member() && learner.acked >= last);
-        if !self.is_transferring() || !(self.others_can_lead(cx, last) || !cx.is_voter() && cx.voters.is_quorum(has_log)) {
+        let has_log = |server| {
+            self.learners
+                .get(server)
+                .is_some_and(|learner| learner.is_live_member() && learner.acked >= last)
+        };
+        if !self.is_transferring()
+            || !(self.others_can_lead(cx, last) || !cx.is_voter() && cx.voters.is_quorum(has_log))
+        {
             return None;
         }
         let cause = if !cx.is_voter() {

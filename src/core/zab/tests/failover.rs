@@ -9,7 +9,8 @@ fn miss(net: &mut ZabTestNet, server: u16, leader: u16) {
     net.settle();
 }
 
-/// The survivor that notices first is rejected by the other, which still considers the leader alive.
+/// The survivor that notices first is rejected by the other, which still considers the leader
+/// alive.
 #[test]
 fn a_dead_leader_is_replaced_within_two_heartbeats_in_any_detection_order() {
     for phase in 0..40 {
@@ -31,12 +32,22 @@ fn survivors_that_connect_late_do_not_split_the_vote() {
     let (mut net, old, epoch, others) = led(500);
     let (a, b) = (others[0], others[1]);
     net.cut = BTreeSet::from([old]);
-    [(a, b), (b, a), (a, old), (b, old)].into_iter().for_each(|(one, other)| miss(&mut net, one, other));
+    [(a, b), (b, a), (a, old), (b, old)]
+        .into_iter()
+        .for_each(|(one, other)| miss(&mut net, one, other));
     net.wait(110);
     let now_ms = net.now_ms;
-    [(a, b), (b, a)].into_iter().for_each(|(one, other)| net.zab(one).peer_up(other, version::NEWEST, now_ms));
+    [(a, b), (b, a)]
+        .into_iter()
+        .for_each(|(one, other)| net.zab(one).peer_up(other, version::NEWEST, now_ms));
     net.settle();
-    assert_eq!(net.zab(b).role_status(), RoleStatus::Leading { epoch: epoch + 1, established: true });
+    assert_eq!(
+        net.zab(b).role_status(),
+        RoleStatus::Leading {
+            epoch: epoch + 1,
+            established: true
+        }
+    );
 }
 
 #[test]
@@ -48,7 +59,14 @@ fn a_pre_vote_starts_as_soon_as_the_pending_write_is_durable() {
     net.cut = BTreeSet::from([old]);
     others.iter().for_each(|id| miss(&mut net, *id, old));
     net.wait(60);
-    let leads = |net: &ZabTestNet| others.iter().any(|id| matches!(net.servers[id].zab.role_status(), RoleStatus::Leading { .. }));
+    let leads = |net: &ZabTestNet| {
+        others.iter().any(|id| {
+            matches!(
+                net.servers[id].zab.role_status(),
+                RoleStatus::Leading { .. }
+            )
+        })
+    };
     assert!(!leads(&net), "a server reports only durable state");
     net.stuck.clear();
     net.settle();
@@ -59,10 +77,12 @@ fn a_pre_vote_starts_as_soon_as_the_pending_write_is_durable() {
 fn a_peer_that_connects_during_a_round_gets_a_pre_vote() {
     let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
     let asked = |zab: &mut Zab| match zab.next_effect() {
-        Some(ZabEffect::Send { peer, message }) => match PeerMessage::decode(&message.head[4..]).unwrap() {
-            PeerMessage::PreVote { round, .. } => Some((peer, round)),
-            _ => None,
-        },
+        Some(ZabEffect::Send { peer, message }) => {
+            match PeerMessage::decode(&message.head[4..]).unwrap() {
+                PeerMessage::PreVote { round, .. } => Some((peer, round)),
+                _ => None,
+            }
+        }
         _ => None,
     };
     let zab = net.zab(1);
@@ -83,14 +103,41 @@ fn a_follower_grants_a_pre_vote_once_it_suspects_the_leader() {
     let last = net.zab(one).appended();
     let heard_ms = net.now_ms;
     let mut ask = |at_ms| {
-        net.zab(two).receive(one, PeerMessage::PreVote { round: at_ms, last, members: Zxid::ZERO, ended: 0 }, at_ms);
-        let Some(ZabEffect::Send { message, .. }) = net.zab(two).next_effect() else { panic!("a pre-vote gets a response") };
-        matches!(PeerMessage::decode(&message.head[4..]).unwrap(), PeerMessage::PreVoteReply { granted: true, .. })
+        net.zab(two).receive(
+            one,
+            PeerMessage::PreVote {
+                round: at_ms,
+                last,
+                members: Zxid::ZERO,
+                ended: 0,
+            },
+            at_ms,
+        );
+        let Some(ZabEffect::Send { message, .. }) = net.zab(two).next_effect() else {
+            panic!("a pre-vote gets a response")
+        };
+        matches!(
+            PeerMessage::decode(&message.head[4..]).unwrap(),
+            PeerMessage::PreVoteReply { granted: true, .. }
+        )
     };
     assert!(!ask(heard_ms + 140), "a few heartbeats may be late");
     assert!(ask(heard_ms + 200));
     let behind = LogPosition::default();
-    net.zab(two).receive(one, PeerMessage::PreVote { round: 1, last: behind, members: Zxid::ZERO, ended: 0 }, heard_ms + 210);
-    assert_eq!(net.zab(two).role_status(), RoleStatus::Looking, "the requester's log is shorter, so this server campaigns");
+    net.zab(two).receive(
+        one,
+        PeerMessage::PreVote {
+            round: 1,
+            last: behind,
+            members: Zxid::ZERO,
+            ended: 0,
+        },
+        heard_ms + 210,
+    );
+    assert_eq!(
+        net.zab(two).role_status(),
+        RoleStatus::Looking,
+        "the requester's log is shorter, so this server campaigns"
+    );
     assert!(net.zab(two).deadline_ms() <= heard_ms + 210);
 }

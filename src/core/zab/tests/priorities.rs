@@ -4,10 +4,20 @@ use super::*;
 
 fn net(priorities: &[u32]) -> ZabTestNet {
     let voters = priorities.len() as u16;
-    let mut net = ZabTestNet::with(voters, 0, |_| ZabStartState::fresh(7), |config| ZabConfig { ack_stall_ms: 1000, ..config });
+    let mut net = ZabTestNet::with(
+        voters,
+        0,
+        |_| ZabStartState::fresh(7),
+        |config| ZabConfig {
+            ack_stall_ms: 1000,
+            ..config
+        },
+    );
     for (server, priority) in (1..).zip(priorities) {
         net.zab(server).set_priority(*priority);
-        (1..=voters).filter(|peer| *peer != server).for_each(|peer| net.zab(server).peer_up(peer, version::PRIORITIES, 0));
+        (1..=voters)
+            .filter(|peer| *peer != server)
+            .for_each(|peer| net.zab(server).peer_up(peer, version::PRIORITIES, 0));
     }
     net
 }
@@ -27,7 +37,12 @@ fn leaders(net: &mut ZabTestNet, ms: u64) -> Vec<u16> {
 fn the_highest_priority_gets_the_leadership_in_one_transfer_and_keeps_it() {
     let mut net = net(&[3, 2, 1]);
     assert_eq!(leaders(&mut net, 900), [3]);
-    assert!(net.zab(3).preferred_leader_note().unwrap().ends_with("it must keep up for another 1 s"));
+    assert!(
+        net.zab(3)
+            .preferred_leader_note()
+            .unwrap()
+            .ends_with("it must keep up for another 1 s")
+    );
     assert_eq!(leaders(&mut net, 4000), [3, 1]);
     assert_eq!(leaders(&mut self::net(&[2, 2, 2]), 3000), [3]);
 }
@@ -46,12 +61,20 @@ fn a_full_disk_or_a_missing_link_keeps_the_preferred_server_from_leading() {
     net.wait(500);
     net.zab(1).set_full(true);
     assert_eq!(leaders(&mut net, 2000), [3]);
-    assert_eq!(net.zab(3).preferred_leader_note().unwrap(), "server 1 has a higher priority, but its disk is full");
+    assert_eq!(
+        net.zab(3).preferred_leader_note().unwrap(),
+        "server 1 has a higher priority, but its disk is full"
+    );
     net.zab(1).set_full(false);
     let now_ms = net.now_ms;
     net.zab(1).peer_down(2, now_ms);
     assert_eq!(leaders(&mut net, 2000), [3]);
-    assert!(net.zab(3).preferred_leader_note().unwrap().ends_with("it has no link to server 2"));
+    assert!(
+        net.zab(3)
+            .preferred_leader_note()
+            .unwrap()
+            .ends_with("it has no link to server 2")
+    );
 }
 
 #[test]
@@ -60,7 +83,16 @@ fn a_server_that_asks_for_the_leadership_keeps_it_until_it_yields() {
     assert_eq!(leaders(&mut net, 2500), [3, 1]);
     assert!(net.zab(2).request_leadership());
     assert_eq!(leaders(&mut net, 4000).last(), Some(&2));
-    assert!(net.zab(2).preferred_leader_note().unwrap().ends_with("an operator has chosen the current leader"));
+    assert!(
+        net.zab(2)
+            .preferred_leader_note()
+            .unwrap()
+            .ends_with("an operator has chosen the current leader")
+    );
     assert!(net.zab(2).yield_leadership());
-    assert_eq!(leaders(&mut net, 200).last(), Some(&1), "the successor is chosen by priority");
+    assert_eq!(
+        leaders(&mut net, 200).last(),
+        Some(&1),
+        "the successor is chosen by priority"
+    );
 }

@@ -4,22 +4,46 @@ use super::*;
 
 /// Runs an ensemble of relays, each with `seats` seats, for one second.
 fn relaying(voters: u16, observers: u16, seats: usize) -> (ZabTestNet, u16, u32) {
-    let configured = |config| ZabConfig { relays: true, relay_seats: seats, ..config };
+    let configured = |config| ZabConfig {
+        relays: true,
+        relay_seats: seats,
+        ..config
+    };
     let mut net = ZabTestNet::with(voters, observers, |_| ZabStartState::fresh(7), configured);
     net.wait(1000);
     let (leader, epoch) = net.leader().unwrap();
-    net.servers.values_mut().for_each(|server| server.changes.clear());
+    net.servers
+        .values_mut()
+        .for_each(|server| server.changes.clear());
     (net, leader, epoch)
 }
 
 impl ZabTestNet {
     /// Returns the source of each observer, or 0 if it has none.
     fn sources(&mut self) -> BTreeMap<u16, u16> {
-        let observers: Vec<u16> = self.servers.keys().copied().filter(|id| !self.servers[id].zab.is_voter()).collect();
-        let mut sources: BTreeMap<u16, u16> = observers.into_iter().map(|observer| (observer, 0)).collect();
+        let observers: Vec<u16> = self
+            .servers
+            .keys()
+            .copied()
+            .filter(|id| !self.servers[id].zab.is_voter())
+            .collect();
+        let mut sources: BTreeMap<u16, u16> = observers
+            .into_iter()
+            .map(|observer| (observer, 0))
+            .collect();
         for (id, server) in &self.servers {
-            for learner in server.zab.learners().iter().filter(|learner| learner.fed_by == 0 && !learner.is_voter) {
-                assert_eq!(sources.insert(learner.server, *id), Some(0), "server {} has two sources", learner.server);
+            for learner in server
+                .zab
+                .learners()
+                .iter()
+                .filter(|learner| learner.fed_by == 0 && !learner.is_voter)
+            {
+                assert_eq!(
+                    sources.insert(learner.server, *id),
+                    Some(0),
+                    "server {} has two sources",
+                    learner.server
+                );
             }
         }
         sources
@@ -30,7 +54,10 @@ impl ZabTestNet {
         self.propose(leader, zxid);
         self.wait(50);
         for (id, server) in &self.servers {
-            assert!(self.cut.contains(id) || server.published.last() == Some(&zxid), "server {id} lacks {zxid}");
+            assert!(
+                self.cut.contains(id) || server.published.last() == Some(&zxid),
+                "server {id} lacks {zxid}"
+            );
         }
     }
 }
@@ -40,23 +67,49 @@ fn observers_are_spread_over_the_followers_and_cost_the_leader_nothing() {
     let (mut net, leader, epoch) = relaying(3, 6, 8);
     let sources = net.sources();
     for follower in (1..=3).filter(|id| *id != leader) {
-        assert_eq!(sources.values().filter(|source| **source == follower).count(), 3, "{sources:?}");
+        assert_eq!(
+            sources
+                .values()
+                .filter(|source| **source == follower)
+                .count(),
+            3,
+            "{sources:?}"
+        );
     }
     net.writes_reach_all(leader, Zxid::new(epoch, 1));
     net.wait(1000);
     let seen = net.zab(leader).learners();
     assert_eq!(seen.len(), 8);
-    assert!(seen.iter().all(|learner| learner.synced && learner.behind_txns == 0), "{seen:?}");
-    assert!(seen.iter().all(|learner| learner.is_voter || learner.fed_by == sources[&learner.server]), "{seen:?}");
+    assert!(
+        seen.iter()
+            .all(|learner| learner.synced && learner.behind_txns == 0),
+        "{seen:?}"
+    );
+    assert!(
+        seen.iter()
+            .all(|learner| learner.is_voter || learner.fed_by == sources[&learner.server]),
+        "{seen:?}"
+    );
 }
 
 #[test]
 fn observers_relay_when_the_followers_are_at_capacity() {
     let (mut net, leader, epoch) = relaying(3, 6, 1);
     let sources = net.sources();
-    assert!(sources.values().all(|source| *source != leader && *source != 0), "{sources:?}");
-    assert!(sources.iter().filter(|(_, source)| **source > 3).count() == 4, "{sources:?}");
-    assert!(sources.iter().all(|(observer, source)| source < observer), "relays could form a cycle: {sources:?}");
+    assert!(
+        sources
+            .values()
+            .all(|source| *source != leader && *source != 0),
+        "{sources:?}"
+    );
+    assert!(
+        sources.iter().filter(|(_, source)| **source > 3).count() == 4,
+        "{sources:?}"
+    );
+    assert!(
+        sources.iter().all(|(observer, source)| source < observer),
+        "relays could form a cycle: {sources:?}"
+    );
     net.writes_reach_all(leader, Zxid::new(epoch, 1));
 }
 
@@ -71,7 +124,13 @@ fn an_observer_leaves_a_silent_server_and_keeps_its_leader() {
     assert!(next != source && next != 0);
     net.writes_reach_all(leader, Zxid::new(epoch, 1));
     assert!(!net.servers[&6].changes.contains(&RoleChange::Lost));
-    assert_eq!(net.zab(6).role_status(), RoleStatus::Following { leader, serving: true });
+    assert_eq!(
+        net.zab(6).role_status(),
+        RoleStatus::Following {
+            leader,
+            serving: true
+        }
+    );
 }
 
 #[test]
@@ -108,7 +167,12 @@ fn a_relayed_observer_can_be_promoted() {
     net.wait(500);
     assert_eq!(net.zab(leader).committed(), Zxid::new(epoch, 1));
     assert!(net.zab(4).is_voter());
-    assert!(net.zab(leader).learners().iter().any(|learner| learner.server == 4 && learner.fed_by == 0 && learner.is_voter));
+    assert!(
+        net.zab(leader)
+            .learners()
+            .iter()
+            .any(|learner| learner.server == 4 && learner.fed_by == 0 && learner.is_voter)
+    );
     assert_eq!(net.leader(), Some((leader, epoch)));
 }
 
@@ -135,14 +199,25 @@ fn an_observer_that_is_ahead_waits() {
     assert!(net.servers[&6].truncated.is_empty());
 }
 
-/// Without the batches in memory, every batch would need a log read, which costs more than sending it.
+/// Without the batches in memory, every batch would need a log read, which costs more than sending
+/// it.
 #[test]
 fn observers_that_keep_up_are_served_from_memory() {
     for relays in [false, true] {
-        let mut net = ZabTestNet::with(3, 2, |_| ZabStartState::fresh(7), |config| ZabConfig { relays, ..config });
+        let mut net = ZabTestNet::with(
+            3,
+            2,
+            |_| ZabStartState::fresh(7),
+            |config| ZabConfig { relays, ..config },
+        );
         net.wait(1000);
         let (leader, epoch) = net.leader().unwrap();
-        let fed = |net: &ZabTestNet| net.servers.values().map(|server| server.log_reads).sum::<usize>();
+        let fed = |net: &ZabTestNet| {
+            net.servers
+                .values()
+                .map(|server| server.log_reads)
+                .sum::<usize>()
+        };
         let before = fed(&net);
         (1..=20).for_each(|counter| net.writes_reach_all(leader, Zxid::new(epoch, counter)));
         assert_eq!(fed(&net), before);

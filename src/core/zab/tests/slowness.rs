@@ -4,7 +4,11 @@ use super::*;
 use crate::zab::transitions::Cause;
 
 fn follows(net: &mut ZabTestNet, server: u16, leader: u16) -> bool {
-    net.zab(server).role_status() == RoleStatus::Following { leader, serving: true }
+    net.zab(server).role_status()
+        == RoleStatus::Following {
+            leader,
+            serving: true,
+        }
 }
 
 #[test]
@@ -19,7 +23,12 @@ fn partial_messages_count_as_heartbeats() {
         }
         net.wait(100);
     }
-    assert!(net.leader() == Some((leader, epoch)) && others.iter().all(|follower| follows(&mut net, *follower, leader)));
+    assert!(
+        net.leader() == Some((leader, epoch))
+            && others
+                .iter()
+                .all(|follower| follows(&mut net, *follower, leader))
+    );
 }
 
 #[test]
@@ -30,7 +39,9 @@ fn a_follower_keeps_an_overdue_leader_that_the_others_still_hear() {
     net.wait(700);
     net.cut.clear();
     net.wait(100);
-    assert!(follows(&mut net, others[0], leader) && net.servers[&others[0]].changes.len() == changes);
+    assert!(
+        follows(&mut net, others[0], leader) && net.servers[&others[0]].changes.len() == changes
+    );
 }
 
 #[test]
@@ -65,7 +76,9 @@ fn a_local_stall_does_not_time_out_peers() {
 fn a_leader_steps_down_for_its_disk_only_if_the_others_are_faster() {
     for others_too in [false, true] {
         let (mut net, leader, epoch, _) = led(500);
-        net.stuck = (1..=3).filter(|server| others_too || *server == leader).collect();
+        net.stuck = (1..=3)
+            .filter(|server| others_too || *server == leader)
+            .collect();
         net.propose(leader, Zxid::new(epoch, 1));
         net.wait(1500);
         assert_eq!(net.leader() == Some((leader, epoch)), others_too);
@@ -82,7 +95,10 @@ fn a_large_request_temporarily_extends_the_leader_timeout() {
         net.wait(100);
         net.leader() == Some((leader, epoch))
     };
-    others.iter().chain([&leader]).for_each(|server| net.zab(*server).on_large_request(500));
+    others
+        .iter()
+        .chain([&leader])
+        .for_each(|server| net.zab(*server).on_large_request(500));
     assert!(keeps_leader_for(&mut net, 4000));
     net.wait(35_000);
     assert!(!keeps_leader_for(&mut net, 500));

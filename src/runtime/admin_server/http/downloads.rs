@@ -1,10 +1,12 @@
-//! Streams backups over HTTP. Each download has a low-priority thread that produces chunks as the client consumes them, so it needs
-//! a few hundred KiB of memory and does not involve the shards.
+//! Streams backups over HTTP. Each download has a low-priority thread that produces chunks as the
+//! client consumes them, so it needs a few hundred KiB of memory and does not involve the shards.
 //!
-//! An error after the response has started aborts the connection, so that a partial backup never looks complete. A client that stops
-//! reading times out. Every download that has content is audited.
+//! An error after the response has started aborts the connection, so that a partial backup never
+//! looks complete. A client that stops reading times out. Every download that has content is
+//! audited.
 //!
-//! A full backup pins an old version of the tree. If that version is recalled, the rest of the backup is spilled to disk.
+//! A full backup pins an old version of the tree. If that version is recalled, the rest of the
+//! backup is spilled to disk.
 
 mod spill;
 
@@ -76,11 +78,16 @@ impl Body for DownloadBody {
     type Data = Bytes;
     type Error = DownloadError;
 
-    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, DownloadError>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, DownloadError>>> {
         if let Some(piece) = self.first.take() {
             return Poll::Ready(Some(piece.map(Frame::data)));
         }
-        self.more.poll_recv(context).map(|piece| piece.map(|piece| piece.map(Frame::data)))
+        self.more
+            .poll_recv(context)
+            .map(|piece| piece.map(|piece| piece.map(Frame::data)))
     }
 }
 
@@ -89,7 +96,8 @@ pub(super) struct Downloads {
     server: Arc<ServerShared>,
     disk: Arc<FileDisk>,
     permits: Arc<Semaphore>,
-    /// Reused, because opening and closing a session would add two transactions to every poll. It expires when the polls end.
+    /// Reused, because opening and closing a session would add two transactions to every poll. It
+    /// expires when the polls end.
     sync_session: Mutex<Option<InternalClient>>,
 }
 
@@ -102,7 +110,9 @@ struct ChunkSender {
 impl ChunkSender {
     /// Sends a chunk. Returns false if the client has disconnected or stalled.
     fn send_bytes(&self, bytes: Vec<u8>) -> bool {
-        self.runtime.block_on(self.to.send_timeout(Ok(bytes.into()), STALL_TIMEOUT)).is_ok()
+        self.runtime
+            .block_on(self.to.send_timeout(Ok(bytes.into()), STALL_TIMEOUT))
+            .is_ok()
     }
 }
 
@@ -118,7 +128,9 @@ impl ViewSender<'_> {
     fn send(&mut self, chunk: Vec<u8>) -> io::Result<()> {
         let ChunkSender { to, runtime } = self.sender;
         if self.view.upgrade().is_some_and(|view| view.is_revoked()) {
-            return Err(io::Error::other("writes have replaced more of the tree than fits in memory beside the backup"));
+            return Err(io::Error::other(
+                "writes have replaced more of the tree than fits in memory beside the backup",
+            ));
         }
         let stalled_at = Instant::now() + STALL_TIMEOUT;
         while !to.is_closed() && Instant::now() < stalled_at {
@@ -134,9 +146,15 @@ impl ViewSender<'_> {
             } else if let Some(view) = self.view.upgrade().filter(|view| view.is_recalled()) {
                 tracing::info!(zxid = %view.applied(), "spilling the rest of a backup to disk, to free the memory that it pins");
                 // The next snapshot and the log must still fit.
-                let snapshot_bytes = view.data_bytes() + view.node_count() as u64 * SNAPSHOT_BYTES_PER_NODE;
-                self.spill = Some(SpillFile::create(self.spill_dir, snapshot_bytes + 2 * SEGMENT_BYTES as u64)?);
-            } else if let Ok(Ok(permit)) = runtime.block_on(async { timeout(RECALL_CHECK_EVERY, to.reserve()).await }) {
+                let snapshot_bytes =
+                    view.data_bytes() + view.node_count() as u64 * SNAPSHOT_BYTES_PER_NODE;
+                self.spill = Some(SpillFile::create(
+                    self.spill_dir,
+                    snapshot_bytes + 2 * SEGMENT_BYTES as u64,
+                )?);
+            } else if let Ok(Ok(permit)) =
+                runtime.block_on(async { timeout(RECALL_CHECK_EVERY, to.reserve()).await })
+            {
                 permit.send(Ok(chunk.into()));
                 return Ok(());
             }
@@ -146,7 +164,9 @@ impl ViewSender<'_> {
 
     /// Sends the spilled part. Call once the view is dropped.
     fn finish(self) -> io::Result<()> {
-        let Some(mut spill) = self.spill else { return Ok(()) };
+        let Some(mut spill) = self.spill else {
+            return Ok(());
+        };
         while let Some(chunk) = spill.pop()? {
             if !self.sender.send_bytes(chunk) {
                 return Err(io::ErrorKind::BrokenPipe.into());
@@ -168,33 +188,60 @@ impl Write for ViewSender<'_> {
 
 impl Downloads {
     pub(super) fn new(server: Arc<ServerShared>, disk: Arc<FileDisk>) -> Downloads {
-        Downloads { server, disk, permits: Arc::new(Semaphore::new(DOWNLOADS_MAX)), sync_session: Mutex::new(None) }
+        Downloads {
+            server,
+            disk,
+            permits: Arc::new(Semaphore::new(DOWNLOADS_MAX)),
+            sync_session: Mutex::new(None),
+        }
     }
 
     /// Waits until this server has applied every transaction that was committed before the call.
     async fn sync(&self, call: &Call) -> Outcome<()> {
-        let request = Request::Sync { path: path::ROOT.into() };
+        let request = Request::Sync {
+            path: path::ROOT.into(),
+        };
         let sync = async {
             let mut shared = self.sync_session.lock().await;
             // The session is taken out, so that a timeout discards it with its pending request.
             if let Some(mut session) = shared.take()
-                && session.call(&request).await.is_ok_and(|response| response.record.is_ok())
+                && session
+                    .call(&request)
+                    .await
+                    .is_ok_and(|response| response.record.is_ok())
             {
                 return Some(shared.replace(session));
             }
-            let mut session = InternalClient::open(call, SessionTicket::default(), SYNC_SESSION_MS).ok()?;
+            let mut session =
+                InternalClient::open(call, SessionTicket::default(), SYNC_SESSION_MS).ok()?;
             session.call(&request).await.ok()?.record.ok()?;
             Some(shared.replace(session))
         };
         let confirmed = timeout(SYNC_TIMEOUT, sync).await.ok().flatten();
-        confirmed.map(drop).ok_or_else(|| HttpResponse::text(503, "no quorum has confirmed that this server is up to date\n"))
+        confirmed.map(drop).ok_or_else(|| {
+            HttpResponse::text(
+                503,
+                "no quorum has confirmed that this server is up to date\n",
+            )
+        })
     }
 
     /// Returns the tree and the log as of now, and the permit to read them.
     async fn begin(&self) -> Outcome<(BackupSource, OwnedSemaphorePermit)> {
-        let source = self.backup_source().await.ok_or(HttpResponse::text(503, "this server cannot provide a backup at the moment\n"))?;
-        let busy = |_| HttpResponse::text(429, format!("{DOWNLOADS_MAX} backups are already in progress; try again later\n"));
-        Ok((source, self.permits.clone().try_acquire_owned().map_err(busy)?))
+        let source = self.backup_source().await.ok_or(HttpResponse::text(
+            503,
+            "this server cannot provide a backup at the moment\n",
+        ))?;
+        let busy = |_| {
+            HttpResponse::text(
+                429,
+                format!("{DOWNLOADS_MAX} backups are already in progress; try again later\n"),
+            )
+        };
+        Ok((
+            source,
+            self.permits.clone().try_acquire_owned().map_err(busy)?,
+        ))
     }
 
     async fn backup_source(&self) -> Option<BackupSource> {
@@ -204,8 +251,9 @@ impl Downloads {
         timeout(SOURCE_TIMEOUT, source).await.ok()?.ok().flatten()
     }
 
-    /// Returns the size of the snapshot in ZooKeeper's format. A header announces it, so the snapshot is serialized twice. The format has
-    /// no digest that would reveal a corrupt tree later, so the tree is verified here.
+    /// Returns the size of the snapshot in ZooKeeper's format. A header announces it, so the
+    /// snapshot is serialized twice. The format has no digest that would reveal a corrupt tree
+    /// later, so the tree is verified here.
     async fn size(&self, source: &BackupSource) -> Result<u64, HttpResponse> {
         let (view, (to, size)) = (source.view.clone(), oneshot::channel());
         spawn(move || {
@@ -217,8 +265,15 @@ impl Downloads {
             // The client may have disconnected.
             let _ = to.send(view.scrub().map(count));
         })?;
-        let size = size.await.map_err(|error| HttpResponse::text(500, format!("{error}\n")))?;
-        size.map_err(|damage| HttpResponse::text(500, format!("this server's tree is corrupt: {damage}; use another server\n")))
+        let size = size
+            .await
+            .map_err(|error| HttpResponse::text(500, format!("{error}\n")))?;
+        size.map_err(|damage| {
+            HttpResponse::text(
+                500,
+                format!("this server's tree is corrupt: {damage}; use another server\n"),
+            )
+        })
     }
 }
 
@@ -226,23 +281,48 @@ pub(super) async fn download(call: Call, what: AdminDownload) -> Outcome<Respons
     let downloads = &call.state.downloads;
     let (source, permit) = downloads.begin().await?;
     let zxid = source.position.zxid.to_string();
-    let size = if what == AdminDownload::ZooKeeper { Some(downloads.size(&source).await?) } else { None };
+    let size = if what == AdminDownload::ZooKeeper {
+        Some(downloads.size(&source).await?)
+    } else {
+        None
+    };
     let (to, mut more) = mpsc::channel(CHUNKS_MAX);
-    let (sender, disk) = (ChunkSender { to, runtime: Handle::current() }, downloads.disk.clone());
+    let (sender, disk) = (
+        ChunkSender {
+            to,
+            runtime: Handle::current(),
+        },
+        downloads.disk.clone(),
+    );
     spawn(move || produce(what, source, &disk, &sender))?;
     // An error before the first chunk can still be reported with a status code.
     let first = match more.recv().await {
-        Some(Err(DownloadError(why))) => return Err(HttpResponse::text(if why == GONE { 410 } else { 500 }, why + "\n")),
+        Some(Err(DownloadError(why))) => {
+            return Err(HttpResponse::text(
+                if why == GONE { 410 } else { 500 },
+                why + "\n",
+            ));
+        }
         first => first,
     };
     if first.is_some() {
         call.audit("backup", &[("zxid", &zxid)], true);
     }
-    let mut response = Response::new(axum::body::Body::new(DownloadBody { first, more, _permit: permit }));
+    let mut response = Response::new(axum::body::Body::new(DownloadBody {
+        first,
+        more,
+        _permit: permit,
+    }));
     let headers = response.headers_mut();
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
+    headers.insert(
+        CONTENT_TYPE,
+        HeaderValue::from_static("application/octet-stream"),
+    );
     if let Some(size) = size {
-        headers.insert(HeaderName::from_static("last_zxid"), zxid.parse().expect("valid header value"));
+        headers.insert(
+            HeaderName::from_static("last_zxid"),
+            zxid.parse().expect("valid header value"),
+        );
         headers.insert(HeaderName::from_static("snapshot_size"), size.into());
     }
     Ok(response)
@@ -250,7 +330,8 @@ pub(super) async fn download(call: Call, what: AdminDownload) -> Outcome<Respons
 
 pub(super) async fn changes(call: Call) -> Outcome<Response> {
     if call.parameter("sync") == "true" {
-        // Only the members of an ensemble have a membership. A standalone server is always up to date.
+        // Only the members of an ensemble have a membership. A standalone server is always up to
+        // date.
         if call.state.view().await?.members().is_some() {
             call.state.downloads.sync(&call).await?;
         }
@@ -266,9 +347,20 @@ pub(super) async fn changes(call: Call) -> Outcome<Response> {
 pub(super) async fn node_history(call: Call) -> Outcome {
     let path = call.parameter("path");
     if !path::validate(&path) {
-        return Err(HttpResponse::refusal(400, &format!("{path} is not a valid path.")));
+        return Err(HttpResponse::refusal(
+            400,
+            &format!("{path} is not a valid path."),
+        ));
     }
-    let (BackupSource { log, log_base, position: end, .. }, permit) = call.state.downloads.begin().await?;
+    let (
+        BackupSource {
+            log,
+            log_base,
+            position: end,
+            ..
+        },
+        permit,
+    ) = call.state.downloads.begin().await?;
     let (disk, (to, scanned)) = (call.state.downloads.disk.clone(), oneshot::channel());
     spawn(move || {
         let (_permit, mut history, mut after) = (permit, NodeHistory::new(path), log_base);
@@ -278,15 +370,23 @@ pub(super) async fn node_history(call: Call) -> Outcome {
                 Err(error) => return drop(to.send(Err(error))),
             };
             // A follower's log can extend past the last known commit.
-            let committed = batches.iter().filter(|batch| batch.position().zxid <= end.zxid);
-            committed.flat_map(|batch| batch.txns()).for_each(|txn| history.scan(txn));
+            let committed = batches
+                .iter()
+                .filter(|batch| batch.position().zxid <= end.zxid);
+            committed
+                .flat_map(|batch| batch.txns())
+                .for_each(|txn| history.scan(txn));
             after = batches.last().map_or(end, |batch| batch.position());
         }
         // The client may have disconnected.
         let _ = to.send(Ok(history));
     })?;
-    let history = scanned.await.map_err(|error| HttpResponse::refusal(500, &error.to_string()))?;
-    let history = history.map_err(|error| HttpResponse::refusal(503, &format!("Cannot read the log: {error}. Try again.")))?;
+    let history = scanned
+        .await
+        .map_err(|error| HttpResponse::refusal(500, &error.to_string()))?;
+    let history = history.map_err(|error| {
+        HttpResponse::refusal(503, &format!("Cannot read the log: {error}. Try again."))
+    })?;
     call.audit("history", &[], true);
     Ok(HttpResponse::json(serde_json::json!(history).to_string()))
 }
@@ -313,32 +413,52 @@ fn spawn(work: impl FnOnce() + Send + 'static) -> Result<(), HttpResponse> {
         work();
     };
     let spawned = thread::Builder::new().name("backup".into()).spawn(work);
-    spawned.map(drop).map_err(|error| HttpResponse::text(500, format!("cannot start the backup thread: {error}\n")))
+    spawned.map(drop).map_err(|error| {
+        HttpResponse::text(500, format!("cannot start the backup thread: {error}\n"))
+    })
 }
 
 /// Produces a download. Runs on the download's thread.
 fn produce(what: AdminDownload, source: BackupSource, disk: &FileDisk, sender: &ChunkSender) {
     let result = match what {
-        AdminDownload::Snapshot | AdminDownload::ZooKeeper => send_tree(what, source, disk, sender).map_err(|error| {
-            if error.kind() != io::ErrorKind::BrokenPipe {
-                tracing::warn!(%error, "aborting a backup");
-            }
-            error.to_string()
-        }),
+        AdminDownload::Snapshot | AdminDownload::ZooKeeper => send_tree(what, source, disk, sender)
+            .map_err(|error| {
+                if error.kind() != io::ErrorKind::BrokenPipe {
+                    tracing::warn!(%error, "aborting a backup");
+                }
+                error.to_string()
+            }),
         AdminDownload::Past => send_oldest_snapshot(source, disk, sender),
         AdminDownload::Changes { after } => source
             .into_batches(disk, after, |chunk| sender.send_bytes(chunk))
-            .map_err(|error| if error == LogReadError::Gone { GONE.to_owned() } else { error.to_string() }),
+            .map_err(|error| {
+                if error == LogReadError::Gone {
+                    GONE.to_owned()
+                } else {
+                    error.to_string()
+                }
+            }),
     };
     if let Err(why) = result {
-        // Without a timeout: a client that resumes later must not see a regular end. Fails only if the connection is closed.
+        // Without a timeout: a client that resumes later must not see a regular end. Fails only if
+        // the connection is closed.
         let _ = sender.to.blocking_send(Err(DownloadError(why)));
     }
 }
 
 /// Sends the whole tree, in Falconer's format or in ZooKeeper's.
-fn send_tree(what: AdminDownload, source: BackupSource, disk: &FileDisk, sender: &ChunkSender) -> io::Result<()> {
-    let mut sender = ViewSender { sender, view: Arc::downgrade(&source.view), spill_dir: disk.dirs().0, spill: None };
+fn send_tree(
+    what: AdminDownload,
+    source: BackupSource,
+    disk: &FileDisk,
+    sender: &ChunkSender,
+) -> io::Result<()> {
+    let mut sender = ViewSender {
+        sender,
+        view: Arc::downgrade(&source.view),
+        spill_dir: disk.dirs().0,
+        spill: None,
+    };
     if what == AdminDownload::ZooKeeper {
         write_snapshot(&source.view, &mut sender)?;
         drop(source);
@@ -353,18 +473,32 @@ fn send_tree(what: AdminDownload, source: BackupSource, disk: &FileDisk, sender:
     sender.finish()
 }
 
-/// Sends the oldest snapshot file from which the log is complete. Sends nothing if the log starts at the empty tree.
-fn send_oldest_snapshot(source: BackupSource, disk: &FileDisk, sender: &ChunkSender) -> Result<(), String> {
+/// Sends the oldest snapshot file from which the log is complete. Sends nothing if the log starts
+/// at the empty tree.
+fn send_oldest_snapshot(
+    source: BackupSource,
+    disk: &FileDisk,
+    sender: &ChunkSender,
+) -> Result<(), String> {
     drop(source.view);
     if source.log_base == LogPosition::default() {
         return Ok(());
     }
-    let is_usable = |zxid: &Zxid| *zxid >= source.log_base.zxid && source.snapshot_zxid.is_some_and(|newest| *zxid <= newest);
+    let is_usable = |zxid: &Zxid| {
+        *zxid >= source.log_base.zxid && source.snapshot_zxid.is_some_and(|newest| *zxid <= newest)
+    };
     let names = disk.list().map_err(|errno| errno.to_string())?;
-    let zxid = names.iter().filter_map(|name| snapshot::zxid_of(name)).filter(is_usable).min().ok_or("there is no snapshot on disk")?;
+    let zxid = names
+        .iter()
+        .filter_map(|name| snapshot::zxid_of(name))
+        .filter(is_usable)
+        .min()
+        .ok_or("there is no snapshot on disk")?;
     let name = snapshot::file_name(zxid);
     let read = || {
-        let file = disk.open(&name)?.ok_or(falconer_core::log::disk::Errno::EIO)?;
+        let file = disk
+            .open(&name)?
+            .ok_or(falconer_core::log::disk::Errno::EIO)?;
         let (mut offset, bytes) = (0, disk.len(&file)?);
         while offset < bytes {
             let mut piece = vec![0; CHUNK_BYTES.min((bytes - offset) as usize)];

@@ -1,4 +1,5 @@
-//! Applies the tree changes that operators request over HTTP, each through its own [`InternalClient`].
+//! Applies the tree changes that operators request over HTTP, each through its own
+//! [`InternalClient`].
 
 use super::Outcome;
 use super::guard::Call;
@@ -19,7 +20,13 @@ const SESSION_MS: u32 = 10_000;
 
 pub(super) async fn write(call: Call) -> Outcome {
     let body = call.read_body().await?;
-    let change = TreeWrite::of(call.head.method.as_str(), call.head.uri.path(), call.query(), &body).expect("the route is a tree write");
+    let change = TreeWrite::of(
+        call.head.method.as_str(),
+        call.head.uri.path(),
+        call.query(),
+        &body,
+    )
+    .expect("the route is a tree write");
     let change = change.map_err(|why| HttpResponse::refusal(400, &why))?;
     // A recursive removal succeeds for a missing node, which this API reports.
     if let Request::Extension(ExtensionRequest::RemoveRecursive { path, .. }) = change.request()
@@ -28,11 +35,22 @@ pub(super) async fn write(call: Call) -> Outcome {
         return Ok(change.answer(Err(Code::NO_NODE)));
     }
     tracing::info!(user = %call.user(), address = %call.peer.ip(), change = %change.told(), "change requested over HTTP");
-    let response = with_write_timeout(InternalClient::execute(&call, SessionTicket::default(), SESSION_MS, &change.request())).await?;
+    let response = with_write_timeout(InternalClient::execute(
+        &call,
+        SessionTicket::default(),
+        SESSION_MS,
+        &change.request(),
+    ))
+    .await?;
     Ok(change.answer(response.record.as_deref().map_err(|code| *code)))
 }
 
 pub(super) async fn with_write_timeout<T>(write: impl Future<Output = Outcome<T>>) -> Outcome<T> {
-    let timed_out = |_| HttpResponse::refusal(504, "The request timed out. Check whether the change was applied before you retry.");
+    let timed_out = |_| {
+        HttpResponse::refusal(
+            504,
+            "The request timed out. Check whether the change was applied before you retry.",
+        )
+    };
     timeout(WRITE_TIMEOUT, write).await.map_err(timed_out)?
 }

@@ -31,7 +31,8 @@ pub(super) async fn status(call: Call) -> Outcome {
 /// Responds with 200 if the ensemble keeps its quorum without this server, and otherwise with 409.
 pub(super) async fn can_stop(call: Call) -> Outcome {
     let (id, found) = survey_ensemble(&call.state).await?;
-    let (status, text) = check_stop(&found.servers, &found.links(), id).map_or_else(|why| (409, why), |why| (200, why));
+    let (status, text) = check_stop(&found.servers, &found.links(), id)
+        .map_or_else(|why| (409, why), |why| (200, why));
     Ok(HttpResponse::text(status, text + "\n"))
 }
 
@@ -39,36 +40,69 @@ pub(super) async fn can_stop(call: Call) -> Outcome {
 async fn survey_ensemble(state: &HttpState) -> Outcome<(u16, EnsembleReport)> {
     let (stats, details) = state.stats_and_details(*b"srvr", Box::default()).await;
     let (id, port) = (stats.settings.server_id, state.client_address.port());
-    let listed = stats.settings.ensemble.as_ref().and_then(|ensemble| survey::listed_address(&ensemble.membership, id, port));
+    let listed = stats
+        .settings
+        .ensemble
+        .as_ref()
+        .and_then(|ensemble| survey::listed_address(&ensemble.membership, id, port));
     let address = match state.client_address.ip().is_unspecified() {
         true => format!("{}:{port}", stats.host.name),
         false => state.client_address.to_string(),
     };
-    let own = SurveyedServer { id, address: listed.unwrap_or(address), status: Some(ServerStatus::of(&stats, false)), error: None };
+    let own = SurveyedServer {
+        id,
+        address: listed.unwrap_or(address),
+        status: Some(ServerStatus::of(&stats, false)),
+        error: None,
+    };
     let (server, options) = (state.server.clone(), state.survey_options());
-    let found =
-        unblock(move || survey::complete_with(vec![(own, details)], &options, |_| Some(query_peers(&server, &STATUS, MEMBER_TIMEOUT))))
-            .await?;
+    let found = unblock(move || {
+        survey::complete_with(vec![(own, details)], &options, |_| {
+            Some(query_peers(&server, &STATUS, MEMBER_TIMEOUT))
+        })
+    })
+    .await?;
     Ok((id, found))
 }
 
 pub(super) async fn history(call: Call) -> Outcome {
     let after_ms = call.parameter("after_ms").parse().unwrap_or(0);
-    let responses = call.state.query_members(HISTORY, Box::default(), |stats| stats.points).await?;
-    let charts = responses.into_iter().map(|(id, points)| (id, points.map(|points| EnsembleHistory::of(id, points, after_ms))));
+    let responses = call
+        .state
+        .query_members(HISTORY, Box::default(), |stats| stats.points)
+        .await?;
+    let charts = responses.into_iter().map(|(id, points)| {
+        (
+            id,
+            points.map(|points| EnsembleHistory::of(id, points, after_ms)),
+        )
+    });
     Ok(MergedResponse::of(charts.collect(), EnsembleHistory::merge).page())
 }
 
 pub(super) async fn top(call: Call) -> Outcome {
-    let responses = call.state.query_members(TOP, Box::default(), |stats| LoadReport::of(&stats)).await?;
+    let responses = call
+        .state
+        .query_members(TOP, Box::default(), |stats| LoadReport::of(&stats))
+        .await?;
     let mut merged = MergedResponse::of(responses, LoadReport::merge);
-    let (mask, Top { prefixes, slowest, .. }) = (call.path_mask().await, &mut merged.answer.top);
-    prefixes.iter_mut().map(|entry| &mut entry.name).chain(slowest.iter_mut().map(|request| &mut request.path)).for_each(mask);
+    let (
+        mask,
+        Top {
+            prefixes, slowest, ..
+        },
+    ) = (call.path_mask().await, &mut merged.answer.top);
+    prefixes
+        .iter_mut()
+        .map(|entry| &mut entry.name)
+        .chain(slowest.iter_mut().map(|request| &mut request.path))
+        .for_each(mask);
     Ok(merged.page())
 }
 
 impl HttpState {
-    /// Executes a four-letter command that returns JSON on every member. `own` builds this server's response, which comes first.
+    /// Executes a four-letter command that returns JSON on every member. `own` builds this server's
+    /// response, which comes first.
     pub(super) async fn query_members<T: DeserializeOwned + Send + 'static>(
         &self,
         word: [u8; 4],
@@ -77,16 +111,32 @@ impl HttpState {
     ) -> Outcome<ServerResponses<T>> {
         let request = [&word[..], &argument].concat();
         let stats = self.stats(word, argument).await;
-        let (id, port, options) = (stats.settings.server_id, self.client_address.port(), self.survey_options());
+        let (id, port, options) = (
+            stats.settings.server_id,
+            self.client_address.port(),
+            self.survey_options(),
+        );
         let server = self.server.clone();
         unblock(move || {
-            let members = stats.settings.ensemble.as_ref().map_or(Vec::new(), |ensemble| membership::servers(&ensemble.membership));
+            let members = stats
+                .settings
+                .ensemble
+                .as_ref()
+                .map_or(Vec::new(), |ensemble| {
+                    membership::servers(&ensemble.membership)
+                });
             let mut peers = query_peers(&server, &request, MEMBER_TIMEOUT);
-            let others = members.iter().filter(|member| member.id != id).map(|member| (member, peers.remove(&member.id)));
+            let others = members
+                .iter()
+                .filter(|member| member.id != id)
+                .map(|member| (member, peers.remove(&member.id)));
             let others = survey::in_parallel(others, |(member, response)| match response {
                 Some(PeerResponse::Value(value)) => (member.id, Ok(value)),
                 Some(PeerResponse::Failed(error)) => (member.id, Err(error)),
-                Some(PeerResponse::Unsupported) => (member.id, survey::ask_json(member, port, &request, &options)),
+                Some(PeerResponse::Unsupported) => (
+                    member.id,
+                    survey::ask_json(member, port, &request, &options),
+                ),
                 None => (member.id, Err(format!("not connected to server {id}"))),
             });
             [(id, Ok(own(stats)))].into_iter().chain(others).collect()
@@ -95,6 +145,9 @@ impl HttpState {
     }
 
     fn survey_options(&self) -> SurveyOptions {
-        SurveyOptions { patience: MEMBER_TIMEOUT, tls: self.tls.asks() }
+        SurveyOptions {
+            patience: MEMBER_TIMEOUT,
+            tls: self.tls.asks(),
+        }
     }
 }

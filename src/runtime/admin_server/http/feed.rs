@@ -1,8 +1,9 @@
 //! Serves the change feed as server-sent events.
 //!
-//! Each consumer is an ordinary client session with the caller's address and identities, so ACLs and the limits on clients apply. It has
-//! its own thread, so rendering a large transaction does not delay probes. The session gets credit only for events that the response has
-//! taken, which bounds the memory of a slow consumer.
+//! Each consumer is an ordinary client session with the caller's address and identities, so ACLs
+//! and the limits on clients apply. It has its own thread, so rendering a large transaction does
+//! not delay probes. The session gets credit only for events that the response has taken, which
+//! bounds the memory of a slow consumer.
 
 use super::guard::Call;
 use super::{Outcome, link};
@@ -30,20 +31,38 @@ const CREDIT_BYTES: u32 = 256 << 10;
 /// Release 0.2.0 ignores filters and further paths, and does not send this header.
 const VERSION_HEADER: (&str, &str) = ("falconer-feed-version", "2");
 const SESSION_MS: u32 = 30_000;
-/// Longest time that a consumer's thread blocks. It then sends pings, and checks whether the caller has disconnected.
+/// Longest time that a consumer's thread blocks. It then sends pings, and checks whether the caller
+/// has disconnected.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) async fn stream(call: Call) -> Outcome<Response> {
     if !call.state.server.plan.is_feed_enabled {
-        return Err(HttpResponse::refusal(404, "The change feed is disabled on this server: feed.enabled is false."));
+        return Err(HttpResponse::refusal(
+            404,
+            "The change feed is disabled on this server: feed.enabled is false.",
+        ));
     }
-    let paths: Vec<String> =
-        call.query().split('&').filter(|pair| pair.starts_with("path=")).map(|pair| web::parameter(pair, "path")).collect();
+    let paths: Vec<String> = call
+        .query()
+        .split('&')
+        .filter(|pair| pair.starts_with("path="))
+        .map(|pair| web::parameter(pair, "path"))
+        .collect();
     let selection = selection(&call, &paths).map_err(|why| HttpResponse::refusal(400, &why))?;
     call.state.view().await?;
-    let busy = |_| HttpResponse::refusal(429, "This server has reached its limit of feed consumers over HTTP.");
-    let permit = call.state.feed_consumers.clone().try_acquire_owned().map_err(busy)?;
+    let busy = |_| {
+        HttpResponse::refusal(
+            429,
+            "This server has reached its limit of feed consumers over HTTP.",
+        )
+    };
+    let permit = call
+        .state
+        .feed_consumers
+        .clone()
+        .try_acquire_owned()
+        .map_err(busy)?;
     let socket = link::connect(&call).map_err(unavailable)?;
     let (to, mut chunks) = mpsc::channel(1);
     let mut relay = FeedRelay {
@@ -62,54 +81,110 @@ pub(super) async fn stream(call: Call) -> Outcome<Response> {
         relay.run()
     };
     let (outcome, ended) = oneshot::channel();
-    thread::Builder::new().name("http-feed".into()).spawn(move || drop(outcome.send(run()))).map_err(unavailable)?;
+    thread::Builder::new()
+        .name("http-feed".into())
+        .spawn(move || drop(outcome.send(run())))
+        .map_err(unavailable)?;
     // An error before the first event is reported with a status code.
     let Some(first) = chunks.recv().await else {
-        let refusal = ended.await.ok().flatten().unwrap_or_else(|| unavailable("the session ended"));
+        let refusal = ended
+            .await
+            .ok()
+            .flatten()
+            .unwrap_or_else(|| unavailable("the session ended"));
         if refusal.status == 403 {
             call.audit("feed", &[], false);
         }
         return Err(refusal);
     };
-    let head = HttpResponse { status: 200, content_type: "text/event-stream", body: String::new() };
-    Ok(([VERSION_HEADER], head).into_response().map(|_| axum::body::Body::new(EventBody { first: Some(first), chunks })))
+    let head = HttpResponse {
+        status: 200,
+        content_type: "text/event-stream",
+        body: String::new(),
+    };
+    Ok(([VERSION_HEADER], head).into_response().map(|_| {
+        axum::body::Body::new(EventBody {
+            first: Some(first),
+            chunks,
+        })
+    }))
 }
 
-/// Builds the request from the parameters. `Last-Event-ID` overrides `from`, because a browser reconnects to the original URL.
+/// Builds the request from the parameters. `Last-Event-ID` overrides `from`, because a browser
+/// reconnects to the original URL.
 fn selection<'a>(call: &Call, paths: &'a [String]) -> Result<FeedSelection<'a>, String> {
-    let Some((path, more_paths)) = paths.split_first().filter(|_| paths.iter().all(|path| path::validate(path))) else {
+    let Some((path, more_paths)) = paths
+        .split_first()
+        .filter(|_| paths.iter().all(|path| path::validate(path)))
+    else {
         return Err("The parameter path must be a valid path, such as path=/app.".into());
     };
     let switch = |name: &str, default: bool| match call.parameter(name).as_str() {
         "" => Ok(default),
-        text => text.parse().map_err(|_| format!("Invalid {name}={text}: expected true or false.")),
+        text => text
+            .parse()
+            .map_err(|_| format!("Invalid {name}={text}: expected true or false.")),
     };
-    let mut filter = FeedFilter { kinds: 0, omits_data: !switch("data", true)?, with_previous: switch("previous", false)? };
+    let mut filter = FeedFilter {
+        kinds: 0,
+        omits_data: !switch("data", true)?,
+        with_previous: switch("previous", false)?,
+    };
     for name in call.parameter("kinds").split_terminator(',') {
-        let expected = || format!("Invalid kind {name}: expected created, deleted, data_changed, acl_changed or revoked.");
+        let expected = || {
+            format!(
+                "Invalid kind {name}: expected created, deleted, data_changed, acl_changed or revoked."
+            )
+        };
         filter.kinds |= FeedFilter::kind_bit(name).ok_or_else(expected)?;
     }
-    let last_id = call.head.headers.get("last-event-id").map(|id| String::from_utf8_lossy(id.as_bytes())).filter(|id| !id.is_empty());
+    let last_id = call
+        .head
+        .headers
+        .get("last-event-id")
+        .map(|id| String::from_utf8_lossy(id.as_bytes()))
+        .filter(|id| !id.is_empty());
     let start = match (last_id, call.parameter("from")) {
-        (Some(id), _) => FeedStart::Position(id.parse().map_err(|why| format!("Invalid Last-Event-ID: {why}."))?),
+        (Some(id), _) => FeedStart::Position(
+            id.parse()
+                .map_err(|why| format!("Invalid Last-Event-ID: {why}."))?,
+        ),
         (None, from) if from.is_empty() => FeedStart::Now,
-        (None, from) => parse_feed_start(&from).map_err(|why| format!("Invalid from={from}: {why}."))?,
+        (None, from) => {
+            parse_feed_start(&from).map_err(|why| format!("Invalid from={from}: {why}."))?
+        }
     };
-    let params = FeedParams { path, recursive: switch("recursive", true)?, start, credit_bytes: CREDIT_BYTES, progress_ms: 0 };
-    Ok(FeedSelection { params, more_paths: more_paths.iter().map(String::as_str).collect(), filter })
+    let params = FeedParams {
+        path,
+        recursive: switch("recursive", true)?,
+        start,
+        credit_bytes: CREDIT_BYTES,
+        progress_ms: 0,
+    };
+    Ok(FeedSelection {
+        params,
+        more_paths: more_paths.iter().map(String::as_str).collect(),
+        filter,
+    })
 }
 
 fn unavailable(why: impl Display) -> HttpResponse {
-    HttpResponse::refusal(503, &format!("This server cannot provide the feed at the moment: {why}."))
+    HttpResponse::refusal(
+        503,
+        &format!("This server cannot provide the feed at the moment: {why}."),
+    )
 }
 
 fn rejection(code: Code) -> HttpResponse {
     match code {
         Code::NO_AUTH => HttpResponse::refusal(403, "The node's ACL denies read access."),
-        Code::BAD_ARGUMENTS => {
-            HttpResponse::refusal(400, "The path is too long, or there are too many: the limits are 64 paths and 4096 bytes in total.")
+        Code::BAD_ARGUMENTS => HttpResponse::refusal(
+            400,
+            "The path is too long, or there are too many: the limits are 64 paths and 4096 bytes in total.",
+        ),
+        Code::SYSTEM_ERROR => {
+            HttpResponse::refusal(429, "This server has reached its limit on watches.")
         }
-        Code::SYSTEM_ERROR => HttpResponse::refusal(429, "This server has reached its limit on watches."),
         code => unavailable(code.name()),
     }
 }
@@ -123,7 +198,10 @@ impl Body for EventBody {
     type Data = Bytes;
     type Error = Infallible;
 
-    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         let chunk = match self.first.take() {
             None => self.chunks.poll_recv(context),
             first => Poll::Ready(first),
@@ -147,7 +225,8 @@ struct FeedRelay {
 }
 
 impl FeedRelay {
-    /// Runs until the feed ends or the caller disconnects. Returns the error response if the feed ended before its first event.
+    /// Runs until the feed ends or the caller disconnects. Returns the error response if the feed
+    /// ended before its first event.
     fn run(mut self) -> Option<HttpResponse> {
         let mut last_sent = None;
         let refusal = self.relay(&mut last_sent).err();
@@ -167,23 +246,34 @@ impl FeedRelay {
     }
 
     fn relay(&mut self, last_sent: &mut Option<Instant>) -> Outcome<()> {
-        self.socket.set_read_timeout(Some(POLL_INTERVAL)).map_err(unavailable)?;
-        self.socket.set_write_timeout(Some(Duration::from_millis(SESSION_MS.into()))).map_err(unavailable)?;
+        self.socket
+            .set_read_timeout(Some(POLL_INTERVAL))
+            .map_err(unavailable)?;
+        self.socket
+            .set_write_timeout(Some(Duration::from_millis(SESSION_MS.into())))
+            .map_err(unavailable)?;
         while !self.to.is_closed() {
-            self.session.tick(self.now_ns(), SESSION_MS.into()).map_err(unavailable)?;
+            self.session
+                .tick(self.now_ns(), SESSION_MS.into())
+                .map_err(unavailable)?;
             self.exchange()?;
-            if self.events.is_empty() && last_sent.is_some_and(|sent| sent.elapsed() >= KEEP_ALIVE_INTERVAL) {
+            if self.events.is_empty()
+                && last_sent.is_some_and(|sent| sent.elapsed() >= KEEP_ALIVE_INTERVAL)
+            {
                 self.events.keep_alive();
             }
             if !self.events.is_empty()
-                && let Ok(Ok(permit)) = self.runtime.block_on(async { timeout(POLL_INTERVAL, self.to.reserve()).await })
+                && let Ok(Ok(permit)) = self
+                    .runtime
+                    .block_on(async { timeout(POLL_INTERVAL, self.to.reserve()).await })
             {
                 permit.send(self.events.take().into());
                 *last_sent = Some(Instant::now());
             }
             if self.events.is_empty() && self.used_bytes >= CREDIT_BYTES as usize / 2 {
                 let bytes = std::mem::take(&mut self.used_bytes) as u32;
-                self.session.send_feed(&FeedRequest::Credit { bytes }, None, self.now_ns());
+                self.session
+                    .send_feed(&FeedRequest::Credit { bytes }, None, self.now_ns());
             }
         }
         Ok(())
@@ -195,12 +285,29 @@ impl FeedRelay {
 
     /// Sends the queued requests, and processes one read from the shard.
     fn exchange(&mut self) -> Outcome<()> {
-        let FeedRelay { socket, session, buffer, events, used_bytes, .. } = self;
-        socket.write_all(&std::mem::take(session.output())).map_err(unavailable)?;
+        let FeedRelay {
+            socket,
+            session,
+            buffer,
+            events,
+            used_bytes,
+            ..
+        } = self;
+        socket
+            .write_all(&std::mem::take(session.output()))
+            .map_err(unavailable)?;
         let count = match socket.read(buffer) {
             Ok(count @ 1..) => count,
-            Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => return Ok(()),
-            _ => return Err(unavailable("it closed the session's connection; see the server log")),
+            Err(error)
+                if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) =>
+            {
+                return Ok(());
+            }
+            _ => {
+                return Err(unavailable(
+                    "it closed the session's connection; see the server log",
+                ));
+            }
         };
         let mut outcome = Ok(());
         let received = session.receive(&buffer[..count], |_, incoming| match incoming {
@@ -221,7 +328,9 @@ impl FeedRelay {
         let deadline = Instant::now() + POLL_INTERVAL * 5;
         if self.session.timeout_ms().is_some() {
             self.session.close(self.now_ns());
-            while !self.session.is_closed() && Instant::now() < deadline && self.exchange().is_ok() {}
+            while !self.session.is_closed() && Instant::now() < deadline && self.exchange().is_ok()
+            {
+            }
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Checks a request against the right that its route declares, and against the browser guards. Denied requests are audited.
+//! Checks a request against the right that its route declares, and against the browser guards.
+//! Denied requests are audited.
 
 use super::listener::Connection;
 use super::{HttpState, Outcome};
@@ -38,17 +39,34 @@ pub(super) struct Call {
 }
 
 impl Call {
-    pub(super) async fn admit(state: Arc<HttpState>, connection: &Connection, right: Right, request: Request) -> Outcome<Call> {
+    pub(super) async fn admit(
+        state: Arc<HttpState>,
+        connection: &Connection,
+        right: Right,
+        request: Request,
+    ) -> Outcome<Call> {
         let (mut head, body) = request.into_parts();
         let credentials = head.headers.remove(AUTHORIZATION);
-        let mut call = Call { state, peer: connection.peer, ids: Vec::new(), head, body: Mutex::new(body) };
-        if let Err(refusal) = check_origin(&call.head, right, connection.peer.ip(), connection.listener.address.ip()) {
+        let mut call = Call {
+            state,
+            peer: connection.peer,
+            ids: Vec::new(),
+            head,
+            body: Mutex::new(body),
+        };
+        if let Err(refusal) = check_origin(
+            &call.head,
+            right,
+            connection.peer.ip(),
+            connection.listener.address.ip(),
+        ) {
             if !matches!(right, Right::Status | Right::Reset) {
                 call.audit_denial();
             }
             return Err(call.refuse(refusal));
         }
-        let (is_enforced, has_credentials) = (call.state.enforces_authentication, credentials.is_some());
+        let (is_enforced, has_credentials) =
+            (call.state.enforces_authentication, credentials.is_some());
         let needs_https = call.state.enforces_encryption && connection.is_exposed();
         let needs_login = match right {
             Right::Probe | Right::Status | Right::Reset => false,
@@ -62,7 +80,13 @@ impl Call {
             Right::Operator | Right::Backup | Right::Restore => true,
         };
         if needs_login {
-            match call.log_in(credentials.as_ref().and_then(|value| value.to_str().ok()), right).await {
+            match call
+                .log_in(
+                    credentials.as_ref().and_then(|value| value.to_str().ok()),
+                    right,
+                )
+                .await
+            {
                 Ok(ids) => call.ids = ids,
                 // A proxy in front of the port may add its own credentials.
                 Err(_) if right == Right::Metrics => {}
@@ -77,14 +101,24 @@ impl Call {
         call.audit_denial();
         let why = format!("This route is disabled by admin.{disabled}.enabled=false.");
         // ZooKeeper's AdminServer responds with 503.
-        let as_command = HttpResponse { status: 503, ..HttpResponse::json(commands::failed(disabled, &why)) };
-        Err(call.refuse(if call.command_name().is_some() { as_command } else { HttpResponse::refusal(403, &why) }))
+        let as_command = HttpResponse {
+            status: 503,
+            ..HttpResponse::json(commands::failed(disabled, &why))
+        };
+        Err(call.refuse(if call.command_name().is_some() {
+            as_command
+        } else {
+            HttpResponse::refusal(403, &why)
+        }))
     }
 
-    /// Returns an operator's identities. The diagnostic routes accept the token and the super user even while there is no leader.
+    /// Returns an operator's identities. The diagnostic routes accept the token and the super user
+    /// even while there is no leader.
     async fn log_in(&self, credentials: Option<&str>, right: Right) -> Outcome<Vec<AuthId>> {
         let view = match self.state.view().await {
-            Err(unavailable) if !matches!(right, Right::Metrics | Right::Paths | Right::Local) => return Err(unavailable),
+            Err(unavailable) if !matches!(right, Right::Metrics | Right::Paths | Right::Local) => {
+                return Err(unavailable);
+            }
             view => view,
         };
         let Some(credentials) = credentials else {
@@ -92,12 +126,31 @@ impl Call {
             return Err(HttpResponse::refusal(401, "Sign in to do this."));
         };
         // A copy, because a throttled login must not keep an old version of the tree in memory.
-        let root = view.map(|view| view.acl(view.find(path::ROOT).expect("the root always exists").acl_id()).to_vec());
-        if let Some(ids) = self.state.operators.log_in(credentials, self.peer.ip(), root.as_deref().unwrap_or_default()).await {
+        let root = view.map(|view| {
+            view.acl(
+                view.find(path::ROOT)
+                    .expect("the root always exists")
+                    .acl_id(),
+            )
+            .to_vec()
+        });
+        if let Some(ids) = self
+            .state
+            .operators
+            .log_in(
+                credentials,
+                self.peer.ip(),
+                root.as_deref().unwrap_or_default(),
+            )
+            .await
+        {
             return Ok(ids);
         }
         self.audit_denial();
-        root.and(Err(HttpResponse::refusal(401, "The credentials are wrong, or the user has no operator rights.")))
+        root.and(Err(HttpResponse::refusal(
+            401,
+            "The credentials are wrong, or the user has no operator rights.",
+        )))
     }
 
     fn refuse(&self, refusal: HttpResponse) -> HttpResponse {
@@ -107,7 +160,11 @@ impl Call {
 
     /// Returns the part of the URL path that follows `admin.command_path`.
     pub(super) fn command_name(&self) -> Option<&str> {
-        self.head.uri.path().strip_prefix(&self.state.config.command_path)?.strip_prefix('/')
+        self.head
+            .uri
+            .path()
+            .strip_prefix(&self.state.config.command_path)?
+            .strip_prefix('/')
     }
 
     pub(super) fn query(&self) -> &str {
@@ -125,28 +182,57 @@ impl Call {
 
     /// Reads a body of at most one client request's size.
     pub(super) async fn read_body(&self) -> Outcome<Bytes> {
-        match timeout(self.state.idle_timeout(), Limited::new(self.take_body(), self.state.body_bytes_max).collect()).await {
+        match timeout(
+            self.state.idle_timeout(),
+            Limited::new(self.take_body(), self.state.body_bytes_max).collect(),
+        )
+        .await
+        {
             Ok(Ok(body)) => Ok(body.to_bytes()),
-            Ok(Err(_)) => Err(HttpResponse::refusal(413, "The request body exceeds client.frame_bytes_max.")),
-            Err(_) => Err(HttpResponse::refusal(408, "The request body did not arrive within admin.idle_timeout_ms.")),
+            Ok(Err(_)) => Err(HttpResponse::refusal(
+                413,
+                "The request body exceeds client.frame_bytes_max.",
+            )),
+            Err(_) => Err(HttpResponse::refusal(
+                408,
+                "The request body did not arrive within admin.idle_timeout_ms.",
+            )),
         }
     }
 
     /// Returns the operator's name, or an empty string for an anonymous caller.
     pub(super) fn user(&self) -> &str {
-        self.ids.iter().filter_map(|id| id.id.split(':').next()).find(|name| !name.is_empty()).unwrap_or_default()
+        self.ids
+            .iter()
+            .filter_map(|id| id.id.split(':').next())
+            .find(|name| !name.is_empty())
+            .unwrap_or_default()
     }
 
-    /// Returns a function that replaces a path unless the caller could find it by listing its ancestors.
+    /// Returns a function that replaces a path unless the caller could find it by listing its
+    /// ancestors.
     pub(super) async fn path_mask(&self) -> impl Fn(&mut String) + Send + use<> {
         let (state, is_operator) = (self.state.clone(), !self.ids.is_empty());
-        let view = if is_operator { None } else { state.view().await.ok() };
+        let view = if is_operator {
+            None
+        } else {
+            state.view().await.ok()
+        };
         move |path| {
             let is_visible = view.as_ref().is_some_and(|view| {
-                let mut ancestors = path.match_indices('/').map(|(at, _)| view.find(&path[..at.max(1)]));
+                let mut ancestors = path
+                    .match_indices('/')
+                    .map(|(at, _)| view.find(&path[..at.max(1)]));
                 // An ancestor that no longer exists may have been protected.
                 ancestors.all(|node| {
-                    node.is_some_and(|node| permits(state.operators.auth(), view.acl(node.acl_id()), perm::READ, &Identities::default()))
+                    node.is_some_and(|node| {
+                        permits(
+                            state.operators.auth(),
+                            view.acl(node.acl_id()),
+                            perm::READ,
+                            &Identities::default(),
+                        )
+                    })
                 })
             });
             if !is_operator && !is_visible && path.starts_with('/') {
@@ -161,23 +247,41 @@ impl Call {
 
     /// Writes a line to the audit log, with the route and the node that the request names.
     pub(super) fn audit(&self, operation: &str, details: &[(&str, &str)], is_success: bool) {
-        let Some(audit) = &self.state.server.audit else { return };
-        let (ip, route) = (self.peer.ip().to_string(), format!("{} {}", self.head.method, self.head.uri.path()));
+        let Some(audit) = &self.state.server.audit else {
+            return;
+        };
+        let (ip, route) = (
+            self.peer.ip().to_string(),
+            format!("{} {}", self.head.method, self.head.uri.path()),
+        );
         let znode = self.parameter("path");
-        let mut fields = vec![("session", "0x0"), ("user", self.user()), ("ip", &ip), ("operation", operation)];
+        let mut fields = vec![
+            ("session", "0x0"),
+            ("user", self.user()),
+            ("ip", &ip),
+            ("operation", operation),
+        ];
         fields.extend((!znode.is_empty()).then_some(("znode", &*znode)));
         fields.extend(details);
-        fields.extend([("route", &*route), ("result", if is_success { "success" } else { "failure" })]);
+        fields.extend([
+            ("route", &*route),
+            ("result", if is_success { "success" } else { "failure" }),
+        ]);
         audit.record(&fields, self.state.server.now().wall_ms);
     }
 }
 
-/// Drains an unwanted request body for a limited time. A client that is still sending when the connection closes misses the response.
+/// Drains an unwanted request body for a limited time. A client that is still sending when the
+/// connection closes misses the response.
 pub(super) async fn discard(mut body: Body) {
-    let _ = timeout(DISCARD_TIMEOUT, async { while let Some(Ok(_)) = body.frame().await {} }).await;
+    let _ = timeout(DISCARD_TIMEOUT, async {
+        while let Some(Ok(_)) = body.frame().await {}
+    })
+    .await;
 }
 
-/// Keeps other web sites from using the port through an operator's browser, and remote callers from using local routes.
+/// Keeps other web sites from using the port through an operator's browser, and remote callers from
+/// using local routes.
 fn check_origin(head: &Parts, right: Right, peer: IpAddr, listener: IpAddr) -> Outcome<()> {
     let headers = &head.headers;
     let is_rebound = listener.is_loopback() && !names_loopback(headers);
@@ -185,31 +289,48 @@ fn check_origin(head: &Parts, right: Right, peer: IpAddr, listener: IpAddr) -> O
     let is_remote = !peer.is_loopback();
     Err(match right {
         Right::Probe | Right::Metrics => return Ok(()),
-        Right::Operator | Right::Restore if is_change && (is_rebound || is_cross_origin(headers)) => {
+        Right::Operator | Right::Restore
+            if is_change && (is_rebound || is_cross_origin(headers)) =>
+        {
             HttpResponse::refusal(403, CROSS_ORIGIN)
         }
-        _ if is_rebound => HttpResponse::text(403, "host name not allowed: use localhost or 127.0.0.1 in the URL\n"),
-        Right::Reset if is_cross_origin(headers) => HttpResponse::text(403, format!("{CROSS_ORIGIN}\n")),
-        Right::Local if is_remote || headers.contains_key(ORIGIN) => {
-            HttpResponse::text(403, "the log level can be changed only from the server's own host, and not from a browser\n")
+        _ if is_rebound => HttpResponse::text(
+            403,
+            "host name not allowed: use localhost or 127.0.0.1 in the URL\n",
+        ),
+        Right::Reset if is_cross_origin(headers) => {
+            HttpResponse::text(403, format!("{CROSS_ORIGIN}\n"))
         }
+        Right::Local if is_remote || headers.contains_key(ORIGIN) => HttpResponse::text(
+            403,
+            "the log level can be changed only from the server's own host, and not from a browser\n",
+        ),
         _ => return Ok(()),
     })
 }
 
-/// Whether the `Host` header is absent, an IP address or `localhost`. This prevents DNS rebinding: a foreign site can resolve its name
-/// to this machine and read the responses, but its requests carry that name.
+/// Whether the `Host` header is absent, an IP address or `localhost`. This prevents DNS rebinding:
+/// a foreign site can resolve its name to this machine and read the responses, but its requests
+/// carry that name.
 fn names_loopback(headers: &HeaderMap) -> bool {
-    let Some(host) = headers.get(HOST).and_then(|host| host.to_str().ok()) else { return true };
-    let name = host.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok()).map_or(host, |(name, _)| name);
-    name.eq_ignore_ascii_case("localhost") || name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+    let Some(host) = headers.get(HOST).and_then(|host| host.to_str().ok()) else {
+        return true;
+    };
+    let name = host
+        .rsplit_once(':')
+        .filter(|(_, port)| port.parse::<u16>().is_ok())
+        .map_or(host, |(name, _)| name);
+    name.eq_ignore_ascii_case("localhost")
+        || name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
 }
 
 /// Whether this is a cross-origin request from a browser.
 fn is_cross_origin(headers: &HeaderMap) -> bool {
     let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
-    let is_foreign = |origin: &str| origin.split_once("://").map(|(_, host)| host) != header("host");
-    header("sec-fetch-site").is_some_and(|site| !matches!(site, "same-origin" | "none")) || header("origin").is_some_and(is_foreign)
+    let is_foreign =
+        |origin: &str| origin.split_once("://").map(|(_, host)| host) != header("host");
+    header("sec-fetch-site").is_some_and(|site| !matches!(site, "same-origin" | "none"))
+        || header("origin").is_some_and(is_foreign)
 }
 
 #[cfg(test)]
@@ -218,8 +339,14 @@ mod tests {
 
     #[test]
     fn a_wildcard_listener_accepts_any_host_name_but_local_routes_need_a_local_caller() {
-        let (head, ()) = Request::post("/").header(HOST, "zk1.example").body(()).unwrap().into_parts();
-        let check = |right, peer: [u8; 4]| check_origin(&head, right, peer.into(), [0; 4].into()).map_err(|refusal| refusal.status);
+        let (head, ()) = Request::post("/")
+            .header(HOST, "zk1.example")
+            .body(())
+            .unwrap()
+            .into_parts();
+        let check = |right, peer: [u8; 4]| {
+            check_origin(&head, right, peer.into(), [0; 4].into()).map_err(|refusal| refusal.status)
+        };
         assert_eq!(check(Right::Operator, [10, 0, 0, 7]), Ok(()));
         assert_eq!(check(Right::Local, [10, 0, 0, 7]), Err(403));
         assert_eq!(check(Right::Local, [127, 0, 0, 1]), Ok(()));

@@ -1,5 +1,5 @@
-//! An in-process client connection with the address and identities of an HTTP caller. Its requests are ordered, checked, logged and
-//! audited like any client's.
+//! An in-process client connection with the address and identities of an HTTP caller. Its requests
+//! are ordered, checked, logged and audited like any client's.
 
 use super::Outcome;
 use super::guard::Call;
@@ -32,22 +32,44 @@ pub(super) struct InternalResponse {
 pub(super) fn connect(call: &Call) -> io::Result<Pair> {
     let (server, (ours, theirs)) = (&call.state.server, Pair::pair()?);
     let core = server.admission.place(server.shards - 1);
-    server.cores[core].post(CoreMessage::Admit { socket: theirs.into(), peer: call.peer, ids: call.ids.clone() });
+    server.cores[core].post(CoreMessage::Admit {
+        socket: theirs.into(),
+        peer: call.peer,
+        ids: call.ids.clone(),
+    });
     Ok(ours)
 }
 
 impl InternalClient {
     /// Connects to a shard. The server clamps the session timeout `timeout_ms` to its limits.
-    pub(super) fn open(call: &Call, ticket: SessionTicket, timeout_ms: u32) -> io::Result<InternalClient> {
+    pub(super) fn open(
+        call: &Call,
+        ticket: SessionTicket,
+        timeout_ms: u32,
+    ) -> io::Result<InternalClient> {
         let ours = connect(call)?;
         ours.set_nonblocking(true)?;
         let stream = UnixStream::from_std(ours)?;
-        Ok(InternalClient { stream, session: ClientSession::new(ticket, timeout_ms), bytes: vec![0; 64 << 10] })
+        Ok(InternalClient {
+            stream,
+            session: ClientSession::new(ticket, timeout_ms),
+            bytes: vec![0; 64 << 10],
+        })
     }
 
     /// Executes one request in a session, and closes the session.
-    pub(super) async fn execute(call: &Call, ticket: SessionTicket, timeout_ms: u32, request: &Request<'_>) -> Outcome<InternalResponse> {
-        let unavailable = |error| HttpResponse::refusal(503, &format!("This server cannot apply the change: {error}"));
+    pub(super) async fn execute(
+        call: &Call,
+        ticket: SessionTicket,
+        timeout_ms: u32,
+        request: &Request<'_>,
+    ) -> Outcome<InternalResponse> {
+        let unavailable = |error| {
+            HttpResponse::refusal(
+                503,
+                &format!("This server cannot apply the change: {error}"),
+            )
+        };
         let mut client = InternalClient::open(call, ticket, timeout_ms).map_err(unavailable)?;
         let response = client.call(request).await.map_err(unavailable)?;
         if !matches!(request, Request::CloseSession) {
@@ -63,15 +85,24 @@ impl InternalClient {
         loop {
             while let Some(event) = self.session.next_event().map_err(io::Error::other)? {
                 if let ClientEvent::Reply(reply) = event {
-                    let record = if reply.is_ok() { Ok(reply.body.to_vec()) } else { Err(reply.err) };
-                    return Ok(InternalResponse { zxid: reply.zxid.into(), record });
+                    let record = if reply.is_ok() {
+                        Ok(reply.body.to_vec())
+                    } else {
+                        Err(reply.err)
+                    };
+                    return Ok(InternalResponse {
+                        zxid: reply.zxid.into(),
+                        record,
+                    });
                 }
             }
             let output = std::mem::take(self.session.output());
             self.stream.write_all(&output).await?;
             let length = self.stream.read(&mut self.bytes).await?;
             if length == 0 {
-                return Err(io::Error::other("the internal connection was closed; see the server log"));
+                return Err(io::Error::other(
+                    "the internal connection was closed; see the server log",
+                ));
             }
             self.session.receive(&self.bytes[..length]);
         }

@@ -1,7 +1,8 @@
 //! Accepts HTTP connections and bounds their resources, so that no caller can block the probes.
 //!
-//! A listener always accepts. At the connection limit it closes the connection that has been idle longest. Only a request that has passed
-//! the guard protects its connection, and fewer of those run at once than there are connections. Every read and write has a deadline.
+//! A listener always accepts. At the connection limit it closes the connection that has been idle
+//! longest. Only a request that has passed the guard protects its connection, and fewer of those
+//! run at once than there are connections. Every read and write has a deadline.
 
 use super::HttpState;
 use crate::admin::web::HttpResponse;
@@ -64,9 +65,17 @@ impl Connection {
     }
 
     pub(super) async fn begin_request(self: Arc<Self>) -> RequestPermit {
-        let permit = self.requests.clone().acquire_owned().await.expect("the semaphore is never closed");
+        let permit = self
+            .requests
+            .clone()
+            .acquire_owned()
+            .await
+            .expect("the semaphore is never closed");
         *self.idle_since() = None;
-        RequestPermit { connection: self, _permit: permit }
+        RequestPermit {
+            connection: self,
+            _permit: permit,
+        }
     }
 
     fn idle_since(&self) -> std::sync::MutexGuard<'_, Option<Instant>> {
@@ -96,16 +105,26 @@ impl HttpListener {
     pub(super) async fn run(self, state: Arc<HttpState>, router: Router) {
         let listener = match bind(self.address).await {
             Ok(listener) => listener,
-            Err(error) => return tracing::warn!(address = %self.address, %error, "cannot bind HTTP port; serving clients without it"),
+            Err(error) => {
+                return tracing::warn!(address = %self.address, %error, "cannot bind HTTP port; serving clients without it");
+            }
         };
         let https_only = self.is_admin && state.config.https_only;
-        let address = SocketAddr::new(self.address.ip(), listener.local_addr().unwrap_or(self.address).port());
+        let address = SocketAddr::new(
+            self.address.ip(),
+            listener.local_addr().unwrap_or(self.address).port(),
+        );
         if self.is_admin {
             state.server.admin_address.get_or_init(|| address);
         }
         tokio::spawn(self.announce(state.clone(), address, https_only));
-        let use_https = || async { HttpResponse::text(403, "this port requires HTTPS: use an https:// URL\n") };
-        let plaintext = if https_only { Router::new().fallback(use_https) } else { router.clone() };
+        let use_https =
+            || async { HttpResponse::text(403, "this port requires HTTPS: use an https:// URL\n") };
+        let plaintext = if https_only {
+            Router::new().fallback(use_https)
+        } else {
+            router.clone()
+        };
         let connections_max = state.server.plan.http_connections;
         // Requests in progress, not counting probes. Further ones wait.
         let requests = Arc::new(Semaphore::new(connections_max / 2));
@@ -114,19 +133,38 @@ impl HttpListener {
             let accepted = listener.accept().await;
             open.retain(|(_, task)| !task.is_finished());
             if open.len() >= connections_max {
-                let idle = open.iter().enumerate().filter_map(|(index, (connection, _))| Some(((*connection.idle_since())?, index)));
-                let (_, oldest) = idle.min().expect("there are more connections than requests in progress");
+                let idle = open
+                    .iter()
+                    .enumerate()
+                    .filter_map(|(index, (connection, _))| {
+                        Some(((*connection.idle_since())?, index))
+                    });
+                let (_, oldest) = idle
+                    .min()
+                    .expect("there are more connections than requests in progress");
                 open.swap_remove(oldest).1.abort();
             }
             match accepted {
                 Ok((socket, peer)) => {
                     let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
                     let idle_since = Mutex::new(Some(Instant::now()));
-                    let connection =
-                        Arc::new(Connection { peer, listener: self, is_tls: false.into(), requests: requests.clone(), idle_since });
-                    let task = tokio::spawn(serve(socket, connection.clone(), state.clone(), router.clone(), plaintext.clone()));
+                    let connection = Arc::new(Connection {
+                        peer,
+                        listener: self,
+                        is_tls: false.into(),
+                        requests: requests.clone(),
+                        idle_since,
+                    });
+                    let task = tokio::spawn(serve(
+                        socket,
+                        connection.clone(),
+                        state.clone(),
+                        router.clone(),
+                        plaintext.clone(),
+                    ));
                     open.push((connection, task));
-                    // Let the connection read its request before a burst of later ones can evict it.
+                    // Let the connection read its request before a burst of later ones can evict
+                    // it.
                     tokio::task::yield_now().await;
                 }
                 Err(error) => {
@@ -142,16 +180,34 @@ async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     let start = Instant::now();
     loop {
         match bind_tcp(address) {
-            Err(error) if error.kind() == io::ErrorKind::AddrInUse && start.elapsed() < BIND_TIMEOUT => sleep(BIND_PAUSE).await,
-            outcome => return outcome.and_then(|listener| listener.set_nonblocking(true).and_then(|()| TcpListener::from_std(listener))),
+            Err(error)
+                if error.kind() == io::ErrorKind::AddrInUse && start.elapsed() < BIND_TIMEOUT =>
+            {
+                sleep(BIND_PAUSE).await
+            }
+            outcome => {
+                return outcome.and_then(|listener| {
+                    listener
+                        .set_nonblocking(true)
+                        .and_then(|()| TcpListener::from_std(listener))
+                });
+            }
         }
     }
 }
 
 /// Serves one connection, detecting TLS from its first byte.
-async fn serve(socket: TcpStream, connection: Arc<Connection>, state: Arc<HttpState>, router: Router, plaintext: Router) {
+async fn serve(
+    socket: TcpStream,
+    connection: Arc<Connection>,
+    state: Arc<HttpState>,
+    router: Router,
+    plaintext: Router,
+) {
     let (mut first, idle) = ([0], state.idle_timeout());
-    let Ok(Ok(1)) = timeout(idle, socket.peek(&mut first)).await else { return };
+    let Ok(Ok(1)) = timeout(idle, socket.peek(&mut first)).await else {
+        return;
+    };
     // Events of the change feed must not wait for the acknowledgement of earlier ones.
     let _ = socket.set_nodelay(true);
     let mut socket = TimeoutStream::new(socket);
@@ -161,7 +217,8 @@ async fn serve(socket: TcpStream, connection: Arc<Connection>, state: Arc<HttpSt
         None => serve_http(socket, connection, plaintext, idle).await,
         Some(acceptor) => {
             let handshake = async {
-                let start = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), socket).await?;
+                let start =
+                    LazyConfigAcceptor::new(rustls::server::Acceptor::default(), socket).await?;
                 let config = acceptor.config_for(&start.client_hello());
                 start.into_stream(config).await
             };
@@ -174,7 +231,12 @@ async fn serve(socket: TcpStream, connection: Arc<Connection>, state: Arc<HttpSt
     }
 }
 
-async fn serve_http(stream: impl AsyncRead + AsyncWrite + Unpin, connection: Arc<Connection>, router: Router, idle: Duration) {
+async fn serve_http(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    connection: Arc<Connection>,
+    router: Router,
+    idle: Duration,
+) {
     let router = TowerToHyperService::new(router);
     let service = service_fn(|mut request: Request<Incoming>| {
         request.extensions_mut().insert(connection.clone());

@@ -1,7 +1,9 @@
-//! Restores a running ensemble from an uploaded snapshot, in ZooKeeper's format or as Falconer's snapshot records.
+//! Restores a running ensemble from an uploaded snapshot, in ZooKeeper's format or as Falconer's
+//! snapshot records.
 //!
-//! The upload is staged in the tree as it arrives ([`falconer_core::tree::replacement`]), so it needs its own size in memory there. A ZooKeeper
-//! snapshot is parsed completely first. Only after the whole upload has arrived does one request replace the tree.
+//! The upload is staged in the tree as it arrives ([`falconer_core::tree::replacement`]), so it
+//! needs its own size in memory there. A ZooKeeper snapshot is parsed completely first. Only after
+//! the whole upload has arrived does one request replace the tree.
 
 use super::guard::{Call, discard};
 use super::link::{InternalClient, InternalResponse};
@@ -35,7 +37,8 @@ const PART_BYTES: usize = 256 << 10;
 const SESSION_MS: u32 = 600_000;
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
-const RESTORE_OFFLINE: &str = "Nothing was changed. Restoring into a new data directory needs memory for only one tree";
+const RESTORE_OFFLINE: &str =
+    "Nothing was changed. Restoring into a new data directory needs memory for only one tree";
 /// Bytes of a ZooKeeper snapshot that are parsed between two checks of the memory in use.
 const MEMORY_CHECK_BYTES: usize = 1 << 20;
 
@@ -49,7 +52,10 @@ pub(super) async fn restore(call: Call) -> HttpResponse {
         Ok(zxid) => HttpResponse::json(commands::restored(zxid)),
         Err((status, why)) => {
             tracing::warn!(error = %why, "restore failed");
-            HttpResponse { status, ..HttpResponse::json(commands::failed("restore", &why)) }
+            HttpResponse {
+                status,
+                ..HttpResponse::json(commands::failed("restore", &why))
+            }
         }
     }
 }
@@ -58,13 +64,28 @@ pub(super) async fn restore(call: Call) -> HttpResponse {
 async fn stage_and_replace(call: &Call) -> Result<Zxid, RestoreError> {
     let (to_reader, pieces) = mpsc::channel(CHUNKS_MAX);
     let (to_link, records) = mpsc::channel(CHUNKS_MAX);
-    tokio::spawn(receive(call.take_body(), call.state.idle_timeout(), to_reader));
+    tokio::spawn(receive(
+        call.take_body(),
+        call.state.idle_timeout(),
+        to_reader,
+    ));
     let memory_bytes = call.state.server.plan.memory_bytes;
-    let reader = spawn_blocking(move || read(UploadReader { from: pieces, piece: Bytes::new() }, &to_link, memory_bytes));
-    let mut link = InternalClient::open(call, SessionTicket::default(), SESSION_MS).map_err(unavailable)?;
+    let reader = spawn_blocking(move || {
+        read(
+            UploadReader {
+                from: pieces,
+                piece: Bytes::new(),
+            },
+            &to_link,
+            memory_bytes,
+        )
+    });
+    let mut link =
+        InternalClient::open(call, SessionTicket::default(), SESSION_MS).map_err(unavailable)?;
     let result = replace_with(&mut link, records, reader).await;
     if result.is_err() {
-        // Frees the staged parts, which may have filled the tree. If the session cannot be closed, it expires.
+        // Frees the staged parts, which may have filled the tree. If the session cannot be closed,
+        // it expires.
         let _ = link.call(&Request::CloseSession).await;
     }
     result
@@ -81,27 +102,57 @@ async fn replace_with(
         match timeout(KEEPALIVE_INTERVAL, records.recv()).await {
             Ok(None) => break,
             Ok(Some(piece)) => stage_chunk(link, &piece).await?,
-            Err(_) => drop(link.call(&Request::Exists { path: PARTS.into(), watch: false }).await.map_err(unavailable)?),
+            Err(_) => drop(
+                link.call(&Request::Exists {
+                    path: PARTS.into(),
+                    watch: false,
+                })
+                .await
+                .map_err(unavailable)?,
+            ),
         }
     }
-    reader.await.map_err(|error| (500, error.to_string()))?.map_err(|why| (400, why))?;
-    let InternalResponse { zxid, record } = link.call(&Request::Extension(ExtensionRequest::Replace)).await.map_err(unavailable)?;
+    reader
+        .await
+        .map_err(|error| (500, error.to_string()))?
+        .map_err(|why| (400, why))?;
+    let InternalResponse { zxid, record } = link
+        .call(&Request::Extension(ExtensionRequest::Replace))
+        .await
+        .map_err(unavailable)?;
     match record {
         Ok(_) => Ok(zxid),
-        Err(Code::BAD_ARGUMENTS) => Err((400, "the snapshot is incomplete or invalid; see the server log".into())),
+        Err(Code::BAD_ARGUMENTS) => Err((
+            400,
+            "the snapshot is incomplete or invalid; see the server log".into(),
+        )),
         Err(refused) => Err(refusal(refused)),
     }
 }
 
 fn unavailable(error: io::Error) -> RestoreError {
-    (503, format!("this server cannot restore the snapshot: {error}"))
+    (
+        503,
+        format!("this server cannot restore the snapshot: {error}"),
+    )
 }
 
 fn refusal(refused: Code) -> RestoreError {
     match refused {
-        Code::NO_AUTH => (403, "permission denied by the ACL of /, /zookeeper or /zookeeper/restore".into()),
-        Code::SYSTEM_ERROR => (507, format!("the servers lack the memory or disk space for the snapshot. {RESTORE_OFFLINE}")),
-        Code::UNIMPLEMENTED => (500, "Unimplemented: for this snapshot, all servers must be up and run this release".into()),
+        Code::NO_AUTH => (
+            403,
+            "permission denied by the ACL of /, /zookeeper or /zookeeper/restore".into(),
+        ),
+        Code::SYSTEM_ERROR => (
+            507,
+            format!(
+                "the servers lack the memory or disk space for the snapshot. {RESTORE_OFFLINE}"
+            ),
+        ),
+        Code::UNIMPLEMENTED => (
+            500,
+            "Unimplemented: for this snapshot, all servers must be up and run this release".into(),
+        ),
         refused => (500, refused.name().into()),
     }
 }
@@ -111,8 +162,12 @@ async fn receive(mut body: Body, idle: Duration, to: mpsc::Sender<io::Result<Byt
     loop {
         let piece = match timeout(idle, body.frame()).await {
             Ok(None) => return,
-            Ok(Some(frame)) => frame.map(|frame| frame.into_data().unwrap_or_default()).map_err(io::Error::other),
-            Err(_) => Err(io::Error::other("the upload stalled for longer than admin.idle_timeout_ms")),
+            Ok(Some(frame)) => frame
+                .map(|frame| frame.into_data().unwrap_or_default())
+                .map_err(io::Error::other),
+            Err(_) => Err(io::Error::other(
+                "the upload stalled for longer than admin.idle_timeout_ms",
+            )),
         };
         if let Err(error) = piece {
             return drop(to.send(Err(error)).await);
@@ -125,20 +180,40 @@ async fn receive(mut body: Body, idle: Duration, to: mpsc::Sender<io::Result<Byt
 
 /// Creates the parent of the staged nodes. It is a container, so it is deleted once it is empty.
 async fn create_staging_parent(link: &mut InternalClient) -> Result<(), RestoreError> {
-    let container = CreateRequest { path: PARTS.into(), data: Some(b""), acl: OPEN_ACL, mode: CreateMode::Container };
-    match link.call(&Request::CreateContainer(container)).await.map_err(unavailable)?.record {
+    let container = CreateRequest {
+        path: PARTS.into(),
+        data: Some(b""),
+        acl: OPEN_ACL,
+        mode: CreateMode::Container,
+    };
+    match link
+        .call(&Request::CreateContainer(container))
+        .await
+        .map_err(unavailable)?
+        .record
+    {
         Ok(_) | Err(Code::NODE_EXISTS) => Ok(()),
         Err(refused) => Err(refusal(refused)),
     }
 }
 
-/// Stages a chunk. The nodes get an ACL that matches no client, because they contain data that other ACLs protect.
+/// Stages a chunk. The nodes get an ACL that matches no client, because they contain data that
+/// other ACLs protect.
 async fn stage_chunk(link: &mut InternalClient, piece: &[u8]) -> Result<(), RestoreError> {
     let unreadable = EncodedAcl::write(&[(PERMS_ALL as u32, "ip", "255.255.255.255")]);
     for part in piece.chunks(PART_BYTES) {
         let path = Cow::Owned(format!("{PARTS}/"));
-        let create = CreateRequest { path, data: Some(part), acl: unreadable.list(), mode: CreateMode::EphemeralSequential };
-        link.call(&Request::Create(create)).await.map_err(unavailable)?.record.map_err(refusal)?;
+        let create = CreateRequest {
+            path,
+            data: Some(part),
+            acl: unreadable.list(),
+            mode: CreateMode::EphemeralSequential,
+        };
+        link.call(&Request::Create(create))
+            .await
+            .map_err(unavailable)?
+            .record
+            .map_err(refusal)?;
     }
     Ok(())
 }
@@ -171,10 +246,15 @@ struct MemoryGuard<R> {
 }
 
 impl<R> MemoryGuard<R> {
-    /// Allows a third of the memory that is free: the parsed tree is converted, and then staged in the server's own.
+    /// Allows a third of the memory that is free: the parsed tree is converted, and then staged in
+    /// the server's own.
     fn new(source: R, memory_bytes: u64) -> MemoryGuard<R> {
         let used_bytes = memory::used_bytes();
-        MemoryGuard { source, used_bytes_max: used_bytes + memory_bytes.saturating_sub(used_bytes) / 3, unchecked_bytes: 0 }
+        MemoryGuard {
+            source,
+            used_bytes_max: used_bytes + memory_bytes.saturating_sub(used_bytes) / 3,
+            unchecked_bytes: 0,
+        }
     }
 }
 
@@ -182,37 +262,61 @@ impl<R: Read> Read for MemoryGuard<R> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         if self.unchecked_bytes >= MEMORY_CHECK_BYTES {
             if memory::used_bytes() > self.used_bytes_max {
-                return Err(io::Error::other(format!("this server lacks the memory to read the snapshot. {RESTORE_OFFLINE}")));
+                return Err(io::Error::other(format!(
+                    "this server lacks the memory to read the snapshot. {RESTORE_OFFLINE}"
+                )));
             }
             self.unchecked_bytes = 0;
         }
-        self.source.read(into).inspect(|bytes| self.unchecked_bytes += bytes)
+        self.source
+            .read(into)
+            .inspect(|bytes| self.unchecked_bytes += bytes)
     }
 }
 
-/// Converts the upload to snapshot records. It is a backup file, a ZooKeeper snapshot, or already consists of records.
-fn read(mut source: impl Read, to: &mpsc::Sender<Vec<u8>>, memory_bytes: u64) -> Result<(), String> {
+/// Converts the upload to snapshot records. It is a backup file, a ZooKeeper snapshot, or already
+/// consists of records.
+fn read(
+    mut source: impl Read,
+    to: &mpsc::Sender<Vec<u8>>,
+    memory_bytes: u64,
+) -> Result<(), String> {
     let mut start = [0; 4];
-    source.read_exact(&mut start).map_err(|_| "the request body must be a snapshot".to_owned())?;
+    source
+        .read_exact(&mut start)
+        .map_err(|_| "the request body must be a snapshot".to_owned())?;
     let mut source = start.chain(source);
     // If the receiver is gone, it has already reported the error.
     let give = |piece: &[u8]| to.blocking_send(piece.to_vec()).map_err(|_| ());
     if start == *b"FSNP" {
-        return falconer_core::log::snapshot::stream::read(source, |chunk| give(chunk).unwrap_or_default())
-            .map_err(|error| error.to_string());
+        return falconer_core::log::snapshot::stream::read(source, |chunk| {
+            give(chunk).unwrap_or_default()
+        })
+        .map_err(|error| error.to_string());
     }
     if let Some(compression) = zookeeper::Compression::of_snapshot(&start) {
-        let history = zookeeper::read_snapshot(MemoryGuard::new(compression.open(source), memory_bytes))
-            .map_err(|damage| damage.to_string())
-            .and_then(|snapshot| zookeeper::alone(snapshot).map_err(|failure| failure.to_string()))?;
+        let history =
+            zookeeper::read_snapshot(MemoryGuard::new(compression.open(source), memory_bytes))
+                .map_err(|damage| damage.to_string())
+                .and_then(|snapshot| {
+                    zookeeper::alone(snapshot).map_err(|failure| failure.to_string())
+                })?;
         // Only `give` can fail.
-        let _ = zookeeper::ZkTreeRecords { tree: &history.tree, zxid: Zxid::MAX }.write(give);
+        let _ = zookeeper::ZkTreeRecords {
+            tree: &history.tree,
+            zxid: Zxid::MAX,
+        }
+        .write(give);
         return Ok(());
     }
     let mut piece = Vec::with_capacity(PART_BYTES);
     loop {
         piece.clear();
-        let read = source.by_ref().take(PART_BYTES as u64).read_to_end(&mut piece).map_err(|error| error.to_string())?;
+        let read = source
+            .by_ref()
+            .take(PART_BYTES as u64)
+            .read_to_end(&mut piece)
+            .map_err(|error| error.to_string())?;
         if read == 0 || give(&piece).is_err() {
             return Ok(());
         }

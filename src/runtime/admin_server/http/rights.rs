@@ -1,8 +1,10 @@
-//! Authenticates operators on the admin port. Operator rights bypass the ACLs below `/`, because backups contain every node.
+//! Authenticates operators on the admin port. Operator rights bypass the ACLs below `/`, because
+//! backups contain every node.
 //!
-//! An operator is the super user, a digest user whom the stored root ACL gives all permissions in one entry, or a holder of the token in
-//! the data directory, who can read all data anyway. Only an operator can add such an ACL entry (`pipeline::root_acl`), and
-//! `world:anyone` never counts. After a failed login, further logins from the same address wait one second.
+//! An operator is the super user, a digest user whom the stored root ACL gives all permissions in
+//! one entry, or a holder of the token in the data directory, who can read all data anyway. Only an
+//! operator can add such an ACL entry (`pipeline::root_acl`), and `world:anyone` never counts.
+//! After a failed login, further logins from the same address wait one second.
 
 use crate::config::Config;
 use crate::core_config::auth_config;
@@ -24,7 +26,8 @@ use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
-/// Name of the token file in the data directory. It is rewritten at each start and readable only by its owner.
+/// Name of the token file in the data directory. It is rewritten at each start and readable only by
+/// its owner.
 const TOKEN_FILE: &str = "token";
 
 /// Verifies operator credentials and throttles failed logins.
@@ -39,7 +42,8 @@ pub(super) struct OperatorAuth {
 /// User name in the audit log for requests that present the token.
 const TOKEN_USER: &str = "token";
 
-/// The content of the token file. It implements neither `Debug` nor `Display`, so it cannot be logged.
+/// The content of the token file. It implements neither `Debug` nor `Display`, so it cannot be
+/// logged.
 struct AdminToken(String);
 
 impl OperatorAuth {
@@ -52,20 +56,33 @@ impl OperatorAuth {
         let path = data_dir.join(TOKEN_FILE);
         match write_token(&path) {
             Ok(token) => drop(self.token.set(token)),
-            Err(error) => tracing::warn!(path = %path.display(), %error, "cannot write admin token; token login is disabled"),
+            Err(error) => {
+                tracing::warn!(path = %path.display(), %error, "cannot write admin token; token login is disabled")
+            }
         }
     }
 
     fn of(auth: AuthConfig, token: Option<AdminToken>) -> OperatorAuth {
-        OperatorAuth { auth, token: token.map_or_else(OnceLock::new, OnceLock::from), throttle: Mutex::default(), start: Instant::now() }
+        OperatorAuth {
+            auth,
+            token: token.map_or_else(OnceLock::new, OnceLock::from),
+            throttle: Mutex::default(),
+            start: Instant::now(),
+        }
     }
 
     pub(super) fn auth(&self) -> &AuthConfig {
         &self.auth
     }
 
-    /// Verifies the value of an `Authorization` header, and returns the operator's identities. `root` is the stored ACL of `/`.
-    pub(super) async fn log_in(&self, header: &str, address: IpAddr, root: &[Acl]) -> Option<Vec<AuthId>> {
+    /// Verifies the value of an `Authorization` header, and returns the operator's identities.
+    /// `root` is the stored ACL of `/`.
+    pub(super) async fn log_in(
+        &self,
+        header: &str,
+        address: IpAddr,
+        root: &[Acl],
+    ) -> Option<Vec<AuthId>> {
         while let Some(wait) = self.must_wait(address) {
             sleep(wait).await;
         }
@@ -96,21 +113,28 @@ impl OperatorAuth {
 
     fn verify(&self, header: &str, address: IpAddr, root: &[Acl]) -> Option<Vec<AuthId>> {
         let (scheme, value) = header.trim().split_once(' ')?;
-        let is_token = |token: &AdminToken| same_secret(token.0.as_bytes(), value.trim().as_bytes());
+        let is_token =
+            |token: &AdminToken| same_secret(token.0.as_bytes(), value.trim().as_bytes());
         let credentials = match scheme.to_ascii_lowercase().as_str() {
-            "bearer" if self.token.get().is_some_and(is_token) => return Some(vec![id("super", TOKEN_USER), id(OPERATOR, "")]),
+            "bearer" if self.token.get().is_some_and(is_token) => {
+                return Some(vec![id("super", TOKEN_USER), id(OPERATOR, "")]);
+            }
             "basic" => BASE64_STANDARD.decode(value.trim()).ok()?,
             // The format of ZooKeeper's AdminServer.
             "digest" => value.trim().as_bytes().to_vec(),
             _ => return None,
         };
         let ids = authenticate(&self.auth, "digest", &credentials, address)?;
-        is_owner(root, &Identities::new(ids.clone())).then(|| [ids, vec![id(OPERATOR, "")]].concat())
+        is_owner(root, &Identities::new(ids.clone()))
+            .then(|| [ids, vec![id(OPERATOR, "")]].concat())
     }
 }
 
 fn id(scheme: &str, id: &str) -> AuthId {
-    AuthId { scheme: scheme.into(), id: id.into() }
+    AuthId {
+        scheme: scheme.into(),
+        id: id.into(),
+    }
 }
 
 fn write_token(path: &Path) -> io::Result<AdminToken> {
@@ -124,7 +148,11 @@ fn write_token(path: &Path) -> io::Result<AdminToken> {
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
+    let mut file = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)?;
     file.write_all(token.as_bytes())?;
     Ok(AdminToken(token))
 }
@@ -136,7 +164,11 @@ mod tests {
     use falconer_core::acl::digest_id;
 
     fn entry(perms: i32, scheme: &str, id: String) -> Acl {
-        Acl { perms, scheme: scheme.into(), id }
+        Acl {
+            perms,
+            scheme: scheme.into(),
+            id,
+        }
     }
 
     #[test]
@@ -144,8 +176,15 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let token = write_token(&dir.path().join(TOKEN_FILE)).unwrap().0;
         let again = write_token(&dir.path().join(TOKEN_FILE)).unwrap().0;
-        assert!(token.len() == 64 && token != again, "each start generates a new token");
-        let auth = AuthConfig { digest_enabled: true, super_digest: Some(digest_id(DEFAULT, b"super:s")), ..AuthConfig::default() };
+        assert!(
+            token.len() == 64 && token != again,
+            "each start generates a new token"
+        );
+        let auth = AuthConfig {
+            digest_enabled: true,
+            super_digest: Some(digest_id(DEFAULT, b"super:s")),
+            ..AuthConfig::default()
+        };
         let rights = OperatorAuth::of(auth, Some(AdminToken(again.clone())));
         let root = [
             entry(31, "world", "anyone".into()),
@@ -154,16 +193,33 @@ mod tests {
         ];
         let check = |header: &str| {
             let ids = rights.verify(header, [127, 0, 0, 1].into(), &root)?;
-            Some(ids.iter().map(|id| format!("{} ", id.scheme)).collect::<String>())
+            Some(
+                ids.iter()
+                    .map(|id| format!("{} ", id.scheme))
+                    .collect::<String>(),
+            )
         };
         for good in ["digest ann:a", "Digest ann:a", "Basic YW5uOmE="] {
             assert_eq!(check(good), Some("digest operator ".into()), "{good}");
         }
-        assert_eq!(check("digest super:s"), Some("super digest operator ".into()));
-        assert_eq!(check(&format!("Bearer {again}")), Some("super operator ".into()));
-        for bad in
-            ["digest ann:b", "digest bob:b", "digest eve:e", "Basic YW5uOmI=", "Basic ?", &format!("Bearer {token}"), "Bearer", "x y"]
-        {
+        assert_eq!(
+            check("digest super:s"),
+            Some("super digest operator ".into())
+        );
+        assert_eq!(
+            check(&format!("Bearer {again}")),
+            Some("super operator ".into())
+        );
+        for bad in [
+            "digest ann:b",
+            "digest bob:b",
+            "digest eve:e",
+            "Basic YW5uOmI=",
+            "Basic ?",
+            &format!("Bearer {token}"),
+            "Bearer",
+            "x y",
+        ] {
             assert_eq!(check(bad), None, "{bad}");
         }
     }

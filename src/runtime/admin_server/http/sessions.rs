@@ -21,12 +21,22 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 pub(super) async fn list(call: Call) -> Outcome {
     let before = call.state.view().await.ok();
-    let responses = call.state.query_members(SESSIONS, Box::default(), |stats| MemberSessions::of(&stats)).await?;
-    let (views, mask) = (before.zip(call.state.view().await.ok()), call.path_mask().await);
+    let responses = call
+        .state
+        .query_members(SESSIONS, Box::default(), |stats| MemberSessions::of(&stats))
+        .await?;
+    let (views, mask) = (
+        before.zip(call.state.view().await.ok()),
+        call.path_mask().await,
+    );
     let has_learners = call.state.server.expects_learners;
     unblock(move || {
         let merged = MergedResponse::of(responses, MemberSessions::merge);
-        let mut sessions = EnsembleSessions::of(merged, views.as_ref().map(|(before, after)| (&**before, &**after)), has_learners);
+        let mut sessions = EnsembleSessions::of(
+            merged,
+            views.as_ref().map(|(before, after)| (&**before, &**after)),
+            has_learners,
+        );
         sessions.paths_mut().for_each(mask);
         HttpResponse::json(json!(sessions).to_string())
     })
@@ -34,8 +44,16 @@ pub(super) async fn list(call: Call) -> Outcome {
 }
 
 pub(super) async fn end(call: Call) -> Outcome {
-    let parsed = call.parameter("id").strip_prefix("0x").and_then(|hex| u64::from_str_radix(hex, 16).ok());
-    let session = parsed.ok_or_else(|| HttpResponse::refusal(400, "The parameter id must be a session id in hex, such as id=0x1f."))?;
+    let parsed = call
+        .parameter("id")
+        .strip_prefix("0x")
+        .and_then(|hex| u64::from_str_radix(hex, 16).ok());
+    let session = parsed.ok_or_else(|| {
+        HttpResponse::refusal(
+            400,
+            "The parameter id must be a session id in hex, such as id=0x1f.",
+        )
+    })?;
     let id = format!("0x{session:x}");
     tracing::info!(user = %call.user(), address = %call.peer.ip(), session = %id, "end of a session requested over HTTP");
     // A separate task, so that the outcome is audited even if the caller disconnects.
@@ -44,30 +62,60 @@ pub(super) async fn end(call: Call) -> Outcome {
         call.audit("closeSession", &[("closed_session", &id)], outcome.is_ok());
         outcome.map(|()| HttpResponse::json(json!({ "id": id }).to_string()))
     });
-    task.await.map_err(|error| HttpResponse::refusal(500, &error.to_string()))?
+    task.await
+        .map_err(|error| HttpResponse::refusal(500, &error.to_string()))?
 }
 
-/// Resumes the session on an internal connection and closes it there. This is an ordinary replicated close, whichever server the client
-/// is connected to.
+/// Resumes the session on an internal connection and closes it there. This is an ordinary
+/// replicated close, whichever server the client is connected to.
 async fn close(call: &Call, session: i64) -> Outcome<()> {
     if call.state.view().await?.session(session).is_none() {
         // Another server may have created the session a moment ago.
-        InternalClient::execute(call, SessionTicket::default(), SYNC_SESSION_MS, &Request::Sync { path: path::ROOT.into() }).await?;
+        InternalClient::execute(
+            call,
+            SessionTicket::default(),
+            SYNC_SESSION_MS,
+            &Request::Sync {
+                path: path::ROOT.into(),
+            },
+        )
+        .await?;
     }
     let mut record = call.state.view().await?.session(session);
     // The second byte marks the id of a local session.
     if record.is_none() && session.to_be_bytes()[1] == 0xff {
         let (to, ended) = tokio::sync::oneshot::channel();
-        call.state.server.post_pipeline(crate::control::PipelineMessage::EndLocalSession(session, to));
+        call.state
+            .server
+            .post_pipeline(crate::control::PipelineMessage::EndLocalSession(
+                session, to,
+            ));
         let elsewhere = "This server has no such local session. Only the server that its client is connected to can end it.";
-        return if ended.await == Ok(true) { Ok(()) } else { Err(HttpResponse::refusal(409, elsewhere)) };
+        return if ended.await == Ok(true) {
+            Ok(())
+        } else {
+            Err(HttpResponse::refusal(409, elsewhere))
+        };
     }
     if record.is_none() {
-        return Err(HttpResponse::refusal(404, &format!("Session 0x{session:x} does not exist.")));
+        return Err(HttpResponse::refusal(
+            404,
+            &format!("Session 0x{session:x} does not exist."),
+        ));
     }
     while let Some(found) = record {
-        let ticket = SessionTicket { session, password: found.password, last_zxid: 0 };
-        let response = InternalClient::execute(call, ticket, found.timeout_ms as u32, &Request::CloseSession).await;
+        let ticket = SessionTicket {
+            session,
+            password: found.password,
+            last_zxid: 0,
+        };
+        let response = InternalClient::execute(
+            call,
+            ticket,
+            found.timeout_ms as u32,
+            &Request::CloseSession,
+        )
+        .await;
         if response.is_ok_and(|response| response.record.is_ok()) {
             break;
         }

@@ -1,5 +1,6 @@
-//! Read-only access to the tree for the console. Single nodes are read as a client with the same identities would read them.
-//! Requests that traverse the tree run on a blocking thread. Reads that an ACL denies are audited.
+//! Read-only access to the tree for the console. Single nodes are read as a client with the same
+//! identities would read them. Requests that traverse the tree run on a blocking thread. Reads that
+//! an ACL denies are audited.
 
 use super::guard::Call;
 use super::{Outcome, unblock};
@@ -21,15 +22,27 @@ pub(super) async fn node(call: Call) -> Outcome {
     let path = call.parameter("path");
     let mut node = look_up(&call, "getData", &TreeLookup::Node { path: path.clone() }).await?;
     // The client protocol does not tell containers and TTL nodes from persistent ones.
-    let owner = call.state.view().await?.find(&path).map_or(0, |node| node.owner());
+    let owner = call
+        .state
+        .view()
+        .await?
+        .find(&path)
+        .map_or(0, |node| node.owner());
     (node["kind"], node["ttl_ms"]) = api::kind(owner);
-    let watchers = call.state.query_members(WATCHERS, path_argument(&path), |stats| stats.watchers).await?;
+    let watchers = call
+        .state
+        .query_members(WATCHERS, path_argument(&path), |stats| stats.watchers)
+        .await?;
     node["watchers"] = json!(MergedResponse::of(watchers, NodeWatchers::merge));
     Ok(HttpResponse::json(node.to_string()))
 }
 
 pub(super) async fn children(call: Call) -> Outcome {
-    Ok(HttpResponse::json(look_up(&call, "getChildren", &web::children_lookup(call.query())).await?.to_string()))
+    Ok(HttpResponse::json(
+        look_up(&call, "getChildren", &web::children_lookup(call.query()))
+            .await?
+            .to_string(),
+    ))
 }
 
 async fn look_up(call: &Call, operation: &str, lookup: &TreeLookup) -> Outcome<Value> {
@@ -37,7 +50,11 @@ async fn look_up(call: &Call, operation: &str, lookup: &TreeLookup) -> Outcome<V
     let mut replies = Vec::new();
     for frame in lookup.frames() {
         let (to, reply) = oneshot::channel();
-        call.state.core().post(CoreMessage::Look { frame, ids: call.ids.clone(), to });
+        call.state.core().post(CoreMessage::Look {
+            frame,
+            ids: call.ids.clone(),
+            to,
+        });
         replies.push(reply.await.unwrap_or_default());
     }
     audit_denial(call, operation, lookup.to_json(&replies))
@@ -52,12 +69,24 @@ fn audit_denial<T>(call: &Call, operation: &str, outcome: Outcome<T>) -> Outcome
 }
 
 pub(super) async fn search(call: Call) -> Outcome {
-    let (path, text, limit) = (call.parameter("path"), call.parameter("text"), web::search_limit(call.query()));
+    let (path, text, limit) = (
+        call.parameter("path"),
+        call.parameter("text"),
+        web::search_limit(call.query()),
+    );
     if text.is_empty() {
-        return Err(HttpResponse::refusal(400, "The parameter text is required: the part of a node name to search for."));
+        return Err(HttpResponse::refusal(
+            400,
+            "The parameter text is required: the part of a node name to search for.",
+        ));
     }
     traverse(&call, move |view, may_read| {
-        let found = view.search(if path.is_empty() { path::ROOT } else { &path }, &text, limit, may_read);
+        let found = view.search(
+            if path.is_empty() { path::ROOT } else { &path },
+            &text,
+            limit,
+            may_read,
+        );
         Ok(json!({ "paths": found.paths, "total": found.total }))
     })
     .await
@@ -66,24 +95,50 @@ pub(super) async fn search(call: Call) -> Outcome {
 pub(super) async fn size(call: Call) -> Outcome {
     let path = call.parameter("path");
     let size = traverse(&call, move |view, may_read| match view.find(&path) {
-        Some(node) if may_read(node) => Ok(json!({ "nodes_below": node.descendants(), "bytes_below": node.bytes_below() })),
-        Some(_) => Err(HttpResponse::refusal(403, &format!("The ACL of {path} does not allow you to read it."))),
-        None => Err(HttpResponse::refusal(404, &format!("Node {path} does not exist."))),
+        Some(node) if may_read(node) => {
+            Ok(json!({ "nodes_below": node.descendants(), "bytes_below": node.bytes_below() }))
+        }
+        Some(_) => Err(HttpResponse::refusal(
+            403,
+            &format!("The ACL of {path} does not allow you to read it."),
+        )),
+        None => Err(HttpResponse::refusal(
+            404,
+            &format!("Node {path} does not exist."),
+        )),
     });
     audit_denial(&call, "read", size.await)
 }
 
-/// Runs `traversal` on the current tree, one at a time. Its second argument tells whether the caller may read a node.
+/// Runs `traversal` on the current tree, one at a time. Its second argument tells whether the
+/// caller may read a node.
 async fn traverse(
     call: &Call,
     traversal: impl FnOnce(&TreeView, &dyn Fn(NodeRef<'_>) -> bool) -> Outcome<Value> + Send + 'static,
 ) -> Outcome {
-    let permit = call.state.traversals.clone().acquire_owned().await.expect("the semaphore is never closed");
-    let (state, view, ids) = (call.state.clone(), call.state.view().await?, Identities::new(call.ids.clone()));
+    let permit = call
+        .state
+        .traversals
+        .clone()
+        .acquire_owned()
+        .await
+        .expect("the semaphore is never closed");
+    let (state, view, ids) = (
+        call.state.clone(),
+        call.state.view().await?,
+        Identities::new(call.ids.clone()),
+    );
     let found = unblock(move || {
         // The thread owns the permit, because it continues if the caller disconnects.
         let _permit = permit;
-        traversal(&view, &|node| permits(state.operators.auth(), view.acl(node.acl_id()), perm::READ, &ids))
+        traversal(&view, &|node| {
+            permits(
+                state.operators.auth(),
+                view.acl(node.acl_id()),
+                perm::READ,
+                &ids,
+            )
+        })
     });
     Ok(HttpResponse::json(found.await??.to_string()))
 }

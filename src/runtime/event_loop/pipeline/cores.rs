@@ -17,7 +17,8 @@ use std::sync::atomic::Ordering;
 /// Interval at which lagging cores are woken, so that their batches can be reclaimed.
 pub(super) const BEHIND_MS: u64 = 5;
 
-/// Maximum number of applied batches that are tracked for reuse while still referenced. Beyond it the oldest are not recycled.
+/// Maximum number of applied batches that are tracked for reuse while still referenced. Beyond it
+/// the oldest are not recycled.
 const RETIRED_MAX: usize = 64;
 
 /// The response ring to one core.
@@ -29,7 +30,10 @@ pub(super) struct ResponseLane {
 
 impl ResponseLane {
     pub(super) fn new(ring: SlotProducer<FromSequencer>) -> ResponseLane {
-        ResponseLane { ring, has_unpublished: false }
+        ResponseLane {
+            ring,
+            has_unpublished: false,
+        }
     }
 }
 
@@ -53,7 +57,8 @@ impl PipelineDriver {
         self.publish_responses(ring);
     }
 
-    /// Publishes pending responses and then the batch: a core that sees a batch must see all earlier responses.
+    /// Publishes pending responses and then the batch: a core that sees a batch must see all
+    /// earlier responses.
     fn publish(&mut self, ring: &mut IoRing, committed: Arc<CommittedBatch>) -> bool {
         self.publish_responses(ring);
         let published = self.commits.publish(committed.clone()).is_ok();
@@ -77,25 +82,41 @@ impl PipelineDriver {
     // ---- other cores
 
     fn others(&self) -> impl Iterator<Item = (usize, &CoreHandle)> {
-        self.server.cores.iter().enumerate().filter(|(core, _)| *core != self.server.pipeline)
+        self.server
+            .cores
+            .iter()
+            .enumerate()
+            .filter(|(core, _)| *core != self.server.pipeline)
     }
 
     /// Wakes the cores that owe a client a response or an event, or lag by more than half the ring.
     fn wake_concerned(&self, ring: &mut IoRing, committed: &CommittedBatch) {
-        let Some(batch) = committed.batch().filter(|_| self.server.cores.len() > 1) else { return };
+        let Some(batch) = committed.batch().filter(|_| self.server.cores.len() > 1) else {
+            return;
+        };
         let mut probes = BatchProbes::new(committed);
         let mut origins = [false; SHARDS_MAX + 1];
         for txn in batch.txns() {
-            let ours = (txn.origin.boot.to_native(), txn.origin.server.to_native()) == self.identity;
-            if let Some(concerned) = origins.get_mut(usize::from(txn.origin.shard.to_native())).filter(|_| ours) {
+            let ours =
+                (txn.origin.boot.to_native(), txn.origin.server.to_native()) == self.identity;
+            if let Some(concerned) = origins
+                .get_mut(usize::from(txn.origin.shard.to_native()))
+                .filter(|_| ours)
+            {
                 *concerned = true;
             }
         }
         for (index, core) in self.others() {
             let late = self.commits.behind(index) > COMMIT_RING_SLOTS as u64 / 2;
-            let mut is_waiting =
-                || core.awaits_any_commit.load(Ordering::Relaxed) || core.watches.get().is_some_and(|filter| probes.may_fire(filter));
-            // The sleep flag comes first: a core that is awake may still set a watch, but then also finds this batch.
+            let mut is_waiting = || {
+                core.awaits_any_commit.load(Ordering::Relaxed)
+                    || core
+                        .watches
+                        .get()
+                        .is_some_and(|filter| probes.may_fire(filter))
+            };
+            // The sleep flag comes first: a core that is awake may still set a watch, but then also
+            // finds this batch.
             if origins[index] || late || core.sleep.is_announced() && is_waiting() {
                 core.wake(ring);
             }
@@ -117,16 +138,24 @@ impl PipelineDriver {
 
     /// Returns the buffers of batches that every core has applied to the sequencer.
     pub(super) fn reclaim(&mut self) {
-        let PipelineDriver { commits, retired, pipeline, .. } = self;
+        let PipelineDriver {
+            commits,
+            retired,
+            pipeline,
+            ..
+        } = self;
         // Take the batch only if this is the last reference to its `CommittedBatch`.
-        commits.reclaim(|committed| retired.extend(Arc::into_inner(committed).and_then(CommittedBatch::into_batch)));
+        commits.reclaim(|committed| {
+            retired.extend(Arc::into_inner(committed).and_then(CommittedBatch::into_batch))
+        });
         for _ in 0..retired.len() {
             match Arc::try_unwrap(retired.pop_front().expect("counted")) {
                 Ok(batch) => pipeline.recycle(batch),
                 Err(batch) => retired.push_back(batch),
             }
         }
-        // A batch still queued for a slow peer is freed after it is sent, instead of being recycled.
+        // A batch still queued for a slow peer is freed after it is sent, instead of being
+        // recycled.
         let late = retired.len().saturating_sub(RETIRED_MAX);
         retired.drain(..late);
     }

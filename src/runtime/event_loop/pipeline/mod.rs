@@ -1,7 +1,7 @@
 //! I/O driver of `pipeline::Pipeline`. Runs on exactly one core.
 //!
-//! Its inputs are requests from all shards, peer messages and completed log writes. Its outputs are log writes, peer messages, committed
-//! batches and responses.
+//! Its inputs are requests from all shards, peer messages and completed log writes. Its outputs are
+//! log writes, peer messages, committed batches and responses.
 
 mod cores;
 mod role;
@@ -9,7 +9,9 @@ mod role;
 use crate::background::BackgroundThreads;
 use crate::channel::commit_ring::CommitProducer;
 use crate::channel::mesh::{ByteConsumer, SlotProducer};
-use crate::control::{CoreMessage, CoreReport, FourLetterRequest, FourLetterRequester, PipelineMessage, ServerShared};
+use crate::control::{
+    CoreMessage, CoreReport, FourLetterRequest, FourLetterRequester, PipelineMessage, ServerShared,
+};
 use crate::lifecycle::{LifecycleEvent, die, restart};
 use crate::os::files::FileDisk;
 use crate::peer::driver::PeerLinkDriver;
@@ -36,7 +38,8 @@ use std::time::Duration;
 
 /// Retry interval while a ring is full.
 const RETRY_MS: u64 = 1;
-/// While the apply stage runs, the sequencer is the busiest thread, and leaves the submission of log writes from this size to a worker.
+/// While the apply stage runs, the sequencer is the busiest thread, and leaves the submission of
+/// log writes from this size to a worker.
 const WORKER_WRITE_BYTES_MIN: usize = 16 << 10;
 
 /// The pipeline's ends of the rings to and from each core, and its handles to other threads.
@@ -49,7 +52,8 @@ pub(crate) struct PipelineChannels {
     pub background: BackgroundThreads,
     /// The state that peer handshakes advertise. The pipeline keeps it current.
     pub advertised: Arc<SharedClusterState>,
-    /// Notified once when clients can first be served, and once when the log is flushed at shutdown.
+    /// Notified once when clients can first be served, and once when the log is flushed at
+    /// shutdown.
     pub milestones: mpsc::Sender<LifecycleEvent>,
     /// Takes each new membership, if it is saved outside the data directory.
     pub membership_file: Option<mpsc::Sender<Members>>,
@@ -69,9 +73,11 @@ pub(crate) struct PipelineDriver {
     identity: (u32, u16),
     /// Batches that every core has applied but that are still referenced.
     retired: VecDeque<Arc<Batch>>,
-    /// The most recently opened segments with their slots: as many as writes in flight can refer to.
+    /// The most recently opened segments with their slots: as many as writes in flight can refer
+    /// to.
     segments: VecDeque<(u32, File)>,
-    /// Peer links, set once every core has its view of the tree. Links that arrive before that wait in `early_links`.
+    /// Peer links, set once every core has its view of the tree. Links that arrive before that wait
+    /// in `early_links`.
     peers: Option<PeerLinkDriver>,
     early_links: Vec<PeerLink>,
     /// The membership according to the log.
@@ -106,11 +112,17 @@ impl PipelineInputs for PendingInputs<'_> {
     }
 
     fn peek_messages(&self, max: usize, see: impl FnMut(&[u8])) {
-        self.peers.iter().flat_map(|peers| peers.queued_messages(max)).for_each(see);
+        self.peers
+            .iter()
+            .flat_map(|peers| peers.queued_messages(max))
+            .for_each(see);
     }
 
     fn refuse(&mut self, peer: u16, why: &'static str) {
-        self.peers.as_mut().expect("a peer event implies peer links").disconnect(peer, why);
+        self.peers
+            .as_mut()
+            .expect("a peer event implies peer links")
+            .disconnect(peer, why);
     }
 
     fn peek(&self, shard: usize, max: usize, see: impl FnMut(&[u8])) {
@@ -123,8 +135,14 @@ impl PipelineInputs for PendingInputs<'_> {
 }
 
 impl PipelineDriver {
-    /// `identity` is (boot, server id), as in the sequencer's configuration. `alone` is true for a standalone server.
-    pub(crate) fn new(ends: PipelineChannels, pipeline: pipeline::Pipeline, identity: (u32, u16), alone: bool) -> PipelineDriver {
+    /// `identity` is (boot, server id), as in the sequencer's configuration. `alone` is true for a
+    /// standalone server.
+    pub(crate) fn new(
+        ends: PipelineChannels,
+        pipeline: pipeline::Pipeline,
+        identity: (u32, u16),
+        alone: bool,
+    ) -> PipelineDriver {
         let PipelineChannels {
             server,
             commits,
@@ -167,19 +185,31 @@ impl PipelineDriver {
     /// Handles completed log writes and publishes what they commit. Runs first in an iteration.
     pub(crate) fn complete_writes(&mut self, ring: &mut IoRing, now: ClockReading) {
         while let Some(written) = ring.next_written() {
-            let result = if written.errno == 0 { Ok(()) } else { Err(Errno(written.errno)) };
+            let result = if written.errno == 0 {
+                Ok(())
+            } else {
+                Err(Errno(written.errno))
+            };
             self.on_written(LogWriteId(written.op), result, now);
             self.apply_effects(ring);
         }
         self.publish_to_cores(ring);
     }
 
-    /// Orders the submitted requests and starts the next log write. Runs after this core has read its clients' requests.
+    /// Orders the submitted requests and starts the next log write. Runs after this core has read
+    /// its clients' requests.
     pub(crate) fn order(&mut self, ring: &mut IoRing, now: ClockReading) {
         self.reclaim();
-        self.pipeline.set_reserve_in_use(self.disk.is_reserve_in_use());
+        self.pipeline
+            .set_reserve_in_use(self.disk.is_reserve_in_use());
         self.pipeline.set_disk_room(self.disk.room());
-        self.pipeline.run_iteration(&mut PendingInputs { peers: self.peers.as_mut(), submits: &mut self.submits }, now);
+        self.pipeline.run_iteration(
+            &mut PendingInputs {
+                peers: self.peers.as_mut(),
+                submits: &mut self.submits,
+            },
+            now,
+        );
         self.apply_effects(ring);
         self.publish_to_cores(ring);
         if !self.pipeline.is_busy() {
@@ -201,12 +231,19 @@ impl PipelineDriver {
     fn apply_effects(&mut self, ring: &mut IoRing) {
         while let Some(effect) = self.pipeline.next_effect() {
             match effect {
-                PipelineEffect::Write { op, slot, offset, frame } => self.write(ring, op, slot, offset, frame),
+                PipelineEffect::Write {
+                    op,
+                    slot,
+                    offset,
+                    frame,
+                } => self.write(ring, op, slot, offset, frame),
                 PipelineEffect::Members(members) => self.on_membership_change(members),
                 PipelineEffect::Send { peer, message } => self.peers().send(peer, message),
                 PipelineEffect::Disconnect { peer, why } => self.peers().disconnect(peer, why),
                 PipelineEffect::Work(task) => self.background.send(task),
-                PipelineEffect::TellAll(order) => self.server.post_all(|| CoreMessage::Order(order.clone())),
+                PipelineEffect::TellAll(order) => {
+                    self.server.post_all(|| CoreMessage::Order(order.clone()))
+                }
                 PipelineEffect::SetAside => repair::restart_in_quarantine(&self.disk),
                 PipelineEffect::StartAgain if self.pipeline.is_installing() => {
                     restart("the leader's snapshot does not fit in memory next to the old tree")
@@ -217,11 +254,35 @@ impl PipelineDriver {
         }
     }
 
-    fn write(&mut self, ring: &mut IoRing, op: LogWriteId, slot: u32, offset: u64, frame: LogWriteBuffer) {
-        let is_worth_a_worker = self.pipeline.is_using_apply_stage() && frame.byte_count() >= WORKER_WRITE_BYTES_MIN;
+    fn write(
+        &mut self,
+        ring: &mut IoRing,
+        op: LogWriteId,
+        slot: u32,
+        offset: u64,
+        frame: LogWriteBuffer,
+    ) {
+        let is_worth_a_worker =
+            self.pipeline.is_using_apply_stage() && frame.byte_count() >= WORKER_WRITE_BYTES_MIN;
         match self.segment(slot) {
-            Ok(file) if is_worth_a_worker => ring.write_on_worker(op.0, WriteTarget { file, offset, dsync: true }, frame),
-            Ok(file) => ring.write(op.0, WriteTarget { file, offset, dsync: true }, frame),
+            Ok(file) if is_worth_a_worker => ring.write_on_worker(
+                op.0,
+                WriteTarget {
+                    file,
+                    offset,
+                    dsync: true,
+                },
+                frame,
+            ),
+            Ok(file) => ring.write(
+                op.0,
+                WriteTarget {
+                    file,
+                    offset,
+                    dsync: true,
+                },
+                frame,
+            ),
             Err(errno) => self.on_written(op, Err(errno), self.server.now()),
         }
     }
@@ -246,7 +307,9 @@ impl PipelineDriver {
     // ---- links
 
     fn peers(&mut self) -> &mut PeerLinkDriver {
-        self.peers.as_mut().expect("only an ensemble member talks to peers")
+        self.peers
+            .as_mut()
+            .expect("only an ensemble member talks to peers")
     }
 
     /// Handles the completion of an operation on a peer link.
@@ -254,11 +317,17 @@ impl PipelineDriver {
         self.peers().handle(event);
     }
 
-    /// Updates the peer set after a membership change. A removed server keeps its link and follows until it stops.
+    /// Updates the peer set after a membership change. A removed server keeps its link and follows
+    /// until it stops.
     fn on_membership_change(&mut self, members: Members) {
         let own = self.identity.1;
         if let Some(peers) = &mut self.peers {
-            let others = members.servers().iter().filter(|server| server.id != own).map(PeerAddress::from).collect();
+            let others = members
+                .servers()
+                .iter()
+                .filter(|server| server.id != own)
+                .map(PeerAddress::from)
+                .collect();
             if let Err(error) = peers.keep(others) {
                 tracing::error!(%error, "cannot start a thread for peer links; restart this server");
             }
@@ -269,32 +338,64 @@ impl PipelineDriver {
 
     fn save_members(&mut self) {
         if let Some(file) = &self.membership_file
-            && let Some(members) = self.unsaved_members.take_if(|_| self.pipeline.sequencer().has_caught_up())
+            && let Some(members) = self
+                .unsaved_members
+                .take_if(|_| self.pipeline.sequencer().has_caught_up())
         {
-            file.send(members).expect("the thread runs until its sender is dropped");
+            file.send(members)
+                .expect("the thread runs until its sender is dropped");
         }
     }
 
-    /// Sends queued peer messages and updates the state that handshakes advertise. Runs last in an iteration.
+    /// Sends queued peer messages and updates the state that handshakes advertise. Runs last in an
+    /// iteration.
     fn drive_links(&mut self, ring: &mut IoRing, now: ClockReading) {
         let Some(peers) = &mut self.peers else { return };
         let journal = self.pipeline.journal();
-        let (promise, has_history) = (journal.superblock().promise(), journal.durable().zxid > Zxid::ZERO);
-        self.introduction.set(DurableClusterState { cluster: promise.cluster, has_history, version: promise.version });
+        let (promise, has_history) = (
+            journal.superblock().promise(),
+            journal.durable().zxid > Zxid::ZERO,
+        );
+        self.introduction.set(DurableClusterState {
+            cluster: promise.cluster,
+            has_history,
+            version: promise.version,
+        });
         peers.enforce_admission(&self.pipeline.sequencer().replication_view(has_history));
         peers.set_link_timeout(self.pipeline.sequencer().link_timeout_ms());
         peers.tick(ring, now.ms);
-        peers.take_queries().into_iter().for_each(|query| self.serve_query(query));
+        peers
+            .take_queries()
+            .into_iter()
+            .for_each(|query| self.serve_query(query));
     }
 
     /// Passes a peer's four-letter command to the admin thread, which posts the response back.
-    fn serve_query(&self, IncomingQuery { peer, id, word, argument }: IncomingQuery) {
+    fn serve_query(
+        &self,
+        IncomingQuery {
+            peer,
+            id,
+            word,
+            argument,
+        }: IncomingQuery,
+    ) {
         let server = self.server.clone();
         let respond = move |text| {
-            server.post_pipeline(PipelineMessage::PeerQuery(PeerQueryMessage(QueryAction::Respond { peer, id, text })));
+            server.post_pipeline(PipelineMessage::PeerQuery(PeerQueryMessage(
+                QueryAction::Respond { peer, id, text },
+            )));
         };
-        let request = FourLetterRequest { asker: FourLetterRequester::Peer(Box::new(respond)), word, argument };
-        self.server.admin_thread.get().and_then(|thread| thread.send(request).ok()).expect("the admin thread outlives the cores");
+        let request = FourLetterRequest {
+            asker: FourLetterRequester::Peer(Box::new(respond)),
+            word,
+            argument,
+        };
+        self.server
+            .admin_thread
+            .get()
+            .and_then(|thread| thread.send(request).ok())
+            .expect("the admin thread outlives the cores");
     }
 
     // ---- control messages and sleeping
@@ -302,30 +403,51 @@ impl PipelineDriver {
     /// Returns each session's id and expiry time in wall-clock ms.
     pub(crate) fn session_expiries(&self, now: ClockReading) -> Vec<(i64, i64)> {
         let wall = |at_ms: u64| now.wall_ms + at_ms as i64 - now.ms as i64;
-        self.pipeline.sequencer().session_expiries().map(|(session, at_ms)| (session, wall(at_ms))).collect()
+        self.pipeline
+            .sequencer()
+            .session_expiries()
+            .map(|(session, at_ms)| (session, wall(at_ms)))
+            .collect()
     }
 
-    /// Adds the stats that only the pipeline has to `report`: log and quorum latencies, memory use, queue sizes and peers.
+    /// Adds the stats that only the pipeline has to `report`: log and quorum latencies, memory use,
+    /// queue sizes and peers.
     pub(crate) fn report_times(&self, report: &mut CoreReport, now: ClockReading) {
         report.details = self.status_details(now);
-        report.log = Log { sessions_expired: self.pipeline.sequencer().sessions_expired(), ..self.pipeline.timeline().log().clone() };
+        report.log = Log {
+            sessions_expired: self.pipeline.sequencer().sessions_expired(),
+            ..self.pipeline.timeline().log().clone()
+        };
         report.tree_bytes = self.pipeline.tree().memory_bytes() as u64;
         report.is_tree_full = self.pipeline.sequencer().is_tree_full();
         report.local_sessions = self.pipeline.sequencer().local_sessions() as u64;
         report.integrity = self.pipeline.integrity_stats();
         report.waits = Some(self.pipeline.sequencer().waits());
         report.quota_refusals = self.pipeline.sequencer().quota_refusals().clone();
-        report.linked = self.peers.as_ref().map(PeerLinkDriver::addresses).unwrap_or_default();
+        report.linked = self
+            .peers
+            .as_ref()
+            .map(PeerLinkDriver::addresses)
+            .unwrap_or_default();
     }
 
     /// Handles a control message.
-    pub(crate) fn on_message(&mut self, ring: &mut IoRing, message: PipelineMessage, now: ClockReading) {
+    pub(crate) fn on_message(
+        &mut self,
+        ring: &mut IoRing,
+        message: PipelineMessage,
+        now: ClockReading,
+    ) {
         match message {
             PipelineMessage::Begin => self.pipeline.begin(now),
             PipelineMessage::Done(done) => self.pipeline.on_task_done(done, now),
             PipelineMessage::TreeBudget(bytes) => self.pipeline.cap_tree_bytes(bytes as usize, now),
             PipelineMessage::Evicted => self.pipeline.evicted(),
-            PipelineMessage::Scrubbed { zxid, result, took_ms } => self.pipeline.scrubbed(zxid, result, took_ms, now),
+            PipelineMessage::Scrubbed {
+                zxid,
+                result,
+                took_ms,
+            } => self.pipeline.scrubbed(zxid, result, took_ms, now),
             PipelineMessage::Stop => {
                 self.is_stopping = true;
                 self.pipeline.stop(now);
@@ -334,9 +456,15 @@ impl PipelineDriver {
             PipelineMessage::Swapped => self.pipeline.swapped(now),
             // The requester may be gone.
             PipelineMessage::BackupSource(to) => drop(to.send(self.pipeline.backup_source())),
-            PipelineMessage::EndLocalSession(session, to) => drop(to.send(self.pipeline.end_local_session(session, now))),
-            PipelineMessage::MoveLeadership(place, to) => _ = to.send(self.pipeline.move_leadership(place, now)),
-            PipelineMessage::PeerQuery(PeerQueryMessage(action)) => self.peers.as_mut().map_or((), |peers| peers.query(action)),
+            PipelineMessage::EndLocalSession(session, to) => {
+                drop(to.send(self.pipeline.end_local_session(session, now)))
+            }
+            PipelineMessage::MoveLeadership(place, to) => {
+                _ = to.send(self.pipeline.move_leadership(place, now))
+            }
+            PipelineMessage::PeerQuery(PeerQueryMessage(action)) => {
+                self.peers.as_mut().map_or((), |peers| peers.query(action))
+            }
             PipelineMessage::ServerList(list) => {
                 self.peers().connector().set_server_list(&list);
                 self.pipeline.set_server_list(list);
@@ -359,8 +487,10 @@ impl PipelineDriver {
 
     /// Returns true if there are requests or peer events that the pipeline can process now.
     pub(crate) fn has_pending(&self) -> bool {
-        let has_requests = || self.pipeline.admits() && self.submits.iter().any(ByteConsumer::has_pending);
-        !self.pipeline.is_busy() && (self.peers.as_ref().is_some_and(PeerLinkDriver::has_pending) || has_requests())
+        let has_requests =
+            || self.pipeline.admits() && self.submits.iter().any(ByteConsumer::has_pending);
+        !self.pipeline.is_busy()
+            && (self.peers.as_ref().is_some_and(PeerLinkDriver::has_pending) || has_requests())
     }
 
     /// Returns how long this core may sleep, in ms.
@@ -368,15 +498,23 @@ impl PipelineDriver {
         if self.pipeline.next_shard_message().is_some() || self.pipeline.sequencer().has_more() {
             return RETRY_MS;
         }
-        let links_ms = self.peers.as_ref().map(|peers| peers.deadline_ms().max(now.ms + 1));
+        let links_ms = self
+            .peers
+            .as_ref()
+            .map(|peers| peers.deadline_ms().max(now.ms + 1));
         let nudge_ms = (self.commits.held() > 0).then_some(self.next_wake_lagging_ms);
-        let first_ms = [links_ms, nudge_ms].into_iter().flatten().fold(self.pipeline.deadline_ms(now, BEHIND_MS), u64::min);
+        let first_ms = [links_ms, nudge_ms]
+            .into_iter()
+            .flatten()
+            .fold(self.pipeline.deadline_ms(now, BEHIND_MS), u64::min);
         first_ms.saturating_sub(now.ms)
     }
 
     /// Returns the time until the batch that waits for more writes is due.
     pub(crate) fn commit_window_left(&self, now: ClockReading) -> Option<Duration> {
-        self.pipeline.commit_window_end_us().map(|end_us| Duration::from_micros(end_us.saturating_sub(now.us)))
+        self.pipeline
+            .commit_window_end_us()
+            .map(|end_us| Duration::from_micros(end_us.saturating_sub(now.us)))
     }
 
     /// During shutdown, notifies the main thread once all work has drained.

@@ -1,4 +1,5 @@
-//! Tracks the role that the sequencer reports: logs changes, times elections, and tells other threads whether clients are served.
+//! Tracks the role that the sequencer reports: logs changes, times elections, and tells other
+//! threads whether clients are served.
 
 use super::PipelineDriver;
 use crate::admin::details::StatusDetails;
@@ -30,7 +31,8 @@ pub(super) struct RoleTracker {
     started: bool,
     /// The leader as last published to other threads.
     leader: Option<ReportedLeader>,
-    /// True if a leader is established, on this server or another. `since_ms` is the time of the last change.
+    /// True if a leader is established, on this server or another. `since_ms` is the time of the
+    /// last change.
     has_leader: bool,
     since_ms: u64,
     /// When to log the no-leader reason next.
@@ -38,7 +40,8 @@ pub(super) struct RoleTracker {
     /// Durations from losing a leader until serving under the next one.
     elections: LatencyHistogram,
     lookings: u64,
-    /// Start of the current synchronization with the leader. `syncs` holds the durations of earlier ones.
+    /// Start of the current synchronization with the leader. `syncs` holds the durations of earlier
+    /// ones.
     sync_started_ms: Option<u64>,
     syncs: LatencyHistogram,
     /// The edited server list that was logged last, and when to check it next.
@@ -84,11 +87,19 @@ impl PipelineDriver {
         if self.standalone {
             return;
         }
-        self.role_tracker.changes_logged = self.pipeline.sequencer().log_role_changes(self.role_tracker.changes_logged);
+        self.role_tracker.changes_logged = self
+            .pipeline
+            .sequencer()
+            .log_role_changes(self.role_tracker.changes_logged);
         self.log_list_change(now);
-        if standing == RoleStatus::Looking && now.ms >= self.role_tracker.explain_ms && self.role_tracker.last_logged == Some(standing) {
+        if standing == RoleStatus::Looking
+            && now.ms >= self.role_tracker.explain_ms
+            && self.role_tracker.last_logged == Some(standing)
+        {
             self.role_tracker.explain_ms = now.ms + EXPLAIN_EVERY_MS;
-            self.obstacle().iter().for_each(|reason| tracing::warn!(%reason, "still no leader"));
+            self.obstacle()
+                .iter()
+                .for_each(|reason| tracing::warn!(%reason, "still no leader"));
         }
         if self.role_tracker.last_logged == Some(standing) {
             return;
@@ -96,7 +107,13 @@ impl PipelineDriver {
         self.role_tracker.explain_ms = now.ms + EXPLAIN_AFTER_MS;
         self.role_tracker.last_logged = Some(standing);
         self.role_tracker.count(standing, now.ms);
-        let is_led = matches!(standing, RoleStatus::Leading { established: true, .. } | RoleStatus::Following { serving: true, .. });
+        let is_led = matches!(
+            standing,
+            RoleStatus::Leading {
+                established: true,
+                ..
+            } | RoleStatus::Following { serving: true, .. }
+        );
         if is_led != std::mem::replace(&mut self.role_tracker.has_leader, is_led) {
             if is_led {
                 let took_ms = now.ms - self.role_tracker.since_ms;
@@ -106,7 +123,8 @@ impl PipelineDriver {
         }
     }
 
-    /// Returns a duplicate server id, or else the reason why this server is not ready, or else the peers that have another history.
+    /// Returns a duplicate server id, or else the reason why this server is not ready, or else the
+    /// peers that have another history.
     fn obstacle(&self) -> Option<String> {
         let links = self.peers.as_ref().map(PeerLinkDriver::connector);
         links.and_then(PeerConnector::id_conflict).or_else(|| {
@@ -115,9 +133,18 @@ impl PipelineDriver {
                 return Some(NOT_ADMITTED.into());
             }
             let no_leader = node.no_leader_reason();
-            let is_shown = |refusal| no_leader.is_some() || matches!(refusal, HandshakeRefusal::Cluster { .. });
+            let is_shown = |refusal| {
+                no_leader.is_some() || matches!(refusal, HandshakeRefusal::Cluster { .. })
+            };
             let refusals = links.map_or(Vec::new(), |links| links.refusals(is_shown));
-            Some(no_leader.into_iter().chain(refusals).collect::<Vec<_>>().join("; ")).filter(|reasons| !reasons.is_empty())
+            Some(
+                no_leader
+                    .into_iter()
+                    .chain(refusals)
+                    .collect::<Vec<_>>()
+                    .join("; "),
+            )
+            .filter(|reasons| !reasons.is_empty())
         })
     }
 
@@ -130,7 +157,9 @@ impl PipelineDriver {
         tracker.list_check_ms = now.ms + LIST_CHECK_EVERY_MS;
         let change = self.pipeline.sequencer().pending_list_change();
         if change != tracker.list_change.as_ref() {
-            change.iter().for_each(|change| tracing::warn!(list = %change.members.in_one_line(), "{change}"));
+            change.iter().for_each(
+                |change| tracing::warn!(list = %change.members.in_one_line(), "{change}"),
+            );
             tracker.list_change = change.cloned();
         }
     }
@@ -138,10 +167,20 @@ impl PipelineDriver {
     /// Publishes the current leader for ZooKeeper learners.
     fn publish_leader(&mut self, standing: RoleStatus) {
         let leader = match standing {
-            RoleStatus::Leading { epoch, established: true } => Some(ReportedLeader { server: self.identity.1, epoch }),
-            RoleStatus::Following { leader, serving: true } => {
-                Some(ReportedLeader { server: leader, epoch: self.pipeline.sequencer().committed().epoch() })
-            }
+            RoleStatus::Leading {
+                epoch,
+                established: true,
+            } => Some(ReportedLeader {
+                server: self.identity.1,
+                epoch,
+            }),
+            RoleStatus::Following {
+                leader,
+                serving: true,
+            } => Some(ReportedLeader {
+                server: leader,
+                epoch: self.pipeline.sequencer().committed().epoch(),
+            }),
             _ => None,
         };
         // Everything committed before the change must be in the rings first.
@@ -159,7 +198,8 @@ impl PipelineDriver {
             preferred_leader: zab.preferred_leader_note(),
             logged_zxid: zab.appended().zxid,
             known_zxid: zab.known_commit(),
-            leaderless_ms: (!tracker.has_leader && tracker.since_ms > 0).then(|| now.ms - tracker.since_ms),
+            leaderless_ms: (!tracker.has_leader && tracker.since_ms > 0)
+                .then(|| now.ms - tracker.since_ms),
         };
         self.peers.as_ref().map(details).unwrap_or_default()
     }
@@ -169,32 +209,62 @@ impl PipelineDriver {
         if self.standalone {
             return None;
         }
-        let SequencerStats { epoch, barriers_waiting, learners } = self.pipeline.sequencer().stats();
+        let SequencerStats {
+            epoch,
+            barriers_waiting,
+            learners,
+        } = self.pipeline.sequencer().stats();
         let leader = match self.pipeline.sequencer().role_status() {
             RoleStatus::Looking => None,
             RoleStatus::Following { leader, .. } => Some(leader),
             RoleStatus::Leading { .. } => Some(self.identity.1),
         };
         let observes = !self.pipeline.sequencer().votes();
-        let learner = if observes { ServerMode::Observer } else { ServerMode::Follower };
+        let learner = if observes {
+            ServerMode::Observer
+        } else {
+            ServerMode::Follower
+        };
         let (mode, state) = match self.pipeline.sequencer().role_status() {
             RoleStatus::Looking => (learner, "looking - election"),
-            RoleStatus::Following { serving: false, .. } if observes => (learner, "observing - synchronization"),
-            RoleStatus::Following { serving: true, .. } if observes => (learner, "observing - broadcast"),
-            RoleStatus::Following { serving: false, .. } => (learner, "following - synchronization"),
+            RoleStatus::Following { serving: false, .. } if observes => {
+                (learner, "observing - synchronization")
+            }
+            RoleStatus::Following { serving: true, .. } if observes => {
+                (learner, "observing - broadcast")
+            }
+            RoleStatus::Following { serving: false, .. } => {
+                (learner, "following - synchronization")
+            }
             RoleStatus::Following { serving: true, .. } => (learner, "following - broadcast"),
-            RoleStatus::Leading { established: false, .. } => (ServerMode::Leader, "leading - synchronization"),
-            RoleStatus::Leading { established: true, .. } => (ServerMode::Leader, "leading - broadcast"),
+            RoleStatus::Leading {
+                established: false, ..
+            } => (ServerMode::Leader, "leading - synchronization"),
+            RoleStatus::Leading {
+                established: true, ..
+            } => (ServerMode::Leader, "leading - broadcast"),
         };
         Some(ReplicationStats {
             mode,
             state,
             obstacle: self.obstacle().unwrap_or_default(),
-            data_loss: self.pipeline.sequencer().conflict().map(|conflict| conflict.to_string()),
-            list_change: self.pipeline.sequencer().pending_list_change().map(ListChangeStatus::from),
+            data_loss: self
+                .pipeline
+                .sequencer()
+                .conflict()
+                .map(|conflict| conflict.to_string()),
+            list_change: self
+                .pipeline
+                .sequencer()
+                .pending_list_change()
+                .map(ListChangeStatus::from),
             leader,
             epoch,
-            leads_for_ms: if mode == ServerMode::Leader { now.ms - self.role_tracker.since_ms } else { 0 },
+            leads_for_ms: if mode == ServerMode::Leader {
+                now.ms - self.role_tracker.since_ms
+            } else {
+                0
+            },
             barriers_waiting: barriers_waiting as u64,
             elections: self.role_tracker.elections.clone(),
             lookings: self.role_tracker.lookings,
@@ -205,6 +275,22 @@ impl PipelineDriver {
 }
 
 fn learner_status(stats: &LearnerStats) -> Learner {
-    let LearnerStats { server, is_voter, counts, synced, behind_txns, in_flight_bytes, fed_by } = *stats;
-    Learner { server, is_voter, counts, synced, behind_txns, in_flight_bytes, fed_by }
+    let LearnerStats {
+        server,
+        is_voter,
+        counts,
+        synced,
+        behind_txns,
+        in_flight_bytes,
+        fed_by,
+    } = *stats;
+    Learner {
+        server,
+        is_voter,
+        counts,
+        synced,
+        behind_txns,
+        in_flight_bytes,
+        fed_by,
+    }
 }

@@ -20,17 +20,33 @@ const READ_ONLY: Errno = Errno(libc::EROFS);
 
 impl ReadOnlyDisk {
     pub fn new(data_dir: &Path, log_dir: &Path) -> ReadOnlyDisk {
-        ReadOnlyDisk { data_dir: data_dir.into(), log_dir: log_dir.into() }
+        ReadOnlyDisk {
+            data_dir: data_dir.into(),
+            log_dir: log_dir.into(),
+        }
     }
 
     /// Returns a disk for the directory that contains `file`, and the file's name in it.
     pub fn beside(file: &Path) -> (ReadOnlyDisk, String) {
-        let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        (ReadOnlyDisk::new(dir, dir), file.file_name().unwrap_or_default().to_string_lossy().into_owned())
+        let dir = file
+            .parent()
+            .filter(|dir| !dir.as_os_str().is_empty())
+            .unwrap_or(Path::new("."));
+        (
+            ReadOnlyDisk::new(dir, dir),
+            file.file_name()
+                .unwrap_or_default()
+                .to_string_lossy()
+                .into_owned(),
+        )
     }
 
     fn full_path(&self, name: &str) -> PathBuf {
-        if segment::slot_of(name).is_some() { self.log_dir.join(name) } else { self.data_dir.join(name) }
+        if segment::slot_of(name).is_some() {
+            self.log_dir.join(name)
+        } else {
+            self.data_dir.join(name)
+        }
     }
 }
 
@@ -58,7 +74,10 @@ impl Disk for ReadOnlyDisk {
     }
 
     fn len(&self, file: &DataFile) -> Result<u64, Errno> {
-        file.0.metadata().map(|metadata| metadata.len()).map_err(errno)
+        file.0
+            .metadata()
+            .map(|metadata| metadata.len())
+            .map_err(errno)
     }
 
     fn read_at(&self, file: &DataFile, offset: u64, buf: &mut [u8]) -> Result<(), Errno> {

@@ -1,7 +1,8 @@
 //! Removes large files without stalling the log.
 //!
-//! On a file system mounted with `discard`, freeing 200 MB at once blocks log writes for about 100 ms. The file is therefore unlinked
-//! immediately and a thread truncates it in chunks. A file that is open elsewhere or has another hard link is not truncated.
+//! On a file system mounted with `discard`, freeing 200 MB at once blocks log writes for about 100
+//! ms. The file is therefore unlinked immediately and a thread truncates it in chunks. A file that
+//! is open elsewhere or has another hard link is not truncated.
 
 use super::private_options;
 use crate::os::sys;
@@ -18,15 +19,29 @@ const PAUSE: Duration = Duration::from_millis(1);
 /// Time for a reader that resolved the name just before the unlink to finish opening the file.
 const GRACE: Duration = Duration::from_millis(200);
 
-/// Unlinks `path` and returns the truncating thread, if one was started. The caller need not join it.
+/// Unlinks `path` and returns the truncating thread, if one was started. The caller need not join
+/// it.
 pub(super) fn remove(path: &Path) -> io::Result<Option<thread::JoinHandle<io::Result<()>>>> {
-    // A change file must free its space at once, and syncing it would write data that is about to be discarded.
-    let is_gradual = !path.file_name().is_some_and(|name| is_change_file(&name.to_string_lossy()));
-    let file = is_gradual.then(|| private_options().open(path).ok()).flatten();
+    // A change file must free its space at once, and syncing it would write data that is about to
+    // be discarded.
+    let is_gradual = !path
+        .file_name()
+        .is_some_and(|name| is_change_file(&name.to_string_lossy()));
+    let file = is_gradual
+        .then(|| private_options().open(path).ok())
+        .flatten();
     std::fs::remove_file(path)?;
-    let is_large = |file: &File| file.metadata().is_ok_and(|metadata| metadata.len() > CHUNK_BYTES);
+    let is_large = |file: &File| {
+        file.metadata()
+            .is_ok_and(|metadata| metadata.len() > CHUNK_BYTES)
+    };
     // If anything fails from here on, closing the file frees the remaining blocks.
-    Ok(file.filter(is_large).and_then(|file| thread::Builder::new().name("removal".into()).spawn(move || shrink(&file)).ok()))
+    Ok(file.filter(is_large).and_then(|file| {
+        thread::Builder::new()
+            .name("removal".into())
+            .spawn(move || shrink(&file))
+            .ok()
+    }))
 }
 
 fn shrink(file: &File) -> io::Result<()> {
@@ -51,12 +66,22 @@ mod tests {
     fn a_file_that_is_linked_or_open_elsewhere_is_not_truncated() {
         let dir = tempfile::tempdir().unwrap();
         let [path, link] = ["snapshot", "link"].map(|name| dir.path().join(name));
-        File::create(&path).unwrap().set_len(3 * CHUNK_BYTES).unwrap();
+        File::create(&path)
+            .unwrap()
+            .set_len(3 * CHUNK_BYTES)
+            .unwrap();
         let remove_all = |path| remove(path).unwrap().map(|thread| thread.join());
         std::fs::hard_link(&path, &link).unwrap();
         remove_all(&path);
         let reader = File::open(&link).unwrap();
         remove_all(&link);
-        assert_eq!((reader.metadata().unwrap().len(), path.exists(), link.exists()), (3 * CHUNK_BYTES, false, false));
+        assert_eq!(
+            (
+                reader.metadata().unwrap().len(),
+                path.exists(),
+                link.exists()
+            ),
+            (3 * CHUNK_BYTES, false, false)
+        );
     }
 }

@@ -1,8 +1,10 @@
-//! Disk space that a server sets aside, so that sessions and deletes can still be logged when the disk is full.
+//! Disk space that a server sets aside, so that sessions and deletes can still be logged when the
+//! disk is full.
 //!
-//! On a copy-on-write file system even overwriting a preallocated segment needs free space, and on any other the log can be reused only
-//! after a snapshot. The reserve consists of unnamed files, which vanish with the process. They are closed one at a time when such a write
-//! finds the disk full. Writes that grow the tree are then rejected until the reserve is complete again.
+//! On a copy-on-write file system even overwriting a preallocated segment needs free space, and on
+//! any other the log can be reused only after a snapshot. The reserve consists of unnamed files,
+//! which vanish with the process. They are closed one at a time when such a write finds the disk
+//! full. Writes that grow the tree are then rejected until the reserve is complete again.
 
 use crate::os::sys;
 use falconer_core::log::disk::Errno;
@@ -36,9 +38,16 @@ impl DiskReserve {
     /// Sets `bytes` aside in `dir`, or as much as fits. An incomplete reserve counts as in use.
     pub(super) fn new(dir: &Path, bytes: u64) -> DiskReserve {
         let piece_bytes = (bytes / PIECES as u64).max(1);
-        let reserve = DiskReserve { dir: dir.into(), piece_bytes, state: Mutex::default(), is_in_use: AtomicBool::new(false) };
+        let reserve = DiskReserve {
+            dir: dir.into(),
+            piece_bytes,
+            state: Mutex::default(),
+            is_in_use: AtomicBool::new(false),
+        };
         // One piece's worth stays free for the log.
-        let fitting = (reserve.free_bytes() / piece_bytes).saturating_sub(1).min(PIECES as u64);
+        let fitting = (reserve.free_bytes() / piece_bytes)
+            .saturating_sub(1)
+            .min(PIECES as u64);
         if !reserve.fill(fitting as usize) {
             reserve.begin_use();
         }
@@ -59,7 +68,8 @@ impl DiskReserve {
         self.release(PIECES / 2);
     }
 
-    /// Completes the reserve if the disk has that much space and as much again as the whole reserve.
+    /// Completes the reserve if the disk has that much space and as much again as the whole
+    /// reserve.
     pub(super) fn refill(&self) {
         if !self.is_in_use() {
             return;
@@ -74,7 +84,11 @@ impl DiskReserve {
     fn release(&self, kept: usize) {
         self.begin_use();
         let mut state = self.state();
-        if state.pieces.len() > kept && state.released_at.is_none_or(|at| at.elapsed() >= RELEASE_EVERY) {
+        if state.pieces.len() > kept
+            && state
+                .released_at
+                .is_none_or(|at| at.elapsed() >= RELEASE_EVERY)
+        {
             state.released_at = Some(Instant::now());
             state.pieces.pop();
         }
@@ -86,12 +100,19 @@ impl DiskReserve {
         }
     }
 
-    /// Allocates pieces until there are `count`. Returns false if the reserve is incomplete for lack of a resource.
+    /// Allocates pieces until there are `count`. Returns false if the reserve is incomplete for
+    /// lack of a resource.
     fn fill(&self, count: usize) -> bool {
         while self.state().pieces.len() < count {
             match allocate(&self.dir, self.piece_bytes) {
                 Ok(piece) => self.state().pieces.push(piece),
-                Err(error) if error.raw_os_error().is_some_and(|code| !Errno(code).is_failure()) => return false,
+                Err(error)
+                    if error
+                        .raw_os_error()
+                        .is_some_and(|code| !Errno(code).is_failure()) =>
+                {
+                    return false;
+                }
                 Err(error) => {
                     tracing::warn!(path = %self.dir.display(), %error, "cannot reserve disk space; continuing without a reserve");
                     return true;
@@ -101,12 +122,18 @@ impl DiskReserve {
         self.state().pieces.len() == PIECES
     }
 
-    /// If the file system does not report its free space, the allocation decides. Space without free inodes does not count.
+    /// If the file system does not report its free space, the allocation decides. Space without
+    /// free inodes does not count.
     pub(super) fn free_bytes(&self) -> u64 {
-        if rustix::fs::statvfs(&self.dir).is_ok_and(|stat| stat.f_files > 0 && stat.f_favail < 2 * PIECES as u64) {
+        if rustix::fs::statvfs(&self.dir)
+            .is_ok_and(|stat| stat.f_files > 0 && stat.f_favail < 2 * PIECES as u64)
+        {
             return 0;
         }
-        sys::room(&self.dir).ok().filter(|(_, total)| *total > 0).map_or(u64::MAX, |(free, _)| free)
+        sys::room(&self.dir)
+            .ok()
+            .filter(|(_, total)| *total > 0)
+            .map_or(u64::MAX, |(free, _)| free)
     }
 
     fn state(&self) -> MutexGuard<'_, ReserveState> {
@@ -142,8 +169,14 @@ mod tests {
             release(&reserve);
             reserve.state().pieces.len()
         };
-        assert_eq!([(); 3].map(|()| left_after(DiskReserve::release_for_snapshot)), [3, 2, 2]);
-        assert_eq!([(); 3].map(|()| left_after(DiskReserve::release_for_log)), [1, 0, 0]);
+        assert_eq!(
+            [(); 3].map(|()| left_after(DiskReserve::release_for_snapshot)),
+            [3, 2, 2]
+        );
+        assert_eq!(
+            [(); 3].map(|()| left_after(DiskReserve::release_for_log)),
+            [1, 0, 0]
+        );
         assert!(reserve.is_in_use());
         reserve.refill();
         assert!(!reserve.is_in_use() && reserve.state().pieces.len() == PIECES);

@@ -1,5 +1,6 @@
-//! How the files of a running server deal with shortages: an open waits for a free descriptor, and a write that finds the disk full
-//! draws on the [reserve](super::reserve). During startup and in offline commands nothing would end the shortage, so the error is returned.
+//! How the files of a running server deal with shortages: an open waits for a free descriptor, and
+//! a write that finds the disk full draws on the [reserve](super::reserve). During startup and in
+//! offline commands nothing would end the shortage, so the error is returned.
 
 use super::FileDisk;
 use super::reserve::DiskReserve;
@@ -24,12 +25,16 @@ pub(super) enum FileRole {
 }
 
 impl FileDisk {
-    /// Sets `reserve_bytes` aside on the file system of each directory. From now on, operations other than [`FileDisk::segment`] block
-    /// while descriptors are short.
+    /// Sets `reserve_bytes` aside on the file system of each directory. From now on, operations
+    /// other than [`FileDisk::segment`] block while descriptors are short.
     pub(crate) fn begin_serving(self: &Arc<Self>, reserve_bytes: u64) -> io::Result<()> {
         let mut dirs = vec![&self.data_dir, &self.log_dir];
         dirs.dedup_by_key(|dir| fs::metadata(dir).map(|metadata| metadata.dev()).ok());
-        self.reserves.get_or_init(|| dirs.into_iter().map(|dir| DiskReserve::new(dir, reserve_bytes)).collect());
+        self.reserves.get_or_init(|| {
+            dirs.into_iter()
+                .map(|dir| DiskReserve::new(dir, reserve_bytes))
+                .collect()
+        });
         self.measure_room();
         let disk = Arc::downgrade(self);
         let refill = move || {
@@ -40,16 +45,27 @@ impl FileDisk {
                 thread::sleep(REFILL_EVERY);
             }
         };
-        thread::Builder::new().name("reserve".into()).spawn(refill).map(drop)
+        thread::Builder::new()
+            .name("reserve".into())
+            .spawn(refill)
+            .map(drop)
     }
 
     /// Updates [`FileDisk::room`]. May block.
     pub(crate) fn measure_room(&self) {
-        self.free_bytes.store(self.reserves().last().map_or(u64::MAX, DiskReserve::free_bytes), Ordering::Relaxed);
+        self.free_bytes.store(
+            self.reserves()
+                .last()
+                .map_or(u64::MAX, DiskReserve::free_bytes),
+            Ordering::Relaxed,
+        );
     }
 
     pub(crate) fn room(&self) -> DiskRoom {
-        DiskRoom { free_bytes: self.free_bytes.load(Ordering::Relaxed), holds_snapshots: self.reserves().len() == 1 }
+        DiskRoom {
+            free_bytes: self.free_bytes.load(Ordering::Relaxed),
+            holds_snapshots: self.reserves().len() == 1,
+        }
     }
 
     /// Returns whether a disk is so full that its reserve has been drawn on.
@@ -62,10 +78,14 @@ impl FileDisk {
         self.shortages.load(Ordering::Relaxed)
     }
 
-    /// Handles the error of a log write by the event loop, which the journal repeats unless the disk has failed.
+    /// Handles the error of a log write by the event loop, which the journal repeats unless the
+    /// disk has failed.
     pub(crate) fn on_log_write_error(&self, errno: Errno) {
         if self.count(errno).is_full() {
-            self.reserves().last().into_iter().for_each(DiskReserve::release_for_log);
+            self.reserves()
+                .last()
+                .into_iter()
+                .for_each(DiskReserve::release_for_log);
         }
     }
 
@@ -84,13 +104,20 @@ impl FileDisk {
         role != FileRole::Segment || !self.reserves().last().is_some_and(DiskReserve::is_in_use)
     }
 
-    /// Opens a file or a directory. A burst of connections can take every descriptor until the shards have rejected the excess.
+    /// Opens a file or a directory. A burst of connections can take every descriptor until the
+    /// shards have rejected the excess.
     pub(super) fn open_with_retries<T>(&self, open: impl Fn() -> io::Result<T>) -> io::Result<T> {
         let mut is_reported = false;
         loop {
             let opened = open();
-            let errno = opened.as_ref().err().and_then(io::Error::raw_os_error).map(Errno);
-            let Some(errno) = errno.filter(|errno| !errno.is_failure() && !errno.is_full() && self.reserves.get().is_some()) else {
+            let errno = opened
+                .as_ref()
+                .err()
+                .and_then(io::Error::raw_os_error)
+                .map(Errno);
+            let Some(errno) = errno.filter(|errno| {
+                !errno.is_failure() && !errno.is_full() && self.reserves.get().is_some()
+            }) else {
                 return opened;
             };
             if !std::mem::replace(&mut is_reported, true) {
@@ -107,7 +134,8 @@ impl FileDisk {
     }
 
     fn count(&self, errno: Errno) -> Errno {
-        self.shortages.fetch_add(u64::from(!errno.is_failure()), Ordering::Relaxed);
+        self.shortages
+            .fetch_add(u64::from(!errno.is_failure()), Ordering::Relaxed);
         errno
     }
 }

@@ -1,4 +1,5 @@
-//! The shared state about duplicate server ids (`falconer_core::peer::IdHolders`), and how the log and `status` describe a conflict.
+//! The shared state about duplicate server ids (`falconer_core::peer::IdHolders`), and how the log
+//! and `status` describe a conflict.
 
 use falconer_core::peer::{IdHolders, IdStandby, IdVerdict};
 use std::net::IpAddr;
@@ -27,11 +28,18 @@ impl IdConflicts {
     }
 
     /// `received` yields each open link's peer with the time at which bytes last arrived from it.
-    pub(super) fn tick(&mut self, own: u16, is_serving: bool, received: impl ExactSizeIterator<Item = (u16, u64)>, now_ms: u64) {
+    pub(super) fn tick(
+        &mut self,
+        own: u16,
+        is_serving: bool,
+        received: impl ExactSizeIterator<Item = (u16, u64)>,
+        now_ms: u64,
+    ) {
         self.now_ms = now_ms;
         self.standby.review(received.len(), is_serving, now_ms);
         self.holders.tick(now_ms, received);
-        self.own_rival.take_if(|(_, at_ms)| now_ms >= *at_ms + NOTICE_KEPT_MS);
+        self.own_rival
+            .take_if(|(_, at_ms)| now_ms >= *at_ms + NOTICE_KEPT_MS);
         if now_ms >= self.next_log_ms
             && let Some(conflict) = self.describe(own)
         {
@@ -47,7 +55,10 @@ impl IdConflicts {
                  for 10 s. Give every server a unique id"
             ));
         }
-        let (id, address) = self.own_rival.map(|(address, _)| (own, address)).or_else(|| self.holders.conflicts().next())?;
+        let (id, address) = self
+            .own_rival
+            .map(|(address, _)| (own, address))
+            .or_else(|| self.holders.conflicts().next())?;
         Some(format!(
             "duplicate server id {id}: a second process with this id, at {address}, is rejected. Stop it, or give it an unused id"
         ))

@@ -1,4 +1,5 @@
-//! The credentials that authenticate peer links. They can be reloaded at run time; a handshake uses those that were current at its start.
+//! The credentials that authenticate peer links. They can be reloaded at run time; a handshake uses
+//! those that were current at its start.
 
 use super::PeerAddress;
 use crate::config::{Config, LinkFiles};
@@ -18,16 +19,31 @@ impl PeerCredentials {
     /// Creates credentials without configured certificates.
     pub fn of_secret(secret: Option<PeerSecretKey>) -> PeerCredentials {
         let tls = secret.is_some().then(PeerTlsConfig::without_certificates);
-        PeerCredentials { secret: secret.unwrap_or_else(PeerSecretKey::none), tls }
+        PeerCredentials {
+            secret: secret.unwrap_or_else(PeerSecretKey::none),
+            tls,
+        }
     }
 
     /// Builds the credentials from the contents of the configured files.
     pub fn read(config: &Config, files: &LinkFiles) -> Result<PeerCredentials, String> {
-        let secret = files.secret.as_ref().map(|secret| PeerSecretKey::new(secret.bytes(), secret.old_bytes()));
-        let host = config.ensemble.as_ref().map_or("", |ensemble| &ensemble.own().host);
-        match config.link_tls(files, host).map_err(|error| error.to_string())? {
+        let secret = files
+            .secret
+            .as_ref()
+            .map(|secret| PeerSecretKey::new(secret.bytes(), secret.old_bytes()));
+        let host = config
+            .ensemble
+            .as_ref()
+            .map_or("", |ensemble| &ensemble.own().host);
+        match config
+            .link_tls(files, host)
+            .map_err(|error| error.to_string())?
+        {
             None => Ok(PeerCredentials::of_secret(secret)),
-            tls => Ok(PeerCredentials { secret: secret.unwrap_or_else(PeerSecretKey::none), tls }),
+            tls => Ok(PeerCredentials {
+                secret: secret.unwrap_or_else(PeerSecretKey::none),
+                tls,
+            }),
         }
     }
 
@@ -36,16 +52,31 @@ impl PeerCredentials {
         self.secret.is_shared() || self.tls.as_ref().is_some_and(PeerTlsConfig::vouches)
     }
 
-    /// Returns true if certificates are verified and there is no peer secret. See [`super::admission`] for the consequences.
+    /// Returns true if certificates are verified and there is no peer secret. See
+    /// [`super::admission`] for the consequences.
     pub(super) fn are_certificates_only(&self) -> bool {
         self.authenticate() && !self.secret.is_shared()
     }
 
-    /// Verifies the certificate of `channel` against `peers` and returns the result with the channel binding.
-    pub fn within<'a>(&self, channel: &PeerTlsSession, peers: impl Iterator<Item = &'a PeerAddress>) -> Option<TlsBinding> {
-        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs());
-        let peers = peers.flat_map(|peer| peer.places.iter().map(|(host, _)| (peer.server, host.as_str())));
-        self.tls.as_ref().map(|tls| TlsBinding { binding: channel.binding(), vouched: tls.vouch(channel, peers, now) })
+    /// Verifies the certificate of `channel` against `peers` and returns the result with the
+    /// channel binding.
+    pub fn within<'a>(
+        &self,
+        channel: &PeerTlsSession,
+        peers: impl Iterator<Item = &'a PeerAddress>,
+    ) -> Option<TlsBinding> {
+        let now = SystemTime::now()
+            .duration_since(SystemTime::UNIX_EPOCH)
+            .map_or(0, |since| since.as_secs());
+        let peers = peers.flat_map(|peer| {
+            peer.places
+                .iter()
+                .map(|(host, _)| (peer.server, host.as_str()))
+        });
+        self.tls.as_ref().map(|tls| TlsBinding {
+            binding: channel.binding(),
+            vouched: tls.vouch(channel, peers, now),
+        })
     }
 }
 

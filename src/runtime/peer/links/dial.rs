@@ -1,5 +1,6 @@
-//! Dials one peer, again after each lost link, and rotates through its addresses on failure. Retries indefinitely with a backoff of up to
-//! 250 ms; a link that closes immediately counts as a failure. An incoming connection from the peer cuts the backoff short.
+//! Dials one peer, again after each lost link, and rotates through its addresses on failure.
+//! Retries indefinitely with a backoff of up to 250 ms; a link that closes immediately counts as a
+//! failure. An incoming connection from the peer cuts the backoff short.
 
 use super::handshake::{DeadlineSocket, LinkFailure, nonce, run_handshake};
 use super::{ConnectorState, LinkFailureKind, LinkFailureSource, PeerAddress};
@@ -24,18 +25,26 @@ pub(super) enum DiallerEvent {
     Linked,
     /// The link has closed.
     Lost,
-    /// A connection in the wrong direction claimed to be this peer, which has probably just started.
+    /// A connection in the wrong direction claimed to be this peer, which has probably just
+    /// started.
     There,
 }
 
-/// Starts the thread, which exits when the returned sender is dropped. If `linked`, it first waits for the existing link to close.
-pub(super) fn spawn(shared: Arc<ConnectorState>, peer: PeerAddress, linked: bool) -> io::Result<Sender<DiallerEvent>> {
+/// Starts the thread, which exits when the returned sender is dropped. If `linked`, it first waits
+/// for the existing link to close.
+pub(super) fn spawn(
+    shared: Arc<ConnectorState>,
+    peer: PeerAddress,
+    linked: bool,
+) -> io::Result<Sender<DiallerEvent>> {
     let (sender, words) = channel();
-    thread::Builder::new().name(format!("dial-{}", peer.server)).spawn(move || {
-        if !linked || is_lost(&words) {
-            dial(&shared, &peer, &words);
-        }
-    })?;
+    thread::Builder::new()
+        .name(format!("dial-{}", peer.server))
+        .spawn(move || {
+            if !linked || is_lost(&words) {
+                dial(&shared, &peer, &words);
+            }
+        })?;
     Ok(sender)
 }
 
@@ -66,22 +75,34 @@ fn dial(shared: &ConnectorState, peer: &PeerAddress, words: &Receiver<DiallerEve
                 }
             }
             // The peer knows this server and is the side that dials.
-            Err(LinkFailure::Refused(HandshakeRefusal::ByPeer(RemoteRefusal::Direction))) => pause = PAUSE_MAX,
+            Err(LinkFailure::Refused(HandshakeRefusal::ByPeer(RemoteRefusal::Direction))) => {
+                pause = PAUSE_MAX
+            }
             // The conflict is logged once it is certain.
             Err(LinkFailure::Id(_)) => {}
             Err(_) if is_probe => place = places.next().expect("the iterator cycles"),
             Err(why) => {
                 let address = format!("{}:{}", place.0, place.1);
                 let source = LinkFailureSource::Server(peer.server);
-                shared.log_failure(source, LinkFailureKind::from(&why), Some(peer.server), Some(&address), &why.to_string());
+                shared.log_failure(
+                    source,
+                    LinkFailureKind::from(&why),
+                    Some(peer.server),
+                    Some(&address),
+                    &why.to_string(),
+                );
                 place = places.next().expect("the iterator cycles");
                 failures = failures.map(|count| count + 1);
-                if failures.take_if(|count| *count >= peer.places.len()).is_some() {
+                if failures
+                    .take_if(|count| *count >= peer.places.len())
+                    .is_some()
+                {
                     shared.unreachable().insert(peer.server);
                 }
             }
         }
-        // A minimum pause, so that forged `DiallerEvent::There` events cannot cause continuous dialling.
+        // A minimum pause, so that forged `DiallerEvent::There` events cannot cause continuous
+        // dialling.
         thread::sleep(PAUSE_MIN / 2);
         let event = words.recv_timeout(jitter(pause) - PAUSE_MIN / 2);
         if event == Err(RecvTimeoutError::Disconnected) || shared.is_stopped() {
@@ -93,7 +114,9 @@ fn dial(shared: &ConnectorState, peer: &PeerAddress, words: &Receiver<DiallerEve
         for event in event.into_iter().chain(words.try_iter()) {
             match event {
                 DiallerEvent::There => failures = failures.or(Some(0)),
-                DiallerEvent::Linked | DiallerEvent::Lost => (is_linked, failures) = (event == DiallerEvent::Linked, None),
+                DiallerEvent::Linked | DiallerEvent::Lost => {
+                    (is_linked, failures) = (event == DiallerEvent::Linked, None)
+                }
             }
         }
         if is_linked && !is_lost(words) {
@@ -111,12 +134,15 @@ fn record_outcome(shared: &ConnectorState, peer: u16, failure: Option<&LinkFailu
     match failure {
         // The peer dials, so the listener learns of any refusal.
         Some(LinkFailure::Refused(HandshakeRefusal::ByPeer(RemoteRefusal::Direction))) => {}
-        Some(LinkFailure::Refused(refusal)) => drop(shared.refusals().insert(peer, (*refusal, Instant::now()))),
+        Some(LinkFailure::Refused(refusal)) => {
+            drop(shared.refusals().insert(peer, (*refusal, Instant::now())))
+        }
         _ => drop(shared.refusals().remove(&peer)),
     }
 }
 
-/// Returns a random duration between half of `pause` and all of it, so that servers started together do not dial in step.
+/// Returns a random duration between half of `pause` and all of it, so that servers started
+/// together do not dial in step.
 fn jitter(pause: Duration) -> Duration {
     let part = u32::from(nonce()[0]);
     pause / 2 + pause / 2 * part / 255
@@ -128,28 +154,64 @@ fn attempt(
     place: &(String, u16),
     is_probe: bool,
 ) -> Result<(TcpStream, HandshakeOutcome, Option<PeerTlsSession>), LinkFailure> {
-    let (stream, credentials, mut first) = (connect(shared, place)?, shared.credentials.get(), Vec::new());
-    let begin = if is_probe { PeerHandshake::probe } else { PeerHandshake::dial };
-    let mut handshake = begin(shared.introduction(), peer.server, credentials.secret.clone(), nonce(), &mut first);
+    let (stream, credentials, mut first) = (
+        connect(shared, place)?,
+        shared.credentials.get(),
+        Vec::new(),
+    );
+    let begin = if is_probe {
+        PeerHandshake::probe
+    } else {
+        PeerHandshake::dial
+    };
+    let mut handshake = begin(
+        shared.introduction(),
+        peer.server,
+        credentials.secret.clone(),
+        nonce(),
+        &mut first,
+    );
     let mut tls = credentials.tls.as_ref().map(PeerTlsConfig::dial);
     let timeout = shared.handshake_timeout();
-    let outcome =
-        run_handshake(DeadlineSocket::new(&stream, timeout)?, &credentials, tls.as_mut(), [peer].into_iter(), &mut handshake, first);
+    let outcome = run_handshake(
+        DeadlineSocket::new(&stream, timeout)?,
+        &credentials,
+        tls.as_mut(),
+        [peer].into_iter(),
+        &mut handshake,
+        first,
+    );
     if matches!(outcome, Err(LinkFailure::Late)) {
         shared.set_handshake_timeout(2 * timeout);
     }
     let outcome = outcome.map_err(|failure| match (&failure, handshake.cluster_mismatch()) {
         // The two ids say more than the peer's code.
-        (LinkFailure::Refused(HandshakeRefusal::ByPeer(RemoteRefusal::Cluster)), Some(mismatch)) => LinkFailure::Refused(mismatch),
+        (
+            LinkFailure::Refused(HandshakeRefusal::ByPeer(RemoteRefusal::Cluster)),
+            Some(mismatch),
+        ) => LinkFailure::Refused(mismatch),
         _ => failure,
     })?;
-    handshake.id_verdict().map_or(Ok((stream, outcome, tls)), |verdict| Err(LinkFailure::Id(verdict)))
+    handshake
+        .id_verdict()
+        .map_or(Ok((stream, outcome, tls)), |verdict| {
+            Err(LinkFailure::Id(verdict))
+        })
 }
 
 /// Resolves the host and connects to the first address that accepts.
-fn connect(shared: &ConnectorState, (host, port): &(String, u16)) -> Result<TcpStream, LinkFailure> {
-    let mut failure = io::Error::new(io::ErrorKind::NotFound, "the host name resolves to no address");
-    for address in (host.as_str(), *port).to_socket_addrs().map_err(LinkFailure::Io)? {
+fn connect(
+    shared: &ConnectorState,
+    (host, port): &(String, u16),
+) -> Result<TcpStream, LinkFailure> {
+    let mut failure = io::Error::new(
+        io::ErrorKind::NotFound,
+        "the host name resolves to no address",
+    );
+    for address in (host.as_str(), *port)
+        .to_socket_addrs()
+        .map_err(LinkFailure::Io)?
+    {
         if !shared.allows_address(address.ip()) {
             let text = format!(
                 "cannot dial non-loopback address {address} without a peer secret or certificate: set the same peerSecretFile on all servers"

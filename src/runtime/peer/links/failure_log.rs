@@ -1,6 +1,7 @@
-//! Rate limits the log messages about failed peer connections to one per source, kind and minute. Values supplied by the remote end do
-//! not affect the kind. Incoming connections share a separate limit, which bounds memory and keeps them from suppressing warnings about
-//! the peers that this server dials.
+//! Rate limits the log messages about failed peer connections to one per source, kind and minute.
+//! Values supplied by the remote end do not affect the kind. Incoming connections share a separate
+//! limit, which bounds memory and keeps them from suppressing warnings about the peers that this
+//! server dials.
 
 use super::handshake::LinkFailure;
 use falconer_auth::tls::BadCertificate;
@@ -43,7 +44,9 @@ pub enum LinkFailureKind {
 impl From<&LinkFailure> for LinkFailureKind {
     fn from(failure: &LinkFailure) -> LinkFailureKind {
         match failure {
-            LinkFailure::Refused(HandshakeRefusal::Certificate(bad)) => LinkFailureKind::Certificate(*bad),
+            LinkFailure::Refused(HandshakeRefusal::Certificate(bad)) => {
+                LinkFailureKind::Certificate(*bad)
+            }
             LinkFailure::Refused(refusal) => LinkFailureKind::Refused(discriminant(refusal)),
             LinkFailure::Io(error) => LinkFailureKind::Io(error.kind()),
             other => LinkFailureKind::Failed(discriminant(other)),
@@ -57,10 +60,22 @@ pub struct LinkFailureThrottle(HashMap<(LinkFailureSource, LinkFailureKind), Ins
 
 impl LinkFailureThrottle {
     /// Returns true if the failure should be logged, and records it.
-    pub fn is_due(&mut self, about: LinkFailureSource, kind: LinkFailureKind, now: Instant) -> bool {
+    pub fn is_due(
+        &mut self,
+        about: LinkFailureSource,
+        kind: LinkFailureKind,
+        now: Instant,
+    ) -> bool {
         self.0.retain(|_, logged| now < *logged + AGAIN);
-        let is_incoming = |about: &LinkFailureSource| matches!(about, LinkFailureSource::Visitor(_));
-        let is_full = is_incoming(&about) && self.0.keys().filter(|(about, _)| is_incoming(about)).count() >= INCOMING_MAX;
+        let is_incoming =
+            |about: &LinkFailureSource| matches!(about, LinkFailureSource::Visitor(_));
+        let is_full = is_incoming(&about)
+            && self
+                .0
+                .keys()
+                .filter(|(about, _)| is_incoming(about))
+                .count()
+                >= INCOMING_MAX;
         if is_full || self.0.contains_key(&(about, kind)) {
             return false;
         }
@@ -86,8 +101,10 @@ mod tests {
     fn a_failure_is_logged_once_a_minute_and_again_after_a_reset() {
         let (mut complaints, now) = (LinkFailureThrottle::default(), Instant::now());
         let (one, two) = (LinkFailureSource::Server(1), LinkFailureSource::Server(2));
-        let (refused, late) =
-            (LinkFailureKind::Io(ErrorKind::ConnectionRefused), LinkFailureKind::Failed(discriminant(&LinkFailure::Late)));
+        let (refused, late) = (
+            LinkFailureKind::Io(ErrorKind::ConnectionRefused),
+            LinkFailureKind::Failed(discriminant(&LinkFailure::Late)),
+        );
         assert!(complaints.is_due(one, refused, now));
         assert!(!complaints.is_due(one, refused, now + AGAIN / 2));
         assert!(complaints.is_due(one, late, now + AGAIN / 2));
@@ -101,13 +118,23 @@ mod tests {
     #[test]
     fn incoming_failures_are_capped_and_do_not_suppress_other_sources() {
         let (mut complaints, now) = (LinkFailureThrottle::default(), Instant::now());
-        let unknown = |number| LinkFailureKind::from(&LinkFailure::Refused(HandshakeRefusal::Unknown(number)));
-        let from_one = (0..10_000).filter(|number| complaints.is_due(visitor(1), unknown(*number), now)).count();
+        let unknown = |number| {
+            LinkFailureKind::from(&LinkFailure::Refused(HandshakeRefusal::Unknown(number)))
+        };
+        let from_one = (0..10_000)
+            .filter(|number| complaints.is_due(visitor(1), unknown(*number), now))
+            .count();
         assert_eq!(from_one, 1);
-        let from_many = (0..10_000).filter(|number| complaints.is_due(visitor(*number), LinkFailureKind::Crowd, now)).count();
+        let from_many = (0..10_000)
+            .filter(|number| complaints.is_due(visitor(*number), LinkFailureKind::Crowd, now))
+            .count();
         assert_eq!(from_many, INCOMING_MAX - 1);
-        let told = |code| LinkFailureKind::from(&LinkFailure::Refused(HandshakeRefusal::Unknown(code)));
-        assert!(complaints.is_due(LinkFailureSource::Server(1), told(1), now), "incoming connections have a separate limit");
+        let told =
+            |code| LinkFailureKind::from(&LinkFailure::Refused(HandshakeRefusal::Unknown(code)));
+        assert!(
+            complaints.is_due(LinkFailureSource::Server(1), told(1), now),
+            "incoming connections have a separate limit"
+        );
         assert!(complaints.is_due(LinkFailureSource::Us, LinkFailureKind::Crowd, now));
         assert!(complaints.is_due(visitor(1), unknown(1), now + AGAIN));
     }

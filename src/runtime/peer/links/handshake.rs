@@ -1,5 +1,5 @@
-//! Drives the TLS and peer handshakes over a blocking socket, under one deadline. In plain text it never reads past the handshake; with
-//! TLS, the session buffers any extra bytes.
+//! Drives the TLS and peer handshakes over a blocking socket, under one deadline. In plain text it
+//! never reads past the handshake; with TLS, the session buffers any extra bytes.
 
 use super::{PeerAddress, PeerCredentials};
 use falconer_auth::tls::{PeerTlsSession, is_not_tls};
@@ -17,7 +17,9 @@ pub enum LinkFailure {
     Closed,
     #[error("the handshake timed out")]
     Late,
-    #[error("it does not speak TLS: it is not a Falconer server, or has neither a peer secret nor a certificate")]
+    #[error(
+        "it does not speak TLS: it is not a Falconer server, or has neither a peer secret nor a certificate"
+    )]
     Plain,
     #[error("{0}")]
     Io(io::Error),
@@ -28,7 +30,9 @@ pub enum LinkFailure {
 pub(super) fn io(error: io::Error) -> LinkFailure {
     match error.kind() {
         io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => LinkFailure::Late,
-        io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe | io::ErrorKind::UnexpectedEof => LinkFailure::Closed,
+        io::ErrorKind::ConnectionReset
+        | io::ErrorKind::BrokenPipe
+        | io::ErrorKind::UnexpectedEof => LinkFailure::Closed,
         _ if is_not_tls(&error) => LinkFailure::Plain,
         _ => LinkFailure::Io(error),
     }
@@ -41,14 +45,24 @@ pub(super) struct DeadlineSocket<'a> {
 }
 
 impl<'a> DeadlineSocket<'a> {
-    pub(super) fn new(stream: &'a TcpStream, timeout: Duration) -> Result<DeadlineSocket<'a>, LinkFailure> {
+    pub(super) fn new(
+        stream: &'a TcpStream,
+        timeout: Duration,
+    ) -> Result<DeadlineSocket<'a>, LinkFailure> {
         stream.set_nodelay(true).map_err(io)?;
-        Ok(DeadlineSocket { stream, deadline: Instant::now() + timeout })
+        Ok(DeadlineSocket {
+            stream,
+            deadline: Instant::now() + timeout,
+        })
     }
 
     fn left(&self) -> io::Result<Option<Duration>> {
         let left = self.deadline.saturating_duration_since(Instant::now());
-        if left.is_zero() { Err(io::ErrorKind::TimedOut.into()) } else { Ok(Some(left)) }
+        if left.is_zero() {
+            Err(io::ErrorKind::TimedOut.into())
+        } else {
+            Ok(Some(left))
+        }
     }
 }
 
@@ -70,7 +84,8 @@ impl Write for DeadlineSocket<'_> {
     }
 }
 
-/// Runs `handshake` with one of `peers`, inside `channel` if given. `first` is the handshake's initial output.
+/// Runs `handshake` with one of `peers`, inside `channel` if given. `first` is the handshake's
+/// initial output.
 pub(super) fn run_handshake<'a>(
     mut socket: DeadlineSocket<'_>,
     credentials: &PeerCredentials,
@@ -83,7 +98,10 @@ pub(super) fn run_handshake<'a>(
         None => exchange_messages(&mut socket, handshake, first),
         Some(channel) => {
             channel.complete_handshake(&mut socket).map_err(io)?;
-            credentials.within(channel, peers).into_iter().for_each(|session| handshake.within(session));
+            credentials
+                .within(channel, peers)
+                .into_iter()
+                .for_each(|session| handshake.within(session));
             exchange_messages(&mut channel.over(&mut socket), handshake, first)
         }
     };
@@ -112,7 +130,8 @@ fn exchange_messages(
         if let Ok(None) = result {
             continue;
         }
-        // The final message is a proof or a refusal. A refusal takes precedence over a failure to send it.
+        // The final message is a proof or a refusal. A refusal takes precedence over a failure to
+        // send it.
         let sent = socket.write_all(&out).map_err(io);
         let established = result?.expect("the handshake is complete");
         return sent.map(|()| established);

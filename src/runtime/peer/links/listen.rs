@@ -1,7 +1,8 @@
 //! Accepts connections on the peer port and runs each handshake on its own thread.
 //!
-//! Concurrent handshakes are limited in total and per address. At the limit, the oldest one from the busiest address is closed. A genuine
-//! handshake takes milliseconds, so slow connections cannot lock peers out. [`super::LinkFailureThrottle`] rate limits all failure messages.
+//! Concurrent handshakes are limited in total and per address. At the limit, the oldest one from
+//! the busiest address is closed. A genuine handshake takes milliseconds, so slow connections
+//! cannot lock peers out. [`super::LinkFailureThrottle`] rate limits all failure messages.
 
 use super::dial::DiallerEvent;
 use super::handshake::{DeadlineSocket, LinkFailure, nonce, run_handshake};
@@ -37,29 +38,46 @@ impl PendingHandshakes {
     fn enter(&self, visitor: PendingHandshake) -> Option<PendingHandshake> {
         let mut visitors = self.0.lock().expect("lock is not poisoned");
         let mut counts: HashMap<IpAddr, usize> = HashMap::new();
-        visitors.iter().for_each(|visitor| *counts.entry(visitor.address).or_default() += 1);
+        visitors
+            .iter()
+            .for_each(|visitor| *counts.entry(visitor.address).or_default() += 1);
         let here = counts.get(&visitor.address).copied().unwrap_or(0);
         let crowded = if here >= PEER_HANDSHAKES_PER_ADDRESS_MAX {
             Some(visitor.address)
         } else if visitors.len() >= PEER_HANDSHAKES_MAX {
-            counts.into_iter().max_by_key(|(_, count)| *count).map(|(address, _)| address)
+            counts
+                .into_iter()
+                .max_by_key(|(_, count)| *count)
+                .map(|(address, _)| address)
         } else {
             None
         };
-        let oldest = crowded.and_then(|address| visitors.iter().position(|visitor| visitor.address == address));
+        let oldest = crowded.and_then(|address| {
+            visitors
+                .iter()
+                .position(|visitor| visitor.address == address)
+        });
         let evicted = oldest.map(|index| visitors.remove(index));
         visitors.push(visitor);
         evicted
     }
 
     fn leave(&self, stream: &Arc<TcpStream>) {
-        self.0.lock().expect("lock is not poisoned").retain(|visitor| !Arc::ptr_eq(&visitor.stream, stream));
+        self.0
+            .lock()
+            .expect("lock is not poisoned")
+            .retain(|visitor| !Arc::ptr_eq(&visitor.stream, stream));
     }
 }
 
 /// Starts the thread, which exits when the listener is interrupted.
-pub(super) fn spawn(shared: Arc<ConnectorState>, listener: Arc<TcpListenSocket>) -> io::Result<thread::JoinHandle<()>> {
-    thread::Builder::new().name("peers".into()).spawn(move || listen(&shared, &listener))
+pub(super) fn spawn(
+    shared: Arc<ConnectorState>,
+    listener: Arc<TcpListenSocket>,
+) -> io::Result<thread::JoinHandle<()>> {
+    thread::Builder::new()
+        .name("peers".into())
+        .spawn(move || listen(&shared, &listener))
 }
 
 fn listen(shared: &Arc<ConnectorState>, listener: &TcpListenSocket) {
@@ -106,10 +124,19 @@ fn on_connection(
     let address = from.ip().to_canonical();
     if !shared.allows_address(address) {
         let error = "non-loopback connections need a peer secret or certificate: set the same peerSecretFile on all servers";
-        shared.log_failure(LinkFailureSource::Visitor(address), LinkFailureKind::Untrusted, None, Some(&address.to_string()), error);
+        shared.log_failure(
+            LinkFailureSource::Visitor(address),
+            LinkFailureKind::Untrusted,
+            None,
+            Some(&address.to_string()),
+            error,
+        );
         return Ok(());
     }
-    if let Some(evicted) = visitors.enter(PendingHandshake { address, stream: stream.clone() }) {
+    if let Some(evicted) = visitors.enter(PendingHandshake {
+        address,
+        stream: stream.clone(),
+    }) {
         let error = "too many incomplete handshakes; closing the oldest";
         shared.log_failure(
             LinkFailureSource::Visitor(evicted.address),
@@ -122,25 +149,31 @@ fn on_connection(
         let _ = evicted.stream.shutdown(Shutdown::Both);
     }
     let (shared, guests, guest) = (shared.clone(), visitors.clone(), stream.clone());
-    let spawned = thread::Builder::new().name("handshake".into()).stack_size(STACK_BYTES).spawn(move || {
-        let result = accept_handshake(&shared, &guest, address);
-        guests.leave(&guest);
-        let Some((established, tls)) = result else { return };
-        // Duplicate the descriptor, because the listener thread may still hold a reference to the stream.
-        match guest.try_clone() {
-            Ok(stream) => {
-                shared.reset_failure_throttle(LinkFailureSource::Visitor(address));
-                shared.hand_over(stream, established, tls);
+    let spawned = thread::Builder::new()
+        .name("handshake".into())
+        .stack_size(STACK_BYTES)
+        .spawn(move || {
+            let result = accept_handshake(&shared, &guest, address);
+            guests.leave(&guest);
+            let Some((established, tls)) = result else {
+                return;
+            };
+            // Duplicate the descriptor, because the listener thread may still hold a reference to
+            // the stream.
+            match guest.try_clone() {
+                Ok(stream) => {
+                    shared.reset_failure_throttle(LinkFailureSource::Visitor(address));
+                    shared.hand_over(stream, established, tls);
+                }
+                Err(error) => shared.log_failure(
+                    LinkFailureSource::Us,
+                    LinkFailureKind::Io(error.kind()),
+                    None,
+                    Some(&address.to_string()),
+                    &error.to_string(),
+                ),
             }
-            Err(error) => shared.log_failure(
-                LinkFailureSource::Us,
-                LinkFailureKind::Io(error.kind()),
-                None,
-                Some(&address.to_string()),
-                &error.to_string(),
-            ),
-        }
-    });
+        });
     if spawned.is_err() {
         visitors.leave(&stream);
     }
@@ -148,26 +181,53 @@ fn on_connection(
 }
 
 /// Runs the handshake on an accepted connection and logs any failure.
-fn accept_handshake(shared: &ConnectorState, stream: &TcpStream, address: IpAddr) -> Option<(HandshakeOutcome, Option<PeerTlsSession>)> {
+fn accept_handshake(
+    shared: &ConnectorState,
+    stream: &TcpStream,
+    address: IpAddr,
+) -> Option<(HandshakeOutcome, Option<PeerTlsSession>)> {
     if shared.conflicts().standby.is_active() {
         return None;
     }
-    let (credentials, peers, me) = (shared.credentials.get(), shared.peers(), shared.introduction());
+    let (credentials, peers, me) = (
+        shared.credentials.get(),
+        shared.peers(),
+        shared.introduction(),
+    );
     let known: Vec<u16> = peers.iter().map(|peer| peer.server).collect();
-    // The `admission` module explains this rule. An empty server whose stale file lists no peer must hear from its ensemble.
+    // The `admission` module explains this rule. An empty server whose stale file lists no peer
+    // must hear from its ensemble.
     let knows_nothing = known.is_empty() && !me.has_history;
-    let accepts_unlisted =
-        if credentials.are_certificates_only() { shared.takes_new && knows_nothing } else { shared.takes_new || knows_nothing };
-    let begin = if accepts_unlisted { PeerHandshake::listen_to_new } else { PeerHandshake::listen };
+    let accepts_unlisted = if credentials.are_certificates_only() {
+        shared.takes_new && knows_nothing
+    } else {
+        shared.takes_new || knows_nothing
+    };
+    let begin = if accepts_unlisted {
+        PeerHandshake::listen_to_new
+    } else {
+        PeerHandshake::listen
+    };
     let mut handshake = begin(me, known.clone(), credentials.secret.clone(), nonce());
     handshake.accept_from_unreachable(shared.unreachable().iter().copied().collect());
     handshake.set_holders(shared.conflicts().holders.clone());
     let mut tls = credentials.tls.as_ref().map(PeerTlsConfig::listen);
-    let result = DeadlineSocket::new(stream, shared.handshake_timeout())
-        .and_then(|socket| run_handshake(socket, &credentials, tls.as_mut(), peers.iter(), &mut handshake, Vec::new()));
+    let result = DeadlineSocket::new(stream, shared.handshake_timeout()).and_then(|socket| {
+        run_handshake(
+            socket,
+            &credentials,
+            tls.as_mut(),
+            peers.iter(),
+            &mut handshake,
+            Vec::new(),
+        )
+    });
     let failure = match result {
         Ok(HandshakeOutcome { peer, .. }) if handshake.id_verdict().is_some() => {
-            shared.conflicts().holders.on_rejected(peer.server, peer.incarnation, address);
+            shared
+                .conflicts()
+                .holders
+                .on_rejected(peer.server, peer.incarnation, address);
             return None;
         }
         Ok(established) => return Some((established, tls)),
@@ -180,16 +240,28 @@ fn accept_handshake(shared: &ConnectorState, stream: &TcpStream, address: IpAddr
             shared.notify_dialler(*server, DiallerEvent::There);
             return None;
         }
-        LinkFailure::Refused(HandshakeRefusal::Stranger) => "a client that is not a Falconer server connected to the peer port".to_string(),
+        LinkFailure::Refused(HandshakeRefusal::Stranger) => {
+            "a client that is not a Falconer server connected to the peer port".to_string()
+        }
         other => other.to_string(),
     };
     // The claimed id is unverified, so it labels the message only if it is a known peer's.
     let peer = handshake.claimed().filter(|server| known.contains(server));
     // The cluster ids are compared after the proof, so this refusal concerns the real peer.
-    if let (Some(peer), LinkFailure::Refused(refusal @ HandshakeRefusal::Cluster { .. })) = (handshake.claimed(), &failure) {
-        shared.refusals().insert(peer, (*refusal, std::time::Instant::now()));
+    if let (Some(peer), LinkFailure::Refused(refusal @ HandshakeRefusal::Cluster { .. })) =
+        (handshake.claimed(), &failure)
+    {
+        shared
+            .refusals()
+            .insert(peer, (*refusal, std::time::Instant::now()));
     }
-    shared.log_failure(LinkFailureSource::Visitor(address), LinkFailureKind::from(&failure), peer, Some(&address.to_string()), &why);
+    shared.log_failure(
+        LinkFailureSource::Visitor(address),
+        LinkFailureKind::from(&failure),
+        peer,
+        Some(&address.to_string()),
+        &why,
+    );
     None
 }
 
@@ -203,12 +275,18 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let stream = TcpStream::connect(address).unwrap();
-        let handshake = || PendingHandshake { address: address.ip(), stream: Arc::new(stream.try_clone().unwrap()) };
+        let handshake = || PendingHandshake {
+            address: address.ip(),
+            stream: Arc::new(stream.try_clone().unwrap()),
+        };
         let (pending, oldest) = (PendingHandshakes::default(), handshake());
         assert!(pending.enter(oldest.clone()).is_none());
         for _ in 1..PEER_HANDSHAKES_PER_ADDRESS_MAX {
             assert!(pending.enter(handshake()).is_none());
         }
-        assert!(Arc::ptr_eq(&pending.enter(handshake()).unwrap().stream, &oldest.stream));
+        assert!(Arc::ptr_eq(
+            &pending.enter(handshake()).unwrap().stream,
+            &oldest.stream
+        ));
     }
 }

@@ -1,7 +1,7 @@
 //! Performs log writes sequentially on a thread, for the epoll backend.
 //!
-//! A write is reported complete once its bytes are on stable storage and its frame is released. Dropping the writer finishes the queued
-//! writes and joins the thread.
+//! A write is reported complete once its bytes are on stable storage and its frame is released.
+//! Dropping the writer finishes the queued writes and joins the thread.
 
 use super::{WriteCompletion, WriteTarget, borrow};
 use crate::os::sys::{self, Waker};
@@ -13,7 +13,8 @@ use std::thread::JoinHandle;
 
 type LogWriteJob = (u64, WriteTarget, LogWriteBuffer);
 
-/// Handle to the log writer thread. The thread starts with the first write, because only the pipeline core writes.
+/// Handle to the log writer thread. The thread starts with the first write, because only the
+/// pipeline core writes.
 pub(super) struct LogWriterThread {
     thread: Option<(mpsc::Sender<LogWriteJob>, JoinHandle<()>)>,
     completions: mpsc::Sender<WriteCompletion>,
@@ -25,7 +26,12 @@ impl LogWriterThread {
     /// `waker` is signalled after each write.
     pub(super) fn new(waker: Arc<Waker>) -> LogWriterThread {
         let (ends, written) = mpsc::channel();
-        LogWriterThread { thread: None, completions: ends, written, waker }
+        LogWriterThread {
+            thread: None,
+            completions: ends,
+            written,
+            waker,
+        }
     }
 
     pub(super) fn write(&mut self, op: u64, target: WriteTarget, frame: LogWriteBuffer) {
@@ -35,13 +41,16 @@ impl LogWriterThread {
                 Err(error) => {
                     tracing::error!(%error, "cannot start the log writer thread");
                     let errno = error.raw_os_error().unwrap_or(libc::EAGAIN);
-                    self.completions.send(WriteCompletion { op, errno }).expect("`self` holds the receiver");
+                    self.completions
+                        .send(WriteCompletion { op, errno })
+                        .expect("`self` holds the receiver");
                     return self.waker.ring();
                 }
             }
         }
         let (jobs, _) = self.thread.as_ref().expect("started above");
-        jobs.send((op, target, frame)).expect("the thread outlives its job sender");
+        jobs.send((op, target, frame))
+            .expect("the thread outlives its job sender");
     }
 
     pub(super) fn next_written(&mut self) -> Option<WriteCompletion> {
@@ -52,7 +61,8 @@ impl LogWriterThread {
         let (jobs, waiting) = mpsc::channel::<LogWriteJob>();
         let (ends, waker) = (self.completions.clone(), self.waker.clone());
         let run = move || {
-            // Undo the inherited pinning, so that this thread does not compete with the pipeline core.
+            // Undo the inherited pinning, so that this thread does not compete with the pipeline
+            // core.
             if let Err(error) = sys::stay_on(&sys::background_cpus()) {
                 tracing::warn!(%error, "cannot unpin the log writer thread");
             }
@@ -65,18 +75,27 @@ impl LogWriterThread {
                 waker.ring();
             }
         };
-        Ok((jobs, std::thread::Builder::new().name("log".into()).spawn(run)?))
+        Ok((
+            jobs,
+            std::thread::Builder::new().name("log".into()).spawn(run)?,
+        ))
     }
 }
 
 fn write(target: WriteTarget, frame: &LogWriteBuffer) -> Result<usize, i32> {
-    let flags = if target.dsync { ReadWriteFlags::DSYNC } else { ReadWriteFlags::empty() };
+    let flags = if target.dsync {
+        ReadWriteFlags::DSYNC
+    } else {
+        ReadWriteFlags::empty()
+    };
     let bytes: Vec<IoSlice<'_>> = frame.parts().into_iter().map(IoSlice::new).collect();
     let file = borrow(target.file);
     let written = match retry_on_intr(|| rustix::io::pwritev2(file, &bytes, target.offset, flags)) {
         // Emulators and sandboxes may lack this call or its flag.
-        Err(rustix::io::Errno::NOSYS | rustix::io::Errno::OPNOTSUPP) => retry_on_intr(|| rustix::io::pwritev(file, &bytes, target.offset))
-            .and_then(|count| retry_on_intr(|| rustix::fs::fdatasync(file)).map(|()| count)),
+        Err(rustix::io::Errno::NOSYS | rustix::io::Errno::OPNOTSUPP) => {
+            retry_on_intr(|| rustix::io::pwritev(file, &bytes, target.offset))
+                .and_then(|count| retry_on_intr(|| rustix::fs::fdatasync(file)).map(|()| count))
+        }
         written => written,
     };
     written.map_err(|errno| errno.raw_os_error())

@@ -1,8 +1,9 @@
 //! The pool of provided receive buffers of one io_uring.
 //!
-//! The kernel picks a buffer when bytes arrive, so idle connections use no memory. A filled buffer is returned in the same loop iteration.
-//! The kernel cycles through all buffers it has, so it starts with a few and gets more whenever it runs out; the rest stay untouched and
-//! use no physical memory.
+//! The kernel picks a buffer when bytes arrive, so idle connections use no memory. A filled buffer
+//! is returned in the same loop iteration. The kernel cycles through all buffers it has, so it
+//! starts with a few and gets more whenever it runs out; the rest stay untouched and use no
+//! physical memory.
 
 use crate::ring::ReceivedBuffer;
 use falconer_wire::aligned::AlignedBuf;
@@ -14,7 +15,8 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 /// Number of buffers that the kernel starts with.
 const OFFERED_MIN: u16 = 16;
-/// The kernel requires the ring to start on a page boundary, and aarch64 kernels have pages of up to this size.
+/// The kernel requires the ring to start on a page boundary, and aarch64 kernels have pages of up
+/// to this size.
 const PAGE_BYTES_MAX: usize = 64 << 10;
 
 /// A registered buffer ring and its buffers.
@@ -26,7 +28,8 @@ pub(super) struct ProvidedBuffers {
     /// The allocations behind the pointers; `None` once leaked.
     memory: Option<(AlignedBuf, AlignedBuf)>,
     count: u16,
-    /// Number of buffers in circulation. `ran_out` is true if they were too few since the last `publish`.
+    /// Number of buffers in circulation. `ran_out` is true if they were too few since the last
+    /// `publish`.
     offered: u16,
     ran_out: bool,
     buffer_bytes: u32,
@@ -35,10 +38,21 @@ pub(super) struct ProvidedBuffers {
 }
 
 impl ProvidedBuffers {
-    /// Registers `count` buffers (a power of two up to 32768) of `buffer_bytes` each as `group` of `uring`.
-    pub(super) fn register(uring: &IoUring, group: u16, count: u16, buffer_bytes: u32) -> io::Result<ProvidedBuffers> {
-        assert!(count.is_power_of_two() && count <= 1 << 15, "a buffer ring has 2^n entries");
-        let mut entries = AlignedBuf::with_capacity(usize::from(count) * size_of::<BufRingEntry>() + PAGE_BYTES_MAX);
+    /// Registers `count` buffers (a power of two up to 32768) of `buffer_bytes` each as `group` of
+    /// `uring`.
+    pub(super) fn register(
+        uring: &IoUring,
+        group: u16,
+        count: u16,
+        buffer_bytes: u32,
+    ) -> io::Result<ProvidedBuffers> {
+        assert!(
+            count.is_power_of_two() && count <= 1 << 15,
+            "a buffer ring has 2^n entries"
+        );
+        let mut entries = AlignedBuf::with_capacity(
+            usize::from(count) * size_of::<BufRingEntry>() + PAGE_BYTES_MAX,
+        );
         let padding = entries.as_ptr().addr().wrapping_neg() % PAGE_BYTES_MAX;
         let mut data = AlignedBuf::with_capacity(usize::from(count) * buffer_bytes as usize);
         let mut provided = ProvidedBuffers {
@@ -52,8 +66,16 @@ impl ProvidedBuffers {
             offered: 0,
             ran_out: false,
         };
-        // SAFETY: the entries live until the ring is gone: `Uring` drops its io_uring first, and leaks them if in doubt.
-        unsafe { uring.submitter().register_buf_ring_with_flags(provided.entries.expose_provenance().get() as u64, count, group, 0) }?;
+        // SAFETY: the entries live until the ring is gone: `Uring` drops its io_uring first, and
+        // leaks them if in doubt.
+        unsafe {
+            uring.submitter().register_buf_ring_with_flags(
+                provided.entries.expose_provenance().get() as u64,
+                count,
+                group,
+                0,
+            )
+        }?;
         provided.offer(OFFERED_MIN);
         provided.publish();
         Ok(provided)
@@ -75,20 +97,31 @@ impl ProvidedBuffers {
 
     /// Records that the kernel has filled `buffer` with `len` bytes.
     pub(super) fn filled(&mut self, buffer: u16, len: u32) -> ReceivedBuffer {
-        assert!(buffer < self.count && len <= self.buffer_bytes, "the kernel returned an invalid buffer id or length");
+        assert!(
+            buffer < self.count && len <= self.buffer_bytes,
+            "the kernel returned an invalid buffer id or length"
+        );
         self.lent += 1;
         ReceivedBuffer { buffer, len }
     }
 
-    /// Returns the received bytes. Panics if they lie outside the pool, because they come from another one.
+    /// Returns the received bytes. Panics if they lie outside the pool, because they come from
+    /// another one.
     fn range(&self, data: &ReceivedBuffer) -> *mut [u8] {
-        assert!(data.buffer < self.count && data.len <= self.buffer_bytes, "the buffer belongs to another ring");
-        let start = self.data.as_ptr().wrapping_add(usize::from(data.buffer) * self.buffer_bytes as usize);
+        assert!(
+            data.buffer < self.count && data.len <= self.buffer_bytes,
+            "the buffer belongs to another ring"
+        );
+        let start = self
+            .data
+            .as_ptr()
+            .wrapping_add(usize::from(data.buffer) * self.buffer_bytes as usize);
         std::ptr::slice_from_raw_parts_mut(start, data.len as usize)
     }
 
     pub(super) fn bytes(&self, data: &ReceivedBuffer) -> &[u8] {
-        // SAFETY: the kernel is done with this buffer. It gets it back through `recycle`, which needs the pool mutably.
+        // SAFETY: the kernel is done with this buffer. It gets it back through `recycle`, which
+        // needs the pool mutably.
         unsafe { &*self.range(data) }
     }
 
@@ -102,8 +135,9 @@ impl ProvidedBuffers {
     pub(super) fn recycle(&mut self, data: ReceivedBuffer) {
         let address = self.range(&data).expose_provenance();
         let at = usize::from(self.tail & (self.count - 1));
-        // SAFETY: this entry is in the ring's memory and beyond the published tail, so the kernel does not read it. The ring's tail
-        // occupies the last two bytes of the first entry, which these three stores do not touch.
+        // SAFETY: this entry is in the ring's memory and beyond the published tail, so the kernel
+        // does not read it. The ring's tail occupies the last two bytes of the first entry, which
+        // these three stores do not touch.
         let entry = unsafe { self.entries.add(at).as_mut() };
         entry.set_addr(address as u64);
         entry.set_len(self.buffer_bytes);
@@ -119,7 +153,8 @@ impl ProvidedBuffers {
         }
         // SAFETY: the first entry of the ring that was registered with the kernel.
         let tail = unsafe { BufRingEntry::tail(self.entries.as_ptr()) };
-        // SAFETY: the kernel reads the tail concurrently, so it is written as an atomic; aligned and alive as the ring is.
+        // SAFETY: the kernel reads the tail concurrently, so it is written as an atomic; aligned
+        // and alive as the ring is.
         unsafe { AtomicU16::from_ptr(tail.cast_mut()) }.store(self.tail, Ordering::Release);
     }
 
@@ -145,6 +180,10 @@ mod tests {
         let mut pools = Vec::new();
         let uring = IoUring::new(2).unwrap();
         pools.extend((0..8).map(|group| ProvidedBuffers::register(&uring, group, 16, 64).unwrap()));
-        assert!(pools.iter().all(|pool| pool.entries.addr().get().is_multiple_of(64 << 10)));
+        assert!(
+            pools
+                .iter()
+                .all(|pool| pool.entries.addr().get().is_multiple_of(64 << 10))
+        );
     }
 }

@@ -1,7 +1,8 @@
-//! Vectored sends and receives on peer links, so that a batch is sent from and received into the buffer used for its log write.
+//! Vectored sends and receives on peer links, so that a batch is sent from and received into the
+//! buffer used for its log write.
 //!
-//! The ring owns every buffer from submission to completion. Operations are not ordered: the caller must keep at most one send and one
-//! receive in flight per socket.
+//! The ring owns every buffer from submission to completion. Operations are not ordered: the caller
+//! must keep at most one send and one receive in flight per socket.
 
 use super::{LINK_RECEIVE, LINK_SEND, Uring};
 use crate::ring::{IoEvent, SendBuffer, SocketToken};
@@ -39,7 +40,10 @@ pub(super) struct VectoredOps {
 
 /// For bytes that the kernel only reads.
 pub(super) fn vector(bytes: &[u8]) -> libc::iovec {
-    libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() }
+    libc::iovec {
+        iov_base: bytes.as_ptr().cast_mut().cast(),
+        iov_len: bytes.len(),
+    }
 }
 
 impl VectoredSend {
@@ -83,7 +87,15 @@ impl Uring {
         let bytes = pieces.iter().map(|piece| piece.bytes().len()).sum();
         // SAFETY: `msghdr` consists of integers and pointers, so all zeros is valid.
         let header = unsafe { std::mem::zeroed() };
-        let sending = Box::new(VectoredSend { token, socket, pieces, sent: 0, bytes, vectors: Vec::new(), header });
+        let sending = Box::new(VectoredSend {
+            token,
+            socket,
+            pieces,
+            sent: 0,
+            bytes,
+            vectors: Vec::new(),
+            header,
+        });
         let index = self.vectored.sends.insert(sending);
         self.push_link_send(index);
     }
@@ -91,7 +103,8 @@ impl Uring {
     fn push_link_send(&mut self, index: usize) {
         let sending = &mut self.vectored.sends[index];
         sending.update_iovecs();
-        // Header, vectors and pieces are kept in a box until the completion, and none of them moves with it.
+        // Header, vectors and pieces are kept in a box until the completion, and none of them moves
+        // with it.
         let entry = opcode::SendMsg::new(Fd(sending.socket), &raw const sending.header)
             .flags((libc::MSG_NOSIGNAL | libc::MSG_WAITALL) as u32)
             .build()
@@ -100,10 +113,18 @@ impl Uring {
     }
 
     pub fn link_receive(&mut self, socket: RawFd, token: SocketToken, mut room: ReceiveBuffers) {
-        let vectors = room.parts_mut().map(|part| libc::iovec { iov_base: part.as_mut_ptr().cast(), iov_len: part.len() });
-        let index = self.vectored.receives.insert(Box::new(VectoredReceive { token, room, vectors }));
+        let vectors = room.parts_mut().map(|part| libc::iovec {
+            iov_base: part.as_mut_ptr().cast(),
+            iov_len: part.len(),
+        });
+        let index = self.vectored.receives.insert(Box::new(VectoredReceive {
+            token,
+            room,
+            vectors,
+        }));
         let vectors = &self.vectored.receives[index].vectors;
-        // The room and the vectors are kept in a box until the completion; the room's memory does not move with it.
+        // The room and the vectors are kept in a box until the completion; the room's memory does
+        // not move with it.
         let entry = opcode::Readv::new(Fd(socket), vectors.as_ptr(), vectors.len() as u32).build();
         self.push(&entry.user_data(LINK_RECEIVE << 60 | index as u64));
     }
@@ -116,12 +137,20 @@ impl Uring {
             return None;
         }
         let sending = self.vectored.sends.remove(index);
-        Some(IoEvent::LinkSent { token: sending.token, errno: -result.min(0) })
+        Some(IoEvent::LinkSent {
+            token: sending.token,
+            errno: -result.min(0),
+        })
     }
 
     pub(super) fn on_link_received(&mut self, index: usize, result: i32) -> IoEvent {
         let VectoredReceive { token, room, .. } = *self.vectored.receives.remove(index);
-        IoEvent::LinkReceived { token, room, bytes: result.max(0) as usize, errno: -result.min(0) }
+        IoEvent::LinkReceived {
+            token,
+            room,
+            bytes: result.max(0) as usize,
+            errno: -result.min(0),
+        }
     }
 
     /// Resubmits partial sends.

@@ -1,6 +1,6 @@
-//! `cargo sim --seed N` runs simulated ensembles under faults; see docs/internals/simulator.md. At the first
-//! violation it reports the seed, the invariant and the shortest failing plan, and exits with code 1. With debug assertions, `--mutants`
-//! checks that each known bug is detected.
+//! `cargo sim --seed N` runs simulated ensembles under faults; see docs/internals/simulator.md. At
+//! the first violation it reports the seed, the invariant and the shortest failing plan, and exits
+//! with code 1. With debug assertions, `--mutants` checks that each known bug is detected.
 
 mod mutants;
 mod shrink;
@@ -61,7 +61,8 @@ struct SimArgs {
     /// Enable each known bug in turn for this many seconds, and report which are detected.
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "5")]
     mutants: Option<f64>,
-    /// With `--mutants`: number of searches per bug, each with different seeds. A rare bug is detected once, by its plan or recorded seed.
+    /// With `--mutants`: number of searches per bug, each with different seeds. A rare bug is
+    /// detected once, by its plan or recorded seed.
     #[arg(long, default_value_t = 1)]
     repeats: u64,
     /// With `--mutants`: save the shortest plan that detects each bug in this directory.
@@ -104,9 +105,20 @@ fn main() {
     if marks::PRESENT {
         println!("rare paths {:?}", total.marks);
     }
-    let RunTotals { seeds, events, simulated_ms, batches, epochs, faults, .. } = total;
+    let RunTotals {
+        seeds,
+        events,
+        simulated_ms,
+        batches,
+        epochs,
+        faults,
+        ..
+    } = total;
     let rate = events as f64 / seconds / args.threads as f64;
-    println!("{seeds} seeds, {events} events, {batches} batches, {epochs} epochs, {} simulated s in {seconds:.1} s", simulated_ms / 1000);
+    println!(
+        "{seeds} seeds, {events} events, {batches} batches, {epochs} epochs, {} simulated s in {seconds:.1} s",
+        simulated_ms / 1000
+    );
     println!("{rate:.0} events a second per thread; faults {faults:?}");
 }
 
@@ -145,8 +157,14 @@ fn run_threads(args: &SimArgs, started: Instant) -> RunTotals {
 
 fn run_seeds(args: &SimArgs, thread: u64, started: Instant) -> RunTotals {
     let mut total = RunTotals::default();
-    for seed in (args.seed..args.seed + args.seeds).skip(thread as usize).step_by(args.threads as usize) {
-        if args.minutes.is_some_and(|minutes| started.elapsed().as_secs_f64() > minutes * 60.0) {
+    for seed in (args.seed..args.seed + args.seeds)
+        .skip(thread as usize)
+        .step_by(args.threads as usize)
+    {
+        if args
+            .minutes
+            .is_some_and(|minutes| started.elapsed().as_secs_f64() > minutes * 60.0)
+        {
             break;
         }
         let plan = SimPlan::of_seed(seed);
@@ -174,8 +192,13 @@ impl RunTotals {
         self.simulated_ms += report.simulated_ms;
         self.batches += report.batches;
         self.epochs += report.epochs;
-        report.faults.into_iter().for_each(|(kind, n)| *self.faults.entry(kind).or_default() += n);
-        marks::take_hits().into_iter().for_each(|(name, n)| *self.marks.entry(name).or_default() += n);
+        report
+            .faults
+            .into_iter()
+            .for_each(|(kind, n)| *self.faults.entry(kind).or_default() += n);
+        marks::take_hits()
+            .into_iter()
+            .for_each(|(name, n)| *self.marks.entry(name).or_default() += n);
     }
 
     fn add(&mut self, other: RunTotals) {
@@ -184,8 +207,14 @@ impl RunTotals {
         self.simulated_ms += other.simulated_ms;
         self.batches += other.batches;
         self.epochs += other.epochs;
-        other.faults.into_iter().for_each(|(kind, n)| *self.faults.entry(kind).or_default() += n);
-        other.marks.into_iter().for_each(|(name, n)| *self.marks.entry(name).or_default() += n);
+        other
+            .faults
+            .into_iter()
+            .for_each(|(kind, n)| *self.faults.entry(kind).or_default() += n);
+        other
+            .marks
+            .into_iter()
+            .for_each(|(name, n)| *self.marks.entry(name).or_default() += n);
     }
 }
 
@@ -196,7 +225,9 @@ fn report_violations(args: &SimArgs, plan: &SimPlan) {
     }
     RUNNING.set(Some((args.clone(), plan.clone())));
     std::panic::set_hook(Box::new(|panic| {
-        let Some((args, plan)) = RUNNING.take() else { return eprintln!("{panic}") };
+        let Some((args, plan)) = RUNNING.take() else {
+            return eprintln!("{panic}");
+        };
         report(&args, plan, panic);
         std::process::exit(1);
     }));
@@ -207,10 +238,21 @@ fn report(args: &SimArgs, plan: SimPlan, panic: &PanicHookInfo<'_>) {
     if args.no_shrink {
         return;
     }
-    let what = panic.to_string().lines().nth(1).unwrap_or_default().to_string();
+    let what = panic
+        .to_string()
+        .lines()
+        .nth(1)
+        .unwrap_or_default()
+        .to_string();
     let shorter = shrink::shrink(args, plan, &what);
     eprintln!("{shorter}");
-    match (Regression { what, mutant: args.mutant.clone(), plan: shorter }).write(&args.keep) {
+    match (Regression {
+        what,
+        mutant: args.mutant.clone(),
+        plan: shorter,
+    })
+    .write(&args.keep)
+    {
         Ok(()) => eprintln!("repeat: cargo sim --plan {} --verbose", args.keep.display()),
         Err(error) => eprintln!("cannot save the plan: {error}"),
     }

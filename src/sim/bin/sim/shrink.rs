@@ -1,5 +1,5 @@
-//! Shrinks a failing plan by removing faults, clients and other load while it still fails. Each attempt runs in its own process. Stops
-//! after one minute.
+//! Shrinks a failing plan by removing faults, clients and other load while it still fails. Each
+//! attempt runs in its own process. Stops after one minute.
 
 use super::SimArgs;
 use falconer_sim::plan::SimPlan;
@@ -23,7 +23,13 @@ struct PlanShrinker<'a> {
 pub(crate) fn shrink(args: &SimArgs, plan: SimPlan, what: &str) -> SimPlan {
     let file = std::env::temp_dir().join(format!("falconer-sim-{}.toml", std::process::id()));
     let promise = what.split(':').next().unwrap_or_default();
-    let mut shrink = PlanShrinker { args, promise, best: plan, file, until: Instant::now() + SHRINK_FOR };
+    let mut shrink = PlanShrinker {
+        args,
+        promise,
+        best: plan,
+        file,
+        until: Instant::now() + SHRINK_FOR,
+    };
     shrink.leave_faults_out();
     shrink.simplify();
     shrink.leave_faults_out();
@@ -35,7 +41,8 @@ pub(crate) fn shrink(args: &SimArgs, plan: SimPlan, what: &str) -> SimPlan {
 impl PlanShrinker<'_> {
     /// Keeps `candidate` if it still fails. Returns false if it passes or time is up.
     fn take(&mut self, candidate: SimPlan) -> bool {
-        let better = candidate != self.best && Instant::now() < self.until && self.fails(&candidate);
+        let better =
+            candidate != self.best && Instant::now() < self.until && self.fails(&candidate);
         if better {
             self.best = candidate;
         }
@@ -49,7 +56,9 @@ impl PlanShrinker<'_> {
             let mut start = 0;
             while start < self.best.faults.len() {
                 let mut candidate = self.best.clone();
-                candidate.faults.drain(start..(start + chunk).min(candidate.faults.len()));
+                candidate
+                    .faults
+                    .drain(start..(start + chunk).min(candidate.faults.len()));
                 if !self.take(candidate) {
                     start += chunk;
                 }
@@ -63,32 +72,63 @@ impl PlanShrinker<'_> {
 
     fn simplify(&mut self) {
         for clients in 1..self.best.clients {
-            if self.take(SimPlan { clients, ..self.best.clone() }) {
+            if self.take(SimPlan {
+                clients,
+                ..self.best.clone()
+            }) {
                 break;
             }
         }
-        self.take(SimPlan { observers: 0, ..self.best.clone() });
-        self.take(SimPlan { shards: 1, ..self.best.clone() });
-        self.take(SimPlan { drift_ppm: 0, ..self.best.clone() });
+        self.take(SimPlan {
+            observers: 0,
+            ..self.best.clone()
+        });
+        self.take(SimPlan {
+            shards: 1,
+            ..self.best.clone()
+        });
+        self.take(SimPlan {
+            drift_ppm: 0,
+            ..self.best.clone()
+        });
         for part in [2, 4, 8, 16] {
             let last_ms = self.best.faults.last().map_or(0, |(at_ms, _)| *at_ms);
-            let duration_ms = self.best.duration_ms - (self.best.duration_ms - last_ms.min(self.best.duration_ms)) / part;
-            self.take(SimPlan { duration_ms, ..self.best.clone() });
-            self.take(SimPlan { events_max: self.best.events_max / 2, ..self.best.clone() });
+            let duration_ms = self.best.duration_ms
+                - (self.best.duration_ms - last_ms.min(self.best.duration_ms)) / part;
+            self.take(SimPlan {
+                duration_ms,
+                ..self.best.clone()
+            });
+            self.take(SimPlan {
+                events_max: self.best.events_max / 2,
+                ..self.best.clone()
+            });
         }
     }
 
     fn fails(&self, candidate: &SimPlan) -> bool {
-        let kept = Regression { what: String::new(), mutant: None, plan: candidate.clone() };
+        let kept = Regression {
+            what: String::new(),
+            mutant: None,
+            plan: candidate.clone(),
+        };
         if kept.write(&self.file).is_err() {
             return false;
         }
         let mut command = Command::new(std::env::current_exe().expect("it runs"));
         command.arg("--no-shrink").arg("--plan").arg(&self.file);
         command.args(self.args.mutant.iter().flat_map(|name| ["--mutant", name]));
-        command.args(self.args.events.iter().flat_map(|n| ["--events".to_string(), n.to_string()]));
-        let printed =
-            |output: std::process::Output| String::from_utf8_lossy(&output.stderr).lines().any(|line| line.starts_with(self.promise));
+        command.args(
+            self.args
+                .events
+                .iter()
+                .flat_map(|n| ["--events".to_string(), n.to_string()]),
+        );
+        let printed = |output: std::process::Output| {
+            String::from_utf8_lossy(&output.stderr)
+                .lines()
+                .any(|line| line.starts_with(self.promise))
+        };
         command.output().is_ok_and(printed)
     }
 }

@@ -1,4 +1,5 @@
-//! The part of a backup that its client has not read yet, kept on disk so that the backup's view of the tree can be released.
+//! The part of a backup that its client has not read yet, kept on disk so that the backup's view of
+//! the tree can be released.
 
 use super::CHUNK_BYTES;
 use crate::os::sys;
@@ -7,7 +8,8 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-/// Dirty pages count towards a container's memory limit, so they are written back after this many bytes.
+/// Dirty pages count towards a container's memory limit, so they are written back after this many
+/// bytes.
 const SYNC_BYTES: u64 = 4 << 20;
 
 /// A byte queue in an unnamed file, which vanishes when it is dropped or the process ends.
@@ -22,7 +24,13 @@ pub(super) struct SpillFile {
 impl SpillFile {
     /// Creates a queue that leaves `free_bytes_min` of the file system free.
     pub(super) fn create(dir: &Path, free_bytes_min: u64) -> io::Result<SpillFile> {
-        Ok(SpillFile { file: tempfile::tempfile_in(dir)?, dir: dir.into(), free_bytes_min, read: 0, written: 0 })
+        Ok(SpillFile {
+            file: tempfile::tempfile_in(dir)?,
+            dir: dir.into(),
+            free_bytes_min,
+            read: 0,
+            written: 0,
+        })
     }
 
     pub(super) fn push(&mut self, bytes: &[u8]) -> io::Result<()> {
@@ -55,9 +63,26 @@ mod tests {
     #[test]
     fn a_spill_file_keeps_the_order_and_leaves_space_free() {
         let dir = tempfile::tempdir().unwrap();
-        let (mut spill, bytes) = (SpillFile::create(dir.path(), 0).unwrap(), b"abc".repeat(CHUNK_BYTES / 2));
-        bytes.chunks(100_000).for_each(|part| spill.push(part).unwrap());
-        assert_eq!(std::iter::from_fn(|| spill.pop().unwrap()).collect::<Vec<_>>().concat(), bytes);
-        assert_eq!(SpillFile::create(dir.path(), u64::MAX).unwrap().push(b"a").unwrap_err().kind(), io::ErrorKind::StorageFull);
+        let (mut spill, bytes) = (
+            SpillFile::create(dir.path(), 0).unwrap(),
+            b"abc".repeat(CHUNK_BYTES / 2),
+        );
+        bytes
+            .chunks(100_000)
+            .for_each(|part| spill.push(part).unwrap());
+        assert_eq!(
+            std::iter::from_fn(|| spill.pop().unwrap())
+                .collect::<Vec<_>>()
+                .concat(),
+            bytes
+        );
+        assert_eq!(
+            SpillFile::create(dir.path(), u64::MAX)
+                .unwrap()
+                .push(b"a")
+                .unwrap_err()
+                .kind(),
+            io::ErrorKind::StorageFull
+        );
     }
 }
