@@ -1121,9 +1121,12 @@ fn every_limit_is_in_the_table_of_limits() {
         .filter(|key| !table.contains(&format!("`{key}`")))
         .collect();
     assert!(missing.is_empty(), "{missing:?}");
-    let figures = include_str!("../src/runtime/admin/metrics.rs")
-        .lines()
-        .filter_map(|line| line.trim().strip_prefix("(\"")?.split_once("\", limits."));
+    let source: String = include_str!("../src/runtime/admin/metrics.rs")
+        .split_whitespace()
+        .collect();
+    let figures = source
+        .split("(\"")
+        .filter_map(|entry| entry.split_once("\",limits."));
     let names: Vec<String> = figures
         .map(|(name, _)| format!("`zk_falconer_{name}`"))
         .collect();
