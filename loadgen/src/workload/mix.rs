@@ -716,7 +716,7 @@ impl Workload for Mix {
                 }
             }
             MixSent::Create { sequence } | MixSent::Delete { sequence } => {
-                drop(self.own[index].uncertain.insert(sequence))
+                self.own[index].uncertain.insert(sequence);
             }
             MixSent::MultiCreate { sequence, count } | MixSent::MultiDelete { sequence, count } => {
                 self.own[index].uncertain.extend(sequence..sequence + count);
