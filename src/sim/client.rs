@@ -701,7 +701,7 @@ impl ClientWatches {
             SimRequest::GetData { path, watch: true } if ok => drop(self.data.insert(path.clone())),
             SimRequest::Exists { path, watch: true } if ok => drop(self.data.insert(path.clone())),
             SimRequest::Exists { path, watch: true } if err == Code::NO_NODE => {
-                drop(self.exist.insert(path.clone()))
+                self.exist.insert(path.clone());
             }
             SimRequest::GetChildren { path, watch: true }
             | SimRequest::GetChildren2 { path, watch: true }

@@ -274,7 +274,7 @@ impl History {
                 };
                 match response {
                     Ok((bytes, stat)) => {
-                        drop(found.insert((*path).into(), (stat.version, value_of(&bytes))))
+                        found.insert((*path).into(), (stat.version, value_of(&bytes)));
                     }
                     Err(zk::Error::NoNode) => {}
                     Err(error) => panic!("server {id}: {path}: {error}"),

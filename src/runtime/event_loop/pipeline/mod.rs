@@ -457,7 +457,7 @@ impl PipelineDriver {
             // The requester may be gone.
             PipelineMessage::BackupSource(to) => drop(to.send(self.pipeline.backup_source())),
             PipelineMessage::EndLocalSession(session, to) => {
-                drop(to.send(self.pipeline.end_local_session(session, now)))
+                let _ = to.send(self.pipeline.end_local_session(session, now));
             }
             PipelineMessage::MoveLeadership(place, to) => {
                 _ = to.send(self.pipeline.move_leadership(place, now))

@@ -135,7 +135,7 @@ fn record_outcome(shared: &ConnectorState, peer: u16, failure: Option<&LinkFailu
         // The peer dials, so the listener learns of any refusal.
         Some(LinkFailure::Refused(HandshakeRefusal::ByPeer(RemoteRefusal::Direction))) => {}
         Some(LinkFailure::Refused(refusal)) => {
-            drop(shared.refusals().insert(peer, (*refusal, Instant::now())))
+            shared.refusals().insert(peer, (*refusal, Instant::now()));
         }
         _ => drop(shared.refusals().remove(&peer)),
     }
