@@ -60,6 +60,23 @@ impl ConfigBuilder {
         }
     }
 
+    /// Gives the admin server a free port if the configuration has another use for its default one.
+    pub(crate) fn move_default_admin_port(&mut self) {
+        let admin = &self.config.admin;
+        let metrics = &self.config.metrics;
+        let addresses_overlap = admin.address == metrics.address
+            || admin.address.is_unspecified()
+            || metrics.address.is_unspecified();
+        let is_wanted = [metrics.port, self.extra.keeper.control_port].contains(&admin.port);
+        if admin.enabled && !self.has_source("admin.port") && addresses_overlap && is_wanted {
+            self.warn(format!(
+                "port {} serves metrics and probes, so the admin server takes a free port; set admin.port to choose one",
+                admin.port
+            ));
+            self.config.admin.port = 0;
+        }
+    }
+
     /// Stores one value. `key` and `shown` are the key and value as the user wrote them, for error
     /// messages.
     pub(crate) fn set(

@@ -163,6 +163,7 @@ pub fn load_full(
     if is_keeper {
         keeper::finish(&mut builder);
     }
+    builder.move_default_admin_port();
     builder.finish(
         &properties
             .iter()

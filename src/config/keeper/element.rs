@@ -38,6 +38,20 @@ impl Element {
         self.text.is_empty() && self.children.is_empty()
     }
 
+    /// Estimates the memory of this element and its descendants, in bytes.
+    pub(super) fn weight(&self) -> usize {
+        let attributes = self.attributes.iter();
+        let attributes: usize = attributes
+            .map(|(name, value)| name.len() + value.len())
+            .sum();
+        let children: usize = self.children.iter().map(Element::weight).sum();
+        size_of::<Element>() + self.name.len() + self.text.len() + attributes + children
+    }
+
+    pub(super) fn child(&self, name: &str) -> Option<&Element> {
+        self.children.iter().find(|child| child.name == name)
+    }
+
     pub(super) fn child_mut(&mut self, name: &str) -> Option<&mut Element> {
         self.children.iter_mut().find(|child| child.name == name)
     }

@@ -1,7 +1,8 @@
 //! Reads a Keeper configuration as ClickHouse does: the main file, the files in `conf.d` and
 //! `NAME.d` in path order, and then the content that `from_env` and `incl` refer to.
 
-use super::element::{DEPTH_MAX, Element};
+use super::element::Element;
+use super::references::References;
 use super::{SECTIONS, syntax};
 use crate::{ConfigError, ConfigLocation, java_properties, read};
 use std::collections::BTreeSet;
@@ -26,9 +27,10 @@ impl fmt::Debug for KeeperFiles {
 }
 
 impl KeeperFiles {
-    /// Whether the file is in one of Keeper's formats. A zoo.cfg may have any name.
+    /// Whether the file is in one of Keeper's formats. XML and a zoo.cfg may have any name.
     pub(crate) fn recognizes(path: &Path, text: &str) -> bool {
-        has_extension(path, &["xml", "yaml", "yml"])
+        let is_xml = text.trim_start().starts_with('<');
+        (is_xml || has_extension(path, &["xml", "yaml", "yml"]))
             && !java_properties(text).contains_key("dataDir")
     }
 
@@ -37,21 +39,16 @@ impl KeeperFiles {
         for file in merged_files(path)? {
             root.merge(parse(&file)?)?;
         }
-        let mut includes = PathBuf::from(DEFAULT_INCLUDES);
-        if let Some(named) = root
-            .take("include_from")
-            .map(|named| substitute(named, &includes, 0))
-            .transpose()?
-            .into_iter()
-            .flatten()
-            .next()
+        let mut references = References::new(DEFAULT_INCLUDES.into());
+        if let Some(named) = root.take("include_from")
+            && let Some(named) = references.substitute(named, 0)?.first()
         {
-            includes = named.text.into();
+            references = References::new(PathBuf::from(&named.text));
         }
         for section in std::mem::take(&mut root.children) {
             let is_used = SECTIONS.contains(&section.name.as_str()) || section.name == "include";
             root.children.extend(if is_used {
-                substitute(section, &includes, 0)?
+                references.substitute(section, 0)?
             } else {
                 vec![section]
             });
@@ -97,7 +94,7 @@ fn has_extension(path: &Path, known: &[&str]) -> bool {
     })
 }
 
-fn parse(file: &Path) -> Result<Element, ConfigError> {
+pub(super) fn parse(file: &Path) -> Result<Element, ConfigError> {
     let text = read(file)?;
     if has_extension(file, &["yaml", "yml"]) {
         syntax::yaml(&text, file)
@@ -128,85 +125,6 @@ fn merged_files(main: &Path) -> Result<BTreeSet<PathBuf>, ConfigError> {
         );
     }
     Ok(files)
-}
-
-/// Returns what stands in place of `element` once its references are resolved. Its own content is
-/// the default for a missing one.
-fn substitute(
-    mut element: Element,
-    includes: &Path,
-    depth: usize,
-) -> Result<Vec<Element>, ConfigError> {
-    if let Some(attribute) = ["from_zk", "encrypted_by"]
-        .into_iter()
-        .find(|attribute| element.has(attribute))
-    {
-        return Err(element.refusal(&format!(
-            "uses {attribute}, which Falconer does not support; use from_env"
-        )));
-    }
-    if depth > DEPTH_MAX {
-        return Err(element.refusal("is nested too deeply, or includes itself"));
-    }
-    let reference = match (
-        element.attributes.get("from_env"),
-        element.attributes.get("incl"),
-    ) {
-        (Some(variable), _) => {
-            let fragment = |value| {
-                syntax::xml(&format!("<clickhouse>{value}</clickhouse>"), &|_| {
-                    element.place.clone()
-                })
-            };
-            // The parser's message could quote a password.
-            let invalid = |_| {
-                element.refusal(&format!(
-                    "needs {variable} to be valid XML text: write & as &amp; and < as &lt;"
-                ))
-            };
-            Some((
-                std::env::var(variable)
-                    .ok()
-                    .map(fragment)
-                    .transpose()
-                    .map_err(invalid)?,
-                format!("the environment variable {variable}"),
-            ))
-        }
-        (None, Some(name)) => {
-            let content = if includes.exists() {
-                parse(includes)?.take(&name.replace('/', "."))
-            } else {
-                None
-            };
-            Some((content, format!("<{name}> in {}", includes.display())))
-        }
-        (None, None) => None,
-    };
-    match reference {
-        Some((Some(content), _)) => {
-            if element.has("replace") {
-                element.children.clear();
-            }
-            element.text = content.text;
-            element.children.extend(content.children);
-        }
-        Some((None, _)) if element.has("optional") => return Ok(Vec::new()),
-        Some((None, source)) if element.is_empty() => {
-            return Err(element.refusal(&format!("needs {source}, which is missing")));
-        }
-        _ => {}
-    }
-    for child in std::mem::take(&mut element.children) {
-        element
-            .children
-            .extend(substitute(child, includes, depth + 1)?);
-    }
-    Ok(if element.name == "include" {
-        element.children
-    } else {
-        vec![element]
-    })
 }
 
 /// Returns a snapshot or log file of Keeper in `directory`, or where Keeper puts them if

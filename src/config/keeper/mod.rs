@@ -2,7 +2,9 @@
 //! tree. What remains is listed in a warning, or stops the start if ignoring it would be unsafe.
 
 mod element;
+mod entities;
 mod files;
+mod references;
 mod syntax;
 #[cfg(test)]
 mod tests;

@@ -2,6 +2,7 @@
 //! text, and a list repeats its key.
 
 use super::element::{DEPTH_MAX, Element};
+use super::entities;
 use crate::{ConfigError, ConfigLocation};
 use saphyr_parser::{Event, Parser, ScalarStyle};
 use std::collections::BTreeMap;
@@ -9,6 +10,8 @@ use std::ops::Range;
 use std::path::Path;
 
 const ROOTS: [&str; 2] = ["clickhouse", "yandex"];
+/// The text that XML entities may stand for in all, beyond the size of the file.
+const ENTITY_BYTES_MAX: usize = 64 << 10;
 /// The number of YAML events that aliases may repeat in all. A scalar counts once more for each
 /// [`EVENT_BYTES`] of its text.
 const ALIASED_EVENTS_MAX: usize = 10_000;
@@ -40,7 +43,19 @@ pub(super) fn xml(
     text: &str,
     locate: &dyn Fn(usize) -> ConfigLocation,
 ) -> Result<Element, ConfigError> {
-    let document = roxmltree::Document::parse(text).map_err(|cause| {
+    if entities::expanded_bytes(text) > text.len() + ENTITY_BYTES_MAX {
+        return Err(error(
+            locate(1),
+            "invalid XML: an entity is recursive or repeats too much",
+        ));
+    }
+    let options = roxmltree::ParsingOptions {
+        allow_dtd: true,
+        // As in ClickHouse, an external entity is not read and stands for nothing.
+        entity_resolver: Some(&|_, _| Ok(Some(""))),
+        ..roxmltree::ParsingOptions::default()
+    };
+    let document = roxmltree::Document::parse_with_options(text, options).map_err(|cause| {
         error(
             locate(cause.pos().row as usize),
             format!("invalid XML: {}", xml_problem(&cause)),

@@ -204,6 +204,65 @@ fn the_zone_comes_from_placement_unless_keeper_server_has_one() {
 }
 
 #[test]
+fn xml_may_have_any_name() {
+    let expected = printed(&load(&[("k.xml", XML.as_bytes())]).unwrap());
+    for name in ["k.conf", "k.cfg", "keeper"] {
+        assert_eq!(printed(&load(&[(name, XML.as_bytes())]).unwrap()), expected);
+    }
+}
+
+#[test]
+fn a_doctype_is_accepted_and_external_entities_stay_unread() {
+    for (doctype, port, expected) in [
+        ("", "7", 7),
+        ("SYSTEM 'DIR/digit'", "7", 7),
+        (
+            "[<!ELEMENT a ANY><!ENTITY p '&q;1'><!ENTITY q '7'>]",
+            "&p;",
+            71,
+        ),
+        ("[<!ENTITY p SYSTEM 'DIR/digit'>]", "7&p;", 7),
+    ] {
+        let xml = XML
+            .replace("<yandex>", &format!("<!DOCTYPE yandex {doctype}><yandex>"))
+            .replace("9181", port);
+        let loaded = load(&[("k.xml", xml.as_bytes()), ("digit", b"5")]).unwrap();
+        assert_eq!(loaded.config.client.port, expected, "{doctype}");
+    }
+}
+
+#[test]
+fn nested_references_cannot_multiply_without_bound() {
+    let level = |n: usize| format!("<a{n}><x incl='a{m}'/><y incl='a{m}'/></a{n}>", m = n + 1);
+    let levels: String = (0..30).map(level).collect();
+    let includes = format!("<clickhouse>{levels}<a30>1</a30></clickhouse>");
+    let load_from = |first: &str| {
+        let yaml = format!("include_from: DIR/i.xml\nkeeper_server: {{a: {{'@incl': {first}}}}}");
+        load(&[
+            ("k.xml", XML.as_bytes()),
+            ("k.d/o.yaml", yaml.as_bytes()),
+            ("i.xml", includes.as_bytes()),
+        ])
+    };
+    load_from("a22").unwrap();
+    assert!(load_from("a0").unwrap_err().contains("repeats too much"));
+}
+
+#[test]
+fn the_default_admin_port_yields_to_keepers_http_ports() {
+    for (yaml, expected) in [
+        ("keeper_server: {http_control: {port: 8080}}", 0),
+        ("prometheus: {port: 8080}\nlisten_host: 0.0.0.0", 0),
+        ("prometheus: {port: 8080}\nlisten_host: 127.0.0.2", 8080),
+        ("prometheus: {port: 8080}\nfalconer: {admin: {port: 9}}", 9),
+        ("prometheus: {port: 9363}", 8080),
+    ] {
+        let loaded = with_override(yaml).unwrap();
+        assert_eq!(loaded.config.admin.port, expected, "{yaml}");
+    }
+}
+
+#[test]
 fn s3_snapshot_has_a_warning_of_its_own() {
     let warnings =
         with_override("keeper_server: {s3_snapshot: {endpoint: a, secret_access_key: hunter2}}")
