@@ -243,7 +243,24 @@ fn read_cpus(
             },
         }
     };
-    online.iter().map(read).collect()
+    let mut cpus: Vec<HardwareThread> = online.iter().map(read).collect();
+    merge_private_caches(&mut cpus);
+    cpus
+}
+
+/// Assumes one L3 cache per node if no two cores report the same one. Some hypervisors report such
+/// a layout whatever the hardware is.
+fn merge_private_caches(cpus: &mut [HardwareThread]) {
+    let mut core_of_cache = BTreeMap::new();
+    let is_private =
+        |cpu: &HardwareThread| *core_of_cache.entry(cpu.cache).or_insert(cpu.core) == cpu.core;
+    if !cpus.iter().all(is_private) {
+        return;
+    }
+    let mut first_of_node = BTreeMap::new();
+    for cpu in cpus {
+        cpu.cache = *first_of_node.entry(cpu.node).or_insert(cpu.number);
+    }
 }
 
 /// Sums device interrupts per CPU from /proc/interrupts. Device lines start with a number; on some
@@ -326,6 +343,25 @@ mod tests {
             cpus.iter().map(|cpu| cpu.has_memory).collect::<Vec<_>>(),
             [false, true, false]
         );
+    }
+
+    #[test]
+    fn l3_caches_count_only_if_cores_share_them() {
+        for (shared, expected) in [
+            (["0", "1", "2", "3"], [0, 0, 0, 0]),
+            (["0-1", "0-1", "2-3", "2-3"], [0, 0, 2, 2]),
+        ] {
+            let devices = tempfile::tempdir().unwrap();
+            for (cpu, list) in shared.iter().enumerate() {
+                let cache = devices
+                    .path()
+                    .join(format!("system/cpu/cpu{cpu}/cache/index3"));
+                fs::create_dir_all(&cache).unwrap();
+                fs::write(cache.join("shared_cpu_list"), list).unwrap();
+            }
+            let cpus = read_cpus(devices.path(), &[0, 1, 2, 3], None, None);
+            assert_eq!(Vec::from_iter(cpus.iter().map(|cpu| cpu.cache)), expected);
+        }
     }
 
     #[test]

@@ -83,7 +83,7 @@ pub struct PeerConnectorConfig {
 pub enum PeerConnectorError {
     #[error("cannot listen for peers: {0} is in use by another process (`ss -ltnp` shows which)")]
     Taken(SocketAddr),
-    #[error("cannot listen for peers: {0}")]
+    #[error("cannot listen for peers: {}", describe_listen_error(.0))]
     Listen(ListenError),
     #[error(
         "cannot listen for peers on non-loopback address {0} without a peer secret or certificate: set the same peerSecretFile on all servers"
@@ -91,6 +91,16 @@ pub enum PeerConnectorError {
     NoSecret(SocketAddr),
     #[error("cannot start a thread for peer links: {0}")]
     Thread(io::Error),
+}
+
+/// Replaces the remedy for the client port by that for the peer port.
+fn describe_listen_error(error: &ListenError) -> String {
+    match error {
+        ListenError::NotOurs(address) => format!(
+            "{address} is not an address of this machine; if it is translated (NAT), set replication.listen_on_all_addresses (quorumListenOnAllIPs) to true"
+        ),
+        other => other.to_string(),
+    }
 }
 
 /// The changing part of this server's [`PeerHello`], shared with the handshake threads.
