@@ -10,6 +10,7 @@
 
 use super::nodes::NodeLocation;
 use super::{TreeState, TreeView};
+use smallvec::SmallVec;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -114,6 +115,13 @@ struct QuotaNodes {
     stats: Arc<str>,
 }
 
+impl QuotaNodes {
+    /// Returns the root of the limited subtree.
+    fn top(&self) -> &str {
+        &self.limits[QUOTA_ROOT.len()..self.limits.len() - LIMITS.len()]
+    }
+}
+
 /// Usage changes that have not been written to a stats node yet.
 #[derive(Default)]
 pub(super) struct PendingQuotaUsage {
@@ -134,28 +142,46 @@ pub(super) struct Quotas {
     pub(super) bytes: usize,
 }
 
+/// The quotas by the key of their root. Different roots rarely have the same key.
+type QuotaPart = BTreeMap<u64, SmallVec<[QuotaNodes; 1]>>;
+
 #[derive(Clone)]
 struct QuotaIndex {
-    /// Secret key of the hash that selects a part.
+    /// Secret seed of the keys.
     seed: u64,
-    parts: Vec<Arc<BTreeMap<Arc<str>, QuotaNodes>>>,
-    /// Number of quota roots per path length. Only prefixes of these lengths, few in practice, are
-    /// looked up.
+    parts: Vec<Arc<QuotaPart>>,
+    /// Number of quota roots per path length. A lookup stops at the longest.
     lengths: BTreeMap<usize, usize>,
 }
 
 impl QuotaIndex {
-    fn part_of(&self, top: &str) -> usize {
-        xxh3_64_with_seed(top.as_bytes(), self.seed) as usize % PARTS
+    /// Returns each ancestor of `path` below `/`, and then `path`, with its key. A key is the hash
+    /// of the last name, seeded with the parent's key, so all of them take one pass over the path.
+    fn prefixes<'p>(&self, path: &'p str) -> impl Iterator<Item = (&'p str, u64)> + use<'p> {
+        let mut key = self.seed;
+        let mut end = 0;
+        path.split('/').skip(1).map(move |name| {
+            key = xxh3_64_with_seed(name.as_bytes(), key);
+            end += 1 + name.len();
+            (&path[..end], key)
+        })
     }
 
-    fn part_mut(&mut self, top: &str) -> &mut BTreeMap<Arc<str>, QuotaNodes> {
-        let part = self.part_of(top);
-        Arc::make_mut(&mut self.parts[part])
+    fn key(&self, top: &str) -> u64 {
+        self.prefixes(top).last().map_or(self.seed, |(_, key)| key)
+    }
+
+    fn get(&self, top: &str, key: u64) -> Option<&QuotaNodes> {
+        let candidates = self.parts[key as usize % PARTS].get(&key)?;
+        candidates.iter().find(|nodes| nodes.top() == top)
+    }
+
+    fn part_mut(&mut self, key: u64) -> &mut QuotaPart {
+        Arc::make_mut(&mut self.parts[key as usize % PARTS])
     }
 }
 
-/// Estimates the memory used by one quota: three paths and a map entry.
+/// Estimates the memory used by one quota: its paths and a map entry.
 fn root_bytes(limits: &str) -> usize {
     3 * limits.len() + 64
 }
@@ -188,7 +214,10 @@ impl Quotas {
             stats: stats.into(),
         };
         let index = Arc::make_mut(&mut self.index);
-        index.part_mut(top).insert(top.into(), root);
+        let key = index.key(top);
+        let candidates = index.part_mut(key).entry(key).or_default();
+        candidates.retain(|nodes| nodes.top() != top);
+        candidates.push(root);
         self.bytes += root_bytes(limits);
         *index.lengths.entry(top.len()).or_default() += 1;
     }
@@ -198,17 +227,25 @@ impl Quotas {
         let Some(top) = subtree(limits, LIMITS) else {
             return;
         };
+        let key = self.index.key(top);
+        if self.index.get(top, key).is_none() {
+            return;
+        }
         let index = Arc::make_mut(&mut self.index);
-        if index.part_mut(top).remove(top).is_some() {
-            self.bytes -= root_bytes(limits);
-            let held = index
-                .lengths
-                .get_mut(&top.len())
-                .expect("every quota root is counted");
-            *held -= 1;
-            if *held == 0 {
-                index.lengths.remove(&top.len());
-            }
+        let part = index.part_mut(key);
+        let mut candidates = part.remove(&key).unwrap_or_default();
+        candidates.retain(|nodes| nodes.top() != top);
+        if !candidates.is_empty() {
+            part.insert(key, candidates);
+        }
+        self.bytes -= root_bytes(limits);
+        let held = index
+            .lengths
+            .get_mut(&top.len())
+            .expect("every quota root is counted");
+        *held -= 1;
+        if *held == 0 {
+            index.lengths.remove(&top.len());
         }
     }
 
@@ -218,18 +255,19 @@ impl Quotas {
         if self.is_empty() {
             return None;
         }
-        let borders = self
+        self.search(path).map(|nodes| (nodes.top(), nodes))
+    }
+
+    /// Takes time in proportion to the length of `path`, however many quotas there are.
+    fn search(&self, path: &str) -> Option<&QuotaNodes> {
+        let (longest, _) = self.index.lengths.range(..=path.len()).next_back()?;
+        let prefixes: SmallVec<[(&str, u64); 16]> = self
             .index
-            .lengths
-            .range(..=path.len())
-            .rev()
-            .map(|(len, _)| *len);
-        let tops = borders
-            .filter(|len| *len == path.len() || path.as_bytes()[*len] == b'/')
-            .map(|len| &path[..len]);
-        tops.flat_map(|top| self.index.parts[self.index.part_of(top)].get_key_value(top))
-            .map(|(top, root)| (&**top, root))
-            .next()
+            .prefixes(path)
+            .take_while(|(top, _)| top.len() <= *longest)
+            .collect();
+        let mut innermost_first = prefixes.into_iter().rev();
+        innermost_first.find_map(|(top, key)| self.index.get(top, key))
     }
 }
 
