@@ -4,6 +4,7 @@
 use crate::config::Config;
 use crate::control::{CoreHandle, CoreMessage};
 use crate::os::listener::{ListenError, TcpListenSocket};
+use crate::os::readiness;
 use crate::tls_layer::PortTransport;
 use std::fmt;
 
@@ -33,6 +34,7 @@ impl ClientListeners {
                 .iter()
                 .for_each(|core| core.post(CoreMessage::Serve(listener.fd(), *port)));
         }
+        readiness::print_ready_text();
         Ok(())
     }
 

@@ -106,6 +106,40 @@ def test_bitnami_authentication_tls_and_metrics(make_server, tmp_path):
     assert servers.four_letters(server.port, b"ruok") == "imok" and responds(f"http://127.0.0.1:{metrics}/metrics")
 
 
+@pytest.mark.parametrize("name", ["ZOO_DATA_LOG_DIR", "ZOO_LOG_DIR"])
+def test_a_directory_variable_may_be_empty(tmp_path, name):
+    done, config = enter(tmp_path, **{name: ""})
+    assert (done.stderr, config["dataLogDir"]) == ("", str(tmp_path))
+
+
+def test_readiness_checks_of_other_images(make_server):
+    server = make_server({"admin.serverPort": 0})
+    path = f"{servers.ROOT}/packaging/zookeeper/bin:{servers.BINARY.parent}:{os.environ['PATH']}"
+    environment = {**os.environ, "PATH": path, "ZOO_PORT_NUMBER": str(server.port)}
+    checks = [["cub", "zk-ready", f"localhost:{server.port}/chroot", "0"], ["healthcheck.sh"]]
+    assert [subprocess.run(check, env=environment).returncode for check in checks] == [1, 1]
+    command = ["zkServer.sh", "start-foreground", server.write_config(server.settings)]
+    server.child = subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True)
+    with server.child.stdout as output:
+        assert f"binding to port 0.0.0.0/0.0.0.0:{server.port}" in output.readline()
+        assert "Started AdminServer" in output.readline()
+    for check in [*checks, ["zookeeper-shell", server.hosts, "ls", "/"]]:
+        subprocess.run(check, env=environment, check=True)
+
+
+def test_a_server_behind_nat_is_pointed_to_the_setting(make_server):
+    # The server fails to bind this address, and so sends nothing.
+    server = make_server({"server.1": "192.0.2.1:2888:3888", "standaloneEnabled": "false", "admin.enableServer": "false"})
+    server.data_dir.mkdir()
+    (server.data_dir / "myid").write_text("1")
+    secret = server.home / "secret"
+    secret.write_text("s" * 32)
+    secret.chmod(0o600)
+    server.settings["peerSecretFile"] = secret
+    assert server.spawn().wait() != 0
+    assert "quorumListenOnAllIPs" in server.log()
+
+
 def test_a_java_agent_is_reported():
     assert b"ignoring -javaagent" in falconer("serve", "--check", JVMFLAGS="-Xmx1g -javaagent:/exporter.jar=7071:/a.yml").stderr
 

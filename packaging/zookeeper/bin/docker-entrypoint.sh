@@ -23,18 +23,19 @@ if [[ $* = "zkServer.sh start-foreground" ]] && is_keeper; then
     set -- clickhouse-keeper
 fi
 # These commands need no zoo.cfg.
-if [[ ${1:-} = zkCli.sh || ${1:-} = *clickhouse-keeper?(-client) || (${1:-} = falconer && ! -w $ZOO_DATA_DIR) ]]; then
+if [[ ${1:-} = @(zkCli.sh|cub|zookeeper-shell) || ${1:-} = *clickhouse-keeper?(-client) || (${1:-} = falconer && ! -w $ZOO_DATA_DIR) ]]; then
     exec "$@"
 fi
 
 read_file_variables
 adopt_other_volumes
+export ZOO_DATA_LOG_DIR=${ZOO_DATA_LOG_DIR:-$ZOO_DATA_DIR}
 # A server does not run as root.
 if [[ $EUID = 0 && ${1:-} = zkServer.sh ]]; then
     own_directories zookeeper "$ZOO_DATA_DIR" "$ZOO_DATA_LOG_DIR" "$ZOO_LOG_DIR"
     exec_as zookeeper "$0" "$@"
 fi
-mkdir -p "$ZOO_DATA_DIR" "$ZOO_DATA_LOG_DIR" "$ZOO_LOG_DIR"
+mkdir -p "$ZOO_DATA_DIR" "$ZOO_DATA_LOG_DIR" ${ZOO_LOG_DIR:+"$ZOO_LOG_DIR"}
 choose_log_directory
 
 print_configuration() {

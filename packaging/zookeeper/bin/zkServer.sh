@@ -28,6 +28,22 @@ open_admin_port() {
     [[ $(setting client plaintext) = true ]] && is_wildcard "$(setting client address)" || return 0
     private_file profile "$(cat "$lib/defaults.toml" && printf '[admin]\naddress = "0.0.0.0"')"
     serve[-1]=$profile
+    settings=$("${serve[@]}" --check 2>/dev/null)
+}
+
+# Prints the parts of ZooKeeper's log that tests wait for, such as those with Testcontainers.
+print_awaited_lines() {
+    local address port
+    address=$(setting client address) port=$(setting client port)
+    if [[ $(setting client plaintext) = false && $(setting client tls_port) != 0 ]]; then
+        port=$(setting client tls_port)
+    fi
+    echo "binding to port $address/$address:$port"
+    if [[ $(setting admin enabled) = true ]]; then
+        echo "Started AdminServer on address $(setting admin address), port $(setting admin port)"
+    fi
+    echo "PrepRequestProcessor (sid:0) started"
+    [[ $(setting audit enabled) = true ]] || echo "ZooKeeper audit is disabled."
 }
 
 pid_file() { echo "${ZOOPIDFILE:-$(setting data dir)/zookeeper_server.pid}"; }
@@ -70,9 +86,6 @@ stop() {
     echo STOPPED
 }
 
-# Prints the response to `srvr` on a plaintext port.
-ask_plaintext() { printf srvr | timeout 5 nc "$1" "$2"; }
-
 # Prints the line `Mode:` of the server on a TLS port.
 ask_tls() {
     export_client_properties "${CLIENT_JVMFLAGS:-}" "${SERVER_JVMFLAGS:-}" "${JVMFLAGS:-}"
@@ -102,7 +115,7 @@ status() {
 }
 
 case $action in
-    start-foreground) load; open_admin_port; exec "${serve[@]}" ;;
+    start-foreground) load; open_admin_port; print_when_ready "$(print_awaited_lines)"; exec "${serve[@]}" ;;
     start) load; open_admin_port; start ;;
     stop) load; stop ;;
     restart) load; open_admin_port; stop; start ;;

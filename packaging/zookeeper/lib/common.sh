@@ -68,6 +68,15 @@ load_settings() {
 # setting SECTION KEY: prints an effective setting without its quotes.
 setting() { sed -n "/^\[$1\]$/,/^\[/ s/^$2 = \"\?\([^\"]*\)\"\?$/\1/p" <<<"$settings"; }
 
+# print_when_ready LINES: has the server print LINES once its client port is open, unless its log is JSON.
+print_when_ready() {
+    local prefix="for readiness checks: "
+    [[ $(setting log format) = json ]] || export FALCONER_READY_TEXT=$prefix${1//$'\n'/$'\n'$prefix}
+}
+
+# ask_plaintext HOST PORT [SECONDS]: prints the response to `srvr`, which needs neither authentication nor a whitelist.
+ask_plaintext() { printf srvr | timeout "${3:-5}" nc "$1" "$2"; }
+
 # Passes the TLS and SASL properties in the given JVM options to `falconer` client commands, unless these have a configuration file.
 export_client_properties() {
     local words word properties='' jaas='' section=Client
