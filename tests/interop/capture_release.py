@@ -5,6 +5,7 @@
 SETTINGS_PAGE is the page of that release's manual with the generated table of settings. Needs GNU tar, xz and fallocate.
 """
 
+import gzip
 import json
 import re
 import shutil
@@ -14,12 +15,16 @@ import tempfile
 from pathlib import Path
 
 import everything
+import keeper
 import release
 import servers
 import wire
+from recordings import TRACES, recording
 from release import falconer, succeed
 from sessions import end, kazoo_client
 from test_change_feed import Consumer, last_zxid
+from test_loadgen import loadgen
+from test_loadgen_traces import port_of, race
 
 # Commands and spellings that the help does not list.
 HIDDEN_COMMANDS = "config reconfig deleteall rmr getAcl setAcl getEphemerals getAllChildrenNumber".split()
@@ -164,7 +169,7 @@ def describe(server, holders):
 
 def copy_data(server, target):
     shutil.copytree(server.data_dir, target, ignore=shutil.ignore_patterns("token", "lock"))
-    for segment in target.glob("log.*"):
+    for segment in target.rglob("log.*"):
         subprocess.run(["fallocate", "--dig-holes", segment], check=True)
 
 
@@ -219,6 +224,44 @@ def capture_feed(staging):
         server.remove()
 
 
+def capture_keeper(staging):
+    """Stores a directory and a backup in format version 5, whose parents count the sets of their children. Returns their tree."""
+    with keeper.Replicas() as replicas:
+        server = replicas.add()
+        server.flags.append("-DsnapCount=150")
+        server.data_dir = server.home / "lib"
+        client = kazoo_client(server.start())
+        client.create("/early/child", makepath=True)
+        while not any(server.home.rglob("snapshot.*")):
+            client.set("/early/child", b"until a snapshot is due")
+        client.create("/late/child", makepath=True)
+        client.set("/late/child", b"only in the log")
+        end(client)
+        tree = release.tree(server)
+        succeed("backup", staging / "keeper.backup", "--server", server.hosts)
+        server.kill()
+        copy_data(server, staging / "keeper")
+        return {"tree": tree}
+
+
+def capture_traces(staging):
+    """Stores a recorded trace, an anonymised one and an imported one."""
+    traces = staging / "traces"
+    traces.mkdir()
+    server = servers.Server(settings=release.SETTINGS)
+    try:
+        wire.open_session(server.start().port).create("/app")
+        for name, flags in {"recorded": [], "anonymised": ["--anonymise"]}.items():
+            with recording(server.hosts, traces / f"{name}.trace", *flags) as (address, _):
+                race(port_of(address), "/app", seed=1, requests=200)
+    finally:
+        server.remove()
+    log = staging / "zookeeper_log.jsonl"
+    log.write_bytes(gzip.decompress((TRACES / "zookeeper_log.jsonl.gz").read_bytes()))
+    loadgen("import", log, "--output", traces / "imported.trace")
+    log.unlink()
+
+
 def write_json(path, sections):
     """One entry per line."""
     entries = {
@@ -234,7 +277,9 @@ def main(version, settings_page):
     write_json(target / "interface.json", interface | {name: capture_facts(observe) for name, observe in release.OBSERVERS.items()})
     with tempfile.TemporaryDirectory() as directory:
         staging = Path(directory)
-        (staging / "expected.json").write_text(json.dumps(capture_data(staging) | {"feed": capture_feed(staging)}))
+        expected = capture_data(staging) | {"feed": capture_feed(staging), "keeper": capture_keeper(staging)}
+        (staging / "expected.json").write_text(json.dumps(expected))
+        capture_traces(staging)
         subprocess.run(["tar", "-cJSf", target / "data.tar.xz", "--owner=0", "--group=0", "-C", staging, "."], check=True)
 
 

@@ -4,17 +4,20 @@ import json
 import shutil
 import subprocess
 
+import keeper
 import pytest
 import release
 import servers
 import wire
 from test_change_feed import POSITION, Consumer, metric
+from test_loadgen import report
 
 pytestmark = [pytest.mark.falconer_only("compares with Falconer's own releases"), pytest.mark.time_limit(180)]
 
 SETTINGS = {**release.SETTINGS, "znode.container.checkIntervalMs": 200}
 QUOTA_EXCEEDED = -125
 VERSIONS = sorted(path for path in release.RELEASES.iterdir() if path.is_dir())
+SINCE_0_4_0 = pytest.mark.parametrize("fixtures", VERSIONS[3:], ids=lambda path: path.name)
 
 
 @pytest.fixture(params=VERSIONS, ids=lambda path: path.name)
@@ -145,6 +148,31 @@ def test_a_feed_resumes_from_the_change_files(data, make_server):
     consumer = Consumer(server.port, "/", POSITION, feed["start"]).reach(feed["end"])
     assert release.feed_groups(consumer)[: len(feed["groups"])] == feed["groups"]
     assert metric(server, "feed_rebuilds") == 0
+
+
+@SINCE_0_4_0
+def test_a_directory_of_format_5_keeps_its_counts(data):
+    assert [format_version(superblock.parent) for superblock in (data / "keeper").rglob("superblock")] == [5]
+    with keeper.Replicas() as replicas:
+        server = replicas.add()
+        shutil.move(data / "keeper", server.home / "lib")
+        assert release.tree(server.start()) == expected(data, "keeper")["tree"]
+
+
+@SINCE_0_4_0
+def test_a_backup_of_format_5_keeps_its_counts(data, make_server):
+    server = make_server({**SETTINGS, "keeper.enabled": "true"})
+    release.succeed("restore", data / "keeper.backup", "--data-dir", server.data_dir)
+    restored, tree = release.tree(server.start()), expected(data, "keeper")["tree"]
+    for path in ("/early", "/early/child", "/late", "/late/child"):
+        assert restored[path] == tree[path]
+
+
+@SINCE_0_4_0
+@pytest.mark.parametrize("name", ["recorded", "anonymised", "imported"])
+def test_a_trace_is_replayed(data, server, name):
+    replay = report(server, "replay", data / "traces" / f"{name}.trace", "--speed", "max", "-w", 0)["replay"]
+    assert replay["compared"] > 100 and replay["different"] == 0
 
 
 def test_an_ensemble_opens_its_directories(data):
