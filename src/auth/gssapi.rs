@@ -2,7 +2,7 @@
 //!
 //! The library is loaded at run time, so it is needed only if Kerberos is used. Any call may block
 //! on a file (the keytab, the replay cache) and must not be made from an event loop. Only the
-//! Kerberos mechanism is accepted; `pipeline::kerberos` drives the exchange.
+//! Kerberos mechanism is accepted; `runtime::kerberos` drives the exchange.
 
 use crate::kerberos::{GssMechanism, NO_PROTECTION};
 use libloading::{Library, Symbol};

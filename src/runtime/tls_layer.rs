@@ -5,8 +5,11 @@
 //! thousand requests, so handshakes are queued and get a slice of each loop iteration. Thousands of
 //! reconnecting clients therefore do not stall the others.
 
+mod frames;
+
 use falconer_auth::tls::{TlsAcceptor, TlsSession, TlsSessionError};
 use falconer_core::conn_id::ConnId;
+use frames::FrameCursor;
 use std::collections::VecDeque;
 
 /// First byte of a TLS handshake record. No ConnectRequest or four-letter command starts with it.
@@ -32,6 +35,7 @@ struct TlsLayerSlot {
     transport: ConnTransport,
     /// True while its handshake is queued.
     waits: bool,
+    frames: FrameCursor,
 }
 
 /// The result of passing received bytes through the TLS layer.
@@ -95,6 +99,7 @@ impl TlsLayer {
             conn,
             transport,
             waits: false,
+            frames: FrameCursor::default(),
         });
     }
 
@@ -232,11 +237,20 @@ impl TlsLayer {
 
     /// Returns the bytes to send for `text`. `last` is true if no more output follows.
     pub(crate) fn seal(&mut self, conn: ConnId, mut text: Vec<u8>, last: bool) -> Vec<u8> {
-        let mut sealed = std::mem::take(&mut self.spare);
-        let Some(session) = self.session_of(conn) else {
+        let Some(TlsLayerSlot {
+            transport: ConnTransport::Tls(session),
+            frames,
+            ..
+        }) = self.slots[conn.slot()]
+            .as_mut()
+            .filter(|slot| slot.conn == conn)
+        else {
             return text;
         };
-        session.seal(&text, last, &mut sealed);
+        let mut sealed = std::mem::take(&mut self.spare);
+        // Growing with each record would copy the output repeatedly.
+        sealed.reserve(text.len() + text.len() / 4);
+        session.seal_parts(frames.split(&text), last, &mut sealed);
         text.clear();
         self.spare = text;
         sealed

@@ -10,14 +10,14 @@ use super::revocation::parse_list;
 use super::session::FRAGMENT_BYTES;
 use super::store::KeyStore;
 use super::trust::ClientVerifier;
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::crypto::{CipherSuiteCommon, CryptoProvider, ring};
 use rustls::pki_types::CertificateDer;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ClientHello, NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::SingleCertAndKey;
 use rustls::version::{TLS12, TLS13};
-use rustls::{ServerConfig, SupportedProtocolVersion};
-use std::sync::Arc;
+use rustls::{ServerConfig, SupportedCipherSuite, SupportedProtocolVersion, Tls12CipherSuite};
+use std::sync::{Arc, LazyLock};
 
 /// Client certificate policy (`ssl.clientAuth`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -150,6 +150,32 @@ pub(super) fn provider(
     }
 }
 
+/// Returns the suite with a record limit that suits records of [`FRAGMENT_BYTES`].
+///
+/// AES-GCM limits the blocks that one key encrypts, and rustls counts every record as 16 KiB. TLS
+/// 1.2 cannot change keys, so its connections would close much earlier than necessary.
+fn for_short_records(suite: SupportedCipherSuite) -> SupportedCipherSuite {
+    const SHORT_RECORDS_PER_RECORD: u64 = ((16 << 10) / FRAGMENT_BYTES) as u64;
+    static SUITES: LazyLock<Vec<Tls12CipherSuite>> = LazyLock::new(|| {
+        let adjust = |suite: &SupportedCipherSuite| {
+            let SupportedCipherSuite::Tls12(suite) = *suite else {
+                return None;
+            };
+            let limit = suite.common.confidentiality_limit;
+            let common = CipherSuiteCommon {
+                confidentiality_limit: limit.saturating_mul(SHORT_RECORDS_PER_RECORD),
+                ..suite.common
+            };
+            Some(Tls12CipherSuite { common, ..*suite })
+        };
+        PROVIDER.cipher_suites.iter().filter_map(adjust).collect()
+    });
+    SUITES
+        .iter()
+        .find(|adjusted| adjusted.common.suite == suite.suite())
+        .map_or(suite, SupportedCipherSuite::Tls12)
+}
+
 impl TlsAcceptor {
     /// Builds the configuration from the server's key store `own` and the trust store `trusted` for
     /// client certificates.
@@ -158,7 +184,10 @@ impl TlsAcceptor {
         own: &KeyStore,
         trusted: &KeyStore,
     ) -> Result<TlsAcceptor, TlsConfigError> {
-        let (provider, versions) = provider(policy)?;
+        let (mut provider, versions) = provider(policy)?;
+        for suite in &mut provider.cipher_suites {
+            *suite = for_short_records(*suite);
+        }
         let key = Arc::new(certified_key(own, TlsRole::Server)?);
         let own = key.cert[0].clone();
         let expires_unix_s = Certificate::read(&own)

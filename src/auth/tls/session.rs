@@ -253,10 +253,23 @@ impl TlsSession {
     /// If `plain` cannot be encrypted, the session is closed instead. The client sees that at once,
     /// and the next `receive` fails.
     pub fn seal(&mut self, plain: &[u8], last: bool, out: &mut Vec<u8>) {
+        let parts = Some(plain).filter(|plain| !plain.is_empty());
+        self.seal_parts(parts.into_iter(), last, out);
+    }
+
+    /// Like [`TlsSession::seal`], but ends a record after each of the `parts`.
+    #[doc(hidden)]
+    pub fn seal_parts<'a>(
+        &mut self,
+        parts: impl Iterator<Item = &'a [u8]>,
+        last: bool,
+        out: &mut Vec<u8>,
+    ) {
+        let mut parts = parts.peekable();
         out.append(&mut self.outgoing);
         let close = last && !self.sent_close_notify;
         self.sent_close_notify |= last;
-        if self.has_failed || self.is_handshaking() || (plain.is_empty() && !close) {
+        if self.has_failed || self.is_handshaking() || (parts.peek().is_none() && !close) {
             return;
         }
         let outcome = loop {
@@ -265,7 +278,7 @@ impl TlsSession {
                 Ok(ConnectionState::TransmitTlsData(data)) => data.done(),
                 Ok(ConnectionState::PeerClosed) => {}
                 Ok(ConnectionState::WriteTraffic(traffic)) => {
-                    break write_plaintext(out, traffic, plain, close);
+                    break write_plaintext(out, traffic, parts, close);
                 }
                 Ok(_) => break Err(rustls::Error::EncryptError),
                 Err(error) => break Err(error),
@@ -289,14 +302,16 @@ fn write_message(out: &mut Vec<u8>, mut data: EncodeTlsData<'_, ServerConnection
     append(out, 0, encode).expect("the message is already encrypted");
 }
 
-fn write_plaintext(
+fn write_plaintext<'a>(
     out: &mut Vec<u8>,
     mut traffic: WriteTraffic<'_, ServerConnectionData>,
-    plain: &[u8],
+    mut parts: impl Iterator<Item = &'a [u8]>,
     close: bool,
 ) -> Result<(), rustls::Error> {
-    let capacity = plain.len() + (plain.len() / RECORD_BYTES + 1) * RECORD_OVERHEAD_BYTES;
-    let outcome = append(out, capacity, |space| traffic.encrypt(plain, space));
+    let outcome = parts.try_for_each(|part| {
+        let capacity = part.len() + (part.len() / RECORD_BYTES + 1) * RECORD_OVERHEAD_BYTES;
+        append(out, capacity, |space| traffic.encrypt(part, space))
+    });
     if close || outcome.is_err() {
         append(out, RECORD_OVERHEAD_BYTES, |space| {
             traffic.queue_close_notify(space)

@@ -157,6 +157,20 @@ fn a_fast_key_exchange_is_preferred() {
 
 /// Lowers the limit on records per key from 2^24 to 5.
 #[test]
+fn a_tls12_key_encrypts_as_many_blocks_in_short_records_as_in_long_ones() {
+    let mut pair = Pair::new(client("TLSv1.2", None), &acceptor(ClientAuth::None));
+    pair.exchange(1 << 20).unwrap();
+    let negotiated = pair.client.negotiated_cipher_suite().unwrap().suite();
+    let config = acceptor(ClientAuth::None).configs.fast_groups;
+    let suites = &config.crypto_provider().cipher_suites;
+    let own = suites.iter().find(|suite| suite.suite() == negotiated);
+    let Some(SupportedCipherSuite::Tls12(suite)) = own else {
+        panic!("{own:?} is no suite of TLS 1.2")
+    };
+    assert_eq!(suite.common.confidentiality_limit, 1 << 27);
+}
+
+#[test]
 fn an_exhausted_tls12_key_closes_the_session() {
     let SupportedCipherSuite::Tls12(suite) =
         rustls::crypto::ring::cipher_suite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256
