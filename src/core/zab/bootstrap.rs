@@ -79,8 +79,8 @@ impl BootstrapGuard {
     /// Whether an existing ensemble has had time to dial this server, or an operator has said that
     /// there is none.
     pub(super) fn has_waited_to_bootstrap(&self, cx: &ZabContext) -> bool {
-        let is_over = self.has_run_for(cx.config.bootstrap_delay_ms, cx.now_ms)
-            && (!cx.is_quorum_by_itself() || self.has_all_reports(cx));
+        let awaits_reports = cx.is_quorum_by_itself() && !self.has_all_reports(cx);
+        let is_over = self.has_run_for(cx.config.bootstrap_delay_ms, cx.now_ms) && !awaits_reports;
         is_over || cx.disk.is_declared_new() || mutant!(BootstrapsAtOnce)
     }
 
@@ -104,12 +104,13 @@ impl BootstrapGuard {
         responses: &BTreeMap<u16, PreVoteResponse>,
     ) -> bool {
         let responds = |server| responses.contains_key(&server);
-        cx.has_unreplicated_history()
-            && responses.iter().all(|(server, response)| {
-                *server == cx.me() || response.granted && !response.member
-            })
-            && (cx.voters.is_unanimous(responds)
-                || self.wrote_own_log && cx.voters.is_quorum(responds))
+        let others_are_new = responses
+            .iter()
+            .filter(|(server, _)| **server != cx.me())
+            .all(|(_, response)| response.granted && !response.member);
+        let quorum_suffices = self.wrote_own_log && cx.voters.is_quorum(responds);
+        let enough_respond = quorum_suffices || cx.voters.is_unanimous(responds);
+        cx.has_unreplicated_history() && others_are_new && enough_respond
     }
 
     /// Returns the servers that have a history, and whose votes a bootstrap does not need.

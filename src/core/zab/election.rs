@@ -178,11 +178,10 @@ impl ZabRole {
         members: Zxid,
     ) -> Result<(), Rejection> {
         cx.check_candidate(peer, last, members)?;
-        let has_leader = self.is_leader()
-            || self
-                .follower()
-                .is_some_and(|follower| follower.leader != peer && !follower.suspects_leader(cx));
-        if has_leader {
+        let follows_another = self
+            .follower()
+            .is_some_and(|follower| follower.leader != peer && !follower.suspects_leader(cx));
+        if self.is_leader() || follows_another {
             Err(Rejection::HasLeader)
         } else {
             Ok(())
@@ -278,20 +277,20 @@ impl ZabRole {
             cluster: own_cluster,
             ..
         } = cx.disk.promise();
-        let may_promise =
-            epoch > promised || epoch == promised && (to == u64::from(peer) || mutant!(VotesTwice));
+        let is_same_candidate = to == u64::from(peer) || mutant!(VotesTwice);
+        let repeats_promise = epoch == promised && is_same_candidate;
+        let may_promise = epoch > promised || repeats_promise;
+        let is_same_cluster = cluster == own_cluster;
+        let may_join_cluster = is_same_cluster || cx.is_empty();
+        let is_admitted = member || mutant!(ReplacedDiskVotes);
         let votes = || may_promise && self.check_vote(cx, peer, last, members).is_ok();
         let granted = match term {
-            EpochKind::Established => {
-                epoch >= promised && (cluster == own_cluster || cx.is_empty())
-            }
+            EpochKind::Established => epoch >= promised && may_join_cluster,
             EpochKind::Bootstrap => cx.may_bootstrap_with(peer, last) && votes(),
             EpochKind::Found => {
                 cx.may_bootstrap_by_majority() && cx.may_bootstrap_with(peer, last) && votes()
             }
-            EpochKind::Vote => {
-                cluster == own_cluster && (member || mutant!(ReplacedDiskVotes)) && votes()
-            }
+            EpochKind::Vote => is_same_cluster && is_admitted && votes(),
         };
         if !granted {
             let (incarnation, table) = (cx.disk.id(), cx.log.positions().epochs());
@@ -389,9 +388,8 @@ impl ZabContext {
 
     /// Whether this server may bootstrap an ensemble with only a majority present.
     fn may_bootstrap_by_majority(&self) -> bool {
-        (self.disk.is_declared_new() || mutant!(FoundsUnasked))
-            && self.is_empty()
-            && !self.knows_of_history()
+        let is_declared_new = self.disk.is_declared_new() || mutant!(FoundsUnasked);
+        is_declared_new && self.is_empty() && !self.knows_of_history()
     }
 
     /// Whether this server may bootstrap with `peer`: neither has a history, and only the
@@ -402,7 +400,8 @@ impl ZabContext {
 
     /// Whether the log and the promise are durable, and so may be reported to peers.
     fn may_pre_vote(&self) -> bool {
-        !self.disk.is_writing_promise() && (self.is_disk_idle() || mutant!(ClaimsWhatIsInMemory))
+        let is_log_durable = self.is_disk_idle() || mutant!(ClaimsWhatIsInMemory);
+        is_log_durable && !self.disk.is_writing_promise()
     }
 
     /// Whether `peer` may lead: it is a voter, or its membership is not older than ours. A newer
@@ -431,35 +430,50 @@ impl ZabContext {
         last: LogPosition,
         members: Zxid,
     ) -> Result<(), Rejection> {
-        let fork = last.zxid == self.log.durable().zxid && last.chain != self.log.durable().chain;
-        if fork {
+        let durable = self.log.durable();
+        let has_diverged = last.zxid == durable.zxid && last.chain != durable.chain;
+        if has_diverged {
             tracing::error!(peer, zxid = %last.zxid, "log diverges from the peer's at this zxid; one log is corrupt");
         }
-        let ours = match () {
-            () if mutant!(VotesByApplied) => self.log.published(),
-            // Only a peer that missed this server's removal asks for its vote. Commits after the
-            // removal were made by quorums without this server, so its log counts only up to that
-            // point.
-            () if !self.is_voter() => self.log.durable().zxid.min(self.voters.settled_since()),
-            () => self.log.durable().zxid,
-        };
-        let starts_anew =
-            last.zxid == Zxid::ZERO || members == Zxid::ZERO && !self.disk.is_member();
-        match () {
-            () if !self.may_lead(peer, members) => Err(Rejection::NotVoter),
-            () if fork => Err(Rejection::DivergedLog),
-            () if last.zxid < ours && !mutant!(VotesForShorterHistory) => {
-                Err(Rejection::ShorterLog)
-            }
+        if !self.may_lead(peer, members) {
+            return Err(Rejection::NotVoter);
+        }
+        if has_diverged {
+            return Err(Rejection::DivergedLog);
+        }
+        let is_shorter = last.zxid < self.last_zxid_for_votes();
+        if is_shorter && !mutant!(VotesForShorterHistory) {
+            return Err(Rejection::ShorterLog);
+        }
+        if self.ignores_history(last.zxid, members) {
+            return Err(Rejection::IgnoresHistory);
+        }
+        self.check_log(last.zxid)
+    }
+
+    /// Returns the zxid that a candidate's log must reach.
+    fn last_zxid_for_votes(&self) -> Zxid {
+        if mutant!(VotesByApplied) {
+            return self.log.published();
+        }
+        let durable = self.log.durable().zxid;
+        if self.is_voter() {
+            return durable;
+        }
+        // Only a peer that missed this server's removal asks for its vote. Commits after the
+        // removal were made by quorums without this server, so its log counts only up to that
+        // point.
+        durable.min(self.voters.settled_since())
+    }
+
+    /// Whether a candidate with this log and membership would start anew although a history exists.
+    fn ignores_history(&self, last: Zxid, members: Zxid) -> bool {
+        if last == Zxid::ZERO {
             // A first batch that is still being written is a history too. A second bootstrap would
             // leave its server in another cluster.
-            () if starts_anew && self.knows_of_history()
-                || last.zxid == Zxid::ZERO && !self.is_empty() =>
-            {
-                Err(Rejection::IgnoresHistory)
-            }
-            () => self.check_log(last.zxid),
+            return self.knows_of_history() || !self.is_empty();
         }
+        members == Zxid::ZERO && !self.disk.is_member() && self.knows_of_history()
     }
 
     /// Whether the pre-vote lease is held by a server that ranks above `peer`.

@@ -363,9 +363,10 @@ impl FollowerState {
             return;
         }
         let promised = cx.disk.promise().epoch;
-        let has_promised =
-            promised == epoch && !cx.disk.is_writing_promise() || mutant!(ActsOnUnwrittenPromise);
-        if !has_promised || !cx.is_disk_idle() && !mutant!(AcksEpochWhileWriting) {
+        let is_promise_durable = promised == epoch && !cx.disk.is_writing_promise();
+        let has_promised = is_promise_durable || mutant!(ActsOnUnwrittenPromise);
+        let is_log_durable = cx.is_disk_idle() || mutant!(AcksEpochWhileWriting);
+        if !has_promised || !is_log_durable {
             return;
         }
         self.stage = FollowerStage::Joined;
@@ -586,7 +587,8 @@ impl FollowerState {
         self.received_ms = cx.now_ms;
         self.leader_commit = self.leader_commit.max(committed);
         // A batch that was overtaken by a heartbeat carries an older round.
-        if self.round < round || self.round != round && batch.is_none() {
+        let is_new_heartbeat = batch.is_none() && round != self.round;
+        if round > self.round || is_new_heartbeat {
             (self.round, self.observers.round) = (round, round);
             self.request_ack();
         }

@@ -230,7 +230,8 @@ impl LeaderState {
 
     /// Whether `server` is this leader, and counts towards a quorum.
     fn is_counting_leader(cx: &ZabContext, server: u16) -> bool {
-        server == cx.me() && (cx.disk.is_member() || mutant!(NewDiskAdmitsItself))
+        let is_admitted = cx.disk.is_member() || mutant!(NewDiskAdmitsItself);
+        server == cx.me() && is_admitted
     }
 
     /// Returns the highest value that a quorum has reached, given this server's own.
@@ -258,9 +259,9 @@ impl LeaderState {
             cx.log.durable()
         };
         let reached = self.reached(cx, durable.zxid, |learner| learner.acked);
-        if reached <= cx.log.committed()
-            || reached < Zxid::begin(self.epoch) && !mutant!(CommitsOldEpochsByCounting)
-        {
+        let includes_epoch_start =
+            reached >= Zxid::begin(self.epoch) || mutant!(CommitsOldEpochsByCounting);
+        if reached <= cx.log.committed() || !includes_epoch_start {
             return;
         }
         if let Some(since_ms) = cx.log.unsynced_since_ms(cx.log.committed(), reached) {
@@ -486,8 +487,8 @@ impl LeaderState {
     fn check_quorum(&mut self, cx: &mut ZabContext) -> Option<NextRole> {
         let received_ms = self.reached(cx, cx.now_ms, |learner| learner.received_ms);
         let is_present = |server| {
-            Self::is_counting_leader(cx, server)
-                || self.counting(server).is_some() && self.is_responsive(cx, server)
+            let is_following = self.counting(server).is_some() && self.is_responsive(cx, server);
+            is_following || Self::is_counting_leader(cx, server)
         };
         if !cx.voters.is_quorum(is_present) {
             let silent_ms = cx.timeouts.silence_ms(Silence::Quorum, cx.me(), cx.now_ms);

@@ -624,7 +624,8 @@ fn read_next_chunk(cx: &mut ZabContext, peer: u16, send: &mut SnapshotSend) {
 /// only to voters.
 fn send_limit(cx: &ZabContext, leads: bool, peer: u16) -> Zxid {
     let appended = cx.log.appended().zxid;
-    if leads && cx.voters.is_voter(peer) || mutant!(ObserversGetUncommitted) {
+    let acknowledges = leads && cx.voters.is_voter(peer);
+    if acknowledges || mutant!(ObserversGetUncommitted) {
         appended
     } else {
         cx.log.committed().min(appended)

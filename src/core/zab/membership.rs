@@ -15,8 +15,9 @@ impl ZabContext {
     /// Whether a history is known to exist outside this log: the disk replaces a corrupt one, or
     /// this server is empty and a server outside its voters has data.
     pub(super) fn knows_of_history(&self) -> bool {
-        self.disk.replaces_corrupt_disk() && !mutant!(DamagedServersFound)
-            || self.is_empty() && self.bootstrap.is_history_elsewhere()
+        let had_history = self.disk.replaces_corrupt_disk() && !mutant!(DamagedServersFound);
+        let has_heard_of_history = self.is_empty() && self.bootstrap.is_history_elsewhere();
+        had_history || has_heard_of_history
     }
 
     /// Whether this server holds a history that no ensemble has replicated yet, such as a

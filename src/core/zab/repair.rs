@@ -90,7 +90,8 @@ impl LogRepair {
     /// Sends a repair request to the next peer, unless one is in flight.
     pub(super) fn send_repair_request(&mut self, cx: &mut ZabContext) {
         let (now_ms, timeout_ms) = (cx.now_ms, cx.timeouts.response_ms(cx.now_ms));
-        if self.next_ms == u64::MAX || self.waits && cx.outbox.is_up(self.last_peer) {
+        let awaits_response = self.waits && cx.outbox.is_up(self.last_peer);
+        if self.next_ms == u64::MAX || awaits_response {
             return;
         }
         let Some(missing) = self.missing() else {

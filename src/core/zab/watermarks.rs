@@ -83,11 +83,11 @@ impl AckWatermarks {
     /// admitted after everything that its predecessor acknowledged.
     fn raise(&mut self, seen: AckWatermark) {
         let known = self.disks.entry(seen.server).or_default();
-        if known.zxid < seen.zxid
-            && !(mutant!(RetiredDiskVotes)
-                && known.is_used()
-                && known.incarnation != seen.incarnation)
-        {
+        let replaces_disk = known.is_used() && known.incarnation != seen.incarnation;
+        if replaces_disk && mutant!(RetiredDiskVotes) {
+            return;
+        }
+        if known.zxid < seen.zxid {
             *known = seen;
             self.is_dirty = true;
         }

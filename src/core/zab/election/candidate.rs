@@ -265,8 +265,8 @@ impl CandidateState {
                     .watermarks
                     .is_behind(server, self.granted[&server].last())
         };
-        let has_quorum = term != EpochKind::Bootstrap
-            && (cx.voters.is_quorum(is_intact) || mutant!(LeadsWithoutQuorum));
+        let has_intact_quorum = cx.voters.is_quorum(is_intact) || mutant!(LeadsWithoutQuorum);
+        let has_quorum = term != EpochKind::Bootstrap && has_intact_quorum;
         if !has_quorum && !cx.voters.is_unanimous(voted) {
             return None;
         }

@@ -108,17 +108,18 @@ fn mandate(cx: &ZabContext, responses: &Responses) -> Option<Mandate> {
         let is_declared_new = cx.may_bootstrap_by_majority()
             && responses.values().all(|r| r.last.zxid == Zxid::ZERO)
             && voters.is_quorum(|server| granted(server).is_some_and(|r| r.bootstraps));
-        return (is_declared_new || may_bootstrap && cx.is_quorum_by_itself())
-            .then_some(Mandate::Found);
+        let is_sole_voter = may_bootstrap && cx.is_quorum_by_itself();
+        return (is_declared_new || is_sole_voter).then_some(Mandate::Found);
     }
     // Two interrupted bootstraps can leave members of two clusters, which do not vote for each
     // other.
     let votes = |server| {
         granted(server).is_some_and(|r| r.member && r.cluster == cx.disk.promise().cluster)
     };
-    let is_elected = voters.is_quorum(|server| votes(server) && is_intact(cx, responses, server))
-        || voters.is_unanimous(votes) && !mutant!(OldCopiesNeverVote);
-    if is_elected {
+    let has_intact_quorum =
+        voters.is_quorum(|server| votes(server) && is_intact(cx, responses, server));
+    let is_unanimous = voters.is_unanimous(votes) && !mutant!(OldCopiesNeverVote);
+    if has_intact_quorum || is_unanimous {
         // A new disk campaigns only if no admitted one is as long. Rollback protection then accepts
         // no other candidate.
         let own = cx.log.durable().zxid;
