@@ -130,20 +130,43 @@ impl SnapshotFileEncoder {
 
     /// Appends a chunk of at most [`CHUNK_BYTES_MAX`] bytes. Loading preserves chunk boundaries.
     pub fn chunk(&mut self, payload: &[u8], out: &mut Vec<u8>) {
+        self.begin_chunk(&[payload], out);
+        self.emit(payload, out);
+    }
+
+    /// Like [`SnapshotFileEncoder::chunk`], for a payload in `parts`. Calls `drain` after every few
+    /// megabytes and at the end, so that `out` need not hold a large payload.
+    pub(crate) fn chunk_in_steps<E>(
+        &mut self,
+        parts: &[&[u8]],
+        out: &mut Vec<u8>,
+        mut drain: impl FnMut(&mut Vec<u8>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        self.begin_chunk(parts, out);
+        for step in parts.iter().flat_map(|part| part.chunks(WRITE_BYTES)) {
+            self.emit(step, out);
+            drain(out)?;
+        }
+        Ok(())
+    }
+
+    fn begin_chunk(&mut self, parts: &[&[u8]], out: &mut Vec<u8>) {
+        let payload_bytes: usize = parts.iter().map(|part| part.len()).sum();
         assert!(
-            payload.len() <= CHUNK_BYTES_MAX,
+            payload_bytes <= CHUNK_BYTES_MAX,
             "the snapshot chunk is too large"
         );
         let mut header = [0; CHUNK_HEADER_BYTES];
         header[0..4].copy_from_slice(&CHUNK_MAGIC.to_le_bytes());
         header[4..8].copy_from_slice(&self.chunks.to_le_bytes());
-        header[8..12].copy_from_slice(&(payload.len() as u32).to_le_bytes());
-        let crc = crc32c_append(crc32c(&header[..12]), payload);
+        header[8..12].copy_from_slice(&(payload_bytes as u32).to_le_bytes());
+        let crc = parts
+            .iter()
+            .fold(crc32c(&header[..12]), |crc, part| crc32c_append(crc, part));
         header[12..16].copy_from_slice(&crc.to_le_bytes());
         self.emit(&header, out);
-        self.emit(payload, out);
         self.chunks += 1;
-        self.payload_bytes += payload.len() as u64;
+        self.payload_bytes += payload_bytes as u64;
     }
 
     /// Appends the trailer.
@@ -200,39 +223,49 @@ impl<D: Disk> SnapshotFile<D> {
 
     /// Adds one chunk.
     pub fn push(&mut self, payload: &[u8]) -> Result<(), Errno> {
-        self.encoder.chunk(payload, &mut self.pending);
-        if self.pending.len() < WRITE_BYTES {
-            Ok(())
-        } else {
-            self.flush()
-        }
+        self.push_parts(&[payload])
+    }
+
+    /// Adds one chunk whose payload is in `parts`.
+    pub(crate) fn push_parts(&mut self, parts: &[&[u8]]) -> Result<(), Errno> {
+        let flush_if_full = |pending: &mut Vec<u8>| {
+            if pending.len() < WRITE_BYTES {
+                return Ok(());
+            }
+            Self::flush(&self.disk, &self.file, &mut self.written, pending)
+        };
+        self.encoder
+            .chunk_in_steps(parts, &mut self.pending, flush_if_full)
     }
 
     /// Writes, syncs and reads back the pending bytes, then drops them from the page cache. A
     /// snapshot is as large as the tree and rarely read, and reusing a few pages is cheaper than
     /// allocating pages for all of it.
-    fn flush(&mut self) -> Result<(), Errno> {
-        self.disk
-            .write_at(&self.file, self.written, &self.pending)?;
-        self.disk.sync(&self.file)?;
+    fn flush(
+        disk: &D,
+        file: &D::File,
+        written: &mut u64,
+        pending: &mut Vec<u8>,
+    ) -> Result<(), Errno> {
+        disk.write_at(file, *written, pending)?;
+        disk.sync(file)?;
         let mut read = vec![0; READ_BACK_BYTES];
-        for chunk in self.pending.chunks(READ_BACK_BYTES) {
-            self.disk
-                .read_at(&self.file, self.written, &mut read[..chunk.len()])?;
+        for chunk in pending.chunks(READ_BACK_BYTES) {
+            disk.read_at(file, *written, &mut read[..chunk.len()])?;
             if read[..chunk.len()] != *chunk {
                 return Err(Errno::EIO);
             }
-            self.written += chunk.len() as u64;
+            *written += chunk.len() as u64;
         }
-        self.pending.clear();
-        self.disk.forget_cache(&self.file)
+        pending.clear();
+        disk.forget_cache(file)
     }
 
     /// Writes the trailer and syncs the directory. The journal must not be notified before this
     /// succeeds.
     pub fn finish(mut self) -> Result<SnapshotPointer, Errno> {
         let pointer = self.encoder.finish(&mut self.pending);
-        self.flush()?;
+        Self::flush(&self.disk, &self.file, &mut self.written, &mut self.pending)?;
         self.disk.sync_names()?;
         Ok(pointer)
     }

@@ -58,7 +58,7 @@ impl BackupSource {
     /// possible.
     pub fn snapshot(self, mut take: impl FnMut(Vec<u8>) -> bool) {
         let (mut walk, mut chunk, mut out) = (
-            SnapshotEncoder::new(self.view),
+            SnapshotEncoder::without_copies(self.view),
             Vec::with_capacity(2 * CHUNK_BYTES),
             Vec::new(),
         );
@@ -67,8 +67,11 @@ impl BackupSource {
         while more {
             chunk.clear();
             more = walk.write(CHUNK_BYTES, &mut chunk);
-            encoder.chunk(&chunk, &mut out);
-            if !take(std::mem::take(&mut out)) {
+            let drain = |out: &mut Vec<u8>| take(std::mem::take(out)).then_some(()).ok_or(());
+            if encoder
+                .chunk_in_steps(&walk.parts(&chunk), &mut out, drain)
+                .is_err()
+            {
                 return;
             }
         }

@@ -318,7 +318,7 @@ impl<D: Disk + Clone> LaneWorker<D> {
             Err(errno) => return TaskResult::SnapshotWritten(Err(errno)),
         };
         let (mut walk, mut chunk, mut more) = (
-            SnapshotEncoder::new(cut.view),
+            SnapshotEncoder::without_copies(cut.view),
             Vec::with_capacity(CHUNK_BYTES * 2),
             true,
         );
@@ -335,7 +335,11 @@ impl<D: Disk + Clone> LaneWorker<D> {
             }
             more = written == Ok(true);
             let wanted = written.is_ok() && cut.still.load(Ordering::Relaxed);
-            let pushed = if wanted { file.push(&chunk) } else { Ok(()) };
+            let pushed = if wanted {
+                file.push_parts(&walk.parts(&chunk))
+            } else {
+                Ok(())
+            };
             if !wanted || pushed.is_err() {
                 report_leftover(file.abandon());
                 return pushed.map_or_else(

@@ -275,6 +275,8 @@ pub(super) struct Heap {
     /// Payload words of objects that are retired but not yet freed, and their number.
     garbage_words: usize,
     garbage_objects: usize,
+    /// The size of the largest object that was ever allocated.
+    largest_words: usize,
 }
 
 /// Rounds a size up to its size class, so that objects of similar size can reuse each other's
@@ -303,6 +305,7 @@ impl Heap {
             unreachable: Vec::new(),
             garbage_words: 0,
             garbage_objects: 0,
+            largest_words: 0,
         }
     }
 
@@ -345,6 +348,10 @@ impl Heap {
     }
 
     /// Returns the address of a slot that the allocator has provided.
+    pub(super) fn largest_object_bytes(&self) -> usize {
+        self.largest_words * size_of::<u64>()
+    }
+
     fn at(&self, handle: HeapHandle) -> *mut u64 {
         self.region.base.wrapping_add(handle.0 as usize)
     }
@@ -459,6 +466,7 @@ impl Heap {
     }
 
     fn add_large(&mut self, large: LargeObject) -> HeapHandle {
+        self.largest_words = self.largest_words.max(large.words);
         let handle = self.chunks.take_large(large.words);
         let at = self.at(handle);
         // SAFETY: the slot is three words long and unreachable from any version.

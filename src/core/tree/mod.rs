@@ -207,6 +207,7 @@ impl TreeState {
             root,
             totals: Default::default(),
             pinned: Default::default(),
+            largest_object_bytes: 0,
         };
         let (reap, long_data, parents, totals_writer, pending_stats, unindexed) =
             Default::default();
@@ -254,6 +255,7 @@ impl TreeState {
             reader,
             totals,
             pinned: self.view.pinned.clone(),
+            largest_object_bytes: self.heap.largest_object_bytes(),
             acls: self.view.acls.clone(),
             quotas: self.view.quotas.clone(),
             root: self.view.root,

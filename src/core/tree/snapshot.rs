@@ -61,10 +61,16 @@ pub(super) fn node_data_bytes(head: &[u8]) -> Option<usize> {
 
 /// Appends one record; `body` appends what follows the tag.
 fn record(out: &mut Vec<u8>, tag: u8, body: impl FnOnce(&mut Vec<u8>)) {
+    record_head(out, tag, 0, body);
+}
+
+/// Appends a record without its last `omitted_bytes`.
+#[inline]
+fn record_head(out: &mut Vec<u8>, tag: u8, omitted_bytes: usize, body: impl FnOnce(&mut Vec<u8>)) {
     let start = out.len();
     out.extend_from_slice(&[0, 0, 0, 0, tag]);
     body(out);
-    let len = (out.len() - start - 4) as u32;
+    let len = (out.len() - start - 4 + omitted_bytes) as u32;
     out[start..start + 4].copy_from_slice(&len.to_le_bytes());
 }
 
@@ -148,7 +154,15 @@ pub struct NodeRecord<'a> {
 
 impl NodeRecord<'_> {
     pub fn encode(&self, out: &mut Vec<u8>) {
-        record(out, NODE, |out| {
+        self.encode_head(out);
+        out.extend_from_slice(self.data.unwrap_or_default());
+    }
+
+    /// Appends the record without the data that ends it.
+    #[inline]
+    fn encode_head(&self, out: &mut Vec<u8>) {
+        let data_bytes = self.data.map_or(0, <[u8]>::len);
+        record_head(out, NODE, data_bytes, |out| {
             put_u32(out, self.slot);
             put_u32(out, self.parent);
             for field in [
@@ -172,15 +186,14 @@ impl NodeRecord<'_> {
             put_u32(out, self.data.map_or(NULL, |d| d.len() as u32));
             put_u32(out, self.name.len() as u32);
             out.extend_from_slice(self.name.as_bytes());
-            out.extend_from_slice(self.data.unwrap_or_default());
         });
     }
 }
 
 #[inline]
-fn encode_node(out: &mut Vec<u8>, slot: u32, node: &NodeRef<'_>) {
+fn node_record<'a>(slot: u32, node: &NodeRef<'a>) -> NodeRecord<'a> {
     let (fields, extra) = (node.node().fields(), node.extra().unwrap_or_default());
-    let record = NodeRecord {
+    NodeRecord {
         slot,
         parent: fields.parent,
         czxid: fields.czxid,
@@ -195,8 +208,7 @@ fn encode_node(out: &mut Vec<u8>, slot: u32, node: &NodeRef<'_>) {
         acl: fields.acl,
         name: node.name(),
         data: node.data(),
-    };
-    record.encode(out);
+    }
 }
 
 pub fn encode_session(out: &mut Vec<u8>, id: i64, session: &SessionRecord) {

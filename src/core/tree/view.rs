@@ -44,6 +44,7 @@ pub struct TreeView {
     pub(super) root: TreeRoot,
     pub(super) totals: DeferredTotals,
     pub(super) pinned: super::pinned::PinnedVersions,
+    pub(super) largest_object_bytes: usize,
 }
 
 /// A reference to a znode in a [`TreeView`].
@@ -54,6 +55,11 @@ pub struct NodeRef<'a> {
 }
 
 impl TreeView {
+    /// Returns an upper bound on the data of a node above 4 KiB, in a published view.
+    pub(crate) fn largest_object_bytes(&self) -> usize {
+        self.largest_object_bytes
+    }
+
     /// The zxid of the last transaction applied, 0 before the first.
     pub fn applied(&self) -> Zxid {
         self.root.applied
@@ -668,6 +674,7 @@ mod tests {
             root: held.root,
             totals: Default::default(),
             pinned: held.pinned.clone(),
+            largest_object_bytes: 0,
         };
         let look = |view: &TreeView| {
             std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| assert_whole(view)))

@@ -2,13 +2,22 @@
 //! transactions are applied.
 
 use super::{
-    encode_acl, encode_child_sets, encode_end, encode_head_with, encode_node, encode_session,
+    encode_acl, encode_child_sets, encode_end, encode_head_with, encode_session, node_record,
 };
 use crate::tree::acl::AclIdSet;
 use crate::tree::walk::TreeWalk;
 use crate::tree::{AclId, TreeDamage, TreeScrub, TreeView};
 use std::ops::ControlFlow;
 use std::sync::Arc;
+
+/// More data than this is worth looking up again to avoid a copy.
+const COPIED_BYTES_MAX: usize = 2 << 20;
+
+/// The data of a large node, which a chunk omits at `offset`.
+struct OmittedData {
+    path: String,
+    offset: usize,
+}
 
 /// The next records to write.
 #[derive(Clone, Copy)]
@@ -29,6 +38,8 @@ pub struct SnapshotEncoder {
     /// start above all numbers.
     next_slot: u32,
     acls: AclIdSet,
+    omits_large_data: bool,
+    omitted: Option<OmittedData>,
 }
 
 impl SnapshotEncoder {
@@ -40,7 +51,28 @@ impl SnapshotEncoder {
             walk: TreeWalk::default(),
             next_slot,
             acls: AclIdSet::default(),
+            omits_large_data: false,
+            omitted: None,
         }
+    }
+
+    /// Creates an encoder that does not copy the data of large nodes. Each chunk must be passed
+    /// through [`SnapshotEncoder::parts`].
+    pub(crate) fn without_copies(view: Arc<TreeView>) -> SnapshotEncoder {
+        SnapshotEncoder {
+            omits_large_data: true,
+            ..SnapshotEncoder::new(view)
+        }
+    }
+
+    /// Returns the contents of the chunk that was written last, including any data that it omits.
+    pub(crate) fn parts<'a>(&'a self, chunk: &'a [u8]) -> [&'a [u8]; 3] {
+        let Some(OmittedData { path, offset }) = &self.omitted else {
+            return [chunk, &[], &[]];
+        };
+        let node = self.view.find(path).expect("the walk has found the node");
+        let (before, after) = chunk.split_at(*offset);
+        [before, node.data().unwrap_or_default(), after]
     }
 
     /// Appends whole records until `out` holds at least `bytes`. Returns false once the snapshot is
@@ -80,7 +112,8 @@ impl SnapshotEncoder {
         out: &mut Vec<u8>,
         mut scrub: Option<&mut TreeScrub>,
     ) -> Result<(), TreeDamage> {
-        while out.len() < bytes {
+        self.omitted = None;
+        while out.len() < bytes && self.omitted.is_none() {
             self.next = match self.next {
                 EncoderPosition::Head => {
                     encode_head_with(out, self.view.applied(), self.view.counts_child_sets());
@@ -105,6 +138,8 @@ impl SnapshotEncoder {
             walk,
             next_slot,
             acls,
+            omits_large_data,
+            omitted,
             ..
         } = self;
         let step = walk.run(view, |path, node| {
@@ -116,9 +151,18 @@ impl SnapshotEncoder {
                 encode_acl(out, acl, view.acl(acl));
             }
             *next_slot += u32::from(slot == *next_slot);
-            encode_node(out, slot, &node);
+            let record = node_record(slot, &node);
+            if *omits_large_data && node.data_bytes() > COPIED_BYTES_MAX {
+                record.encode_head(out);
+                *omitted = Some(OmittedData {
+                    path: path.to_owned(),
+                    offset: out.len(),
+                });
+            } else {
+                record.encode(out);
+            }
             encode_child_sets(out, node.child_sets());
-            Ok(if out.len() < bytes {
+            Ok(if out.len() < bytes && omitted.is_none() {
                 ControlFlow::Continue(())
             } else {
                 ControlFlow::Break(())
