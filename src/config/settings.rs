@@ -407,8 +407,8 @@ pub static SETTINGS: &[Setting] = &[
     limit! { acl_bytes_max "" "Maximum stored size of an ACL. A larger ACL fails with InvalidACL." 64 to ACL_BYTES_MAX },
     limit! { watches_per_connection_max "" "Maximum number of paths that one connection watches. Further watches fail with SystemError." 1 to 100_000_000 },
     limit! { watch_bytes_per_connection_max "" "Maximum memory for the watches of one connection. Further watches fail with SystemError." 65536 to 64 * GIB },
-    limit! { watches_per_shard_max "" "Maximum number of watches on one shard. A connection may use three quarters of what the others leave, or 64 KiB." 1 to 100_000_000 },
-    limit! { watch_bytes_max "" "Maximum memory for all watches. A connection may use three quarters of what the others leave, or 64 KiB." 65536 to 1024 * GIB },
+    limit! { watches_per_shard_max "" "Maximum number of watches on one shard. Above it, each connection may still use 64 KiB." 1 to 100_000_000 },
+    limit! { watch_bytes_max "" "Maximum memory for all watches. Above it, each connection may still use 64 KiB." 65536 to 1024 * GIB },
     limit! { tree_bytes_max "" "Maximum memory for nodes and sessions. Above it, writes that grow the tree fail with SystemError; deletes, reads and new sessions still succeed. The lowest value among the members applies. 0: three quarters of the memory that the server does not need for its own work." 0 to u64::MAX >> 1 },
     text_setting(
         "data.dir",

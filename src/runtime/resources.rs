@@ -316,22 +316,21 @@ impl ResourcePlan {
             .max(self.tree_bytes)
     }
 
-    /// Returns the memory for the tree and for requests and responses of many megabytes together,
-    /// which take the place of other queues.
-    pub(crate) fn tree_and_large_bytes(&self, cores: usize) -> u64 {
-        let fixed_bytes =
-            BASE_BYTES + cores as u64 * CORE_BYTES + self.memory_bytes / OVERHEAD_DIVISOR;
-        self.memory_bytes
-            .saturating_sub(fixed_bytes)
-            .max(self.peak_bytes())
+    /// Returns the memory that the process may use, unless the tree's limit is set higher.
+    pub(crate) fn process_bytes(&self) -> u64 {
+        self.usable_bytes().max(self.tree_bytes)
     }
 
     /// Returns the size to which a tree of `tree_bytes` may grow in a process that has
     /// `resident_bytes`. This catches memory that no share counts, such as the allocator's
     /// fragmentation.
     pub(crate) fn tree_budget(&self, tree_bytes: u64, resident_bytes: u64) -> u64 {
-        let usable_bytes = self.memory_bytes - self.memory_bytes / OVERHEAD_DIVISOR;
-        usable_bytes.saturating_sub(resident_bytes.saturating_sub(tree_bytes))
+        self.usable_bytes()
+            .saturating_sub(resident_bytes.saturating_sub(tree_bytes))
+    }
+
+    fn usable_bytes(&self) -> u64 {
+        self.memory_bytes - self.memory_bytes / OVERHEAD_DIVISOR
     }
 
     /// Returns whether the limits add up to more memory than there is, because of the settings or

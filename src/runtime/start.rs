@@ -396,7 +396,7 @@ impl RunningServer {
         let (mut cores, budgets) = (
             Vec::new(),
             Arc::new(SharedBudgets::with_memory(
-                server.plan.tree_and_large_bytes(placements.cores().len()),
+                server.plan.process_bytes(),
                 crate::os::memory::anonymous_bytes,
             )),
         );

@@ -302,7 +302,8 @@ def long_paths_that_are_watched(port, base):
     while time.monotonic() < end:
         paths = [f"{base}/{number + n}".ljust(50_000, "x") for n in range(300)]
         client.send_raw(framed(SET_WATCHES, set_watches_record(2**62, exist=paths), xid=-8))
-        client.receive_reply()
+        if client.receive_reply().err != OK:
+            client = wire.open_session(port, timeout_ms=40000)
         number += 300
 
 

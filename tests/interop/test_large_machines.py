@@ -135,8 +135,8 @@ def test_client_limits_do_not_depend_on_the_shards(make_server, shards):
         return next(number for number, reply in enumerate(replies) if reply.err != wire.NO_NODE)
 
     sessions = [wire.open_session(server.port) for _ in range(99)]
-    assert 2250 < watches_granted(sessions[0]) < 3150
-    assert watches_granted(sessions[1]) < 900, "the budget is the server's, not each shard's"
+    assert 3700 < watches_granted(sessions[0]) < 3900
+    assert watches_granted(sessions[1]) < 200, "the budget is the server's, not each shard's"
     with pytest.raises(wire.Closed):
         wire.open_session(server.port)
     client.stop()

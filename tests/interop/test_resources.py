@@ -11,9 +11,11 @@ import resource
 import shutil
 import signal
 import subprocess
+import threading
 import time
 import urllib.request
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import admin_client
@@ -22,6 +24,7 @@ import servers
 import wire
 from kazoo.client import KazooClient
 from kazoo.exceptions import SystemZookeeperError
+from sessions import end
 from test_disk import take_all_room
 
 pytestmark = pytest.mark.falconer_only("ZooKeeper has no resource plan")
@@ -261,10 +264,10 @@ def test_large_writes_wait_or_fail_within_512_mib(memory_limit, make_server, fee
     client.create("/0", value)
     for _ in range(4):
         client.send(wire.SET_DATA, wire.set_data_record("/0", value))
-    for number in range(1, 8):
-        client.send(wire.CREATE, wire.create_record(f"/{number}", value))
-    codes, created = [client.receive_reply().err for _ in range(11)], 1 if feed == "true" else 2
-    assert codes == [wire.OK] * (4 + created) + [-1] * (7 - created) and "add memory or delete nodes" in server.log()
+    assert [client.receive_reply().err for _ in range(4)] == [wire.OK] * 4
+    codes = (client.code(wire.CREATE, wire.create_record(f"/{number}", value)) for number in range(1, 8))
+    created = len(list(itertools.takewhile(lambda code: code == wire.OK, codes)))
+    assert (2 if feed == "true" else 4) <= created < 7, server.log()
     assert client.get_data("/0")[0] == value
     client.delete("/0")
     wire.eventually(lambda: client.code(wire.CREATE, wire.create_record("/again", value)) == wire.OK)
@@ -289,6 +292,64 @@ def test_unread_large_responses_right_after_large_writes_stay_within_512_mib(mem
         for reader in readers:
             reader.sock.close()
     assert writer.get_data("/0")[0] == value
+
+
+def large_server(make_server, prefix) -> tuple[servers.Server, KazooClient]:
+    settings = {"jute.maxbuffer": 65 * MIB, "maxSessionTimeout": 600_000}
+    server = make_server(SETTINGS | settings, prefix=prefix).start()
+    client = KazooClient(server.hosts, timeout=600)
+    client.start(20)
+    return server, client
+
+
+@needs_root
+@pytest.mark.time_limit(180)
+def test_long_paths_take_no_memory_from_requests(memory_limit, make_server):
+    server, client = large_server(make_server, memory_limit(286))
+    parent = client.create("/clickhouse/tables/" + "/".join(["n" * 2000] * 10), makepath=True)
+    reader = wire.open_session(server.port, timeout_ms=600_000)
+    # The paths add up to the whole memory, although the tree stores each name once.
+    for first in range(0, 15_000, 500):
+        reader.multi(*((wire.CREATE, wire.create_record(f"{parent}/{first + number}")) for number in range(500)))
+    paths = [client.create(f"/n{number}", bytes(900_000)) for number in range(12)]
+    client.create("/large", bytes(5_000_000))
+    reader.send(wire.MULTI_READ, wire.multi_record(*((wire.GET_DATA, wire.path_watch(path)) for path in paths)))
+    reader.send(wire.GET_DATA, wire.path_watch("/large"))
+    # The client pauses for longer than the server tolerates above its limit.
+    time.sleep(2.5)
+    results = reader.receive_reply()
+    assert results.err == wire.OK and results.body.take(12 * 900_000)
+    assert reader.receive_reply().err == wire.OK
+    end(client)
+
+
+@needs_root
+@pytest.mark.time_limit(180)
+def test_a_large_node_in_a_nearly_full_tree_is_read_and_rewritten_beside_a_writer(memory_limit, make_server):
+    server, client = large_server(make_server, memory_limit(386))
+    value = os.urandom(MIB) * 40
+    client.create("/large", value)
+    client.create("/busy", value[: 5 * MIB])
+    for number in range((metric(server, "tree_limit_bytes") * 95 // 100 - 45 * MIB) // len(VALUE)):
+        client.create(f"/n{number}", VALUE)
+    is_done = threading.Event()
+
+    def write():
+        with session(server) as writer:
+            while not is_done.wait(0.2):
+                writer.set("/busy", value[: 5 * MIB])
+
+    with ThreadPoolExecutor() as pool:
+        writing = pool.submit(write)
+        try:
+            wire.eventually(lambda: client.exists("/busy").version > 0)
+            for version in range(1, 5):
+                assert client.get_async("/large").get(timeout=60)[0] == value
+                assert client.set_async("/large", value).get(timeout=60).version == version
+        finally:
+            is_done.set()
+        writing.result()
+    end(client)
 
 
 @slow

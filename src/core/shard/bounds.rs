@@ -34,8 +34,7 @@ pub struct ShardLimits {
     pub watches_per_connection_max: usize,
     /// Memory of one connection's watches. More are rejected with SYSTEMERROR.
     pub watch_bytes_per_connection_max: usize,
-    /// Watches of all connections. Each may use three quarters of what the others leave, or
-    /// [`limits::SMALL_SHARE`].
+    /// Watches of all connections. Above the limit, each may still use [`limits::SMALL_SHARE`].
     pub watches_max: usize,
     /// Memory of all connections' watches, enforced like `watches_max`.
     pub watch_bytes_max: usize,

@@ -6,6 +6,7 @@
 //! in steps of [`SMALL_SHARE`], so ordinary requests write no shared memory.
 
 use super::bounds::ShardLimits;
+use super::memory_gate::MemoryGate;
 use crate::id_map::IdMap;
 use falconer_wire::limits::SMALL_SHARE;
 use std::collections::BTreeMap;
@@ -21,28 +22,15 @@ pub struct SharedBudgets {
     queued: SharedUsage,
     watches: SharedUsage,
     sessions: Mutex<SessionAddresses>,
-    memory: Option<ServerMemory>,
-    /// What large writes have reserved of that memory.
-    reserved_bytes: AtomicU64,
-    reads_paced_until_ms: AtomicU64,
-}
-
-struct ServerMemory {
-    /// For the tree and for large requests and responses together.
-    bytes: u64,
-    resident_bytes: fn() -> u64,
+    memory: MemoryGate,
 }
 
 impl SharedBudgets {
-    /// Creates budgets under which large requests and responses get only what the tree leaves of
-    /// `bytes`. `resident_bytes` measures the process, and is called only for large writes and the
-    /// large reads that follow them.
-    pub fn with_memory(bytes: u64, resident_bytes: fn() -> u64) -> SharedBudgets {
+    /// Creates budgets under which large requests and responses keep the process within
+    /// `limit_bytes`. `used_bytes` measures the process, and is called only for those.
+    pub fn with_memory(limit_bytes: u64, used_bytes: fn() -> u64) -> SharedBudgets {
         SharedBudgets {
-            memory: Some(ServerMemory {
-                bytes,
-                resident_bytes,
-            }),
+            memory: MemoryGate::new(limit_bytes, used_bytes),
             ..SharedBudgets::default()
         }
     }
@@ -62,9 +50,8 @@ struct SharedUsage {
 /// One shard's view of one budget.
 pub(super) struct Budget {
     pub total: u64,
-    configured: u64,
     published: u64,
-    elsewhere: u64,
+    pub elsewhere: u64,
     other_shards: u64,
 }
 
@@ -72,17 +59,10 @@ impl Budget {
     fn new(total: usize) -> Budget {
         Budget {
             total: total as u64,
-            configured: total as u64,
             published: 0,
             elsewhere: 0,
             other_shards: 0,
         }
-    }
-
-    /// Keeps the total within `bytes` as well as its configured value. Returns whether it has
-    /// changed.
-    pub(super) fn cap(&mut self, bytes: u64) -> bool {
-        std::mem::replace(&mut self.total, bytes.min(self.configured)) != self.total
     }
 
     /// Publishes this shard's usage and reads that of the others. Returns whether theirs has
@@ -146,53 +126,13 @@ impl ShardBudgets {
         }
     }
 
-    pub(super) fn memory_bytes(&self) -> u64 {
-        self.shared
-            .memory
-            .as_ref()
-            .map_or(u64::MAX, |memory| memory.bytes)
-    }
-
-    /// Returns whether the process can grow by `bytes` now.
-    pub(super) fn has_free(&self, bytes: u64) -> bool {
-        self.shared
-            .memory
-            .as_ref()
-            .is_none_or(|memory| (memory.resident_bytes)() + bytes <= memory.bytes)
+    pub(super) fn memory(&self) -> &MemoryGate {
+        &self.shared.memory
     }
 
     /// Returns the requests and responses that the other shards hold.
     pub(super) fn buffered_elsewhere(&self) -> u64 {
         self.unparsed.elsewhere + self.queued.elsewhere
-    }
-
-    pub(super) fn reserved_bytes(&self) -> u64 {
-        self.shared.reserved_bytes.load(Relaxed)
-    }
-
-    /// Reserves memory for a large write if all reservations then fit in `bytes_max`. Otherwise
-    /// returns what is reserved already.
-    pub(super) fn reserve(&self, bytes: u64, bytes_max: u64) -> Result<(), u64> {
-        self.shared
-            .reserved_bytes
-            .try_update(Relaxed, Relaxed, |reserved| {
-                Some(reserved + bytes).filter(|all| *all <= bytes_max)
-            })
-            .map(drop)
-    }
-
-    pub(super) fn release(&self, bytes: u64) {
-        self.shared.reserved_bytes.fetch_sub(bytes, Relaxed);
-    }
-
-    pub(super) fn pace_reads_until(&self, until_ms: u64) {
-        self.shared
-            .reads_paced_until_ms
-            .fetch_max(until_ms, Relaxed);
-    }
-
-    pub(super) fn reads_paced_until_ms(&self) -> u64 {
-        self.shared.reads_paced_until_ms.load(Relaxed)
     }
 
     /// Publishes this shard's usage. Returns whether that of the other shards has changed.

@@ -8,6 +8,7 @@ use super::backlog::{CHUNK_BYTES, OutputBacklog, OutputPart};
 use super::bounds::ShardLimits;
 use super::input::InputBuffer;
 use super::keeper::KeeperStream;
+use super::memory_gate::Ticket;
 use super::replay::ReplayPhase;
 use crate::acl::identities::Identities;
 use crate::conn_id::ConnId;
@@ -207,6 +208,12 @@ pub struct ClientConn {
     pub(super) replay: ReplayPhase,
     /// Set if the client has asked for Keeper's framing.
     pub(super) keeper: Option<Box<KeeperStream>>,
+    /// The next request's place in the queue for memory.
+    pub(super) memory_ticket: Option<Ticket>,
+    /// How much of a large frame may arrive before it needs memory again.
+    pub(super) admitted_frame_bytes: usize,
+    /// Since when the next write has found the pipeline full.
+    pub(super) blocked_since_us: Option<u64>,
     held: VecDeque<u8>,
     held_reply_bytes: usize,
 }
@@ -257,6 +264,9 @@ impl ClientConn {
             accepts_read_only: false,
             replay: ReplayPhase::NotStarted,
             keeper: None,
+            memory_ticket: None,
+            admitted_frame_bytes: 0,
+            blocked_since_us: None,
             held: VecDeque::new(),
             held_reply_bytes: 0,
         }
@@ -325,6 +335,15 @@ impl ClientConn {
             && self.pending.len() < bounds.requests_per_connection_max
             && self.held.len() < bounds.held_bytes_max
             && self.unsent() + self.held_reply_bytes < output_bytes
+    }
+
+    /// Clears the state of the request that has just been executed.
+    pub(super) fn on_executed(&mut self) {
+        self.rated = false;
+        self.next_price = 0;
+        self.admitted_frame_bytes = 0;
+        self.blocked_since_us = None;
+        self.figures.received += 1;
     }
 
     pub(super) fn is_read_only(&self) -> bool {

@@ -7,6 +7,7 @@ use super::budgets::ShardBudgets;
 use super::client_limit::ClientLimit;
 use super::conn::{ClientConn, ConnPhase, SubmittedRequest};
 use super::connection_table::ConnectionTable;
+use super::large_requests::Reservation;
 use super::long_reads::LongReads;
 use super::metrics::ShardMetrics;
 use super::reads::{ChildListCache, ReadContext};
@@ -50,6 +51,7 @@ pub(super) struct ShardContext {
     pub sessions: SessionTable,
     pub scheduler: Scheduler,
     pub budgets: ShardBudgets,
+    pub reservations: Vec<Reservation>,
     /// Outstanding requests on the other shards, as last reported.
     pub outstanding_elsewhere: u64,
 
@@ -83,6 +85,7 @@ impl ShardContext {
             sessions: SessionTable::new(budgets.clone()),
             scheduler: Scheduler::new(config.credit_pool.clone()),
             budgets: ShardBudgets::new(budgets, &config.bounds),
+            reservations: Vec::new(),
             outstanding_elsewhere: 0,
             submits: SubmitQueue::default(),
             actions: ActionQueue::default(),

@@ -67,7 +67,7 @@ impl QueuedLimit {
 impl ShardContext {
     /// Publishes this shard's use of the server-wide budgets, and lowers its limits to what the
     /// other shards leave.
-    pub(super) fn exchange_usage(&mut self, watches: &Watches) {
+    pub(super) fn exchange_usage(&mut self, watches: &mut Watches) {
         let usage = self.conns.usage();
         if self.budgets.exchange(
             usage.unparsed_bytes,
@@ -75,15 +75,15 @@ impl ShardContext {
             watches.bytes() as u64,
         ) {
             self.apply_budgets();
+            watches.bytes_elsewhere = self.budgets.watches.elsewhere as usize;
         }
     }
 
-    pub(super) fn apply_budgets(&mut self) {
+    fn apply_budgets(&mut self) {
         let bounds = &mut Arc::make_mut(&mut self.config).bounds;
         bounds.unparsed_bytes_max =
             self.budgets.unparsed.retained(self.budgets.unparsed.total) as usize;
         bounds.queued_bytes_max = self.budgets.queued.available() as usize;
-        bounds.watch_bytes_max = self.budgets.watches.available() as usize;
     }
 
     /// Returns the connections to close after the limit on partial requests has fallen because

@@ -34,12 +34,14 @@ mod handshakes;
 mod input;
 mod inspect;
 mod keeper;
-mod large_writes;
+mod large_requests;
 pub mod login_throttle;
 mod long_reads;
+mod memory_gate;
 mod memory_limits;
 pub mod meter;
 mod metrics;
+mod pings;
 pub mod rates;
 mod readers;
 pub mod reads;
@@ -130,7 +132,7 @@ impl Shard {
         self.ctx.metrics.begin_iteration(now_us);
         self.ctx.scheduler.begin_iteration(self.ctx.now_ms);
         self.delivery.begin_iteration();
-        self.ctx.exchange_usage(self.delivery.watches());
+        self.ctx.exchange_usage(self.delivery.watches_mut());
     }
 
     /// Resumes waiting connections within this iteration's budget. Call after moving submits into
@@ -141,6 +143,7 @@ impl Shard {
             shard.run(conn);
         };
         self.advance_shutdown();
+        self.ctx.release_finished_reservations();
         self.ctx.scheduler.wake_delayed(self.ctx.now_ms);
         while !self.ctx.submits.is_full()
             && let Some(id) = self
@@ -201,7 +204,7 @@ impl Shard {
             .into_iter()
             .for_each(|id| self.with_conn(id, |shard, conn| shard.ctx.close(conn)));
         self.authenticator.tick(now_ms);
-        self.writes.large.tick(&mut self.ctx);
+        self.ctx.answer_delayed_pings();
         for id in self.ctx.over_unparsed_limit() {
             self.with_conn(id, |shard, conn| shard.ctx.close_at_unparsed_limit(conn));
         }
@@ -260,7 +263,7 @@ impl Shard {
     /// Ends a loop iteration after its responses have been sent.
     pub fn end_iteration(&mut self, now_us: u64) {
         self.ctx.metrics.end_iteration(now_us);
-        self.ctx.exchange_usage(self.delivery.watches());
+        self.ctx.exchange_usage(self.delivery.watches_mut());
     }
 
     /// Returns whether connections are waiting for capacity.

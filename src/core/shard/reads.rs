@@ -24,6 +24,10 @@ use falconer_wire::response;
 use falconer_wire::zxid::Zxid;
 use std::cell::Cell;
 
+/// A reconnecting client may restore its watches up to this multiple of the limits, because they
+/// were granted before. A server at its limits can thus take over all clients of another.
+const RESTORED_WATCHES_FACTOR: usize = 2;
+
 /// The context for serving a read.
 pub struct ReadContext<'a> {
     pub state: &'a TreeView,
@@ -232,64 +236,57 @@ impl<'a> ReadContext<'a> {
     }
 
     /// Returns the limit that the request's watches could exceed; watches that already exist are
-    /// counted again. When its share of the total is exceeded, a connection may still have a few.
+    /// counted again. When the total is exceeded, a connection may still have a few.
     pub fn too_many_watches(&self, request: &Request<'_>) -> Option<WatchLimit> {
         let (count, bytes) = watches_requested(request);
-        self.exceeded_watch_limit(count, bytes)
+        let is_restoring = matches!(request, Request::SetWatches(_) | Request::SetWatches2(_));
+        let factor = if is_restoring {
+            RESTORED_WATCHES_FACTOR
+        } else {
+            1
+        };
+        self.exceeded_watch_limit(count, bytes, factor)
     }
 
+    /// Returns the limit that `count` more watches of `bytes` would exceed, with all limits
+    /// multiplied by `factor`.
     #[inline]
-    pub(super) fn exceeded_watch_limit(&self, count: usize, bytes: usize) -> Option<WatchLimit> {
+    pub(super) fn exceeded_watch_limit(
+        &self,
+        count: usize,
+        bytes: usize,
+        factor: usize,
+    ) -> Option<WatchLimit> {
         if count == 0 {
             return None;
         }
-        let bounds = self.bounds;
-        let (all_bytes, own_bytes, own_count) = (
-            self.watches.bytes(),
-            self.watches.bytes_of(self.conn),
-            self.watches.watched_by(self.conn),
-        );
-        let exceeds = |have: usize, wanted: usize, most: usize, what| {
-            (have + wanted > most).then_some(WatchLimit { most, what })
+        let check = |wanted: usize, limit: usize, what| {
+            let most = limit.saturating_mul(factor);
+            (wanted > most).then_some(WatchLimit { most, what })
         };
-        exceeds(
+        let bounds = self.bounds;
+        let own_count = self.watches.watched_by(self.conn) + count;
+        let own_bytes = self.watches.bytes_of(self.conn) + bytes;
+        let own_limit = check(
             own_count,
-            count,
             bounds.watches_per_connection_max,
             "watches per connection",
         )
-        .or_else(|| {
-            exceeds(
-                own_bytes,
-                bytes,
-                bounds.watch_bytes_per_connection_max,
-                "bytes of watches per connection",
-            )
-        })
-        .or_else(|| {
-            exceeds(own_bytes, bytes, SMALL_SHARE as usize, "").and_then(|_| {
-                let share = cost::share_of(
-                    bounds.watches_max,
-                    self.watches.watch_count().saturating_sub(own_count),
-                );
-                let share_bytes =
-                    cost::share_of(bounds.watch_bytes_max, all_bytes.saturating_sub(own_bytes));
-                exceeds(
-                    own_count,
-                    count,
-                    share,
-                    "watches in this connection's share",
-                )
-                .or_else(|| {
-                    exceeds(
-                        own_bytes,
-                        bytes,
-                        share_bytes,
-                        "bytes in this connection's share of the watches",
-                    )
-                })
-            })
-        })
+        .or(check(
+            own_bytes,
+            bounds.watch_bytes_per_connection_max,
+            "bytes of watches per connection",
+        ));
+        if own_limit.is_some() || own_bytes as u64 <= SMALL_SHARE {
+            return own_limit;
+        }
+        let all_count = self.watches.watch_count() + count;
+        let all_bytes = self.watches.bytes() + self.watches.bytes_elsewhere + bytes;
+        check(all_count, bounds.watches_max, "watches").or(check(
+            all_bytes,
+            bounds.watch_bytes_max,
+            "bytes of watches",
+        ))
     }
 
     fn body(

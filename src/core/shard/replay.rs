@@ -15,6 +15,7 @@
 use super::conn::{ClientConn, ConnPhase, split_header};
 use super::context::ShardContext;
 use super::events::send_event;
+use super::pings::answer_pings;
 use super::readers::{Reader, ReaderQueue, ReaderWait, Readers};
 use super::scheduler::WaitReason;
 use super::session_table::SessionTable;
@@ -28,9 +29,7 @@ use crate::feed::{
 };
 use crate::tree::path;
 use crate::watch::{PendingWatchEvent, WatchKind, WatchSearch, Watches};
-use falconer_wire::code::Code;
 use falconer_wire::feed::{FeedChangeKind, FeedError};
-use falconer_wire::jute::JuteReader;
 use falconer_wire::record::{Acl, event};
 use falconer_wire::request::{Request, WatchList, opcode};
 use falconer_wire::response;
@@ -503,27 +502,5 @@ impl Readers {
         if self.replays.running.remove(&id).is_some() {
             self.queue.cancel(Reader::Replay(id));
         }
-    }
-}
-
-/// Answers the pings that wait behind a replay, and removes them from the input.
-fn answer_pings(ctx: &mut ShardContext, conn: &mut ClientConn, seen: Zxid) {
-    let (input, mut kept) = (std::mem::take(&mut conn.input), 0);
-    let (bytes, mut frames) = (input.waiting(), JuteReader::new(input.waiting()));
-    while let Ok(Some(frame)) = frames.buffer() {
-        if let Some((xid, opcode::PING, _)) = split_header(frame) {
-            let end = bytes.len() - frames.rest().len();
-            conn.input.add(&bytes[kept..end - 4 - frame.len()]);
-            kept = end;
-            ctx.actions.attach_output(conn);
-            response::reply(&mut conn.output, xid, seen, Code::OK);
-            ctx.metrics
-                .on_response(conn, xid, opcode::PING, seen, ctx.now_us);
-        }
-    }
-    if kept == 0 {
-        conn.input = input
-    } else {
-        conn.input.add(&bytes[kept..])
     }
 }

@@ -5,8 +5,8 @@ use super::client_limit::{ClientLimit, other_protocol};
 use super::conn::{ClientConn, ConnPhase, InputFrame, split_header};
 use super::context::ShardContext;
 use super::keeper::detect_framing;
+use super::large_requests::LARGE_BYTES;
 use super::scheduler::WaitReason;
-use super::submits::STAGED_BYTES_MIN;
 use super::writes::WriteOutcome;
 use super::{Shard, ShardAction};
 use crate::conn_id::ConnId;
@@ -14,6 +14,7 @@ use crate::cost;
 use crate::handoff::message::{ToSequencer, is_sequenced};
 use crate::tree::PREFETCHED_TOGETHER;
 use falconer_wire::code::Code;
+use falconer_wire::limits::INPUT_SLACK_BYTES;
 use falconer_wire::request::{Request, leading_path, opcode};
 use falconer_wire::{extension, jute, response};
 use std::iter::{once, repeat_n};
@@ -72,8 +73,8 @@ impl Shard {
             }
             return;
         }
-        let may_execute = self.ctx.may_execute(conn);
-        match conn.pause_change(may_execute) {
+        let may_receive = self.ctx.may_execute(conn) || self.ctx.may_receive_ahead(conn);
+        match conn.pause_change(may_receive) {
             Some(true) => {
                 let message = || {
                     format!(
@@ -134,13 +135,10 @@ impl Shard {
                         .scheduler
                         .charge(conn, cost::REQUEST + frame.len() as u64);
                     used += 4 + frame.len();
-                    (conn.rated, conn.next_price) = (false, 0);
-                    conn.figures.received += 1;
+                    conn.on_executed();
                 }
-                InputFrame::Partial if bytes.len() - used > STAGED_BYTES_MIN => {
-                    self.writes
-                        .large
-                        .pace_frame(&mut self.ctx, conn, &bytes[used..]);
+                InputFrame::Partial if bytes.len() - used > LARGE_BYTES => {
+                    self.ctx.pace_frame(conn, bytes.len() - used);
                     break;
                 }
                 InputFrame::Partial => break,
@@ -275,17 +273,44 @@ impl ShardContext {
             && !conn.is_read_only()
             && self.is_writable()
         {
-            self.submit(
-                conn,
-                CLOSE_XID,
-                opcode::CLOSE_SESSION,
-                &[],
-                &[],
-                cost::REQUEST,
-            );
+            self.end_session(conn, CLOSE_XID);
         } else {
             self.close(conn);
         }
+    }
+
+    /// Closes the session on the client's behalf. The response has `xid`, and ends the connection.
+    pub(super) fn end_session(&mut self, conn: &mut ClientConn, xid: i32) {
+        let cost = cost::of_write(&self.state, conn.session, &Request::CloseSession, 0);
+        self.submit(conn, xid, opcode::CLOSE_SESSION, &[], &[], cost);
+    }
+
+    /// Returns whether to keep receiving from a connection that has too many unread responses.
+    ///
+    /// kazoo reads nothing until it has written a whole request. If that exceeds the free space of
+    /// the socket's buffers, a pause would block both sides. Shorter requests always fit.
+    fn may_receive_ahead(&self, conn: &ClientConn) -> bool {
+        const LONG_REQUEST_BYTES: i32 = 4 << 10;
+        let bounds = &self.config.bounds;
+        let unparsed_bytes = self.conns.usage().unparsed_bytes + conn.unparsed() as u64;
+        if conn.unparsed() < INPUT_SLACK_BYTES / 2
+            || conn.unsent() < bounds.output_bytes_max
+            || unparsed_bytes >= bounds.unparsed_bytes_max as u64 / 4
+        {
+            return false;
+        }
+        let input = conn.input.waiting();
+        let mut frames = jute::JuteReader::new(&input[..input.len().min(INPUT_SLACK_BYTES)]);
+        while let Ok(len) = frames.i32() {
+            if len > LONG_REQUEST_BYTES {
+                return true;
+            }
+            let Some(rest) = frames.rest().get(len as usize..) else {
+                break;
+            };
+            frames = jute::JuteReader::new(rest);
+        }
+        false
     }
 
     pub(super) fn may_execute(&mut self, conn: &mut ClientConn) -> bool {

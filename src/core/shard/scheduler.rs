@@ -20,6 +20,10 @@ const RESUMED_PER_ITERATION: usize = 256;
 /// Work below `SMALL_SHARE / OVERDUE_MAX` is admitted however long the iteration has run.
 pub(super) const OVERDUE_MAX: u64 = 8;
 
+/// The guaranteed budgets of many connections can keep the pipeline full. A larger write then needs
+/// only credit, once it has waited this long.
+const STARVED_US: u64 = 100_000;
+
 /// The reason a request is delayed. It has had no effect and is retried.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum WaitReason {
@@ -59,6 +63,12 @@ pub(super) struct Scheduler {
 /// Returns whether a write fits the pipeline budget that every connection is guaranteed.
 fn is_small(conn: &ClientConn, cost: u64) -> bool {
     conn.ordered_work + cost <= SMALL_SHARE
+}
+
+/// Notes that a write finds the pipeline full. Returns whether it has done so for too long, while
+/// its connection had nothing in flight.
+fn is_starved(conn: &mut ClientConn, now_us: u64) -> bool {
+    conn.ordered_work == 0 && now_us >= *conn.blocked_since_us.get_or_insert(now_us) + STARVED_US
 }
 
 impl Scheduler {
@@ -132,13 +142,16 @@ impl Scheduler {
     // ---- time in the pipeline
 
     /// Returns whether the pipeline has capacity for a write of this cost.
-    pub(super) fn may_submit(&mut self, conn: &ClientConn, cost: u64, now_us: u64) -> bool {
-        is_small(conn, cost)
-            || self.pipeline_work < ORDERED_WORK_MAX && self.credit.covers(cost, now_us)
+    pub(super) fn may_submit(&mut self, conn: &mut ClientConn, cost: u64, now_us: u64) -> bool {
+        if is_small(conn, cost) {
+            return true;
+        }
+        let has_room = self.pipeline_work < ORDERED_WORK_MAX || is_starved(conn, now_us);
+        has_room && self.credit.covers(cost, now_us)
     }
 
     /// Like `may_submit`, but also spends the credit.
-    pub(super) fn try_spend(&mut self, conn: &ClientConn, cost: u64, now_us: u64) -> bool {
+    pub(super) fn try_spend(&mut self, conn: &mut ClientConn, cost: u64, now_us: u64) -> bool {
         let is_admitted = self.may_submit(conn, cost, now_us);
         if is_admitted && !is_small(conn, cost) {
             self.credit.spend(cost);
@@ -258,10 +271,12 @@ impl Scheduler {
 
     /// Returns the connections that wait, except for handshakes.
     pub(super) fn waiting_conns(&self) -> impl Iterator<Item = ConnId> {
-        self.waiting
-            .iter()
-            .copied()
-            .chain(self.delayed.iter().map(|(_, id)| *id))
+        self.waiting.iter().copied().chain(self.delayed_conns())
+    }
+
+    /// Returns the connections that wait until a certain time.
+    pub(super) fn delayed_conns(&self) -> impl Iterator<Item = ConnId> {
+        self.delayed.iter().map(|(_, id)| *id)
     }
 
     /// Returns the time in ms at which the shard must next wake up for a delayed connection or for
@@ -296,5 +311,25 @@ impl Scheduler {
             self.undercharged, 0,
             "writes did more work than they were charged for"
         );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_writes_of_many_connections_do_not_starve_a_larger_one() {
+        let conn = || ClientConn::new(ConnId::new(0, 0), ([127, 0, 0, 1], 1).into(), [0; 16], 0);
+        let mut scheduler = Scheduler::default();
+        for _ in 0..=ORDERED_WORK_MAX / SMALL_SHARE {
+            let mut busy = conn();
+            assert!(scheduler.try_spend(&mut busy, SMALL_SHARE, 0));
+            scheduler.on_submitted(&mut busy, SMALL_SHARE);
+        }
+        let mut writer = conn();
+        assert!(!scheduler.try_spend(&mut writer, 2 * SMALL_SHARE, 0));
+        assert!(!scheduler.try_spend(&mut writer, 2 * SMALL_SHARE, STARVED_US - 1));
+        assert!(scheduler.try_spend(&mut writer, 2 * SMALL_SHARE, STARVED_US));
     }
 }

@@ -8,6 +8,7 @@ use super::client_limit::ClientLimit;
 use super::conn::{ClientConn, ConnPhase, split_header};
 use super::context::ShardContext;
 use super::feeds::has_feed_position;
+use super::large_requests::LARGE_BYTES;
 use super::long_reads::{LongRead, LongReply};
 use super::readers::Readers;
 use super::reads::{AfterRead, WatchLimit};
@@ -20,6 +21,7 @@ use crate::handoff::message::op::BARRIER;
 use falconer_wire::code::Code;
 use falconer_wire::feed::{self, FeedSelection};
 use falconer_wire::limits::TURN_WORK_MAX;
+use falconer_wire::record::xid as xids;
 use falconer_wire::request::{Request, opcode};
 use falconer_wire::response;
 use std::rc::Rc;
@@ -66,11 +68,20 @@ impl LocalReads<'_> {
         if !self.ctx.may_serve(conn, frame) {
             return Err(WaitReason::Iteration);
         }
-        self.ctx.pace_large_read(conn, frame)?;
         if frame.len() > SET_WATCHES_CHUNK_BYTES
             && matches!(op, opcode::SET_WATCHES | opcode::SET_WATCHES2)
         {
             return self.set_watches_in_chunks(conn, frame);
+        }
+        let Some((xid, _, body)) = split_header(frame) else {
+            unreachable!("header was already parsed")
+        };
+        let large_bytes = self.ctx.large_response_bytes(op, body);
+        if let Some(bytes) = large_bytes
+            && !self.ctx.reserve_memory(conn, bytes)?
+        {
+            self.ctx.reject_for_memory(conn, xid, op, bytes);
+            return Ok(());
         }
         // A barrier holds reads until the leader confirms that this server has every acknowledged
         // write. Reads received in one loop iteration share a barrier, because the pipeline sees it
@@ -84,6 +95,9 @@ impl LocalReads<'_> {
             self.ctx.submit(conn, 0, BARRIER, &[], &[], cost::REQUEST);
         }
         self.serve_or_hold(conn, frame);
+        if let Some(bytes) = large_bytes {
+            self.ctx.finish_large_read(conn, bytes);
+        }
         Ok(())
     }
 
@@ -200,6 +214,10 @@ impl LocalReads<'_> {
         let work = reads.work(reply_bytes);
         conn.of_keeper = reads.of_keeper;
         self.readers.replays.hold_back_zxid(conn, op, body);
+        if reply_bytes > LARGE_BYTES {
+            // The backlog is sent in chunks, so TLS makes no second copy of the response.
+            conn.backlog.push(Some(std::mem::take(&mut conn.output)));
+        }
         if after != AfterRead::TooLong {
             self.ctx.scheduler.charge(conn, work);
             self.ctx.audit.on_denied_reads(conn, denied);
@@ -217,13 +235,7 @@ impl LocalReads<'_> {
                     .push(conn, frame, ids.clone(), at_us, self.ctx.state.clone());
             }
             AfterRead::Close => self.ctx.close(conn),
-            AfterRead::TooManyWatches(WatchLimit { most, what }) => {
-                self.ctx
-                    .metrics
-                    .on_limit(ClientLimit::Watches, conn.peer, || {
-                        format!("watch rejected: limit of {most} {what} reached")
-                    });
-            }
+            AfterRead::TooManyWatches(limit) => self.ctx.on_watches_rejected(conn, op, limit),
         }
     }
 
@@ -296,6 +308,29 @@ impl Shard {
 }
 
 impl ShardContext {
+    /// Logs a request that a watch limit has rejected. If it was restoring watches, ends the
+    /// session: clients ignore that response, and would wait for events forever. After a mere
+    /// disconnect they would keep their locks, and be rejected again.
+    #[cold]
+    fn on_watches_rejected(&mut self, conn: &mut ClientConn, op: i32, limit: WatchLimit) {
+        let WatchLimit { most, what } = limit;
+        if !matches!(op, opcode::SET_WATCHES | opcode::SET_WATCHES2) {
+            self.metrics.on_limit(ClientLimit::Watches, conn.peer, || {
+                format!("watch rejected: limit of {most} {what} reached")
+            });
+            return;
+        }
+        self.metrics.on_limit(ClientLimit::Watches, conn.peer, || {
+            format!("ending session: restoring its watches would exceed {most} {what}")
+        });
+        if conn.is_read_only() {
+            self.close(conn);
+        } else {
+            // The client has not sent this request, and ignores a response to a ping.
+            self.end_session(conn, xids::PING);
+        }
+    }
+
     #[inline]
     fn record_read(
         &mut self,

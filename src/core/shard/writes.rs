@@ -3,7 +3,6 @@
 
 use super::conn::ClientConn;
 use super::context::ShardContext;
-use super::large_writes::LargeWrites;
 use super::scheduler::WaitReason;
 use super::submits::STAGED_BYTES_MIN;
 use crate::cost;
@@ -24,7 +23,6 @@ pub(super) enum WriteOutcome {
 }
 
 pub(super) struct WriteAdmission {
-    pub large: LargeWrites,
     pub restore_enabled: bool,
     pub lookups_enabled: bool,
     /// This server began the epoch of the last applied transaction.
@@ -34,7 +32,6 @@ pub(super) struct WriteAdmission {
 impl WriteAdmission {
     pub(super) fn new() -> WriteAdmission {
         WriteAdmission {
-            large: LargeWrites::default(),
             restore_enabled: true,
             lookups_enabled: false,
             is_on_leader: false,
@@ -49,7 +46,7 @@ impl WriteAdmission {
     /// Submits a write. On `Err` it has had no effect and is retried later.
     #[inline]
     pub(super) fn on_write(
-        &mut self,
+        &self,
         ctx: &mut ShardContext,
         conn: &mut ClientConn,
         xid: i32,
@@ -67,17 +64,16 @@ impl WriteAdmission {
             return Err(WaitReason::Iteration);
         }
         if body.len() > STAGED_BYTES_MIN {
-            if !self.large.admit(ctx, conn, xid, op, body)? {
+            if !ctx.admit_large_write(conn, xid, op, body)? {
                 return Ok(WriteOutcome::Handled);
             }
             Self::stage_large_write(ctx, conn, body)?;
         }
         // Check the cost from the previous attempt first, to avoid decoding a waiting request
         // repeatedly.
+        let least_cost = conn.next_price.max(body.len() as u64);
         if !ctx.scheduler.may_decode(frame)
-            || !ctx
-                .scheduler
-                .may_submit(conn, conn.next_price.max(body.len() as u64), ctx.now_us)
+            || !ctx.scheduler.may_submit(conn, least_cost, ctx.now_us)
         {
             return Err(WaitReason::Iteration);
         }
@@ -85,6 +81,7 @@ impl WriteAdmission {
             .charge(conn, body.len() as u64 * cost::BYTE_DECODED);
         let Ok(request) = Request::decode_within(op, body, ctx.keeper.rules.multi_ops_max) else {
             ctx.submits.unstage(conn.id);
+            ctx.abandon_large_write(conn);
             return Ok(WriteOutcome::Malformed);
         };
         // An ACL with the `auth` scheme expands to all of the connection's identities.

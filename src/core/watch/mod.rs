@@ -281,6 +281,8 @@ pub struct Watches {
     data: DataWatches,
     child_watches: usize,
     bytes: usize,
+    /// The memory of the other shards' watches, which count towards the same limit.
+    pub(crate) bytes_elsewhere: usize,
     /// Number of recursive watches per tree level.
     recursive: BTreeMap<usize, usize>,
     /// Number of recursive watches per connection and anchor.
@@ -304,6 +306,7 @@ impl Watches {
             data: DataWatches::default(),
             child_watches: 0,
             bytes: 0,
+            bytes_elsewhere: 0,
             recursive: BTreeMap::new(),
             anchored: BTreeMap::new(),
             last_search: LastSearch::default(),

@@ -379,18 +379,43 @@ fn watches_are_limited() {
         [Code::NO_NODE, Code::SYSTEM_ERROR],
         "every connection may have a few watches"
     );
-    // A list of watches is rejected as a whole, before any is set.
-    let mut body = vec![0; 8];
-    [3, 0, 0].iter().for_each(|count: &i32| {
-        body.extend_from_slice(&count.to_be_bytes());
-        (0..*count).for_each(|n| write_string(&mut body, ["/x", "/y", "/z"][n as usize]));
-    });
-    assert_eq!(
-        server.err(three, &Request::decode(opcode::SET_WATCHES, &body).unwrap()),
-        Code::SYSTEM_ERROR
-    );
-    assert_eq!(server.shards[0].stats().watches_refused, 3);
+    assert_eq!(server.shards[0].stats().watches_refused, 2);
     assert_eq!(server.err(one, &get("/", false)), Code::OK);
+}
+
+/// Restores watches on `count` missing nodes with paths of 1 kB, as after a reconnect.
+fn restore_watches(server: &mut SoloServer, client: SoloClient, prefix: &str, count: i32) {
+    let mut body = vec![0; 12];
+    body.extend_from_slice(&count.to_be_bytes());
+    for number in 0..count {
+        write_string(&mut body, &format!("/{prefix}{number:0998}"));
+    }
+    body.extend_from_slice(&[0; 4]);
+    server.send(
+        client,
+        -8,
+        &Request::decode(opcode::SET_WATCHES, &body).unwrap(),
+    );
+    server.settle();
+}
+
+#[test]
+fn watches_are_restored_above_the_limit_or_their_session_ends() {
+    let mut server = bounded(ShardLimits {
+        watch_bytes_max: 200 * crate::watch::watch_bytes(1000),
+        ..ShardLimits::default()
+    });
+    let [first, second, third] = [(); 3].map(|()| server.session(0));
+    restore_watches(&mut server, first, "a", 200);
+    restore_watches(&mut server, second, "b", 200);
+    assert_eq!(server.shards[0].watches().watch_count(), 400);
+    assert_eq!(server.shards[0].state().session_count(), 3);
+
+    restore_watches(&mut server, third, "c", 200);
+    assert!(server.is_closed(third));
+    assert_eq!(server.shards[0].state().session_count(), 2);
+    assert_eq!(server.shards[0].watches().watch_count(), 400);
+    server.shards[0].check_accounts();
 }
 
 #[test]

@@ -56,7 +56,7 @@ impl ReadContext<'_> {
             what: "watches per multiRead",
         };
         if let Some(limit) = self
-            .exceeded_watch_limit(count, bytes)
+            .exceeded_watch_limit(count, bytes, 1)
             .or((count > per_request.most).then_some(per_request))
         {
             self.respond(xid, out, |_, _| Err(Code::SYSTEM_ERROR));
