@@ -1,5 +1,7 @@
 // Runs checks with the Java clients against one server: `java Checks HOST:PORT` runs them all, one after the other, and prints
-// `NAME ok` or `NAME failed: WHY` for each. Why: most users of such a server are Java programs on Curator.
+// `NAME ok` or `NAME failed: WHY` for each. With a regular expression as a further argument, it runs the matching checks and reports as
+// matrix_suites.py expects.
+// Why: most users of such a server are Java programs on Curator.
 // Refuses to wait forever: a check that takes longer than its limit has failed, and the next one goes on.
 
 import java.util.LinkedHashMap;
@@ -12,6 +14,7 @@ import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
+import java.util.regex.Pattern;
 
 public final class Checks {
     static final int CHECK_LIMIT_S = 40;
@@ -27,11 +30,18 @@ public final class Checks {
         PlainClient.list(checks, arguments[0]);
         CuratorRecipes.list(checks, arguments[0]);
         CuratorNodes.list(checks, arguments[0]);
-        checks.forEach(Checks::report);
+        checks.forEach((name, check) -> {
+            if (arguments.length == 1) {
+                report(name, check);
+            } else if (Pattern.compile(arguments[1]).matcher(name).find()) {
+                System.out.println("@begin");
+                System.out.println("@end " + name + (report(name, check) ? " ok" : " failed"));
+            }
+        });
         System.exit(0); // whatever a failed check has left running ends here
     }
 
-    static void report(String name, Check check) {
+    static boolean report(String name, Check check) {
         ExecutorService worker = Executors.newSingleThreadExecutor();
         Future<?> result = worker.submit((Callable<Void>) () -> {
             check.run();
@@ -40,6 +50,7 @@ public final class Checks {
         try {
             result.get(CHECK_LIMIT_S, TimeUnit.SECONDS);
             System.out.println(name + " ok");
+            return true;
         } catch (ExecutionException failure) {
             failure.getCause().printStackTrace();
             System.out.println(name + " failed: " + String.valueOf(failure.getCause()).replace('\n', ' '));
@@ -48,6 +59,7 @@ public final class Checks {
         } finally {
             worker.shutdownNow();
         }
+        return false;
     }
 
     static void expect(boolean condition, String what) {

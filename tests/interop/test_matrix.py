@@ -1,0 +1,96 @@
+"""The test suites of kazoo, the C client and Curator give the same results in production configurations as in the plain one, and never
+wait for a ping or a timeout.
+
+By default a sample runs. MATRIX=all runs every test in every configuration. With ZOOKEEPER_ORACLE=1 the servers are ZooKeeper's.
+"""
+
+import functools
+import itertools
+import os
+import re
+
+import matrix_suites
+import production
+import pytest
+
+IS_FULL = os.environ.get("MATRIX") == "all"
+CONFIGURATIONS = [
+    "follower sasl epoll shards keeper audit memory",
+    "observer sasl keeper feed memory",
+    "tls sasl epoll shards feed memory",
+    "tls follower sasl feed audit",
+    "tls observer epoll shards keeper audit memory",
+    "certificates shards keeper feed audit memory",
+    "certificates follower epoll shards keeper",
+    "certificates observer sasl epoll audit",
+]
+# A configuration has at most one of each pair. `certificates` is TLS with client certificates.
+ALTERNATIVES = [{"tls", "certificates"}, {"follower", "observer"}]
+SAMPLE_CONFIGURATION = "tls follower sasl feed audit"
+SAMPLES = {"kazoo": "KazooDataWatcherTests::test_data_watcher$|test_lock_one|test_basic_queue|test_put", "c": "multi::testWatch"}
+# The clients send a ping after 2.7 to 5 s.
+SLACK_S = 2
+# A busy machine delays a test now and then. A stall delays it every time.
+ATTEMPTS = 3
+# These expect an oversized request to close the connection without a response (T49 in docs/reference/compatibility.md).
+DEVIATIONS = ["test_create_large_value", "testBigAsyncMulti"]
+# These expect a client to have no identity but the one that it adds. SASL and a certificate give it another, on ZooKeeper too.
+NEED_ANONYMITY = ["plain_access", "testAuth"]
+# A suite that has fewer has ended early.
+TESTS_MIN = {"kazoo": 200, "c": 30, "java": 25}
+
+
+def cases():
+    if IS_FULL:
+        return list(itertools.product(matrix_suites.SUITES, CONFIGURATIONS))
+    return [(suite, SAMPLE_CONFIGURATION) for suite in SAMPLES]
+
+
+def selection(suite):
+    return "." if IS_FULL else SAMPLES[suite]
+
+
+def is_among(name, short_names):
+    return name.rpartition("::")[2] in short_names
+
+
+@functools.cache
+def plain_run(suite):
+    return matrix_suites.run(suite, [], selection(suite))
+
+
+def test_the_configurations_cover_each_pair():
+    rows = [set(), *(set(configuration.split()) for configuration in CONFIGURATIONS)]
+    for first, second in itertools.combinations(production.OPTIONS, 2):
+        seen = {(first in row, second in row) for row in rows}
+        assert len(seen) == (3 if {first, second} in ALTERNATIVES else 4), (first, second)
+
+
+@pytest.mark.time_limit(1800)
+@pytest.mark.parametrize("suite", matrix_suites.SUITES if IS_FULL else SAMPLES)
+def test_the_plain_run_passes(suite):
+    results, output = plain_run(suite)
+    assert len(results) >= (TESTS_MIN[suite] if IS_FULL else 1), output
+    failed = [name for name, result in results.items() if result.outcome == "failed"]
+    assert [name for name in failed if not is_among(name, DEVIATIONS)] == [], output
+
+
+@pytest.mark.time_limit(1800)
+@pytest.mark.parametrize(("suite", "configuration"), cases())
+def test_a_configuration_changes_nothing(suite, configuration):
+    plain, output = plain_run(suite)
+    assert plain, output
+    tests = selection(suite)
+    has_identity = {"sasl", "certificates"} & set(configuration.split())
+    names = [name for name in plain if not (has_identity and is_among(name, NEED_ANONYMITY))]
+    for _ in range(ATTEMPTS):
+        results, output = matrix_suites.run(suite, configuration.split(), tests)
+        outcomes = {name: results[name].outcome for name in names if name in results}
+        assert outcomes == {name: plain[name].outcome for name in names}, output
+        delays = {name: results[name].seconds - plain[name].seconds for name in names}
+        names = [name for name in names if delays[name] > SLACK_S]
+        if not names:
+            return
+        print("TIMING RETRY", {name: f"{delays[name]:.1f} s longer" for name in names})
+        tests = "|".join(f"^{re.escape(name)}$" for name in names)
+    pytest.fail(f"these tests waited in every attempt: {names}")
