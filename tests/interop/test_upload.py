@@ -56,12 +56,14 @@ def uploaded(make_server, tmp_path):
     return server, tmp_path / "backup", tmp_path / "remote"
 
 
-def test_the_backup_of_a_lost_ensemble_is_kept(uploaded, make_server):
+def test_the_backup_of_a_lost_ensemble_is_kept(uploaded, make_server, tmp_path):
     _, backup, remote = uploaded
     shutil.rmtree(backup)
     empty = start(with_admin_port(make_server))
     back_up(empty, backup, "/replaced")
     later = assert_keeps_both(backup, remote)
+    assert later.name.encode() in falconer("verify", remote).stderr
+    assert later.name.encode() in falconer("restore", remote, "--data-dir", tmp_path / "restored").stderr
     assert b"/precious" in falconer("history", "--from", remote).stdout
     for file in contents(remote):
         (remote / file).unlink()

@@ -17,6 +17,7 @@ mod format;
 mod history;
 mod http_client;
 mod inspect;
+mod later_uploads;
 mod metrics;
 mod moment;
 mod new_file;

@@ -7,7 +7,7 @@ use super::moment::{PointInTime, utc};
 use super::replay::BackupReplay;
 use super::subtree::{self, LiveRestoreOptions};
 use super::verify::with_restorable_ranges;
-use super::{destination, follow};
+use super::{destination, follow, later_uploads};
 use crate::connection::ConnectOptions;
 use crate::ensemble_prompt::describe_ensemble;
 use crate::error::CliError;
@@ -115,6 +115,7 @@ impl Restore {
                 "when restoring into a data directory",
             );
         }
+        later_uploads::warn_about(&self.backup);
         let archive = BackupArchive::open(&self.backup)?;
         let past = archive
             .state_at(self.at.map(|at| at.point))

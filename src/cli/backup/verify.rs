@@ -3,6 +3,7 @@
 
 use super::archive::{BackupArchive, NOTHING_RESTORABLE};
 use super::format::FileFormat;
+use super::later_uploads;
 use super::moment::{PointInTime, utc};
 use crate::error::CliError;
 use crate::output::{CommandOutput, OutputFormat};
@@ -41,6 +42,7 @@ impl Verify {
                 _ => {}
             }
         }
+        later_uploads::warn_about(&self.backup);
         let archive = BackupArchive::open(&self.backup)?;
         let mut faults: Vec<String> = archive
             .unreadable
