@@ -12,6 +12,7 @@ mod certs;
 mod client;
 mod commands;
 mod connection;
+mod continuity;
 mod digest;
 pub mod doctor;
 mod ensemble;

@@ -79,6 +79,8 @@ impl SubtreeEntry {
 pub(crate) struct NodeParts {
     /// If false, every node gets the open ACL.
     pub acl: bool,
+    /// The command accepts `--no-acl`, so an error may suggest it.
+    pub is_acl_optional: bool,
     /// If false, containers and TTL nodes look persistent. Requires [`reports_types`].
     pub types: bool,
 }
@@ -201,9 +203,12 @@ pub(crate) fn read_nodes(
                         .iter()
                         .any(|entry| entry.scheme == "digest" && entry.id.ends_with(":x"))
                     {
-                        let what = format!(
-                            "cannot read the full ACL of {path}: authenticate with the admin permission, or use --no-acl"
+                        let mut what = format!(
+                            "cannot read the full ACL of {path}: authenticate with the admin permission"
                         );
+                        if parts.is_acl_optional {
+                            what += ", or use --no-acl";
+                        }
                         return Err(CliError::Failed(what));
                     }
                     // ClickHouse Keeper reports the open ACL as an empty list.
@@ -392,6 +397,7 @@ fn check_same_acls(to: &mut ClientConnection, entries: &[SubtreeEntry]) -> Resul
             &paths,
             NodeParts {
                 acl: true,
+                is_acl_optional: false,
                 types: false,
             },
         )?) {

@@ -1,5 +1,6 @@
 """The migration that keeps every Stat: `mirror --to-backup`, `restore` and `mirror --verify`."""
 
+import shlex
 import subprocess
 import threading
 from contextlib import contextmanager
@@ -12,6 +13,8 @@ from copies import SETTINGS, describe, falconer
 from kazoo.exceptions import BadVersionError
 from kazoo.security import make_digest_acl
 from sessions import end, kazoo_client
+from sites import KEEPER, KEEPER_MEMBER
+from test_recovery_procedures import commands
 
 pytestmark = [
     pytest.mark.skipif(servers.ORACLE or not servers.CLASSPATH, reason="needs a ZooKeeper beside Falconer: ZOOKEEPER_CLASSPATH"),
@@ -169,3 +172,23 @@ def test_a_failed_copy_leaves_no_file(make_server, tmp_path):
     assert "--source-" in fails("--auth", AUTH, code=2)
     session.create("/hidden", acl=[(31, "digest", "other:hash")])
     assert "/hidden" in fails()
+    session.delete("/hidden")
+    session.create("/readable", acl=[(1, "world", "anyone"), (31, "digest", "other:hash")])
+    assert "the full ACL of /readable" in fails() and "--no-acl" not in fails()
+
+
+def test_the_unit_that_the_manual_configures_serves_the_copy(make_server, tmp_path):
+    """Runs steps 1 and 4 below `tmp_path`, and then the command of the unit."""
+    configure, _, _, install, _ = commands("migrate-clickhouse", "Move the cluster")[:5]
+    old, new = make_server().start(), make_server()
+    falconer("create", "/table", "--server", old.hosts)
+    falconer("mirror", f"{old.hosts}/", "--to-backup", tmp_path / "tree.backup")
+    (tmp_path / "etc/falconer").mkdir(parents=True)
+    member = KEEPER_MEMBER.format(id=1, port=servers.free_port(), votes=True, priority=1)
+    (tmp_path / "etc/falconer/keeper_config.xml").write_text(KEEPER.format(id=1, port=new.port, data=new.data_dir, members=member))
+    stand_ins = f'PATH={servers.BINARY.parent}:$PATH; systemctl() {{ :; }}; chown() {{ :; }}; runuser() {{ shift 3; "$@"; }}\n'
+    subprocess.run(["sh", "-ec", stand_ins + (configure + install).replace("/etc/", f"{tmp_path}/etc/")], cwd=tmp_path, check=True)
+    assert "systemctl enable --now falconer" in install
+    (drop_in,) = (tmp_path / "etc/systemd/system/falconer.service.d").glob("*.conf")
+    new.falconer_command = lambda: shlex.split(drop_in.read_text().rpartition("ExecStart=")[2])
+    assert "equal" in verify(old, new.start())

@@ -4,6 +4,7 @@ import contextlib
 import json
 import os
 import random
+import re
 import shutil
 import socket
 import struct
@@ -11,7 +12,8 @@ import threading
 
 import pytest
 import servers
-from copies import falconer
+import wire
+from copies import SETTINGS, falconer
 from kazoo.security import make_acl
 from sessions import end, kazoo_client
 from test_migration import copying, restore, tree, verify
@@ -21,7 +23,8 @@ pytestmark = [
     pytest.mark.time_limit(300),
 ]
 ROUNDS = int(os.environ.get("MIGRATION_ROUNDS", "8"))
-SYNC = 9
+SYNC, MULTI = 9, 14
+ROLLED_BACK, NO_NODE, NO_AUTH, BAD_VERSION = -2, -101, -102, -103
 
 
 @pytest.fixture
@@ -255,14 +258,25 @@ def test_the_directory_of_a_running_zookeeper_is_refused(old, tmp_path):
 
 
 class WrappedSource(Listener):
-    """A read-only server whose /log has had `creations` children, of which the last two remain."""
+    """A read-only server whose /log has had `creations` children. By default the last two remain, and it refuses every multi."""
 
-    def __init__(self, creations):
-        self.creations = creations
+    def __init__(self, creations, names=None, answers=False):
+        self.creations, self.answers = creations, answers
+        self.names = [b"log-%010d" % (creations - back) for back in (2, 1)] if names is None else names
         super().__init__()
 
+    def failed_multi(self, request):
+        """The results of a sequential create, a check of its name, and a check that fails."""
+        if not self.answers:
+            codes = [NO_AUTH, ROLLED_BACK, ROLLED_BACK]
+        elif b"-%010d" % self.creations in request:
+            codes = [0, 0, BAD_VERSION]
+        else:
+            codes = [0, NO_NODE, ROLLED_BACK]
+        return b"".join(struct.pack(">i?ii", -1, False, code, code) for code in codes) + struct.pack(">i?i", -1, True, -1)
+
     def serve(self, link):
-        children = {b"/": [b"log"], b"/log": [b"log-%010d" % (self.creations - back) for back in (2, 1)]}
+        children = {b"/": [b"log"], b"/log": self.names}
         with link.makefile("rb") as reader:
             if (head := reader.read(4)).isalpha():
                 return
@@ -271,8 +285,11 @@ class WrappedSource(Listener):
             while True:
                 request = reader.read(int.from_bytes(reader.read(4)))
                 opcode, path = struct.unpack(">i", request[4:8])[0], request[12 : 12 + int.from_bytes(request[8:12])]
+                if opcode == MULTI:
+                    link.sendall(frame(request[:4] + struct.pack(">qi", 7, 0) + self.failed_multi(request)))
+                    continue
                 names = children.get(path, [])
-                cversion = (2 * self.creations - 2) % 2**32 if path == b"/log" else len(names)
+                cversion = (2 * self.creations - len(names)) % 2**32 if path == b"/log" else len(names)
                 stat = struct.pack(">qqqqiIiqiiq", 7, 7, 1, 1, 0, cversion, 0, 0, 0, len(names), 7)
                 listing = struct.pack(">i", len(names)) + b"".join(map(frame, names))
                 bodies = {-11: b"", 11: b"", 3: stat, 4: frame(b"") + stat, 6: bytes(4) + stat, SYNC: frame(path), 12: listing + stat}
@@ -295,3 +312,56 @@ def test_a_wrapped_counter_continues_or_is_refused(make_server, tmp_path):
         new = restore(file, make_server(settings)).start()
         falconer("mirror", f"{source.hosts}/", f"{new.hosts}/", "--verify")
     assert falconer("create", "-s", "/log/log-", "--server", new.hosts).stdout == b"/log/log-2200000000\n"
+
+
+def test_the_source_reveals_a_wrapped_counter_that_has_no_children(make_server, tmp_path):
+    settings = {"keeper.enabled": "true"}
+    with contextlib.closing(WrappedSource(2_200_000_000, names=[], answers=True)) as source:
+        first = restore(copy(source.hosts, tmp_path / "first"), make_server(settings)).start()
+        falconer("mirror", f"{source.hosts}/", "--to-backup", tmp_path / "low", "--counter", f"/log={2_200_000_000 - 2**31}")
+        low = restore(tmp_path / "low", make_server(settings)).start()
+        assert "/log: the target would not" in refusal(source.hosts, low.hosts)
+    second = restore(copy(first.hosts, tmp_path / "second"), make_server(settings)).start()
+    assert "equal" in verify(first, second)
+    assert falconer("create", "-s", "/log/block-", "--server", second.hosts).stdout == b"/log/block-2200000000\n"
+
+
+def test_a_name_with_a_large_number_is_no_counter(make_server, old, source, tmp_path):
+    source.create("/block_numbers/4294967295", makepath=True)
+    before = source.exists("/block_numbers")
+    new = restore(copy(old.hosts, tmp_path / "backup"), make_server()).start()
+    assert "equal" in verify(old, new)
+    assert source.exists("/block_numbers") == before
+    assert source.create("/block_numbers/n-", sequence=True).endswith("0000000001")
+
+    with contextlib.closing(WrappedSource(3, names=[b"4294967295"])) as silent:
+        command = ["mirror", f"{silent.hosts}/", "--to-backup", tmp_path / "other"]
+        advice = re.search(r"--counter \S+", falconer(*command, code=1).stderr.decode())[0].split()
+        assert b"/typo is not" in falconer(*command, "--counter", "/typo=1", code=2).stderr
+        falconer(*command, *advice)
+        new = restore(tmp_path / "other", make_server()).start()
+        falconer("mirror", f"{silent.hosts}/", f"{new.hosts}/", "--verify", *advice)
+    assert falconer("create", "-s", "/log/n-", "--server", new.hosts).stdout == b"/log/n-0000000003\n"
+
+
+@pytest.mark.parametrize("apache", [True, False])
+def test_containers_that_the_source_reaps_after_the_copy(make_server, tmp_path, apache):
+    options = {"apache": True, "java_options": ["-Dznode.container.checkIntervalMs=100"]} if apache else {}
+    old = make_server({} if apache else {"znode.container.checkIntervalMs": 100}, **options).start()
+    source = kazoo_client(old)
+    source.create("/app/plain", makepath=True)
+    for path in ("/app/locks", "/app/locks/a"):
+        falconer("create", "-c", path, "--server", old.hosts)
+    source.create("/app/locks/a/holder", ephemeral=True)
+    new = restore(copy(old.hosts, tmp_path / "backup"), make_server(SETTINGS)).start()
+    source.delete("/app/locks/a/holder")
+    wire.eventually(lambda: not source.exists("/app/locks"))
+    command = ["mirror", f"{old.hosts}/", f"{new.hosts}/", "--verify"]
+    if apache:
+        assert "--allow-reaped" in refusal(old.hosts, new.hosts)
+        command.append("--allow-reaped")
+    assert b"excluded /app/locks/a: an empty container" in falconer(*command).stdout
+    source.delete("/app/plain")
+    done = falconer(*command, code=1)
+    assert b"/app/plain: only in the target" in done.stdout and b"--allow-reaped" not in done.stderr
+    end(source)

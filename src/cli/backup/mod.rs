@@ -22,6 +22,7 @@ mod metrics;
 mod moment;
 mod new_file;
 mod printer;
+mod replaced;
 mod replay;
 mod restore;
 mod retention;

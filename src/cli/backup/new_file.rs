@@ -2,6 +2,7 @@
 
 use super::base::BaseSnapshot;
 use super::file_error;
+use super::replaced;
 use super::take::{check_vacant, create_beside, publish};
 use crate::error::CliError;
 use crate::private_files::Unfinished;
@@ -42,6 +43,9 @@ impl<'a> NewBackupFile<'a> {
         self.encode(records, child_sets)
             .map_err(file_error(self.path))?;
         BaseSnapshot::open(self.unfinished.path())?.verify(|_| ())?;
+        if self.overwrite {
+            replaced::keep_unless_continued(self.path, records.tree)?;
+        }
         publish(self.unfinished, self.path, self.overwrite)
     }
 

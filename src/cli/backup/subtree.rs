@@ -232,6 +232,7 @@ impl LiveSubtree {
             true,
             NodeParts {
                 acl: true,
+                is_acl_optional: false,
                 types: has_types,
             },
         ) {

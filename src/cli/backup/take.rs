@@ -7,6 +7,7 @@ use super::base::{BaseSnapshot, VerifiedBase};
 use super::file_error;
 use super::follow::{self, FollowOptions};
 use super::http_client::{AdminServer, HttpClient};
+use super::replaced;
 use super::source::STATUS_TIMEOUT;
 use crate::error::CliError;
 use crate::output::{CommandOutput, OutputFormat};
@@ -30,7 +31,8 @@ pub struct Backup {
     /// File to write.
     #[arg(value_name = "FILE", required_unless_present = "follow")]
     file: Option<PathBuf>,
-    /// Replace an existing file. It is kept until the new backup is complete.
+    /// Replace an existing file once the new backup is complete. A backup of another ensemble or of
+    /// a later state is kept as FILE.kept-N.
     #[arg(long, conflicts_with = "follow")]
     overwrite: bool,
     /// Back up continuously into this directory until stopped, for point-in-time restore.
@@ -86,7 +88,10 @@ fn take(
 ) -> Result<(), CliError> {
     check_vacant(file, overwrite)?;
     let start = Instant::now();
-    let (downloaded, _, verified) = http.on_any_server(|server| download(server, file, true))?;
+    let (downloaded, base, verified) = http.on_any_server(|server| download(server, file, true))?;
+    if overwrite {
+        replaced::keep_unless_older(file, &base)?;
+    }
     publish(downloaded, file, overwrite)?;
     let (mib, seconds) = (
         verified.bytes as f64 / f64::from(1 << 20),

@@ -139,6 +139,7 @@ fn read_source(
         recursive,
         NodeParts {
             acl: !no_acl,
+            is_acl_optional: true,
             types,
         },
     )?;

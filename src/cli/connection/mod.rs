@@ -77,6 +77,23 @@ impl OwnedReply {
         )?)
     }
 
+    /// For the reply to a multi, returns the index and error code of the operation that failed.
+    pub(crate) fn failed_operation(&self) -> Result<Option<(usize, Code)>, CliError> {
+        let Response::Multi(results) = self.response()? else {
+            unreachable!("the reply to multi")
+        };
+        // Operations before the failing one report 0; those after it report RuntimeInconsistency.
+        let is_cause = |code: Code| !matches!(code, Code::OK | Code::RUNTIME_INCONSISTENCY);
+        Ok(results.iter().enumerate().find_map(|(at, result)| {
+            result
+                .result
+                .as_ref()
+                .err()
+                .filter(|code| is_cause(**code))
+                .map(|code| (at, *code))
+        }))
+    }
+
     /// Converts an error code into an error that names `path`.
     pub fn checked(self, path: &str) -> Result<OwnedReply, CliError> {
         match self.err {
@@ -250,19 +267,7 @@ impl ClientConnection {
             &Request::Multi(MultiOps::from_encoded(encoded)?),
             "the transaction",
         )?;
-        let Response::Multi(results) = reply.response()? else {
-            unreachable!("the reply to multi")
-        };
-        // Operations before the failing one report 0; those after it report RuntimeInconsistency.
-        let is_cause = |code: Code| !matches!(code, Code::OK | Code::RUNTIME_INCONSISTENCY);
-        Ok(results.iter().enumerate().find_map(|(at, result)| {
-            result
-                .result
-                .as_ref()
-                .err()
-                .filter(|code| is_cause(**code))
-                .map(|code| (at, *code))
-        }))
+        reply.failed_operation()
     }
 
     /// Pipelines the requests and waits for all replies. The caller must send at most [`WINDOW`]

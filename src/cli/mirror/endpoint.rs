@@ -124,6 +124,7 @@ impl MirrorEndpoint {
             &places.iter().map(String::as_str).collect::<Vec<_>>(),
             NodeParts {
                 acl: with_acl,
+                is_acl_optional: true,
                 types: self.reads_types,
             },
         )

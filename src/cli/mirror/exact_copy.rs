@@ -4,13 +4,17 @@
 //! A pass lists every node and reads those whose `Stat` has changed. Every write changes a `Stat`,
 //! so after a pass that finds no change, the copy is the state that the server had when that pass
 //! began. A quota's usage changes without its `Stat`, so every pass reads it.
+//!
+//! A pass fails if the server no longer has the history of the earlier ones.
 
 use super::endpoint::{MirrorEndpoint, MirrorRateLimiter};
 use super::keeper::{KEEPER, is_keeper, retain_application_nodes};
+use super::wrapped_counters::{self, CountingNode, GivenCounter, HighestNumbers};
 use crate::connection::WINDOW;
+use crate::continuity::{Continuity, NodeStamp};
 use crate::error::CliError;
 use crate::path::{ROOT, child, join};
-use crate::transfer::sequence::{counter, parent, sequence_number, suffix, unwrapped_counter};
+use crate::transfer::sequence::{counter, parent, suffix};
 use crate::transfer::{NodeParts, READ_AT_ONCE, read_nodes, stats};
 use crate::walk::SYSTEM;
 use falconer_core::tree::owner::NodeOwner;
@@ -20,7 +24,7 @@ use falconer_runtime::logging::stderr_line;
 use falconer_wire::code::Code;
 use falconer_wire::record::{Acl, Stat};
 use falconer_wire::request::Request;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 const QUOTAS: &str = "/zookeeper/quota";
 
@@ -38,7 +42,7 @@ struct CopiedNode {
 }
 
 /// By path, what Keeper's `cversion` adds to the one that follows from the counter.
-type ChildSets = std::collections::BTreeMap<Box<str>, u32>;
+type ChildSets = BTreeMap<Box<str>, u32>;
 
 /// What one pass found.
 #[derive(Default)]
@@ -65,6 +69,8 @@ pub(super) struct ExactCopy {
     pass: u32,
     /// Whether the last pass skipped ephemeral nodes.
     has_ephemerals: bool,
+    /// Includes the ephemeral nodes of all passes: they are the only children of some parents.
+    highest_numbers: HighestNumbers,
 }
 
 impl ExactCopy {
@@ -84,6 +90,10 @@ impl ExactCopy {
         self.pass += 1;
         let roots = roots(&server.top);
         let (mut pass, mut waiting, mut listed) = (Pass::default(), roots.clone(), 0);
+        let mut continuity = Continuity::default();
+        for node in self.nodes.values() {
+            continuity.on_earlier_node(NodeStamp::of(&node.stat));
+        }
         while !waiting.is_empty() {
             let paths = waiting.split_off(waiting.len().saturating_sub(WINDOW));
             limiter.spend(paths.len())?;
@@ -120,10 +130,14 @@ impl ExactCopy {
                         .map(|name| child(&path, name))
                         .filter(|child| child != CONFIG),
                 );
-                match (
-                    NodeOwner::of(stat.ephemeral_owner),
-                    self.nodes.get_mut(path.as_str()),
-                ) {
+                let known = self.nodes.get_mut(path.as_str());
+                match &known {
+                    Some(node) => {
+                        continuity.compare(&path, NodeStamp::of(&node.stat), NodeStamp::of(&stat))
+                    }
+                    None => self.highest_numbers.note(&path),
+                }
+                match (NodeOwner::of(stat.ephemeral_owner), known) {
                     (NodeOwner::Session(_), _) => pass
                         .ephemerals
                         .extend((pass.ephemerals.len() < WINDOW).then_some(path)),
@@ -139,11 +153,13 @@ impl ExactCopy {
                     }
                 }
             }
+            continuity.check().map_err(|why| lost_data(server, &why))?;
             changed
                 .chunks(READ_AT_ONCE)
                 .zip(stats.chunks(READ_AT_ONCE))
                 .try_for_each(|(paths, stats)| self.read(server, paths, stats))?;
         }
+        continuity.finish().map_err(|why| lost_data(server, &why))?;
         self.nodes
             .extract_if(|_, node| node.pass != self.pass)
             .for_each(|(path, _)| pass.note_change(&path));
@@ -161,6 +177,7 @@ impl ExactCopy {
             Vec::from_iter(paths.iter().map(String::as_str)),
             NodeParts {
                 acl: true,
+                is_acl_optional: false,
                 types: server.reads_types,
             },
         );
@@ -217,6 +234,7 @@ impl ExactCopy {
     pub(super) fn finish(
         mut self,
         server: &mut MirrorEndpoint,
+        given: &[GivenCounter],
     ) -> Result<(ZkTree, ChildSets), CliError> {
         if !self.nodes.contains_key(server.top.as_str()) {
             return Err(CliError::Failed(format!(
@@ -232,7 +250,7 @@ impl ExactCopy {
                 "this Keeper's data was converted from ZooKeeper, which hides its sequence counters; they may skip numbers"
             );
         }
-        let counters = self.wrapped_counters(is_keeper)?;
+        let counters = self.wrapped_counters(server, is_keeper, given)?;
         let mut ancestors = Vec::new();
         for root in roots(&server.top)
             .iter()
@@ -256,33 +274,22 @@ impl ExactCopy {
     }
 
     /// Returns the true counters of the nodes whose `cversion` has wrapped.
-    fn wrapped_counters(&self, is_keeper: bool) -> Result<HashMap<String, u32>, CliError> {
-        let mut highest = HashMap::<&str, u64>::new();
-        for (parent, number) in self
-            .nodes
-            .keys()
-            .filter_map(|path| parent(path).zip(sequence_number(path)))
-        {
-            highest
-                .entry(parent)
-                .and_modify(|most| *most = number.max(*most))
-                .or_insert(number);
-        }
-        let mut counters = HashMap::new();
-        for (path, number) in highest {
-            let Some(visible) = self.nodes.get(path).map(|node| node.counter) else {
-                continue;
-            };
-            let next = unwrapped_counter(visible, number, is_keeper);
-            let next = u32::try_from(next).ok().filter(|next| *next < u32::MAX).ok_or_else(|| {
-                CliError::Failed(format!("{path} has had about {next} children, but a sequence counter ends at 2^32. Nothing was saved"))
-            })?;
-            if next != visible {
-                stderr_line!(
-                    "the cversion of {path} has wrapped; its sequence counter continues at {next}"
-                );
-                counters.insert(path.to_owned(), next);
-            }
+    fn wrapped_counters(
+        &self,
+        server: &mut MirrorEndpoint,
+        is_keeper: bool,
+        given: &[GivenCounter],
+    ) -> Result<BTreeMap<String, u32>, CliError> {
+        wrapped_counters::check_given(given, |path| self.nodes.contains_key(path))?;
+        let nodes = self.nodes.iter().map(|(path, node)| CountingNode {
+            path,
+            stat: &node.stat,
+            visible: node.counter,
+        });
+        let counters =
+            wrapped_counters::find(server, is_keeper, nodes, &self.highest_numbers, given)?;
+        for (path, next) in &counters {
+            stderr_line!("the sequence counter of {path} continues at {next}");
         }
         Ok(counters)
     }
@@ -292,7 +299,7 @@ impl ExactCopy {
         self,
         has_keepers_cversion: bool,
         is_converted: bool,
-        counters: &HashMap<String, u32>,
+        counters: &BTreeMap<String, u32>,
     ) -> (ZkTree, ChildSets) {
         let mut child_sets = ChildSets::new();
         let ExactCopy {
@@ -365,6 +372,13 @@ impl ExactCopy {
     }
 }
 
+fn lost_data(server: &MirrorEndpoint, why: &str) -> CliError {
+    CliError::Failed(format!(
+        "{} has lost data during the copy, or is now another ensemble: {why}. Nothing was saved; check the source, and start again",
+        server.name
+    ))
+}
+
 /// Returns the subtree at `top` and that of its quotas.
 fn roots(top: &str) -> Vec<String> {
     std::iter::once(top.to_owned())
@@ -402,7 +416,7 @@ mod tests {
         copy.nodes
             .insert(child("/log", name).into(), node(Stat::default()));
         let is_converted = copy.is_converted_keeper(has_quotas);
-        copy.into_tree(true, is_converted, &HashMap::new())
+        copy.into_tree(true, is_converted, &BTreeMap::new())
             .0
             .node("/log")
             .unwrap()

@@ -68,7 +68,7 @@ pub(super) fn to_backup(arguments: &Mirror, path: &Path) -> Result<(), CliError>
     let mut report = MirrorReport::new(arguments.json);
     report.print(MirrorState::Copying, &format!("reading {}", source.name))?;
     let copy = copy_until_quiet(arguments, &mut source, &mut report)
-        .and_then(|copy| copy.finish(&mut source));
+        .and_then(|copy| copy.finish(&mut source, &arguments.counter));
     let last_seen = Zxid::from(source.connection.last_zxid());
     source.connection.close();
     let (tree, child_sets) = copy?;

@@ -14,6 +14,7 @@ mod records;
 mod report;
 mod task;
 mod verify;
+mod wrapped_counters;
 
 use crate::Exit;
 use crate::access::ClientSettings;
@@ -27,6 +28,7 @@ use falconer_runtime::config::{Password, SaslLogin};
 use falconer_runtime::logging::stderr_line;
 use std::path::PathBuf;
 use task::MirrorTask;
+use wrapped_counters::GivenCounter;
 
 /// Continuously copy a subtree to another ensemble.
 ///
@@ -55,6 +57,13 @@ pub struct Mirror {
     /// meanwhile. Lists what it excludes.
     #[arg(long, conflicts_with_all = ["overwrite", "compare_every"])]
     verify: bool,
+    /// With --verify: accept that the source has deleted empty containers since the copy.
+    #[arg(long)]
+    allow_reaped: bool,
+    /// With --to-backup and --verify: the number of this node's next sequential child, if the
+    /// source does not reveal it. Can be repeated.
+    #[arg(long, value_name = "PATH=NUMBER", value_parser = GivenCounter::parse)]
+    counter: Vec<GivenCounter>,
     /// Exit as soon as a comparison finds no differences.
     #[arg(long)]
     once: bool,
@@ -62,7 +71,7 @@ pub struct Mirror {
     #[arg(long)]
     dry_run: bool,
     /// Overwrite changes that other clients made to the target, or the file of --to-backup, instead
-    /// of failing.
+    /// of failing. A file that the source does not continue is kept as FILE.kept-N.
     #[arg(long)]
     overwrite: bool,
     /// Skip this source path and its descendants. Can be repeated.
@@ -160,6 +169,12 @@ impl Mirror {
                 &["exclude", "no_acl", "dry_run", "large_counters"],
                 "with --to-backup or --verify, which cover everything",
             )?;
+        } else {
+            self.typed
+                .reject(&["counter"], "without --to-backup or --verify")?;
+        }
+        if !self.verify {
+            self.typed.reject(&["allow_reaped"], "without --verify")?;
         }
         if let Some(file) = &self.to_backup {
             if self.source.server.is_some() {

@@ -8,6 +8,7 @@
 
 use super::endpoint::MirrorRateLimiter;
 use crate::connection::ClientConnection;
+use crate::continuity::NodeStamp;
 use crate::error::CliError;
 use crate::parents::create_parents;
 use crate::path::{below, child};
@@ -35,6 +36,16 @@ pub(super) struct MirrorOrigin {
     pub source: String,
     /// Lower bound on the source's zxid when this record was written.
     pub source_zxid: Zxid,
+    /// Releases before 0.5.0 do not record it.
+    pub source_root: Option<SeenNode>,
+}
+
+/// A node as the source had it at `zxid` or later. Another ensemble at the same address may reach a
+/// higher zxid, but it does not have this node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct SeenNode {
+    pub stamp: NodeStamp,
+    pub zxid: i64,
 }
 
 /// Escapes a subtree's path for use as a node name.

@@ -8,8 +8,9 @@ use super::compare::{
 use super::counters;
 use super::endpoint::{MirrorEndpoint, MirrorRateLimiter};
 use super::keeper::{self, KEEPER};
-use super::records::{self, MIRRORS, MirrorOrigin};
+use super::records::{self, MIRRORS, MirrorOrigin, SeenNode};
 use super::report::{MirrorReport, MirrorState};
+use crate::continuity::NodeStamp;
 use crate::error::CliError;
 use crate::parents::create_parents_of;
 use crate::path::{self, ROOT, below, join};
@@ -66,6 +67,10 @@ pub(super) struct MirrorTask<'a> {
     counters_at: Instant,
     compare_at: Instant,
     rejections: usize,
+    /// The root of the source, as of the last connection.
+    source_root: Option<SeenNode>,
+    /// `--overwrite` covers the source that the operator saw, not one that loses its data later.
+    may_change_source: bool,
 }
 
 impl<'a> MirrorTask<'a> {
@@ -132,6 +137,8 @@ impl<'a> MirrorTask<'a> {
             counters_at: now,
             compare_at: now,
             rejections: 0,
+            source_root: None,
+            may_change_source: arguments.overwrite,
         })
     }
 
@@ -190,11 +197,13 @@ impl<'a> MirrorTask<'a> {
         self.target.watch()?;
         self.probe_types()?;
         self.source.sync()?;
+        self.source_root = self.read_source_root()?;
         self.check_cycle(&top)?;
         match records::read(&mut self.target.connection, &top)? {
             Some((copied, zxid)) if self.is_origin(&copied)? => self.ledger.resume(zxid),
             _ => self.claim(&top)?,
         }
+        self.may_change_source = false;
         if !self.source.has_recursive_watches && !self.arguments.once {
             let every = self.compare_every().as_secs();
             self.report.print(
@@ -223,6 +232,15 @@ impl<'a> MirrorTask<'a> {
             MirrorState::Following,
             "following: the source is changing continuously",
         )
+    }
+
+    fn read_source_root(&mut self) -> Result<Option<SeenNode>, CliError> {
+        let zxid = self.source.connection.last_zxid();
+        let stat = self.source.stats([ROOT.to_owned()].iter())?.remove(0);
+        Ok(stat.map(|stat| SeenNode {
+            stamp: NodeStamp::of(&stat),
+            zxid,
+        }))
     }
 
     /// Node types are copied if the source reports them, and compared if both sides do.
@@ -263,6 +281,10 @@ impl<'a> MirrorTask<'a> {
             &self.source.name,
             Zxid::from(self.source.connection.last_zxid()),
         );
+        let has_other_root = copied
+            .source_root
+            .zip(self.source_root)
+            .is_some_and(|(then, now)| !then.stamp.can_become(now.stamp, then.zxid));
         let why = match copied {
             MirrorOrigin { source, .. } if source != name => {
                 format!("{} is a copy of {source}, not of {name}", self.target.name)
@@ -272,13 +294,16 @@ impl<'a> MirrorTask<'a> {
                     "{name} went back from zxid {source_zxid:#x} to {now:#x}: it has lost data or is a different ensemble"
                 )
             }
+            _ if has_other_root => format!(
+                "{name} is not the node that was copied: the source has lost data or is a different ensemble"
+            ),
             _ => return Ok(true),
         };
-        if self.arguments.overwrite {
+        if self.may_change_source {
             Ok(false)
         } else {
             Err(CliError::Failed(format!(
-                "{why}. Nothing was changed; use --overwrite to continue"
+                "{why}. Nothing was changed; to replace the copy, start the mirror with --overwrite"
             )))
         }
     }
@@ -310,6 +335,7 @@ impl<'a> MirrorTask<'a> {
         let copied = MirrorOrigin {
             source: self.source.name.clone(),
             source_zxid: self.source.connection.last_zxid().into(),
+            source_root: self.source_root,
         };
         serde_json::to_vec(&copied).expect("plain values always serialize")
     }

@@ -12,13 +12,16 @@
 mod census;
 mod comparison;
 mod ensembles;
+mod reaped;
 
 use super::Mirror;
 use super::migration::{limiter, open};
 use super::report::{MirrorReport, MirrorState};
+use super::wrapped_counters::{self, GivenCounter};
 use crate::error::CliError;
 use census::{Census, TreeReader};
 use comparison::Comparison;
+use reaped::ReapedNodes;
 use serde_json::json;
 use std::thread;
 
@@ -67,16 +70,28 @@ fn verify(
             copy.join().expect("reading a tree does not panic"),
         )
     });
-    let (original, copy, mut report) = (original?, copy?, MirrorReport::new(arguments.json));
+    let mut original = original?;
+    let copy = copy?;
+    let mut report = MirrorReport::new(arguments.json);
     if !original.nodes.contains_key(source.server.top.as_str()) {
         return Err(CliError::Failed(format!(
             "{} does not exist",
             source.server.name
         )));
     }
-    let mut comparison = Comparison::of(&original, &copy);
-    if comparison.differences.is_empty() {
-        comparison.differences = ensembles::unusable_nodes(&mut target.server, &original)?;
+    let given = &arguments.counter;
+    wrapped_counters::check_given(given, |path| original.nodes.contains_key(path))?;
+    for GivenCounter { path, next } in given {
+        original.set_counter(path, *next);
+    }
+    let reaped = ReapedNodes::of(&original, &copy, arguments.allow_reaped);
+    let mut comparison = Comparison::of(&original, &copy, &reaped);
+    let is_different = !comparison.differences.is_empty();
+    if !is_different {
+        let mut counters = original.wrapped_counters(&mut source.server, given)?;
+        counters.retain(|path, _| !reaped.contains(path));
+        comparison.differences =
+            ensembles::unusable_nodes(&mut target.server, &original, &counters)?;
     }
     if !comparison.differences.is_empty() {
         for (path, difference) in comparison.differences.iter().take(if arguments.json {
@@ -90,6 +105,13 @@ fn verify(
             )?;
         }
         let count = comparison.differences.len();
+        if is_different && is_explained_by_containers(&original, &copy) {
+            return Err(CliError::Failed(format!(
+                "the trees differ in {count} of their nodes, only because the source has deleted nodes that had lost all their \
+                 children. ZooKeeper does that to containers, but does not reveal which nodes are containers. If no client has \
+                 deleted them, repeat this command with --allow-reaped. Otherwise do not move the clients to the target"
+            )));
+        }
         return Err(CliError::Failed(format!(
             "the trees differ in {count} of their nodes; do not move the clients to the target"
         )));
@@ -106,6 +128,13 @@ fn verify(
         )?;
     }
     report.print_equal(comparison.equal)
+}
+
+fn is_explained_by_containers(source: &Census, target: &Census) -> bool {
+    let reaped = ReapedNodes::of(source, target, true);
+    Comparison::of(source, target, &reaped)
+        .differences
+        .is_empty()
 }
 
 /// Fails if a side has changed since it was read.

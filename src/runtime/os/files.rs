@@ -65,6 +65,12 @@ fn was_admitted(disk: &impl Disk) -> bool {
     !matches!(superblock::Superblock::read(disk), Ok(Some((superblock, _))) if !superblock.member)
 }
 
+/// Returns the cluster id of a disk whose acknowledgements have counted.
+fn admitted_cluster(disk: &impl Disk) -> Option<u128> {
+    let (superblock, _) = superblock::Superblock::read(disk).ok()??;
+    superblock.member.then_some(superblock.cluster)
+}
+
 /// Deletes the server's own files in a quarantine directory, and then the directory unless an
 /// operator has put something else there.
 fn remove_quarantine(dir: &Path) -> io::Result<()> {
@@ -253,18 +259,19 @@ impl FileDisk {
 
     /// Makes room for another quarantine directory. The files of an admitted disk may be the last
     /// copy of acknowledged writes, so they are deleted only if the current disk has caught up and
-    /// been admitted since.
+    /// been admitted since. The last files of another ensemble are never deleted: no peer has their
+    /// writes.
     fn prune_quarantines(&self, earlier: &BTreeSet<u32>) {
         let is_superseded = was_admitted(self);
-        for surplus in earlier
-            .iter()
-            .skip(1)
-            .rev()
-            .skip(LATEST_QUARANTINES_KEPT - 1)
-        {
+        let mut later_clusters = BTreeSet::from_iter(admitted_cluster(self));
+        for (age, number) in earlier.iter().skip(1).rev().enumerate() {
             let paths =
-                [&self.data_dir, &self.log_dir].map(|dir| dir.join(quarantine_dir_name(surplus)));
-            if !is_superseded && was_admitted(&ReadOnlyDisk::new(&paths[0], &paths[1])) {
+                [&self.data_dir, &self.log_dir].map(|dir| dir.join(quarantine_dir_name(number)));
+            let disk = ReadOnlyDisk::new(&paths[0], &paths[1]);
+            let is_last_of_its_ensemble =
+                admitted_cluster(&disk).is_some_and(|cluster| later_clusters.insert(cluster));
+            let is_recent = age < LATEST_QUARANTINES_KEPT - 1;
+            if is_recent || is_last_of_its_ensemble || !is_superseded && was_admitted(&disk) {
                 continue;
             }
             for path in paths.iter().filter(|path| path.exists()) {
@@ -809,6 +816,23 @@ mod tests {
         assert!(
             dir.path().join("damaged-2/notes").exists() && !dir.path().join("damaged-5").exists()
         );
+    }
+
+    #[test]
+    fn the_quarantined_files_of_another_ensemble_are_never_deleted() {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = FileDisk::open(dir.path(), dir.path()).unwrap();
+        for cluster in [1, 1, 2, 2, 2, 2] {
+            let format = FormatOptions {
+                cluster,
+                member: true,
+                ..log_model::FORMAT
+            };
+            recovery::format(&disk, &format).unwrap();
+            disk.quarantine().unwrap();
+        }
+        let is_kept = |number: &u32| dir.path().join(quarantine_dir_name(number)).exists();
+        assert_eq!(Vec::from_iter((1..9).filter(is_kept)), [1, 2, 5, 6]);
     }
 
     #[test]

@@ -10,8 +10,9 @@ use crate::error::CliError;
 use crate::mirror::endpoint::{MirrorEndpoint, MirrorRateLimiter};
 use crate::mirror::keeper::is_keeper;
 use crate::mirror::report::ProgressTimer;
+use crate::mirror::wrapped_counters::{self, CountingNode, GivenCounter, HighestNumbers, WRAP};
 use crate::path::{ROOT, child, join};
-use crate::transfer::sequence::parent;
+use crate::transfer::sequence::{counter, parent};
 use crate::walk::typed_stat;
 use falconer_core::tree::path::CONFIG;
 use falconer_runtime::logging::stderr_line;
@@ -42,12 +43,53 @@ pub(super) struct CensusNode {
     pub is_ancestor: bool,
 }
 
+impl CensusNode {
+    /// Returns the sequence counter modulo 2^31.
+    pub(super) fn counter(&self) -> u32 {
+        self.typed_counter.unwrap_or_else(|| counter(&self.stat))
+    }
+}
+
 /// The nodes of a subtree and of its quotas, with their ancestors.
 pub(super) struct Census {
     pub top: String,
     pub nodes: BTreeMap<Box<str>, CensusNode>,
     /// The server counts writes to children in `cversion`.
     pub is_keeper: bool,
+}
+
+impl Census {
+    pub(super) fn reports_types(&self) -> bool {
+        self.nodes
+            .get(self.top.as_str())
+            .is_none_or(|node| node.typed_owner.is_some())
+    }
+
+    /// Replaces the counter that the server has reported with the operator's.
+    pub(super) fn set_counter(&mut self, path: &str, next: u32) {
+        if let Some(node) = self.nodes.get_mut(path) {
+            node.typed_counter = Some(next % WRAP as u32);
+        }
+    }
+
+    /// Returns the counters that a `Stat` cannot show. `server` is the one that was read.
+    pub(super) fn wrapped_counters(
+        &self,
+        server: &mut MirrorEndpoint,
+        given: &[GivenCounter],
+    ) -> Result<BTreeMap<String, u32>, CliError> {
+        let mut highest = HighestNumbers::default();
+        for path in self.nodes.keys() {
+            highest.note(path);
+        }
+        let copied = self.nodes.iter().filter(|(_, node)| !node.is_ancestor);
+        let nodes = copied.map(|(path, node)| CountingNode {
+            path,
+            stat: &node.stat,
+            visible: node.counter(),
+        });
+        wrapped_counters::find(server, self.is_keeper, nodes, &highest, given)
+    }
 }
 
 pub(super) struct TreeReader {
@@ -174,10 +216,8 @@ impl TreeReader {
             match reply?.response()? {
                 Response::Data(data, _) => node.data = data.map(xxh3_128),
                 Response::Stat(stat) => {
-                    (node.typed_owner, node.typed_counter) = (
-                        Some(stat.ephemeral_owner),
-                        Some(crate::transfer::sequence::counter(&stat)),
-                    )
+                    (node.typed_owner, node.typed_counter) =
+                        (Some(stat.ephemeral_owner), Some(counter(&stat)))
                 }
                 Response::Acl(list, _)
                     if list

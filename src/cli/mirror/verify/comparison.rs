@@ -2,8 +2,8 @@
 //! I/O.
 
 use super::census::{Census, CensusNode, QUOTAS};
+use super::reaped::ReapedNodes;
 use crate::path::{ROOT, below};
-use crate::transfer::sequence::counter;
 use crate::walk::SYSTEM;
 use falconer_core::tree::owner::NodeOwner;
 use falconer_core::tree::path::CONFIG;
@@ -27,7 +27,7 @@ pub(super) struct Comparison {
 }
 
 impl Comparison {
-    pub(super) fn of(source: &Census, target: &Census) -> Comparison {
+    pub(super) fn of(source: &Census, target: &Census, reaped: &ReapedNodes) -> Comparison {
         let (mut result, mut other_cversions) = (Comparison::default(), 0);
         let mut other_usage = Vec::new();
         for (path, node) in &source.nodes {
@@ -36,6 +36,10 @@ impl Comparison {
                     result.exclude(path, "each ensemble has its own membership")
                 }
                 (None, Some(reason)) => result.exclude(path, reason),
+                (None, None) if reaped.contains(path) => result.exclude(
+                    path,
+                    "an empty container or TTL node that the target has deleted",
+                ),
                 (None, None) => result
                     .differences
                     .push((path.to_string(), "only in the source".into())),
@@ -47,6 +51,22 @@ impl Comparison {
                     [] => {
                         result.equal += 1;
                         other_cversions += usize::from(node.stat.cversion != copy.stat.cversion);
+                    }
+                    ["zxids"] if reaped.has_child_of(path) && has_same_own_zxids(node, copy) => {
+                        result.exclude(
+                            path,
+                            "pzxid and cversion, because a server has deleted a child",
+                        )
+                    }
+                    ["data"]
+                        if quota_of_usage(path).is_some_and(|top| {
+                            reaped.paths().any(|gone| below(top, gone).is_some())
+                        }) =>
+                    {
+                        result.exclude(
+                            path,
+                            "the quota's usage, because a server has deleted a node",
+                        )
                     }
                     ["data"] if let Some(top) = quota_of_usage(path) => {
                         match is_recounted(top, copy, source, target) {
@@ -75,6 +95,10 @@ impl Comparison {
                 SYSTEM | QUOTAS if node.stat.czxid == 0 => {
                     result.exclude(path, "the source has no such system node")
                 }
+                _ if reaped.contains(path) => result.exclude(
+                    path,
+                    "an empty container or TTL node that the source has deleted",
+                ),
                 _ => result
                     .differences
                     .push((path.to_string(), "only in the target".into())),
@@ -91,11 +115,7 @@ impl Comparison {
         if other_cversions > 0 {
             result.exclude(top, &format!("cversion differs in {other_cversions} of the nodes; their sequence counters are not lower"));
         }
-        if [source, target].iter().any(|side| {
-            side.nodes
-                .get(top.as_str())
-                .is_some_and(|node| node.typed_owner.is_none())
-        }) {
+        if !source.reports_types() || !target.reports_types() {
             result.exclude(top, "container and TTL types, which only Falconer reports");
         }
         result
@@ -137,6 +157,11 @@ fn is_ephemeral(node: &CensusNode) -> bool {
     NodeOwner::of(node.stat.ephemeral_owner).is_session()
 }
 
+fn has_same_own_zxids(node: &CensusNode, copy: &CensusNode) -> bool {
+    let zxids = |node: &CensusNode| [node.stat.czxid, node.stat.mzxid].map(|zxid| zxid.max(0));
+    zxids(node) == zxids(copy)
+}
+
 fn differing_fields(node: &CensusNode, copy: &CensusNode, is_keeper: bool) -> Vec<&'static str> {
     let (ours, theirs) = (node.stat, copy.stat);
     // A server may report -1 for a node that no transaction has touched.
@@ -148,8 +173,7 @@ fn differing_fields(node: &CensusNode, copy: &CensusNode, is_keeper: bool) -> Ve
         .zip(copy.typed_owner)
         .unwrap_or((ours.ephemeral_owner, theirs.ephemeral_owner));
     // The counter of a Keeper whose data came from ZooKeeper can be as high as its cversion.
-    let [wanted, copied] =
-        [node, copy].map(|node| node.typed_counter.unwrap_or_else(|| counter(&node.stat)));
+    let [wanted, copied] = [node, copy].map(CensusNode::counter);
     let has_counter =
         wanted == copied || is_keeper && i64::from(copied) == i64::from(ours.cversion);
     let fields = [

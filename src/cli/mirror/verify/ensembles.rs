@@ -5,15 +5,13 @@ use crate::connection::ClientConnection;
 use crate::ensemble_prompt::describe_ensemble;
 use crate::error::CliError;
 use crate::mirror::endpoint::MirrorEndpoint;
-use crate::path::child;
-use crate::transfer::sequence::{counter, parent, sequence_number, unwrapped_counter};
+use crate::mirror::wrapped_counters::{Answer, WRAP, ask};
 use falconer_client::address::split_chroot;
 use falconer_runtime::admin::findings::SurveyedServer;
 use falconer_runtime::admin::status::ServerStatus;
 use falconer_runtime::survey::{self, SurveyOptions};
 use falconer_wire::code::Code;
-use falconer_wire::create_mode::CreateMode;
-use falconer_wire::request::{CreateRequest, OPEN_ACL, Request};
+use falconer_wire::request::Request;
 use std::collections::BTreeMap;
 
 /// A Falconer server announces its request size limit in this node.
@@ -166,32 +164,35 @@ pub(super) fn check_capacity(target: &MirrorEndpoint) -> Result<(), CliError> {
 pub(super) fn unusable_nodes(
     target: &mut MirrorEndpoint,
     source: &Census,
+    counters: &BTreeMap<String, u32>,
 ) -> Result<Vec<(String, String)>, CliError> {
-    let (mut unusable, mut highest) = (Vec::new(), BTreeMap::new());
+    let mut unusable = Vec::new();
     let limit = request_size_limit(&mut target.connection)?;
     for (path, node) in source.nodes.iter().filter(|(_, node)| !node.is_ancestor) {
         let bytes = crate::backup::write_request_bytes(path, node.stat.data_length as usize);
         if let Some(limit) = limit.filter(|limit| bytes > *limit) {
             unusable.push((path.to_string(), format!("a write takes {bytes} bytes, but the target's client.frame_bytes_max is {limit}")));
         }
-        if let Some((parent, number)) = parent(path).zip(sequence_number(path)) {
-            highest
-                .entry(parent)
-                .and_modify(|most: &mut u64| *most = number.max(*most))
-                .or_insert(number);
-        }
     }
-    for (path, number) in highest {
-        let Some(node) = source.nodes.get(path).filter(|node| !node.is_ancestor) else {
-            continue;
-        };
-        let visible = node.typed_counter.unwrap_or_else(|| counter(&node.stat));
-        let next = unwrapped_counter(visible, number, source.is_keeper);
-        if next != u64::from(visible) && !issues_next(&mut target.connection, path, next)? {
-            unusable.push((
+    // The comparison of the `Stat`s has covered the lower counters.
+    let questions: Vec<(&str, u64)> = counters
+        .iter()
+        .map(|(path, next)| (path.as_str(), u64::from(*next)))
+        .filter(|(_, next)| *next >= WRAP)
+        .collect();
+    let answers = ask(&mut target.connection, &questions)?;
+    for ((path, next), answer) in questions.into_iter().zip(answers) {
+        match answer {
+            Answer::Yes => {}
+            Answer::No => unusable.push((
                 path.into(),
                 format!("the target would not name its next sequential child {next}"),
-            ));
+            )),
+            Answer::Forbidden => {
+                return Err(CliError::Failed(format!(
+                    "cannot check the counter of {path} without the create permission"
+                )));
+            }
         }
     }
     Ok(unusable)
@@ -213,26 +214,4 @@ fn request_size_limit(target: &mut ClientConnection) -> Result<Option<usize>, Cl
         .filter(|_| stat.czxid == 0)
         .and_then(|data| str::from_utf8(data).ok()?.parse().ok())
         .filter(|limit| *limit > 0))
-}
-
-/// A `Stat` lacks the counter's highest bit, so this tries a sequential create in a multi whose
-/// last operation always fails.
-fn issues_next(target: &mut ClientConnection, path: &str, number: u64) -> Result<bool, CliError> {
-    let prefix = child(path, "falconer-verify-");
-    let create = CreateRequest {
-        path: prefix.as_str().into(),
-        data: None,
-        acl: OPEN_ACL,
-        mode: CreateMode::PersistentSequential,
-    };
-    let check = |version| Request::Check {
-        path: format!("{prefix}{number:010}").into(),
-        version,
-    };
-    match target.transaction(&[Request::Create(create), check(0), check(1)])? {
-        Some((0, Code::NO_AUTH)) => Err(CliError::Failed(format!(
-            "cannot check the counter of {path} without the create permission"
-        ))),
-        failure => Ok(failure == Some((2, Code::BAD_VERSION))),
-    }
 }
