@@ -4,8 +4,9 @@ import struct
 
 import keeper
 import pytest
+import servers
 import wire
-from copies import falconer
+from copies import Follower, falconer, start, with_admin_port
 from sessions import end, kazoo_client
 from sites import MAIN, Sites, Writer
 from test_catch_up import OLD_BINARY, run_old_release
@@ -140,3 +141,30 @@ def test_counting_and_priorities_wait_for_the_upgrade():
         wire.eventually(lambda: client.set("/p/a", b"z") and client.exists("/p").cversion > 3)
         end(client)
         assert len({cversion(sites[number]) for number in MAIN}) == 1
+
+
+@pytest.mark.may_skip("belongs to .ci/long")
+@pytest.mark.skipif(not OLD_BINARY, reason="needs FALCONER_OTHER_BIN")
+@pytest.mark.time_limit(120)
+def test_a_backup_that_is_upgraded_first_continues_through_the_new_format(make_server, tmp_path, monkeypatch):
+    server = with_admin_port(make_server, {"keeper.enabled": "true"})
+    run_old_release(server)
+    start(server)
+    backup = [tmp_path / "backup", "--server", server.hosts, "--every", "1s"]
+    with monkeypatch.context() as old_release:
+        old_release.setattr(servers, "BINARY", OLD_BINARY)
+        with Follower(*backup) as follower:
+            follower.wait_until_current()
+            follower.stop()
+    with Follower(*backup) as follower:
+        follower.wait_until_current()
+        server.terminate()
+        del server.falconer_command
+        change(start(server))
+        earlier = set((tmp_path / "backup").glob("*.base"))
+        wire.eventually(lambda: len(set((tmp_path / "backup").glob("*.base")) - earlier) > 0)
+        follower.wait_until_current()
+        follower.stop()
+    assert b"gap" not in falconer("verify", tmp_path / "backup").stdout
+    restored = restore(tmp_path / "backup", make_server({"keeper.enabled": "true"})).start()
+    assert cversion(restored) == cversion(server) > 3
