@@ -492,6 +492,26 @@ impl Journal {
         !self.failed && self.space.receivable(pointer)
     }
 
+    /// Starts to free space for `bytes` more of a peer's snapshot, as for a local one. Returns
+    /// false if they do not fit yet.
+    pub(crate) fn expect_snapshot(&mut self, bytes: u64, out: &mut Vec<JournalEffect>) -> bool {
+        let fits = self.space.expect_snapshot(bytes);
+        if !self.failed {
+            self.start_due_job(self.now_ms, out);
+        }
+        fits
+    }
+
+    pub(crate) fn is_freeing_space(&self) -> bool {
+        self.space.is_freeing()
+    }
+
+    /// Removes the snapshots that recovery does not need. Call when a peer's snapshot could not be
+    /// written: the free space is unknown if the log has a file system of its own.
+    pub(crate) fn remove_old_snapshots(&mut self) {
+        self.space.remove_old_snapshots();
+    }
+
     /// Replaces the whole log with a complete, verified snapshot from a peer. One superblock write
     /// atomically records the snapshot and invalidates all existing segments.
     ///

@@ -68,6 +68,8 @@ pub(super) struct LogSpace {
     room: DiskRoom,
     /// The expected size of the next snapshot.
     tree_bytes: u64,
+    /// The part of a peer's snapshot that has yet to be stored.
+    incoming_bytes: u64,
     /// See `Journal::set_reserve_in_use`.
     is_reserve_in_use: bool,
     generation: u64,
@@ -124,6 +126,7 @@ impl LogSpace {
             refilling: None,
             room: DiskRoom::default(),
             tree_bytes: 0,
+            incoming_bytes: 0,
             is_reserve_in_use: false,
             generation: recovered.generation,
             job: None,
@@ -316,7 +319,41 @@ impl LogSpace {
     }
 
     fn next_snapshot_bytes(&self) -> u64 {
-        self.tree_bytes.max(self.last_snapshot_bytes())
+        self.tree_bytes
+            .max(self.last_snapshot_bytes())
+            .max(self.incoming_bytes)
+    }
+
+    /// See `Journal::expect_snapshot`.
+    pub(super) fn expect_snapshot(&mut self, bytes: u64) -> bool {
+        self.incoming_bytes = bytes;
+        self.room.fits(0, bytes)
+    }
+
+    /// Returns whether files are being removed or released.
+    pub(super) fn is_freeing(&self) -> bool {
+        let is_release = matches!(
+            self.job,
+            Some(LogJob::PrepareSegment {
+                bytes: 0,
+                to: 0,
+                ..
+            })
+        );
+        is_release || self.is_removing()
+    }
+
+    fn is_removing(&self) -> bool {
+        !self.remove.is_empty() || matches!(self.job, Some(LogJob::RemoveSnapshot { .. }))
+    }
+
+    /// See `Journal::remove_old_snapshots`.
+    pub(super) fn remove_old_snapshots(&mut self) {
+        // A snapshot is overdue if the current one is corrupt, and an older one then holds the
+        // state.
+        if !self.overdue {
+            self.retain(1);
+        }
     }
 
     /// Returns whether another segment leaves room for the retained snapshots and the one being
@@ -373,15 +410,15 @@ impl LogSpace {
     /// Counts an appended batch towards the next snapshot.
     pub(super) fn count(&mut self, batch: &BatchHeader, frame_bytes: u64) {
         self.schedule.growth_mut().add(batch, frame_bytes);
+        // A log that continues is not about to be replaced.
+        self.incoming_bytes = 0;
     }
 
     /// Returns whether a snapshot is due. None starts while removals are pending, because one might
     /// target the new file's name.
     pub(super) fn wants_snapshot(&self, now_ms: u64) -> bool {
         let refused = self.snapshot_refused && now_ms < self.retry_at_ms;
-        let removing =
-            !self.remove.is_empty() || matches!(self.job, Some(LogJob::RemoveSnapshot { .. }));
-        if !self.schedule.may_start() || self.install.is_some() || refused || removing {
+        if !self.schedule.may_start() || self.install.is_some() || refused || self.is_removing() {
             return false;
         }
         let facts = SnapshotFacts {

@@ -25,6 +25,66 @@ pub(super) struct SnapshotInstall {
 }
 
 impl Pipeline {
+    /// Frees disk space for a peer's snapshot whose first chunk has arrived. Returns false if the
+    /// attempt must end.
+    pub(super) fn make_room_for(&mut self, pointer: &SnapshotPointer, now: ClockReading) -> bool {
+        let bytes = self.fetch_retry.missing_bytes(pointer);
+        let fits = self
+            .journal
+            .expect_snapshot(bytes, &mut self.journal_effects);
+        if fits || !self.journal.is_freeing_space() && self.fetch_retry.may_try_without_room() {
+            return true;
+        }
+        let pause_ms = self.pause_fetch(now);
+        tracing::warn!(
+            size_mib = pointer.bytes >> 20,
+            pause_ms,
+            "not enough disk space for the leader's snapshot; deleting old files and trying again later"
+        );
+        false
+    }
+
+    /// `end`: the offset of the next chunk, or `None` if the attempt has failed.
+    pub(super) fn on_chunk_stored(
+        &mut self,
+        pointer: SnapshotPointer,
+        end: Option<u64>,
+        now: ClockReading,
+    ) {
+        // The chunks that were queued behind a failed one fail too.
+        if end.is_none() && !self.fetch_retry.is_paused() {
+            let is_write_failure = self.fetch_retry.missing_bytes(&pointer) > 0;
+            if is_write_failure {
+                self.journal.remove_old_snapshots();
+            }
+            self.pause_fetch(now);
+        }
+        self.note_stored(&pointer, end.unwrap_or(0));
+        self.sequencer.snapshot_wrote(pointer, end, now.ms);
+    }
+
+    /// Notes that the file of a peer's snapshot now has `bytes`.
+    pub(super) fn note_stored(&mut self, pointer: &SnapshotPointer, bytes: u64) {
+        self.fetch_retry.on_stored(bytes);
+        let missing_bytes = self.fetch_retry.missing_bytes(pointer);
+        self.journal
+            .expect_snapshot(missing_bytes, &mut self.journal_effects);
+    }
+
+    /// Returns the length of the pause.
+    fn pause_fetch(&mut self, now: ClockReading) -> u64 {
+        self.sequencer.pause_snapshot_fetch(true, now.ms);
+        let timeout_ms = self.sequencer.zab().election_timeout_ms();
+        self.fetch_retry.pause(timeout_ms, now.ms)
+    }
+
+    pub(super) fn resume_fetch_if_due(&mut self, now: ClockReading) {
+        if self.fetch_retry.resume_if_due(now.ms) {
+            self.sequencer.pause_snapshot_fetch(false, now.ms);
+            self.drain_effects(now);
+        }
+    }
+
     /// Starts the installation after the journal has switched to the snapshot.
     pub(super) fn begin_install(&mut self, pointer: SnapshotPointer) {
         assert!(
@@ -38,6 +98,7 @@ impl Pipeline {
             falconer_wire::mark!("peer snapshot preempts a tree replacement");
             self.unapplied.clear();
         }
+        self.fetch_retry.on_installed();
         self.recall_state();
         self.apply_stage.abandon();
         self.installing = Some(SnapshotInstall {

@@ -8,6 +8,7 @@
 
 use super::apply_stage::ApplyStage;
 use super::commit_window::CommitWindow;
+use super::fetch_retry::FetchRetry;
 use super::install::SnapshotInstall;
 use super::integrity::IntegrityChecks;
 use super::receive::LoadPermit;
@@ -81,13 +82,14 @@ pub struct Pipeline {
     pub(super) sequencer: Box<Sequencer>,
     pub(super) journal: Box<Journal>,
     /// Journal effects not yet handled.
-    journal_effects: Vec<log::JournalEffect>,
+    pub(super) journal_effects: Vec<log::JournalEffect>,
     pub(super) effects: VecDeque<PipelineEffect>,
     pub(super) shard_messages: VecDeque<ShardMessage>,
     writing: Option<SnapshotInProgress>,
     /// Set while a peer's snapshot is being installed.
     pub(super) installing: Option<SnapshotInstall>,
     load_permit: LoadPermit,
+    pub(super) fetch_retry: FetchRetry,
     /// Committed batches waiting for a background thread, which is validating a request or applying
     /// the first of them.
     pub(super) unapplied: VecDeque<Arc<Batch>>,
@@ -126,6 +128,7 @@ impl Pipeline {
             writing: None,
             installing: None,
             load_permit: LoadPermit::default(),
+            fetch_retry: FetchRetry::default(),
             unapplied: VecDeque::new(),
             apply_stage: ApplyStage::default(),
             commit_window: CommitWindow::default(),
@@ -572,6 +575,7 @@ impl Pipeline {
                 .saturating_sub(self.tree.view().pinned_bytes()) as u64,
             now.ms,
         );
+        self.resume_fetch_if_due(now);
         if self.installing.is_some() {
             return;
         }
@@ -758,7 +762,9 @@ impl Pipeline {
                 bytes,
                 last,
             } => {
-                if !self.prepare_to_receive(&pointer) {
+                let can_store = self.prepare_to_receive(&pointer)
+                    && (offset > 0 || self.make_room_for(&pointer, now));
+                if !can_store {
                     return self.sequencer.snapshot_wrote(pointer, None, now.ms);
                 }
                 if offset == 0 {
@@ -799,6 +805,9 @@ impl Pipeline {
     /// Reports the completion of a background task.
     pub fn on_task_done(&mut self, done: TaskResult, now: ClockReading) {
         self.maintained_ms = None;
+        if let TaskResult::SnapshotReceived(pointer) = &done {
+            self.note_stored(pointer, pointer.bytes);
+        }
         match done {
             TaskResult::Job(result) => {
                 self.journal
@@ -847,9 +856,7 @@ impl Pipeline {
             TaskResult::SnapshotReceived(pointer) | TaskResult::SnapshotVerified(pointer) => {
                 self.sequencer.snapshot_wrote(pointer, None, now.ms)
             }
-            TaskResult::PieceStored { pointer, end } => {
-                self.sequencer.snapshot_wrote(pointer, end, now.ms)
-            }
+            TaskResult::PieceStored { pointer, end } => self.on_chunk_stored(pointer, end, now),
             TaskResult::PieceRead {
                 peer,
                 pointer,

@@ -13,6 +13,7 @@ mod apply;
 mod apply_stage;
 mod backup;
 mod commit_window;
+mod fetch_retry;
 mod install;
 mod integrity;
 mod iteration;

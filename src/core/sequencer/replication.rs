@@ -369,6 +369,11 @@ impl Sequencer {
         self.drain_zab_effects(now_ms);
     }
 
+    pub(crate) fn pause_snapshot_fetch(&mut self, is_paused: bool, now_ms: u64) {
+        self.ctx.zab.pause_snapshot_fetch(is_paused);
+        self.drain_zab_effects(now_ms);
+    }
+
     /// Reports that the snapshot is installed and every shard has switched to its state.
     pub fn installed(&mut self, pointer: SnapshotPointer, now_ms: u64) {
         self.ctx.in_flight.forwarded.clear();

@@ -503,7 +503,14 @@ impl FollowerState {
             cx.log.clear_queue();
         }
         self.stage = FollowerStage::Snapshot(pointer);
-        if let Some(offset) = cx.fetch.start(pointer) {
+        self.request_snapshot(cx);
+    }
+
+    /// Asks for the rest of the snapshot that the source has offered, if there is one.
+    pub(super) fn request_snapshot(&self, cx: &mut ZabContext) {
+        if let FollowerStage::Snapshot(pointer) = self.stage
+            && let Some(offset) = cx.fetch.start(pointer)
+        {
             self.request_chunk(cx, pointer, offset);
         }
     }

@@ -18,6 +18,7 @@ pub(super) struct SnapshotFetch {
     writes: usize,
     /// One of those is the last of its snapshot, which may be replacing the log.
     is_finishing: bool,
+    is_paused: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -35,8 +36,12 @@ impl SnapshotFetch {
         self.writes > 0
     }
 
+    pub(super) fn set_paused(&mut self, is_paused: bool) {
+        self.is_paused = is_paused;
+    }
+
     /// Starts or resumes a transfer. Returns the offset to request, unless the whole file has
-    /// arrived.
+    /// arrived or fetching is paused.
     pub(super) fn start(&mut self, pointer: SnapshotPointer) -> Option<u64> {
         let transfer = self
             .transfer
@@ -47,7 +52,7 @@ impl SnapshotFetch {
             received: 0,
             stored: 0,
         }));
-        (transfer.received < pointer.bytes).then_some(transfer.stored)
+        (transfer.received < pointer.bytes && !self.is_paused).then_some(transfer.stored)
     }
 
     /// Returns the part of a chunk that continues the file, and its offset. The caller must write

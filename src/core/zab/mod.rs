@@ -559,6 +559,15 @@ impl Zab {
         }
     }
 
+    /// While paused, this server does not ask for a snapshot that it is offered. That is no
+    /// different from a slow link.
+    pub(crate) fn pause_snapshot_fetch(&mut self, is_paused: bool) {
+        self.cx.fetch.set_paused(is_paused);
+        if !is_paused && let Some(follower) = self.role.follower_mut() {
+            follower.request_snapshot(&mut self.cx);
+        }
+    }
+
     /// Reports that the snapshot has durably replaced the log.
     pub fn installed(&mut self, pointer: SnapshotPointer, now_ms: u64) {
         let cx = self.cx.at(now_ms);

@@ -104,6 +104,10 @@ impl Zab {
         self.cx.conflict
     }
 
+    pub(crate) fn election_timeout_ms(&self) -> u64 {
+        self.cx.config.election_timeout_ms
+    }
+
     /// Whether [`Zab::leave`] has been called.
     pub fn has_left(&self) -> bool {
         self.cx.has_left
