@@ -652,7 +652,11 @@ impl Zab {
 
     pub(crate) fn on_priority(&mut self, peer: u16, announcement: PriorityAnnouncement) {
         let asks_to_lead = announcement.asks_to_lead;
+        let were_used = self.cx.priorities.are_used();
         self.cx.priorities.on_announcement(peer, announcement);
+        if !were_used {
+            self.cx.announce_priority();
+        }
         if asks_to_lead {
             let outcome = self.hand_over(peer);
             tracing::info!(peer, ?outcome, "a peer asks for the leadership");

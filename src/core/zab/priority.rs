@@ -145,9 +145,11 @@ impl Priorities {
 
     /// Whether `server` has announced that it has no link to `other`.
     pub(super) fn lacks_link(&self, server: u16, other: u16) -> bool {
-        self.peers
-            .get(&server)
-            .is_some_and(|peer| peer.priority != DEFAULT_PRIORITY && !peer.links.contains(&other))
+        self.peers.get(&server).is_some_and(|peer| {
+            // With the default priority, release 0.4.0 sends its links only when it asks to lead.
+            let is_current = peer.priority != DEFAULT_PRIORITY || !peer.asks_to_lead;
+            is_current && !peer.links.contains(&other)
+        })
     }
 
     pub(super) fn on_announcement(&mut self, peer: u16, announcement: PriorityAnnouncement) {
@@ -209,10 +211,10 @@ impl Priorities {
 }
 
 impl ZabContext {
-    /// Tells all peers this server's priority and links, unless the priority is the default. Call
-    /// when a link opens or closes.
+    /// Tells all peers this server's priority and links, unless every priority is the default. Call
+    /// when a link opens or closes, and when priorities come into use.
     pub(super) fn announce_priority(&mut self) {
-        if self.priorities.own != DEFAULT_PRIORITY {
+        if self.priorities.are_used() {
             for peer in self.outbox.peers().collect::<Vec<_>>() {
                 self.send_priority(peer, false);
             }

@@ -14,7 +14,7 @@ pub(in crate::zab) enum Hindrance {
     Absent,
     DiskFull,
     Behind,
-    /// This voter would lose its leader.
+    /// This follower or observer would lose its leader.
     NoLink(u16),
     Probation {
         left_ms: u64,
@@ -28,7 +28,7 @@ impl fmt::Display for Hindrance {
             Hindrance::Absent => write!(f, "it is not connected to the leader"),
             Hindrance::DiskFull => write!(f, "its disk is full"),
             Hindrance::Behind => write!(f, "it has not caught up"),
-            Hindrance::NoLink(voter) => write!(f, "it has no link to server {voter}"),
+            Hindrance::NoLink(server) => write!(f, "it has no link to server {server}"),
             Hindrance::Probation { left_ms } => write!(
                 f,
                 "it must keep up for another {} s",
@@ -122,8 +122,21 @@ fn check_fitness(cx: &ZabContext, learners: &Learners, server: u16) -> Result<()
     if !learner.could_lead() || !learners.keeps_up(cx, learner) {
         return Err(Hindrance::Behind);
     }
-    let unlinked = learners.ids().find(|other| {
-        *other != server && cx.voters.is_voter(*other) && cx.priorities.lacks_link(server, *other)
-    });
-    unlinked.map_or(Ok(()), |voter| Err(Hindrance::NoLink(voter)))
+    match unlinked_learner(cx, learners, server) {
+        Some(other) => Err(Hindrance::NoLink(other)),
+        None => Ok(()),
+    }
+}
+
+/// Returns a member that follows this server, and is known to have no link to `successor`.
+pub(super) fn unlinked_learner(
+    cx: &ZabContext,
+    learners: &Learners,
+    successor: u16,
+) -> Option<u16> {
+    cx.voters.servers().find(|other| {
+        *other != successor
+            && learners.get(*other).is_some()
+            && cx.priorities.lacks_link(successor, *other)
+    })
 }

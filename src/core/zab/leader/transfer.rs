@@ -7,6 +7,7 @@
 //! a quorum of the others has space.
 
 use super::LeaderState;
+use super::preference::unlinked_learner;
 use crate::zab::context::ZabContext;
 use crate::zab::learners::Learner;
 use crate::zab::role::{NextRole, PreVoteDelay};
@@ -71,15 +72,17 @@ impl LeaderState {
     }
 
     /// Returns the requested successor, or else the best one: among responsive voters with disk
-    /// space, the highest priority of those that keep up, then the longest log, then the highest
-    /// id.
+    /// space, the highest priority of those that keep up and reach every learner, then the longest
+    /// log, then the highest id.
     pub(crate) fn best_successor(&self, cx: &ZabContext) -> Option<u16> {
         let could = |(id, learner): &(u16, &Learner)| {
             learner.could_lead() && cx.voters.is_voter(*id) && self.is_responsive(cx, *id)
         };
         let priority = |id, learner| {
-            (cx.priorities.are_used() && self.learners.keeps_up(cx, learner))
-                .then(|| cx.priorities.of(id))
+            let is_fit = cx.priorities.are_used()
+                && self.learners.keeps_up(cx, learner)
+                && unlinked_learner(cx, &self.learners, id).is_none();
+            is_fit.then(|| cx.priorities.of(id))
         };
         let ranked = self
             .learners

@@ -3,10 +3,14 @@
 use super::*;
 
 fn net(priorities: &[u32]) -> ZabTestNet {
+    net_with_observers(priorities, 0)
+}
+
+fn net_with_observers(priorities: &[u32], observers: u16) -> ZabTestNet {
     let voters = priorities.len() as u16;
     let mut net = ZabTestNet::with(
         voters,
-        0,
+        observers,
         |_| ZabStartState::fresh(7),
         |config| ZabConfig {
             ack_stall_ms: 1000,
@@ -15,9 +19,9 @@ fn net(priorities: &[u32]) -> ZabTestNet {
     );
     for (server, priority) in (1..).zip(priorities) {
         net.zab(server).set_priority(*priority);
-        (1..=voters)
-            .filter(|peer| *peer != server)
-            .for_each(|peer| net.zab(server).peer_up(peer, version::PRIORITIES, 0));
+        for peer in (1..=voters + observers).filter(|peer| *peer != server) {
+            net.zab(server).peer_up(peer, version::PRIORITIES, 0);
+        }
     }
     net
 }
@@ -75,6 +79,22 @@ fn a_full_disk_or_a_missing_link_keeps_the_preferred_server_from_leading() {
             .unwrap()
             .ends_with("it has no link to server 2")
     );
+}
+
+#[test]
+fn no_transfer_leaves_an_observer_without_its_leader() {
+    for priorities in [[2, 1, 1], [1, 0, 0]] {
+        let mut net = net_with_observers(&priorities, 1);
+        net.zab(1).peer_down(4, 0);
+        net.zab(4).peer_down(1, 0);
+        assert_eq!(leaders(&mut net, 2000), [3], "{priorities:?}");
+        let note = net.zab(3).preferred_leader_note().unwrap();
+        assert!(note.ends_with("it has no link to server 4"), "{note}");
+        let now_ms = net.now_ms;
+        net.zab(1).peer_up(4, version::PRIORITIES, now_ms);
+        net.zab(4).peer_up(1, version::PRIORITIES, now_ms);
+        assert_eq!(leaders(&mut net, 2000).last(), Some(&1), "{priorities:?}");
+    }
 }
 
 #[test]
