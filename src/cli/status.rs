@@ -11,14 +11,14 @@ use clap::Args;
 use falconer_runtime::admin::findings::{Finding, Severity, SurveyedServer, verdict};
 use falconer_runtime::admin::report::EnsembleReport;
 use falconer_runtime::admin::status::{DiskUsage, LearnerStatus, ServerStatus};
-use falconer_runtime::admin::stop_check::check_stop;
+use falconer_runtime::admin::stop_check::{SURVEY_PAUSE, StopCheck};
 use falconer_runtime::logging::{Escaped, stderr_line};
 use falconer_runtime::survey::{self, SurveyOptions};
 use falconer_wire::members::decode_optional_id;
 use serde_json::json;
 use std::fmt::Write as _;
 use std::io::IsTerminal;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Timeout of each of the two rounds: the named servers, then the other members.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(450);
@@ -131,8 +131,14 @@ fn can_stop(id: Option<u16>, addresses: &[String], options: &SurveyOptions) -> E
         }
     };
     let check = |id| {
-        let found = survey::report(addresses, options);
-        check_stop(&found.servers, &found.links(), id)
+        let mut check = StopCheck::default();
+        loop {
+            let found = survey::report(addresses, options);
+            if let Some(answer) = check.on_survey(&found, id, Instant::now()) {
+                return answer;
+            }
+            std::thread::sleep(SURVEY_PAUSE);
+        }
     };
     match id.and_then(check) {
         Ok(why) => print(format!("{}\n", Escaped(why)), Exit::Clean),

@@ -2,12 +2,15 @@
 
 import contextlib
 import os
+import re
 import shutil
 import subprocess
 
 import pytest
 import servers
 import wire
+from copies import falconer
+from directories import wait_for_segments
 from release import succeed
 from sessions import end, kazoo_client
 from slow_links import SlowEnsemble, Speed
@@ -59,6 +62,32 @@ def test_a_stopped_follower_does_not_fill_the_small_disks_of_the_others(stack):
     ensemble.wait_until_serving(stopped.spawn())
     assert connect(stack, stopped).get(f"/n{1999 % count}")[0].lstrip(b"0") == b"1999"
     client.create("/late", bytes(NODE_BYTES))
+
+
+@pytest.mark.time_limit(180)
+@pytest.mark.may_skip("needs the privilege to mount")
+def test_a_follower_without_space_for_a_snapshot_backs_off(stack, make_server):
+    data = os.urandom(NODE_BYTES)
+    ensemble = restored_ensemble(stack, make_server, data)
+    short = ensemble.servers[0]
+    shutil.rmtree(short.data_dir)
+    short.data_dir.mkdir()
+    mount_tmpfs(stack, short.data_dir, 400)
+    (short.data_dir / "myid").write_text("1\n")
+    wait_for_segments(short.spawn())
+    room = os.statvfs(short.data_dir)
+    with (short.data_dir / "ballast").open("wb") as ballast:
+        os.posix_fallocate(ballast.fileno(), 0, room.f_bavail * room.f_frsize - 20_000_000)
+    for server in ensemble.servers[1:]:
+        server.spawn()
+
+    wire.eventually(lambda: short.log().count("not enough disk space for the leader's snapshot") >= 3, within_s=60)
+    pauses_ms = [int(ms) for ms in re.findall(r"pause_ms=(\d+)", short.log())]
+    assert pauses_ms[2] >= 4 * pauses_ms[0]
+    assert short.log().count("fetching the leader's snapshot") <= 2
+    (short.data_dir / "ballast").unlink()
+    ensemble.wait_until_serving(short)
+    assert connect(stack, short).get("/n79")[0] == data
 
 
 def restored_ensemble(stack, make_server, data):
@@ -114,3 +143,24 @@ def test_an_explicit_log_limit_starts_snapshots_of_a_tree_that_is_larger(stack, 
     for _ in range(3):
         zxids = [client.set("/n0", bytes(NODE_BYTES)).mzxid for _ in range(10)]
         wire.eventually(lambda first=zxids[0]: max(server.data_dir.glob("snapshot.*")).name >= f"snapshot.{first:016x}")
+
+
+def test_no_server_can_stop_while_the_remaining_follower_has_a_backlog(stack):
+    ensemble = SlowEnsemble(3, Speed(), {})
+    stack.callback(ensemble.remove)
+    lagging = ensemble.servers[0]
+    lagging.settings["replication.leader_priority"] = 0
+    ensemble.start()
+    wire.eventually(lambda: ensemble.leader() is not lagging)
+    client = connect(stack, ensemble.leader())
+
+    def can_stop():
+        return falconer("status", "--can-stop", 2, "--timeout", "5s", "--server", ensemble.hosts, code=None).stdout
+
+    wire.eventually(lambda: b"can be stopped" in can_stop())
+    # Both links of server 1 pass through its proxy.
+    ensemble.proxies[0].speed = Speed(mbit_per_s=1)
+    create_nodes(client, 8, bytes(NODE_BYTES))
+    assert b"these voters are not ready: 1" in can_stop()
+    ensemble.proxies[0].speed = Speed()
+    wire.eventually(lambda: b"can be stopped" in can_stop(), within_s=30)

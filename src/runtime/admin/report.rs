@@ -5,10 +5,12 @@ use super::details::{FullStatus, StatusDetails};
 use super::findings::{Finding, Severity, SurveyedServer, findings, verdict};
 use super::membership::ListedServer;
 use super::sites;
-use super::stop_check::Links;
 use falconer_core::zab::priority::DEFAULT_PRIORITY;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+
+/// The peers of each server whose links are known.
+pub type Links = BTreeMap<u16, Vec<u16>>;
 
 #[derive(Default)]
 pub struct EnsembleReport {

@@ -9,7 +9,7 @@ use crate::admin::fourletter::{HISTORY, STATUS, TOP};
 use crate::admin::membership;
 use crate::admin::report::EnsembleReport;
 use crate::admin::status::ServerStatus;
-use crate::admin::stop_check::check_stop;
+use crate::admin::stop_check::{SURVEY_PAUSE, StopCheck};
 use crate::admin::threads::LoadReport;
 use crate::admin::top::Top;
 use crate::admin::web::HttpResponse;
@@ -18,6 +18,7 @@ use crate::peer::queries::PeerResponse;
 use crate::survey::{self, SurveyOptions};
 use serde::de::DeserializeOwned;
 use std::time::Duration;
+use std::time::Instant;
 
 /// Timeout for requests to other members.
 const MEMBER_TIMEOUT: Duration = Duration::from_millis(700);
@@ -30,9 +31,15 @@ pub(super) async fn status(call: Call) -> Outcome {
 
 /// Responds with 200 if the ensemble keeps its quorum without this server, and otherwise with 409.
 pub(super) async fn can_stop(call: Call) -> Outcome {
-    let (id, found) = survey_ensemble(&call.state).await?;
-    let (status, text) = check_stop(&found.servers, &found.links(), id)
-        .map_or_else(|why| (409, why), |why| (200, why));
+    let mut check = StopCheck::default();
+    let answer = loop {
+        let (id, found) = survey_ensemble(&call.state).await?;
+        if let Some(answer) = check.on_survey(&found, id, Instant::now()) {
+            break answer;
+        }
+        unblock(|| std::thread::sleep(SURVEY_PAUSE)).await?;
+    };
+    let (status, text) = answer.map_or_else(|why| (409, why), |why| (200, why));
     Ok(HttpResponse::text(status, text + "\n"))
 }
 
