@@ -63,10 +63,14 @@ pub use manual::{Completions, Man, completions, man};
 pub use mirror::{Mirror, run as mirror};
 pub use output::print;
 pub use recipes::{Elect, Lock, MemberArgs, QueueArgs, WatchArgs, run as hold};
+#[doc(hidden)]
+pub use recover::recover_with;
 pub use recover::{Recover, run as recover};
 pub use serve::{Serve, ServeFlags};
 pub use shell::{Shell, run as shell};
 pub use status::{StatusCommand, run as status};
+#[doc(hidden)]
+pub use survivor::OldEnsemble;
 pub use takeover::{Takeover, run as takeover};
 pub use tls_check::{TlsCommand, run as tls};
 pub use tls_options::TlsOptions;
@@ -96,6 +100,8 @@ pub struct Arguments {
     command: Option<Command>,
     #[command(flatten)]
     settings: ServeFlags,
+    #[arg(skip)]
+    old_ensemble: OldEnsemble,
 }
 
 impl Arguments {
@@ -119,7 +125,16 @@ impl Arguments {
                     .flatten();
                 without_secrets(plain.unwrap_or(error)).exit()
             });
-        Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
+        Arguments {
+            old_ensemble: OldEnsemble::of(&matches),
+            ..Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
+        }
+    }
+
+    /// Returns the effect of `recover --supersede`.
+    #[doc(hidden)]
+    pub fn old_ensemble(&self) -> OldEnsemble {
+        self.old_ensemble
     }
 
     /// Returns the command to run. The default is `serve`.

@@ -2,9 +2,10 @@
 //! what corruption would lose. Can also create a new data directory from it (see `survivor`). Never
 //! modifies the directory.
 
+use crate::Exit;
 use crate::output::print;
-use crate::{Exit, survivor};
-use clap::Args;
+use crate::survivor::{self, OldEnsemble};
+use clap::{Arg, ArgAction, ArgMatches, Args};
 use falconer_core::log::loss::describe_loss;
 use falconer_core::log::recovery::{RecoveredLog, RecoveryError};
 use falconer_core::log::segment;
@@ -14,6 +15,7 @@ use std::path::PathBuf;
 
 /// Arguments of `falconer recover`.
 #[derive(Args, Debug)]
+#[command(arg = supersede_flag())]
 pub struct Recover {
     /// Data directory to inspect. No server may be running on it.
     #[arg(long, value_name = "DIR")]
@@ -31,9 +33,37 @@ pub struct Recover {
     pub from_this_server: Option<PathBuf>,
 }
 
+const SUPERSEDE: &str = "supersede";
+
+/// Programs construct [`Recover`], so it cannot have a field for this flag.
+fn supersede_flag() -> Arg {
+    Arg::new(SUPERSEDE)
+        .long(SUPERSEDE)
+        .action(ArgAction::SetTrue)
+        .requires("from_this_server")
+        .conflicts_with("show")
+        .help("With --from-this-server: a server with the old data stops when it meets the new ensemble, and stays stopped")
+}
+
+impl OldEnsemble {
+    /// `program` holds the whole command line.
+    pub(crate) fn of(program: &ArgMatches) -> OldEnsemble {
+        match program.subcommand_matches("recover") {
+            Some(recover) if recover.get_flag(SUPERSEDE) => OldEnsemble::Superseded,
+            _ => OldEnsemble::Unaffected,
+        }
+    }
+}
+
 /// Prints to standard output. Exits with 0 if the directory is intact (or, with `--show`, empty)
 /// and with 3 if it is corrupt or incomplete.
 pub fn run(recover: &Recover) -> Exit {
+    recover_with(recover, OldEnsemble::Unaffected)
+}
+
+/// Like [`run`], with the effect of `--supersede`.
+#[doc(hidden)]
+pub fn recover_with(recover: &Recover, old: OldEnsemble) -> Exit {
     let log_dir = recover.log_dir.as_ref().unwrap_or(&recover.data_dir);
     let disk = match FileDisk::open_existing(&recover.data_dir, log_dir) {
         Ok(disk) => disk,
@@ -54,7 +84,7 @@ pub fn run(recover: &Recover) -> Exit {
         inspected = Ok(Ok(Box::new(found)));
     }
     let (mut text, exit) = match (inspected, &recover.from_this_server) {
-        (Ok(Ok(found)), Some(new)) => match survivor::rebuild(&disk, &found, new) {
+        (Ok(Ok(found)), Some(new)) => match survivor::rebuild(&disk, &found, new, old) {
             Ok(text) => (
                 absent.map_or(String::new(), |absent| {
                     format!("Warning: {absent}. Any writes in them are lost.\n")

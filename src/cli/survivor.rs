@@ -6,6 +6,7 @@
 
 use crate::new_data_dir::{self, NewDataDirError, random};
 use falconer_core::log::recovery::RecoveredLog;
+use falconer_core::peer::lineage;
 use falconer_core::pipeline::LoadError;
 use falconer_core::pipeline::survivor::Survivor;
 use falconer_runtime::hash_seed;
@@ -31,12 +32,22 @@ pub(crate) enum SurvivorError {
     System(String),
 }
 
+/// What becomes of the servers that keep the old data.
+#[doc(hidden)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum OldEnsemble {
+    #[default]
+    Unaffected,
+    Superseded,
+}
+
 /// Creates the data directory `new` from the data `found` on `old`. Returns the report and the next
 /// steps for the operator.
 pub(crate) fn rebuild(
     old: &FileDisk,
     found: &RecoveredLog,
     new: &Path,
+    old_ensemble: OldEnsemble,
 ) -> Result<String, SurvivorError> {
     if found.is_empty() {
         return Err(SurvivorError::Empty);
@@ -57,7 +68,11 @@ pub(crate) fn rebuild(
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default()
         .as_millis() as i64;
-    let (identity, mut state) = survivor.into_new_ensemble(server, random()?, random()?, time_ms);
+    let (mut identity, mut state) =
+        survivor.into_new_ensemble(server, random()?, random()?, time_ms);
+    if old_ensemble == OldEnsemble::Superseded {
+        identity.cluster = lineage::superseding(found.superblock.cluster, identity.cluster);
+    }
     let disk = FileDisk::open(new, new)?;
     new_data_dir::create(&disk, &identity, &mut state)?;
     if server > 0 || members.is_some() {
@@ -86,12 +101,19 @@ pub(crate) fn rebuild(
         disk.dirs().0,
         &format!("replaced-{:x}", found.tail.zxid),
     );
-    Ok(summary(
-        server,
-        found,
-        found.missing().max(found.lost_writes(old)),
-        new,
-    ) + &next_steps(&install, &others, is_standby))
+    let acknowledged = found.missing().max(found.lost_writes(old));
+    let mut report = summary(server, found, acknowledged, new);
+    if !others.is_empty() {
+        report += match old_ensemble {
+            OldEnsemble::Superseded => {
+                "A server with the old data will stop when it meets the new ensemble.\n"
+            }
+            OldEnsemble::Unaffected => {
+                "Without --supersede, a majority with the old data can keep serving beside the new ensemble.\n"
+            }
+        };
+    }
+    Ok(report + &next_steps(&install, &others, is_standby))
 }
 
 /// Returns the id in the superblock, or else the one in `myid`.

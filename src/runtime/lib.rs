@@ -24,6 +24,7 @@ mod core_thread;
 mod escape;
 mod event_loop;
 mod feed_archive;
+mod fence;
 mod kerberos;
 mod lifecycle;
 mod listeners;

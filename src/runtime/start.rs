@@ -21,6 +21,7 @@ use crate::core_thread::{CoreThread, CoreThreadArgs, spawn};
 use crate::event_loop::pipeline::PipelineChannels;
 use crate::event_loop::shard::ShardChannels;
 use crate::feed_archive;
+use crate::fence::Fence;
 use crate::kerberos;
 use crate::lifecycle::{LifecycleEvent, StartError};
 use crate::listeners::ClientListeners;
@@ -314,6 +315,7 @@ struct RunningServer {
     /// True once the failure to resolve this server's own address has been logged.
     resolve_failure_logged: bool,
     advertised: Arc<SharedClusterState>,
+    fence: Arc<Fence>,
     listeners: ClientListeners,
     backlog: u32,
     cores: Vec<CoreThread>,
@@ -358,6 +360,7 @@ impl RunningServer {
             version: promise.version,
         };
         let introduction = Arc::new(SharedClusterState::new(state));
+        let fence = Arc::new(Fence::new(disk.clone()));
         let queries = admin_server::handler::start(
             server.clone(),
             disk.clone(),
@@ -482,6 +485,7 @@ impl RunningServer {
             edited_list: None,
             resolve_failure_logged: false,
             advertised: introduction,
+            fence,
             listeners,
             backlog,
             cores,
@@ -597,9 +601,13 @@ impl RunningServer {
         };
         self.links = None;
         let server = self.server.clone();
-        let links = PeerConnector::start(config, self.advertised.clone(), move |link| {
-            server.post_pipeline(PipelineMessage::Link(link))
-        })?;
+        let fence = self.fence.clone();
+        let links = PeerConnector::start_with_fence(
+            config,
+            self.advertised.clone(),
+            move |link| server.post_pipeline(PipelineMessage::Link(link)),
+            move |cluster, peer| fence.close(cluster, peer),
+        )?;
         self.server.post_pipeline(PipelineMessage::Begin);
         self.server.post_pipeline(PipelineMessage::Links(links));
         self.post_edited_list();

@@ -91,8 +91,19 @@ def assert_tolerates_a_failure(ensemble, failing, nodes):
     assert nodes | write(first, "finally") == read(second)
 
 
+def assert_is_fenced(server):
+    until(server.log, lambda: not server.alive())
+    assert server.child.returncode == 3
+    assert f"run `mkdir {server.data_dir}/damaged`" in server.log()
+
+
 (INSPECT,) = commands("recover-from-disaster", "Inspect a data directory")
 RECOVER, DISCARD = commands("recover-from-disaster", "Rebuild from a surviving server")
+
+
+def last_zxid(server):
+    found = re.search(r"up to zxid (0x\w+)", shell(with_log_flag(INSPECT, server), server))
+    return int(found[1], 16) if found else 0
 
 
 @pytest.mark.parametrize("separate_log, reconfig", [(False, False), long_only(True, False), long_only(False, True)])
@@ -107,24 +118,17 @@ def test_rebuild_from_a_surviving_server(make_ensemble, separate_log, reconfig):
     install_empty_disk(wiped)
     (wiped.data_dir / "myid").write_text("1\n")
 
-    def last_zxid(server):
-        found = re.search(r"up to zxid (0x\w+)", shell(with_log_flag(INSPECT, server), server))
-        return int(found[1], 16) if found else 0
-
     assert max(ensemble.servers, key=last_zxid) is survivor
     install, add_members = blocks(shell(with_log_flag(RECOVER, survivor), survivor))
     shell(install, survivor)
     assert read(wait_for_service(survivor.spawn())) == nodes
     nodes |= write(survivor, "alone")
 
-    # A server that returns with its old data neither serves it nor disturbs the new ensemble.
+    # A server that returns with its old data stops, and does not disturb the new ensemble.
     shell(DISCARD, wiped)
     wiped.spawn()
-    behind.spawn()
-    until(ensemble.logs, lambda: "another cluster" in behind.log())
+    assert_is_fenced(behind.spawn())
     nodes |= write(survivor, "meanwhile")
-    assert not behind.serves()
-    behind.terminate()
 
     shell(DISCARD, behind)
     behind.spawn()

@@ -10,7 +10,7 @@ import servers
 from copies import falconer
 from directories import read, write
 from sites import MAIN, STANDBY, Sites, Writer
-from test_recovery_procedures import blocks, commands, shell
+from test_recovery_procedures import assert_is_fenced, blocks, commands, shell
 
 pytestmark = [pytest.mark.falconer_only("Falconer's own procedures"), pytest.mark.time_limit(240)]
 
@@ -70,6 +70,7 @@ def test_an_unplanned_switch_and_the_return(kind):
             sites[number].kill()
         sites[6].spawn()
         sites.until(lambda: re.search(r"server 6 is at \S+ and lacks \d+ transactions", status(sites[4])))
+        assert "writes are blocked" not in status(sites[4])
         newest = int(re.search(r"recover server ([45]), which has the newest data", shell(STATUS, sites[4], code=1))[1])
         others = [number for number in STANDBY if number != newest]
 
@@ -87,16 +88,23 @@ def test_an_unplanned_switch_and_the_return(kind):
         sites.wait_for_roles(STANDBY, [])
         nodes |= write(sites[5], "standby")
 
-        # The fence fails: the old site serves its own history, and each side says so.
-        sites.cut(False)
+        # The operator's fence fails. Out of reach of the new site, the old one serves its own history, and `status` says which to keep.
         sites.start(MAIN)
-        sites.until(lambda: "has been replaced: `falconer recover` has rebuilt it on these servers: 4, 5, 6" in status(sites[1]))
-        sites.until(lambda: "running with the history that `falconer recover` has replaced: 1, 2, 3" in status(sites[4]))
-        assert "has the replaced history" in sites[1].log() and "has replaced with this server's" in sites[4].log()
         assert read(sites[4]) == nodes != read(sites[1])
+        for number in (1, 4):
+            page = falconer("status", "--server", f"{sites[number].hosts},{sites.hosts}", code=1).stdout.decode()
+            assert page.splitlines()[0].endswith("keep servers 4, 5, 6.") and page.count("keep servers") == 2 and "to keep" not in page, (
+                page
+            )
+        sites.cut(False)
+        for number in MAIN:
+            assert_is_fenced(sites[number])
+        assert "has replaced with this server's" in "".join(sites[number].log() for number in STANDBY)
+        sites.cut()
+        assert_is_fenced(sites[1].spawn())
+        sites.cut(False)
 
         for number in MAIN:
-            sites[number].terminate()
             shell(DISCARD_OLD, sites[number])
         sites.configure(MAIN, voters=STANDBY)
         sites.start(MAIN).wait_for_roles(STANDBY, MAIN)

@@ -17,6 +17,7 @@
 //! authenticates it, but neither side keeps the link.
 
 use super::duplicates::{IdHolders, IdVerdict};
+use super::lineage::supersedes;
 use super::mac::{FrameMac, SessionKeys};
 use super::refusal::HandshakeRefusal;
 use super::secret::PeerSecretKey;
@@ -96,6 +97,7 @@ pub struct PeerHandshake {
     input: Vec<u8>,
     holders: IdHolders,
     verdict: Option<IdVerdict>,
+    is_superseded: bool,
 }
 
 fn hello(
@@ -192,6 +194,7 @@ impl PeerHandshake {
             input: Vec::new(),
             holders,
             verdict: None,
+            is_superseded: false,
         }
     }
 
@@ -298,6 +301,13 @@ impl PeerHandshake {
             ours: self.me.cluster,
             theirs: peer.cluster,
         })
+    }
+
+    /// After a refused handshake, returns this server's cluster id if the peer has proved that its
+    /// ensemble supersedes that one.
+    #[doc(hidden)]
+    pub fn superseded_cluster(&self) -> Option<u128> {
+        self.is_superseded.then_some(self.me.cluster)
     }
 
     /// Consumes at most [`PeerHandshake::wanted`] bytes and appends any response, including a
@@ -535,10 +545,16 @@ impl PeerHandshake {
             .ok_or(HandshakeRefusal::SecretWrong)?;
         let (peer, _) = self.theirs.expect("a Proof comes after a Hello");
         // Compared only after the proof, which authenticates the cluster id.
+        let listens = matches!(self.role, HandshakeRole::Listens { .. });
         if let Some(refusal) = self.cluster_mismatch() {
+            self.is_superseded = supersedes(self.me.cluster, peer.cluster);
+            // The dialler stops only for a cluster id that is authenticated too.
+            if listens && supersedes(peer.cluster, self.me.cluster) {
+                self.prove(out);
+            }
             return Err(refusal);
         }
-        if matches!(self.role, HandshakeRole::Listens { .. }) {
+        if listens {
             self.prove(out);
         }
         if self.within.is_some() {

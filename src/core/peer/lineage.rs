@@ -1,6 +1,14 @@
 //! Relates the cluster id of an ensemble that `falconer recover` has rebuilt to the id that it
 //! replaces, so that servers of both histories can say what has happened when they meet. The upper
 //! half of an id is random, and the lower half of a rebuilt one is that of the old upper.
+//!
+//! If the operator has said that the new ensemble supersedes the old one, the top 32 bits of its id
+//! are a mark that is derived from the old id. The intent thus reaches every new server with the
+//! id.
+
+use xxhash_rust::xxh3::xxh3_64;
+
+const MARK_SHIFT: u32 = 96;
 
 /// The explanation for a peer whose ensemble was rebuilt from this server's.
 pub const REBUILT_THERE: &str = "`falconer recover` has rebuilt its ensemble from this one, so this server has the replaced history";
@@ -10,14 +18,34 @@ pub const REPLACED_THERE: &str =
 
 /// Returns the cluster id of an ensemble that is rebuilt from `old`.
 pub(crate) fn rebuilt_from(old: u128, random: u128) -> u128 {
-    random & !u128::from(u64::MAX) | old >> 64
+    let new = random & !u128::from(u64::MAX) | old >> 64;
+    // Chance must not fence an ensemble.
+    new ^ u128::from(supersedes(old, new)) << MARK_SHIFT
+}
+
+/// Adds the mark to the id `rebuilt` of an ensemble that is rebuilt from `old`.
+pub fn superseding(old: u128, rebuilt: u128) -> u128 {
+    u128::from(mark(old)) << MARK_SHIFT | rebuilt & ((1 << MARK_SHIFT) - 1)
+}
+
+pub fn is_rebuilt_from(old: u128, new: u128) -> bool {
+    new != old && new as u64 == (old >> 64) as u64
+}
+
+/// Whether the servers of `old` must stop when they meet one of `new`.
+pub(super) fn supersedes(old: u128, new: u128) -> bool {
+    is_rebuilt_from(old, new) && (new >> MARK_SHIFT) as u32 == mark(old)
+}
+
+fn mark(old: u128) -> u32 {
+    xxh3_64(&old.to_le_bytes()) as u32
 }
 
 /// Explains why a peer's cluster id differs from this server's.
 pub(super) fn explain(ours: u128, theirs: u128) -> &'static str {
     match () {
-        () if theirs == rebuilt_from(ours, theirs) => REBUILT_THERE,
-        () if ours == rebuilt_from(theirs, ours) => REPLACED_THERE,
+        () if is_rebuilt_from(ours, theirs) => REBUILT_THERE,
+        () if is_rebuilt_from(theirs, ours) => REPLACED_THERE,
         () => "one of them has the data directory of another ensemble",
     }
 }
@@ -35,5 +63,15 @@ mod tests {
             (REBUILT_THERE, REPLACED_THERE)
         );
         assert!(explain(old, random).ends_with("another ensemble"));
+    }
+
+    #[test]
+    fn only_a_marked_id_supersedes() {
+        let old = 0x1111 << 64 | 0x2222;
+        let marked = superseding(old, rebuilt_from(old, 0x3333 << 64));
+        assert!(supersedes(old, marked) && is_rebuilt_from(old, marked));
+        assert!(!supersedes(marked, old));
+        let unlucky = rebuilt_from(old, marked);
+        assert!(!supersedes(old, unlucky) && is_rebuilt_from(old, unlucky));
     }
 }

@@ -221,6 +221,32 @@ fn every_rejection_is_distinct_and_reported_to_the_peer() {
 }
 
 #[test]
+fn only_an_authenticated_peer_with_the_mark_supersedes() {
+    let rebuilt = lineage::rebuilt_from(CLUSTER, 9 << 64);
+    let marked = lineage::superseding(CLUSTER, rebuilt);
+    // The fourth message is the listener's proof.
+    let superseded = |dialler: u128, listener: u128, is_proof_intact: bool| {
+        let hello = |server, cluster| PeerHello {
+            cluster,
+            ..us(server)
+        };
+        let (dials, first) = dial(hello(3, dialler), 1, secret());
+        let listens = PeerHandshake::listen(hello(1, listener), vec![3], secret(), [8; 32]);
+        let meddle = &mut |step: usize, bytes: &mut Vec<u8>| {
+            if step == 3 && !is_proof_intact {
+                bytes[4..68].fill(0);
+            }
+        };
+        exchange(dials, first, listens, meddle).map(|side| side.handshake.superseded_cluster())
+    };
+    assert_eq!(superseded(marked, CLUSTER, true), [None, Some(CLUSTER)]);
+    assert_eq!(superseded(CLUSTER, marked, true), [Some(CLUSTER), None]);
+    assert_eq!(superseded(CLUSTER, marked, false), [None, None]);
+    assert_eq!(superseded(rebuilt, CLUSTER, true), [None, None]);
+    assert_eq!(superseded(CLUSTER, rebuilt, true), [None, None]);
+}
+
+#[test]
 fn the_dialler_also_rejects() {
     // A listener that claims a different id, and one that uses a newer version.
     let response = |change: &dyn Fn(&mut Vec<u8>)| {

@@ -94,8 +94,16 @@ const CERTIFICATE_DAYS: u64 = 14;
 
 /// Returns all findings, most severe first.
 pub fn findings(servers: &[SurveyedServer], listed: &[ListedServer]) -> Vec<Finding> {
-    let mut found = FindingList(super::sites::split_histories(servers));
-    found.quorum(servers, listed);
+    let split = super::split::split_history(servers);
+    // The verdict on a recovery replaces the general advice for servers with different data.
+    let is_split = split.is_some();
+    let mut found = FindingList(Vec::from_iter(split));
+    let leaders = leaders(servers);
+    if leaders.is_empty() {
+        found.no_leader(servers, listed);
+    } else if leaders.len() > 1 && !is_split {
+        found.separate_ensembles(&leaders);
+    }
     for seen in servers {
         match (&seen.status, &seen.error) {
             (Some(status), _) => found.server(&seen.name(), status),
@@ -128,9 +136,32 @@ pub fn findings(servers: &[SurveyedServer], listed: &[ListedServer]) -> Vec<Find
     found.differences(servers);
     found.list_change(servers);
     found.duplicate_ids(servers);
-    found.clusters(servers);
+    if !is_split {
+        found.clusters(servers);
+    }
     found.0.sort_by_key(|finding| finding.severity);
     found.0
+}
+
+/// Returns the names of the serving leaders. A standalone server counts as one.
+fn leaders(servers: &[SurveyedServer]) -> Vec<String> {
+    let mut standalone_ids = Vec::new();
+    let mut leads = |status: &ServerStatus| {
+        if status.mode != ServerMode::Standalone.name() {
+            return status.leads();
+        }
+        // One server may have been named under two addresses.
+        let is_repeated =
+            status.cluster_id.is_some() && standalone_ids.contains(&status.cluster_id);
+        standalone_ids.push(status.cluster_id.clone());
+        !is_repeated
+    };
+    let leaders = servers.iter().filter(|seen| {
+        seen.status
+            .as_ref()
+            .is_some_and(|status| status.serving && leads(status))
+    });
+    leaders.map(SurveyedServer::name).collect()
 }
 
 /// Whether a server reports that its peer handshake with server `id` is refused.
@@ -229,50 +260,30 @@ impl FindingList {
         });
     }
 
-    /// Checks that there is exactly one leader. A standalone server counts as one.
-    fn quorum(&mut self, servers: &[SurveyedServer], listed: &[ListedServer]) {
-        let mut standalone_ids = Vec::new();
-        let mut leads = |status: &ServerStatus| {
-            if status.mode != ServerMode::Standalone.name() {
-                return status.leads();
-            }
-            // One server may have been named under two addresses.
-            let is_repeated =
-                status.cluster_id.is_some() && standalone_ids.contains(&status.cluster_id);
-            standalone_ids.push(status.cluster_id.clone());
-            !is_repeated
-        };
-        let leaders = servers.iter().filter(|seen| {
-            seen.status
-                .as_ref()
-                .is_some_and(|status| status.serving && leads(status))
-        });
-        let leaders: Vec<String> = leaders.map(SurveyedServer::name).collect();
-        if leaders.len() > 1 {
-            let what = format!(
-                "Found {} separate ensembles with different data, led by {}.",
-                leaders.len(),
-                leaders.join(" and ")
-            );
-            let advice = "A second ensemble was bootstrapped. Pick the one to keep; stop the other servers, move their data aside and restart them.";
-            self.add(Severity::Broken, what, advice);
-        }
-        let alone = listed.is_empty() && servers.len() < 2;
-        // A follower that serves has a leader, whether or not that leader could be asked.
-        let is_unasked = |leader| {
+    fn separate_ensembles(&mut self, leaders: &[String]) {
+        let what = format!(
+            "Found {} separate ensembles with different data, led by {}.",
+            leaders.len(),
+            leaders.join(" and ")
+        );
+        let advice = "A second ensemble was bootstrapped. Pick the one to keep; stop the other servers, move their data aside and restart them.";
+        self.add(Severity::Broken, what, advice);
+    }
+
+    /// Reports what follows from the fact that no leader has responded.
+    fn no_leader(&mut self, servers: &[SurveyedServer], listed: &[ListedServer]) {
+        let statuses = || servers.iter().filter_map(|seen| seen.status.as_ref());
+        let responds = |id: u16| {
             servers
                 .iter()
-                .any(|seen| seen.id == leader && seen.is_unknown())
+                .any(|seen| seen.id == id && seen.status.is_some())
         };
-        let follows =
-            |status: &ServerStatus| status.serving && status.leader.is_some_and(is_unasked);
-        if alone
-            || !leaders.is_empty()
-            || servers
-                .iter()
-                .filter_map(|seen| seen.status.as_ref())
-                .any(follows)
-        {
+        let alone = listed.is_empty() && servers.len() < 2;
+        // A follower that serves has a leader, whether or not that leader responds here.
+        let follows = |status: &ServerStatus| {
+            status.serving && status.leader.is_some_and(|leader| !responds(leader))
+        };
+        if alone || statuses().any(follows) {
             return;
         }
         if servers.iter().all(|seen| seen.status.is_none()) {
@@ -283,23 +294,27 @@ impl FindingList {
                 advice,
             );
         }
-        let voters = listed.iter().filter(|server| !server.is_observer).count();
-        let advice = format!(
-            "Start servers until {} of the {voters} voters are running and can reach each other.",
-            voters / 2 + 1
-        );
-        let advice = match servers
-            .iter()
-            .filter_map(|seen| seen.status.as_ref())
-            .any(|status| !status.obstacle.is_empty())
-        {
-            true => "See the reason that each server reports below.".into(),
-            false if servers.iter().all(|seen| seen.status.is_some()) && voters > 0 => {
-                "All servers are running. Check their logs.".into()
-            }
-            false if voters == 0 => "Start servers until a quorum is running and connected.".into(),
-            false => advice,
+        let voters = || listed.iter().filter(|server| !server.is_observer);
+        let count = voters().count();
+        let majority = count / 2 + 1;
+        let advice = if statuses().any(|status| !status.obstacle.is_empty()) {
+            "See the reason that each server reports below.".into()
+        } else if count == 0 {
+            "Start servers until a quorum is running and connected.".into()
+        } else if servers.iter().all(|seen| seen.status.is_some()) {
+            "All servers are running. Check their logs.".into()
+        } else {
+            format!(
+                "Start servers until {majority} of the {count} voters are running and can reach each other."
+            )
         };
+        if voters().filter(|voter| !responds(voter.id)).count() >= majority {
+            return self.add(
+                Severity::Broken,
+                "No leader can be reached from here, and the servers that respond accept no writes.".into(),
+                format!("Most voters do not respond. If they are only cut off, they still serve their own clients. {advice}"),
+            );
+        }
         self.add(
             Severity::Broken,
             "No leader: writes are blocked and clients are not being served.".into(),
@@ -758,7 +773,7 @@ mod tests {
         );
         assert_eq!(
             verdict(&servers, &found),
-            "No leader: writes are blocked and clients are not being served."
+            "No leader can be reached from here, and the servers that respond accept no writes."
         );
         status(&mut servers[0]).obstacle = "not heard from: 2, 3".into();
         let found = findings(&servers, &listed);
@@ -779,6 +794,24 @@ mod tests {
                 |f| f.what.contains("read-only clients") && f.advice.contains("not heard from")
             ),
             "{found:?}"
+        );
+    }
+
+    #[test]
+    fn writes_are_called_blocked_only_if_the_silent_voters_are_no_majority() {
+        let (mut servers, listed) = three();
+        servers[1].status = None;
+        for index in [0, 2] {
+            status(&mut servers[index]).leader = Some(2);
+        }
+        let found = findings(&servers, &listed);
+        assert_eq!(found.len(), 1, "the followers reach their leader");
+        for index in [0, 2] {
+            status(&mut servers[index]).serving = false;
+        }
+        assert_eq!(
+            findings(&servers, &listed)[0].what,
+            "No leader: writes are blocked and clients are not being served."
         );
     }
 

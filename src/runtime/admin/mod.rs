@@ -25,6 +25,7 @@ pub(crate) mod node_history;
 pub mod report;
 pub mod sessions;
 mod sites;
+mod split;
 pub mod status;
 #[doc(hidden)]
 pub mod stop_check;

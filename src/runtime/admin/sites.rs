@@ -1,12 +1,9 @@
-//! Findings for an ensemble that has lost a site: what the remaining observers lack, and servers
-//! that return with the replaced history.
+//! The finding for observers that have lost their voters: what each of them lacks.
 
 use super::details::StatusDetails;
 use super::findings::{Finding, Severity, SurveyedServer};
 use super::membership::ListedServer;
-use super::status::ServerStatus;
-use falconer_core::peer::lineage::{REBUILT_THERE, REPLACED_THERE};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 const MANUAL: &str = "docs/operating/two-sites.md";
 
@@ -71,8 +68,8 @@ pub(super) fn standby(
         .min()
         .map(|ms| format!(" {} s ago", ms / 1000));
     let advice = format!(
-        "The leader was lost{}. Writes that it acknowledged in its last moments, or since then, are not counted. If the voters will not \
-         return, fence them and recover server {newest}, which has the newest data: see {MANUAL}.",
+        "Contact with the leader was lost{}. Writes that it acknowledged in its last moments, or since then, are not counted. Check from \
+         the voters' site whether they still serve. If they will not return, fence them and recover server {newest}, which has the newest data: see {MANUAL}.",
         lost.unwrap_or_default()
     );
     Some(Finding {
@@ -82,50 +79,10 @@ pub(super) fn standby(
     })
 }
 
-/// Reports running servers on the other side of a `falconer recover`, which the obstacles of the
-/// surveyed ones name.
-pub(super) fn split_histories(servers: &[SurveyedServer]) -> Vec<Finding> {
-    let statuses = || servers.iter().filter_map(|seen| seen.status.as_ref());
-    let named = |marker| {
-        let ids: BTreeSet<u16> = statuses()
-            .flat_map(|status| rejected_for(status, marker))
-            .collect();
-        Some(
-            ids.iter()
-                .map(u16::to_string)
-                .collect::<Vec<_>>()
-                .join(", "),
-        )
-        .filter(|ids| !ids.is_empty())
-    };
-    let replaced = named(REBUILT_THERE).map(|ids| Finding {
-        severity: Severity::Broken,
-        what: format!("This ensemble has been replaced: `falconer recover` has rebuilt it on these servers: {ids}."),
-        advice: format!("Stop the servers that have the old history. Their writes never reach the new ensemble: see {MANUAL}."),
-    });
-    let returned = named(REPLACED_THERE).map(|ids| Finding {
-        severity: Severity::Warning,
-        what: format!("These servers are running with the history that `falconer recover` has replaced: {ids}."),
-        advice: format!(
-            "They are rejected, but a majority of them serves its own clients. Stop them and quarantine their data: see {MANUAL}."
-        ),
-    });
-    replaced.into_iter().chain(returned).collect()
-}
-
-/// Returns the peers whose refusal, as the server's obstacle describes it, contains `marker`.
-fn rejected_for<'a>(status: &'a ServerStatus, marker: &'a str) -> impl Iterator<Item = u16> + 'a {
-    let parts = || status.obstacle.split(" is running, but ");
-    let id_at_end = |before: &str| before.rsplit(' ').next()?.parse().ok();
-    parts()
-        .zip(parts().skip(1))
-        .filter(move |(_, why)| why.contains(marker))
-        .filter_map(move |(before, _)| id_at_end(before))
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::membership;
+    use super::super::status::ServerStatus;
     use super::*;
     use falconer_wire::zxid::Zxid;
 
@@ -162,27 +119,6 @@ mod tests {
             standby(&servers, &listed, &details),
             None,
             "the voter is back"
-        );
-    }
-
-    #[test]
-    fn each_side_of_a_recovery_names_the_other() {
-        let obstacle = format!(
-            "server 4 is running, but its secret differs; server 5 is running, but {REBUILT_THERE}"
-        );
-        let found = split_histories(&[surveyed(
-            1,
-            Some(ServerStatus {
-                obstacle,
-                ..ServerStatus::default()
-            }),
-        )]);
-        assert_eq!(
-            found
-                .iter()
-                .map(|found| (found.severity, found.what.ends_with(": 5.")))
-                .collect::<Vec<_>>(),
-            [(Severity::Broken, true)]
         );
     }
 }

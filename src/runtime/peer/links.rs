@@ -29,7 +29,9 @@ use dial::DiallerEvent;
 pub use failure_log::{LinkFailureKind, LinkFailureSource, LinkFailureThrottle};
 use falconer_auth::tls::{BadCertificate, PeerTlsSession};
 pub use falconer_core::peer::PeerAddress;
-use falconer_core::peer::{HandshakeRefusal, PeerHello, ReplicationView, Roster, SessionKeys};
+use falconer_core::peer::{
+    HandshakeRefusal, PeerHandshake, PeerHello, ReplicationView, Roster, SessionKeys,
+};
 use falconer_wire::version;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -152,6 +154,7 @@ struct ConnectorState {
     handshake_timeout: Mutex<Duration>,
     identity: Arc<SharedClusterState>,
     established: Box<dyn Fn(PeerLink) + Send + Sync>,
+    superseded: Box<dyn Fn(u128, u16) + Send + Sync>,
     throttle: Mutex<LinkFailureThrottle>,
     /// Each peer's address and the channel to its dialler thread.
     diallers: Mutex<BTreeMap<u16, (PeerAddress, mpsc::Sender<DiallerEvent>)>>,
@@ -249,6 +252,15 @@ impl ConnectorState {
         }
     }
 
+    /// Call after each handshake.
+    fn stop_if_superseded(&self, handshake: &PeerHandshake) {
+        if let Some(cluster) = handshake.superseded_cluster()
+            && let Some(peer) = handshake.claimed()
+        {
+            (self.superseded)(cluster, peer);
+        }
+    }
+
     fn is_stopped(&self) -> bool {
         self.stopped.load(Ordering::Acquire)
     }
@@ -301,6 +313,17 @@ impl PeerConnector {
         identity: Arc<SharedClusterState>,
         established: impl Fn(PeerLink) + Send + Sync + 'static,
     ) -> Result<PeerConnector, PeerConnectorError> {
+        PeerConnector::start_with_fence(config, identity, established, |_, _| ())
+    }
+
+    /// Like [`PeerConnector::start`]. `superseded` gets this server's cluster id, and a peer that
+    /// has proved that its ensemble supersedes that one.
+    pub(crate) fn start_with_fence(
+        config: PeerConnectorConfig,
+        identity: Arc<SharedClusterState>,
+        established: impl Fn(PeerLink) + Send + Sync + 'static,
+        superseded: impl Fn(u128, u16) + Send + Sync + 'static,
+    ) -> Result<PeerConnector, PeerConnectorError> {
         let exposed = config
             .listen
             .iter()
@@ -342,6 +365,7 @@ impl PeerConnector {
             handshake_timeout: Mutex::new(HANDSHAKE_TIMEOUT),
             identity,
             established: Box::new(established),
+            superseded: Box::new(superseded),
             throttle: Mutex::default(),
             diallers: Mutex::default(),
             stopped: AtomicBool::new(false),

@@ -6,6 +6,7 @@
 
 use super::random;
 use crate::config::{Config, DataDirConfig};
+use crate::fence;
 use crate::lifecycle::{self, StartError};
 use crate::os::files::FileDisk;
 use crate::preload::LoaderFeed;
@@ -33,9 +34,11 @@ pub(super) fn recover(
     if disk.is_quarantine_pending() {
         check_no_standalone_quarantine(disk, config)?;
         let path = disk.quarantine()?;
+        fence::lift(disk);
         tracing::warn!(path = %path.display(), "quarantined the data files as requested; fetching the data from the other servers");
         return format(disk, config, false);
     }
+    fence::check(disk, superblock.map(|superblock| superblock.cluster));
     check_server_id(config, superblock.as_ref())?;
     let is_new = is_new || disk.has_initialize_file();
     let lists_peers = config

@@ -181,6 +181,7 @@ fn attempt(
         &mut handshake,
         first,
     );
+    shared.stop_if_superseded(&handshake);
     if matches!(outcome, Err(LinkFailure::Late)) {
         shared.set_handshake_timeout(2 * timeout);
     }

@@ -222,6 +222,7 @@ fn accept_handshake(
             Vec::new(),
         )
     });
+    shared.stop_if_superseded(&handshake);
     let failure = match result {
         Ok(HandshakeOutcome { peer, .. }) if handshake.id_verdict().is_some() => {
             shared

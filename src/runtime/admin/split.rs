@@ -1,0 +1,178 @@
+//! The finding for an ensemble whose servers run on both sides of a `falconer recover`. It is the
+//! same from either side, and names the side to keep.
+
+use super::findings::{Finding, Severity, SurveyedServer};
+use super::status::ServerStatus;
+use falconer_core::peer::lineage::{REBUILT_THERE, REPLACED_THERE, is_rebuilt_from};
+use std::collections::BTreeSet;
+
+/// The running servers with the old history, and those with the one that was rebuilt from it.
+#[derive(Default)]
+struct Sides {
+    old: BTreeSet<u16>,
+    rebuilt: BTreeSet<u16>,
+}
+
+impl Sides {
+    /// A server may be known only from another's refusal, and a refusal may not have happened yet.
+    fn of(statuses: &[&ServerStatus]) -> Sides {
+        let mut sides = Sides::default();
+        for status in statuses {
+            for peer in rejected_for(status, REBUILT_THERE) {
+                sides.add(status.id, peer);
+            }
+            for peer in rejected_for(status, REPLACED_THERE) {
+                sides.add(peer, status.id);
+            }
+            for other in statuses {
+                let clusters = cluster(status).zip(cluster(other));
+                if clusters.is_some_and(|(old, new)| is_rebuilt_from(old, new)) {
+                    sides.add(status.id, other.id);
+                }
+            }
+        }
+        // After two recoveries in a row, only the last counts as rebuilt.
+        sides.rebuilt.retain(|id| !sides.old.contains(id));
+        sides
+    }
+
+    fn add(&mut self, old: u16, rebuilt: u16) {
+        self.old.insert(old);
+        self.rebuilt.insert(rebuilt);
+    }
+}
+
+pub(super) fn split_history(servers: &[SurveyedServer]) -> Option<Finding> {
+    let statuses: Vec<_> = servers
+        .iter()
+        .filter_map(|seen| seen.status.as_ref())
+        .collect();
+    let sides = Sides::of(&statuses);
+    if sides.rebuilt.is_empty() {
+        return None;
+    }
+    let old = names(&sides.old);
+    let rebuilt = names(&sides.rebuilt);
+    let is_old_serving = statuses
+        .iter()
+        .any(|status| sides.old.contains(&status.id) && status.serving && status.leader.is_some());
+    let (what, advice) = if is_old_serving && sides.rebuilt.len() == 1 {
+        (
+            format!(
+                "`falconer recover` has made a second ensemble of {rebuilt}, but the first still has a quorum: keep {old}."
+            ),
+            format!(
+                "Stop {rebuilt} and quarantine its data. Only if you meant to replace the first ensemble, do that to {old} instead"
+            ),
+        )
+    } else {
+        (
+            format!(
+                "`falconer recover` has replaced the history that is still running on {old}: keep {rebuilt}."
+            ),
+            format!(
+                "Stop {old} and quarantine the data there. A majority with the old history serves its own clients, whose writes never \
+                 reach the new ensemble"
+            ),
+        )
+    };
+    // A minority with the old history serves nobody.
+    let is_new_side_surveyed = statuses
+        .iter()
+        .any(|status| sides.rebuilt.contains(&status.id));
+    let severity = if is_old_serving || !is_new_side_surveyed {
+        Severity::Broken
+    } else {
+        Severity::Warning
+    };
+    Some(Finding {
+        severity,
+        what,
+        advice: format!("{advice}: see docs/operating/recover-from-disaster.md."),
+    })
+}
+
+fn cluster(status: &ServerStatus) -> Option<u128> {
+    u128::from_str_radix(status.cluster_id.as_ref()?, 16).ok()
+}
+
+fn names(ids: &BTreeSet<u16>) -> String {
+    let noun = if ids.len() == 1 { "server" } else { "servers" };
+    let ids: Vec<String> = ids.iter().map(u16::to_string).collect();
+    format!("{noun} {}", ids.join(", "))
+}
+
+/// Returns the peers whose refusal, as the server's obstacle describes it, contains `marker`.
+fn rejected_for<'a>(status: &'a ServerStatus, marker: &'a str) -> impl Iterator<Item = u16> + 'a {
+    let parts = || status.obstacle.split(" is running, but ");
+    let id_at_end = |before: &str| before.rsplit(' ').next()?.parse().ok();
+    parts()
+        .zip(parts().skip(1))
+        .filter(move |(_, why)| why.contains(marker))
+        .filter_map(move |(before, _)| id_at_end(before))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::findings::findings;
+    use super::*;
+
+    const OLD: u128 = 0x1111 << 64 | 0x2222;
+    const REBUILT: u128 = 0x3333 << 64 | 0x1111;
+
+    fn serving(id: u16, cluster: u128, leader: u16) -> SurveyedServer {
+        let status = ServerStatus {
+            id,
+            serving: true,
+            mode: if id == leader { "leader" } else { "follower" }.into(),
+            leader: Some(leader),
+            cluster_id: Some(format!("{cluster:032x}")),
+            membership: "server.1=a:1:2".into(),
+            zxid: 7.into(),
+            ..ServerStatus::default()
+        };
+        SurveyedServer {
+            id,
+            address: String::new(),
+            status: Some(status),
+            error: None,
+        }
+    }
+
+    fn only_finding(servers: &[SurveyedServer]) -> Finding {
+        let mut found = findings(servers, &[]);
+        assert_eq!(found.len(), 1, "{found:?}");
+        found.remove(0)
+    }
+
+    #[test]
+    fn two_serving_sites_get_one_verdict() {
+        let servers = [
+            serving(1, OLD, 1),
+            serving(2, OLD, 1),
+            serving(4, REBUILT, 4),
+            serving(5, REBUILT, 4),
+        ];
+        let finding = only_finding(&servers);
+        assert_eq!(finding.severity, Severity::Broken);
+        assert!(
+            finding
+                .what
+                .ends_with("on servers 1, 2: keep servers 4, 5.")
+        );
+        assert!(
+            only_finding(&servers[..3])
+                .what
+                .ends_with("keep servers 1, 2.")
+        );
+    }
+
+    #[test]
+    fn a_refusal_reveals_the_side_that_was_not_asked() {
+        let mut old = serving(1, OLD, 1);
+        old.status.as_mut().unwrap().obstacle = format!(
+            "server 4 is running, but its secret differs; server 5 is running, but {REBUILT_THERE}; server 6 is running, but {REBUILT_THERE}"
+        );
+        assert!(only_finding(&[old]).what.ends_with("keep servers 5, 6."));
+    }
+}
