@@ -3,8 +3,12 @@
 
 use falconer_core::peer::{IdHolders, PeerFrame, Reassembly};
 use falconer_core::pipeline::PeerEvent;
-use falconer_core::zab::message::frame_len;
+use falconer_core::zab::message::{PeerMessage, frame_len};
+use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// Longer frames hold no watermarks, and are not worth decoding.
+const SEEN_BYTES_MAX: usize = 512;
 
 struct SimPeerLink {
     generation: u64,
@@ -25,6 +29,8 @@ pub struct SimPeerLinks {
     /// Peers from which part of a message has arrived since the pipeline was last told.
     receiving: BTreeSet<u16>,
     holders: IdHolders,
+    /// By server, the highest watermark in the messages that this process has read or sent.
+    watermarks: BTreeMap<u16, Zxid>,
 }
 
 impl SimPeerLinks {
@@ -142,6 +148,23 @@ impl SimPeerLinks {
             .map(|link| link.generation)
     }
 
+    pub(crate) fn note_watermarks(&mut self, message: &PeerMessage<'_>) {
+        let PeerMessage::Seen { disks } = message else {
+            return;
+        };
+        for disk in disks {
+            let highest = self.watermarks.entry(disk.server).or_default();
+            *highest = disk.zxid.max(*highest);
+        }
+    }
+
+    /// Whether a message has said that `server` acknowledged more than `last`.
+    pub(crate) fn was_told_of_rollback(&self, server: u16, last: Zxid) -> bool {
+        self.watermarks
+            .get(&server)
+            .is_some_and(|zxid| *zxid > last)
+    }
+
     /// Returns the next event. An `Up` that follows a `Down` of the same peer waits for the next
     /// loop iteration.
     pub fn next_news(&mut self) -> Option<PeerEvent> {
@@ -156,7 +179,13 @@ impl SimPeerLinks {
                 }
             }
             PeerEvent::Down { peer, .. } => drop(self.went_down.insert(*peer)),
-            PeerEvent::Message { .. } => {}
+            PeerEvent::Message { frame, .. } => {
+                if frame.fields.len() <= SEEN_BYTES_MAX
+                    && let Ok(message) = PeerMessage::decode(&frame.fields)
+                {
+                    self.note_watermarks(&message);
+                }
+            }
         }
         Some(events)
     }

@@ -91,7 +91,7 @@ pub enum SimFault {
         down_ms: u64,
     },
     /// All machines lose power. One that has every committed write keeps its disk, and the others
-    /// get their saved copies.
+    /// get their saved copies. They start at once, and it after `down_ms`.
     RestoreVolumes { down_ms: u64 },
     /// All machines lose power, and a new ensemble is made from the data of `server`. The others
     /// lose their disks, except `old_server`.
@@ -454,21 +454,11 @@ impl SimPlan {
     fn roll_upgrades(&mut self, rng: &mut SimRng) {
         self.upgrades = rng.chance(15);
         if self.upgrades {
-            let restore_ms = self
-                .faults
-                .iter()
-                .find(|(_, fault)| matches!(fault, SimFault::RestoreVolumes { .. }))
-                .map(|(at_ms, _)| *at_ms);
             for server in 1..=self.servers() {
                 let (at_ms, down_ms) = (
                     rng.below(self.duration_ms as usize) as u64,
                     *rng.pick(&[1, 50, 400]),
                 );
-                // The newest volume wins the election only if its server is up.
-                let elected_ms = restore_ms
-                    .filter(|restore_ms| at_ms + down_ms >= *restore_ms)
-                    .map_or(0, |restore_ms| restore_ms + 1000);
-                let at_ms = at_ms.max(elected_ms);
                 self.faults
                     .push((at_ms, SimFault::Upgrade { server, down_ms }));
             }

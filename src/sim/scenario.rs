@@ -662,18 +662,21 @@ fn unwitnessed_rollback(plan: &mut SimPlan, rng: &mut SimRng) {
     plan.duration_ms = back_ms + 2000;
 }
 
-/// All servers start from volume snapshots that were taken at different times.
+/// All servers start from volume snapshots that were taken at different times. The newest may
+/// start long after the others, which rollback protection allows for three voters.
 fn volume_snapshots(plan: &mut SimPlan, rng: &mut SimRng) {
-    plain_ensemble(plan, *rng.pick(&[3, 3, 5]));
+    let down_ms = *rng.pick(&[1, 400, 1000]);
+    plain_ensemble(plan, 3);
     plan.election_timeout_ms = 300;
+    plan.rollback_protection = true;
     (1..=plan.voters).for_each(|server| {
         plan.schedule_fault(700 + rng.below(600) as u64, SimFault::Copy { server })
     });
     plan.schedule_fault(
         1300 + rng.below(400) as u64,
-        SimFault::RestoreVolumes { down_ms: 1 },
+        SimFault::RestoreVolumes { down_ms },
     );
-    plan.duration_ms = 3500;
+    plan.duration_ms = 3500 + down_ms;
 }
 
 /// One request crashes every leader that receives it.

@@ -92,13 +92,6 @@ impl Zab {
         self.cx.priorities.of(self.cx.me())
     }
 
-    /// Whether this server knows that a log of `server` that ends at `last` lacks acknowledged
-    /// writes.
-    #[doc(hidden)]
-    pub fn knows_rollback(&self, server: u16, last: Zxid) -> bool {
-        self.cx.watermarks.is_below(server, last)
-    }
-
     /// Returns the committed writes that this server has and the ensemble has lost.
     pub(crate) fn conflict(&self) -> Option<HistoryConflict> {
         self.cx.conflict

@@ -120,11 +120,6 @@ impl AckWatermarks {
         self.missed(server, last).is_some()
     }
 
-    /// Like [`AckWatermarks::is_behind`], but no mutant affects it.
-    pub(super) fn is_below(&self, server: u16, last: Zxid) -> bool {
-        self.disks.get(&server).is_some_and(|seen| last < seen.zxid)
-    }
-
     /// Returns the highest watermark. Watermarks are committed, so a shorter log must not lead.
     pub(super) fn highest(&self) -> Zxid {
         self.disks

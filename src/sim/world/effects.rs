@@ -104,6 +104,9 @@ impl World {
         if let Some(message) = &message {
             self.invariants.sends(server, peer, message);
             self.on_forward(server, peer, message);
+            if let Some(process) = &mut self.machine(server).process {
+                process.links.note_watermarks(message);
+            }
         }
         if self.net.is_slow(server, peer, self.now_us) {
             self.send_slowly(server, peer, generation, encoded);

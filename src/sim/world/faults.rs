@@ -267,20 +267,15 @@ impl World {
     }
 
     /// Whether all other voters have received a watermark beyond the end of `copy`. They learn of a
-    /// commit only with the next heartbeat.
+    /// commit only with the next heartbeat. The messages decide, so a server that forgets one is
+    /// caught.
     fn do_peers_know_rollback(&self, server: u16, copy: &SimDisk) -> bool {
         let Ok(RecoveredLog { tail, .. }) = recovery::inspect(copy) else {
             return false;
         };
         let knows = |other: u16| {
             let process = self.machines[&other].process.as_ref();
-            process.is_some_and(|process| {
-                process
-                    .pipeline
-                    .sequencer()
-                    .zab()
-                    .knows_rollback(server, tail.zxid)
-            })
+            process.is_some_and(|process| process.links.was_told_of_rollback(server, tail.zxid))
         };
         self.invariants
             .ensemble()

@@ -45,8 +45,10 @@ impl World {
                     self.after(1000, SimEvent::Fault { index });
                     return None;
                 };
-                (1..=self.plan.servers())
-                    .for_each(|server| self.crash(server, true, down_ms * 1000));
+                for server in 1..=self.plan.servers() {
+                    let down_ms = if server == newest { down_ms } else { 1 };
+                    self.crash(server, true, down_ms * 1000);
+                }
                 for server in (1..=self.plan.servers()).filter(|server| *server != newest) {
                     self.machine(server)
                         .copy
