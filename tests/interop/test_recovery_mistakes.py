@@ -60,7 +60,7 @@ def test_the_fence_holds_until_it_is_lifted(make_ensemble):
     assert_tolerates_a_failure(ensemble, third, nodes)
 
 
-@pytest.mark.parametrize("mistake", ["repeated steps", long_only("the others first"), long_only("a skipped move")])
+@pytest.mark.parametrize("mistake", [long_only("repeated steps"), long_only("the others first"), long_only("a skipped move")])
 def test_a_rebuild_with_a_mistake(make_ensemble, mistake):
     ensemble = make_ensemble()
     survivor, *others = ensemble.servers
@@ -86,7 +86,7 @@ def test_a_rebuild_with_a_mistake(make_ensemble, mistake):
     assert_tolerates_a_failure(ensemble, survivor, nodes)
 
 
-@pytest.mark.parametrize("is_protected", [False, True])
+@pytest.mark.parametrize("is_protected", [False, long_only(True)])
 def test_the_newest_volume_snapshot_wins_however_late_it_starts(make_ensemble, is_protected):
     ensemble = make_ensemble(**({"replication.rollback_protection": "true"} if is_protected else {}))
     newest, *older = ensemble.servers
