@@ -10,7 +10,7 @@ import pytest
 import servers
 import wire
 from copies import falconer
-from directories import wait_for_segments
+from directories import long_only, wait_for_segments
 from release import succeed
 from sessions import end, kazoo_client
 from slow_links import SlowEnsemble, Speed
@@ -44,6 +44,12 @@ def mount_tmpfs(stack, directory, size_mb):
     stack.callback(subprocess.run, ["umount", "-l", directory], check=True)
 
 
+def leave_free(directory, free_bytes):
+    room = os.statvfs(directory)
+    with (directory / "ballast").open("wb") as ballast:
+        os.posix_fallocate(ballast.fileno(), 0, room.f_bavail * room.f_frsize - free_bytes)
+
+
 @pytest.mark.time_limit(180)
 @pytest.mark.may_skip("needs the privilege to mount")
 def test_a_stopped_follower_does_not_fill_the_small_disks_of_the_others(stack):
@@ -75,9 +81,7 @@ def test_a_follower_without_space_for_a_snapshot_backs_off(stack, make_server):
     mount_tmpfs(stack, short.data_dir, 400)
     (short.data_dir / "myid").write_text("1\n")
     wait_for_segments(short.spawn())
-    room = os.statvfs(short.data_dir)
-    with (short.data_dir / "ballast").open("wb") as ballast:
-        os.posix_fallocate(ballast.fileno(), 0, room.f_bavail * room.f_frsize - 20_000_000)
+    leave_free(short.data_dir, 20_000_000)
     for server in ensemble.servers[1:]:
         server.spawn()
 
@@ -88,6 +92,41 @@ def test_a_follower_without_space_for_a_snapshot_backs_off(stack, make_server):
     (short.data_dir / "ballast").unlink()
     ensemble.wait_until_serving(short)
     assert connect(stack, short).get("/n79")[0] == data
+
+
+@pytest.mark.time_limit(300)
+@pytest.mark.parametrize("writes", [long_only(1300)])
+def test_a_follower_deletes_its_old_snapshots_for_that_of_the_leader(stack, writes):
+    ensemble = servers.Ensemble(3, servers.QUICK | {"syncLimit": 40, "snapCount": 20})
+    stack.callback(ensemble.remove)
+    for number, server in enumerate(ensemble.servers, 1):
+        mount_tmpfs(stack, server.data_dir, 660)
+        (server.data_dir / "myid").write_text(f"{number}\n")
+    leader = ensemble.start().leader()
+    short = next(server for server in ensemble.servers if server is not leader)
+    client = connect(stack, leader)
+    create_nodes(client, 10, bytes(NODE_BYTES))
+    wire.eventually(lambda: client.set("/n0", bytes(NODE_BYTES)) and len(snapshots_of_5_mb(short)) >= 3, within_s=60)
+    short.terminate()
+    old = snapshots_of_5_mb(short)
+    for number in range(10, 16):
+        client.create(f"/n{number}", bytes(NODE_BYTES))
+    for number in range(writes):
+        client.set(f"/n{number % 16}", b"%0*d" % (NODE_BYTES, number))
+    # The server sets 1/32 of the disk aside. The rest has room for a snapshot of its own tree, but not for the leader's.
+    leave_free(short.data_dir, 660_000_000 // 32 + 6_500_000)
+    ensemble.wait_until_serving(short.spawn())
+    assert 1 <= short.log().count("fetching the leader's snapshot") <= 2
+    assert not old & snapshots_of_5_mb(short)
+
+
+def snapshots_of_5_mb(server):
+    found = set()
+    for path in server.data_dir.glob("snapshot.*"):
+        with contextlib.suppress(FileNotFoundError):
+            if 5_000_000 < path.stat().st_size < 5_100_000:
+                found.add(path.name)
+    return found
 
 
 def restored_ensemble(stack, make_server, data):
