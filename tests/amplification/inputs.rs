@@ -30,6 +30,17 @@ const UNCOVERED: [&str; 15] = [
 ];
 /// A parser builds a tree of small allocations, and is not optimised in any build.
 const PARSED_BYTE: u64 = 400;
+/// The keys without which a Keeper configuration is refused before its other keys are read.
+const KEEPER_XML: &str = "<tcp_port>1</tcp_port><server_id>1</server_id><raft_configuration><server><id>1</id>\
+    <hostname>127.0.0.1</hostname><port>2</port></server></raft_configuration>";
+const KEEPER_YAML: &str = "  tcp_port: 1\n  server_id: 1\n  raft_configuration: {server: {id: 1, hostname: 127.0.0.1, port: 2}}\n";
+/// The limits at which a large file may be refused.
+const LIMITS: [&str; 4] = [
+    "nested",
+    "recursion limit",
+    "repeats too much",
+    "a key is longer",
+];
 
 #[test]
 fn every_decoder_is_classified() {
@@ -62,14 +73,14 @@ fn configurations(
     let lines = |line: &dyn Fn(usize) -> String| (0..count).map(line).collect::<String>();
     let xml = |inner: String| {
         format!(
-            "<clickhouse><keeper_server><{name}>{}{inner}{}</{name}></keeper_server></clickhouse>",
+            "<clickhouse><keeper_server>{KEEPER_XML}<{name}>{}{inner}{}</{name}></keeper_server></clickhouse>",
             "<a>".repeat(depth),
             "</a>".repeat(depth)
         )
     };
     let yaml = |inner: String| {
         format!(
-            "v: &v {value}\nkeeper_server:\n  ? {name}\n  : {}{inner}{}\n",
+            "v: &v {value}\nkeeper_server:\n{KEEPER_YAML}  ? {name}\n  : {}{inner}{}\n",
             "{a: ".repeat(depth - 1),
             "}".repeat(depth - 1)
         )
@@ -109,6 +120,15 @@ fn configurations(
                 xml("&v;".repeat(count))
             ),
         ),
+        (
+            "xml",
+            format!(
+                "<clickhouse><include_from>FILE</include_from><v>{value}</v><w>{}</w>\
+                 <keeper_server>{KEEPER_XML}{}</keeper_server></clickhouse>",
+                "<v incl='v'/>".repeat(count),
+                "<w incl='w'/>".repeat(count)
+            ),
+        ),
         ("yaml", yaml(format!("[{}]", "*v, ".repeat(count)))),
         (
             "yaml",
@@ -134,14 +154,24 @@ fn no_configuration_file_is_amplified() {
                 .enumerate()
             {
                 let file = directory.path().join("config").with_extension(extension);
-                std::fs::write(&file, &text).unwrap();
-                let (_, usage) = measure(|| {
+                std::fs::write(&file, text.replace("FILE", file.to_str().unwrap())).unwrap();
+                let (error, usage) = measure(|| {
                     load(&ConfigSources {
                         file: Some(file),
                         ..ConfigSources::default()
                     })
-                    .is_ok()
+                    .err()
+                    .map(|error| error.to_string())
                 });
+                if let Some(error) = error {
+                    let is_limit = large != 0 && LIMITS.iter().any(|limit| error.contains(limit));
+                    // TOML has no key that is ignored. It is parsed in full before the first check.
+                    let is_parsed = extension == "toml" && error.contains("unknown key");
+                    assert!(
+                        is_limit || is_parsed,
+                        "file {number}, dimensions {large:04b}: {error:.300}"
+                    );
+                }
                 findings.check(
                     &format!("file {number} ({extension}), dimensions {large:04b}"),
                     usage,

@@ -85,7 +85,7 @@ fn thread_cpu_ns() -> u64 {
 pub(super) struct Usage {
     peak_bytes: u64,
     allocated_bytes: u64,
-    cpu_ns: u64,
+    pub(super) cpu_ns: u64,
 }
 
 pub(super) fn measure<T>(run: impl FnOnce() -> T) -> (T, Usage) {

@@ -2,7 +2,7 @@
 //! of every shape.
 
 use super::meter::{Findings, measure};
-use super::world::{Dimension, Shape, World, feed_record, frame, int, text};
+use super::world::{Dimension, Shape, World, feed_record, frame, int, levels, text};
 use falconer_core::cost;
 use falconer_core::handoff::message::is_sequenced;
 use falconer_core::shard::bounds::ShardLimits;
@@ -159,6 +159,29 @@ fn charge(world: &World, op: i32, record: &[u8]) -> u64 {
     }
 }
 
+/// Returns whether one request has got as far as an ordinary client can. A refusal costs little, so
+/// a case that is refused by mistake would measure nothing.
+fn has_reached_operation(op: i32, codes: &[i32], shape: Shape, has_features: bool) -> bool {
+    let Some(code) = codes.first().copied().map(Code) else {
+        // The response to a ping has an xid of its own.
+        return op == opcode::PING;
+    };
+    match op {
+        // It exists only in a multi.
+        opcode::CHECK => code == Code::UNIMPLEMENTED,
+        opcode::CREATE_TTL if !has_features => code == Code::UNIMPLEMENTED,
+        // These are for operators.
+        opcode::RECONFIG => code == Code::RECONFIG_DISABLED,
+        extension::LEAD | extension::REPLACE => code == Code::NO_AUTH,
+        // Two large dimensions can exceed the limit of these operations.
+        extension::REMOVE_RECURSIVE if code == Code::NOT_EMPTY => shape.is_pair(),
+        extension::LIST_WITH_STATS_AND_DATA | LIST_RECURSIVE if code == Code::BAD_ARGUMENTS => {
+            shape.is_pair()
+        }
+        _ => code == Code::OK,
+    }
+}
+
 fn check_shape(shape: Shape, has_features: bool, findings: &mut Findings) {
     let mut world = World::new(shape, has_features, ShardLimits::default());
     for (op, record) in cases(&world) {
@@ -179,7 +202,11 @@ fn check_shape(shape: Shape, has_features: bool, findings: &mut Findings) {
                     ),
                 );
             }
-            let ((_, received), usage) = measure(|| world.exchange(client, &frames));
+            if [opcode::CHECK_WATCHES, opcode::REMOVE_WATCHES].contains(&op) {
+                let watch = [text(&world.parent), int(1)].concat();
+                world.exchange(client, &frame(opcode::ADD_WATCH, &watch));
+            }
+            let ((codes, received), usage) = measure(|| world.exchange(client, &frames));
             let case =
                 format!("{count} of opcode {op} as {outer}, {shape:?}, features {has_features}");
             findings.check(
@@ -189,9 +216,13 @@ fn check_shape(shape: Shape, has_features: bool, findings: &mut Findings) {
                 charged + world.server.shards[0].watches().bytes() as u64,
             );
             world.server.hang_up(client);
-            received
+            (codes, received)
         };
-        let response_bytes = send(op, &record, 1);
+        let (codes, response_bytes) = send(op, &record, 1);
+        assert!(
+            has_reached_operation(op, &codes, shape, has_features),
+            "opcode {op} got {codes:?}, {shape:?}, features {has_features}"
+        );
         let count = shape
             .size(Dimension::Repetition)
             .min(FRAME_BYTES_MAX / (record.len() + 32))
@@ -221,6 +252,41 @@ fn no_request_is_amplified() {
 #[test]
 fn no_request_is_amplified_by_optional_features() {
     check_all_shapes(true);
+}
+
+/// Returns the CPU time of a multi that changes the node at `path`.
+fn cpu_ns_of_sets(world: &mut World, path: &str) -> u64 {
+    const SETS: usize = 40;
+    let version = |world: &World| world.server.shards[0].state().find(path).unwrap().version();
+    let version_before = version(world);
+    let client = world.connect();
+    let set = [text(path), text("x"), int(-1)].concat();
+    let frames = frame(opcode::MULTI, &multi(opcode::SET_DATA, &set, SETS));
+    let (_, usage) = measure(|| world.exchange(client, &frames));
+    assert_eq!(version(world), version_before + SETS as i32);
+    usage.cpu_ns
+}
+
+/// The lookup of a quota must not take a pass over the path for each level that has one.
+#[test]
+fn nested_quotas_add_a_constant_factor() {
+    const DEPTH: usize = 500;
+    const FACTOR_MAX: u64 = 5;
+    let [limited, beside] =
+        ["q", "b"].map(|letter| format!("/{}", letter.repeat(40)).repeat(DEPTH));
+    let mut world = World::new(Shape::all().last().unwrap(), true, ShardLimits::default());
+    let client = world.connect();
+    world.create_all(client, &[levels(&limited), levels(&beside)].concat());
+    let without_quotas_ns = cpu_ns_of_sets(&mut world, &beside);
+    world.limit_each_level(client, &limited);
+    for path in [&limited, &beside] {
+        let best_ns = (0..3)
+            .map(|_| cpu_ns_of_sets(&mut world, path))
+            .min()
+            .unwrap();
+        eprintln!("{best_ns} ns below {path:.2}, and {without_quotas_ns} ns without quotas");
+        assert!(best_ns < FACTOR_MAX * without_quotas_ns);
+    }
 }
 
 fn small_world(bounds: ShardLimits) -> World {

@@ -42,6 +42,10 @@ impl Shape {
         })
     }
 
+    pub(super) fn is_pair(self) -> bool {
+        self.0 != self.1
+    }
+
     pub(super) fn size(self, dimension: Dimension) -> usize {
         let large = match dimension {
             Dimension::Name | Dimension::Value => 40_000,
@@ -70,6 +74,14 @@ pub(super) fn frame(op: i32, record: &[u8]) -> Vec<u8> {
     text([&int(1), &int(op), record].concat())
 }
 
+/// Returns the ancestors of `path` below the root, and then `path`.
+pub(super) fn levels(path: &str) -> Vec<String> {
+    let ends = path.match_indices('/').skip(1).map(|(at, _)| at);
+    ends.chain([path.len()])
+        .map(|end| path[..end].into())
+        .collect()
+}
+
 /// The record that starts a recursive feed, from now or with a snapshot.
 pub(super) fn feed_record(path: &str, with_snapshot: bool) -> Vec<u8> {
     [text(path), vec![1, with_snapshot.into()], vec![0; 32]].concat()
@@ -85,8 +97,8 @@ pub(super) struct World {
 }
 
 impl World {
-    /// `has_features`: enables the audit log, the feed, watch replay, linearizable reads, quotas
-    /// and TTL nodes.
+    /// `has_features`: enables the audit log, the feed, watch replay, linearizable reads and TTL
+    /// nodes, and sets a quota on each level.
     pub(super) fn new(shape: Shape, has_features: bool, bounds: ShardLimits) -> World {
         let auth = AuthConfig {
             digest_enabled: true,
@@ -155,6 +167,9 @@ impl World {
                 ),
             );
         }
+        if has_features {
+            world.limit_each_level(builder, &world.parent.clone());
+        }
         let create = |number| {
             frame(
                 opcode::CREATE,
@@ -184,6 +199,30 @@ impl World {
             );
         }
         world
+    }
+
+    /// Creates nodes without data that every client may change.
+    pub(super) fn create_all(&mut self, client: SoloClient, paths: &[String]) {
+        let create = |path| {
+            let record = [text(path), text(""), self.acl(1), int(0)].concat();
+            frame(opcode::CREATE, &record)
+        };
+        let creates: Vec<u8> = paths.iter().flat_map(create).collect();
+        assert_eq!(self.exchange(client, &creates).0, vec![0; paths.len()]);
+    }
+
+    /// Sets a quota on `path` and on each of its ancestors.
+    pub(super) fn limit_each_level(&mut self, client: SoloClient, path: &str) {
+        let mut paths = Vec::new();
+        for top in levels(path) {
+            let home = format!("/zookeeper/quota{top}");
+            paths.extend(
+                ["", "/zookeeper_limits", "/zookeeper_stats"].map(|name| home.clone() + name),
+            );
+        }
+        self.create_all(client, &paths);
+        let quota = self.server.shards[0].state().quota(path);
+        assert_eq!(quota.map(|quota| quota.top), Some(path));
     }
 
     /// Opens a session, with a large identity if the shape has one.

@@ -8,6 +8,9 @@ use std::collections::BTreeMap;
 pub(super) const SOURCES: [&str; 3] = ["from_env", "incl", "from_zk"];
 /// A deeper file is assumed to be a mistake.
 pub(super) const DEPTH_MAX: usize = 32;
+/// The path of each leaf repeats the names of its ancestors, up to this length. No known key is
+/// nearly as long.
+const NAME_CHARS_MAX: usize = 100;
 
 /// It has no `Debug`, because its text may be a password.
 #[derive(Clone, PartialEq)]
@@ -85,7 +88,7 @@ impl Element {
                 child
                     .leaves()
                     .into_iter()
-                    .map(|(path, leaf)| (format!("{}.{path}", child.name), leaf)),
+                    .map(|(path, leaf)| (format!("{:.NAME_CHARS_MAX$}.{path}", child.name), leaf)),
             );
         }
         leaves
