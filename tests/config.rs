@@ -96,6 +96,12 @@ fn a_zoo_cfg_has_the_defaults_of_zookeeper() {
     );
 }
 
+#[test]
+fn an_empty_log_directory_means_the_data_directory() {
+    let config = zoo("dataDir=/d\nclientPort=1\ndataLogDir=\n");
+    assert_eq!(config.data.log_dir, config.data.dir);
+}
+
 /// Covers every key that has an effect, with and without the prefix `zookeeper.`.
 #[test]
 fn all_keys_of_a_zoo_cfg_with_and_without_prefix() {

@@ -173,6 +173,7 @@ pub(crate) fn normalize(
             (on.to_string(), warning)
         }
         ("clientPort", _) if value == "0" => return Ok(None),
+        ("dataLogDir", _) if value.is_empty() => return Ok(None),
         ("clientPortAddress", _) if value.is_empty() => (
             "127.0.0.1".into(),
             Some("means 127.0.0.1, as in ZooKeeper".into()),
