@@ -55,7 +55,7 @@ class Seat:
 
     def open(self, session=0, password=bytes(16)):
         """Connects, with a new session or an old one; the reply's items."""
-        self.connection = wire.Connection(self.side.server.port)
+        self.connection = wire.Connection(self.side.next_port())
         self.connection.send_frame(wire.Connection.handshake_record(SESSION_MS, session, password))
         frame = self.connection.receive_frame()
         _, _, session, _ = struct.unpack(">iiqi", frame[:20])
@@ -90,6 +90,14 @@ class Side:
         self.owners = {}
         self.seats = {}
         self.zxids = {}
+        # Children of the root that outlive a sequence.
+        self.kept = []
+
+    def next_port(self):
+        return self.server.port
+
+    def catch_up(self):
+        """Waits until every server of this side has applied what is committed."""
 
     def begin(self):
         self.owners = {}
@@ -127,13 +135,14 @@ class Run:
     def __init__(self, pair, coverage):
         self.sides = pair.sides
         self.base = pair.next_base()
+        self.with_base = pair.with_base
         self.ranks = replies.Ranks()
         self.coverage = coverage
         self.at = -1
 
     def payload(self, side, step):
         """A step's record for one server: the base node's name and the zxids put in."""
-        record = step.record.replace(BASE, self.base)
+        record = self.with_base(step.record, self.base)
         put = lambda mark: struct.pack(">q", side.zxid_at(int(mark[1])))  # noqa: E731
         return ZXID_MARK.sub(put, record)
 
@@ -176,7 +185,8 @@ class Run:
                 seat.send(struct.pack(">ii", 1, wire.CLOSE_SESSION))
                 seat.frames_until(lambda frame: False)
                 seat.connection.close()
-            sweep(side.server.port)
+            side.catch_up()
+            sweep(side.server.port, side.kept)
 
     def play(self, steps):
         """Raises at the first disagreement."""
@@ -217,6 +227,8 @@ class Run:
 
     def barrier(self, step):
         """A ping on every session brings in whatever events the step has caused."""
+        for side in self.sides:
+            side.catch_up()
         for slot in range(SLOTS):
             for side in self.sides:
                 side.seats[slot].send(struct.pack(">ii", -2, wire.PING))
@@ -268,7 +280,7 @@ class Run:
 SYSTEM_NODES = {"/": ["zookeeper"], "/zookeeper": ["config", "quota"], "/zookeeper/quota": []}
 
 
-def sweep(port):
+def sweep(port, also_kept=()):
     """Deletes all but the system's nodes, as the super user, and gives these back the access that they began with."""
     connection = wire.open_session(port)
     connection.auth("digest", b"super:secret")
@@ -279,7 +291,7 @@ def sweep(port):
         connection.delete(path)
 
     for path, kept in SYSTEM_NODES.items():
-        for name in set(connection.children(path)[0]) - set(kept):
+        for name in set(connection.children(path)[0]) - {*kept, *also_kept}:
             remove(f"{path.rstrip('/')}/{name}")
         connection.ok(wire.SET_ACL, wire.set_acl_record(path, wire.OPEN))
     connection.ok(wire.SET_ACL, wire.set_acl_record("/zookeeper/config", [(1, "world", "anyone")]))
@@ -320,6 +332,9 @@ class Pair:
         for side in self.sides:
             side.server.remove()
         self.sides = []
+
+    def with_base(self, record, base):
+        return record.replace(BASE, base)
 
     def next_base(self):
         self.bases += 1
