@@ -144,7 +144,7 @@ class Site:
     def java_command(self, program, *arguments):
         """Compiles a program of java/, and returns the command that runs it as a client of this site."""
         classes = self.home / "classes"
-        compiler = ["javac", "-d", classes, "-cp", class_path(), "-sourcepath", SOURCES, SOURCES / f"{program}.java"]
+        compiler = ["javac", "-proc:none", "-d", classes, "-cp", class_path(), "-sourcepath", SOURCES, SOURCES / f"{program}.java"]
         subprocess.run(compiler, check=True)
         properties = {}
         if self.has_tls:

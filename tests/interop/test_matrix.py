@@ -28,14 +28,14 @@ CONFIGURATIONS = [
 ALTERNATIVES = [{"tls", "certificates"}, {"follower", "observer"}]
 SAMPLE_CONFIGURATION = "tls follower sasl feed audit"
 SAMPLES = {"kazoo": "KazooDataWatcherTests::test_data_watcher$|test_lock_one|test_basic_queue|test_put", "c": "multi::testWatch"}
-# The clients send a ping after 2.7 to 5 s.
+# The clients send a ping after 2.7 to 5 s. A long test may also take half as long again, because an ensemble writes more slowly.
 SLACK_S = 2
 # A busy machine delays a test now and then. A stall delays it every time.
 ATTEMPTS = 3
 # These expect an oversized request to close the connection without a response (T49 in docs/reference/compatibility.md).
 DEVIATIONS = ["test_create_large_value", "testBigAsyncMulti"]
 # These expect a client to have no identity but the one that it adds. SASL and a certificate give it another, on ZooKeeper too.
-NEED_ANONYMITY = ["plain_access", "testAuth"]
+NEED_ANONYMITY = ["plain_access", "testAuth", "test_create_makepath_incompatible_acls"]
 # A suite that has fewer has ended early.
 TESTS_MIN = {"kazoo": 200, "c": 30, "java": 25}
 
@@ -46,17 +46,13 @@ def cases():
     return [(suite, SAMPLE_CONFIGURATION) for suite in SAMPLES]
 
 
-def selection(suite):
-    return "." if IS_FULL else SAMPLES[suite]
-
-
 def is_among(name, short_names):
     return name.rpartition("::")[2] in short_names
 
 
 @functools.cache
 def plain_run(suite):
-    return matrix_suites.run(suite, [], selection(suite))
+    return matrix_suites.run(suite, [], "." if IS_FULL else SAMPLES[suite])
 
 
 def test_the_configurations_cover_each_pair():
@@ -80,17 +76,16 @@ def test_the_plain_run_passes(suite):
 def test_a_configuration_changes_nothing(suite, configuration):
     plain, output = plain_run(suite)
     assert plain, output
-    tests = selection(suite)
     has_identity = {"sasl", "certificates"} & set(configuration.split())
     names = [name for name in plain if not (has_identity and is_among(name, NEED_ANONYMITY))]
     for _ in range(ATTEMPTS):
+        tests = "|".join(f"^{re.escape(name)}$" for name in names)
         results, output = matrix_suites.run(suite, configuration.split(), tests)
-        outcomes = {name: results[name].outcome for name in names if name in results}
+        outcomes = {name: result.outcome for name, result in results.items()}
         assert outcomes == {name: plain[name].outcome for name in names}, output
         delays = {name: results[name].seconds - plain[name].seconds for name in names}
-        names = [name for name in names if delays[name] > SLACK_S]
+        names = [name for name in names if delays[name] > max(SLACK_S, plain[name].seconds / 2)]
         if not names:
             return
         print("TIMING RETRY", {name: f"{delays[name]:.1f} s longer" for name in names})
-        tests = "|".join(f"^{re.escape(name)}$" for name in names)
     pytest.fail(f"these tests waited in every attempt: {names}")
