@@ -41,6 +41,15 @@ def test_defaults(tmp_path):
     assert server.execute("zkCli.sh", "get", "/kept").stdout == '{"a":1}\n'
 
 
+def test_readiness_checks_of_other_images():
+    server = Container(1, environment(ZOO_DATA_LOG_DIR=""))
+    server.wait_until(lambda: "binding to port 0.0.0.0/0.0.0.0:2181" in server.log())
+    server.execute("cub", "zk-ready", "localhost:2181", "10")
+    server.execute("zookeeper-shell", "localhost:2181", "ls", "/")
+    server.execute("/opt/bitnami/scripts/zookeeper/healthcheck.sh")
+    server.execute("/opt/bitnami/zookeeper/bin/zkServer.sh", "status")
+
+
 def test_zkcli():
     server = Container(1).wait_until_serving()
     children = "".join(f"create /a/{number}\n" for number in range(12))
