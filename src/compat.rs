@@ -3,8 +3,9 @@
 //! moved. No glob appears here, so that a new `pub` item is not exported by accident.
 
 pub mod logging {
+    pub use falconer_runtime::compat::start_logging as start;
     pub use falconer_runtime::logging::{
-        Escaped, announce, announce_fatal, change, escape_message, needs_escape, print_line, start,
+        Escaped, announce, announce_fatal, change, escape_message, needs_escape, print_line,
         stderr_line,
     };
     pub use falconer_runtime::logging::{
@@ -683,27 +684,33 @@ pub mod client {
 }
 
 pub mod config {
+    pub use falconer_runtime::config::compat::{
+        AdminConfig, AuditLogConfig, ClientAuthConfig, ClientListenerConfig, Config,
+        ContainerConfig, DataDirConfig, DigestAuth, FeaturesConfig, FeedSettings,
+        LearnerPortsConfig, LimitsConfig, LinkSettings, LoadedConfig, LoggingConfig, MetricsConfig,
+        ReplicationConfig, SaslConfig, ServerIdConfig, SessionTimingConfig, ThreadsConfig,
+        TuningConfig, WatchSettings, load, load_with,
+    };
+    #[doc(hidden)]
+    pub use falconer_runtime::config::compat::{
+        AdminConfig as Admin, AuditLogConfig as Audit, ClientAuthConfig as Auth,
+        ClientListenerConfig as Client, ContainerConfig as Container, DataDirConfig as Data,
+        FeaturesConfig as Features, LearnerPortsConfig as Learners, LimitsConfig as Limits,
+        LinkSettings as Links, LoadedConfig as Loaded, LoggingConfig as Log,
+        MetricsConfig as Metrics, ReplicationConfig as Replication, SaslConfig as Sasl,
+        ServerIdConfig as Server, SessionTimingConfig as Session, ThreadsConfig as Threads,
+    };
     pub use falconer_runtime::config::{
-        AdminConfig, AuditLogConfig, ClientAuthConfig, ClientListenerConfig, Config, ConfigError,
-        ConfigLocation, ConfigSources, ContainerConfig, DataDirConfig, DigestAuth, EnsembleConfig,
-        FeaturesConfig, FeedSettings, IoRuntime, LearnerPortsConfig, LimitsConfig, LinkFiles,
-        LinkSettings, LoadOptions, LoadedConfig, LogFormat, LoggingConfig, MetricsConfig, Password,
-        PeerSecretConfig, Pinning, PipelinePlacement, ReplicationConfig, SETTINGS, SaslConfig,
-        SaslLogin, ServerConfig, ServerIdConfig, SessionTimingConfig, Setting, SettingFlag,
-        ThreadsConfig, TlsError, TlsFiles, TlsSettings, TuningConfig, WatchSettings, is_open,
-        is_toml, java_properties, load, load_with, mistake, read, settings_table,
+        ConfigError, ConfigLocation, ConfigSources, EnsembleConfig, IoRuntime, LinkFiles,
+        LoadOptions, LogFormat, Password, PeerSecretConfig, Pinning, PipelinePlacement, SETTINGS,
+        SaslLogin, ServerConfig, Setting, SettingFlag, TlsError, TlsFiles, TlsSettings, is_open,
+        is_toml, java_properties, mistake, read, settings_table,
     };
     #[doc(hidden)]
     pub use falconer_runtime::config::{
-        AdminConfig as Admin, AuditLogConfig as Audit, ClientAuthConfig as Auth,
-        ClientListenerConfig as Client, ConfigLocation as Place, ConfigSources as Sources,
-        ContainerConfig as Container, DataDirConfig as Data, FeaturesConfig as Features,
-        IoRuntime as Runtime, LearnerPortsConfig as Learners, LimitsConfig as Limits,
-        LinkSettings as Links, LoadedConfig as Loaded, LoggingConfig as Log,
-        MetricsConfig as Metrics, PeerSecretConfig as Secret, PipelinePlacement as Pipeline,
-        ReplicationConfig as Replication, SaslConfig as Sasl, SaslLogin as Login,
-        ServerIdConfig as Server, SessionTimingConfig as Session, SettingFlag as Flag,
-        ThreadsConfig as Threads, TlsSettings as Tls,
+        ConfigLocation as Place, ConfigSources as Sources, IoRuntime as Runtime,
+        PeerSecretConfig as Secret, PipelinePlacement as Pipeline, SaslLogin as Login,
+        SettingFlag as Flag, TlsSettings as Tls,
     };
     pub mod jaas {
         pub use falconer_runtime::config::jaas::{
@@ -717,28 +724,38 @@ pub mod config {
 }
 
 pub mod runtime {
+    pub use falconer_runtime::compat::{serve, serve_and_notify, serve_prepared};
     pub use falconer_runtime::{
         CpuTopology, EPOLL_COST, PreparedData, ProbeError, ResourceLimit, StartError,
         ThreadPlacement, Waker, admin, commit_ring, die_with_parent, hash_seed, locked_memory,
-        logging, open_files, os, prepare_process, probe, raise_open_files, resources, restart_with,
-        send_signal, serve, serve_and_notify, serve_prepared, stderr_line, survey, use_small_pages,
+        open_files, os, prepare_process, probe, raise_open_files, resources, restart_with,
+        send_signal, stderr_line, survey, use_small_pages,
     };
+    pub mod logging {
+        pub use falconer_runtime::compat::start_logging as start;
+        pub use falconer_runtime::logging::{
+            Escaped, announce, announce_fatal, change, escape_message, needs_escape, print_line,
+            stderr_line,
+        };
+    }
     #[doc(hidden)]
     pub use falconer_runtime::{
         CpuTopology as Topology, ResourceLimit as Limit, ThreadPlacement as Placements,
         Waker as Bell,
     };
     pub mod config {
-        pub use falconer_runtime::config::{
+        pub use falconer_runtime::config::compat::{
             AdminConfig, AuditLogConfig, ClientAuthConfig, ClientListenerConfig, Config,
-            ConfigError, ConfigLocation, ConfigSources, ContainerConfig, DataDirConfig, DigestAuth,
-            EnsembleConfig, FeaturesConfig, FeedSettings, IoRuntime, LearnerPortsConfig,
-            LimitsConfig, LinkFiles, LinkSettings, LoadOptions, LoadedConfig, LogFormat,
-            LoggingConfig, MetricsConfig, Password, PeerSecretConfig, Pinning, PipelinePlacement,
-            ReplicationConfig, SETTINGS, SaslConfig, SaslLogin, ServerConfig, ServerIdConfig,
-            SessionTimingConfig, Setting, SettingFlag, ThreadsConfig, TlsError, TlsFiles,
-            TlsSettings, TuningConfig, WatchSettings, is_open, is_toml, jaas, java_properties,
-            load, load_with, mistake, read, settings_table,
+            ContainerConfig, DataDirConfig, DigestAuth, FeaturesConfig, FeedSettings,
+            LearnerPortsConfig, LimitsConfig, LinkSettings, LoadedConfig, LoggingConfig,
+            MetricsConfig, ReplicationConfig, SaslConfig, ServerIdConfig, SessionTimingConfig,
+            ThreadsConfig, TuningConfig, WatchSettings, load, load_with,
+        };
+        pub use falconer_runtime::config::{
+            ConfigError, ConfigLocation, ConfigSources, EnsembleConfig, IoRuntime, LinkFiles,
+            LoadOptions, LogFormat, Password, PeerSecretConfig, Pinning, PipelinePlacement,
+            SETTINGS, SaslLogin, ServerConfig, Setting, SettingFlag, TlsError, TlsFiles,
+            TlsSettings, is_open, is_toml, jaas, java_properties, mistake, read, settings_table,
         };
     }
     pub mod files {

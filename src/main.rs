@@ -1,8 +1,7 @@
 //! Entry point: parses the arguments, dispatches the command and returns its exit code.
 
 use falconer::cli::{self, Arguments, Command, Exit, Serve};
-use falconer::logging;
-use falconer::runtime::StartError;
+use falconer_runtime::{ServeOptions, StartError, logging};
 use std::process::ExitCode;
 
 // Sanitizers provide their own allocator.
@@ -42,7 +41,7 @@ fn main() -> ExitCode {
 }
 
 fn serve(arguments: &Serve) -> ExitCode {
-    let loaded = match arguments.load_full() {
+    let loaded = match arguments.load_settings() {
         Ok(loaded) => loaded,
         Err(error) => {
             logging::print_line(format_args!("{error}"));
@@ -54,7 +53,7 @@ fn serve(arguments: &Serve) -> ExitCode {
             .warnings
             .iter()
             .for_each(|warning| logging::print_line(format_args!("{warning}")));
-        return cli::print(Serve::describe(&loaded), Exit::Clean).into();
+        return cli::print(Serve::describe(&loaded.config), Exit::Clean).into();
     }
     if let Err(error) = logging::start(&loaded.config) {
         logging::print_line(format_args!("{error}"));
@@ -64,14 +63,10 @@ fn serve(arguments: &Serve) -> ExitCode {
         .warnings
         .iter()
         .for_each(|warning| tracing::warn!("{warning}"));
-    let running = loaded.clone();
-    let reload = || match arguments.load_full() {
+    let running = loaded.config.clone();
+    let reload = || match arguments.load_settings() {
         Ok(loaded) => {
-            let changed = running.config.changed_settings_with(
-                Some(&running.extra),
-                &loaded.config,
-                Some(&loaded.extra),
-            );
+            let changed = running.changed_settings(&loaded.config);
             if !changed.is_empty() {
                 tracing::warn!(
                     settings = changed.join(","),
@@ -85,17 +80,16 @@ fn serve(arguments: &Serve) -> ExitCode {
             None
         }
     };
-    let import = arguments.import_command(&loaded.config);
+    let import = arguments.suggest_import(&loaded.config);
     let log_profile = || tracing::info!(profile = %arguments.settings.profile.as_deref().unwrap_or("default"), "started");
     falconer_runtime::prepare_process();
-    match falconer_runtime::serve_full(
-        loaded.config,
-        loaded.extra,
-        arguments.settings.new,
-        None,
-        &reload,
-        &log_profile,
-    ) {
+    let options = ServeOptions {
+        is_new: arguments.settings.new,
+        prepared: None,
+        reload: &reload,
+        on_serving: &log_profile,
+    };
+    match falconer_runtime::serve(loaded.config, options) {
         Ok(()) => Exit::Clean.into(),
         Err(error) => {
             let how = if matches!(error, StartError::ZooKeeper { .. }) {

@@ -362,6 +362,20 @@ fn limits_in_toml() {
 }
 
 #[test]
+fn long_intervals_that_zookeeper_accepts_load() {
+    let timeouts = |tick_ms: u32| {
+        let session = zoo(&format!("dataDir=/d\ntickTime={tick_ms}")).session;
+        (session.timeout_ms_min, session.timeout_ms_max)
+    };
+    assert_eq!(timeouts(3_600_000), (7_200_000, 72_000_000));
+    let longest = i32::MAX as u32;
+    assert_eq!(timeouts(longest), (longest, longest));
+    let container =
+        zoo("dataDir=/d\nznode.container.maxNeverUsedIntervalMs=9223372036854775807").container;
+    assert_eq!(container.never_used_ms, i64::MAX as u64);
+}
+
+#[test]
 fn zookeepers_sample_file_loads_with_one_warning() {
     let text = "# The number of milliseconds of each tick\ntickTime=2000\ninitLimit=10\nsyncLimit=5\ndataDir=/tmp/zookeeper\n\
                 clientPort=2181\n#maxClientCnxns=60\nautopurge.purgeInterval=1\nmetricsProvider.httpPort=7000\n";
@@ -455,7 +469,7 @@ fn errors_in_a_zoo_cfg_are_reported() {
         ),
         (
             "dataDir=/d\ntickTime=2s\n",
-            "zoo.cfg:2: tickTime: bad value \"2s\", allowed: 1 to 600000",
+            "zoo.cfg:2: tickTime: bad value \"2s\", allowed: 1 to 2147483647",
         ),
         (
             "dataDir=/d\nreconfigEnabled=maybe\n",

@@ -10,7 +10,7 @@ use crate::Exit;
 use crate::output::print;
 use crate::table::aligned;
 use clap::Args;
-use falconer_runtime::config::Config;
+use falconer_runtime::config::Settings;
 use falconer_runtime::probe;
 use falconer_runtime::resources::{ResourcePlan, SystemLimits};
 use falconer_runtime::{EPOLL_COST, Machine, ThreadPlacement, locked_memory};
@@ -117,7 +117,7 @@ fn kernel_file(path: &str) -> Option<String> {
 }
 
 fn check_machine(data_dir: &Path) -> Vec<DoctorFinding> {
-    let (machine, mut defaults) = (Machine::detect(), Config::default());
+    let (machine, mut defaults) = (Machine::detect(), Settings::default());
     (defaults.data.dir, defaults.data.log_dir) = (data_dir.into(), data_dir.into());
     let placements = ThreadPlacement::plan(&machine, &defaults);
     let cores = placements.cores().len();
@@ -150,10 +150,10 @@ fn check_machine(data_dir: &Path) -> Vec<DoctorFinding> {
         u64::MAX => good("locked memory: no limit"),
         soft => good(format!("locked memory: {} MiB", soft >> 20)),
     });
-    let system = SystemLimits::read(&defaults);
+    let system = SystemLimits::detect(&defaults);
     found.push(check_open_files(system.descriptors));
     found.extend(
-        ResourcePlan::new(system, &defaults, &placements).map_or_else(
+        ResourcePlan::divide(system, &defaults, &placements).map_or_else(
             |error| vec![bad(error.to_string())],
             |plan| check_plan(&plan),
         ),

@@ -15,7 +15,7 @@ use falconer_core::pipeline::load_state;
 use falconer_core::tree::TreeView;
 use falconer_core::zab::quorum::Ensemble;
 use falconer_core::zookeeper::{TreeSummary, VERSION_DIR, snapshot_name, write_snapshot};
-use falconer_runtime::config::{self, Config};
+use falconer_runtime::config::{self, Settings};
 use falconer_runtime::hash_seed;
 use falconer_runtime::logging::stderr_line;
 use falconer_runtime::os::files::FileDisk;
@@ -153,7 +153,7 @@ impl Export {
             config: self.config.clone(),
             ..Serve::default()
         };
-        let Config { data, ensemble, .. } = config::load(&serve.sources())
+        let Settings { data, ensemble, .. } = config::load(&serve.sources())
             .map_err(|error| error.to_string())?
             .config;
         match ensemble {

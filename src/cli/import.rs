@@ -10,7 +10,7 @@ use crate::output::print;
 use crate::{Exit, Serve, ServeFlags};
 use clap::Args;
 use falconer_core::zookeeper::{ImportWarning, TreeSummary, ZkHistory, ZkTreeRecords};
-use falconer_runtime::config::{self, Config};
+use falconer_runtime::config::{self, Settings};
 use falconer_runtime::logging::stderr_line;
 use falconer_runtime::os::files::FileDisk;
 use falconer_wire::zxid::Zxid;
@@ -108,7 +108,7 @@ impl Import {
         Ok(())
     }
 
-    fn sources(&self, config: &Config) -> Result<Vec<ImportSource>, String> {
+    fn sources(&self, config: &Settings) -> Result<Vec<ImportSource>, String> {
         let own = format!(
             "{},{}",
             config.data.dir.display(),
@@ -142,7 +142,7 @@ impl Import {
 }
 
 fn summary(
-    config: &Config,
+    config: &Settings,
     sources: &[ImportSource],
     best: &ImportSource,
     history: &ZkHistory,

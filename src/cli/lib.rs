@@ -11,6 +11,7 @@ mod batch_reader;
 mod certs;
 mod client;
 mod commands;
+mod compat;
 mod connection;
 mod continuity;
 mod digest;

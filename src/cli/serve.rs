@@ -5,8 +5,7 @@ use clap::Args;
 use falconer_core::log::superblock::{self, Superblock};
 use falconer_runtime::ThreadPlacement;
 use falconer_runtime::config::{
-    self, Config, ConfigError, ConfigSources, FullConfig, LoadOptions, LoadedConfig, Password,
-    SettingFlag,
+    self, ConfigError, ConfigSources, LoadOptions, LoadedSettings, Password, SettingFlag, Settings,
 };
 use falconer_runtime::os::files::ReadOnlyDisk;
 use std::path::{Path, PathBuf};
@@ -63,20 +62,15 @@ pub struct ServeFlags {
 impl Serve {
     /// Loads and validates the configuration that the server starts with. A server whose list has
     /// been shortened to itself, or omits it, starts as a member while its data still names peers.
-    pub fn load(&self) -> Result<LoadedConfig, ConfigError> {
-        self.load_full().map(LoadedConfig::from)
-    }
-
-    /// Like [`Serve::load`], with all settings.
     #[doc(hidden)]
-    pub fn load_full(&self) -> Result<FullConfig, ConfigError> {
+    pub fn load_settings(&self) -> Result<LoadedSettings, ConfigError> {
         let options = LoadOptions {
             properties: self.settings.properties.clone(),
             strict: self.settings.strict,
             has_peers: false,
         };
         let as_member = || {
-            config::load_full(
+            config::load_with(
                 &self.sources(),
                 &LoadOptions {
                     has_peers: true,
@@ -84,7 +78,7 @@ impl Serve {
                 },
             )
         };
-        let mut loaded = match config::load_full(&self.sources(), &options) {
+        let mut loaded = match config::load_with(&self.sources(), &options) {
             Ok(loaded)
                 if loaded.config.ensemble.is_none() && has_seen_peers(&loaded.config.data.dir) =>
             {
@@ -97,7 +91,7 @@ impl Serve {
                 .ok_or(error)?,
         };
         check_for_keeper_data(&loaded.config)?;
-        let placement = ThreadPlacement::plan(&loaded.extra.machine(), &loaded.config);
+        let placement = ThreadPlacement::plan(&loaded.config.machine(), &loaded.config);
         loaded.warnings.extend(
             placement
                 .check(self.settings.strict)
@@ -109,8 +103,8 @@ impl Serve {
     /// Returns the output of `--check`: the settings as TOML, then the placement of the threads on
     /// this machine as comments.
     #[doc(hidden)]
-    pub fn describe(FullConfig { config, extra, .. }: &FullConfig) -> String {
-        let machine = extra.machine();
+    pub fn describe(config: &Settings) -> String {
+        let machine = config.machine();
         let placement = ThreadPlacement::plan(&machine, config);
         let lines = [
             format!("This machine: {machine}"),
@@ -118,7 +112,7 @@ impl Serve {
         ]
         .into_iter()
         .chain(aligned(&placement.table(&machine)));
-        lines.fold(config.to_toml_with(Some(extra)) + "\n", |text, line| {
+        lines.fold(config.to_toml() + "\n", |text, line| {
             text + "# " + &line + "\n"
         })
     }
@@ -164,7 +158,8 @@ impl Serve {
     /// Returns the `import` command to suggest when the data directory holds ZooKeeper data. With
     /// several voters it asks for all their directories, since one server may lack acknowledged
     /// writes.
-    pub fn import_command(&self, config: &Config) -> String {
+    #[doc(hidden)]
+    pub fn suggest_import(&self, config: &Settings) -> String {
         let mut command = "falconer import".to_string();
         let words = [
             (
@@ -192,7 +187,7 @@ impl Serve {
 
 /// Fails if the server would start empty beside Keeper's files. ClickHouse would take that for the
 /// loss of all its metadata.
-fn check_for_keeper_data(Config { data, .. }: &Config) -> Result<(), ConfigError> {
+fn check_for_keeper_data(Settings { data, .. }: &Settings) -> Result<(), ConfigError> {
     let is_new = || !data.dir.join(superblock::FILE_NAME).exists();
     // In Keeper's layout, the logs are beside the snapshots under one of several names.
     let storage = data
@@ -215,7 +210,7 @@ fn check_for_keeper_data(Config { data, .. }: &Config) -> Result<(), ConfigError
 }
 
 /// Whether the data directory belongs to this server id, and names peers.
-fn is_data_of_member(Config { data, server, .. }: &Config) -> bool {
+fn is_data_of_member(Settings { data, server, .. }: &Settings) -> bool {
     let is_own = |superblock: &Superblock| {
         superblock.has_seen_peers() && superblock.bound_id() == Some(server.id.into())
     };
@@ -280,7 +275,7 @@ mod tests {
                     ..ServeFlags::default()
                 },
             };
-            serve.import_command(&serve.load().unwrap().config)
+            serve.suggest_import(&serve.load_settings().unwrap().config)
         };
         assert!(command("").ends_with("zoo.cfg --id 1"));
         assert!(

@@ -4,56 +4,16 @@
 use crate::builder::ConfigBuilder;
 use crate::error::{ConfigError, ConfigLocation};
 use crate::jaas::{BadJaas, JaasSection, KerberosService, ServerLogins};
-use crate::secret::Password;
+use crate::settings::SaslSection;
 use crate::text_file::read;
 use crate::values::parse_list;
 use falconer_auth::principals::PrincipalMapper;
-use falconer_auth::sasl::SaslUsers;
 use falconer_client::config::password::is_open;
 use falconer_host::user::{own_uid, user_name};
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-/// The `auth` section.
-#[derive(Clone, Default, PartialEq, Eq, Debug)]
-pub struct ClientAuthConfig {
-    /// Clients must authenticate with one of these schemes. Empty: authentication is optional.
-    pub required: Vec<String>,
-    /// Schemes (`sasl`, `x509`) accepted in ACLs even if this server cannot authenticate clients
-    /// with them.
-    pub schemes: Vec<String>,
-    /// Names of this ensemble for the `ensemble` scheme. Empty: the scheme is disabled.
-    pub ensembles: Vec<String>,
-    /// Subject of the client certificate that identifies a super user.
-    pub super_certificate: Option<String>,
-}
-
-/// The `sasl` section.
-#[derive(Clone, Default, PartialEq, Eq, Debug)]
-pub struct SaslConfig {
-    pub jaas_file: Option<PathBuf>,
-    pub jaas_section: String,
-    /// Password of the user `super`.
-    pub super_password: Password,
-    /// Users that pass every ACL check.
-    pub super_users: Vec<String>,
-    /// Name that matches every SASL user in an ACL entry.
-    pub every_user: Option<String>,
-    pub keep_failed: bool,
-    /// The server's Kerberos keytab. Together with `principal`, it overrides the JAAS file.
-    pub keytab: Option<PathBuf>,
-    pub principal: Option<String>,
-    /// Rules that map Kerberos principals to ACL ids.
-    pub principal_rules: String,
-    pub remove_host: bool,
-    pub remove_realm: bool,
-    /// Users from the JAAS file, plus `super` if it has a password.
-    pub users: SaslUsers,
-    /// Kerberos service credentials from the settings, or else from the JAAS file.
-    pub kerberos: Option<KerberosService>,
-}
-
-impl SaslConfig {
+impl SaslSection {
     /// Whether any client can authenticate with SASL.
     pub fn has_users(&self) -> bool {
         !self.users.0.is_empty() || self.kerberos.is_some()

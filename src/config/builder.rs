@@ -1,10 +1,11 @@
 //! A configuration that is being loaded: its values, the source of each, and the warnings so far.
 
+use crate::Settings;
 use crate::ensemble::{ListedMember, MembershipPath};
 use crate::error::{ConfigError, ConfigLocation};
-use crate::setting::{RawSettingValue, Setting};
+use crate::setting::Setting;
 use crate::settings::SETTINGS;
-use crate::{Config, ExtraConfig};
+use crate::syntax::RawSettingValue;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A protection that a configuration can request.
@@ -24,8 +25,8 @@ pub(crate) enum Protection {
 
 /// A configuration that is being loaded.
 pub(crate) struct ConfigBuilder {
-    pub(crate) config: Config,
-    pub(crate) extra: ExtraConfig,
+    pub(crate) config: Settings,
+
     pub(crate) set_at: BTreeMap<&'static str, ConfigLocation>,
     /// Keys set by the file or by flags, as opposed to the profile.
     pub(crate) explicit_keys: BTreeSet<&'static str>,
@@ -44,10 +45,10 @@ pub(crate) struct ConfigBuilder {
 }
 
 impl ConfigBuilder {
-    pub(crate) fn new(config: Config) -> ConfigBuilder {
+    pub(crate) fn new(config: Settings) -> ConfigBuilder {
         ConfigBuilder {
             config,
-            extra: ExtraConfig::default(),
+
             set_at: BTreeMap::new(),
             explicit_keys: BTreeSet::new(),
             listed: Vec::new(),
@@ -67,7 +68,7 @@ impl ConfigBuilder {
         let addresses_overlap = admin.address == metrics.address
             || admin.address.is_unspecified()
             || metrics.address.is_unspecified();
-        let is_wanted = [metrics.port, self.extra.keeper.control_port].contains(&admin.port);
+        let is_wanted = [metrics.port, self.config.keeper.control_port].contains(&admin.port);
         if admin.enabled && !self.has_source("admin.port") && addresses_overlap && is_wanted {
             self.warn(format!(
                 "port {} serves metrics and probes, so the admin server takes a free port; set admin.port to choose one",
@@ -87,8 +88,8 @@ impl ConfigBuilder {
         shown: &str,
         place: ConfigLocation,
     ) -> Result<(), ConfigError> {
-        let before = setting.to_toml_value(&self.config, &self.extra);
-        if !setting.set(&mut self.config, &mut self.extra, given) {
+        let before = setting.to_toml_value(&self.config);
+        if !setting.field.set(&mut self.config, given) {
             let value = if setting.is_secret() {
                 "(not shown)"
             } else {
@@ -103,7 +104,7 @@ impl ConfigBuilder {
         }
         if let (Some(ConfigLocation::Flag(variable)), ConfigLocation::Line { .. }) =
             (self.set_at.get(setting.key), &place)
-            && before != setting.to_toml_value(&self.config, &self.extra)
+            && before != setting.to_toml_value(&self.config)
         {
             self.warn(format!(
                 "{variable}: {}: no effect, overridden by {place}",
@@ -188,11 +189,11 @@ impl ConfigBuilder {
     }
 
     /// Returns the configuration as loaded so far.
-    pub(crate) fn config(&self) -> &Config {
+    pub(crate) fn config(&self) -> &Settings {
         &self.config
     }
 
-    pub(crate) fn config_mut(&mut self) -> &mut Config {
+    pub(crate) fn config_mut(&mut self) -> &mut Settings {
         &mut self.config
     }
 

@@ -1,21 +1,11 @@
 //! Settings and files that authenticate peer links: the peer secret, certificates, or both.
 
 use crate::secret::PeerSecretConfig;
-use crate::tls::{TlsFiles, TlsSettings};
-use crate::{Config, ConfigError, ConfigLocation};
+use crate::tls::TlsFiles;
+use crate::{ConfigError, ConfigLocation, Settings};
 use falconer_auth::tls::{BadCertificate, KeyStore, PeerTlsConfig};
 use falconer_wire::members::is_wildcard;
 use std::time::SystemTime;
-
-/// The `links` section.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct LinkSettings {
-    pub tls: TlsSettings,
-    /// Require a peer's certificate to match its host.
-    pub check_names: bool,
-    /// Present a certificate, but do not verify those of peers.
-    pub accept_uncertified: bool,
-}
 
 /// The contents of the peer secret and TLS files.
 #[derive(Clone, PartialEq, Eq)]
@@ -24,7 +14,7 @@ pub struct LinkFiles {
     tls: TlsFiles,
 }
 
-impl Config {
+impl Settings {
     /// Reads the peer secret and TLS files.
     pub fn read_link_files(&self) -> Result<LinkFiles, ConfigError> {
         let named_at = ConfigLocation::Flag("replication.peer_secret_file");
@@ -34,7 +24,7 @@ impl Config {
             .transpose()?;
         let tls = self
             .links
-            .tls
+            .tls()
             .read()
             .map_err(|error| ConfigError::Relation(error.to_string()))?;
         Ok(LinkFiles { secret, tls })
@@ -47,21 +37,17 @@ impl Config {
         files: &LinkFiles,
         host: &str,
     ) -> Result<Option<PeerTlsConfig>, ConfigError> {
-        let LinkSettings {
-            tls,
-            check_names,
-            accept_uncertified,
-        } = &self.links;
+        let tls = self.links.tls();
         let Some(certificate) = &tls.certificate else {
             return Ok(None);
         };
         let refuse = |error: &dyn std::fmt::Display| ConfigError::Relation(error.to_string());
         let (own, trusted) = tls.stores(&files.tls).map_err(|error| refuse(&error))?;
         let make = |trusted: Option<&KeyStore>| {
-            PeerTlsConfig::new(&own, trusted, *check_names)
+            PeerTlsConfig::new(&own, trusted, self.links.check_names)
                 .map_err(|error| refuse(&tls.attribute_error(error)))
         };
-        let made = make(Some(&trusted).filter(|_| !accept_uncertified))?;
+        let made = make(Some(&trusted).filter(|_| !self.links.accept_uncertified))?;
         let now = SystemTime::now()
             .duration_since(SystemTime::UNIX_EPOCH)
             .map_or(0, |since| since.as_secs());

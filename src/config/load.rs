@@ -8,7 +8,7 @@ use crate::keeper::{self, KeeperFiles};
 use crate::secret::Password;
 use crate::text_file::{is_toml, read};
 use crate::zoo_property::Property;
-use crate::{Config, ExtraConfig, FullConfig, system_properties, toml_file, zoo};
+use crate::{Settings, system_properties, toml_file, zoo};
 use std::path::{Path, PathBuf};
 
 /// Built-in profiles.
@@ -41,9 +41,9 @@ pub struct SettingFlag {
 }
 
 /// The result of [`load`].
-#[derive(Debug)]
-pub struct LoadedConfig {
-    pub config: Config,
+#[derive(Clone, Debug)]
+pub struct LoadedSettings {
+    pub config: Settings,
     /// Warnings for the operator, one line each.
     pub warnings: Vec<String>,
 }
@@ -61,7 +61,7 @@ pub struct LoadOptions {
 }
 
 /// Reads all sources and the system properties in the environment, and validates the result.
-pub fn load(sources: &ConfigSources) -> Result<LoadedConfig, ConfigError> {
+pub fn load(sources: &ConfigSources) -> Result<LoadedSettings, ConfigError> {
     load_with(sources, &LoadOptions::default())
 }
 
@@ -69,33 +69,7 @@ pub fn load(sources: &ConfigSources) -> Result<LoadedConfig, ConfigError> {
 pub fn load_with(
     sources: &ConfigSources,
     options: &LoadOptions,
-) -> Result<LoadedConfig, ConfigError> {
-    load_full(sources, options).map(LoadedConfig::from)
-}
-
-impl From<FullConfig> for LoadedConfig {
-    /// Warns of each setting that is lost.
-    fn from(
-        FullConfig {
-            config,
-            extra,
-            mut warnings,
-        }: FullConfig,
-    ) -> LoadedConfig {
-        let lost =
-            config.changed_settings_with(Some(&extra), &config, Some(&ExtraConfig::default()));
-        warnings.extend(lost.into_iter().map(|key| {
-            format!("{key} takes effect only in a server that the falconer command runs")
-        }));
-        LoadedConfig { config, warnings }
-    }
-}
-
-/// Like [`load_with`], and also returns the settings that [`Config`] has no field for.
-pub fn load_full(
-    sources: &ConfigSources,
-    options: &LoadOptions,
-) -> Result<FullConfig, ConfigError> {
+) -> Result<LoadedSettings, ConfigError> {
     let file = match &sources.file {
         Some(path) => Some((path.as_path(), read(path)?)),
         None => None,
@@ -107,12 +81,12 @@ pub fn load_full(
         .as_ref()
         .filter(|(path, text)| !is_keeper && !is_toml(path, text));
     let mut builder = ConfigBuilder::new(match zoo_cfg {
-        Some(_) => Config::zookeeper(),
-        None if is_keeper => Config::keeper(),
-        None => Config::falconer(),
+        Some(_) => Settings::zookeeper(),
+        None if is_keeper => Settings::keeper(),
+        None => Settings::falconer(),
     });
-    builder.extra.keeper.enabled = is_keeper;
-    (builder.strict, builder.has_peers) = (options.strict, options.has_peers);
+    builder.strict = options.strict;
+    builder.has_peers = options.has_peers;
     if let Some(profile) = &sources.profile {
         apply_profile(profile, &mut builder)?;
         builder.explicit_keys.clear();

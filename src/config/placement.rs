@@ -13,12 +13,11 @@ mod problems;
 mod tests;
 
 use crate::thread_names::{APPLY_THREAD, thread_name};
-use crate::{Config, Pinning, PipelinePlacement, ThreadsConfig};
+use crate::{Pinning, PipelinePlacement, Settings};
 use cores::PhysicalCore;
 use counts::ThreadCounts;
 use falconer_host::cpu_list::{counted, cpu_list, cpu_ranges};
 use falconer_host::machine::{CpuAccess, HardwareThread, Machine};
-use falconer_host::topology::CpuTopology;
 use problems::PlacementProblems;
 use std::fmt;
 
@@ -40,7 +39,7 @@ pub struct ThreadPlacement {
 impl ThreadPlacement {
     /// Places all threads of a server.
     #[doc(hidden)]
-    pub fn plan(machine: &Machine, config: &Config) -> ThreadPlacement {
+    pub fn plan(machine: &Machine, config: &Settings) -> ThreadPlacement {
         let (mut placement, mut automatic) =
             (ThreadPlacement::place(machine, config), config.clone());
         (automatic.threads.shards, automatic.threads.pipeline) = (None, PipelinePlacement::Auto);
@@ -49,7 +48,7 @@ impl ThreadPlacement {
         placement
     }
 
-    fn place(machine: &Machine, config: &Config) -> ThreadPlacement {
+    fn place(machine: &Machine, config: &Settings) -> ThreadPlacement {
         let mut placement = match &config.threads.pinning {
             Pinning::None => {
                 ThreadPlacement::unpinned(machine, config, "threads.pinning is \"none\"".into())
@@ -92,23 +91,6 @@ impl ThreadPlacement {
         placement
     }
 
-    /// Places all threads of a server on `machine`, whose caches and NUMA nodes are assumed to
-    /// match its sockets.
-    pub fn of(machine: &CpuTopology, config: &Config) -> ThreadPlacement {
-        ThreadPlacement::plan(&machine.into(), config)
-    }
-
-    /// Places the shards and the pipeline of the server with id `server` on `machine`, without an
-    /// apply stage.
-    pub fn on(machine: &CpuTopology, threads: &ThreadsConfig, server: u16) -> ThreadPlacement {
-        let mut config = Config {
-            threads: threads.clone(),
-            ..Config::default()
-        };
-        (config.server.id, config.tuning.apply) = (server, PipelinePlacement::Shared);
-        ThreadPlacement::of(machine, &config)
-    }
-
     /// Gives `cpus` to the shards, the pipeline and the apply stage, in this order. Threads beyond
     /// them are not pinned.
     fn in_order(counts: ThreadCounts, cpus: &[usize]) -> ThreadPlacement {
@@ -140,7 +122,7 @@ impl ThreadPlacement {
         ThreadPlacement::in_order(counts, &cpus)
     }
 
-    fn unpinned(machine: &Machine, config: &Config, reason: String) -> ThreadPlacement {
+    fn unpinned(machine: &Machine, config: &Settings, reason: String) -> ThreadPlacement {
         let scheduled = machine
             .numbers(|cpu| cpu.access == CpuAccess::Allowed && !cpu.is_isolated)
             .len()
@@ -152,7 +134,7 @@ impl ThreadPlacement {
         }
     }
 
-    fn automatic(machine: &Machine, config: &Config) -> ThreadPlacement {
+    fn automatic(machine: &Machine, config: &Settings) -> ThreadPlacement {
         let ranked = match pool::automatic(machine, config) {
             Ok(ranked) => ranked,
             Err(reason) => return ThreadPlacement::unpinned(machine, config, reason),
@@ -176,7 +158,7 @@ impl ThreadPlacement {
         placement
     }
 
-    fn listed(machine: &Machine, config: &Config, listed: &[usize]) -> ThreadPlacement {
+    fn listed(machine: &Machine, config: &Settings, listed: &[usize]) -> ThreadPlacement {
         let mut problems = PlacementProblems::default();
         let usable = pool::listed(machine, config, listed, &mut problems);
         let ranked = cores::best_first(&cores::of(machine, &usable));
@@ -259,7 +241,7 @@ impl ThreadPlacement {
 
     /// Warns if the settings cost a machine the serial threads that it has in the `automatic`
     /// placement.
-    fn review_against(&mut self, automatic: &ThreadPlacement, config: &Config) {
+    fn review_against(&mut self, automatic: &ThreadPlacement, config: &Settings) {
         let lost = match (self.dedicated(), self.apply.is_some()) {
             _ if automatic.apply.is_none() => return,
             (true, true) => return,

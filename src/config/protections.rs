@@ -2,7 +2,7 @@
 //! requested protection, or the server does not start. [`coverage`] decides each pair, and does not
 //! compile until a new listener or protection is decided too.
 
-use crate::Config;
+use crate::Settings;
 use crate::builder::{ConfigBuilder, Protection};
 use crate::error::ConfigError;
 use falconer_auth::tls::ClientAuth;
@@ -32,7 +32,7 @@ enum Coverage {
 
 impl Listener {
     /// Returns the listeners that `config` opens.
-    fn open(config: &Config) -> impl Iterator<Item = Listener> {
+    fn open(config: &Settings) -> impl Iterator<Item = Listener> {
         let all = [
             (Listener::Client, config.client.uses_port()),
             (Listener::TlsClient, config.client.tls_port > 0),
@@ -48,7 +48,7 @@ impl Listener {
 
 /// Returns the requested protections, each with the key that requests it.
 fn requested(builder: &ConfigBuilder) -> Vec<(Protection, String)> {
-    let Config {
+    let Settings {
         auth,
         client,
         tls,
@@ -57,7 +57,7 @@ fn requested(builder: &ConfigBuilder) -> Vec<(Protection, String)> {
         audit,
         ..
     } = builder.config();
-    let needs_certificates = tls.policy.clients == ClientAuth::Need;
+    let needs_certificates = tls.clients == ClientAuth::Need;
     // The output of `--check` lists every default. Such a file has `clients = "need"`, but also
     // says that it means plain text.
     let declines_tls = !client.takes_tls()
@@ -84,12 +84,12 @@ fn requested(builder: &ConfigBuilder) -> Vec<(Protection, String)> {
         (
             Protection::PeerEncryption,
             "links.certificate",
-            links.tls.certificate.is_some() && !links.accept_uncertified,
+            links.certificate.is_some() && !links.accept_uncertified,
         ),
         (
             Protection::PeerRevocation,
             "links.revocations",
-            links.tls.revocations.is_some(),
+            links.revocations.is_some(),
         ),
         (
             Protection::AdminCertificates,
@@ -123,7 +123,7 @@ fn client_coverage(
     builder: &ConfigBuilder,
 ) -> Coverage {
     use Protection::*;
-    let Config {
+    let Settings {
         client, tls, auth, ..
     } = builder.config();
     let admits_anyone =
@@ -151,7 +151,7 @@ fn client_coverage(
     }
 }
 
-fn admin_coverage(protection: Protection, config: &Config) -> Coverage {
+fn admin_coverage(protection: Protection, config: &Settings) -> Coverage {
     use Protection::*;
     let admin = &config.admin;
     match protection {
@@ -167,10 +167,10 @@ fn admin_coverage(protection: Protection, config: &Config) -> Coverage {
     }
 }
 
-fn peer_coverage(protection: Protection, config: &Config) -> Coverage {
+fn peer_coverage(protection: Protection, config: &Settings) -> Coverage {
     use Protection::*;
     let (links, has_secret) = (&config.links, config.replication.peer_secret_file.is_some());
-    let has_certificate = links.tls.certificate.is_some();
+    let has_certificate = links.certificate.is_some();
     // `ensemble::validate` confines peers that do not authenticate to loopback.
     let authenticates = has_secret || has_certificate && !links.accept_uncertified;
     match protection {
@@ -180,10 +180,10 @@ fn peer_coverage(protection: Protection, config: &Config) -> Coverage {
         PeerAuthentication if !authenticates => Coverage::Missing(
             "peers do not use SASL; authenticate them with a shared secret (peerSecretFile) or with certificates (sslQuorum)",
         ),
-        PeerRevocation if has_certificate && links.tls.revocations.is_none() => Coverage::Missing(
+        PeerRevocation if has_certificate && links.revocations.is_none() => Coverage::Missing(
             "revocation lists are not fetched during handshakes; set ssl.quorum.crlFile to a file that contains them",
         ),
-        PeerRevocation if !has_certificate && links.tls.revocations.is_some() => Coverage::Missing(
+        PeerRevocation if !has_certificate && links.revocations.is_some() => Coverage::Missing(
             "peers present no certificates; set links.certificate (ssl.quorum.keyStore.location)",
         ),
         PeerRevocation if links.accept_uncertified => Coverage::Missing(
@@ -203,7 +203,7 @@ fn peer_coverage(protection: Protection, config: &Config) -> Coverage {
 }
 
 /// A learner is neither authenticated nor encrypted, and serves its own clients by its own rules.
-fn learner_coverage(protection: Protection, config: &Config) -> Coverage {
+fn learner_coverage(protection: Protection, config: &Settings) -> Coverage {
     use Protection::*;
     match protection {
         ClientAuthentication | ClientCertificates if config.requires_authentication() => {

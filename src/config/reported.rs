@@ -1,6 +1,6 @@
 //! The settings as four-letter and admin commands report them.
 
-use crate::{Config, EnsembleConfig};
+use crate::{EnsembleConfig, Settings};
 
 /// The settings that admin commands report.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -35,7 +35,7 @@ pub struct EnsembleSettings {
     pub membership: String,
 }
 
-impl Config {
+impl Settings {
     /// Returns the settings that four-letter and admin commands report.
     pub fn admin_settings(&self) -> ReportedSettings {
         ReportedSettings {

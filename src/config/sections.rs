@@ -1,32 +1,96 @@
-//! The sections of [`Config`](super::Config) that are plain data. Those that read files have their
-//! own modules.
+//! Values that follow from the settings.
 
-use crate::fourletter::Whitelist;
-use crate::secret::Password;
-use falconer_auth::digest::DigestAlgorithm;
-use falconer_core::shard::rates::RateLimit;
-use falconer_wire::limits;
-use std::net::IpAddr;
-use std::path::PathBuf;
+use crate::settings::*;
+use crate::{PipelinePlacement, TlsSettings};
+use falconer_auth::tls::{ClientAuth, TlsPolicy};
+use falconer_core::keeper::{KeeperProfile, WriteRules};
+use falconer_host::machine::Machine;
+use std::net::SocketAddr;
 
-/// Identity of this server.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ServerIdConfig {
-    /// ZooKeeper's `myid`, 0 to 65534. 0 for a standalone server without an ID.
-    pub id: u16,
+/// 19 years. The bound keeps sums and multiples of timeouts from overflowing.
+const TICKS_MS_MAX: u64 = 600_000_000_000;
+
+impl Settings {
+    /// Returns the address of the client port. It is unused if clients can connect only to
+    /// `tls_port`.
+    pub fn client_address(&self) -> SocketAddr {
+        SocketAddr::new(self.client.address, self.client.port)
+    }
+
+    /// Returns the address of the TLS-only client port, if there is one.
+    pub fn tls_address(&self) -> Option<SocketAddr> {
+        let client = &self.client;
+        (client.tls_port > 0).then(|| {
+            SocketAddr::new(
+                client.tls_address.unwrap_or(client.address),
+                client.tls_port,
+            )
+        })
+    }
+
+    /// Whether every client must authenticate, with a required scheme or a TLS certificate.
+    pub fn requires_authentication(&self) -> bool {
+        !self.auth.required.is_empty()
+            || !self.client.plaintext && self.tls.clients == ClientAuth::Need
+    }
+
+    /// Returns the TLS settings of the admin server, or `None` if it does not use HTTPS.
+    pub fn https(&self) -> Option<TlsSettings> {
+        let AdminSection {
+            enabled,
+            https,
+            https_only,
+            need_certificate,
+            ..
+        } = self.admin;
+        let clients = if need_certificate {
+            ClientAuth::Need
+        } else {
+            ClientAuth::None
+        };
+        let tls = TlsSection {
+            clients,
+            ..self.tls.clone()
+        };
+        (enabled && (https || https_only)).then(|| tls.into())
+    }
+
+    /// Converts ticks to milliseconds. The result is at least the time needed to detect a failed
+    /// leader and elect a new one.
+    pub fn ticks_ms(&self, ticks: u32) -> u64 {
+        (u64::from(ticks) * u64::from(self.session.tick_time_ms))
+            .max(2 * self.replication.election_timeout_ms)
+            .min(TICKS_MS_MAX)
+    }
+
+    /// Returns this machine, as far as the server may use it.
+    pub fn machine(&self) -> Machine {
+        Machine::detect().with_share(self.threads.cpus)
+    }
+
+    /// Returns what the server tells ClickHouse about itself, and the rules for writes.
+    pub fn keeper_profile(&self) -> KeeperProfile {
+        let keeper = &self.keeper;
+        let rules = if keeper.enabled {
+            WriteRules::keeper(self.client.frame_bytes_max)
+        } else {
+            WriteRules::default()
+        };
+        let servers = match &self.ensemble {
+            Some(ensemble) => ensemble.members().servers().into(),
+            None => keeper.servers.clone(),
+        };
+        KeeperProfile {
+            rules,
+            has_ttl_nodes: self.features.extended_types,
+            availability_zone: keeper.availability_zone.clone(),
+            priorities: keeper.priorities.clone(),
+            servers: keeper.enabled.then_some(servers),
+        }
+    }
 }
 
-/// Number and placement of threads.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ThreadsConfig {
-    /// Number of threads that serve clients. `None`: derived from the available cores.
-    pub shards: Option<usize>,
-    pub pinning: Pinning,
-    pub pipeline: PipelinePlacement,
-    pub runtime: IoRuntime,
-}
-
-impl ThreadsConfig {
+impl ThreadsSection {
     /// Whether the pipeline gets its own thread when `cpus` cores are available. With
     /// [`PipelinePlacement::Auto`] it does if a core remains beside at least three shards, so that
     /// it takes at most a quarter of the cores.
@@ -41,76 +105,7 @@ impl ThreadsConfig {
     }
 }
 
-/// Trade-offs between throughput, latency and CPU use. A duration of 0 disables its feature.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct TuningConfig {
-    /// Whether committed writes are applied on the pipeline's thread or on their own.
-    pub apply: PipelinePlacement,
-    pub poll_us: u32,
-    pub napi_busy_poll_us: u32,
-    pub commit_window_us: u32,
-    pub wake_window_us: u32,
-}
-
-/// Kernel interface used for I/O.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum IoRuntime {
-    /// io_uring, or epoll where io_uring is unavailable.
-    Auto,
-    Uring,
-    Epoll,
-}
-
-/// CPU affinity of the threads.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Pinning {
-    /// Pins each thread to its own CPU if the CPUs appear to be the server's own.
-    Auto,
-    /// Leaves scheduling to the kernel.
-    None,
-    /// CPUs to use. Not empty, without duplicates, and with at least one per event loop.
-    Cpus(Vec<usize>),
-}
-
-/// Thread on which writes are ordered and logged.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum PipelinePlacement {
-    /// See [`ThreadsConfig::is_dedicated`].
-    Auto,
-    /// On the first shard's thread.
-    Shared,
-    /// On a separate thread that serves no clients.
-    Dedicated,
-}
-
-/// Client listeners and connection limits.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ClientListenerConfig {
-    pub address: IpAddr,
-    pub port: u16,
-    /// Length of the kernel's accept queue.
-    pub backlog: u32,
-    /// Maximum number of connections. 0: no limit.
-    pub connections_max: u32,
-    /// Maximum number of connections from one IP address. 0: no limit.
-    pub connections_per_address_max: u32,
-    /// Whether the per-address limit also applies to loopback addresses.
-    pub limit_loopback: bool,
-    /// Maximum request size in bytes.
-    pub frame_bytes_max: usize,
-    /// Number of requests in flight above which the server stops reading from connections that have
-    /// any. 0: no limit.
-    pub requests_outstanding_max: u32,
-    /// Whether `port` accepts clients without TLS.
-    pub plaintext: bool,
-    /// Whether `port` accepts TLS.
-    pub tls_on_port: bool,
-    /// Port that accepts only TLS. 0: none.
-    pub tls_port: u16,
-    pub tls_address: Option<IpAddr>,
-}
-
-impl ClientListenerConfig {
+impl ClientSection {
     /// Whether the server listens on `port`.
     pub fn uses_port(&self) -> bool {
         self.plaintext || self.tls_on_port
@@ -122,264 +117,82 @@ impl ClientListenerConfig {
     }
 }
 
-/// Session timing.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct SessionTimingConfig {
-    pub tick_time_ms: u32,
-    /// The shortest timeout a client can negotiate.
-    pub timeout_ms_min: u32,
-    /// Whether new sessions get passwords that ZooKeeper would accept.
-    pub zookeeper_passwords: bool,
-    /// The longest timeout a client can negotiate; at least `timeout_ms_min`.
-    pub timeout_ms_max: u32,
-}
-
-/// Limits on the resources that clients can consume. Connection and request limits are in
-/// [`ClientListenerConfig`].
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct LimitsConfig {
-    /// 0: no limit.
-    pub sessions_max: u64,
-    /// 0: no limit.
-    pub sessions_per_address_max: u64,
-    pub handshake_timeout_ms: u64,
-    pub set_watches_bytes_max: u64,
-    /// Total over all connections.
-    pub unparsed_bytes_max: u64,
-    /// Total over all connections.
-    pub queued_bytes_max: u64,
-    pub requests_per_connection_max: u64,
-    /// This limit and the next three apply per connection.
-    pub held_bytes_max: u64,
-    pub output_bytes_max: u64,
-    pub event_bytes_max: u64,
-    pub identities_bytes_max: u64,
-    pub acl_entries_max: u64,
-    pub acl_bytes_max: u64,
-    pub watches_per_connection_max: u64,
-    pub watch_bytes_per_connection_max: u64,
-    pub watches_per_shard_max: u64,
-    /// 0: the tree's share in the resource plan.
-    pub tree_bytes_max: u64,
-    /// Total over all connections.
-    pub watch_bytes_max: u64,
-    /// Rate limits by address, identity or path. They can be reloaded while the server runs.
-    pub rates: Vec<RateLimit>,
-}
-
-impl Default for LimitsConfig {
-    fn default() -> LimitsConfig {
-        LimitsConfig {
-            sessions_max: limits::SESSIONS_MAX as u64,
-            sessions_per_address_max: limits::SESSIONS_PER_ADDRESS_MAX as u64,
-            handshake_timeout_ms: limits::HANDSHAKE_TIMEOUT_MS,
-            set_watches_bytes_max: limits::SET_WATCHES_BYTES_MAX as u64,
-            unparsed_bytes_max: limits::UNPARSED_BYTES_MAX as u64,
-            queued_bytes_max: limits::QUEUED_BYTES_MAX as u64,
-            requests_per_connection_max: limits::PENDING_REQUESTS_MAX as u64,
-            held_bytes_max: limits::HELD_BYTES_MAX as u64,
-            output_bytes_max: limits::OUTPUT_BYTES_MAX as u64,
-            event_bytes_max: limits::EVENT_BYTES_MAX as u64,
-            identities_bytes_max: limits::IDENTITIES_BYTES_MAX as u64,
-            acl_entries_max: limits::ACL_ENTRIES_MAX as u64,
-            acl_bytes_max: limits::ACL_BYTES_MAX as u64,
-            watches_per_connection_max: limits::WATCHES_PER_CONNECTION_MAX as u64,
-            watch_bytes_per_connection_max: limits::WATCH_BYTES_PER_CONNECTION_MAX as u64,
-            watches_per_shard_max: limits::WATCHES_PER_SHARD_MAX as u64,
-            tree_bytes_max: 0,
-            watch_bytes_max: limits::WATCH_BYTES_MAX as u64,
-            rates: Vec::new(),
-        }
-    }
-}
-
-/// Data directories and snapshot policy.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct DataDirConfig {
-    /// Directory for snapshots.
-    pub dir: PathBuf,
-    /// Directory for the transaction log. Defaults to `dir`.
-    pub log_dir: PathBuf,
-    /// Number of transactions between snapshots.
-    pub snapshot_txns: u32,
-    /// Amount of log, in KiB, that triggers the next snapshot. 0: no size trigger.
-    pub snapshot_log_kb: u64,
-    /// Number of snapshots to keep, at least 3. Older snapshots and the log that only they need are
-    /// deleted.
-    pub snapshots_retained: u32,
-    /// Minimum pause between two scrubs of the tree. 0: no periodic scrubs and no digest
-    /// comparisons.
-    pub scrub_interval_ms: u64,
-}
-
-/// Replication within an ensemble. A standalone server ignores these settings.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ReplicationConfig {
-    /// How long a follower waits for a heartbeat before starting an election.
-    pub election_timeout_ms: u64,
-    /// Interval between heartbeats. At most a third of `election_timeout_ms`.
-    pub heartbeat_ms: u64,
-    /// How long a log write may take before the leader steps down.
-    pub disk_stall_ms: u64,
-    /// How long a server without a leader keeps client connections open. At least twice
-    /// `election_timeout_ms`.
-    pub leaderless_ms: u64,
-    /// Ticks without progress after which a follower that is catching up starts over.
-    pub init_limit_ticks: u32,
-    /// Ticks without an acknowledgement after which a follower that had caught up starts over.
-    pub sync_limit_ticks: u32,
-    /// Whether to listen for peers on all addresses instead of only the one in the membership.
-    pub listen_on_all_addresses: bool,
-    /// File that contains [`EnsembleConfig::secret`](super::EnsembleConfig::secret).
-    pub peer_secret_file: Option<PathBuf>,
-    /// Whether each read waits until this server has applied all writes acknowledged before it.
-    pub linearizable_reads: bool,
-    /// Whether to serve read-only clients while there is no leader.
-    pub read_only_mode: bool,
-    /// Whether new sessions are local to their server.
-    pub local_sessions: bool,
-    /// Whether creating an ephemeral node upgrades a local session to a global one.
-    pub upgrade_local_sessions: bool,
-    /// Whether a follower replicates to observers, and an observer accepts such a source in place
-    /// of the leader.
-    pub feed_observers: bool,
-    /// Whether a restarted server withholds its vote until enough peers have responded to show that
-    /// its disk is not an old copy.
-    pub rollback_protection: bool,
-}
-
-/// Ports on which ZooKeeper servers can follow this server.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct LearnerPortsConfig {
-    pub address: IpAddr,
-    /// 0: disabled.
-    pub quorum_port: u16,
-    pub election_port: u16,
-    /// Other hosts that may connect. The client identities that they forward are trusted.
-    pub allowed: Vec<IpAddr>,
-}
-
-impl LearnerPortsConfig {
+impl LearnersSection {
     pub fn are_expected(&self) -> bool {
         self.quorum_port > 0
     }
 }
 
-/// Optional features.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct FeaturesConfig {
-    /// TTL nodes.
-    pub extended_types: bool,
-    /// Whether writes that exceed a hard quota are rejected.
-    pub enforce_quota: bool,
-    /// Whether all ACL checks are skipped.
-    pub skip_acl: bool,
-    /// Whether `reconfig` may change the membership.
-    pub reconfig: bool,
-    /// Whether a server that is the only one listed runs standalone instead of as an ensemble of
-    /// one.
-    pub standalone: bool,
-}
-
-/// Deletion of empty containers and expired TTL nodes.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ContainerConfig {
-    pub check_interval_ms: u64,
-    pub deletions_per_minute_max: u32,
-    /// Age at which a container that never had a child is deleted. 0: never.
-    pub never_used_ms: u64,
-}
-
-/// The `digest` authentication scheme.
-#[derive(Clone, PartialEq, Eq)]
-pub struct DigestAuth {
-    pub enabled: bool,
-    pub algorithm: DigestAlgorithm,
-    /// `user:base64(hash(user:password))` of the super user, who passes every ACL check.
-    pub super_digest: Option<String>,
-}
-
-impl std::fmt::Debug for DigestAuth {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let super_digest = Password(self.super_digest.clone().unwrap_or_default());
-        f.debug_struct("DigestAuth")
-            .field("enabled", &self.enabled)
-            .field("algorithm", &self.algorithm)
-            .field("super_digest", &super_digest)
-            .finish()
+impl From<TlsSection> for TlsSettings {
+    fn from(section: TlsSection) -> TlsSettings {
+        TlsSettings {
+            certificate: section.certificate,
+            key: section.key,
+            password: section.password,
+            password_file: section.password_file,
+            trust: section.trust,
+            trust_password: section.trust_password,
+            trust_password_file: section.trust_password_file,
+            revocations: section.revocations,
+            policy: TlsPolicy {
+                clients: section.clients,
+                versions: section.versions,
+                ciphers: section.ciphers,
+            },
+        }
     }
 }
 
-/// Four-letter commands and the admin HTTP server.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct AdminConfig {
-    pub four_letter_words: Whitelist,
-    /// Whether the admin HTTP server runs.
-    pub enabled: bool,
-    pub address: IpAddr,
-    /// 0: any free port.
-    pub port: u16,
-    /// URL path of ZooKeeper's AdminServer commands. Starts with a slash.
-    pub command_path: String,
-    /// Whether the port accepts HTTPS as well as HTTP.
-    pub https: bool,
-    /// Whether the port accepts only HTTPS.
-    pub https_only: bool,
-    /// Whether clients must present a certificate.
-    pub need_certificate: bool,
-    /// Time after which an idle HTTP connection is closed.
-    pub idle_timeout_ms: u64,
-    /// Whether operators can take snapshots and download backups through the admin server.
-    pub snapshot_enabled: bool,
-    /// Whether operators can restore a backup through the admin server.
-    pub restore_enabled: bool,
+impl From<TlsSettings> for TlsSection {
+    fn from(tls: TlsSettings) -> TlsSection {
+        TlsSection {
+            certificate: tls.certificate,
+            key: tls.key,
+            password: tls.password,
+            password_file: tls.password_file,
+            trust: tls.trust,
+            trust_password: tls.trust_password,
+            trust_password_file: tls.trust_password_file,
+            revocations: tls.revocations,
+            clients: tls.policy.clients,
+            versions: tls.policy.versions,
+            ciphers: tls.policy.ciphers,
+        }
+    }
 }
 
-/// Settings of watches.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct WatchSettings {
-    /// Whether a reconnecting client receives the events that its persistent watches have missed.
-    pub replay: bool,
+impl TlsSection {
+    /// Returns the section in the form that reads and checks the files.
+    pub fn tls(&self) -> TlsSettings {
+        self.clone().into()
+    }
 }
 
-/// The history behind the change feed and watch replay.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct FeedSettings {
-    pub buffer_mb: u64,
-    pub always_buffer: bool,
-    /// 0: only as much as the default size of the change files allows.
-    pub retention_s: u64,
-    pub retention_mb: u64,
-}
+impl LinksSection {
+    /// Returns the files and their passwords in the form that reads and checks them.
+    pub fn tls(&self) -> TlsSettings {
+        TlsSettings {
+            certificate: self.certificate.clone(),
+            key: self.key.clone(),
+            password: self.password.clone(),
+            password_file: self.password_file.clone(),
+            trust: self.trust.clone(),
+            trust_password: self.trust_password.clone(),
+            trust_password_file: self.trust_password_file.clone(),
+            revocations: self.revocations.clone(),
+            ..TlsSettings::default()
+        }
+    }
 
-/// A separate HTTP server for metrics and probes, which the [`AdminConfig`] server also provides.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct MetricsConfig {
-    pub address: IpAddr,
-    /// 0: disabled.
-    pub port: u16,
-}
-
-/// Logging to standard error.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct LoggingConfig {
-    /// off, error, warn, info, debug or trace.
-    pub level: String,
-    pub format: LogFormat,
-}
-
-/// Format of log lines.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum LogFormat {
-    Text,
-    /// One object per line.
-    Json,
-}
-
-/// The audit log.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct AuditLogConfig {
-    pub enabled: bool,
-    /// `None`: standard output.
-    pub file: Option<PathBuf>,
+    /// Replaces the files and their passwords.
+    pub(crate) fn set_tls(&mut self, tls: TlsSettings) {
+        self.certificate = tls.certificate;
+        self.key = tls.key;
+        self.password = tls.password;
+        self.password_file = tls.password_file;
+        self.trust = tls.trust;
+        self.trust_password = tls.trust_password;
+        self.trust_password_file = tls.trust_password_file;
+        self.revocations = tls.revocations;
+    }
 }

@@ -3,9 +3,9 @@
 
 use crate::builder::ConfigBuilder;
 use crate::error::{ConfigError, ConfigLocation};
-use crate::setting::RawSettingValue;
 use crate::settings::SETTINGS;
 use crate::spelling::nearest;
+use crate::syntax::RawSettingValue;
 use crate::text_file::{line_of, mistake};
 use crate::{toml_rates, toml_servers};
 use std::path::Path;

@@ -7,7 +7,7 @@ use crate::error::{ConfigError, ConfigLocation};
 use crate::jaas::ServerLogins;
 use crate::secret::PeerSecretConfig;
 use crate::text_file::read;
-use crate::{ClientListenerConfig, Config, FullConfig, Pinning, protections};
+use crate::{ClientSection, LoadedSettings, Pinning, Settings, protections};
 use falconer_auth::tls::ClientAuth;
 use falconer_wire::members::IDS;
 use std::collections::BTreeMap;
@@ -19,7 +19,7 @@ impl ConfigBuilder {
     pub(crate) fn finish(
         mut self,
         system_properties: &BTreeMap<String, String>,
-    ) -> Result<FullConfig, ConfigError> {
+    ) -> Result<LoadedSettings, ConfigError> {
         let id_source = self.find_id()?;
         match self.listed.len() {
             0 => {}
@@ -52,7 +52,7 @@ impl ConfigBuilder {
 
     /// Checks that the settings that ZooKeeper learners depend on are in place.
     fn check_learners(&self) -> Result<(), ConfigError> {
-        let Config {
+        let Settings {
             learners,
             session,
             replication,
@@ -155,7 +155,7 @@ impl ConfigBuilder {
     /// Checks that clients can authenticate with every scheme in `auth.required`. As in ZooKeeper,
     /// a server can start before it has SASL users.
     fn check_required(&mut self) -> Result<(), ConfigError> {
-        let Config {
+        let Settings {
             auth,
             client,
             tls,
@@ -173,7 +173,7 @@ impl ConfigBuilder {
                         "digest_auth.enabled is off",
                     )));
                 }
-                "x509" if !client.takes_tls() || tls.policy.clients == ClientAuth::None => {
+                "x509" if !client.takes_tls() || tls.clients == ClientAuth::None => {
                     let remedy = "client certificates are not requested; set client.tls_port, and tls.clients to need or want";
                     return Err(ConfigError::Relation(unusable(remedy)));
                 }
@@ -188,7 +188,7 @@ impl ConfigBuilder {
 
     /// Checks that the key store and trust store for clients can be loaded and used together.
     fn check_certificates(&mut self) -> Result<(), ConfigError> {
-        let (client, tls) = (&self.config.client, &self.config.tls);
+        let (client, tls) = (&self.config.client, &self.config.tls.tls());
         let port = self.describe_key(if client.tls_port > 0 {
             "client.tls_port"
         } else {
@@ -224,7 +224,7 @@ impl ConfigBuilder {
     }
 
     /// Derives unset values and checks the constraints between settings, without reading any file.
-    pub(crate) fn derive(mut self) -> Result<FullConfig, ConfigError> {
+    pub(crate) fn derive(mut self) -> Result<LoadedSettings, ConfigError> {
         self.derive_timeouts()?;
         self.check_replication()?;
         self.check_pinning()?;
@@ -250,9 +250,9 @@ impl ConfigBuilder {
             );
             self.warn(what);
         }
-        self.extra.has_log_limit =
+        self.config.data.has_log_limit =
             self.has_source("data.snapshot_log_kb") && self.config.data.snapshot_log_kb > 0;
-        if self.extra.apply_threads > 1 {
+        if self.config.tuning.apply_threads > 1 {
             self.warn(format!(
                 "{} has no effect: one thread applies all writes",
                 self.describe_key("tuning.apply_threads")
@@ -264,9 +264,9 @@ impl ConfigBuilder {
                 self.describe_key("features.skip_acl")
             ));
         }
-        Ok(FullConfig {
+        Ok(LoadedSettings {
             config: self.config,
-            extra: self.extra,
+
             warnings: self.warnings,
         })
     }
@@ -305,11 +305,11 @@ impl ConfigBuilder {
     /// Whether the only listed server still has peers. It then stays a member until they have
     /// agreed to the shorter list.
     fn is_leaving_an_ensemble(&self) -> bool {
-        let Config {
+        let Settings {
             replication, links, ..
         } = &self.config;
         let can_have_peers = replication.peer_secret_file.is_some()
-            || links.tls.certificate.is_some()
+            || links.certificate.is_some()
             || ensemble::is_on_loopback(&self.listed[0].server);
         self.has_peers && can_have_peers
     }
@@ -384,7 +384,7 @@ impl ConfigBuilder {
         {
             // Add the client port only if all other entries have one. Clients read the membership,
             // and some would connect only to the servers whose entries have a port.
-            let ClientListenerConfig { address, port, .. } = &self.config.client;
+            let ClientSection { address, port, .. } = &self.config.client;
             let address = (!address.is_unspecified()).then(|| address.to_string());
             (
                 listed[own].server.client_address,
@@ -408,7 +408,7 @@ impl ConfigBuilder {
             _ => None,
         };
         let certified =
-            self.config.links.tls.certificate.is_some() && !self.config.links.accept_uncertified;
+            self.config.links.certificate.is_some() && !self.config.links.accept_uncertified;
         let mut ensemble = ensemble::validate(
             listed,
             server.id,
@@ -431,13 +431,10 @@ impl ConfigBuilder {
     /// Checks that the peer TLS settings are complete and that their files can be loaded.
     fn check_links(&mut self, host: &str) -> Result<(), ConfigError> {
         let (named, links) = (|key: &str| self.describe_key(key), &self.config.links);
-        if links.tls.certificate.is_none() {
-            let alone = [
-                ("links.key", &links.tls.key),
-                ("links.trust", &links.tls.trust),
-            ]
-            .into_iter()
-            .find(|(_, file)| file.is_some());
+        if links.certificate.is_none() {
+            let alone = [("links.key", &links.key), ("links.trust", &links.trust)]
+                .into_iter()
+                .find(|(_, file)| file.is_some());
             return match alone {
                 Some((key, _)) => Err(ConfigError::Relation(format!(
                     "{} needs links.certificate (ssl.quorum.keyStore.location)",
@@ -446,7 +443,7 @@ impl ConfigBuilder {
                 None => Ok(()),
             };
         }
-        if links.tls.trust.is_none() && !links.accept_uncertified {
+        if links.trust.is_none() && !links.accept_uncertified {
             let what = format!(
                 "{} needs links.trust (ssl.quorum.trustStore.location) to verify peers",
                 named("links.certificate")
@@ -525,11 +522,14 @@ impl ConfigBuilder {
 
     fn derive_timeouts(&mut self) -> Result<(), ConfigError> {
         let session = &mut self.config.session;
+        // The protocol carries a timeout as a signed 32-bit number.
+        let tick_ms = session.tick_time_ms;
+        let ticks_ms = |ticks: u32| tick_ms.saturating_mul(ticks).min(i32::MAX as u32);
         if session.timeout_ms_min == 0 {
-            session.timeout_ms_min = session.tick_time_ms * 2;
+            session.timeout_ms_min = ticks_ms(2);
         }
         if session.timeout_ms_max == 0 {
-            session.timeout_ms_max = session.tick_time_ms * 20;
+            session.timeout_ms_max = ticks_ms(20);
         }
         let (min, max) = (session.timeout_ms_min, session.timeout_ms_max);
         if min > max {

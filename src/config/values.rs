@@ -1,5 +1,5 @@
-//! Parsers for paths, lists, addresses and CPU sets. They return `None` for invalid input; the
-//! settings table describes what is valid.
+//! Parsers for numbers, paths, lists, addresses and CPU sets. They return `None` for invalid input;
+//! `syntax` describes what is valid.
 
 pub(crate) use super::jaas::strip_file_scheme;
 
@@ -54,9 +54,23 @@ pub(crate) fn show_pinning(pinning: &Pinning) -> String {
     }
 }
 
-pub(crate) fn parse_placement(text: &str) -> Option<super::PipelinePlacement> {
-    use super::PipelinePlacement::{Auto, Dedicated, Shared};
-    [("auto", Auto), ("shared", Shared), ("dedicated", Dedicated)]
-        .into_iter()
-        .find_map(|(name, value)| (name == text).then_some(value))
+/// Parses a decimal or `0x` hexadecimal number. `_` may group digits, as in TOML.
+pub(crate) fn parse_number(text: &str) -> Option<i128> {
+    let digits = text.replace('_', "");
+    match digits
+        .strip_prefix("0x")
+        .or_else(|| digits.strip_prefix("0X"))
+    {
+        Some(hex) if !hex.starts_with(['+', '-']) => i128::from_str_radix(hex, 16).ok(),
+        Some(_) => None,
+        None => digits.parse().ok(),
+    }
+}
+
+pub(crate) fn parse_switch(text: &str) -> Option<bool> {
+    match text.to_ascii_lowercase().as_str() {
+        "true" | "yes" => Some(true),
+        "false" | "no" => Some(false),
+        _ => None,
+    }
 }

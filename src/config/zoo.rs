@@ -254,18 +254,19 @@ pub(crate) fn resolve_quorum_certificates(builder: &mut ConfigBuilder) {
         .any(|(protection, _)| protection == Protection::PeerEncryption);
     let config = builder.config_mut();
     if config.https().is_some() && config.tls.certificate.is_none() && !config.client.takes_tls() {
-        let (own, quorum) = (config.tls.clone(), config.links.tls.clone());
+        let (own, quorum) = (config.tls.tls(), config.links.tls());
         config.tls = TlsSettings {
             policy: own.policy,
             revocations: quorum.revocations.or(own.revocations),
             ..quorum
-        };
+        }
+        .into();
     }
-    if config.links.tls != TlsSettings::default()
+    if config.links.tls() != TlsSettings::default()
         && !config.links.accept_uncertified
         && !encrypts_peers
     {
-        config.links.tls = TlsSettings::default();
+        config.links.set_tls(TlsSettings::default());
         builder.warn("the ssl.quorum.* certificates have no effect without sslQuorum=true or portUnification=true".into());
     }
 }

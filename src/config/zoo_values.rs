@@ -9,7 +9,9 @@ use crate::builder::ConfigBuilder;
 use crate::error::{ConfigError, ConfigLocation};
 use crate::fourletter::Whitelist;
 use crate::known;
-use crate::setting::{RawSettingValue, Setting, SettingAccessor, SettingField, number};
+use crate::setting::Setting;
+use crate::syntax::{RawSettingValue, SettingKind};
+use crate::values::parse_number;
 
 /// How a boolean key is parsed.
 #[derive(Clone, Copy)]
@@ -201,7 +203,7 @@ pub(crate) fn normalize(
             (commands.join(","), None)
         }
         _ if !INTEGER_PROPERTIES.contains(&key) => (value.into(), None),
-        _ => match (octal(value), number(value)) {
+        _ => match (octal(value), parse_number(value)) {
             (Some(n), _) => (
                 n.to_string(),
                 Some(format!(
@@ -239,11 +241,9 @@ pub(crate) fn store(
     ) else {
         return Ok(());
     };
-    match (&setting.field, number(value)) {
-        (SettingField::Config(SettingAccessor::Number { min, max, .. }), Some(n))
-            if CLAMPED_KEYS.contains(&setting.zoo) =>
-        {
-            let nearest = n.clamp((*min).into(), (*max).into()).to_string();
+    match (setting.field.kind(), parse_number(value)) {
+        (SettingKind::Number { min, max }, Some(n)) if CLAMPED_KEYS.contains(&setting.zoo) => {
+            let nearest = n.clamp(min.into(), max.into()).to_string();
             builder.tolerate(error, &format!("using {nearest}"))?;
             builder.set_key(setting.key, &nearest, written, place.clone())
         }
@@ -267,10 +267,7 @@ mod tests {
     #[test]
     fn every_boolean_setting_of_zookeeper_has_a_syntax() {
         let switches = SETTINGS.iter().filter(|setting| {
-            matches!(
-                setting.field,
-                SettingField::Config(SettingAccessor::Switch { .. })
-            ) && !setting.zoo.is_empty()
+            setting.field.kind() == SettingKind::Switch && !setting.zoo.is_empty()
         });
         let without: Vec<&str> = switches
             .map(|setting| setting.zoo)

@@ -5,7 +5,7 @@
 //! link in a parent directory, which a watch on the file misses. If the new files are unusable, the
 //! previous ones stay in use, and the log and `mntr` report it.
 
-use crate::config::{Config, TlsSettings};
+use crate::config::{Settings, TlsSettings};
 use crate::control::{CoreMessage, ServerShared};
 use crate::peer::links::{PeerCredentials, SharedPeerCredentials};
 use falconer_auth::tls::TlsAcceptor;
@@ -147,7 +147,7 @@ pub(crate) struct Certificates {
 /// Loads the certificates for clients, HTTPS and peer links, and starts the polling thread.
 pub(crate) fn start(
     server: &Arc<ServerShared>,
-    config: &Arc<Config>,
+    config: &Arc<Settings>,
 ) -> Result<Certificates, CertificatesError> {
     let (current, http) = (
         SharedPeerCredentials::new(PeerCredentials::of_secret(None)),
@@ -164,7 +164,7 @@ pub(crate) fn start(
         polls.push(for_https(tls, http.clone()).map_err(CertificatesError::Files)?);
     }
     if config.ensemble.is_some()
-        && (config.replication.peer_secret_file.is_some() || config.links.tls.certificate.is_some())
+        && (config.replication.peer_secret_file.is_some() || config.links.certificate.is_some())
     {
         polls.push(
             for_links(server.clone(), config.clone(), current.clone())
@@ -203,16 +203,14 @@ pub(crate) fn start(
 
 fn for_clients(
     server: Arc<ServerShared>,
-    config: Arc<Config>,
+    config: Arc<Settings>,
     http: Arc<HttpTls>,
 ) -> Result<ReloadPoll, String> {
-    let own = config.clone();
-    let read = move || own.tls.read().map_err(|error| error.to_string());
+    let tls = config.tls.tls();
+    let own = tls.clone();
+    let read = move || own.read().map_err(|error| error.to_string());
     let apply = move |files: &_, load| {
-        let acceptor: TlsAcceptor = config
-            .tls
-            .acceptor(files)
-            .map_err(|error| error.to_string())?;
+        let acceptor: TlsAcceptor = tls.acceptor(files).map_err(|error| error.to_string())?;
         check_fitness(acceptor.validity_problem(now_unix_s()), load)?;
         if acceptor.has_old_lists(now_unix_s()) {
             tracing::warn!(
@@ -224,10 +222,8 @@ fn for_clients(
         if !config.client.plaintext {
             // Without a trust store there is no client configuration, and other servers cannot be
             // queried.
-            let client = config.tls.trust.as_ref().and_then(|_| {
-                config
-                    .tls
-                    .client(files)
+            let client = tls.trust.as_ref().and_then(|_| {
+                tls.client(files)
                     .inspect_err(
                         |error| tracing::warn!(%error, "cannot query other servers over TLS"),
                     )
@@ -256,13 +252,13 @@ fn for_https(tls: TlsSettings, http: Arc<HttpTls>) -> Result<ReloadPoll, String>
 
 fn for_links(
     server: Arc<ServerShared>,
-    config: Arc<Config>,
+    config: Arc<Settings>,
     current: Arc<SharedPeerCredentials>,
 ) -> Result<ReloadPoll, String> {
     let own = config.clone();
     let read = move || own.read_link_files().map_err(|error| error.to_string());
     let apply = move |files: &_, load| {
-        let credentials = PeerCredentials::read(&config, files)?;
+        let credentials = PeerCredentials::from_files(&config, files)?;
         check_fitness(
             credentials
                 .tls

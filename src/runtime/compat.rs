@@ -1,15 +1,99 @@
-//! Methods under the names that they had in release 0.1.0.
+//! Released functions and types that the server no longer uses. Each forwards or converts to its
+//! successor.
 
 use crate::admin::ServerStats;
 use crate::admin::web::Page;
 use crate::channel::commit_ring::CommitReader;
 use crate::channel::mesh::{ByteConsumer, SlotConsumer};
+use crate::config::compat::Config;
+use crate::config::{LinkFiles, Settings};
 use crate::os::files::{FileDisk, FilesError};
 use crate::peer::driver::PeerLinkDriver;
-use crate::peer::links::PeerConnector;
+use crate::peer::links::{PeerConnector, PeerCredentials};
+use crate::resources::{ResourceError, ResourcePlan, SystemLimits};
 use crate::ring::{IoRing, ReceivedBuffer, Uring};
+use crate::{PreparedData, ServeOptions, StartError, ThreadPlacement, prepare_process};
 use falconer_auth::tls::{BadCertificate, PeerTlsSession};
 use std::path::PathBuf;
+
+/// Runs a server until SIGTERM or SIGINT, and returns `Ok` after a clean shutdown.
+///
+/// `reload` rereads the configuration on SIGHUP and reports its own errors. `is_new` is the
+/// operator's request to bootstrap a new ensemble.
+pub fn serve(
+    config: Config,
+    is_new: bool,
+    reload: impl Fn() -> Option<Config>,
+) -> Result<(), StartError> {
+    serve_and_notify(config, is_new, &reload, &|| ())
+}
+
+/// Like [`serve`]. `on_serving` runs once clients are served.
+#[doc(hidden)]
+pub fn serve_and_notify(
+    config: Config,
+    is_new: bool,
+    reload: &dyn Fn() -> Option<Config>,
+    on_serving: &dyn Fn(),
+) -> Result<(), StartError> {
+    prepare_process();
+    let options = ServeOptions {
+        is_new,
+        prepared: None,
+        reload: &|| reload().map(Settings::from),
+        on_serving,
+    };
+    crate::serve(config.into(), options)
+}
+
+/// Like [`serve`], but without reading the data directory. Call [`prepare_process`] first.
+/// `on_serving` runs once clients are served.
+#[doc(hidden)]
+pub fn serve_prepared(
+    config: Config,
+    data: PreparedData,
+    reload: &dyn Fn() -> Option<Config>,
+    on_serving: &dyn Fn(),
+) -> Result<(), StartError> {
+    let options = ServeOptions {
+        is_new: false,
+        prepared: Some(data),
+        reload: &|| reload().map(Settings::from),
+        on_serving,
+    };
+    crate::serve(config.into(), options)
+}
+
+/// Installs the logger. `FALCONER_LOG` overrides the configured level and may name modules:
+/// `info,falconer::zab=debug`.
+pub fn start_logging(config: &Config) -> Result<(), String> {
+    crate::logging::start(&config.clone().into())
+}
+
+impl SystemLimits {
+    /// Reads the limits. Descriptors are given by the hard limit, to which a server raises its own.
+    pub fn read(config: &Config) -> SystemLimits {
+        SystemLimits::detect(&config.clone().into())
+    }
+}
+
+impl ResourcePlan {
+    /// Divides the system's limits for a server with this configuration and these threads.
+    pub fn new(
+        system: SystemLimits,
+        config: &Config,
+        placement: &ThreadPlacement,
+    ) -> Result<ResourcePlan, ResourceError> {
+        ResourcePlan::divide(system, &config.clone().into(), placement)
+    }
+}
+
+impl PeerCredentials {
+    /// Builds the credentials from the contents of the configured files.
+    pub fn read(config: &Config, files: &LinkFiles) -> Result<PeerCredentials, String> {
+        PeerCredentials::from_files(&config.clone().into(), files)
+    }
+}
 
 falconer_core::renamed! {
     ByteConsumer::has_news(self: &Self) -> bool => has_pending;

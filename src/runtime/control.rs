@@ -9,7 +9,7 @@ use crate::admin::details::StatusDetails;
 use crate::admin::{ConnectionStats, ReplicationStats, ServerStats, StatsListings};
 use crate::audit::AuditLog;
 use crate::channel::mesh::SleepFlag;
-use crate::config::ExtraConfig;
+use crate::config::KeeperSection;
 use crate::os::listener::ConnectionRegistry;
 use crate::os::sys::Waker;
 use crate::peer::links::{PeerConnector, PeerLink};
@@ -269,7 +269,7 @@ pub(crate) struct ServerShared {
     /// Number of cores that serve clients. They come first in `cores`.
     pub shards: usize,
     pub plan: ResourcePlan,
-    pub extra: ExtraConfig,
+    pub keeper: KeeperSection,
     pub admission: ConnectionRegistry,
     pub threads: ThreadMonitor,
     pub certificates: CertificateState,
@@ -318,7 +318,7 @@ impl ServerShared {
             pipeline: if dedicated { shards } else { 0 },
             shards,
             plan,
-            extra: ExtraConfig::default(),
+            keeper: KeeperSection::default(),
             admission: ConnectionRegistry::new(shards),
             threads: ThreadMonitor::default(),
             certificates: CertificateState::default(),

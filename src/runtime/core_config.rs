@@ -1,7 +1,7 @@
 //! Translates the server's configuration into the configuration of each state machine.
 
 use crate::admin::fourletter;
-use crate::config::{Config, EnsembleConfig};
+use crate::config::{EnsembleConfig, Settings};
 use crate::control::ServerShared;
 use crate::os::sys;
 use crate::os::sys::server_hash_seed;
@@ -31,11 +31,11 @@ const TICK_MS: std::ops::RangeInclusive<u64> = 10..=250;
 const BOOTSTRAP_DELAY_MS: u64 = 2000;
 
 /// Returns the interval at which a core reports session activity.
-pub(crate) fn tick_ms(config: &Config) -> u64 {
+pub(crate) fn tick_ms(config: &Settings) -> u64 {
     (u64::from(config.session.tick_time_ms) / 8).clamp(*TICK_MS.start(), *TICK_MS.end())
 }
 
-pub(crate) fn auth_config(config: &Config) -> AuthConfig {
+pub(crate) fn auth_config(config: &Settings) -> AuthConfig {
     AuthConfig {
         skip_acl: config.features.skip_acl,
         super_digest: config.digest_auth.super_digest.clone(),
@@ -47,7 +47,7 @@ pub(crate) fn auth_config(config: &Config) -> AuthConfig {
     }
 }
 
-fn schemes(config: &Config) -> AuthSchemes {
+fn schemes(config: &Settings) -> AuthSchemes {
     let named = |scheme: &str| config.auth.schemes.iter().any(|named| named == scheme);
     AuthSchemes {
         x509: config.client.takes_tls() || named("x509"),
@@ -64,7 +64,7 @@ fn schemes(config: &Config) -> AuthSchemes {
 }
 
 /// Collects the configured membership and the one stored in the tree, which takes precedence.
-fn members_config(config: &Config, tree: &TreeView) -> MembersConfig {
+fn members_config(config: &Settings, tree: &TreeView) -> MembersConfig {
     let configured = config.ensemble.as_ref().map(EnsembleConfig::members);
     let known = tree
         .members()
@@ -87,13 +87,13 @@ fn members_config(config: &Config, tree: &TreeView) -> MembersConfig {
     }
 }
 
-fn zab_config(config: &Config, members: &MembersConfig, is_keeper: bool, seed: u64) -> ZabConfig {
+fn zab_config(config: &Settings, members: &MembersConfig, seed: u64) -> ZabConfig {
     let replication = &config.replication;
     let (ensemble, ensemble_since) = members.at_start(config.server.id);
     let may_be_stale = |list: &Members| members.may_change || list.servers().len() == 1;
     ZabConfig {
         version: match () {
-            () if is_keeper => version::KEEPER_CVERSION,
+            () if config.keeper.enabled => version::KEEPER_CVERSION,
             () if config.client.frame_bytes_max > FRAME_BYTES_BASIC_MAX => {
                 version::LARGE_TRANSACTIONS
             }
@@ -118,7 +118,7 @@ fn zab_config(config: &Config, members: &MembersConfig, is_keeper: bool, seed: u
 }
 
 pub(crate) fn sequencer_config(
-    config: &Config,
+    config: &Settings,
     recovered: &RecoveredLog,
     tree: &TreeView,
     server: &ServerShared,
@@ -131,7 +131,7 @@ pub(crate) fn sequencer_config(
         leaderless_ms: config.replication.leaderless_ms,
         tree_bytes_max: server.plan.tree_bytes as usize,
         waiting: server.plan.write_queues,
-        zab: zab_config(config, &members, server.extra.keeper.enabled, seed),
+        zab: zab_config(config, &members, seed),
         members,
         prepare: PrepareConfig {
             auth: auth_config(config),
@@ -156,11 +156,11 @@ pub(crate) fn sequencer_config(
 }
 
 /// A standalone server has no local sessions: as in ZooKeeper, its sessions survive a restart.
-fn has_local_sessions(config: &Config) -> bool {
+fn has_local_sessions(config: &Settings) -> bool {
     config.replication.local_sessions && config.ensemble.is_some()
 }
 
-fn shard_limits(config: &Config, plan: &ResourcePlan) -> ShardLimits {
+fn shard_limits(config: &Settings, plan: &ResourcePlan) -> ShardLimits {
     let limits = &config.limits;
     ShardLimits {
         frame_bytes_max: config.client.frame_bytes_max,
@@ -182,7 +182,7 @@ fn shard_limits(config: &Config, plan: &ResourcePlan) -> ShardLimits {
 }
 
 pub(crate) fn shard_config(
-    config: &Config,
+    config: &Settings,
     boot: u32,
     core: usize,
     server: &ServerShared,
@@ -226,7 +226,7 @@ pub(crate) fn shard_config(
     }
 }
 
-pub(crate) fn feed_config(config: &Config, plan: &ResourcePlan) -> FeedConfig {
+pub(crate) fn feed_config(config: &Settings, plan: &ResourcePlan) -> FeedConfig {
     let buffer_bytes = plan.feed_bytes as usize;
     FeedConfig {
         buffer_bytes,
@@ -238,7 +238,7 @@ pub(crate) fn feed_config(config: &Config, plan: &ResourcePlan) -> FeedConfig {
 /// snapshot.
 const LOG_SPACE_DIVISOR: u64 = 8;
 
-pub(crate) fn log_config(config: &Config) -> LogConfig {
+pub(crate) fn log_config(config: &Settings) -> LogConfig {
     let room_bytes = sys::room(&config.data.log_dir).map_or(0, |(_, total_bytes)| total_bytes);
     let defaults = LogConfig::default();
     let payload_bytes = match config.data.snapshot_log_kb {

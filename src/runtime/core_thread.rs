@@ -4,7 +4,7 @@
 //! The thread builds the state machines and then runs the event loop. The pipeline core first loads
 //! the tree; the other cores wait for their view of it. A panic on any core aborts the process.
 
-use crate::config::Config;
+use crate::config::Settings;
 use crate::core_config::{log_config, sequencer_config, shard_config, tick_ms};
 use crate::event_loop::core_loop::CoreLoop;
 use crate::event_loop::pipeline::{PipelineChannels, PipelineDriver};
@@ -49,7 +49,7 @@ pub(crate) struct CoreThreadArgs {
     pub preload: Option<SnapshotPreload>,
     pub disk: Arc<FileDisk>,
     pub recovered: Arc<RecoveredLog>,
-    pub config: Arc<Config>,
+    pub config: Arc<Settings>,
     pub budgets: Arc<SharedBudgets>,
     pub milestones: mpsc::Sender<LifecycleEvent>,
     /// Applying has its own thread, which leaves the sequencer as the limit. The shards then
@@ -186,7 +186,7 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
     let position = *loaded.expect("the committed zxid is at a batch boundary");
     let tick_ms = tick_ms(&config);
     let boot = recovered.run();
-    let keeper = server.extra.keeper.profile(&config);
+    let keeper = config.keeper_profile();
     let pipeline = ends.map(|(ends, waiting)| -> Result<PipelineDriver, StartError> {
         let report = |bytes| server.progress.set_done(bytes);
         let (hash_seed, snapshot_zxid) = (
@@ -219,10 +219,10 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
             server.loaded_line.get_or_init(|| line.clone());
         }
         node.set_write_rules(keeper.rules);
-        node.set_leader_priority(server.extra.leader_priority);
+        node.set_leader_priority(config.replication.leader_priority);
         node.set_peak_bytes_max(server.plan.peak_bytes() as usize);
         let mut journal = Journal::new(&recovered, log_config(&config), seed);
-        if server.extra.has_log_limit {
+        if config.data.has_log_limit {
             journal
                 .limit_payload_between_snapshots(config.data.snapshot_log_kb.saturating_mul(1024));
         }
@@ -314,7 +314,7 @@ fn zab_start(disk: &FileDisk, recovered: &RecoveredLog) -> Result<ZabStartState,
 
 /// Fails if a standalone server is about to serve the data of an ensemble whose other voters may
 /// still be running.
-fn check_standalone(config: &Config, tree: &TreeView) -> Result<(), StartError> {
+fn check_standalone(config: &Settings, tree: &TreeView) -> Result<(), StartError> {
     let members = tree
         .members()
         .filter(|_| config.ensemble.is_none())

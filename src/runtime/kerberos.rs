@@ -4,7 +4,7 @@
 //! An exchange moves with its tokens: this thread owns it while processing one, and the
 //! connection's core owns it in between, so it is dropped with its connection.
 
-use crate::config::SaslConfig;
+use crate::config::SaslSection;
 use crate::control::{CoreMessage, KerberosResult, ServerShared};
 use crate::os::sys;
 use falconer_auth::gssapi::{GssAcceptor, GssCredential};
@@ -36,7 +36,7 @@ pub(crate) struct KerberosRequest {
 /// Starts the thread if a keytab is configured.
 pub(crate) fn start(
     server: &Arc<ServerShared>,
-    sasl: &SaslConfig,
+    sasl: &SaslSection,
 ) -> Result<Option<mpsc::Sender<KerberosRequest>>, KerberosError> {
     let Some(service) = &sasl.kerberos else {
         return Ok(None);

@@ -17,7 +17,7 @@ mod audit;
 mod background;
 mod certificates;
 mod channel;
-mod compat;
+pub mod compat;
 mod control;
 mod core_config;
 mod core_thread;
@@ -59,9 +59,9 @@ pub use os::sys::{
 pub use os::topology::CpuTopology;
 pub use peer::{driver as peers, links};
 pub use probe::{EPOLL_COST, ProbeError, probe};
-pub use start::serve;
+pub use start::{ServeOptions, serve};
 #[doc(hidden)]
 pub use {
     lifecycle::restart_with, os::sys::is_open_elsewhere, preload::PreparedData,
-    start::prepare_process, start::serve_and_notify, start::serve_full, start::serve_prepared,
+    start::prepare_process,
 };

@@ -1,7 +1,7 @@
 //! The client listeners: the client port (plaintext, TLS or both) and the TLS-only port. Every
 //! shard accepts on them.
 
-use crate::config::Config;
+use crate::config::Settings;
 use crate::control::{CoreHandle, CoreMessage};
 use crate::os::listener::{ListenError, TcpListenSocket};
 use crate::os::readiness;
@@ -12,7 +12,7 @@ use std::fmt;
 pub(crate) struct ClientListeners(Vec<(TcpListenSocket, PortTransport)>);
 
 impl ClientListeners {
-    pub(crate) fn bind(config: &Config) -> Result<ClientListeners, ListenError> {
+    pub(crate) fn bind(config: &Settings) -> Result<ClientListeners, ListenError> {
         let port = match (config.client.plaintext, config.client.tls_on_port) {
             (true, true) => PortTransport::Either,
             (true, false) => PortTransport::Plain,

@@ -7,7 +7,7 @@ pub use crate::escape::{Escaped, escape_message, needs_escape};
 
 mod output;
 
-use crate::config::{Config, LogFormat};
+use crate::config::{LogFormat, Settings};
 use output::LogOutput;
 use std::fmt::{self, Arguments, Display};
 use std::io::{IsTerminal, Write};
@@ -154,7 +154,7 @@ impl<'w> FormatFields<'w> for EscapedFields {
 
 /// Installs the logger. `FALCONER_LOG` overrides the configured level and may name modules:
 /// `info,falconer::zab=debug`.
-pub fn start(config: &Config) -> Result<(), String> {
+pub fn start(config: &Settings) -> Result<(), String> {
     let levels = std::env::var("FALCONER_LOG")
         .ok()
         .filter(|levels| !levels.trim().is_empty());

@@ -6,7 +6,7 @@
 //! not list, `<configuration file>.members` holds the membership, and a server with an empty data
 //! directory starts from that.
 
-use crate::config::{Config, EnsembleConfig, MembershipPath};
+use crate::config::{EnsembleConfig, MembershipPath, Settings};
 use falconer_wire::members::Members;
 use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
@@ -32,7 +32,7 @@ pub(crate) struct MembershipFile {
 
 impl MembershipFile {
     /// Returns `None` if the membership cannot change.
-    pub(crate) fn of(config: &Config) -> Option<MembershipFile> {
+    pub(crate) fn of(config: &Settings) -> Option<MembershipFile> {
         let configured = config.ensemble.clone()?;
         Some(MembershipFile {
             location: configured.membership_path()?.clone(),

@@ -5,7 +5,7 @@
 //! from filling the disk with quarantines.
 
 use crate::admin::integrity::{REPAIR_FILE, RepairRecord};
-use crate::config::Config;
+use crate::config::Settings;
 use crate::lifecycle::{EXIT_CORRUPT, StartError, die, give_up, restart};
 use crate::logging;
 use crate::os::files::{FileDisk, FilesError};
@@ -30,7 +30,7 @@ fn is_recent(record: &RepairRecord, wall_ms: i64) -> bool {
     (record.at_ms..record.at_ms + RECURRENCE_MS).contains(&wall_ms)
 }
 
-pub(crate) fn integrity_config(config: &Config, wall_ms: i64) -> IntegrityConfig {
+pub(crate) fn integrity_config(config: &Settings, wall_ms: i64) -> IntegrityConfig {
     let was_reloaded = last_repair(&config.data.dir)
         .is_some_and(|last| !last.quarantined && is_recent(&last, wall_ms));
     IntegrityConfig {
@@ -136,7 +136,7 @@ fn write_record(disk: &FileDisk, record: &RepairRecord) -> Result<(), Errno> {
 /// older snapshot or, failing that, the other servers. Returns if neither can help.
 pub(crate) fn restart_without_bad_snapshot(
     disk: &FileDisk,
-    config: &Config,
+    config: &Settings,
     recovered: &RecoveredLog,
     error: LoadError,
 ) -> StartError {

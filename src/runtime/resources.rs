@@ -11,7 +11,7 @@
 //!                    └─ 1/4 clients: 1/8 connections, 1/8 sessions, 1/8 partial requests, 2/8 queued bytes, 3/8 watches
 //! ```
 
-use crate::config::{Config, ExtraConfig, LimitsConfig};
+use crate::config::{LimitsSection, Settings};
 use crate::os::{memory, sys};
 use crate::probe::RING_LOCKED_BYTES;
 use falconer_config::placement::ThreadPlacement;
@@ -79,7 +79,8 @@ pub struct SystemLimits {
 
 impl SystemLimits {
     /// Reads the limits. Descriptors are given by the hard limit, to which a server raises its own.
-    pub fn read(config: &Config) -> SystemLimits {
+    #[doc(hidden)]
+    pub fn detect(config: &Settings) -> SystemLimits {
         let locked = sys::locked_memory().soft;
         let disks = [&config.data.dir, &config.data.log_dir]
             .into_iter()
@@ -151,9 +152,10 @@ pub struct ResourcePlan {
 
 impl ResourcePlan {
     /// Divides the system's limits for a server with this configuration and these threads.
-    pub fn new(
+    #[doc(hidden)]
+    pub fn divide(
         system: SystemLimits,
-        config: &Config,
+        config: &Settings,
         placement: &ThreadPlacement,
     ) -> Result<ResourcePlan, ResourceError> {
         if system.file_bytes < FILE_BYTES_MIN {
@@ -199,8 +201,10 @@ impl ResourcePlan {
         let http_connections =
             (system.descriptors / 16).clamp(HTTP_CONNECTIONS.0, HTTP_CONNECTIONS.1);
         // An admin request may open a file as well.
-        let http_descriptors = http_connections
-            * (2 * u64::from(config.admin.enabled) + u64::from(config.metrics.port > 0));
+        let probe_ports =
+            u64::from(config.metrics.port > 0) + u64::from(config.keeper.control_port > 0);
+        let http_descriptors =
+            http_connections * (2 * u64::from(config.admin.enabled) + probe_ports);
         let handshakes = if config.ensemble.is_some() {
             http_connections.min(PEER_HANDSHAKES_MAX as u64)
         } else {
@@ -231,8 +235,8 @@ impl ResourcePlan {
         };
 
         // A value above the default is deliberate. Any other is an upper bound.
-        let (limits, defaults) = (&config.limits, LimitsConfig::default());
-        let within = |share: u64, of: fn(&LimitsConfig) -> u64| {
+        let (limits, defaults) = (&config.limits, LimitsSection::default());
+        let within = |share: u64, of: fn(&LimitsSection) -> u64| {
             if of(limits) > of(&defaults) {
                 of(limits)
             } else {
@@ -270,7 +274,7 @@ impl ResourcePlan {
             }),
             watch_bytes: within(3 * eighth, |limits| limits.watch_bytes_max),
             feed_bytes,
-            is_feed_enabled: true,
+            is_feed_enabled: config.feed.enabled,
             change_files: change_file_limits(config, system.disk_bytes),
             write_queues: SequencerQueueLimits {
                 proposed_bytes_max: proposed_bytes as usize,
@@ -281,23 +285,6 @@ impl ResourcePlan {
             has_executors,
             disk_reserve_bytes: (system.disk_bytes / DISK_RESERVE_DIVISOR)
                 .min(SEGMENT_BYTES as u64),
-        })
-    }
-
-    /// Applies the settings outside `Config`.
-    pub(crate) fn with_extra(self, extra: &ExtraConfig) -> Result<ResourcePlan, ResourceError> {
-        let own_descriptors = self.own_descriptors
-            + self.http_connections as u64 * u64::from(extra.keeper.control_port > 0);
-        let (have, need) = (self.system.descriptors, own_descriptors + CONNECTIONS_MIN);
-        if have < need {
-            return Err(ResourceError::Descriptors { have, need });
-        }
-        let connections = self.connections.min(have - own_descriptors);
-        Ok(ResourcePlan {
-            own_descriptors,
-            connections,
-            is_feed_enabled: extra.is_feed_enabled,
-            ..self
         })
     }
 
@@ -345,7 +332,7 @@ impl ResourcePlan {
 
 /// By default the change files take at most a sixteenth of the disk. A retention time is
 /// deliberate, and lifts that limit, as does a consumer that needs older changes.
-fn change_file_limits(config: &Config, disk_bytes: u64) -> ChangeFileLimits {
+fn change_file_limits(config: &Settings, disk_bytes: u64) -> ChangeFileLimits {
     let (bytes_kept, keep_ms) = (
         ChangeFileLimits::default().bytes_kept.min(disk_bytes / 16),
         config.feed.retention_s * 1000,
@@ -400,21 +387,22 @@ mod tests {
 
     fn plan(
         system: SystemLimits,
-        edit: impl FnOnce(&mut Config),
+        edit: impl FnOnce(&mut Settings),
     ) -> Result<ResourcePlan, ResourceError> {
-        let mut config = Config::default();
+        let mut config = Settings::default();
         config.threads.shards = Some(2);
+        config.tuning.apply = crate::config::PipelinePlacement::Shared;
         edit(&mut config);
-        ResourcePlan::new(
+        ResourcePlan::divide(
             system,
             &config,
-            &ThreadPlacement::on(&CpuTopology::of_this_machine(), &config.threads, 1),
+            &ThreadPlacement::plan(&(&CpuTopology::of_this_machine()).into(), &config),
         )
     }
 
     #[test]
     fn a_large_machine_keeps_the_defaults() {
-        let (plan, defaults) = (plan(AMPLE, |_| ()).unwrap(), LimitsConfig::default());
+        let (plan, defaults) = (plan(AMPLE, |_| ()).unwrap(), LimitsSection::default());
         assert_eq!(
             plan.client_bytes(),
             defaults.unparsed_bytes_max + defaults.queued_bytes_max + defaults.watch_bytes_max

@@ -14,7 +14,7 @@ use crate::background::{self, BackgroundThreads};
 use crate::certificates::{self, Certificates};
 use crate::channel::commit_ring::commit_ring;
 use crate::channel::mesh::{byte_ring, slot_ring};
-use crate::config::{self, Config, ExtraConfig};
+use crate::config::{self, Settings};
 use crate::control::{CoreMessage, PipelineMessage, ServerShared};
 use crate::core_config;
 use crate::core_thread::{CoreThread, CoreThreadArgs, spawn};
@@ -66,54 +66,16 @@ const STOP_WAIT: Duration = Duration::from_millis(pipeline::ANSWERS_MS + 700);
 /// Size to which the descriptor table is grown at startup. Each entry costs the kernel 8 bytes.
 const DESCRIPTORS_RESERVED: u64 = 1 << 18;
 
-/// Runs a server until SIGTERM or SIGINT, and returns `Ok` after a clean shutdown.
-///
-/// `reload` rereads the configuration on SIGHUP and reports its own errors. `is_new` is the
-/// operator's request to bootstrap a new ensemble.
-pub fn serve(
-    config: Config,
-    is_new: bool,
-    reload: impl Fn() -> Option<Config>,
-) -> Result<(), StartError> {
-    serve_and_notify(config, is_new, &reload, &|| ())
-}
-
-/// Like [`serve`]. `on_serving` runs once clients are served.
-#[doc(hidden)]
-pub fn serve_and_notify(
-    config: Config,
-    is_new: bool,
-    reload: &dyn Fn() -> Option<Config>,
-    on_serving: &dyn Fn(),
-) -> Result<(), StartError> {
-    prepare_process();
-    serve_full(
-        config,
-        ExtraConfig::default(),
-        is_new,
-        None,
-        reload,
-        on_serving,
-    )
-}
-
-/// Like [`serve`], but without reading the data directory. Call [`prepare_process`] first.
-/// `on_serving` runs once clients are served.
-#[doc(hidden)]
-pub fn serve_prepared(
-    config: Config,
-    data: PreparedData,
-    reload: &dyn Fn() -> Option<Config>,
-    on_serving: &dyn Fn(),
-) -> Result<(), StartError> {
-    serve_full(
-        config,
-        ExtraConfig::default(),
-        false,
-        Some(data),
-        reload,
-        on_serving,
-    )
+/// How to run a server, apart from its settings.
+pub struct ServeOptions<'a> {
+    /// The operator's request to bootstrap a new ensemble.
+    pub is_new: bool,
+    /// Data that is already in memory. Without it the server reads the data directory.
+    pub prepared: Option<PreparedData>,
+    /// Rereads the configuration on SIGHUP, and reports its own errors.
+    pub reload: &'a dyn Fn() -> Option<Settings>,
+    /// Runs once clients are served.
+    pub on_serving: &'a dyn Fn(),
 }
 
 /// Makes the settings that are cheap only before the process has threads and a large heap.
@@ -124,17 +86,16 @@ pub fn prepare_process() {
     sys::survive_file_size_limit();
 }
 
-/// Like [`serve_prepared`], with all settings. Without `prepared` it reads the data directory.
-#[doc(hidden)]
-pub fn serve_full(
-    mut config: Config,
-    extra: ExtraConfig,
-    is_new: bool,
-    prepared: Option<PreparedData>,
-    reload: &dyn Fn() -> Option<Config>,
-    on_serving: &dyn Fn(),
-) -> Result<(), StartError> {
-    let placements = ThreadPlacement::plan(&extra.machine(), &config);
+/// Runs a server until SIGTERM or SIGINT, and returns `Ok` after a clean shutdown. Call
+/// [`prepare_process`] first.
+pub fn serve(mut config: Settings, options: ServeOptions<'_>) -> Result<(), StartError> {
+    let ServeOptions {
+        is_new,
+        prepared,
+        reload,
+        on_serving,
+    } = options;
+    let placements = ThreadPlacement::plan(&config.machine(), &config);
     placements.check(false).map_err(StartError::Thread)?;
     place_main_thread(&placements);
     memory::release_regularly()?;
@@ -157,8 +118,7 @@ pub fn serve_full(
     takeover::leave_unsealed(&disk, &config, is_new)?;
     let listeners = ClientListeners::bind(&config)?;
     let learners = zk_learners::ZkLearnerListeners::bind(&config.learners)?;
-    let plan =
-        ResourcePlan::new(SystemLimits::read(&config), &config, &placements)?.with_extra(&extra)?;
+    let plan = ResourcePlan::divide(SystemLimits::detect(&config), &config, &placements)?;
     let mut server = ServerShared::new(
         placements.shards,
         placements.dedicated(),
@@ -170,7 +130,7 @@ pub fn serve_full(
         &config,
         &server.plan,
     )));
-    server.extra = extra;
+    server.keeper = config.keeper.clone();
     let server = Arc::new(server);
     // Recovery can take minutes, during which liveness probes must be answered.
     let certificates = certificates::start(&server, &Arc::new(config.clone()))?;
@@ -309,7 +269,7 @@ struct RunningServer {
     /// True for a standalone server.
     standalone: bool,
     /// Configuration and credentials of the peer links, until those are started.
-    links: Option<(Arc<Config>, Arc<SharedPeerCredentials>)>,
+    links: Option<(Arc<Settings>, Arc<SharedPeerCredentials>)>,
     /// A reloaded server list that waits for the peer links to start.
     edited_list: Option<Members>,
     /// True once the failure to resolve this server's own address has been logged.
@@ -325,7 +285,7 @@ struct RunningServer {
 impl RunningServer {
     fn start(
         server: Arc<ServerShared>,
-        config: Config,
+        config: Settings,
         host: IoBackend,
         placements: &ThreadPlacement,
         data: RecoveredData,
@@ -392,7 +352,7 @@ impl RunningServer {
         http.open(&config, queries.clone());
         let kerberos = kerberos::start(&server, &config.sasl)?;
         handle_signals(sender.clone(), watcher)?;
-        if let Some(files) = server.extra.keeper.files.clone() {
+        if let Some(files) = server.keeper.files.clone() {
             let milestones = sender.clone();
             files.watch(move || milestones.send(LifecycleEvent::Reload).is_ok())?;
         }
@@ -496,7 +456,7 @@ impl RunningServer {
     /// Handles lifecycle events until shutdown is requested.
     fn run(
         &mut self,
-        reload: &dyn Fn() -> Option<Config>,
+        reload: &dyn Fn() -> Option<Settings>,
         on_serving: &dyn Fn(),
     ) -> Result<(), StartError> {
         let mut loading = self.server.cores.len();
@@ -530,10 +490,10 @@ impl RunningServer {
 
     /// Applies the rate limits of a reloaded configuration and, as Keeper does, the server list of
     /// one in its format.
-    fn on_reloaded(&mut self, config: Config) {
+    fn on_reloaded(&mut self, config: Settings) {
         let count = config.limits.rates.len();
         self.server.set_rates(RateLimiter::new(config.limits.rates));
-        let follows_files = self.server.extra.keeper.files.is_some() && !config.features.reconfig;
+        let follows_files = self.server.keeper.files.is_some() && !config.features.reconfig;
         match config
             .ensemble
             .filter(|_| follows_files)
@@ -662,8 +622,8 @@ fn audit_event(server: &ServerShared, operation: &str, result: &str) {
 }
 
 /// Starts the audit log if it is enabled.
-fn audit_log(config: &Config) -> Result<Option<AuditLog>, StartError> {
-    let config::AuditLogConfig { enabled, file } = &config.audit;
+fn audit_log(config: &Settings) -> Result<Option<AuditLog>, StartError> {
+    let config::AuditSection { enabled, file } = &config.audit;
     let started = enabled
         .then(|| AuditLog::start(file.as_deref()))
         .transpose();
@@ -678,7 +638,7 @@ const SILENT_TIMEOUTS: u64 = 5;
 
 /// Builds the configuration of the peer links.
 fn links_config(
-    config: &Config,
+    config: &Settings,
     credentials: Arc<SharedPeerCredentials>,
     loaded_line: Option<&Member>,
 ) -> Result<PeerConnectorConfig, StartError> {

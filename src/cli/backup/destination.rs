@@ -4,7 +4,7 @@
 use crate::error::CliError;
 use falconer_core::tree::{TreeState, path};
 use falconer_core::zookeeper::VERSION_DIR;
-use falconer_runtime::config::{Config, FullConfig, find_keeper_data};
+use falconer_runtime::config::{LoadedSettings, Settings, find_keeper_data};
 use falconer_runtime::logging::stderr_line;
 use falconer_runtime::resources::{ResourcePlan, SystemLimits};
 use falconer_runtime::{ThreadPlacement, is_open_elsewhere};
@@ -24,7 +24,7 @@ pub(crate) fn write_request_bytes(path: &str, data_bytes: usize) -> usize {
 /// The source of a migration usually still runs, so `is_migration` also refuses directories that
 /// give no evidence either way.
 pub(super) fn check_directories(
-    config: &Config,
+    config: &Settings,
     has_port: bool,
     is_migration: bool,
 ) -> Result<(), CliError> {
@@ -61,7 +61,7 @@ pub(super) fn check_directories(
     Ok(())
 }
 
-fn foreign_files(Config { data, .. }: &Config) -> Vec<PathBuf> {
+fn foreign_files(Settings { data, .. }: &Settings) -> Vec<PathBuf> {
     let places = [&data.dir, &data.log_dir].into_iter().flat_map(|dir| {
         let zookeeper = if dir.ends_with(VERSION_DIR) {
             dir.clone()
@@ -85,7 +85,7 @@ fn foreign_files(Config { data, .. }: &Config) -> Vec<PathBuf> {
 /// a remedy.
 pub(super) fn misfits(
     state: &TreeState,
-    FullConfig { config, extra, .. }: &FullConfig,
+    LoadedSettings { config, .. }: &LoadedSettings,
 ) -> Vec<String> {
     let (mut largest, mut beyond_zookeeper) = (None, None);
     let mut waiting: Vec<_> = state
@@ -108,13 +108,13 @@ pub(super) fn misfits(
                 .map(|child| (child, path_bytes + 1 + child.name().len())),
         );
     }
-    let placement = ThreadPlacement::plan(&extra.machine(), config);
-    let tree_bytes_max = ResourcePlan::new(SystemLimits::read(config), config, &placement)
+    let placement = ThreadPlacement::plan(&config.machine(), config);
+    let tree_bytes_max = ResourcePlan::divide(SystemLimits::detect(config), config, &placement)
         .map_or(u64::MAX, |plan| plan.tree_bytes);
     let tree_bytes = state.memory_bytes() as u64;
     let misfits = [
         largest.map(|(bytes, node)| format!("a write to {} takes {bytes} bytes: raise client.frame_bytes_max", node.path())),
-        beyond_zookeeper.filter(|_| !extra.keeper.enabled).map(|(node, what)| format!("{} {what}: set keeper.enabled", node.path())),
+        beyond_zookeeper.filter(|_| !config.keeper.enabled).map(|(node, what)| format!("{} {what}: set keeper.enabled", node.path())),
         (tree_bytes >= tree_bytes_max).then(|| {
             format!("the tree takes {tree_bytes} bytes of memory, but may take {tree_bytes_max}: raise limits.tree_bytes_max or add memory")
         }),

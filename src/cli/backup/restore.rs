@@ -155,7 +155,7 @@ impl Restore {
             config: self.config.clone(),
             settings,
         };
-        let loaded = config::load_full(&serve.sources(), &Default::default())
+        let loaded = config::load_with(&serve.sources(), &Default::default())
             .map_err(|error| CliError::Usage(error.to_string()))?;
         let config = &loaded.config;
         if config

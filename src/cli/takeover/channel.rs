@@ -8,7 +8,7 @@
 //! ```
 //! Messages that are too long or fail MAC verification are rejected.
 
-use falconer_runtime::config::Config;
+use falconer_runtime::config::Settings;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::io::{self, Error, Read, Write};
@@ -25,12 +25,12 @@ pub(super) struct ControlKey([u8; 32]);
 impl ControlKey {
     /// Derives the key from the configuration. As for peer links, servers on loopback addresses
     /// need no secret.
-    pub(super) fn of(config: &Config) -> Result<ControlKey, String> {
+    pub(super) fn of(config: &Settings) -> Result<ControlKey, String> {
         let secret = config
             .ensemble
             .as_ref()
             .and_then(|ensemble| ensemble.secret.as_ref());
-        if secret.is_none() && config.links.tls.certificate.is_some() {
+        if secret.is_none() && config.links.certificate.is_some() {
             return Err(
                 "takeover requires a peer secret in addition to certificates: set peerSecretFile (replication.peer_secret_file)".into()
             );

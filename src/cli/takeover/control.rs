@@ -9,7 +9,7 @@ use super::status::ShadowInspection;
 use super::store::{ShadowStore, StoreResult};
 use super::{CONTROL_TIMEOUT, ControlRequest, StepResponse, scan, settings};
 use falconer_core::zookeeper::{CutoverState, ServingEnsemble};
-use falconer_runtime::config::Config;
+use falconer_runtime::config::Settings;
 use std::io;
 use std::net::TcpStream;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
@@ -24,7 +24,7 @@ const LOG_INTERVAL: Duration = Duration::from_millis(10);
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct ControlHandler {
-    config: Config,
+    config: Settings,
     link: Arc<ZkLeaderLink>,
     relay: Arc<Relay>,
     /// Held only briefly, so that a release request never waits for the snapshot to be written.
@@ -39,7 +39,7 @@ pub(super) struct ControlHandler {
 
 impl ControlHandler {
     pub(super) fn new(
-        config: &Config,
+        config: &Settings,
         link: Arc<ZkLeaderLink>,
         relay: Arc<Relay>,
         store: ShadowStore,

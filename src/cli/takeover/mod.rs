@@ -24,7 +24,7 @@ use crate::Exit;
 use crate::output::print;
 use clap::{Args, Subcommand};
 use falconer_core::zookeeper::{ServingEnsemble, TakeoverMarker};
-use falconer_runtime::config::{self, ConfigSources, EnsembleConfig, FullConfig};
+use falconer_runtime::config::{self, ConfigSources, EnsembleConfig, LoadedSettings};
 use falconer_runtime::logging::{Escaped, stderr_line};
 use falconer_wire::members::Member;
 use new::{NewEnsembleArgs, is_served, status_command};
@@ -110,8 +110,8 @@ pub fn run(takeover: &Takeover) -> Exit {
 }
 
 /// Loads a new server's configuration and its ensemble section.
-fn load(sources: &ConfigSources) -> Result<(FullConfig, EnsembleConfig), TakeoverFailure> {
-    let loaded = config::load_full(sources, &Default::default())
+fn load(sources: &ConfigSources) -> Result<(LoadedSettings, EnsembleConfig), TakeoverFailure> {
+    let loaded = config::load_with(sources, &Default::default())
         .map_err(|error| (Exit::Usage, error.to_string()))?;
     let ensemble = loaded.config.ensemble.clone().ok_or_else(|| {
         let what = "no servers are listed (server.N); for a single server, list it and set standaloneEnabled=false";

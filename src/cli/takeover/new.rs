@@ -11,7 +11,7 @@ use crate::Exit;
 use clap::Args;
 use falconer_core::zookeeper::{CutoverState, ServingEnsemble};
 use falconer_runtime::admin::status::ServerStatus;
-use falconer_runtime::config::{Config, ConfigSources, EnsembleConfig};
+use falconer_runtime::config::{ConfigSources, EnsembleConfig, Settings};
 use falconer_runtime::survey::{SurveyOptions, survey};
 use falconer_wire::members::{Member, Members, bracketed};
 use falconer_wire::zxid::Zxid;
@@ -103,7 +103,7 @@ impl Responses<Option<u128>> {
 
 impl NewEnsemble {
     pub(super) fn of(
-        config: &Config,
+        config: &Settings,
         ensemble: &EnsembleConfig,
     ) -> Result<NewEnsemble, TakeoverFailure> {
         let key = ControlKey::of(config).map_err(|text| (Exit::Usage, text))?;

@@ -9,7 +9,7 @@
 use super::link::ZkLeaderLink;
 use super::{curator, settings};
 use falconer_core::tree::path::CONFIG;
-use falconer_runtime::config::Config;
+use falconer_runtime::config::Settings;
 use falconer_wire::jute::JuteReader;
 use falconer_wire::limits::HANDSHAKE_BYTES_MAX;
 use falconer_wire::members::{Member, Members};
@@ -37,7 +37,7 @@ const WRITE_BYTES: usize = 16 << 10;
 const PUBLIC_COMMANDS: [&[u8; 4]; 4] = [b"isro", b"mntr", b"ruok", b"srvr"];
 
 pub(super) struct Relay {
-    config: Config,
+    config: Settings,
     /// The new servers, with the client addresses that are known.
     servers: Vec<Member>,
     link: Arc<ZkLeaderLink>,
@@ -56,7 +56,7 @@ struct RelayedClients {
 type ConfigReads = Arc<Mutex<HashSet<i32>>>;
 
 impl Relay {
-    pub(super) fn new(config: &Config, members: &Members, link: Arc<ZkLeaderLink>) -> Relay {
+    pub(super) fn new(config: &Settings, members: &Members, link: Arc<ZkLeaderLink>) -> Relay {
         let mut servers = members.servers().to_vec();
         if let Some(own) = servers
             .iter_mut()

@@ -5,9 +5,9 @@ use super::settings::{remedy, supports_scheme};
 use falconer_core::acl::acl_bytes;
 use falconer_core::tree::owner::NodeOwner;
 use falconer_core::zookeeper::{FileAcl, ZkTree};
-use falconer_runtime::config::Config;
+use falconer_runtime::ThreadPlacement;
+use falconer_runtime::config::Settings;
 use falconer_runtime::resources::{ResourcePlan, SystemLimits};
-use falconer_runtime::{CpuTopology, ThreadPlacement};
 use falconer_wire::limits::{EPHEMERALS_PER_SESSION_MAX, FRAME_BYTES_CEILING};
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ const REQUEST_OVERHEAD_BYTES: usize = 20;
 const NODE_BYTES_MIN: usize = 48;
 
 /// Returns one warning for each kind of problem. Each names a node that has it, and the remedy.
-pub(super) fn problems(tree: &ZkTree, new: &Config) -> Vec<String> {
+pub(super) fn problems(tree: &ZkTree, new: &Settings) -> Vec<String> {
     let (mut first_ttl, mut first_unused_container, mut largest, mut tree_bytes) =
         (None, None, (0, ""), 0);
     let (mut acls, mut ephemerals) = (BTreeMap::new(), BTreeMap::<i64, usize>::new());
@@ -60,8 +60,8 @@ pub(super) fn problems(tree: &ZkTree, new: &Config) -> Vec<String> {
         };
         problems.push(format!("writing {path} takes a request of {bytes} bytes, and the new servers accept only {max}: {remedy}"));
     }
-    let placement = ThreadPlacement::of(&CpuTopology::of_this_machine(), new);
-    let plan = ResourcePlan::new(SystemLimits::read(new), new, &placement);
+    let placement = ThreadPlacement::plan(&new.machine(), new);
+    let plan = ResourcePlan::divide(SystemLimits::detect(new), new, &placement);
     let memory_max = plan
         .inspect_err(|error| problems.push(error.to_string()))
         .map_or(u64::MAX, |plan| plan.tree_bytes);
@@ -84,7 +84,7 @@ pub(super) fn problems(tree: &ZkTree, new: &Config) -> Vec<String> {
     problems
 }
 
-fn session_problems(tree: &ZkTree, new: &Config) -> Vec<String> {
+fn session_problems(tree: &ZkTree, new: &Settings) -> Vec<String> {
     let (mut problems, max) = (Vec::new(), new.limits.sessions_max);
     if max > 0 && tree.sessions().len() as u64 >= max {
         problems.push(format!("the old servers have at least the {max} sessions that the new ones allow: raise limits.sessions_max"));
@@ -100,7 +100,7 @@ fn session_problems(tree: &ZkTree, new: &Config) -> Vec<String> {
 }
 
 /// `acls` holds each ACL that is in use, with the first node that has it.
-fn acl_problems(tree: &ZkTree, acls: &BTreeMap<FileAcl, &str>, new: &Config) -> Vec<String> {
+fn acl_problems(tree: &ZkTree, acls: &BTreeMap<FileAcl, &str>, new: &Settings) -> Vec<String> {
     let (mut problems, mut unsupported) = (Vec::new(), BTreeMap::new());
     let acls = || acls.iter().map(|(id, path)| (tree.acl(*id), *path));
     if let Some((acl, path)) = acls()

@@ -4,7 +4,7 @@
 use super::old::{OldEnsemble, OldZooCfg};
 use falconer_auth::digest::DigestAlgorithm;
 use falconer_auth::tls::ClientAuth;
-use falconer_runtime::config::{Config, SETTINGS};
+use falconer_runtime::config::{SETTINGS, Settings};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -53,19 +53,19 @@ pub(super) fn remedy(key: &str, value: impl Display) -> String {
 
 /// Returns whether clients of a server with this configuration can have identities of the ACL
 /// scheme.
-pub(super) fn supports_scheme(config: &Config, scheme: &str) -> bool {
+pub(super) fn supports_scheme(config: &Settings, scheme: &str) -> bool {
     match scheme {
         "world" | "ip" | "super" => true,
         "digest" => config.digest_auth.enabled,
         "sasl" => config.sasl.has_users(),
-        "x509" => config.client.takes_tls() && config.tls.policy.clients != ClientAuth::None,
+        "x509" => config.client.takes_tls() && config.tls.clients != ClientAuth::None,
         _ => false,
     }
 }
 
 /// Lists the demands of the `new` configuration that a plaintext proxy to the old servers cannot
 /// meet.
-pub(super) fn unmet_by_proxy(old: &OldEnsemble, new: &Config) -> Vec<String> {
+pub(super) fn unmet_by_proxy(old: &OldEnsemble, new: &Settings) -> Vec<String> {
     let (old, required) = (&old.settings, &new.auth.required);
     let enforced = old.required_schemes();
     let is_enforced = required.is_empty()
@@ -102,7 +102,7 @@ pub(super) fn unmet_by_proxy(old: &OldEnsemble, new: &Config) -> Vec<String> {
         .collect()
 }
 
-pub(super) fn compare(old: &OldEnsemble, new: &Config) -> Findings {
+pub(super) fn compare(old: &OldEnsemble, new: &Settings) -> Findings {
     let mut comparison = Comparison {
         old: &old.settings,
         new,
@@ -117,7 +117,7 @@ pub(super) fn compare(old: &OldEnsemble, new: &Config) -> Findings {
 
 struct Comparison<'c> {
     old: &'c OldZooCfg,
-    new: &'c Config,
+    new: &'c Settings,
     findings: Findings,
 }
 
@@ -157,7 +157,7 @@ impl Comparison<'_> {
     fn features(&mut self) {
         let (
             old,
-            Config {
+            Settings {
                 features,
                 replication,
                 container,
@@ -242,7 +242,7 @@ impl Comparison<'_> {
     }
 
     fn limits(&mut self, tick_ms: u64) {
-        let Config {
+        let Settings {
             client,
             session,
             limits,
@@ -294,7 +294,7 @@ impl Comparison<'_> {
     fn authentication(&mut self) {
         let (
             old,
-            Config {
+            Settings {
                 auth,
                 sasl,
                 digest_auth,
@@ -421,7 +421,7 @@ impl Comparison<'_> {
     fn listeners(&mut self, ensemble: &OldEnsemble) {
         let (
             old,
-            Config {
+            Settings {
                 client, tls, admin, ..
             },
         ) = (self.old, self.new);
@@ -450,7 +450,7 @@ impl Comparison<'_> {
         {
             let (old, new) = (
                 old.text("ssl.clientAuth").unwrap_or("need").to_lowercase(),
-                format!("{:?}", tls.policy.clients).to_lowercase(),
+                format!("{:?}", tls.clients).to_lowercase(),
             );
             self.same(
                 "ssl.clientAuth",
@@ -511,7 +511,7 @@ mod tests {
     use super::*;
     use falconer_runtime::config::{self, ConfigSources};
 
-    fn configs(old: &str, new: &str) -> (OldEnsemble, Config) {
+    fn configs(old: &str, new: &str) -> (OldEnsemble, Settings) {
         let dir = tempfile::tempdir().unwrap();
         let [old_file, new_file] = ["old.cfg", "new.cfg"].map(|name| dir.path().join(name));
         std::fs::write(

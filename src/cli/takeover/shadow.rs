@@ -12,8 +12,8 @@ use super::store::ShadowStore;
 use super::{TakeoverFailure, failed, load};
 use crate::Exit;
 use clap::Args;
-use falconer_runtime::config::{self, Config, ConfigSources, ExtraConfig, SettingFlag};
-use falconer_runtime::{logging, prepare_process, restart_with, serve_full};
+use falconer_runtime::config::{self, ConfigSources, SettingFlag, Settings};
+use falconer_runtime::{ServeOptions, logging, prepare_process, restart_with, serve};
 use std::cell::Cell;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -115,7 +115,7 @@ impl ShadowArgs {
         link.stop();
         // Closes both ports and the proxied connections.
         runtime.shutdown_background();
-        self.serve(config, loaded.extra, store, &handler)
+        self.serve(config, store, &handler)
     }
 
     /// Returns the sources that `falconer serve CONFIG` would use.
@@ -136,8 +136,8 @@ impl ShadowArgs {
 
     fn serve(
         &self,
-        config: Config,
-        extra: ExtraConfig,
+        config: Settings,
+
         store: ShadowStore,
         handler: &ControlHandler,
     ) -> Result<Exit, TakeoverFailure> {
@@ -157,21 +157,26 @@ impl ShadowArgs {
             }
             Some(loaded.config)
         };
-        let served = match store.into_prepared().map_err(failed)? {
-            Some((data, follower)) => {
-                let follower = Cell::new(follower);
-                serve_full(config, extra, false, Some(data), &reload, &|| {
-                    handler.on_serving();
-                    let follower = follower.take();
-                    thread::spawn(move || (thread::sleep(FREE_DELAY), drop(follower)));
-                })
-            }
-            None => {
-                handler.on_slow_start();
-                serve_full(config, extra, false, None, &reload, &|| ())
+        let (prepared, follower) = store.into_prepared().map_err(failed)?.unzip();
+        let is_prepared = prepared.is_some();
+        if !is_prepared {
+            handler.on_slow_start();
+        }
+        let follower = Cell::new(follower.flatten());
+        let on_serving = || {
+            if is_prepared {
+                handler.on_serving();
+                let follower = follower.take();
+                thread::spawn(move || (thread::sleep(FREE_DELAY), drop(follower)));
             }
         };
-        if let Err(error) = served {
+        let options = ServeOptions {
+            is_new: false,
+            prepared,
+            reload: &reload,
+            on_serving: &on_serving,
+        };
+        if let Err(error) = serve(config, options) {
             logging::announce_fatal(
                 error.to_string()
                     + &format!(

@@ -16,7 +16,7 @@ use falconer_core::pipeline::replay;
 use falconer_core::tree::TreeState;
 use falconer_core::zookeeper::{ZkFollower, ZkTreeRecords};
 use falconer_runtime::PreparedData;
-use falconer_runtime::config::Config;
+use falconer_runtime::config::Settings;
 use falconer_runtime::os::files::FileDisk;
 use falconer_wire::batch::Batch;
 use std::error::Error;
@@ -48,7 +48,7 @@ struct Checkpoint {
 impl ShadowStore {
     /// Opens and locks the directory. It must be empty, or hold the files of a switch that this
     /// server has not served from.
-    pub(super) fn open(config: &Config) -> StoreResult<ShadowStore> {
+    pub(super) fn open(config: &Settings) -> StoreResult<ShadowStore> {
         let disk = FileDisk::open(&config.data.dir, &config.data.log_dir)?;
         let attempt = read_marker(&disk)?;
         if attempt.is_some() {

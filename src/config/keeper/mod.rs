@@ -9,7 +9,7 @@ mod syntax;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use files::KeeperFiles;
+pub use files::KeeperFiles;
 pub use files::find_keeper_data;
 
 use super::builder::ConfigBuilder;
@@ -100,7 +100,7 @@ pub(super) fn apply(path: &Path, builder: &mut ConfigBuilder) -> Result<(), Conf
         file: path,
         builder,
     };
-    keys.builder.extra.keeper.files = Some(files);
+    keys.builder.config.keeper.files = Some(files);
     if !keys.copy("keeper_server.server_id", "server.id")? {
         return Err(keys.incomplete("keeper_server.server_id is missing"));
     }
@@ -118,7 +118,7 @@ pub(super) fn apply(path: &Path, builder: &mut ConfigBuilder) -> Result<(), Conf
 /// Derives the defaults that also depend on flags.
 pub(super) fn finish(builder: &mut ConfigBuilder) {
     let has_credentials = builder.config.replication.peer_secret_file.is_some()
-        || builder.config.links.tls.certificate.is_some();
+        || builder.config.links.certificate.is_some();
     // A single server then listens for peers, so that a longer list needs no restart.
     if has_credentials && !builder.has_source("features.standalone") {
         builder.config.features.standalone = false;
@@ -310,7 +310,7 @@ impl KeeperKeys<'_> {
             listed.push(one);
         }
         for (id, priority, source) in priorities {
-            self.builder.extra.keeper.priorities.insert(id, priority);
+            self.builder.config.keeper.priorities.insert(id, priority);
             if id == self.builder.config.server.id {
                 self.set(
                     "replication.leader_priority",
@@ -333,7 +333,7 @@ impl KeeperKeys<'_> {
         {
             check_host_names(&listed)?;
         }
-        self.builder.extra.keeper.servers = listed.iter().map(|one| one.server.clone()).collect();
+        self.builder.config.keeper.servers = listed.iter().map(|one| one.server.clone()).collect();
         if !self.builder.has_peers {
             find_own(&listed, self.builder.config.server.id, "server_id")?;
         }
@@ -376,7 +376,7 @@ impl KeeperKeys<'_> {
                 })?;
             }
         }
-        if for_peers && self.builder.config.links.tls.certificate.is_none() {
+        if for_peers && self.builder.config.links.certificate.is_none() {
             return Err(
                 self.incomplete("raft_configuration.secure needs openSSL.server.certificateFile")
             );
@@ -394,7 +394,7 @@ impl KeeperKeys<'_> {
         } else {
             ClientAuth::None
         };
-        self.builder.config.tls.policy.clients = relaxed;
+        self.builder.config.tls.clients = relaxed;
         if let Some(mode) = self.take("openSSL.server.verificationMode") {
             match mode.text.to_ascii_lowercase().as_str() {
                 "relaxed" | "once" => {}
@@ -434,14 +434,9 @@ impl KeeperKeys<'_> {
     }
 
     fn report_the_rest(self) -> Result<(), ConfigError> {
-        let features = self
-            .builder
-            .extra
-            .keeper
-            .profile(&self.builder.config)
-            .features();
+        let features = self.builder.config.keeper_profile().features();
         let uses_tls = self.builder.config.client.takes_tls()
-            || self.builder.config.links.tls.certificate.is_some();
+            || self.builder.config.links.certificate.is_some();
         let (mut ignored, mut has_s3_snapshot) = (BTreeSet::new(), false);
         for (path, element) in self
             .root

@@ -1,7 +1,7 @@
 //! Loads configurations in Keeper's formats. `tests/interop/test_keeper.py` starts servers from
 //! them.
 
-use crate::{ConfigSources, FullConfig, LoadOptions, load_full};
+use crate::{ConfigSources, LoadOptions, LoadedSettings, load_with};
 
 const XML: &str = "<?xml version=\"1.0\"?>
 <yandex>
@@ -32,7 +32,7 @@ keeper_server:
 ";
 
 /// Loads the first file. `DIR/` in a file stands for their directory, which messages omit.
-fn load(files: &[(&str, &[u8])]) -> Result<FullConfig, String> {
+fn load(files: &[(&str, &[u8])]) -> Result<LoadedSettings, String> {
     let dir = tempfile::tempdir().unwrap();
     let prefix = format!("{}/", dir.path().display());
     for (name, bytes) in files {
@@ -48,15 +48,15 @@ fn load(files: &[(&str, &[u8])]) -> Result<FullConfig, String> {
         file: Some(dir.path().join(files[0].0)),
         ..ConfigSources::default()
     };
-    load_full(&sources, &LoadOptions::default())
+    load_with(&sources, &LoadOptions::default())
         .map_err(|error| error.to_string().replace(&prefix, ""))
 }
 
-fn printed(loaded: &FullConfig) -> String {
-    loaded.config.to_toml_with(Some(&loaded.extra))
+fn printed(loaded: &LoadedSettings) -> String {
+    loaded.config.to_toml()
 }
 
-fn with_override(yaml: &str) -> Result<FullConfig, String> {
+fn with_override(yaml: &str) -> Result<LoadedSettings, String> {
     load(&[("k.xml", XML.as_bytes()), ("k.d/o.yaml", yaml.as_bytes())])
 }
 
@@ -75,7 +75,7 @@ fn both_formats_bring_keepers_defaults_in_any_encoding() {
     assert!(
         config.replication.linearizable_reads
             && config.admin.four_letter_words.allows(*b"lgif")
-            && loaded.extra.keeper.enabled
+            && loaded.config.keeper.enabled
     );
     assert_eq!(
         (config.data.dir.to_str(), config.data.log_dir.to_str()),
@@ -113,7 +113,7 @@ fn files_merge_in_path_order_and_references_are_resolved() {
         ("k.d/a.xml~", b"<"),
         ("more.xml", b"<clickhouse><second><id>1</id><hostname>::1</hostname><port>6</port><can_become_leader>0</can_become_leader></second></clickhouse>"),
     ];
-    let FullConfig { config, extra, .. } = load(&files).unwrap();
+    let LoadedSettings { config, .. } = load(&files).unwrap();
     assert_eq!(
         (
             config.client.connections_max,
@@ -123,7 +123,7 @@ fn files_merge_in_path_order_and_references_are_resolved() {
         (2, 7, false)
     );
     assert_eq!(
-        extra.keeper.availability_zone,
+        config.keeper.availability_zone,
         std::env::var("CARGO_PKG_NAME").ok()
     );
     let servers: Vec<_> = config
@@ -163,12 +163,12 @@ fn the_default_directories_are_those_that_keeper_has_used() {
 
 #[test]
 fn falconers_own_settings_override_keepers() {
-    let FullConfig { config, extra, .. } =
+    let LoadedSettings { config, .. } =
         with_override("falconer: {data: {dir: /other}, feed: {enabled: false}}").unwrap();
     assert_eq!(
         (
             config.data.log_dir.to_str(),
-            extra.is_feed_enabled,
+            config.feed.enabled,
             config.feed.retention_mb
         ),
         (Some("/other"), false, 1024)
@@ -185,7 +185,7 @@ fn the_zone_comes_from_placement_unless_keeper_server_has_one() {
         ];
         load(&files)
             .unwrap()
-            .extra
+            .config
             .keeper
             .availability_zone
             .unwrap()

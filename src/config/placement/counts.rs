@@ -1,7 +1,7 @@
 //! Chooses how many threads of each kind a server runs.
 
 use super::cores::PhysicalCore;
-use crate::{Config, Pinning, PipelinePlacement};
+use crate::{Pinning, PipelinePlacement, Settings};
 
 /// Every shard processes every write, and this many serve more reads than a 25 Gbit/s network card
 /// can carry.
@@ -24,13 +24,13 @@ pub(super) struct ThreadCounts {
 
 impl ThreadCounts {
     /// Chooses the threads for `cpus` CPUs, of which each serial thread takes one.
-    pub(super) fn for_cpus(config: &Config, cpus: usize) -> ThreadCounts {
+    pub(super) fn for_cpus(config: &Settings, cpus: usize) -> ThreadCounts {
         ThreadCounts::choose(config, |serial| cpus.saturating_sub(serial))
     }
 
     /// Chooses the threads for `ranked` cores. The serial threads take the first ones whole, unless
     /// the number of shards is set.
-    pub(super) fn for_cores(config: &Config, ranked: &[PhysicalCore]) -> ThreadCounts {
+    pub(super) fn for_cores(config: &Settings, ranked: &[PhysicalCore]) -> ThreadCounts {
         let cpus_after = |serial| ranked.iter().skip(serial).map(|core| core.cpus.len()).sum();
         match config.threads.shards {
             Some(_) => ThreadCounts::for_cpus(config, cpus_after(0)),
@@ -39,7 +39,7 @@ impl ThreadCounts {
     }
 
     /// `spare` returns the CPUs that remain for shards beside a number of serial threads.
-    fn choose(config: &Config, spare: impl Fn(usize) -> usize) -> ThreadCounts {
+    fn choose(config: &Settings, spare: impl Fn(usize) -> usize) -> ThreadCounts {
         let threads = &config.threads;
         let fits = |serial, shards_min| {
             (shards_min..=spare(serial)).contains(&threads.shards.unwrap_or(spare(serial)))

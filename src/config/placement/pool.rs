@@ -7,7 +7,7 @@
 use super::cores::{self, PhysicalCore};
 use super::counts::ThreadCounts;
 use super::problems::PlacementProblems;
-use crate::Config;
+use crate::Settings;
 use falconer_host::cpu_list::{counted, cpu_list};
 use falconer_host::machine::{CpuAccess, Machine};
 use std::net::IpAddr;
@@ -17,7 +17,7 @@ use std::net::IpAddr;
 const PINNED_CORES_MIN: usize = 8;
 
 /// Returns the cores for `threads.pinning = "auto"`, best first, or the reason not to pin.
-pub(super) fn automatic(machine: &Machine, config: &Config) -> Result<Vec<PhysicalCore>, String> {
+pub(super) fn automatic(machine: &Machine, config: &Settings) -> Result<Vec<PhysicalCore>, String> {
     if machine.quota.is_some() {
         return Err("a CPU quota shows that other containers share the CPUs".into());
     }
@@ -79,7 +79,7 @@ pub(super) fn automatic(machine: &Machine, config: &Config) -> Result<Vec<Physic
 }
 
 /// Returns the ids of the members that have this server's host, including its own.
-fn servers_on_this_host(config: &Config) -> Vec<u16> {
+fn servers_on_this_host(config: &Settings) -> Vec<u16> {
     let is_loopback = |host: &str| {
         host.eq_ignore_ascii_case("localhost")
             || host
@@ -104,7 +104,7 @@ fn servers_on_this_host(config: &Config) -> Vec<u16> {
 /// Returns those of the `listed` CPUs that a thread can be pinned to, and reports the others.
 pub(super) fn listed(
     machine: &Machine,
-    config: &Config,
+    config: &Settings,
     listed: &[usize],
     problems: &mut PlacementProblems,
 ) -> Vec<usize> {

@@ -100,7 +100,7 @@ fn large_machines() -> Vec<(&'static str, Machine)> {
     ]
 }
 
-fn load(toml: &str) -> Config {
+fn load(toml: &str) -> Settings {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("falconer.toml");
     std::fs::write(&file, toml).unwrap();
@@ -579,7 +579,7 @@ fn every_combination_of_settings_pins_each_cpu_at_most_once() {
         Pinning::Cpus(vec![0, 1]),
         Pinning::Cpus((0..12).collect()),
     ];
-    let mut config = Config::default();
+    let mut config = Settings::default();
     for machine in [
         flat(1, 1),
         flat(1, 2),

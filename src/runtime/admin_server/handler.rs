@@ -15,7 +15,7 @@ use crate::admin::{
     fourletter, keeper, membership,
 };
 use crate::audit::AuditLog;
-use crate::config::{AdminConfig, Config};
+use crate::config::{AdminSection, Settings};
 use crate::control::{
     CoreHandle, CoreMessage, CoreReport, FourLetterRequest, FourLetterRequester, PipelineMessage,
     ServerShared, TAKE,
@@ -60,7 +60,7 @@ pub(crate) fn start(
     server: Arc<ServerShared>,
     disk: Arc<FileDisk>,
     identity: Arc<SharedClusterState>,
-    config: &Config,
+    config: &Settings,
 ) -> std::io::Result<mpsc::Sender<FourLetterRequest>> {
     let (sender, queries) = mpsc::channel::<FourLetterRequest>();
     server.admin_thread.get_or_init(|| sender.clone());
@@ -70,7 +70,7 @@ pub(crate) fn start(
         .then(|| start_peer_status(server.clone()))
         .transpose()?;
     let read_only_mode = config.replication.read_only_mode;
-    let AdminConfig {
+    let AdminSection {
         enabled,
         https,
         https_only,
@@ -94,11 +94,8 @@ pub(crate) fn start(
             https: https || https_only,
             https_only,
         },
-        keeper: server.extra.keeper.profile(config),
-        settings: ReportedSettings {
-            text: config.to_toml_with(Some(&server.extra)),
-            ..config.admin_settings()
-        },
+        keeper: config.keeper_profile(),
+        settings: config.admin_settings(),
         server,
         disk,
         // Read-only clients use `isro` to find a server that has a leader.
@@ -225,7 +222,7 @@ impl AdminHandler {
             stats.hide_namespaces();
         }
         let text = fourletter::answer_with(word, allowed, &stats, &self.keeper);
-        if self.server.extra.keeper.enabled {
+        if self.server.keeper.enabled {
             keeper::adapt(word, text, &stats)
         } else {
             text

@@ -23,7 +23,7 @@ mod tree;
 use crate::admin::ServerStats;
 use crate::admin::web::HttpResponse;
 use crate::certificates::HttpTls;
-use crate::config::{AdminConfig, Config};
+use crate::config::{AdminSection, Settings};
 use crate::control::{
     CoreHandle, CoreMessage, FourLetterRequest, FourLetterRequester, ServerShared,
 };
@@ -57,7 +57,7 @@ struct HttpState {
     /// Set after recovery.
     queries: OnceLock<mpsc::Sender<FourLetterRequest>>,
     tls: Arc<HttpTls>,
-    config: AdminConfig,
+    config: AdminSection,
     /// This server's client address.
     client_address: SocketAddr,
     operators: OperatorAuth,
@@ -78,7 +78,7 @@ pub(crate) struct HttpServer(Option<Arc<HttpState>>);
 impl HttpServer {
     /// Serves all routes from now on. Call once the data directory is recovered and the admin
     /// thread runs.
-    pub(crate) fn open(&self, config: &Config, queries: mpsc::Sender<FourLetterRequest>) {
+    pub(crate) fn open(&self, config: &Settings, queries: mpsc::Sender<FourLetterRequest>) {
         if let Some(state) = &self.0 {
             state.operators.issue_token(&config.data.dir);
             state.queries.get_or_init(|| queries);
@@ -92,9 +92,9 @@ pub(crate) fn start(
     server: Arc<ServerShared>,
     disk: Arc<FileDisk>,
     tls: Arc<HttpTls>,
-    config: &Config,
+    config: &Settings,
 ) -> io::Result<HttpServer> {
-    let Config { admin, metrics, .. } = config;
+    let Settings { admin, metrics, .. } = config;
     let listener = |address, port, is_admin| HttpListener {
         address: SocketAddr::new(address, port),
         is_admin,
@@ -102,7 +102,7 @@ pub(crate) fn start(
     let admin = admin
         .enabled
         .then(|| listener(admin.address, admin.port, true));
-    let ports = [metrics.port, server.extra.keeper.control_port]
+    let ports = [metrics.port, server.keeper.control_port]
         .into_iter()
         .filter(|port| *port > 0);
     let metrics: Vec<_> = ports

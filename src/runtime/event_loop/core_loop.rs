@@ -8,7 +8,7 @@
 //!
 //! The loop never awaits. It owns its thread until it exits, and blocks in its I/O ring when idle.
 
-use crate::config::TuningConfig;
+use crate::config::TuningSection;
 use crate::control::{CoreMessage, ServerShared};
 use crate::event_loop::pipeline::PipelineDriver;
 use crate::event_loop::shard::ShardDriver;
@@ -54,7 +54,7 @@ impl CoreLoop {
         ring: IoRing,
         shard: ShardDriver,
         pipeline: Option<PipelineDriver>,
-        tuning: &TuningConfig,
+        tuning: &TuningSection,
     ) -> CoreLoop {
         CoreLoop {
             poll_time: server.threads.register(&thread_name(core, server.shards)),

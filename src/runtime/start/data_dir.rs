@@ -5,7 +5,7 @@
 //! modified until [`begin_run`], which follows all checks.
 
 use super::random;
-use crate::config::{Config, DataDirConfig};
+use crate::config::{DataSection, Settings};
 use crate::fence;
 use crate::lifecycle::{self, StartError};
 use crate::os::files::FileDisk;
@@ -21,7 +21,7 @@ use std::path::PathBuf;
 /// Recovers the data directory, or formats a new one. For `settled`, see [`recovery::open_as`].
 pub(super) fn recover(
     disk: &FileDisk,
-    config: &Config,
+    config: &Settings,
     is_new: bool,
     settled: impl FnOnce() -> Option<LoaderFeed>,
 ) -> Result<RecoveredLog, StartError> {
@@ -125,13 +125,13 @@ pub(super) fn begin_run(disk: &FileDisk, recovered: &RecoveredLog) -> Result<(),
     Ok(())
 }
 
-fn quarantine(disk: &FileDisk, config: &Config, cause: &str) -> Result<RecoveredLog, StartError> {
+fn quarantine(disk: &FileDisk, config: &Settings, cause: &str) -> Result<RecoveredLog, StartError> {
     let path = disk.quarantine()?;
     tracing::error!(error = %cause, path = %path.display(), "quarantined corrupt data files; fetching the data from the other servers");
     format(disk, config, false)
 }
 
-fn format(disk: &FileDisk, config: &Config, is_new: bool) -> Result<RecoveredLog, StartError> {
+fn format(disk: &FileDisk, config: &Settings, is_new: bool) -> Result<RecoveredLog, StartError> {
     let format = FormatOptions {
         cluster: random()?,
         server: u64::from(config.server.id),
@@ -147,7 +147,7 @@ fn format(disk: &FileDisk, config: &Config, is_new: bool) -> Result<RecoveredLog
     Ok(recovery::sync_and_inspect(disk, || None)?.next_run(false))
 }
 
-fn check_server_id(config: &Config, superblock: Option<&Superblock>) -> Result<(), StartError> {
+fn check_server_id(config: &Settings, superblock: Option<&Superblock>) -> Result<(), StartError> {
     let id = config.server.id;
     match superblock.and_then(Superblock::bound_id) {
         Some(found) if config.ensemble.is_some() && found != u64::from(id) => {
@@ -163,7 +163,7 @@ fn check_server_id(config: &Config, superblock: Option<&Superblock>) -> Result<(
 
 /// Fails if a standalone server would start empty because of a quarantine. It has no peer to fetch
 /// the data from.
-fn check_no_standalone_quarantine(disk: &FileDisk, config: &Config) -> Result<(), StartError> {
+fn check_no_standalone_quarantine(disk: &FileDisk, config: &Settings) -> Result<(), StartError> {
     match disk.quarantine_dir().filter(|_| config.ensemble.is_none()) {
         Some(path) => Err(StartError::Quarantined {
             path: path.display().to_string(),
@@ -174,7 +174,7 @@ fn check_no_standalone_quarantine(disk: &FileDisk, config: &Config) -> Result<()
 
 /// Fails if ZooKeeper has continued this history after a rollback. The files that an import leaves
 /// behind are from an earlier epoch.
-fn check_zookeeper_is_older(data: &DataDirConfig, found: &RecoveredLog) -> Result<(), StartError> {
+fn check_zookeeper_is_older(data: &DataSection, found: &RecoveredLog) -> Result<(), StartError> {
     let mut logs = zookeeper_files(data).flat_map(|(dir, files)| {
         files
             .logs
@@ -195,7 +195,7 @@ fn check_zookeeper_is_older(data: &DataDirConfig, found: &RecoveredLog) -> Resul
 
 /// Returns each directory that holds ZooKeeper's data files, with those files. Starting empty next
 /// to them would look like total data loss.
-fn zookeeper_files(data: &DataDirConfig) -> impl Iterator<Item = (PathBuf, ZkDataFiles)> {
+fn zookeeper_files(data: &DataSection) -> impl Iterator<Item = (PathBuf, ZkDataFiles)> {
     let list = |dir: PathBuf| {
         let names = std::fs::read_dir(&dir)
             .ok()?

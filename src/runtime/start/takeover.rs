@@ -3,7 +3,7 @@
 //! must not take its place.
 
 use crate::admin::status::ServerStatus;
-use crate::config::Config;
+use crate::config::Settings;
 use crate::lifecycle::StartError;
 use crate::os::files::FileDisk;
 use crate::survey::{SurveyOptions, survey};
@@ -21,7 +21,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// switch has begun. Otherwise fails.
 pub(super) fn leave_unsealed(
     disk: &FileDisk,
-    config: &Config,
+    config: &Settings,
     is_new: bool,
 ) -> Result<(), StartError> {
     if !is_unsealed_takeover(disk)? {
@@ -39,7 +39,7 @@ pub(super) fn leave_unsealed(
     Ok(discard_unsealed_takeover(disk)?)
 }
 
-fn has_serving_peer(config: &Config) -> bool {
+fn has_serving_peer(config: &Settings) -> bool {
     let Some(ensemble) = &config.ensemble else {
         return false;
     };

@@ -7,7 +7,7 @@
 mod election;
 mod links;
 
-use crate::config::{self, Config};
+use crate::config::{self, Settings};
 use crate::control::{CoreMessage, CoreReport, PipelineMessage};
 use crate::core_config::tick_ms;
 use crate::event_loop::shard::ShardChannels;
@@ -47,7 +47,7 @@ pub(crate) struct ZkLearnerListeners {
 impl ZkLearnerListeners {
     /// Binds both ports without listening. Returns `None` if they are not configured.
     pub(crate) fn bind(
-        config: &config::LearnerPortsConfig,
+        config: &config::LearnersSection,
     ) -> Result<Option<ZkLearnerListeners>, ListenError> {
         if !config.are_expected() {
             return Ok(None);
@@ -108,7 +108,7 @@ pub(crate) struct ZkLearnerThreadArgs {
     pub listeners: ZkLearnerListeners,
     pub first_view: mpsc::Receiver<Arc<TreeView>>,
     pub boot: u32,
-    pub config: Arc<Config>,
+    pub config: Arc<Settings>,
     pub milestones: mpsc::Sender<LifecycleEvent>,
 }
 
@@ -164,7 +164,7 @@ impl ZkLearnerDriver {
         listeners: ZkLearnerListeners,
         view: Arc<TreeView>,
         boot: u32,
-        config: &Config,
+        config: &Settings,
     ) -> Result<ZkLearnerDriver, StartError> {
         let tick_time_ms = u64::from(config.session.tick_time_ms);
         let machine_config = ZkLearnersConfig {

@@ -48,7 +48,7 @@ pub(super) async fn page(call: Call, page: Page) -> Outcome {
         }
         let mut response =
             page.answer(&stats, state.server.silent_ms(), &state.config.command_path);
-        if matches!(page, Page::Metrics) && state.server.extra.keeper.enabled {
+        if matches!(page, Page::Metrics) && state.server.keeper.enabled {
             response.body += &keeper::prometheus(&stats);
         }
         response

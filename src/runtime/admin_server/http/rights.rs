@@ -6,7 +6,7 @@
 //! operator can add such an ACL entry (`pipeline::root_acl`), and `world:anyone` never counts.
 //! After a failed login, further logins from the same address wait one second.
 
-use crate::config::Config;
+use crate::config::Settings;
 use crate::core_config::auth_config;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -47,7 +47,7 @@ const TOKEN_USER: &str = "token";
 struct AdminToken(String);
 
 impl OperatorAuth {
-    pub(super) fn new(config: &Config) -> OperatorAuth {
+    pub(super) fn new(config: &Settings) -> OperatorAuth {
         OperatorAuth::of(auth_config(config), None)
     }
 

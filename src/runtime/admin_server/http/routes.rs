@@ -248,7 +248,7 @@ pub(super) fn router(state: &Arc<HttpState>, is_admin: bool) -> Router {
     let mut routes = routes();
     if !is_admin {
         routes.retain(|route| matches!(route.right, Right::Probe | Right::Metrics));
-        let keeper = &state.server.extra.keeper;
+        let keeper = &state.server.keeper;
         for (path, alias) in [
             ("/ready", &keeper.ready_path),
             ("/metrics", &keeper.metrics_path),

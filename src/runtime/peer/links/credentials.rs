@@ -2,7 +2,7 @@
 //! those that were current at its start.
 
 use super::PeerAddress;
-use crate::config::{Config, LinkFiles};
+use crate::config::{LinkFiles, Settings};
 use falconer_auth::tls::{PeerTlsConfig, PeerTlsSession};
 use falconer_core::peer::{PeerSecretKey, TlsBinding};
 use std::sync::{Arc, Mutex};
@@ -26,7 +26,10 @@ impl PeerCredentials {
     }
 
     /// Builds the credentials from the contents of the configured files.
-    pub fn read(config: &Config, files: &LinkFiles) -> Result<PeerCredentials, String> {
+    pub(crate) fn from_files(
+        config: &Settings,
+        files: &LinkFiles,
+    ) -> Result<PeerCredentials, String> {
         let secret = files
             .secret
             .as_ref()

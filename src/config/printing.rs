@@ -1,0 +1,90 @@
+//! Prints and compares the settings, through the table. No output contains a secret.
+
+use crate::settings::{SETTINGS, Settings};
+use crate::{toml_rates, toml_servers};
+use std::fmt;
+
+impl Settings {
+    /// Returns the settings as loadable TOML. Secrets are omitted, with a comment saying whether
+    /// they are set, because this text ends up in logs and bug reports.
+    pub fn to_toml(&self) -> String {
+        self.to_toml_of(|_| true)
+    }
+
+    /// Like [`Settings::to_toml`], for the keys that `is_wanted` accepts.
+    pub(crate) fn to_toml_of(&self, is_wanted: impl Fn(&str) -> bool) -> String {
+        let mut text = String::new();
+        let mut open_section = "";
+        for setting in SETTINGS.iter().filter(|setting| is_wanted(setting.key)) {
+            let (section, key) = setting
+                .key
+                .split_once('.')
+                .expect("every key has a section");
+            if section != open_section {
+                let gap = if text.is_empty() { "" } else { "\n" };
+                text += &format!("{gap}[{section}]\n");
+                open_section = section;
+            }
+            let state = setting.field.state(self);
+            text += &match state.toml {
+                Some(value) => format!("{key} = {value}\n"),
+                None if state.is_set => format!("# {key} is set\n"),
+                None => format!("# {key} is not set\n"),
+            };
+        }
+        for rate in &self.limits.rates {
+            text += &toml_rates::show(rate);
+        }
+        for server in self.ensemble.iter().flat_map(|ensemble| &ensemble.servers) {
+            text += &toml_servers::show(server);
+        }
+        text
+    }
+
+    /// Returns the keys of the settings that differ in `other`. A secret differs only if just one
+    /// of the two has it.
+    pub fn changed_settings(&self, other: &Settings) -> Vec<&'static str> {
+        SETTINGS
+            .iter()
+            .filter(|setting| setting.field.state(self) != setting.field.state(other))
+            .map(|setting| setting.key)
+            .collect()
+    }
+}
+
+impl fmt::Debug for Settings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.to_toml())
+    }
+}
+
+/// Returns the settings as a Markdown table for docs/reference/settings.md.
+pub fn settings_table() -> String {
+    let defaults = Settings::default();
+    let under_zoo = Settings::zookeeper();
+    let mut text = String::from(
+        "| setting | in a zoo.cfg | default | allowed | meaning |\n|---|---|---|---|---|\n",
+    );
+    for setting in SETTINGS {
+        let ours = setting.to_toml_value(&defaults).unwrap_or_default();
+        let theirs = setting.to_toml_value(&under_zoo).unwrap_or_default();
+        // These differ only because `Settings::zookeeper` has not derived them yet.
+        let derived = matches!(
+            setting.key,
+            "session.timeout_ms_min" | "session.timeout_ms_max" | "data.log_dir"
+        );
+        let default = if ours == theirs || derived || setting.zoo == "dataDir" {
+            ours
+        } else {
+            format!("{ours}; {theirs} with a zoo.cfg")
+        };
+        text += &format!(
+            "| {} | {} | {default} | {} | {} |\n",
+            setting.key,
+            setting.zoo,
+            setting.allowed(),
+            setting.about
+        );
+    }
+    text
+}
