@@ -487,16 +487,18 @@ pub mod pipeline {
         };
     }
     pub mod replica {
+        #[doc(hidden)]
+        pub use falconer_core::compat::ShardStats as ShardFigures;
+        pub use falconer_core::compat::{EnsembleAuthCounts, ShardStats};
         pub use falconer_core::shard::{
-            ConnectionCounts, CreditPool, EnsembleAuthCounts, LongRead, LongReply, NodeWatcher,
-            Shard, ShardAction, ShardConfig, ShardStats, WatchPage, WatchSample, bounds, conn,
-            guesses, login_throttle, meter, rates, reads, sampler,
+            ConnectionCounts, CreditPool, LongRead, LongReply, NodeWatcher, Shard, ShardAction,
+            ShardConfig, WatchPage, WatchSample, bounds, conn, guesses, login_throttle, meter,
+            rates, reads, sampler,
         };
         #[doc(hidden)]
         pub use falconer_core::shard::{
             ConnectionCounts as Census, NodeWatcher as Watcher, Shard as Replica,
-            ShardAction as Action, ShardConfig as ReplicaConfig, ShardStats as ShardFigures,
-            WatchSample as SomeWatch,
+            ShardAction as Action, ShardConfig as ReplicaConfig, WatchSample as SomeWatch,
         };
     }
     pub mod sampler {
@@ -554,101 +556,101 @@ pub mod server {
 pub mod admin {
     #[doc(hidden)]
     pub use falconer_core::timing::Log;
-    pub use falconer_runtime::admin::{
+    pub use falconer_runtime::compat::admin::{
         CertificateStatus, ConnectionStats, EnsembleSettings, HostInfo, LastSnapshot, Latency,
         Learner, LimitCounters, Loading, MemoryParts, ReplicationStats, ReportedSettings,
         ResourceStats, ServerMode, ServerStats, SessionStats, StatsListings, TrafficStats, VERSION,
         date, dump, fourletter, integrity, membership,
     };
     #[doc(hidden)]
-    pub use falconer_runtime::admin::{
+    pub use falconer_runtime::compat::admin::{
         CertificateStatus as Certificate, HostInfo as Host, LimitCounters as LimitFigures,
         ReplicationStats as Replication, ReportedSettings as Settings, ServerMode as Mode,
         StatsListings as Lists, TrafficStats as Traffic,
     };
     pub mod api {
         #[doc(hidden)]
-        pub use falconer_runtime::admin::api::{
+        pub use falconer_runtime::compat::admin::api::{
             EnsembleHistory as Charts, MergedResponse as Whole, NodeWatchers as Watchers,
             ServerResponses as Told, TreeLookup as Lookup,
         };
-        pub use falconer_runtime::admin::api::{
+        pub use falconer_runtime::compat::admin::api::{
             EnsembleHistory, MergedResponse, NodeWatchers, ServerResponses, TreeLookup,
             WATCHERS_MAX, Watcher, ensemble,
         };
     }
     pub mod changes {
         #[doc(hidden)]
-        pub use falconer_runtime::admin::changes::TreeWrite as Change;
-        pub use falconer_runtime::admin::changes::TreeWrite;
+        pub use falconer_runtime::compat::admin::changes::TreeWrite as Change;
+        pub use falconer_runtime::compat::admin::changes::TreeWrite;
     }
     pub mod commands {
         #[doc(hidden)]
-        pub use falconer_runtime::admin::commands::{
+        pub use falconer_runtime::compat::admin::commands::{
             AdminCommand as Command, RequiredBody as Wanted,
         };
-        pub use falconer_runtime::admin::commands::{
+        pub use falconer_runtime::compat::admin::commands::{
             AdminCommand, RequiredBody, failed, index, percentage, restored, shed,
         };
     }
     pub mod findings {
         #[doc(hidden)]
-        pub use falconer_runtime::admin::findings::SurveyedServer as Seen;
-        pub use falconer_runtime::admin::findings::{
+        pub use falconer_runtime::compat::admin::findings::SurveyedServer as Seen;
+        pub use falconer_runtime::compat::admin::findings::{
             Finding, Severity, SurveyedServer, findings, health, verdict,
         };
     }
     pub mod history {
-        pub use falconer_runtime::admin::history::{
+        pub use falconer_runtime::compat::admin::history::{
             HistoryPoint, LatencyTotals, LatencyWindow, LatencyWindows, MINUTE_MS, StatsHistory,
             TICK_MS,
         };
         #[doc(hidden)]
-        pub use falconer_runtime::admin::history::{
+        pub use falconer_runtime::compat::admin::history::{
             HistoryPoint as Point, LatencyTotals as Totals, LatencyWindow as Window,
             LatencyWindows as Windows, StatsHistory as History,
         };
     }
     pub mod metrics {
         #[doc(hidden)]
-        pub use falconer_runtime::admin::metrics::MetricValue as Value;
-        pub use falconer_runtime::admin::metrics::{
+        pub use falconer_runtime::compat::admin::metrics::MetricValue as Value;
+        pub use falconer_runtime::compat::admin::metrics::{
             Metric, MetricValue, OWN_PREFIX, all, java_double, plain, prometheus,
         };
     }
     pub mod sessions {
-        pub use falconer_runtime::admin::sessions::{ConnectedSession, SessionList};
+        pub use falconer_runtime::compat::admin::sessions::{ConnectedSession, SessionList};
         #[doc(hidden)]
-        pub use falconer_runtime::admin::sessions::{
+        pub use falconer_runtime::compat::admin::sessions::{
             ConnectedSession as Connected, SessionList as Sessions,
         };
     }
     pub mod status {
-        pub use falconer_runtime::admin::status::{
+        pub use falconer_runtime::compat::admin::status::{
             AdminListener, DiskUsage, LearnerStatus, ListChangeStatus, MemoryUsage, RecentStats,
             ServerStatus,
         };
         #[doc(hidden)]
-        pub use falconer_runtime::admin::status::{
+        pub use falconer_runtime::compat::admin::status::{
             DiskUsage as Disk, MemoryUsage as Memory, RecentStats as Recent,
         };
     }
     pub mod top {
-        pub use falconer_runtime::admin::top::{
+        pub use falconer_runtime::compat::admin::top::{
             LoadSample, NamespaceTraffic, Slow, StageLatencies, Top, TopEntry, TopTracker,
         };
         #[doc(hidden)]
-        pub use falconer_runtime::admin::top::{
+        pub use falconer_runtime::compat::admin::top::{
             LoadSample as Asked, NamespaceTraffic as Namespace, StageLatencies as Stages,
             TopEntry as Share, TopTracker as Heaviest,
         };
     }
     pub mod web {
         #[doc(hidden)]
-        pub use falconer_runtime::admin::web::{
+        pub use falconer_runtime::compat::admin::web::{
             AdminDownload as Download, ConsoleAsset as Asset, HttpResponse as Answer,
         };
-        pub use falconer_runtime::admin::web::{
+        pub use falconer_runtime::compat::admin::web::{
             AdminDownload, ConsoleAsset, HttpResponse, Page, ensemble,
         };
     }
@@ -724,12 +726,12 @@ pub mod config {
 }
 
 pub mod runtime {
-    pub use falconer_runtime::compat::{serve, serve_and_notify, serve_prepared};
+    pub use falconer_runtime::compat::{admin, serve, serve_and_notify, serve_prepared, survey};
     pub use falconer_runtime::{
         CpuTopology, EPOLL_COST, PreparedData, ProbeError, ResourceLimit, StartError,
-        ThreadPlacement, Waker, admin, commit_ring, die_with_parent, hash_seed, locked_memory,
-        open_files, os, prepare_process, probe, raise_open_files, resources, restart_with,
-        send_signal, stderr_line, survey, use_small_pages,
+        ThreadPlacement, Waker, commit_ring, die_with_parent, hash_seed, locked_memory, open_files,
+        os, prepare_process, probe, raise_open_files, resources, restart_with, send_signal,
+        stderr_line, use_small_pages,
     };
     pub mod logging {
         pub use falconer_runtime::compat::start_logging as start;
@@ -937,8 +939,8 @@ pub mod sim {
 
 pub mod survey {
     #[doc(hidden)]
-    pub use falconer_runtime::survey::SurveyOptions as Manner;
-    pub use falconer_runtime::survey::{
+    pub use falconer_runtime::compat::survey::SurveyOptions as Manner;
+    pub use falconer_runtime::compat::survey::{
         Survey, SurveyOptions, ask_others, complete, connect, describe_error, four_letters,
         listed_address, port_of, status, survey,
     };

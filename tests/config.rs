@@ -1141,14 +1141,29 @@ fn every_limit_is_in_the_table_of_limits() {
         .filter(|key| !table.contains(&format!("`{key}`")))
         .collect();
     assert!(missing.is_empty(), "{missing:?}");
-    let source: String = include_str!("../src/runtime/admin/metrics.rs")
-        .split_whitespace()
-        .collect();
-    let figures = source
-        .split("(\"")
-        .filter_map(|entry| entry.split_once("\",limits."));
-    let names: Vec<String> = figures
-        .map(|(name, _)| format!("`zk_falconer_{name}`"))
+    let limits = falconer::admin::LimitCounters {
+        unparsed_bytes: 7,
+        queued_bytes: 7,
+        large_requests_rejected: 7,
+        receive_pauses: 7,
+        partial_requests_closed: 7,
+        watchers_closed: 7,
+        readers_closed: 7,
+        sessions_refused: 7,
+        watches_refused: 7,
+        writes_system_error: 7,
+        writes_bad_arguments: 7,
+        writes_invalid_acl: 7,
+        writes_quota_exceeded: 7,
+    };
+    let stats = falconer::admin::ServerStats {
+        limits,
+        ..Default::default()
+    };
+    let names: Vec<String> = falconer::admin::metrics::plain(&stats)
+        .into_iter()
+        .filter(|(name, value)| name.starts_with("falconer_") && value == "7")
+        .map(|(name, _)| format!("`zk_{name}`"))
         .collect();
     assert_eq!(
         (

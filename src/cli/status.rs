@@ -76,7 +76,7 @@ pub fn run(arguments: &StatusCommand) -> Exit {
     if arguments.ready {
         return ready(&addresses, &options);
     }
-    let mut found = survey::report(&addresses, &options);
+    let mut found = survey::survey(&addresses, &options);
     std::thread::scope(|scope| {
         for seen in found
             .servers
@@ -133,7 +133,7 @@ fn can_stop(id: Option<u16>, addresses: &[String], options: &SurveyOptions) -> E
     let check = |id| {
         let mut check = StopCheck::default();
         loop {
-            let found = survey::report(addresses, options);
+            let found = survey::survey(addresses, options);
             if let Some(answer) = check.on_survey(&found, id, Instant::now()) {
                 return answer;
             }

@@ -1,4 +1,8 @@
-//! Methods under the names that they had in earlier releases.
+//! Released names and types that the server no longer uses.
+
+mod shard_stats;
+
+pub use shard_stats::{EnsembleAuthCounts, ShardStats};
 
 use crate::acl::identities::Identities;
 use crate::acl::schemes::AuthSchemes;
@@ -15,7 +19,7 @@ use crate::sequencer::{Sequencer, SequencerStats};
 use crate::shard::conn::ClientConn;
 use crate::shard::meter::LatencyMeter;
 use crate::shard::sampler::RequestSampler;
-use crate::shard::{Shard, ShardStats, WatchSample};
+use crate::shard::{Shard, WatchSample};
 use crate::tree::TreeView;
 use crate::watch::{PendingWatchEvent, WatchAudience, Watches};
 use crate::zab::{RoleStatus, Zab};

@@ -13,7 +13,7 @@
 //! that.
 
 pub mod acl;
-mod compat;
+pub mod compat;
 pub mod conn_id;
 pub mod cost;
 pub mod feed;

@@ -1,7 +1,9 @@
 //! Released functions and types that the server no longer uses. Each forwards or converts to its
 //! successor.
 
-use crate::admin::ServerStats;
+mod stats;
+mod status;
+
 use crate::admin::web::Page;
 use crate::channel::commit_ring::CommitReader;
 use crate::channel::mesh::{ByteConsumer, SlotConsumer};
@@ -14,7 +16,45 @@ use crate::resources::{ResourceError, ResourcePlan, SystemLimits};
 use crate::ring::{IoRing, ReceivedBuffer, Uring};
 use crate::{PreparedData, ServeOptions, StartError, ThreadPlacement, prepare_process};
 use falconer_auth::tls::{BadCertificate, PeerTlsSession};
+use stats::ServerStats;
 use std::path::PathBuf;
+
+/// The module `admin`, with the released items in the place of their successors.
+pub mod admin {
+    pub use crate::admin::*;
+    pub use crate::compat::stats::{LimitCounters, ReplicationStats, ServerStats, TrafficStats};
+
+    pub mod api {
+        pub use crate::admin::api::*;
+        pub use crate::compat::status::ensemble_json as ensemble;
+    }
+    pub mod findings {
+        pub use crate::admin::findings::*;
+        pub use crate::compat::status::{SurveyedServer, findings, health, verdict};
+    }
+    pub mod fourletter {
+        pub use crate::admin::fourletter::*;
+        pub use crate::compat::stats::answer;
+    }
+    pub mod metrics {
+        pub use crate::admin::metrics::*;
+        pub use crate::compat::stats::{all, plain, prometheus};
+    }
+    pub mod status {
+        pub use crate::admin::status::*;
+        pub use crate::compat::status::ServerStatus;
+    }
+    pub mod web {
+        pub use crate::admin::web::*;
+        pub use crate::compat::status::ensemble_page as ensemble;
+    }
+}
+
+/// The module `survey`, with the released items in the place of their successors.
+pub mod survey {
+    pub use crate::compat::status::{Survey, complete, status, survey};
+    pub use crate::survey::*;
+}
 
 /// Runs a server until SIGTERM or SIGINT, and returns `Ok` after a clean shutdown.
 ///

@@ -5,7 +5,6 @@
 //! eventfd. Infrequent control messages go through its mailbox; requests and transactions use
 //! dedicated rings.
 
-use crate::admin::details::StatusDetails;
 use crate::admin::{ConnectionStats, ReplicationStats, ServerStats, StatsListings};
 use crate::audit::AuditLog;
 use crate::channel::mesh::SleepFlag;
@@ -31,7 +30,7 @@ use falconer_core::sequencer::SequencerQueueStats;
 use falconer_core::shard::rates::RateLimiter;
 use falconer_core::shard::sampler::{RequestSample, SlowRequest};
 use falconer_core::shard::{
-    CreditPool, LongReply, NodeWatcher, ShardStats, WatchPage, WatchSample,
+    CreditPool, LongReply, NodeWatcher, ShardReport, WatchPage, WatchSample,
 };
 use falconer_core::timing::LatencyHistogram;
 use falconer_core::timing::Log;
@@ -155,7 +154,7 @@ pub(crate) enum PipelineMessage {
 #[derive(Clone, Default)]
 pub(crate) struct CoreReport {
     pub core: usize,
-    pub stats: ShardStats,
+    pub stats: ShardReport,
     pub zxid: Zxid,
     pub nodes: u64,
     pub ephemerals: u64,
@@ -178,7 +177,7 @@ pub(crate) struct CoreReport {
     pub members: Option<String>,
     /// Set by the pipeline core of an ensemble member.
     pub replication: Option<ReplicationStats>,
-    pub details: StatusDetails,
+
     /// Response latencies, indexed by operation, and write latencies, indexed by stage.
     pub times: Vec<LatencyHistogram>,
     pub stages: Vec<LatencyHistogram>,
@@ -453,7 +452,7 @@ pub(crate) enum FourLetterRequester {
     /// `fourletter::OWN`. The callback receives the text.
     Peer(Box<dyn FnOnce(String) + Send>),
     /// An HTTP handler. It receives the stats.
-    Http(oneshot::Sender<Box<(ServerStats, StatusDetails)>>),
+    Http(oneshot::Sender<Box<ServerStats>>),
 }
 
 /// A four-letter command, which selects the action and the stats to collect.

@@ -3,7 +3,7 @@
 //! what `srvr` reports.
 
 use crate::admin::api::ServerResponses;
-use crate::admin::details::{FullStatus, StatusDetails};
+
 use crate::admin::findings::{STATUS_UNKNOWN, SurveyedServer};
 use crate::admin::fourletter::PEER_STATUS;
 use crate::admin::membership::{self, ListedServer};
@@ -38,51 +38,17 @@ pub struct SurveyOptions {
     pub tls: Option<Arc<ClientConfig>>,
 }
 
-/// Result of a survey.
-pub struct Survey {
-    pub servers: Vec<SurveyedServer>,
-    /// The reported membership. Empty for a standalone server and for Apache ZooKeeper.
-    pub listed: Vec<ListedServer>,
-}
-
-/// One server's result.
-type Response = (SurveyedServer, StatusDetails);
-type PeerStatuses = BTreeMap<u16, PeerResponse<FullStatus>>;
-
-impl Survey {
-    fn of(
-        EnsembleReport {
-            servers, listed, ..
-        }: EnsembleReport,
-    ) -> Survey {
-        Survey { servers, listed }
-    }
-}
+type PeerStatuses = BTreeMap<u16, PeerResponse<ServerStatus>>;
 
 /// Queries the servers at `addresses`, and then the other members that they report.
-pub fn survey(addresses: &[String], survey_options: &SurveyOptions) -> Survey {
-    Survey::of(report(addresses, survey_options))
-}
-
-/// Like [`survey`], with each server's details.
-#[doc(hidden)]
-pub fn report(addresses: &[String], options: &SurveyOptions) -> EnsembleReport {
-    complete_with(
-        in_parallel(addresses, |address| ask(0, address.clone(), options)),
-        options,
-        |reporter| ask_peers(reporter, options),
-    )
+pub fn survey(addresses: &[String], options: &SurveyOptions) -> EnsembleReport {
+    let responses = in_parallel(addresses, |address| ask(0, address.clone(), options));
+    complete(responses, options)
 }
 
 /// Queries the members that are missing from `servers`.
-pub fn complete(servers: Vec<SurveyedServer>, survey_options: &SurveyOptions) -> Survey {
-    let responses = servers
-        .into_iter()
-        .map(|seen| (seen, StatusDetails::default()))
-        .collect();
-    Survey::of(complete_with(responses, survey_options, |reporter| {
-        ask_peers(reporter, survey_options)
-    }))
+pub fn complete(servers: Vec<SurveyedServer>, options: &SurveyOptions) -> EnsembleReport {
+    complete_with(servers, options, |reporter| ask_peers(reporter, options))
 }
 
 fn ask_peers(reporter: &SurveyedServer, options: &SurveyOptions) -> Option<PeerStatuses> {
@@ -102,16 +68,19 @@ fn ask_peers(reporter: &SurveyedServer, options: &SurveyOptions) -> Option<PeerS
 /// that one of them is connected to, or `None` if that server cannot tell. The remaining members
 /// are queried at their client ports.
 pub(crate) fn complete_with(
-    mut responses: Vec<Response>,
+    mut responses: Vec<SurveyedServer>,
     survey_options: &SurveyOptions,
     ask_peers: impl FnOnce(&SurveyedServer) -> Option<PeerStatuses>,
 ) -> EnsembleReport {
-    let servers = || responses.iter().map(|(seen, _)| seen);
+    let servers = || responses.iter();
     let members = servers()
         .filter_map(|seen| Some((seen, seen.status.as_ref()?)))
         .filter(|(_, status)| !status.membership.is_empty());
     let Some((reporter, status)) = members.min_by_key(|(_, status)| !status.serving) else {
-        return EnsembleReport::new(responses, Vec::new());
+        return EnsembleReport {
+            servers: responses,
+            listed: Vec::new(),
+        };
     };
     let (listed, port, via) = (
         membership::servers(&status.membership),
@@ -138,7 +107,7 @@ pub(crate) fn complete_with(
         // `None` if the reporter cannot tell, and `Some(None)` if it has no link to the server.
         let over_link = peers.as_ref().map(|peers| peers.get(&id).cloned());
         let error = match over_link {
-            Some(Some(PeerResponse::Value(FullStatus { status, details }))) => {
+            Some(Some(PeerResponse::Value(status))) => {
                 let address = client_address(
                     server,
                     status
@@ -146,31 +115,23 @@ pub(crate) fn complete_with(
                         .filter(|_| survey_options.tls.is_none())
                         .unwrap_or(port),
                 );
-                return (
-                    SurveyedServer {
-                        id,
-                        address,
-                        status: Some(status),
-                        error: None,
-                    },
-                    details,
-                );
+                return SurveyedServer {
+                    id,
+                    address,
+                    status: Some(status),
+                    error: None,
+                };
             }
             Some(Some(PeerResponse::Failed(error))) => error,
             _ => match (
                 ask(id, address.clone(), survey_options),
                 server.client_address.is_some(),
             ) {
-                ((seen, details), _) if seen.id == id && seen.status.is_some() => {
-                    return (seen, details);
-                }
+                (seen, _) if seen.id == id && seen.status.is_some() => return seen,
                 (
-                    (
-                        SurveyedServer {
-                            error: Some(error), ..
-                        },
-                        _,
-                    ),
+                    SurveyedServer {
+                        error: Some(error), ..
+                    },
                     is_listed,
                 ) if over_link == Some(None) || over_link.is_none() && is_listed => error,
                 _ if over_link == Some(None) => format!("not connected to server {via}"),
@@ -185,23 +146,23 @@ pub(crate) fn complete_with(
         } else {
             address
         };
-        (
-            SurveyedServer {
-                id,
-                address,
-                status: None,
-                error: Some(error),
-            },
-            StatusDetails::default(),
-        )
+        SurveyedServer {
+            id,
+            address,
+            status: None,
+            error: Some(error),
+        }
     };
     let others = in_parallel(missing, survey_one);
     // A member that did not respond at the given address is in `others`.
-    responses.retain(|(seen, _)| seen.status.is_some());
+    responses.retain(|seen| seen.status.is_some());
     responses.extend(others);
-    responses.sort_by_key(|(seen, _)| seen.id);
-    responses.dedup_by_key(|(seen, _)| seen.id);
-    EnsembleReport::new(responses, listed)
+    responses.sort_by_key(|seen| seen.id);
+    responses.dedup_by_key(|seen| seen.id);
+    EnsembleReport {
+        servers: responses,
+        listed,
+    }
 }
 
 /// Sends a four-letter command to the client port of every member except `own`, and returns the
@@ -295,26 +256,20 @@ pub fn port_of(address: &str) -> u16 {
         .unwrap_or(CLIENT_PORT)
 }
 
-fn ask(id: u16, address: String, survey_options: &SurveyOptions) -> Response {
-    match full_status(&address, survey_options) {
-        Ok(FullStatus { status, details }) => (
-            SurveyedServer {
-                id: status.id,
-                address,
-                status: Some(status),
-                error: None,
-            },
-            details,
-        ),
-        Err(error) => (
-            SurveyedServer {
-                id,
-                address,
-                status: None,
-                error: Some(describe_error(&error)),
-            },
-            StatusDetails::default(),
-        ),
+fn ask(id: u16, address: String, survey_options: &SurveyOptions) -> SurveyedServer {
+    match status(&address, survey_options) {
+        Ok(status) => SurveyedServer {
+            id: status.id,
+            address,
+            status: Some(status),
+            error: None,
+        },
+        Err(error) => SurveyedServer {
+            id,
+            address,
+            status: None,
+            error: Some(describe_error(&error)),
+        },
     }
 }
 
@@ -332,30 +287,21 @@ pub fn describe_error(error: &io::Error) -> String {
 
 #[doc(hidden)]
 pub fn status(address: &str, survey_options: &SurveyOptions) -> io::Result<ServerStatus> {
-    full_status(address, survey_options).map(|full| full.status)
-}
-
-fn full_status(address: &str, survey_options: &SurveyOptions) -> io::Result<FullStatus> {
     let deadline = Instant::now() + survey_options.patience;
     let own = four_letters(address, b"stts", deadline, survey_options)?;
     if let Ok(status) = serde_json::from_str(&own) {
         return Ok(status);
     }
     let theirs = four_letters(address, b"srvr", deadline, survey_options)?;
-    ServerStatus::of_srvr(&theirs)
-        .map(|status| FullStatus {
-            status,
-            details: StatusDetails::default(),
-        })
-        .ok_or_else(|| {
-            io::Error::other(
-                theirs
-                    .lines()
-                    .next()
-                    .unwrap_or("the server closed the connection")
-                    .to_owned(),
-            )
-        })
+    ServerStatus::of_srvr(&theirs).ok_or_else(|| {
+        io::Error::other(
+            theirs
+                .lines()
+                .next()
+                .unwrap_or("the server closed the connection")
+                .to_owned(),
+        )
+    })
 }
 
 /// Sends a four-letter command with its argument. The response is empty if the server does not know

@@ -72,8 +72,7 @@ fn query_stats(server: &ServerShared) -> ServerStats {
         .get()
         .and_then(|thread| thread.send(request).ok())
         .expect("the admin thread runs until the process exits");
-    stats
+    *stats
         .blocking_recv()
         .expect("every stats request gets a response")
-        .0
 }

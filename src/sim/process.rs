@@ -429,9 +429,9 @@ impl SimProcess {
             shard.replica.on_sequencer_message(message);
         }
         while let Some(committed) = self.published.get(shard.applied) {
-            let events = (shard.slept_through > 0).then(|| shard.replica.stats().events);
+            let events = (shard.slept_through > 0).then(|| shard.replica.report().events);
             shard.replica.apply(committed);
-            if events.is_some_and(|events| events != shard.replica.stats().events) {
+            if events.is_some_and(|events| events != shard.replica.report().events) {
                 violated(
                     "W8",
                     format_args!(

@@ -537,7 +537,7 @@ impl World {
             }
             let now_ms = world.clock_ms(server);
             let events = process.shard_turn(shard, now_ms, |state| world.agree(server, state));
-            let astray = process.shards[shard].replica.stats().answers_astray;
+            let astray = process.shards[shard].replica.report().answers_astray;
             assert_eq!(
                 astray, 0,
                 "E2: shard {shard} of server {server} receives unexpected responses"

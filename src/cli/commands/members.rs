@@ -352,7 +352,7 @@ pub(super) fn show(
     to: &ClientConnection,
     out: &mut CommandOutput,
 ) -> Result<(), CliError> {
-    let report = to.report(STATUS_TIMEOUT);
+    let report = to.survey(STATUS_TIMEOUT);
     let found = &report.servers;
     let leader = found
         .iter()

@@ -17,7 +17,7 @@ use falconer_client::address::split_chroot;
 use falconer_client::blocking::dial::{CLOSE_TIMEOUT, Dialer};
 use falconer_client::{ClientReply, PendingRequest};
 use falconer_runtime::admin::report::EnsembleReport;
-use falconer_runtime::survey::{Survey, SurveyOptions, report};
+use falconer_runtime::survey::{SurveyOptions, survey};
 use falconer_wire::code::Code;
 use falconer_wire::extension::{ChildrenPageRequest, ExtensionRequest};
 use falconer_wire::limits::FRAME_BYTES_MAX;
@@ -155,16 +155,9 @@ impl ClientConnection {
     }
 
     /// Queries the status of the servers in `--server` and of the other members that they list.
-    pub fn survey(&self, timeout: Duration) -> Survey {
-        let EnsembleReport {
-            servers, listed, ..
-        } = self.report(timeout);
-        Survey { servers, listed }
-    }
-
-    pub(crate) fn report(&self, timeout: Duration) -> EnsembleReport {
+    pub fn survey(&self, timeout: Duration) -> EnsembleReport {
         let Dialer { servers, tls, .. } = &self.driver.dialer;
-        report(
+        survey(
             servers,
             &SurveyOptions {
                 patience: timeout,

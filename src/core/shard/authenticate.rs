@@ -253,16 +253,14 @@ impl ShardContext {
     /// Handles the `ensemble` scheme, which adds no identity. An error is fatal to the client, so a
     /// mismatch closes the connection without a response and the client tries another server.
     fn check_ensemble_name(&mut self, conn: &mut ClientConn, xid: i32, name: &[u8]) {
-        let (schemes, counts) = (
-            &self.config.auth.schemes,
-            &mut self.metrics.stats.ensemble_auth,
-        );
+        let schemes = &self.config.auth.schemes;
+        let counters = &mut self.metrics.stats.counters;
         if name.is_empty() || schemes.ensembles.is_empty() {
-            counts.skip += 1;
+            counters.ensemble_auth_skip += 1;
         } else if schemes.is_ensemble(name) {
-            counts.success += 1;
+            counters.ensemble_auth_success += 1;
         } else {
-            counts.fail += 1;
+            counters.ensemble_auth_fail += 1;
             self.audit.on_denied(conn, "addAuth");
             return self.close_at_limit(
                 conn,

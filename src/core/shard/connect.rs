@@ -35,7 +35,7 @@ impl Handshakes {
         {
             return Err(WaitReason::Handshake { is_new });
         }
-        ctx.metrics.stats.connection_requests += 1;
+        ctx.metrics.stats.counters.connection_requests += 1;
         conn.accepts_read_only = ctx.config.read_only_mode
             && request
                 .as_ref()

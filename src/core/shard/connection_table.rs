@@ -9,7 +9,7 @@ use crate::conn_id::ConnId;
 use falconer_wire::prefetch;
 use std::net::SocketAddr;
 
-/// Resources that connections hold. The fields are those of the same names in `ShardStats`.
+/// Resources that connections hold. The fields are those of the same names in `ShardReport`.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(super) struct ConnectionUsage {
     pub unparsed_bytes: u64,

@@ -8,7 +8,7 @@ use super::connection_table::ConnectionUsage;
 use super::meter::LatencyMeter;
 use super::reads::{ReadContext, watches_requested};
 use super::sampler::{RequestSample, SlowRequest, shortened};
-use super::{Shard, ShardStats};
+use super::{Shard, ShardReport};
 use crate::acl::identities::Identities;
 use crate::handoff::message::is_sequenced;
 use crate::watch::WatchTableCursor;
@@ -50,14 +50,15 @@ const WATCHES_MAX: usize = 2000;
 
 impl Shard {
     #[inline]
-    pub fn stats(&self) -> ShardStats {
+    #[doc(hidden)]
+    pub fn report(&self) -> ShardReport {
         let ConnectionUsage {
             unparsed_bytes,
             queued_bytes,
             held_bytes,
             outstanding,
         } = *self.ctx.conns.usage();
-        ShardStats {
+        ShardReport {
             connections: self.ctx.conns.count() as u64,
             outstanding,
             unparsed_bytes,
@@ -69,7 +70,7 @@ impl Shard {
 
     /// Resets latencies and counters (`srst`).
     pub fn reset_stats(&mut self) {
-        self.ctx.metrics.stats = ShardStats::default();
+        self.ctx.metrics.stats = ShardReport::default();
     }
 
     /// Resets the statistics of every connection (`crst`).

@@ -2,6 +2,7 @@
 
 use super::client_limit::{ClientLimit, LimitLogThrottle};
 use super::conn::{ClientConn, ConnStats, SubmittedRequest, split_header};
+use super::counters::ShardCounters;
 use super::meter::{COUNTS, LatencyMeter};
 use super::sampler::{RequestSample, RequestSampler, SlowRequest, path_of, shortened};
 use crate::acl::identities::Identities;
@@ -9,36 +10,23 @@ use crate::cost::REQUEST;
 use crate::handoff::committed::BatchTimes;
 use crate::timing::{ResponseStats, SizeStats};
 use crate::watch::PendingWatchEvent;
-use falconer_wire::code::Code;
+
 use falconer_wire::operation::Operation;
 use falconer_wire::zxid::Zxid;
 use std::net::SocketAddr;
 
 /// Statistics of one shard, for the admin interfaces.
 #[derive(Clone, Copy, Default, Debug)]
-pub struct ShardStats {
+pub struct ShardReport {
+    pub counters: ShardCounters,
     pub connections: u64,
     pub received: u64,
     pub answers: ResponseStats,
     /// Watch events and responses to four-letter commands.
     pub sent_besides: u64,
     pub outstanding: u64,
-    /// Bytes of all frames, including length prefixes.
-    pub bytes_received: u64,
-    pub connection_requests: u64,
-    pub connections_rejected: u64,
-    pub auth_failures: u64,
-    pub ensemble_auth: EnsembleAuthCounts,
-    /// Connections closed because TLS failed.
-    pub handshakes_failed: u64,
-    /// Connections closed by the handshake timeout.
-    pub sessionless_expired: u64,
-    pub watch_bytes: u64,
-    /// Total bytes sent, and the last, minimum and maximum size of one send.
-    pub response_bytes: u64,
+    /// The last, minimum and maximum size of one send.
     pub response_sizes: SizeStats,
-    /// Sessions resumed from another connection.
-    pub sessions_resumed: u64,
     /// Watch events by type: created, deleted, data changed, children changed.
     pub events: [u64; 4],
     /// Bytes over all connections of unparsed input, and of queued output and held requests.
@@ -46,72 +34,21 @@ pub struct ShardStats {
     pub queued_bytes: u64,
     /// The part of `queued_bytes` that is held requests.
     pub held_bytes: u64,
-    /// Number of times that a limit paused reading from a connection.
-    pub receive_pauses: u64,
-    /// Requests that exceeded the maximum frame size.
-    pub large_requests_rejected: u64,
-    /// Connections closed because partially received requests exceeded their total limit.
-    pub partial_requests_closed: u64,
-    /// Connections closed because unread responses exceeded a limit.
-    pub readers_closed: u64,
-    /// Connections closed because they did not read their watch events.
-    pub watchers_closed: u64,
-    /// Handshakes rejected by a session limit.
-    pub sessions_refused: u64,
-    /// Requests rejected by a watch limit.
-    pub watches_refused: u64,
-    pub writes_refused: RejectedWriteCounts,
     /// Connections closed because of an out-of-order response from the leader.
     pub answers_astray: u64,
 }
 
-/// Auth packets with the `ensemble` scheme, by outcome.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct EnsembleAuthCounts {
-    /// The name matched.
-    pub success: u64,
-    /// The name did not match, and the connection was closed.
-    pub fail: u64,
-    /// The name was not checked: it was empty, or the server has none.
-    pub skip: u64,
-}
-
-/// Failed writes of this shard's clients, for the error codes that limits can cause.
-#[derive(Clone, Copy, Default, Debug)]
-pub struct RejectedWriteCounts {
-    /// Includes writes rejected on a full disk, and sequential creates after the counter has run
-    /// out.
-    pub system_error: u64,
-    /// Includes multis above the maximum transaction size.
-    pub bad_arguments: u64,
-    /// Includes ACLs above `acl_entries_max` or `acl_bytes_max`.
-    pub invalid_acl: u64,
-    pub quota_exceeded: u64,
-}
-
-impl ShardStats {
+impl ShardReport {
     /// Returns the number of frames and four-letter command responses sent.
     pub fn sent(&self) -> u64 {
         self.answers.count() + self.sent_besides
     }
 }
 
-impl RejectedWriteCounts {
-    pub(super) fn count(&mut self, code: Code) {
-        match code {
-            Code::SYSTEM_ERROR => self.system_error += 1,
-            Code::BAD_ARGUMENTS => self.bad_arguments += 1,
-            Code::INVALID_ACL => self.invalid_acl += 1,
-            Code::QUOTA_EXCEEDED => self.quota_exceeded += 1,
-            _ => {}
-        }
-    }
-}
-
 #[derive(Default)]
 pub(super) struct ShardMetrics {
     /// The counters. The gauges come from the connection table and stay 0 here.
-    pub stats: ShardStats,
+    pub stats: ShardReport,
     pub meter: LatencyMeter,
     sampler: RequestSampler,
     limit_log: LimitLogThrottle,
@@ -145,19 +82,19 @@ impl ShardMetrics {
         peer: SocketAddr,
         message: impl FnOnce() -> String,
     ) {
-        let stats = &mut self.stats;
+        let counters = &mut self.stats.counters;
         match limit {
-            ClientLimit::Connections => stats.connections_rejected += 1,
-            ClientLimit::Handshake => stats.sessionless_expired += 1,
-            ClientLimit::Frame => stats.large_requests_rejected += 1,
-            ClientLimit::Unparsed => stats.partial_requests_closed += 1,
-            ClientLimit::Queued => stats.readers_closed += 1,
-            ClientLimit::Events => stats.watchers_closed += 1,
-            ClientLimit::Pause => stats.receive_pauses += 1,
-            ClientLimit::Sessions => stats.sessions_refused += 1,
-            ClientLimit::Watches => stats.watches_refused += 1,
-            ClientLimit::LoginFailures | ClientLimit::Authentication => stats.auth_failures += 1,
-            ClientLimit::Tls => stats.handshakes_failed += 1,
+            ClientLimit::Connections => counters.connections_rejected += 1,
+            ClientLimit::Handshake => counters.sessionless_expired += 1,
+            ClientLimit::Frame => counters.large_requests_rejected += 1,
+            ClientLimit::Unparsed => counters.partial_requests_closed += 1,
+            ClientLimit::Queued => counters.readers_closed += 1,
+            ClientLimit::Events => counters.watchers_closed += 1,
+            ClientLimit::Pause => counters.receive_pauses += 1,
+            ClientLimit::Sessions => counters.sessions_refused += 1,
+            ClientLimit::Watches => counters.watches_refused += 1,
+            ClientLimit::LoginFailures | ClientLimit::Authentication => counters.auth_failures += 1,
+            ClientLimit::Tls => counters.handshakes_failed += 1,
             ClientLimit::Rate | ClientLimit::AuthPacket | ClientLimit::Framing => {}
         }
         self.limit_log.log(limit, peer, self.now_us / 1000, message);
@@ -270,19 +207,19 @@ impl ShardMetrics {
     pub(super) fn on_received(&mut self, requests: u64, bytes: usize) {
         if COUNTS {
             self.stats.received += requests;
-            self.stats.bytes_received += bytes as u64;
+            self.stats.counters.bytes_received += bytes as u64;
         }
     }
 
     pub(super) fn on_output(&mut self, bytes: usize) {
         if COUNTS && bytes > 0 {
-            self.stats.response_bytes += bytes as u64;
+            self.stats.counters.response_bytes += bytes as u64;
             self.stats.response_sizes.record(bytes as u64);
         }
     }
 
     pub(super) fn on_watch_event(&mut self, event: PendingWatchEvent<'_>) {
-        self.stats.watch_bytes += event.frame.len() as u64;
+        self.stats.counters.watch_bytes += event.frame.len() as u64;
         // Event types are numbered from 1.
         self.stats.events[(event.kind - 1) as usize % 4] += 1;
         self.stats.sent_besides += 1;

@@ -26,6 +26,7 @@ mod connection_table;
 mod connections;
 mod consumers;
 mod context;
+mod counters;
 mod credit;
 mod events;
 mod extension_reads;
@@ -61,12 +62,13 @@ pub use actions::ShardAction;
 #[doc(hidden)]
 pub use budgets::SharedBudgets;
 pub use config::{ConnectionCounts, ShardConfig};
+pub use counters::ShardCounters;
 pub use credit::CreditPool;
 pub use inspect::{NodeWatcher, WatchPage, WatchSample};
 #[doc(hidden)]
 pub use login_throttle as guesses;
 pub use long_reads::{LongRead, LongReply};
-pub use metrics::{EnsembleAuthCounts, ShardStats};
+pub use metrics::ShardReport;
 
 use crate::handoff::message::ToSequencer;
 use crate::tree::TreeView;

@@ -52,7 +52,7 @@ impl CompletionQueue {
             ArchivedOp::CreateSession { .. } | ArchivedOp::AttachSession { .. }
                 if conn.phase == ConnPhase::Attaching =>
             {
-                ctx.metrics.stats.sessions_resumed += u64::from(conn.session != 0);
+                ctx.metrics.stats.counters.sessions_resumed += u64::from(conn.session != 0);
                 match step.session {
                     Some(&SessionRecord {
                         timeout_ms,
@@ -77,12 +77,15 @@ impl CompletionQueue {
             }
             ArchivedOp::Error { code } => {
                 response::reply(out, xid, zxid, code.to_native());
-                ctx.metrics.stats.writes_refused.count(code.to_native());
+                ctx.metrics
+                    .stats
+                    .counters
+                    .count_failed_write(code.to_native());
             }
             ArchivedOp::MultiError { codes } => {
                 let codes = codes.iter().map(|c| c.to_native());
                 response::multi_refused(out, xid, zxid, codes.clone());
-                codes.for_each(|code| ctx.metrics.stats.writes_refused.count(code));
+                codes.for_each(|code| ctx.metrics.stats.counters.count_failed_write(code));
             }
             ArchivedOp::Multi(changes) => {
                 let mark = response::begin_reply(out, xid, zxid, Code::OK);
@@ -110,7 +113,7 @@ impl CompletionQueue {
             }
             ArchivedOp::Replace if let OpResult::Error(code) = step.results[0] => {
                 response::reply(out, xid, zxid, code);
-                ctx.metrics.stats.writes_refused.count(code);
+                ctx.metrics.stats.counters.count_failed_write(code);
             }
             ArchivedOp::CloseSession | ArchivedOp::Replace => {
                 response::reply(out, xid, zxid, Code::OK);
@@ -153,7 +156,7 @@ impl CompletionQueue {
             SequencerResponse::Synced if op == BARRIER => return self.resume_later(conn.id),
             SequencerResponse::Drop => return ctx.close(conn),
             SequencerResponse::Attached { session, terms } => {
-                ctx.metrics.stats.sessions_resumed += u64::from(conn.session != 0);
+                ctx.metrics.stats.counters.sessions_resumed += u64::from(conn.session != 0);
                 handshakes.on_attached(ctx, conn, session, terms);
             }
             SequencerResponse::Closed => {
@@ -171,7 +174,7 @@ impl CompletionQueue {
             }
             SequencerResponse::Refused { code } => {
                 response::reply(&mut conn.output, xid, zxid, code);
-                ctx.metrics.stats.writes_refused.count(code);
+                ctx.metrics.stats.counters.count_failed_write(code);
             }
             SequencerResponse::Synced => {
                 let mark = response::begin_reply(&mut conn.output, xid, zxid, Code::OK);

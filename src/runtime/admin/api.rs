@@ -3,9 +3,7 @@
 //!
 //! The tree is read through the client protocol, so the caller's ACLs apply.
 
-use super::findings::SurveyedServer;
 use super::history::HistoryPoint;
-use super::membership::ListedServer;
 use super::web::HttpResponse;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -201,17 +199,6 @@ pub(crate) fn kind(owner: i64) -> (Value, Value) {
         NodeOwner::Ttl(ttl_ms) => ("ttl", Some(ttl_ms)),
     };
     (kind.into(), ttl_ms.into())
-}
-
-/// Returns the status of every server and the findings, in the format of `falconer status --json`,
-/// and the membership.
-pub fn ensemble(servers: &[SurveyedServer], listed: &[ListedServer]) -> String {
-    super::report::EnsembleReport {
-        servers: servers.into(),
-        listed: listed.into(),
-        details: Default::default(),
-    }
-    .to_json()
 }
 
 /// Each server's id with its response to one request, or the reason it did not respond.

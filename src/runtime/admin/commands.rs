@@ -154,7 +154,7 @@ impl AdminCommand {
     }
 
     /// Returns the JSON response.
-    pub fn answer(&self, stats: &ServerStats) -> String {
+    pub(crate) fn respond(&self, stats: &ServerStats) -> String {
         if !stats.serving && !matches!(&self.word, b"ruok" | b"envi" | b"gtmk" | b"stmk") {
             return failed(
                 self.name(),
@@ -484,7 +484,7 @@ fn sizes(sizes: SizeStats) -> Value {
 }
 
 fn server(stats: &ServerStats) -> Value {
-    let (syncs, responses) = (&stats.totals.log.syncs, sizes(stats.traffic.response_sizes));
+    let (syncs, responses) = (&stats.totals.log.syncs, sizes(stats.response_sizes));
     let [fast_syncs] = syncs.counts_up_to([SYNC_WARNING_US]);
     let mut fields = json!({
         "version": VERSION,
@@ -504,7 +504,7 @@ fn server(stats: &ServerStats) -> Value {
             "log_dir_size": stats.log_dir_bytes,
             "uptime": stats.uptime_ms,
             "provider_null": false,
-            "auth_failed_count": stats.traffic.auth_failures,
+            "auth_failed_count": stats.counters.auth_failures,
             "fsync_threshold_exceed_count": syncs.count() - fast_syncs,
             "client_response_stats": responses,
         },
@@ -550,7 +550,7 @@ fn watches_by_path(stats: &ServerStats) -> CommandResult {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Latency, ReportedSettings, SessionStats, TrafficStats};
+    use super::super::{Latency, ReportedSettings, SessionStats};
     use super::*;
 
     /// A leader with one client, like the ZooKeeper server that produced the captured responses.
@@ -599,14 +599,13 @@ mod tests {
                     ..client
                 },
             ],
-            traffic: TrafficStats {
-                response_sizes: SizeStats {
-                    last: 84,
-                    min: 22,
-                    max: 84,
-                },
-                ..TrafficStats::default()
+
+            response_sizes: SizeStats {
+                last: 84,
+                min: 22,
+                max: 84,
             },
+
             settings: ReportedSettings {
                 server_id: 1,
                 ensemble: Some(ensemble),
@@ -646,7 +645,7 @@ mod tests {
         let stats = leader();
         for (name, theirs) in &captured {
             let ours: Value =
-                serde_json::from_str(&AdminCommand::find(name).expect(name).answer(&stats))
+                serde_json::from_str(&AdminCommand::find(name).expect(name).respond(&stats))
                     .unwrap();
             let [mut wanted, mut there] = [BTreeSet::new(), BTreeSet::new()];
             fields(theirs, "", &mut wanted);

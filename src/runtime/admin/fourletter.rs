@@ -346,8 +346,9 @@ pub(super) fn environment(stats: &ServerStats) -> Lines {
 #[cfg(test)]
 mod tests {
     use super::super::metrics::OWN_PREFIX;
-    use super::super::{HostInfo, Latency, ReportedSettings, ServerMode, TrafficStats};
+    use super::super::{HostInfo, Latency, ReportedSettings, ServerMode};
     use super::*;
+    use falconer_core::shard::ShardCounters;
     use falconer_wire::zxid::Zxid;
 
     /// The version string in the captured responses.
@@ -463,10 +464,10 @@ mod tests {
             session_count: 2,
             watch_count: 3,
             data_watches: 2,
-            traffic: TrafficStats {
+            counters: ShardCounters {
                 bytes_received: 370,
                 connection_requests: 2,
-                ..TrafficStats::default()
+                ..ShardCounters::default()
             },
             trace_mask: TRACE_MASK,
             watching_connections: 1,
@@ -617,9 +618,10 @@ mod tests {
             ReportedSettings::default(),
             HostInfo::default(),
         );
-        (other.traffic, other.latency, other.watch_count) =
-            (TrafficStats::default(), Latency::default(), 0);
-        other.limits.watches_refused = 7;
+        other.counters = ShardCounters::default();
+        other.latency = Latency::default();
+        other.watch_count = 0;
+        other.counters.watches_refused = 7;
         assert_eq!(keys(&stats()), keys(&other));
     }
 

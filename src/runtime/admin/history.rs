@@ -122,7 +122,7 @@ pub struct StatsHistory {
 
 impl StatsHistory {
     /// Records the current stats and drops expired entries.
-    pub fn tick(&mut self, stats: &ServerStats) {
+    pub(crate) fn record(&mut self, stats: &ServerStats) {
         let now = HistorySample::of(stats.uptime_ms, &stats.totals);
         if let Some(last) = self.samples.back() {
             self.points.push_back(HistoryPoint {
@@ -206,7 +206,7 @@ mod tests {
         );
         // 100 reads per second, 1 ms each.
         for second in (0..=120).step_by(2) {
-            history.tick(&stats(second * 1000, second * 100, 1000));
+            history.record(&stats(second * 1000, second * 100, 1000));
         }
         let windows = history.windows(121_000, &stats(121_000, 12_100, 1000).totals);
         let minute = windows.minute.recent();

@@ -7,8 +7,7 @@ pub mod api;
 pub mod changes;
 pub mod commands;
 pub mod date;
-#[doc(hidden)]
-pub mod details;
+
 pub mod dump;
 pub(crate) mod escape;
 pub(crate) mod feed_events;
@@ -18,7 +17,7 @@ pub mod history;
 pub mod integrity;
 pub(crate) mod keeper;
 pub mod membership;
-mod metric_help;
+
 pub mod metrics;
 pub(crate) mod node_history;
 #[doc(hidden)]
@@ -39,7 +38,7 @@ pub use falconer_core::timing::Latency;
 pub use falconer_config::reported::{EnsembleSettings, ReportedSettings};
 
 use api::NodeWatchers;
-use falconer_core::shard::EnsembleAuthCounts;
+use falconer_core::shard::ShardCounters;
 use falconer_core::timing::{LatencyHistogram, SizeStats};
 use falconer_wire::zxid::Zxid;
 use history::{HistoryPoint, LatencyTotals, LatencyWindows};
@@ -90,6 +89,8 @@ pub struct ServerStats {
     pub loaded_in_ms: u64,
     /// Loading progress during startup.
     pub loading: Option<Loading>,
+    /// The same as text, with the phase and the remaining time.
+    pub loading_text: Option<String>,
     pub mode: ServerMode,
     /// `None` for a standalone server.
     pub replication: Option<ReplicationStats>,
@@ -123,9 +124,15 @@ pub struct ServerStats {
     pub data_watches: u64,
     pub watching_connections: u64,
     pub watched_paths: u64,
-    pub traffic: TrafficStats,
-    pub ensemble_auth: EnsembleAuthCounts,
-    pub limits: LimitCounters,
+    pub counters: ShardCounters,
+    /// Current size of partially received requests.
+    pub unparsed_bytes: u64,
+    /// Current size of unread responses and queued requests.
+    pub queued_bytes: u64,
+    /// Sizes of individual sends to a client.
+    pub response_sizes: SizeStats,
+    /// Numbers of watch events: node created, node deleted, data changed, children changed.
+    pub watch_events: [u64; 4],
     /// Number of times each rate limit delayed a client, in configuration order.
     pub rate_waits: Vec<u64>,
     /// The value that `gtmk` reports.
@@ -197,18 +204,10 @@ impl ServerStats {
     /// Returns the reason the server should not receive clients, or `None` if it is ready.
     pub fn not_ready_reason(&self) -> Option<String> {
         if let Some(loading) = self.loading {
-            let bytes = || {
-                format!(
-                    "loading data: {} of {} MiB",
-                    loading.done_bytes >> 20,
-                    loading.total_bytes >> 20
-                )
-            };
-            return Some(
-                self.replication
-                    .as_ref()
-                    .map_or_else(bytes, |replication| replication.obstacle.clone()),
-            );
+            let done_mib = loading.done_bytes >> 20;
+            let total_mib = loading.total_bytes >> 20;
+            let bytes = || format!("loading data: {done_mib} of {total_mib} MiB");
+            return Some(self.loading_text.clone().unwrap_or_else(bytes));
         }
         if self.serves_all() {
             return None;
@@ -278,6 +277,19 @@ pub struct ReplicationStats {
     /// On a leader, its followers and observers. On another server, the observers that it
     /// replicates to.
     pub learners: Vec<Learner>,
+    /// The peers that the server has links to.
+    pub links: Option<Vec<u16>>,
+    /// `replication.leader_priority`.
+    pub priority: Option<u32>,
+    /// On a leader, why a voter with a higher priority does not lead.
+    pub preferred_leader: Option<String>,
+    /// The end of the server's log.
+    pub logged_zxid: Zxid,
+    /// The highest zxid that the server knows to be committed.
+    pub known_zxid: Zxid,
+    /// The time since the server lost its leader. `None` if it has one, or has had none since it
+    /// started.
+    pub leaderless_ms: Option<u64>,
 }
 
 /// A follower or observer that replicates from this server.
@@ -303,32 +315,6 @@ pub struct CertificateStatus {
     pub days_left: u64,
     /// True if the certificate files have changed but could not be loaded.
     pub is_stale: bool,
-}
-
-/// Client traffic since startup or the last `srst`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct TrafficStats {
-    /// Total size of all frames, including length prefixes.
-    pub bytes_received: u64,
-    /// Session handshakes, successful or not.
-    pub connection_requests: u64,
-    /// Connections rejected by a connection limit.
-    pub connections_rejected: u64,
-    pub auth_failures: u64,
-    /// Failed TLS handshakes and broken TLS sessions.
-    pub handshakes_failed: u64,
-    /// Connections closed because their handshake timed out.
-    pub sessionless_expired: u64,
-    /// Total size of watch events.
-    pub watch_bytes: u64,
-    /// Total bytes sent to clients.
-    pub response_bytes: u64,
-    /// Sizes of individual sends to a client.
-    pub response_sizes: SizeStats,
-    /// Sessions resumed on a new connection.
-    pub sessions_resumed: u64,
-    /// Numbers of watch events: node created, node deleted, data changed, children changed.
-    pub events: [u64; 4],
 }
 
 /// Tracked memory use by component, in bytes.
@@ -382,34 +368,6 @@ pub struct ResourceStats {
     pub(crate) is_disk_reserve_in_use: bool,
     pub(crate) is_tree_full: bool,
     pub(crate) io_shortages: u64,
-}
-
-/// Memory held for clients, and how often they hit a limit since startup or the last `srst`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct LimitCounters {
-    /// Current size of partially received requests.
-    pub unparsed_bytes: u64,
-    /// Current size of unread responses and queued requests.
-    pub queued_bytes: u64,
-    /// Requests rejected for exceeding the maximum size.
-    pub large_requests_rejected: u64,
-    /// Number of times backpressure paused reading from a connection.
-    pub receive_pauses: u64,
-    /// Connections closed because the total size of partially received requests exceeded its limit.
-    pub partial_requests_closed: u64,
-    /// Connections closed because they did not read their watch events.
-    pub watchers_closed: u64,
-    /// Connections closed because they did not read their responses while memory was low.
-    pub readers_closed: u64,
-    pub sessions_refused: u64,
-    /// Requests rejected by a watch limit.
-    pub watches_refused: u64,
-    /// Writes rejected with each error code that a limit can produce, whether or not a limit was
-    /// the cause.
-    pub writes_system_error: u64,
-    pub writes_bad_arguments: u64,
-    pub writes_invalid_acl: u64,
-    pub writes_quota_exceeded: u64,
 }
 
 /// Large listings, collected only on request.

@@ -1,10 +1,10 @@
 //! The status of a whole ensemble, as `falconer status`, `falconer members` and the console present
 //! it.
 
-use super::details::{FullStatus, StatusDetails};
 use super::findings::{Finding, Severity, SurveyedServer, findings, verdict};
 use super::membership::ListedServer;
 use super::sites;
+use super::status::ServerStatus;
 use falconer_core::zab::priority::DEFAULT_PRIORITY;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -17,31 +17,20 @@ pub struct EnsembleReport {
     pub servers: Vec<SurveyedServer>,
     /// The reported membership. Empty for a standalone server and for Apache ZooKeeper.
     pub listed: Vec<ListedServer>,
-    /// By server id, of the servers that have responded.
-    pub details: BTreeMap<u16, StatusDetails>,
 }
 
 impl EnsembleReport {
-    pub(crate) fn new(
-        responses: Vec<(SurveyedServer, StatusDetails)>,
-        listed: Vec<ListedServer>,
-    ) -> EnsembleReport {
-        let details = responses
+    /// Returns the ids and the statuses of the servers that have responded.
+    fn statuses(&self) -> impl Iterator<Item = (u16, &ServerStatus)> {
+        self.servers
             .iter()
-            .filter(|(seen, _)| seen.status.is_some())
-            .map(|(seen, details)| (seen.id, details.clone()))
-            .collect();
-        EnsembleReport {
-            servers: responses.into_iter().map(|(seen, _)| seen).collect(),
-            listed,
-            details,
-        }
+            .filter_map(|seen| Some((seen.id, seen.status.as_ref()?)))
     }
 
     /// Returns all findings, most severe first.
     pub fn findings(&self) -> Vec<Finding> {
         let mut found = findings(&self.servers, &self.listed);
-        if let Some(lag) = sites::standby(&self.servers, &self.listed, &self.details) {
+        if let Some(lag) = sites::standby(&self.servers, &self.listed) {
             found.insert(
                 found.partition_point(|finding| finding.severity == Severity::Broken),
                 lag,
@@ -51,49 +40,43 @@ impl EnsembleReport {
     }
 
     pub fn links(&self) -> Links {
-        self.details
-            .iter()
-            .filter_map(|(id, details)| Some((*id, details.links.clone()?)))
+        self.statuses()
+            .filter_map(|(id, status)| Some((id, status.links.clone()?)))
             .collect()
     }
 
     pub fn priority(&self, server: u16) -> Option<u32> {
-        self.details.get(&server)?.priority
+        let (_, status) = self.statuses().find(|(id, _)| *id == server)?;
+        status.priority
     }
 
     /// Returns the leader's explanation of why a voter with a higher priority does not lead.
     pub fn preferred_leader(&self) -> Option<&str> {
-        self.details
-            .values()
-            .find_map(|details| details.preferred_leader.as_deref())
+        self.statuses()
+            .find_map(|(_, status)| status.preferred_leader.as_deref())
     }
 
     /// Whether any server is known to have a leader priority other than the default.
     pub fn has_priorities(&self) -> bool {
-        let mut priorities = self.details.values().filter_map(|details| details.priority);
+        let mut priorities = self.statuses().filter_map(|(_, status)| status.priority);
         priorities.any(|priority| priority != DEFAULT_PRIORITY) || self.preferred_leader().is_some()
     }
 
-    /// Returns the servers as JSON, with the details in each status.
     pub fn servers_json(&self) -> Vec<Value> {
-        let with_details = |seen: &SurveyedServer| {
-            let mut json = json!(seen);
-            if let Some((status, details)) =
-                seen.status.clone().zip(self.details.get(&seen.id).cloned())
-            {
-                json["status"] = json!(FullStatus { status, details });
-            }
-            json
-        };
-        self.servers.iter().map(with_details).collect()
+        self.servers.iter().map(|seen| json!(seen)).collect()
     }
 
     /// Returns the response to `/api/ensemble`.
     pub(crate) fn to_json(&self) -> String {
+        self.to_json_with(json!(self.servers))
+    }
+
+    /// Like [`Self::to_json`], with `servers` in the place of the servers.
+    pub(crate) fn to_json_with(&self, servers: Value) -> String {
         let findings = self.findings();
         let member = |server: &ListedServer| json!({ "id": server.id, "peer_address": server.peer_address, "is_observer": server.is_observer });
         let members: Vec<Value> = self.listed.iter().map(member).collect();
-        json!({ "verdict": verdict(&self.servers, &findings), "findings": findings, "servers": self.servers_json(), "members": members })
+        json!({ "verdict": verdict(&self.servers, &findings), "findings": findings, "servers": servers, "members": members })
             .to_string()
     }
 }

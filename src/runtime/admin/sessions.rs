@@ -40,7 +40,7 @@ pub struct ConnectedSession {
 
 impl SessionList {
     /// Lists the sessions connected to this server.
-    pub fn of(stats: &ServerStats) -> SessionList {
+    pub(crate) fn connected(stats: &ServerStats) -> SessionList {
         let owned: BTreeMap<i64, &Vec<String>> = stats
             .lists
             .ephemerals
@@ -110,7 +110,7 @@ pub(crate) struct MemberSessions {
 
 impl MemberSessions {
     pub(crate) fn of(stats: &ServerStats) -> MemberSessions {
-        let list = SessionList::of(stats);
+        let list = SessionList::connected(stats);
         let connected: BTreeSet<i64> = stats
             .connections
             .iter()

@@ -1,19 +1,13 @@
 //! The finding for observers that have lost their voters: what each of them lacks.
 
-use super::details::StatusDetails;
 use super::findings::{Finding, Severity, SurveyedServer};
 use super::membership::ListedServer;
-use std::collections::BTreeMap;
 
 const MANUAL: &str = "docs/operating/two-sites.md";
 
 /// Says how much each observer lacks, if there is no leader and too few voters respond to elect
 /// one.
-pub(super) fn standby(
-    servers: &[SurveyedServer],
-    listed: &[ListedServer],
-    details: &BTreeMap<u16, StatusDetails>,
-) -> Option<Finding> {
+pub(super) fn standby(servers: &[SurveyedServer], listed: &[ListedServer]) -> Option<Finding> {
     let status = |id| {
         servers
             .iter()
@@ -37,34 +31,32 @@ pub(super) fn standby(
     }
     // A server that is still loading has no position yet, and an older release reports none.
     let reporting = || {
-        details
+        servers
             .iter()
-            .filter(|(_, details)| details.links.is_some())
+            .filter_map(|seen| Some((seen.id, seen.status.as_ref()?)))
+            .filter(|(_, status)| status.links.is_some())
     };
     let known = reporting()
-        .map(|(_, details)| details.known_zxid.max(details.logged_zxid))
+        .map(|(_, status)| status.known_zxid.max(status.logged_zxid))
         .max()?;
     let (newest, _) =
-        reporting().max_by_key(|(id, details)| (details.logged_zxid, std::cmp::Reverse(**id)))?;
+        reporting().max_by_key(|(id, status)| (status.logged_zxid, std::cmp::Reverse(*id)))?;
     let lag = reporting()
-        .filter(|(id, _)| observers.iter().any(|observer| observer.id == **id))
-        .map(|(id, details)| {
-            let lacks = match known.since(details.logged_zxid) {
+        .filter(|(id, _)| observers.iter().any(|observer| observer.id == *id))
+        .map(|(id, status)| {
+            let lacks = match known.since(status.logged_zxid) {
                 Some(0) => "no known transaction".into(),
                 Some(1) => "1 transaction".into(),
                 Some(count) => format!("{count} transactions"),
                 None => "transactions of a later epoch".into(),
             };
-            format!(
-                "server {id} is at {} and lacks {lacks}",
-                details.logged_zxid
-            )
+            format!("server {id} is at {} and lacks {lacks}", status.logged_zxid)
         });
     let lag = Some(lag.collect::<Vec<_>>())
         .filter(|lag| !lag.is_empty())?
         .join("; ");
     let lost = reporting()
-        .filter_map(|(_, details)| details.leaderless_ms)
+        .filter_map(|(_, status)| status.leaderless_ms)
         .min()
         .map(|ms| format!(" {} s ago", ms / 1000));
     let advice = format!(
@@ -97,28 +89,27 @@ mod tests {
 
     #[test]
     fn observers_without_voters_are_compared_with_the_newest_known_commit() {
-        let details = |logged, known| StatusDetails {
+        let status = |logged, known| ServerStatus {
             links: Some(Vec::new()),
             logged_zxid: Zxid::new(1, logged),
             known_zxid: Zxid::new(1, known),
             leaderless_ms: Some(4200),
-            ..StatusDetails::default()
+            ..ServerStatus::default()
         };
         let listed =
             membership::servers("server.1=a:1:2\nserver.2=b:1:2:observer\nserver.3=c:1:2:observer");
-        let mut servers = [1, 2, 3].map(|id| surveyed(id, (id > 1).then(ServerStatus::default)));
-        let details = [(2, details(5, 9)), (3, details(8, 8))].into();
-        let Finding { what, advice, .. } = standby(&servers, &listed, &details).unwrap();
+        let mut servers = [
+            surveyed(1, None),
+            surveyed(2, Some(status(5, 9))),
+            surveyed(3, Some(status(8, 8))),
+        ];
+        let Finding { what, advice, .. } = standby(&servers, &listed).unwrap();
         assert!(what.ends_with("server 2 is at 0x100000005 and lacks 4 transactions; server 3 is at 0x100000008 and lacks 1 transaction."));
         assert!(
             advice.contains("4 s ago") && advice.contains("recover server 3"),
             "{advice}"
         );
         servers[0].status = Some(ServerStatus::default());
-        assert_eq!(
-            standby(&servers, &listed, &details),
-            None,
-            "the voter is back"
-        );
+        assert_eq!(standby(&servers, &listed), None, "the voter is back");
     }
 }

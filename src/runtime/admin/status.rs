@@ -71,6 +71,20 @@ pub struct ServerStatus {
     pub is_tree_full: bool,
     /// The disk is full, and the server uses its reserve.
     pub is_disk_full: bool,
+    /// The peers that the server has links to. Standalone servers and releases before 0.4.0 report
+    /// neither this field nor those that follow.
+    pub links: Option<Vec<u16>>,
+    /// `replication.leader_priority`.
+    pub priority: Option<u32>,
+    /// On a leader, why a voter with a higher priority does not lead.
+    pub preferred_leader: Option<String>,
+    /// The end of the server's log.
+    pub logged_zxid: Zxid,
+    /// The highest zxid that the server knows to be committed.
+    pub known_zxid: Zxid,
+    /// The time since the server lost its leader. `None` if it has one, or has had none since it
+    /// started.
+    pub leaderless_ms: Option<u64>,
 }
 
 /// An edited server list that has not taken effect.
@@ -179,7 +193,7 @@ impl ServerStatus {
             serving: stats.serving,
             mode: stats.mode.name().into(),
             state: replication.state.into(),
-            obstacle: replication.obstacle,
+            obstacle: stats.loading_text.clone().unwrap_or(replication.obstacle),
             epoch: replication.epoch,
             leader: replication.leader,
             leads_for_ms: replication.leads_for_ms,
@@ -223,6 +237,12 @@ impl ServerStatus {
             integrity: stats.integrity.clone(),
             is_tree_full: stats.resources.is_tree_full,
             is_disk_full: stats.resources.is_disk_reserve_in_use,
+            links: replication.links,
+            priority: replication.priority,
+            preferred_leader: replication.preferred_leader,
+            logged_zxid: replication.logged_zxid,
+            known_zxid: replication.known_zxid,
+            leaderless_ms: replication.leaderless_ms,
         }
     }
 

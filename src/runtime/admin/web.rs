@@ -1,11 +1,9 @@
 //! Pages of the admin port: the stats that each needs, and its response. `http::routes` maps URLs
 //! to them.
 
-use super::api::{self, TreeLookup};
+use super::api::TreeLookup;
 use super::commands::{self, AdminCommand};
-use super::findings::SurveyedServer;
 use super::fourletter::{HISTORY, SESSIONS, TOP};
-use super::membership::ListedServer;
 use super::{ServerStats, metrics};
 use crate::escape::Escaped;
 use falconer_config::rights::Right;
@@ -301,7 +299,12 @@ impl Page {
     ///
     /// Panics for routes that the runtime handles: ensemble-wide data, the tree, identity, the log
     /// filter and downloads.
-    pub fn answer(&self, stats: &ServerStats, silent_ms: u64, commands: &str) -> HttpResponse {
+    pub(crate) fn respond(
+        &self,
+        stats: &ServerStats,
+        silent_ms: u64,
+        commands: &str,
+    ) -> HttpResponse {
         match self {
             Page::Console(asset) => HttpResponse {
                 status: 200,
@@ -336,18 +339,13 @@ impl Page {
                 let status = if command.wants().is_some() { 405 } else { 200 };
                 HttpResponse {
                     status,
-                    ..HttpResponse::json(command.answer(stats))
+                    ..HttpResponse::json(command.respond(stats))
                 }
             }
             Page::Failed(name, why) => HttpResponse::json(commands::failed(name, why)),
             _ => unreachable!("the runtime handles this route"),
         }
     }
-}
-
-/// Returns the status of every server and the findings.
-pub fn ensemble(servers: &[SurveyedServer], listed: &[ListedServer]) -> HttpResponse {
-    HttpResponse::json(api::ensemble(servers, listed))
 }
 
 pub(crate) fn not_found() -> HttpResponse {
@@ -400,7 +398,7 @@ mod tests {
         let (path, query) = path.split_once('?').unwrap_or((path, ""));
         Page::of(path, query, "/commands")
             .unwrap()
-            .answer(stats, 0, "/commands")
+            .respond(stats, 0, "/commands")
     }
 
     fn fields(path: &str, stats: &ServerStats) -> Value {
@@ -572,7 +570,7 @@ mod tests {
     fn a_stalled_core_fails_the_liveness_probe() {
         let status = |silent_ms| {
             Page::Live
-                .answer(&ServerStats::default(), silent_ms, "/commands")
+                .respond(&ServerStats::default(), silent_ms, "/commands")
                 .status
         };
         assert_eq!(

@@ -4,15 +4,14 @@
 //! directory scans and long connection lists therefore do not delay clients.
 
 use crate::admin::api::{NodeWatchers, WATCHERS_MAX, Watcher};
-use crate::admin::details::{FullStatus, StatusDetails};
+
 use crate::admin::history::{self, LatencyTotals, StatsHistory};
 use crate::admin::integrity::IntegrityStatus;
 use crate::admin::status::{AdminListener, DiskUsage, MemoryUsage, ServerStatus};
 use crate::admin::top::{LoadSample, Slow, StageLatencies, TopTracker};
 use crate::admin::{
-    CertificateStatus, HostInfo, LastSnapshot, Latency, LimitCounters, MemoryParts,
-    ReportedSettings, ResourceStats, ServerMode, ServerStats, StatsListings, TrafficStats,
-    fourletter, keeper, membership,
+    CertificateStatus, HostInfo, LastSnapshot, Latency, MemoryParts, ReportedSettings,
+    ResourceStats, ServerMode, ServerStats, StatsListings, fourletter, keeper, membership,
 };
 use crate::audit::AuditLog;
 use crate::config::{AdminSection, Settings};
@@ -30,7 +29,7 @@ use falconer_core::keeper::KeeperProfile;
 use falconer_core::log::snapshot;
 use falconer_core::sequencer::SequencerQueueStats;
 use falconer_core::shard::sampler::{RequestSample, SlowRequest};
-use falconer_core::shard::{self, EnsembleAuthCounts, ShardStats, WatchSample};
+use falconer_core::shard::{self, ShardCounters, WatchSample};
 use falconer_core::timing::{LatencyHistogram, SizeStats, WriteStage};
 use falconer_core::tree::TreeView;
 use falconer_core::watch::WatchTableCursor;
@@ -214,7 +213,7 @@ impl AdminHandler {
         }
         // A command that is not allowed must have no side effects, and costs as little as `ruok`.
         let mut stats = if allowed.allows(word) && word != *b"ruok" {
-            self.collect_stats(word, argument).0
+            self.collect_stats(word, argument)
         } else {
             ServerStats::default()
         };
@@ -230,12 +229,9 @@ impl AdminHandler {
     }
 
     fn status(&mut self, asked_by_client: bool) -> String {
-        let (stats, details) = self.collect_stats(fourletter::STATUS, &[]);
-        serde_json::to_string(&FullStatus {
-            status: ServerStatus::of(&stats, asked_by_client),
-            details,
-        })
-        .expect("serializable value")
+        let stats = self.collect_stats(fourletter::STATUS, &[]);
+        serde_json::to_string(&ServerStatus::of(&stats, asked_by_client))
+            .expect("serializable value")
     }
 
     /// Returns whether the transfer has begun.
@@ -249,7 +245,7 @@ impl AdminHandler {
     }
 
     /// Executes the command and returns the stats for its response.
-    fn collect_stats(&mut self, word: [u8; 4], argument: &[u8]) -> (ServerStats, StatusDetails) {
+    fn collect_stats(&mut self, word: [u8; 4], argument: &[u8]) -> ServerStats {
         if let (b"stmk", Some(mask)) = (&word, argument.first_chunk()) {
             self.trace_mask = i64::from_be_bytes(*mask);
         }
@@ -265,14 +261,7 @@ impl AdminHandler {
                 .collect();
         }
         stats.lists.session_expiries.sort_unstable();
-        (
-            stats,
-            reports
-                .into_iter()
-                .find(|report| report.core == self.server.pipeline)
-                .map(|report| report.details)
-                .unwrap_or_default(),
-        )
+        stats
     }
 
     /// Lists one core's data watches in pages, so that the core can serve clients in between.
@@ -293,7 +282,7 @@ impl AdminHandler {
     fn tick(&mut self) {
         let mut reports = self.reports(TAKE);
         let stats = self.aggregate(TAKE, &reports);
-        self.history.tick(&stats);
+        self.history.record(&stats);
         self.server.threads.tick(stats.uptime_ms);
         self.server
             .admission
@@ -328,11 +317,15 @@ impl AdminHandler {
             .unwrap_or_default();
         let sum = |of: fn(&CoreReport) -> u64| reports.iter().map(of).sum::<u64>();
         let mut latency = Latency::default();
-        reports
-            .iter()
-            .for_each(|report| latency.merge(report.stats.answers.latency()));
+        let mut counters = ShardCounters::default();
+        let mut response_sizes = SizeStats::default();
+        for CoreReport { stats, .. } in reports {
+            latency.merge(stats.answers.latency());
+            counters.merge(&stats.counters);
+            response_sizes.merge(stats.response_sizes);
+        }
         let (now, totals) = (self.server.now(), totals(reports, &pipeline));
-        let (loading, progress) = self.server.progress.report().unzip();
+        let (loading, loading_text) = self.server.progress.report().unzip();
         let reads_only =
             self.reads_without_leader && !self.server.is_serving() && loading.is_none();
         let mode = match &pipeline.replication {
@@ -340,14 +333,6 @@ impl AdminHandler {
             Some(replication) => replication.mode,
             None => ServerMode::Standalone,
         };
-        // The status and the readiness check give the progress of a start as the reason why the
-        // server is not ready.
-        let progress =
-            progress.filter(|_| word == *b"srvr" || word == crate::admin::fourletter::STATUS);
-        let starting = progress.map(|obstacle| crate::admin::ReplicationStats {
-            obstacle,
-            ..Default::default()
-        });
         let data_dir_bytes = directory_bytes(&self.data_dir);
         let log_dir_bytes = if self.log_dir == self.data_dir {
             data_dir_bytes
@@ -357,9 +342,10 @@ impl AdminHandler {
         ServerStats {
             serving: self.server.is_ready() || reads_only,
             loading,
+            loading_text,
             loaded_in_ms: self.server.progress.took_ms(),
             mode,
-            replication: pipeline.replication.clone().or(starting),
+            replication: pipeline.replication.clone(),
             certificate: self.certificate(),
             audit_lost: self.server.audit.as_ref().map(AuditLog::lost),
             feed: self.server.feed.stats(),
@@ -382,13 +368,13 @@ impl AdminHandler {
             local_session_count: pipeline.local_sessions,
             watch_count: sum(|r| r.watches),
             data_watches: sum(|r| r.data_watches),
-            traffic: traffic(reports),
-            ensemble_auth: EnsembleAuthCounts {
-                success: sum(|r| r.stats.ensemble_auth.success),
-                fail: sum(|r| r.stats.ensemble_auth.fail),
-                skip: sum(|r| r.stats.ensemble_auth.skip),
-            },
-            limits: limits(reports),
+            counters,
+            unparsed_bytes: sum(|r| r.stats.unparsed_bytes),
+            queued_bytes: sum(|r| r.stats.queued_bytes),
+            response_sizes,
+            watch_events: std::array::from_fn(|kind| {
+                reports.iter().map(|r| r.stats.events[kind]).sum()
+            }),
             rate_waits: self
                 .server
                 .rates()
@@ -711,33 +697,6 @@ fn slow(request: &SlowRequest, to_wall: i64) -> Slow {
     }
 }
 
-fn traffic(reports: &[CoreReport]) -> TrafficStats {
-    let sum = |of: fn(&ShardStats) -> u64| reports.iter().map(|report| of(&report.stats)).sum();
-    let (mut events, mut response_sizes) = ([0; 4], SizeStats::default());
-    reports
-        .iter()
-        .for_each(|report| response_sizes.merge(report.stats.response_sizes));
-    reports.iter().for_each(|report| {
-        events
-            .iter_mut()
-            .zip(report.stats.events)
-            .for_each(|(all, own)| *all += own)
-    });
-    TrafficStats {
-        bytes_received: sum(|f| f.bytes_received),
-        connection_requests: sum(|f| f.connection_requests),
-        connections_rejected: sum(|f| f.connections_rejected),
-        auth_failures: sum(|f| f.auth_failures),
-        handshakes_failed: sum(|f| f.handshakes_failed),
-        sessionless_expired: sum(|f| f.sessionless_expired),
-        watch_bytes: sum(|f| f.watch_bytes),
-        response_bytes: sum(|f| f.response_bytes),
-        response_sizes,
-        sessions_resumed: sum(|f| f.sessions_resumed),
-        events,
-    }
-}
-
 fn memory_parts(reports: &[CoreReport], pipeline: &CoreReport) -> MemoryParts {
     let sum = |of: fn(&CoreReport) -> u64| reports.iter().map(of).sum::<u64>();
     let of_pipeline =
@@ -750,25 +709,6 @@ fn memory_parts(reports: &[CoreReport], pipeline: &CoreReport) -> MemoryParts {
             + of_pipeline(|waits| waits.forwarded_bytes + waits.parked_bytes),
         partial_requests: sum(|r| r.stats.unparsed_bytes),
         log: of_pipeline(|waits| waits.proposed_bytes),
-    }
-}
-
-fn limits(reports: &[CoreReport]) -> LimitCounters {
-    let sum = |of: fn(&ShardStats) -> u64| reports.iter().map(|report| of(&report.stats)).sum();
-    LimitCounters {
-        unparsed_bytes: sum(|f| f.unparsed_bytes),
-        queued_bytes: sum(|f| f.queued_bytes),
-        large_requests_rejected: sum(|f| f.large_requests_rejected),
-        receive_pauses: sum(|f| f.receive_pauses),
-        partial_requests_closed: sum(|f| f.partial_requests_closed),
-        watchers_closed: sum(|f| f.watchers_closed),
-        readers_closed: sum(|f| f.readers_closed),
-        sessions_refused: sum(|f| f.sessions_refused),
-        watches_refused: sum(|f| f.watches_refused),
-        writes_system_error: sum(|f| f.writes_refused.system_error),
-        writes_bad_arguments: sum(|f| f.writes_refused.bad_arguments),
-        writes_invalid_acl: sum(|f| f.writes_refused.invalid_acl),
-        writes_quota_exceeded: sum(|f| f.writes_refused.quota_exceeded),
     }
 }
 

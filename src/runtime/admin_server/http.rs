@@ -160,14 +160,6 @@ impl HttpState {
 
     /// Executes a four-letter command on the admin thread, and returns the stats that it collects.
     async fn stats(&self, word: [u8; 4], argument: Box<[u8]>) -> ServerStats {
-        self.stats_and_details(word, argument).await.0
-    }
-
-    async fn stats_and_details(
-        &self,
-        word: [u8; 4],
-        argument: Box<[u8]>,
-    ) -> (ServerStats, crate::admin::details::StatusDetails) {
         let (asker, stats) = oneshot::channel();
         let admin_thread = self
             .queries

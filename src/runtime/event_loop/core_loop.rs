@@ -179,7 +179,7 @@ impl CoreLoop {
                     let mut report = self.shard.report(word, now);
                     if let Some(pipeline) = pipeline {
                         report.replication = pipeline.replication(now);
-                        pipeline.report_times(&mut report, now);
+                        pipeline.report_times(&mut report);
                         if word == *b"dump" {
                             report.lists.session_expiries = pipeline.session_expiries(now);
                         }

@@ -30,7 +30,7 @@ pub(super) fn of(
     }
     CoreReport {
         core,
-        stats: shard.stats(),
+        stats: shard.report(),
         zxid: state.applied(),
         nodes: state.node_count() as u64,
         ephemerals: state.ephemeral_count() as u64,

@@ -155,7 +155,7 @@ impl ShardDriver {
             return;
         };
         let (ours, all) = (
-            self.machine.stats().outstanding,
+            self.machine.report().outstanding,
             &self.channels.server.outstanding,
         );
         // A decrease wraps around, which still yields the correct sum.

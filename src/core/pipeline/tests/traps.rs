@@ -549,7 +549,7 @@ fn a_client_of_another_ensemble_is_closed_without_a_response() {
     assert!(server.frames(client).is_empty() && server.is_closed(client));
     assert_eq!(
         server.shards[0].stats().ensemble_auth,
-        crate::shard::EnsembleAuthCounts {
+        crate::compat::EnsembleAuthCounts {
             success: 2,
             fail: 1,
             skip: 1

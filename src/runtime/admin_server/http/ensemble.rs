@@ -45,7 +45,7 @@ pub(super) async fn can_stop(call: Call) -> Outcome {
 
 /// Returns this server's id and the status of all members.
 async fn survey_ensemble(state: &HttpState) -> Outcome<(u16, EnsembleReport)> {
-    let (stats, details) = state.stats_and_details(*b"srvr", Box::default()).await;
+    let stats = state.stats(*b"srvr", Box::default()).await;
     let (id, port) = (stats.settings.server_id, state.client_address.port());
     let listed = stats
         .settings
@@ -64,7 +64,7 @@ async fn survey_ensemble(state: &HttpState) -> Outcome<(u16, EnsembleReport)> {
     };
     let (server, options) = (state.server.clone(), state.survey_options());
     let found = unblock(move || {
-        survey::complete_with(vec![(own, details)], &options, |_| {
+        survey::complete_with(vec![own], &options, |_| {
             Some(query_peers(&server, &STATUS, MEMBER_TIMEOUT))
         })
     })

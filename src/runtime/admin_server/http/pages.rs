@@ -19,7 +19,7 @@ const ROLE_WAIT: Duration = Duration::from_millis(300);
 pub(super) async fn page(call: Call, page: Page) -> Outcome {
     let state = call.state.clone();
     let Some((word, argument)) = page.question() else {
-        return Ok(page.answer(
+        return Ok(page.respond(
             &Default::default(),
             state.server.silent_ms(),
             &state.config.command_path,
@@ -47,7 +47,7 @@ pub(super) async fn page(call: Call, page: Page) -> Outcome {
                 .for_each(mask);
         }
         let mut response =
-            page.answer(&stats, state.server.silent_ms(), &state.config.command_path);
+            page.respond(&stats, state.server.silent_ms(), &state.config.command_path);
         if matches!(page, Page::Metrics) && state.server.keeper.enabled {
             response.body += &keeper::prometheus(&stats);
         }

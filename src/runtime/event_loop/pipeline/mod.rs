@@ -412,8 +412,7 @@ impl PipelineDriver {
 
     /// Adds the stats that only the pipeline has to `report`: log and quorum latencies, memory use,
     /// queue sizes and peers.
-    pub(crate) fn report_times(&self, report: &mut CoreReport, now: ClockReading) {
-        report.details = self.status_details(now);
+    pub(crate) fn report_times(&self, report: &mut CoreReport) {
         report.log = Log {
             sessions_expired: self.pipeline.sequencer().sessions_expired(),
             ..self.pipeline.timeline().log().clone()

@@ -2,7 +2,7 @@
 //! threads whether clients are served.
 
 use super::PipelineDriver;
-use crate::admin::details::StatusDetails;
+
 use crate::admin::status::ListChangeStatus;
 use crate::admin::stop_check::NOT_ADMITTED;
 use crate::admin::{Learner, ReplicationStats, ServerMode};
@@ -190,20 +190,6 @@ impl PipelineDriver {
         }
     }
 
-    pub(super) fn status_details(&self, now: ClockReading) -> StatusDetails {
-        let (zab, tracker) = (self.pipeline.sequencer().zab(), &self.role_tracker);
-        let details = |peers: &PeerLinkDriver| StatusDetails {
-            links: Some(peers.linked()),
-            priority: Some(zab.priority()),
-            preferred_leader: zab.preferred_leader_note(),
-            logged_zxid: zab.appended().zxid,
-            known_zxid: zab.known_commit(),
-            leaderless_ms: (!tracker.has_leader && tracker.since_ms > 0)
-                .then(|| now.ms - tracker.since_ms),
-        };
-        self.peers.as_ref().map(details).unwrap_or_default()
-    }
-
     /// Returns the replication status, or `None` for a standalone server.
     pub(crate) fn replication(&self, now: ClockReading) -> Option<ReplicationStats> {
         if self.standalone {
@@ -244,7 +230,16 @@ impl PipelineDriver {
                 established: true, ..
             } => (ServerMode::Leader, "leading - broadcast"),
         };
+        let zab = self.pipeline.sequencer().zab();
+        let tracker = &self.role_tracker;
+        let has_lost_leader = !tracker.has_leader && tracker.since_ms > 0;
         Some(ReplicationStats {
+            links: self.peers.as_ref().map(PeerLinkDriver::linked),
+            priority: Some(zab.priority()),
+            preferred_leader: zab.preferred_leader_note(),
+            logged_zxid: zab.appended().zxid,
+            known_zxid: zab.known_commit(),
+            leaderless_ms: has_lost_leader.then(|| now.ms - tracker.since_ms),
             mode,
             state,
             obstacle: self.obstacle().unwrap_or_default(),
