@@ -15,13 +15,14 @@ use crate::pipeline::{ClockReading, Pipeline, PipelineInputs, ShardMessage};
 use crate::prepare::overlay::Overlay;
 use crate::prepare::quota::QuotaEnforcer;
 use crate::sequencer::deadlines::SessionHolder;
-use crate::sequencer::{Sequencer, SequencerStats};
+use crate::sequencer::{ListAnnouncement, MemoryLimits, Sequencer, SequencerStats};
 use crate::shard::conn::ClientConn;
 use crate::shard::meter::LatencyMeter;
 use crate::shard::sampler::RequestSampler;
 use crate::shard::{Shard, WatchSample};
 use crate::tree::TreeView;
 use crate::watch::{PendingWatchEvent, WatchAudience, Watches};
+use crate::zab::frame_kind::FrameKind;
 use crate::zab::{RoleStatus, Zab};
 use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::record::AuthId;
@@ -94,6 +95,16 @@ renamed! {
     Zab::make_way(self: &mut Self) -> bool => transfer_before_shutdown;
     Zab::obstacle(self: &Self) -> Option<String> => no_leader_reason;
     Zab::standing(self: &Self) -> RoleStatus => role_status;
+}
+
+impl ListAnnouncement {
+    /// The message kind, which no `PeerMessage` uses.
+    pub const KIND: u8 = FrameKind::ServerList as u8;
+}
+
+impl MemoryLimits {
+    /// The message kind, which no `PeerMessage` uses.
+    pub const KIND: u8 = FrameKind::MemoryLimits as u8;
 }
 
 impl SessionHolder {

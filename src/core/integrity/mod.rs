@@ -11,7 +11,7 @@ mod poll;
 mod schedule;
 
 pub(crate) use history::DigestHistory;
-pub use message::is_digest_frame;
+
 pub(crate) use message::{DigestMessage, DigestReply};
 pub(crate) use poll::DigestPoll;
 pub(crate) use schedule::ScrubSchedule;

@@ -13,16 +13,17 @@
 //! Peers without `version::LINK_EXTENSIONS` get whole messages, in order.
 
 use super::{PeerFrame, PeerFrameError};
-use crate::zab::message::{EncodedPeerMessage, Priority};
+use crate::zab::frame_kind::{FrameKind, Priority};
+use crate::zab::message::EncodedPeerMessage;
 use falconer_wire::limits::PEER_FRAME_BYTES_MAX;
 use falconer_wire::{mutant, version};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// The message kind of a fragment.
-const FRAGMENT: u8 = 40;
+const FRAGMENT: u8 = FrameKind::Fragment as u8;
 /// The message kind of a bundle.
-const BUNDLE: u8 = 42;
+const BUNDLE: u8 = FrameKind::Bundle as u8;
 /// Size from which a bundle takes no further message, and up to which a message is bundled.
 const BUNDLE_BYTES: usize = 64 << 10;
 const BUNDLED_BYTES_MAX: usize = 2 << 10;

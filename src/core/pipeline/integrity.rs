@@ -263,19 +263,18 @@ impl Pipeline {
     }
 
     /// Handles a frame of a digest comparison. Returns `None` if it is malformed.
-    pub(super) fn on_digest_frame(
+    pub(super) fn on_digest_message(
         &mut self,
         peer: u16,
-        fields: &[u8],
+        message: DigestMessage,
         now: ClockReading,
-    ) -> Option<()> {
-        match DigestMessage::decode(fields)? {
+    ) {
+        match message {
             DigestMessage::Query { round, position } => {
                 self.integrity.poll.on_query(peer, round, position)
             }
             DigestMessage::Reply { round, reply } => self.on_digest_reply(peer, round, reply, now),
         }
-        Some(())
     }
 
     fn on_digest_reply(&mut self, peer: u16, round: u64, reply: DigestReply, now: ClockReading) {

@@ -20,12 +20,12 @@ use super::{
 };
 use crate::feed::FeedHub;
 use crate::handoff::message::{SubmitRequest, ToSequencer};
-use crate::integrity::{IntegrityConfig, is_digest_frame};
+use crate::integrity::IntegrityConfig;
 use crate::log::disk::Errno;
 use crate::log::snapshot::SnapshotPointer;
 use crate::log::{self, DiskRoom, Journal, LogWriteId};
 use crate::prepare::lookups::ShardLookups;
-use crate::sequencer::{PinPressure, Sequencer, SequencerEffect};
+use crate::sequencer::{LinkFrame, PinPressure, Sequencer, SequencerEffect};
 use crate::zab::message::PeerMessage;
 use crate::zab::{self, RoleStatus};
 use falconer_wire::batch::Batch;
@@ -358,14 +358,14 @@ impl Pipeline {
                     self.sequencer.peer_down(peer, now.ms);
                 }
                 PeerEvent::Message { peer, frame } => {
-                    let taken = match frame.batch {
-                        None if is_digest_frame(&frame.fields) => {
-                            self.on_digest_frame(peer, &frame.fields, now)
+                    let taken = match LinkFrame::decode(&frame.fields, frame.batch) {
+                        Ok(LinkFrame::Digest(message)) => {
+                            self.on_digest_message(peer, message, now);
+                            Some(())
                         }
-                        batch => self.sequencer.peer_frame(
+                        decoded => self.sequencer.on_frame(
                             peer,
-                            &frame.fields,
-                            batch,
+                            decoded,
                             self.tree.view(),
                             now.ms,
                             now.wall_ms,

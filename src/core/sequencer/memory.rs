@@ -5,6 +5,7 @@
 //! in force. Release 0.1.0 announces nothing.
 
 use crate::tree::TreeView;
+use crate::zab::frame_kind::FrameKind;
 use crate::zab::message::{EncodedPeerMessage, PeerDecodeError};
 use falconer_wire::members::Members;
 use falconer_wire::{mutant, version};
@@ -30,8 +31,6 @@ pub struct MemoryLimits {
 }
 
 impl MemoryLimits {
-    /// The message kind, which no `PeerMessage` uses.
-    pub const KIND: u8 = 29;
     const UNLIMITED: MemoryLimits = MemoryLimits {
         tree_bytes: usize::MAX,
         peak_bytes: usize::MAX,
@@ -39,7 +38,7 @@ impl MemoryLimits {
 
     fn encode(self) -> EncodedPeerMessage {
         EncodedPeerMessage::extension(
-            MemoryLimits::KIND,
+            FrameKind::MemoryLimits,
             &[
                 &(self.tree_bytes as u64).to_le_bytes(),
                 &(self.peak_bytes as u64).to_le_bytes(),
@@ -47,12 +46,9 @@ impl MemoryLimits {
         )
     }
 
-    /// Decodes a frame without its length prefix.
-    fn decode(fields: &[u8]) -> Result<MemoryLimits, PeerDecodeError> {
-        let [MemoryLimits::KIND, numbers @ ..] = fields else {
-            return Err(PeerDecodeError::Shape);
-        };
-        let ([tree, peak], []) = numbers.as_chunks::<8>() else {
+    /// Decodes the fields that follow the kind.
+    pub(super) fn decode(fields: &[u8]) -> Result<MemoryLimits, PeerDecodeError> {
+        let ([tree, peak], []) = fields.as_chunks::<8>() else {
             return Err(PeerDecodeError::Shape);
         };
         let bytes =
@@ -140,13 +136,8 @@ impl EnsembleMemory {
         })
     }
 
-    pub(super) fn on_announcement(
-        &mut self,
-        peer: u16,
-        fields: &[u8],
-    ) -> Result<(), PeerDecodeError> {
-        self.peers.insert(peer, MemoryLimits::decode(fields)?);
-        Ok(())
+    pub(super) fn on_announcement(&mut self, peer: u16, limits: MemoryLimits) {
+        self.peers.insert(peer, limits);
     }
 
     /// Keeps the tree within `bytes` as well as its configured limit. Returns the announcements to
@@ -258,7 +249,7 @@ mod tests {
             tree_bytes: 3 << 20,
             peak_bytes: usize::MAX,
         };
-        let fields = &limits.encode().to_frame()[4..];
+        let fields = &limits.encode().to_frame()[5..];
         assert_eq!(MemoryLimits::decode(fields), Ok(limits));
         assert!((0..fields.len()).all(|len| MemoryLimits::decode(&fields[..len]).is_err()));
         assert!(MemoryLimits::decode(&[fields, &[0]].concat()).is_err());

@@ -17,6 +17,7 @@ mod config;
 mod context;
 pub mod deadlines;
 mod failover;
+mod frames;
 mod gate;
 mod held;
 mod in_flight;
@@ -41,8 +42,10 @@ mod validation;
 mod waiting;
 
 pub use config::{ReapConfig, SequencerConfig, SequencerQueueLimits};
+pub use frames::LinkFrame;
 pub use local::LocalSessionConfig;
 pub use members::MembersConfig;
+
 pub use memory::MemoryLimits;
 pub use outbox::SequencerEffect;
 pub(crate) use pinned::{PinPressure, PinnedBudget};

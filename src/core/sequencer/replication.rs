@@ -4,23 +4,23 @@
 use super::context::Now;
 use super::deadlines::SessionHolder;
 use super::leadership::Leader;
-use super::memory::MemoryLimits;
+
 use super::outbox::ShardResponse;
-use super::server_lists::ListAnnouncement;
+
 use super::waiting::ParkedRequest;
 use super::{Sequencer, SequencerEffect};
 use crate::handoff::message::{SequencerResponse, SubmitRequest};
 use crate::log::repair::MissingBatch;
 use crate::log::snapshot::SnapshotPointer;
-use crate::tree::{TreeState, TreeView};
+use crate::tree::TreeState;
 use crate::zab::message::{ForwardResponseCode, PeerMessage};
-use crate::zab::priority::PriorityAnnouncement;
+
 use crate::zab::voters::members_in;
 use crate::zab::watermarks::AckWatermark;
 use crate::zab::{RoleStatus, ZabEffect};
 use falconer_wire::batch::Batch;
 use falconer_wire::mutant;
-use falconer_wire::raw_batch::RawBatch;
+
 use falconer_wire::txn::{ArchivedOp, Origin};
 use std::sync::Arc;
 
@@ -49,66 +49,12 @@ impl Sequencer {
         self.drain_zab_effects(now_ms);
     }
 
-    /// Handles one frame from `peer`, without its length prefix. A batch in the frame arrives in a
-    /// separate buffer. Returns `None` if the connection must be closed.
-    pub fn peer_frame(
+    pub(super) fn peer_message(
         &mut self,
         peer: u16,
-        fields: &[u8],
-        batch: Option<RawBatch>,
-        state: &TreeView,
-        now_ms: u64,
-        wall_ms: i64,
+        message: &PeerMessage<'_>,
+        now: Now<'_>,
     ) -> Option<()> {
-        let message = match batch {
-            Some(batch) => PeerMessage::with_batch(fields, batch),
-            None if fields.first() == Some(&ListAnnouncement::KIND) => {
-                return match ListAnnouncement::decode(fields) {
-                    Ok(announcement) => {
-                        self.ctx.lists.on_announcement(peer, announcement);
-                        Some(())
-                    }
-                    Err(bad) => bad_peer(peer, &bad),
-                };
-            }
-            None if fields.first() == Some(&MemoryLimits::KIND) => {
-                return self
-                    .ctx
-                    .memory
-                    .on_announcement(peer, fields)
-                    .map_or_else(|bad| bad_peer(peer, &bad), Some);
-            }
-            None if fields.first() == Some(&PriorityAnnouncement::KIND) => {
-                let decoded = PriorityAnnouncement::decode(fields)
-                    .map(|announcement| self.ctx.zab.on_priority(peer, announcement));
-                return decoded.map_or_else(|bad| bad_peer(peer, &bad), Some);
-            }
-            None if fields == [crate::zab::message::LARGE_REQUEST] => {
-                self.ctx.zab.on_large_request(now_ms);
-                return Some(());
-            }
-            None => PeerMessage::decode(fields),
-        };
-        let message = match message {
-            Ok(message) => message,
-            Err(bad) => return bad_peer(peer, &bad),
-        };
-        if let Some(message) = self.ctx.zab.receive(peer, message, now_ms) {
-            self.peer_message(
-                peer,
-                &message,
-                Now {
-                    state,
-                    ms: now_ms,
-                    wall_ms,
-                },
-            )?;
-        }
-        self.drain_zab_effects(now_ms);
-        Some(())
-    }
-
-    fn peer_message(&mut self, peer: u16, message: &PeerMessage<'_>, now: Now<'_>) -> Option<()> {
         match message {
             PeerMessage::Forward {
                 boot,
@@ -389,7 +335,7 @@ impl Sequencer {
     }
 }
 
-fn bad_peer(peer: u16, why: &dyn std::fmt::Display) -> Option<()> {
+pub(super) fn bad_peer(peer: u16, why: &dyn std::fmt::Display) -> Option<()> {
     tracing::error!(peer, error = %why, "closing peer connection: malformed message");
     None
 }

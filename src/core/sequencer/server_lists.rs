@@ -16,6 +16,7 @@
 //! A server's own line says where it listens, which is often `0.0.0.0`. Its address in the
 //! membership comes from the other servers' lists.
 
+use crate::zab::frame_kind::FrameKind;
 use crate::zab::message::{EncodedPeerMessage, PeerDecodeError};
 use falconer_wire::members::{Member, Members};
 use falconer_wire::mutant;
@@ -38,9 +39,6 @@ pub struct ListAnnouncement {
 }
 
 impl ListAnnouncement {
-    /// The message kind, which no `PeerMessage` uses.
-    pub const KIND: u8 = 21;
-
     fn encode(&self) -> EncodedPeerMessage {
         let text = format!(
             "{}\0{}",
@@ -51,12 +49,12 @@ impl ListAnnouncement {
                 .unwrap_or_default()
         );
         let flags = u8::from(self.is_authoritative) | u8::from(self.started_with_data) << 1;
-        EncodedPeerMessage::extension(ListAnnouncement::KIND, &[&[flags], text.as_bytes()])
+        EncodedPeerMessage::extension(FrameKind::ServerList, &[&[flags], text.as_bytes()])
     }
 
-    /// Decodes a frame without its length prefix.
+    /// Decodes the fields that follow the kind.
     pub(super) fn decode(fields: &[u8]) -> Result<ListAnnouncement, PeerDecodeError> {
-        let [ListAnnouncement::KIND, flags @ 0..4, text @ ..] = fields else {
+        let [flags @ 0..4, text @ ..] = fields else {
             return Err(PeerDecodeError::Shape);
         };
         let (configured, membership) = str::from_utf8(text)
@@ -586,7 +584,7 @@ mod tests {
                 membership: None,
             }
             .encode();
-            lists.on_announcement(peer, ListAnnouncement::decode(&sent.head[4..]).unwrap());
+            lists.on_announcement(peer, ListAnnouncement::decode(&sent.head[5..]).unwrap());
         }
         lists
     }
@@ -693,7 +691,7 @@ mod tests {
         assert!(lists.announce(None).is_empty());
         lists.set_membership(list("abc"));
         assert_eq!(
-            ListAnnouncement::decode(&lists.announce(None)[0].1.head[4..])
+            ListAnnouncement::decode(&lists.announce(None)[0].1.head[5..])
                 .unwrap()
                 .configured,
             list("ab")
@@ -732,13 +730,13 @@ mod tests {
             started_with_data: false,
             membership: Some(list("a")),
         };
-        assert_eq!(ListAnnouncement::decode(&good.encode().head[4..]), Ok(good));
+        assert_eq!(ListAnnouncement::decode(&good.encode().head[5..]), Ok(good));
         for bad in [
-            &b"\x15"[..],
-            b"\x15\x04server.1=a:1:2\0",
-            b"\x15\x01server.1=a:1:2",
-            b"\x15\x01server.1=[[a]]:1:2\0",
-            b"\x15\x01\xff\0",
+            &b""[..],
+            b"\x04server.1=a:1:2\0",
+            b"\x01server.1=a:1:2",
+            b"\x01server.1=[[a]]:1:2\0",
+            b"\x01\xff\0",
         ] {
             assert_eq!(
                 ListAnnouncement::decode(bad),

@@ -10,6 +10,7 @@
 //!   client connection.
 
 use super::context::ZabContext;
+use super::frame_kind::FrameKind;
 use super::message::{EncodedPeerMessage, PeerMessage};
 use super::timeouts::Silence;
 use super::{ZabConfig, ZabEffect};
@@ -115,7 +116,7 @@ impl ZabContext {
         for peer in self.outbox.peers().filter(reads_it).collect::<Vec<_>>() {
             self.outbox.push(ZabEffect::Send {
                 peer,
-                message: EncodedPeerMessage::large_request(),
+                message: EncodedPeerMessage::extension(FrameKind::LargeRequest, &[]),
             });
         }
     }

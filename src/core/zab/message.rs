@@ -2,6 +2,7 @@
 //! Batches are sent in their log format. Synchronisation and broadcast share one ordered stream.
 //! Decoding treats all input as untrusted.
 
+use super::frame_kind::{FrameKind, Priority};
 use super::watermarks::AckWatermark;
 use crate::log::repair::MissingBatch;
 use crate::log::snapshot::SnapshotPointer;
@@ -188,24 +189,12 @@ pub struct EncodedPeerMessage {
     pub batch: Option<Arc<Batch>>,
 }
 
-/// How a message is ordered on its link.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Priority {
-    /// May overtake bulk data. The receiver then sees what it would see if the bulk data had been
-    /// sent later, as to a lagging learner.
-    Urgent,
-    Bulk,
-    /// Starts or ends a role or a sync attempt, so it neither overtakes nor is overtaken.
-    Ordered,
-}
-
 impl EncodedPeerMessage {
     pub(crate) fn priority(&self) -> Priority {
-        match self.head[4] {
-            APPEND if self.batch.is_none() => Priority::Urgent,
-            ACK | TOUCH | ANSWER | SEEN | LARGE_REQUEST => Priority::Urgent,
-            PRE_VOTE..=SNAPSHOT_WANTED | STEP_DOWN | COUNTS | FEEDS | FED_BY => Priority::Ordered,
-            _ => Priority::Bulk,
+        match FrameKind::of(self.head[4]) {
+            // A heartbeat.
+            Some(FrameKind::Append) if self.batch.is_none() => Priority::Urgent,
+            kind => kind.map_or(Priority::Bulk, FrameKind::priority),
         }
     }
 
@@ -252,24 +241,19 @@ impl EncodedPeerMessage {
     }
 
     /// Encodes a frame of a `kind` that no [`PeerMessage`] uses.
-    pub(crate) fn extension(kind: u8, fields: &[&[u8]]) -> EncodedPeerMessage {
+    pub(crate) fn extension(kind: FrameKind, fields: &[&[u8]]) -> EncodedPeerMessage {
         let fields = fields.concat();
         EncodedPeerMessage {
             head: Arc::new(
                 [
                     &(1 + fields.len() as u32).to_le_bytes()[..],
-                    &[kind],
+                    &[kind as u8],
                     &fields,
                 ]
                 .concat(),
             ),
             batch: None,
         }
-    }
-
-    /// Encodes the announcement of a large request.
-    pub(super) fn large_request() -> EncodedPeerMessage {
-        EncodedPeerMessage::extension(LARGE_REQUEST, &[])
     }
 
     /// Encodes a repair response.
@@ -308,29 +292,6 @@ pub enum PeerDecodeError {
     Shape,
 }
 
-const PRE_VOTE: u8 = 1;
-const PRE_VOTE_REPLY: u8 = 2;
-const NEW_EPOCH: u8 = 3;
-const ACK_EPOCH: u8 = 4;
-const SYNC_START: u8 = 5;
-const NEED_SNAPSHOT: u8 = 6;
-const SNAPSHOT_WANTED: u8 = 7;
-const SNAPSHOT_CHUNK: u8 = 8;
-const APPEND: u8 = 9;
-const ACK: u8 = 10;
-const TOUCH: u8 = 11;
-const FORWARD: u8 = 12;
-const ANSWER: u8 = 13;
-const STEP_DOWN: u8 = 14;
-const COUNTS: u8 = 15;
-const SEEN: u8 = 16;
-const LACKS: u8 = 17;
-const LENDS: u8 = 18;
-const FEEDS: u8 = 19;
-const FED_BY: u8 = 20;
-/// A frame without fields, which is not a [`PeerMessage`]: the sender is handling a large request.
-pub(crate) const LARGE_REQUEST: u8 = 41;
-
 /// Bits of the `NewEpoch` term byte that hold the term. The rest hold the version.
 const TERM_BITS: u32 = 2;
 const _: () = assert!(version::KEEPER_CVERSION - version::OLDEST < 1 << (8 - TERM_BITS));
@@ -353,6 +314,9 @@ struct PeerMessageWriter<'o>(&'o mut Vec<u8>);
 impl PeerMessageWriter<'_> {
     fn u8(&mut self, v: u8) {
         self.0.push(v);
+    }
+    fn kind(&mut self, kind: FrameKind) {
+        self.0.push(kind as u8);
     }
     fn flag(&mut self, v: bool) {
         self.0.push(u8::from(v));
@@ -395,6 +359,10 @@ impl<'a> PeerMessageReader<'a> {
     }
     fn u8(&mut self) -> Result<u8, PeerDecodeError> {
         Ok(self.take::<1>()?[0])
+    }
+    fn kind(&mut self) -> Result<FrameKind, PeerDecodeError> {
+        let byte = self.u8()?;
+        FrameKind::of(byte).ok_or(PeerDecodeError::Kind(byte))
     }
     fn flag(&mut self) -> Result<bool, PeerDecodeError> {
         match self.u8()? {
@@ -470,7 +438,7 @@ impl<'a> PeerMessage<'a> {
                 members,
                 ended,
             } => {
-                w.u8(PRE_VOTE);
+                w.kind(FrameKind::PreVote);
                 w.u64(*round);
                 w.position(*last);
                 w.zxid(*members);
@@ -485,7 +453,7 @@ impl<'a> PeerMessage<'a> {
                 promised,
                 last,
             } => {
-                w.u8(PRE_VOTE_REPLY);
+                w.kind(FrameKind::PreVoteReply);
                 w.u64(*round);
                 w.flag(*granted);
                 w.flag(*member);
@@ -502,7 +470,7 @@ impl<'a> PeerMessage<'a> {
                 members,
                 version,
             } => {
-                w.u8(NEW_EPOCH);
+                w.kind(FrameKind::NewEpoch);
                 w.u32(*epoch);
                 let term = match term {
                     EpochKind::Vote => 0,
@@ -524,7 +492,7 @@ impl<'a> PeerMessage<'a> {
                 promised,
                 table,
             } => {
-                w.u8(ACK_EPOCH);
+                w.kind(FrameKind::AckEpoch);
                 w.u32(*epoch);
                 w.u64(*attempt);
                 w.flag(*granted);
@@ -539,13 +507,13 @@ impl<'a> PeerMessage<'a> {
                 attempt,
                 sync,
             } => {
-                w.u8(SYNC_START);
+                w.kind(FrameKind::SyncStart);
                 w.u32(*epoch);
                 w.u64(*attempt);
                 encode_sync(w, sync);
             }
             PeerMessage::NeedSnapshot { epoch } => {
-                w.u8(NEED_SNAPSHOT);
+                w.kind(FrameKind::NeedSnapshot);
                 w.u32(*epoch);
             }
             PeerMessage::SnapshotWanted {
@@ -553,7 +521,7 @@ impl<'a> PeerMessage<'a> {
                 zxid,
                 offset,
             } => {
-                w.u8(SNAPSHOT_WANTED);
+                w.kind(FrameKind::SnapshotWanted);
                 w.u32(*epoch);
                 w.zxid(*zxid);
                 w.u64(*offset);
@@ -564,7 +532,7 @@ impl<'a> PeerMessage<'a> {
                 offset,
                 bytes,
             } => {
-                w.u8(SNAPSHOT_CHUNK);
+                w.kind(FrameKind::SnapshotChunk);
                 w.u32(*epoch);
                 w.zxid(*zxid);
                 w.u64(*offset);
@@ -576,7 +544,7 @@ impl<'a> PeerMessage<'a> {
                 round,
                 batch,
             } => {
-                w.u8(APPEND);
+                w.kind(FrameKind::Append);
                 w.u32(*epoch);
                 w.zxid(*committed);
                 w.u64(*round);
@@ -588,7 +556,7 @@ impl<'a> PeerMessage<'a> {
                 round,
                 full,
             } => {
-                w.u8(ACK);
+                w.kind(FrameKind::Ack);
                 w.u32(*epoch);
                 w.position(*upto);
                 w.u64(*round);
@@ -599,7 +567,7 @@ impl<'a> PeerMessage<'a> {
                 round,
                 sessions,
             } => {
-                w.u8(TOUCH);
+                w.kind(FrameKind::Touch);
                 w.u32(*epoch);
                 w.u64(*round);
                 w.u32(sessions.len() as u32);
@@ -611,7 +579,7 @@ impl<'a> PeerMessage<'a> {
                 shard,
                 submit,
             } => {
-                w.u8(FORWARD);
+                w.kind(FrameKind::Forward);
                 w.u32(*epoch);
                 w.u32(*boot);
                 w.u16(*shard);
@@ -626,7 +594,7 @@ impl<'a> PeerMessage<'a> {
                 after,
                 code,
             } => {
-                w.u8(ANSWER);
+                w.kind(FrameKind::Answer);
                 w.u32(*epoch);
                 w.u32(*boot);
                 w.u16(*shard);
@@ -642,15 +610,15 @@ impl<'a> PeerMessage<'a> {
                 w.u32(value as u32);
             }
             PeerMessage::StepDown { heir: successor } => {
-                w.u8(STEP_DOWN);
+                w.kind(FrameKind::StepDown);
                 w.u16(*successor);
             }
             PeerMessage::Counts { epoch } => {
-                w.u8(COUNTS);
+                w.kind(FrameKind::Counts);
                 w.u32(*epoch);
             }
             PeerMessage::Seen { disks } => {
-                w.u8(SEEN);
+                w.kind(FrameKind::Seen);
                 w.u32(disks.len() as u32);
                 for AckWatermark {
                     server,
@@ -664,7 +632,7 @@ impl<'a> PeerMessage<'a> {
                 }
             }
             PeerMessage::Feeds { epoch, on } => {
-                w.u8(FEEDS);
+                w.kind(FrameKind::Feeds);
                 w.u32(*epoch);
                 w.flag(*on);
             }
@@ -674,18 +642,18 @@ impl<'a> PeerMessage<'a> {
                 member,
                 incarnation,
             } => {
-                w.u8(FED_BY);
+                w.kind(FrameKind::FedBy);
                 w.u32(*epoch);
                 w.u16(*source);
                 w.flag(*member);
                 w.u128(*incarnation);
             }
             PeerMessage::Lacks(missing) => {
-                w.u8(LACKS);
+                w.kind(FrameKind::Lacks);
                 w.missing(*missing);
             }
             PeerMessage::Lends(missing, batch) => {
-                w.u8(LENDS);
+                w.kind(FrameKind::Lends);
                 w.missing(*missing);
                 w.0.extend_from_slice(batch.as_ref().map_or(&[], RawBatch::bytes));
             }
@@ -769,14 +737,14 @@ fn decode_sync(r: &mut PeerMessageReader<'_>) -> Result<SyncMode, PeerDecodeErro
 }
 
 fn decode_fields<'a>(r: &mut PeerMessageReader<'a>) -> Result<PeerMessage<'a>, PeerDecodeError> {
-    Ok(match r.u8()? {
-        PRE_VOTE => PeerMessage::PreVote {
+    Ok(match r.kind()? {
+        FrameKind::PreVote => PeerMessage::PreVote {
             round: r.u64()?,
             last: r.position()?,
             members: r.zxid()?,
             ended: r.u32()?,
         },
-        PRE_VOTE_REPLY => PeerMessage::PreVoteReply {
+        FrameKind::PreVoteReply => PeerMessage::PreVoteReply {
             round: r.u64()?,
             granted: r.flag()?,
             member: r.flag()?,
@@ -785,7 +753,7 @@ fn decode_fields<'a>(r: &mut PeerMessageReader<'a>) -> Result<PeerMessage<'a>, P
             promised: r.u32()?,
             last: r.position()?,
         },
-        NEW_EPOCH => {
+        FrameKind::NewEpoch => {
             let (epoch, (term, version), cluster) = (r.u32()?, decode_term(r)?, r.u128()?);
             PeerMessage::NewEpoch {
                 epoch,
@@ -796,7 +764,7 @@ fn decode_fields<'a>(r: &mut PeerMessageReader<'a>) -> Result<PeerMessage<'a>, P
                 version,
             }
         }
-        ACK_EPOCH => PeerMessage::AckEpoch {
+        FrameKind::AckEpoch => PeerMessage::AckEpoch {
             epoch: r.u32()?,
             attempt: r.u64()?,
             granted: r.flag()?,
@@ -805,31 +773,31 @@ fn decode_fields<'a>(r: &mut PeerMessageReader<'a>) -> Result<PeerMessage<'a>, P
             promised: r.u32()?,
             table: decode_table(r)?,
         },
-        SYNC_START => PeerMessage::SyncStart {
+        FrameKind::SyncStart => PeerMessage::SyncStart {
             epoch: r.u32()?,
             attempt: r.u64()?,
             sync: decode_sync(r)?,
         },
-        NEED_SNAPSHOT => PeerMessage::NeedSnapshot { epoch: r.u32()? },
-        SNAPSHOT_WANTED => PeerMessage::SnapshotWanted {
+        FrameKind::NeedSnapshot => PeerMessage::NeedSnapshot { epoch: r.u32()? },
+        FrameKind::SnapshotWanted => PeerMessage::SnapshotWanted {
             epoch: r.u32()?,
             zxid: r.zxid()?,
             offset: r.u64()?,
         },
-        SNAPSHOT_CHUNK => decode_chunk(r)?,
-        APPEND => PeerMessage::Append {
+        FrameKind::SnapshotChunk => decode_chunk(r)?,
+        FrameKind::Append => PeerMessage::Append {
             epoch: r.u32()?,
             committed: r.zxid()?,
             round: r.u64()?,
             batch: r.batch(),
         },
-        ACK => PeerMessage::Ack {
+        FrameKind::Ack => PeerMessage::Ack {
             epoch: r.u32()?,
             upto: r.position()?,
             round: r.u64()?,
             full: r.flag()?,
         },
-        TOUCH => {
+        FrameKind::Touch => {
             let (epoch, round, count) = (r.u32()?, r.u64()?, r.count(8)?);
             let sessions = (0..count)
                 .map(|_| Ok(r.u64()? as i64))
@@ -840,13 +808,13 @@ fn decode_fields<'a>(r: &mut PeerMessageReader<'a>) -> Result<PeerMessage<'a>, P
                 sessions,
             }
         }
-        FORWARD => PeerMessage::Forward {
+        FrameKind::Forward => PeerMessage::Forward {
             epoch: r.u32()?,
             boot: r.u32()?,
             shard: r.u16()?,
             submit: r.rest(),
         },
-        ANSWER => {
+        FrameKind::Answer => {
             let (epoch, boot, shard, conn) = (r.u32()?, r.u32()?, r.u16()?, r.u64()?);
             let (sequence, after) = (r.u32()?, r.zxid()?);
             let code = match (r.u8()?, r.u32()? as i32) {
@@ -865,9 +833,9 @@ fn decode_fields<'a>(r: &mut PeerMessageReader<'a>) -> Result<PeerMessage<'a>, P
                 code,
             }
         }
-        STEP_DOWN => PeerMessage::StepDown { heir: r.u16()? },
-        COUNTS => PeerMessage::Counts { epoch: r.u32()? },
-        SEEN => {
+        FrameKind::StepDown => PeerMessage::StepDown { heir: r.u16()? },
+        FrameKind::Counts => PeerMessage::Counts { epoch: r.u32()? },
+        FrameKind::Seen => {
             let count = r.count(26)?;
             let disk = |_| {
                 Ok(AckWatermark {
@@ -882,19 +850,19 @@ fn decode_fields<'a>(r: &mut PeerMessageReader<'a>) -> Result<PeerMessage<'a>, P
                     .collect::<Result<_, PeerDecodeError>>()?,
             }
         }
-        FEEDS => PeerMessage::Feeds {
+        FrameKind::Feeds => PeerMessage::Feeds {
             epoch: r.u32()?,
             on: r.flag()?,
         },
-        FED_BY => PeerMessage::FedBy {
+        FrameKind::FedBy => PeerMessage::FedBy {
             epoch: r.u32()?,
             source: r.u16()?,
             member: r.flag()?,
             incarnation: r.u128()?,
         },
-        LACKS => PeerMessage::Lacks(r.missing()?),
-        LENDS => PeerMessage::Lends(r.missing()?, r.batch()),
-        kind => return Err(PeerDecodeError::Kind(kind)),
+        FrameKind::Lacks => PeerMessage::Lacks(r.missing()?),
+        FrameKind::Lends => PeerMessage::Lends(r.missing()?, r.batch()),
+        kind => return Err(PeerDecodeError::Kind(kind as u8)),
     })
 }
 

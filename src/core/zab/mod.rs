@@ -22,6 +22,7 @@ mod election;
 #[doc(hidden)]
 pub mod explore;
 mod follower;
+pub mod frame_kind;
 mod identity;
 mod incoming;
 mod leader;

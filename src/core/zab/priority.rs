@@ -7,6 +7,7 @@
 
 use super::ZabEffect;
 use super::context::ZabContext;
+use super::frame_kind::FrameKind;
 use super::message::{EncodedPeerMessage, PeerDecodeError};
 use falconer_wire::version;
 use std::collections::BTreeMap;
@@ -41,9 +42,6 @@ pub struct PriorityAnnouncement {
 }
 
 impl PriorityAnnouncement {
-    /// The message kind, which no `PeerMessage` uses.
-    pub const KIND: u8 = 43;
-
     fn encode(&self) -> EncodedPeerMessage {
         let links: Vec<u8> = self
             .links
@@ -51,7 +49,7 @@ impl PriorityAnnouncement {
             .flat_map(|server| server.to_le_bytes())
             .collect();
         EncodedPeerMessage::extension(
-            Self::KIND,
+            FrameKind::LeaderPriority,
             &[
                 &self.priority.to_le_bytes(),
                 &[self.asks_to_lead.into()],
@@ -60,11 +58,9 @@ impl PriorityAnnouncement {
         )
     }
 
-    /// Decodes a frame without its length prefix.
+    /// Decodes the fields that follow the kind.
     pub(crate) fn decode(fields: &[u8]) -> Result<PriorityAnnouncement, PeerDecodeError> {
-        let Some((&[Self::KIND, priority @ .., asks @ 0..2], links)) =
-            fields.split_first_chunk::<6>()
-        else {
+        let Some((&[priority @ .., asks @ 0..2], links)) = fields.split_first_chunk::<5>() else {
             return Err(PeerDecodeError::Shape);
         };
         match links.as_chunks() {
@@ -250,13 +246,9 @@ mod tests {
             asks_to_lead: true,
             links: vec![1, 300],
         };
-        let fields = &announcement.encode().to_frame()[4..];
+        let fields = &announcement.encode().to_frame()[5..];
         assert_eq!(PriorityAnnouncement::decode(fields), Ok(announcement));
-        for bad in [
-            &fields[..5],
-            &fields[..7],
-            &[PriorityAnnouncement::KIND, 0, 0, 0, 0, 2],
-        ] {
+        for bad in [&fields[..4], &fields[..6], &[0, 0, 0, 0, 2]] {
             assert_eq!(
                 PriorityAnnouncement::decode(bad),
                 Err(PeerDecodeError::Shape),

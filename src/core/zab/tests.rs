@@ -169,7 +169,8 @@ impl ZabTestNet {
         match effect {
             ZabEffect::Send { peer, message } if !cut && !self.cut.contains(&peer) => {
                 let frame = message.to_frame();
-                if let Ok(announcement) = PriorityAnnouncement::decode(&frame[4..]) {
+                if frame[4] == crate::zab::frame_kind::FrameKind::LeaderPriority as u8 {
+                    let announcement = PriorityAnnouncement::decode(&frame[5..]).unwrap();
                     return self.zab(peer).on_priority(id, announcement);
                 }
                 let message = PeerMessage::decode(&frame[4..]).unwrap();

@@ -10,6 +10,7 @@
 //! The request `dupl` gets no response. It tells the receiver the address of a second process with
 //! its id. Older releases drop it.
 
+use falconer_core::zab::frame_kind::FrameKind;
 use falconer_core::zab::message::EncodedPeerMessage;
 use falconer_wire::limits::PEER_FRAME_BYTES_MAX;
 use serde::{Deserialize, Serialize};
@@ -17,8 +18,8 @@ use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, mpsc};
 
-const REQUEST: u8 = 22;
-const RESPONSE: u8 = 23;
+const REQUEST: u8 = FrameKind::StatusQuery as u8;
+const RESPONSE: u8 = FrameKind::StatusResponse as u8;
 const DUPLICATE: &[u8; 4] = b"dupl";
 const HEADER_BYTES: usize = 9;
 /// Limit on the unanswered queries of one link, in each direction.

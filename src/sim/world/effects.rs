@@ -3,13 +3,13 @@
 
 use super::*;
 use crate::process::{PendingLogWrite, ThreadNotice};
-use falconer_core::integrity::is_digest_frame;
+
 use falconer_core::log::disk::Errno;
 use falconer_core::pipeline::work::{BackgroundTask, FatalDiskError};
-use falconer_core::sequencer::{ListAnnouncement, MemoryLimits};
+use falconer_core::sequencer::LinkFrame;
 use falconer_core::testing::disk::DiskFault;
 use falconer_core::zab::message::EncodedPeerMessage;
-use falconer_core::zab::priority::PriorityAnnouncement;
+
 use falconer_wire::limits::SNAPSHOT_CHUNK_BYTES;
 use falconer_wire::zxid::Zxid;
 
@@ -95,12 +95,11 @@ impl World {
             Ok(Some(frame.len())),
             "servers send complete frames"
         );
-        let is_extension = matches!(
-            frame[4],
-            ListAnnouncement::KIND | MemoryLimits::KIND | PriorityAnnouncement::KIND
-        ) || is_digest_frame(&frame[4..]);
-        let message = (!is_extension)
-            .then(|| PeerMessage::decode(&frame[4..]).expect("servers send messages"));
+        let message = match LinkFrame::decode(&frame[4..], None).expect("servers send valid frames")
+        {
+            LinkFrame::Message(message) => Some(message),
+            _ => None,
+        };
         if let Some(message) = &message {
             self.invariants.sends(server, peer, message);
             self.on_forward(server, peer, message);
