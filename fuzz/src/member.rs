@@ -26,6 +26,7 @@ use falconer::wire::zxid::Zxid;
 use falconer::zab::message::{PeerMessage, SyncMode, frame_len};
 use falconer::zab::quorum::Ensemble;
 use falconer::zab::{RoleStatus, ZabConfig, ZabEffect, ZabStartState};
+use falconer_core::pipeline::assembly::ServerOptions;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -71,10 +72,11 @@ impl Default for Member {
             ..ShardConfig::default()
         };
         let mut state = TreeState::new(true);
+        let options = ServerOptions::for_tests();
         let mut member = Member {
-            shard: Shard::new(replica, state.publish()),
+            shard: options.shard(replica, state.publish(), Arc::default()),
             state,
-            node: Sequencer::new(config, ZabStartState::fresh(CLUSTER), 0),
+            node: options.sequencer(config, ZabStartState::fresh(CLUSTER), 0),
             client: None,
             requests: 0,
             log: Vec::new(),

@@ -11,6 +11,8 @@ use falconer_core::acl::schemes::AuthSchemes;
 use falconer_core::feed::FeedConfig;
 use falconer_core::log::LogConfig;
 use falconer_core::log::recovery::RecoveredLog;
+use falconer_core::pipeline::ApplyStageConfig;
+use falconer_core::pipeline::assembly::ServerOptions;
 use falconer_core::prepare::PrepareConfig;
 use falconer_core::sequencer::{LocalSessionConfig, MembersConfig, ReapConfig, SequencerConfig};
 use falconer_core::shard::ShardConfig;
@@ -33,6 +35,26 @@ const BOOTSTRAP_DELAY_MS: u64 = 2000;
 /// Returns the interval at which a core reports session activity.
 pub(crate) fn tick_ms(config: &Settings) -> u64 {
     (u64::from(config.session.tick_time_ms) / 8).clamp(*TICK_MS.start(), *TICK_MS.end())
+}
+
+pub(crate) fn server_options(
+    config: &Settings,
+    server: &ServerShared,
+    has_apply_stage: bool,
+) -> ServerOptions {
+    let log_bytes = config.data.snapshot_log_kb.saturating_mul(1024);
+    ServerOptions {
+        keeper: config.keeper_profile(),
+        leader_priority: config.replication.leader_priority,
+        peak_bytes_max: server.plan.peak_bytes() as usize,
+        log_bytes_max: config.data.has_log_limit.then_some(log_bytes),
+        commit_window_us: config.tuning.commit_window_us.into(),
+        apply_stage: has_apply_stage.then(ApplyStageConfig::default),
+        restore_enabled: config.admin.restore_enabled,
+        watch_replay: config.watch.replay,
+        feed: server.feed.clone(),
+        load_permit: server.load_permit.clone(),
+    }
 }
 
 pub(crate) fn auth_config(config: &Settings) -> AuthConfig {

@@ -5,7 +5,7 @@
 //! the tree; the other cores wait for their view of it. A panic on any core aborts the process.
 
 use crate::config::Settings;
-use crate::core_config::{log_config, sequencer_config, shard_config, tick_ms};
+use crate::core_config::{log_config, sequencer_config, server_options, shard_config, tick_ms};
 use crate::event_loop::core_loop::CoreLoop;
 use crate::event_loop::pipeline::{PipelineChannels, PipelineDriver};
 use crate::event_loop::shard::{ShardChannels, ShardDriver};
@@ -18,14 +18,13 @@ use crate::progress::LoadPhase;
 use crate::repair;
 use crate::ring::{IoBackend, IoRing, RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS};
 use falconer_config::thread_names::thread_name;
-use falconer_core::log::Journal;
+
 use falconer_core::log::recovery::RecoveredLog;
-use falconer_core::pipeline::{self, AppliedTree, ApplyStageConfig, PipelineConfig, load_state};
-use falconer_core::sequencer::Sequencer;
-use falconer_core::shard::{Shard, ShardConfig, SharedBudgets};
+use falconer_core::pipeline::assembly::{PipelineParts, read_start_state};
+use falconer_core::pipeline::{AppliedTree, PipelineConfig, load_state};
+use falconer_core::shard::{ShardConfig, SharedBudgets};
 use falconer_core::tree::TreeView;
-use falconer_core::zab::ZabStartState;
-use falconer_core::zab::positions::Positions;
+
 use falconer_wire::limits::LARGE_STEP_NODES;
 use falconer_wire::members::Members;
 use glommio::{ExecutorJoinHandle, LocalExecutorBuilder, Placement};
@@ -52,8 +51,7 @@ pub(crate) struct CoreThreadArgs {
     pub config: Arc<Settings>,
     pub budgets: Arc<SharedBudgets>,
     pub milestones: mpsc::Sender<LifecycleEvent>,
-    /// Applying has its own thread, which leaves the sequencer as the limit. The shards then
-    /// relieve it of lookups.
+    /// Applying has its own thread.
     pub has_apply_stage: bool,
     /// On the pipeline core, see `ThreadPlacement::log_worker_cpus`. Empty on the others.
     pub log_worker_cpus: Vec<usize>,
@@ -186,7 +184,7 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
     let position = *loaded.expect("the committed zxid is at a batch boundary");
     let tick_ms = tick_ms(&config);
     let boot = recovered.run();
-    let keeper = config.keeper_profile();
+    let options = server_options(&config, &server, has_apply_stage);
     let pipeline = ends.map(|(ends, waiting)| -> Result<PipelineDriver, StartError> {
         let report = |bytes| server.progress.set_done(bytes);
         let (hash_seed, snapshot_zxid) = (
@@ -209,49 +207,33 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
         let mut seed = [0; 16];
         getrandom::fill(&mut seed).expect("cannot get random bytes from the kernel");
         let seed = u128::from_le_bytes(seed);
-        let node_config = sequencer_config(&config, &recovered, tree.view(), &server, seed as u64);
-        let committed = node_config.members.known.clone();
-        let mut node = Sequencer::new(node_config, zab_start(&disk, &recovered)?, server.now().ms);
-        if let Some(line) = node
-            .replication_view(true)
-            .line_of(config.server.id, committed.as_ref())
-        {
+        let sequencer = sequencer_config(&config, &recovered, tree.view(), &server, seed as u64);
+        let committed = sequencer.members.known.clone();
+        let id = config.server.id;
+        let alone = config.ensemble.is_none();
+        let parts = PipelineParts {
+            config: PipelineConfig {
+                boot,
+                server: id,
+                cores: server.cores.len(),
+                alone,
+                tick_ms,
+                hash_seed,
+                large_step_nodes: (core < server.shards).then_some(LARGE_STEP_NODES),
+            },
+            sequencer,
+            log: log_config(&config),
+            integrity: repair::integrity_config(&config, server.now().wall_ms),
+            recovered: &recovered,
+            start: read_start_state(&*disk, &recovered)?,
+            tree,
+            seed,
+        };
+        let pipeline = options.pipeline(parts, server.now().ms);
+        let view = pipeline.sequencer().replication_view(true);
+        if let Some(line) = view.line_of(id, committed.as_ref()) {
             server.loaded_line.get_or_init(|| line.clone());
         }
-        node.set_write_rules(keeper.rules);
-        node.set_leader_priority(config.replication.leader_priority);
-        node.set_peak_bytes_max(server.plan.peak_bytes() as usize);
-        let mut journal = Journal::new(&recovered, log_config(&config), seed);
-        if config.data.has_log_limit {
-            journal
-                .limit_payload_between_snapshots(config.data.snapshot_log_kb.saturating_mul(1024));
-        }
-        let (alone, cores, id) = (
-            config.ensemble.is_none(),
-            server.cores.len(),
-            config.server.id,
-        );
-        let large_step_nodes = (core < server.shards).then_some(LARGE_STEP_NODES);
-        let pipeline_config = PipelineConfig {
-            boot,
-            server: id,
-            cores,
-            alone,
-            tick_ms,
-            hash_seed,
-            large_step_nodes,
-        };
-        let mut pipeline = pipeline::Pipeline::new(pipeline_config, tree, node, journal);
-        pipeline.set_commit_window(config.tuning.commit_window_us.into());
-        if has_apply_stage {
-            pipeline.enable_apply_stage(ApplyStageConfig::default());
-        }
-        pipeline.enable_integrity_checks(
-            repair::integrity_config(&config, server.now().wall_ms),
-            server.now().ms,
-        );
-        pipeline.set_feed(server.feed.clone());
-        pipeline.set_load_permit(server.load_permit.clone());
         for core in waiting {
             // The send fails only if that core has failed, which aborts startup.
             let _ = core.send(pipeline.tree().view().clone());
@@ -263,24 +245,13 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
         return Ok(None);
     };
     let audit = server.audit.as_ref().map(|audit| audit.user().to_owned());
-    let mut replica = Shard::with_budgets(
-        ShardConfig {
-            audit,
-            ..shard_config(&config, boot, core, &server)
-        },
-        view,
-        budgets,
-    );
-    replica.set_keeper_profile(keeper);
-    replica.set_restore_enabled(config.admin.restore_enabled);
-    replica.set_feed(server.feed.clone());
-    if has_apply_stage {
-        replica.enable_write_lookups();
-    }
-    replica.set_watch_replay(config.watch.replay);
+    let shard_config = ShardConfig {
+        audit,
+        ..shard_config(&config, boot, core, &server)
+    };
     let shard = ShardDriver::new(
         links,
-        replica,
+        options.shard(shard_config, view, budgets),
         tick_ms,
         config.client.requests_outstanding_max > 0,
     );
@@ -292,24 +263,6 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
         pipeline,
         &config.tuning,
     )))
-}
-
-/// Builds ZAB's initial state from stable storage. Batches not known to be committed are published
-/// once an epoch is established.
-fn zab_start(disk: &FileDisk, recovered: &RecoveredLog) -> Result<ZabStartState, StartError> {
-    let pending = recovered.pending(disk, recovered.committed)?;
-    Ok(ZabStartState {
-        promise: recovered.promise(),
-        positions: Positions::new(recovered.positions().iter().copied()),
-        committed: recovered.committed,
-        pending: pending.into_iter().map(Arc::new).collect(),
-        snapshot: recovered.snapshot,
-        incarnation: recovered.superblock.incarnation,
-        after_damage: recovered.superblock.after_damage,
-        founds: recovered.superblock.founds,
-        hole: recovered.hole.clone(),
-        seen: recovered.superblock.seen.to_vec(),
-    })
 }
 
 /// Fails if a standalone server is about to serve the data of an ensemble whose other voters may

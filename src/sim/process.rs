@@ -13,11 +13,13 @@ use falconer_core::handoff::committed::CommittedBatch;
 use falconer_core::handoff::message::{FromSequencer, next_record};
 use falconer_core::handoff::wake::BatchProbes;
 use falconer_core::integrity::IntegrityConfig;
+use falconer_core::keeper::{KeeperProfile, WriteRules};
 use falconer_core::log::recovery::RecoveredLog;
 use falconer_core::log::snapshot::SnapshotPointer;
-use falconer_core::log::{Journal, LogConfig, LogWriteBuffer, LogWriteId};
+use falconer_core::log::{LogConfig, LogWriteBuffer, LogWriteId};
 use falconer_core::peer::{PeerAddress, Roster};
 use falconer_core::pipeline::LoadPermit;
+use falconer_core::pipeline::assembly::{PipelineParts, ServerOptions, read_start_state};
 use falconer_core::pipeline::work::{BackgroundTask, LaneWorker, TaskLane, TaskResult};
 use falconer_core::pipeline::{
     AppliedTree, ApplyStageConfig, ClockReading, CoreControl, LoadError, PeerEvent, Pipeline,
@@ -25,21 +27,22 @@ use falconer_core::pipeline::{
 };
 use falconer_core::prepare::PrepareConfig;
 use falconer_core::sequencer::{
-    LocalSessionConfig, MembersConfig, Sequencer, SequencerConfig, SequencerQueueLimits,
+    LocalSessionConfig, MembersConfig, SequencerConfig, SequencerQueueLimits,
 };
 use falconer_core::shard::{LongRead, Shard, ShardAction, ShardConfig};
 use falconer_core::testing::disk::SimDisk;
 use falconer_core::testing::random::SimRng;
 use falconer_core::tree::TreeView;
+use falconer_core::zab::ZabConfig;
 use falconer_core::zab::message::EncodedPeerMessage;
-use falconer_core::zab::positions::Positions;
-use falconer_core::zab::{ZabConfig, ZabStartState};
+use falconer_core::zab::priority::DEFAULT_PRIORITY;
 use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::limits::{
-    COMMIT_RING_SLOTS, DISK_LAG_BYTES_MAX, LARGE_STEP_NODES, PEER_WINDOW_BYTES, READ_WORK_MAX,
-    TURN_WORK_MAX,
+    COMMIT_RING_SLOTS, DISK_LAG_BYTES_MAX, FRAME_BYTES_MAX, LARGE_STEP_NODES, PEER_WINDOW_BYTES,
+    READ_WORK_MAX, TURN_WORK_MAX,
 };
 use falconer_wire::members::{Member, Members};
+use falconer_wire::version;
 use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -282,15 +285,21 @@ impl SimProcess {
             load_state(disk, found, committed, HASH_SEED, |_| ())?,
             position,
         );
-        let replica = replica_config(settings, boot);
+        let options = server_options(settings);
+        let shard_config = replica_config(settings, boot);
+        let build_shard = |k: usize| {
+            let config = ShardConfig {
+                shard: k as u16,
+                ..shard_config.clone()
+            };
+            let options = ServerOptions {
+                watch_replay: options.watch_replay && k + 1 == settings.shards,
+                ..options.clone()
+            };
+            options.shard(config, tree.view().clone(), Arc::default())
+        };
         let shard = |k| SimShard {
-            replica: Shard::new(
-                ShardConfig {
-                    shard: k as u16,
-                    ..replica.clone()
-                },
-                tree.view().clone(),
-            ),
+            replica: build_shard(k),
             applied: 0,
             slept_through: 0,
             responses: VecDeque::new(),
@@ -303,24 +312,6 @@ impl SimProcess {
             turn_us: None,
         };
         let shards = (0..settings.shards).map(shard).collect();
-        let journal = Journal::new(
-            found,
-            log_config(settings),
-            u128::from(settings.seed) + u128::from(boot),
-        );
-        let pending = found.pending(disk, committed)?;
-        let start = ZabStartState {
-            promise: found.promise(),
-            positions: Positions::new(found.positions().iter().copied()),
-            committed,
-            pending: pending.into_iter().map(Arc::new).collect(),
-            snapshot: found.snapshot,
-            incarnation: found.superblock.incarnation,
-            after_damage: found.superblock.after_damage,
-            founds: found.superblock.founds,
-            hole: found.hole.clone(),
-            seen: found.superblock.seen.to_vec(),
-        };
         let thread = |lane| {
             (
                 lane,
@@ -335,17 +326,6 @@ impl SimProcess {
             .view()
             .members()
             .and_then(|text| Members::parse(text).ok());
-        let mut node = Sequencer::new(node_config(settings, boot, known.clone()), start, now.ms);
-        let loaded_line = node
-            .replication_view(true)
-            .line_of(settings.server, known.as_ref());
-        let roster = roster(settings, loaded_line, found.tail.zxid > Zxid::ZERO);
-        settings
-            .priority
-            .into_iter()
-            .for_each(|priority| node.set_leader_priority(priority));
-        let medium = (journal.durable(), journal.superblock().promise().epoch);
-        let feed = Arc::new(FeedHub::new(feed_config(settings)));
         let checks = IntegrityConfig {
             scrub_interval_ms: if settings.scrubs {
                 SCRUB_INTERVAL_MS
@@ -354,6 +334,25 @@ impl SimProcess {
             },
             was_reloaded: false,
         };
+        let parts = PipelineParts {
+            config: pipeline_config(settings, boot),
+            sequencer: node_config(settings, boot, known.clone()),
+            log: log_config(settings),
+            integrity: checks,
+            recovered: found,
+            start: read_start_state(disk, found)?,
+            tree,
+            seed: u128::from(settings.seed) + u128::from(boot),
+        };
+        let pipeline = options.pipeline(parts, now.ms);
+        let view = pipeline.sequencer().replication_view(true);
+        let loaded_line = view.line_of(settings.server, known.as_ref());
+        let roster = roster(settings, loaded_line, found.tail.zxid > Zxid::ZERO);
+        let journal = pipeline.journal();
+        let medium = (journal.durable(), journal.superblock().promise().epoch);
+        let ServerOptions {
+            feed, load_permit, ..
+        } = options;
         let mut process = SimProcess {
             archive: settings
                 .has_consumers
@@ -362,7 +361,7 @@ impl SimProcess {
             incarnation,
             reads: settings.version,
             shards,
-            pipeline: Pipeline::new(pipeline_config(settings, boot), tree, node, journal),
+            pipeline,
             published: Vec::new(),
             reported: Zxid::ZERO,
             ring_slots: if settings.tight { 4 } else { COMMIT_RING_SLOTS },
@@ -379,25 +378,14 @@ impl SimProcess {
             stops: false,
             scrubbing: None,
         };
-        if settings.tunes {
-            tune(&mut process.pipeline, &mut process.shards, settings);
-        }
-        process.pipeline.set_feed(process.feed.clone());
         if !settings.tight {
-            let permit = LoadPermit::default();
-            process.pipeline.set_load_permit(permit.clone());
             process
                 .thread(TaskLane::Snapshots)
                 .worker
-                .enable_fast_loads(permit, |jobs| jobs.into_iter().rev().for_each(|job| job()));
+                .enable_fast_loads(load_permit, |jobs| {
+                    jobs.into_iter().rev().for_each(|job| job())
+                });
         }
-        for (k, shard) in process.shards.iter_mut().enumerate() {
-            shard.replica.set_feed(process.feed.clone());
-            shard
-                .replica
-                .set_watch_replay(settings.has_consumers && k + 1 == settings.shards);
-        }
-        process.pipeline.enable_integrity_checks(checks, now.ms);
         process.pipeline.begin(now);
         process.carry_out();
         Ok(process)
@@ -778,19 +766,29 @@ fn pipeline_config(settings: &ProcessSettings, boot: u32) -> PipelineConfig {
 
 /// Enables the apply stage and the shards' lookups on one server in three, and the group-commit
 /// window on one in five.
-fn tune(pipeline: &mut Pipeline, shards: &mut [SimShard], settings: &ProcessSettings) {
+fn server_options(settings: &ProcessSettings) -> ServerOptions {
     let mut rng = SimRng::new(settings.seed ^ 0x57a6 ^ u64::from(settings.server) << 32);
-    if rng.chance(33) {
-        pipeline.enable_apply_stage(ApplyStageConfig {
-            batch_bytes_min: 200 + rng.below(400),
-            backlog_bytes_max: 4 << 10,
-        });
-        shards
-            .iter_mut()
-            .for_each(|shard| shard.replica.enable_write_lookups());
+    let has_apply_stage = settings.tunes && rng.chance(33);
+    let apply_stage = has_apply_stage.then(|| ApplyStageConfig {
+        batch_bytes_min: 200 + rng.below(400),
+        backlog_bytes_max: 4 << 10,
+    });
+    let has_commit_window = settings.tunes && rng.chance(20);
+    let mut keeper = KeeperProfile::default();
+    if settings.version >= version::KEEPER_CVERSION {
+        keeper.rules = WriteRules::keeper(FRAME_BYTES_MAX);
     }
-    if rng.chance(20) {
-        pipeline.set_commit_window(1000);
+    ServerOptions {
+        keeper,
+        leader_priority: settings.priority.unwrap_or(DEFAULT_PRIORITY),
+        peak_bytes_max: usize::MAX,
+        log_bytes_max: None,
+        commit_window_us: if has_commit_window { 1000 } else { 0 },
+        apply_stage,
+        restore_enabled: true,
+        watch_replay: settings.has_consumers,
+        feed: Arc::new(FeedHub::new(feed_config(settings))),
+        load_permit: LoadPermit::default(),
     }
 }
 

@@ -11,6 +11,7 @@
 
 mod apply;
 mod apply_stage;
+pub mod assembly;
 mod backup;
 mod commit_window;
 mod fetch_retry;

@@ -7,19 +7,20 @@
 //! receive ── prepare ── publish ── apply ── act
 //! ```
 
+use super::assembly::{PipelineParts, ServerOptions};
 use super::work::{BackgroundTask, TaskResult};
 use super::{
     AppliedTree, ClockReading, PeerEvent, Pipeline, PipelineConfig, PipelineEffect, PipelineInputs,
     ShardMessage,
 };
 use crate::conn_id::ConnId;
-use crate::feed::{FeedConfig, FeedHub};
 use crate::handoff::committed::CommittedBatch;
 use crate::handoff::message::next_record;
+use crate::integrity::IntegrityConfig;
 use crate::log::recovery::RecoveredLog;
 use crate::log::snapshot::SnapshotPointer;
-use crate::log::{Journal, LogConfig, LogWriteId};
-use crate::sequencer::{Sequencer, SequencerConfig};
+use crate::log::{LogConfig, LogWriteId};
+use crate::sequencer::SequencerConfig;
 use crate::shard::{ConnectionCounts, Shard, ShardAction, ShardConfig};
 use crate::tree::TreeState;
 use crate::zab::ZabStartState;
@@ -160,17 +161,15 @@ impl SoloServer {
             keeps_batches,
         } = config;
         let view = state.publish();
-        let shards: Vec<_> = (0..node.shards)
-            .map(|k| {
-                Shard::new(
-                    ShardConfig {
-                        shard: k as u16,
-                        ..replica.clone()
-                    },
-                    view.clone(),
-                )
-            })
-            .collect();
+        let options = ServerOptions::for_tests();
+        let shard = |k| {
+            let config = ShardConfig {
+                shard: k as u16,
+                ..replica.clone()
+            };
+            options.shard(config, view.clone(), Arc::default())
+        };
+        let shards: Vec<_> = (0..node.shards).map(shard).collect();
         let tail = LogPosition {
             zxid: state.applied(),
             chain: 0,
@@ -192,14 +191,18 @@ impl SoloServer {
             hash_seed: 0,
             large_step_nodes,
         };
-        let journal = Journal::new(&found, LogConfig::default(), 0);
+        let parts = PipelineParts {
+            config: pipeline,
+            sequencer: node,
+            log: LogConfig::default(),
+            integrity: IntegrityConfig::default(),
+            recovered: &found,
+            start,
+            tree: AppliedTree::new(state, tail),
+            seed: 0,
+        };
         let mut server = SoloServer {
-            pipeline: Pipeline::new(
-                pipeline,
-                AppliedTree::new(state, tail),
-                Sequencer::new(node, start, 0),
-                journal,
-            ),
+            pipeline: options.pipeline(parts, 0),
             submitted: shards.iter().map(|_| SoloSubmitQueue::default()).collect(),
             published: vec![VecDeque::new(); cores],
             shards,
@@ -218,7 +221,7 @@ impl SoloServer {
             tokens: VecDeque::new(),
             stalled: None,
         };
-        server.set_feed(FeedConfig::default());
+
         server.pipeline.begin(server.now);
         server.execute_effects();
         server.settle();
@@ -226,8 +229,9 @@ impl SoloServer {
     }
 
     /// Configures the change feed. It has no archive, because the log is not stored.
-    pub(crate) fn set_feed(&mut self, config: FeedConfig) {
-        let hub = Arc::new(FeedHub::new(config));
+    #[cfg(test)]
+    pub(crate) fn set_feed(&mut self, config: crate::feed::FeedConfig) {
+        let hub = Arc::new(crate::feed::FeedHub::new(config));
         self.pipeline.set_feed(hub.clone());
         self.shards
             .iter_mut()

@@ -9,6 +9,7 @@ use crate::handoff::message::{
     FromSequencer, LocalSessionInfo, SequencerResponse, SessionParams, SubmitRequest, ToSequencer,
     op,
 };
+use crate::pipeline::assembly::ServerOptions;
 use crate::sequencer::{Sequencer, SequencerEffect};
 use crate::zab::message::{EncodedPeerMessage, PeerMessage};
 use crate::zab::quorum::Ensemble;
@@ -79,7 +80,7 @@ impl TestEnsemble {
                 ..SequencerConfig::alone(id, 2)
             };
             config.prepare.auth.digest_enabled = true;
-            let node = Sequencer::new(config, ZabStartState::fresh(7), 0);
+            let node = ServerOptions::for_tests().sequencer(config, ZabStartState::fresh(7), 0);
             (
                 id,
                 TestMember {
