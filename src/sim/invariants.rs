@@ -215,10 +215,12 @@ impl InvariantChecker {
 
     /// Asserts that a server that supports `version` can read a batch that it logs (V1).
     pub fn reads(&self, server: u16, version: u16, batch: &Batch) {
-        let is_new =
-            |op: &ArchivedOp<'_>| matches!(op, ArchivedOp::Identify { .. } | ArchivedOp::Replace);
-        let reads =
-            version >= version::IDENTITIES_AND_TREES || !batch.txns().any(|txn| is_new(&txn.op));
+        let needs = |op: &ArchivedOp<'_>| match op {
+            ArchivedOp::Change(change) if change.starts_counting_sets() => version::KEEPER_CVERSION,
+            ArchivedOp::Identify { .. } | ArchivedOp::Replace => version::IDENTITIES_AND_TREES,
+            _ => version::OLDEST,
+        };
+        let reads = batch.txns().all(|txn| needs(&txn.op) <= version);
         assert!(
             reads,
             "V1: server {server} is to log {}, which its release cannot read",

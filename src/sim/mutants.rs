@@ -494,6 +494,10 @@ pub const MUTANTS: &[(&str, &str)] = &[
         "TransfersBetweenEquals",
         "voters with the same priority pass the leadership around",
     ),
+    (
+        "SnapshotDropsChildSets",
+        "a snapshot omits the counts of Keeper's cversion",
+    ),
 ];
 
 /// Mutants that few seeds detect, each with a seed that does, where the first search starts. A
@@ -590,4 +594,5 @@ pub const NOTICED_BY: &[(&str, u64)] = &[
     ("CorruptServerAlwaysQuarantines", 38),
     ("IgnoresPriorities", 139),
     ("TransfersBetweenEquals", 11),
+    ("SnapshotDropsChildSets", 302),
 ];

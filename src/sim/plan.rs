@@ -5,6 +5,7 @@
 use crate::scenario::Scenario;
 use crate::server_list::SimServerList;
 use falconer_core::testing::random::SimRng;
+use falconer_wire::version;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -17,7 +18,8 @@ pub enum SimFault {
     /// exits.
     Stop { server: u16, down_ms: u64 },
     /// Stops the server and restarts it as the newest release. Until then it supports only the
-    /// oldest version.
+    /// oldest version. With a time of 0, the newest release instead stands in for Keeper for the
+    /// whole run.
     Upgrade { server: u16, down_ms: u64 },
     /// The machine loses power. Writes that were not synced may be lost in whole or in part.
     PowerCut { server: u16, down_ms: u64 },
@@ -238,6 +240,15 @@ pub struct SimPlan {
 const KINDS: usize = 21;
 /// The seeds with this remainder by 16 have leader priorities.
 const PRIORITY_SEEDS: u64 = 11;
+/// The seeds with this remainder by 9 run in Keeper's mode, from [`FIRST_KEEPER_SEED`] on.
+const KEEPER_SEEDS: u64 = 5;
+/// Tests and the searches for known bugs rely on the runs of lower seeds.
+const FIRST_KEEPER_SEED: u64 = 300;
+/// The entry among a plan's faults that selects Keeper's mode.
+pub(crate) const KEEPER_MODE: SimFault = SimFault::Upgrade {
+    server: 0,
+    down_ms: 0,
+};
 
 impl SimPlan {
     /// Derives the plan of a seed. Favours small ensembles and dense faults, which find the most
@@ -369,7 +380,20 @@ impl SimPlan {
                 ),
             );
         }
+        if seed % 9 == KEEPER_SEEDS && seed >= FIRST_KEEPER_SEED {
+            plan.faults.insert(0, (0, KEEPER_MODE));
+        }
         plan
+    }
+
+    /// Returns the protocol version that the ensemble reaches once every server is upgraded.
+    pub(crate) fn newest_version(&self) -> u16 {
+        let is_keeper = self.faults.iter().any(|(_, fault)| *fault == KEEPER_MODE);
+        if is_keeper {
+            version::KEEPER_CVERSION
+        } else {
+            version::NEWEST
+        }
     }
 
     pub fn servers(&self) -> u16 {
@@ -636,6 +660,26 @@ mod tests {
                 .iter()
                 .all(|plan| plan.faults.is_sorted_by_key(|(at_ms, _)| *at_ms))
         );
+    }
+
+    #[test]
+    fn keepers_mode_meets_upgrades_restores_and_replaced_disks() {
+        let plans: Vec<SimPlan> = (0..2000)
+            .map(SimPlan::of_seed)
+            .filter(|plan| plan.newest_version() == version::KEEPER_CVERSION)
+            .collect();
+        let replaces_a_disk = |plan: &SimPlan| {
+            plan.faults
+                .iter()
+                .any(|(_, fault)| matches!(fault, SimFault::Replace { .. }))
+        };
+        assert!(plans.iter().any(|plan| plan.upgrades));
+        assert!(
+            plans
+                .iter()
+                .any(|plan| plan.focus == WorkloadFocus::Restores)
+        );
+        assert!(plans.iter().any(replaces_a_disk));
     }
 
     #[test]

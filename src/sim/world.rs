@@ -203,6 +203,8 @@ pub struct World {
     digests: BTreeMap<Zxid, u128>,
     /// The newest protocol version that any leader has used.
     version_led: u16,
+    /// Checksums of the counts in Keeper's `cversion`, by zxid.
+    child_sets: BTreeMap<Zxid, u64>,
     faults_over: bool,
     /// Time until which new leaders are deposed.
     claimed_until_us: u64,
@@ -256,6 +258,7 @@ impl World {
             quiet: false,
             digests: BTreeMap::new(),
             version_led: 0,
+            child_sets: BTreeMap::new(),
             faults_over: false,
             claimed_until_us: 0,
             claimed_epoch: 0,
@@ -277,7 +280,7 @@ impl World {
             let reads = if world.plan.upgrades {
                 version::OLDEST
             } else {
-                version::NEWEST
+                world.plan.newest_version()
             };
             world.machines.insert(
                 server,
@@ -624,7 +627,36 @@ impl World {
                 "B4: two states at zxid {} differ",
                 state.applied()
             );
+            self.agree_on_child_sets(state);
         }
+    }
+
+    /// Asserts that states with equal zxids have equal counts in Keeper's `cversion`, which the
+    /// digest omits (B4). It walks the whole tree, so it samples the zxids: a wrong count stays
+    /// wrong.
+    fn agree_on_child_sets(&mut self, state: &TreeView) {
+        let zxid = state.applied();
+        if self.version_led < version::KEEPER_CVERSION || !zxid.counter().is_multiple_of(8) {
+            return;
+        }
+        // A tree with a flipped bit in a name cannot be walked.
+        let is_flip = |(_, fault): &(u64, SimFault)| matches!(fault, SimFault::FlipBit { .. });
+        if self.plan.faults.iter().any(is_flip) {
+            return;
+        }
+        let mut checksum = u64::from(state.counts_child_sets());
+        let mut unvisited = Vec::from_iter(state.find("/"));
+        while let Some(node) = unvisited.pop() {
+            checksum = checksum
+                .wrapping_mul(31)
+                .wrapping_add(node.child_sets().into());
+            unvisited.extend(node.child_nodes());
+        }
+        let known = *self.child_sets.entry(zxid).or_insert(checksum);
+        assert_eq!(
+            known, checksum,
+            "B4: two states at zxid {zxid} count different sets in cversion"
+        );
     }
 
     /// Asserts that a server's queues are bounded (L3).

@@ -237,3 +237,27 @@ impl Change<'_> {
             + acl.iter().flatten().map(of_entry).sum::<usize>()
     }
 }
+
+/// The path in the record that starts format 5's counts. No client can send it, because it is not a
+/// valid path. The record is a `CreateSkipped` because [`Op`] is released and cannot grow.
+const START_COUNTING: &str = "count sets in cversion";
+
+impl Op<'_> {
+    /// Returns the transaction from which a set also raises the parent's `cversion`, as in
+    /// ClickHouse Keeper. It needs `version::KEEPER_CVERSION`.
+    #[doc(hidden)]
+    pub fn start_counting_sets() -> Op<'static> {
+        Op::Change(Change::CreateSkipped {
+            path: START_COUNTING,
+        })
+    }
+}
+
+impl ArchivedChange<'_> {
+    /// Whether this is the change of [`Op::start_counting_sets`].
+    #[doc(hidden)]
+    #[inline]
+    pub fn starts_counting_sets(&self) -> bool {
+        matches!(self, ArchivedChange::CreateSkipped { path } if &**path == START_COUNTING)
+    }
+}

@@ -146,7 +146,7 @@ impl Leader {
                     now.wall_ms,
                     0,
                     &Origin::default(),
-                    crate::tree::child_sets::start_counting(),
+                    falconer_wire::txn::Op::start_counting_sets(),
                 );
             }
             self.propose_initial_members(ctx, now.state, now.wall_ms);

@@ -532,7 +532,7 @@ impl<'t> TxnApplier<'_, '_, 't> {
                 Removal::new(self).subtree(target)?;
                 self.result(|_| OpResult::Deleted);
             }
-            ArchivedChange::CreateSkipped { path } if &**path == super::child_sets::START => {
+            skipped @ ArchivedChange::CreateSkipped { .. } if skipped.starts_counting_sets() => {
                 let (heap, root) = self.state.parts();
                 root.child_sets.set_counting(heap, true);
                 self.result(|_| OpResult::Checked);

@@ -1,22 +1,12 @@
 //! ClickHouse Keeper's `cversion`, which also rises when the data of a child is set. ClickHouse
 //! polls it to notice a changed named collection.
 //!
-//! A tree counts from the transaction that [`start_counting`] builds, so every server, backup and
+//! A tree counts from the transaction `Op::start_counting_sets`, so every server, backup and
 //! replay has the same counts. They are kept beside the nodes, and a tree that does not count pays
 //! one branch. The digest does not cover them.
 
 use super::heap::{Heap, HeapRef};
 use super::ordered::HeapBTree;
-use falconer_wire::txn::{Change, Op};
-
-/// The path in the transaction that starts the counting. No client can send it, because it is not a
-/// valid path.
-pub(super) const START: &str = "count sets in cversion";
-
-/// Returns the transaction that starts the counting. It needs `version::KEEPER_CVERSION`.
-pub(crate) fn start_counting() -> Op<'static> {
-    Op::Change(Change::CreateSkipped { path: START })
-}
 
 /// How often the data of a child has been set, by the number of the parent.
 #[derive(Clone, Copy, Default)]

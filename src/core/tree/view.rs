@@ -215,7 +215,8 @@ impl TreeView {
     }
 
     /// Whether `cversion` is ClickHouse Keeper's, which also counts the sets of children's data.
-    pub(crate) fn counts_child_sets(&self) -> bool {
+    #[doc(hidden)]
+    pub fn counts_child_sets(&self) -> bool {
         self.root.child_sets.is_counting
     }
 
@@ -301,7 +302,8 @@ impl<'a> NodeRef<'a> {
 
     /// Returns what Keeper's `cversion` adds to ZooKeeper's.
     #[inline]
-    pub(crate) fn child_sets(&self) -> u32 {
+    #[doc(hidden)]
+    pub fn child_sets(&self) -> u32 {
         if self.view.counts_child_sets() {
             self.number().map_or(0, |number| {
                 self.view.root.child_sets.of(self.view.reader.mem(), number)

@@ -69,6 +69,9 @@ impl ClientChecker {
                 self.leaders.insert(zxid.epoch(), leader.to_native());
             }
             ArchivedOp::Admit { .. } => {}
+            ArchivedOp::Change(change) if change.starts_counting_sets() => {
+                self.model.counts_sets = true
+            }
             ArchivedOp::Identify { .. }
                 if self.model.is_open(session) || self.is_local(session) => {}
             ArchivedOp::Identify { .. } => self.identified = Some(session),

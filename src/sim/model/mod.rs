@@ -123,6 +123,8 @@ pub struct Model {
     pub reconfigures: bool,
     /// The servers whose address in the membership is the new one.
     pub(crate) moved: Vec<u16>,
+    /// As in Keeper, setting a node's data also raises its parent's `cversion`.
+    pub(crate) counts_sets: bool,
 }
 
 /// Returns the parent path; `None` for the root and for invalid paths.
@@ -170,6 +172,7 @@ impl Model {
             in_ensemble: false,
             reconfigures: false,
             moved: Vec::new(),
+            counts_sets: false,
         };
         for (path, acl, aversion, children) in [
             ("/", model.open.clone(), 0, 1),
@@ -378,9 +381,7 @@ impl Model {
         let mut version = self.now(above).expect("a node's parent exists").clone();
         version.creates += u32::from(came);
         version.stat.num_children += if came { 1 } else { -1 };
-        version.stat.cversion = (version.creates as i32)
-            .wrapping_mul(2)
-            .wrapping_sub(version.stat.num_children);
+        version.stat.cversion = version.stat.cversion.wrapping_add(1);
         version.stat.pzxid = self.zxid.into();
         let (above, _) = self.nodes.get_key_value(above).expect("just seen");
         let above = above.clone();
@@ -394,6 +395,20 @@ impl Model {
             false => node.children.remove(&name),
         };
         node.child_log.push_back((self.zxid, name, came));
+    }
+
+    /// Counts a set in the parent's `cversion`. The root is its own parent. The system nodes exist
+    /// from the start, so their parents count nothing until a client has created a child there.
+    fn count_set(&mut self, path: &str) {
+        if !self.counts_sets {
+            return;
+        }
+        let above = Rc::from(parent(path).unwrap_or(path));
+        let mut version = self.now(&above).expect("a node's parent exists").clone();
+        if version.creates > 0 {
+            version.stat.cversion = version.stat.cversion.wrapping_add(1);
+            self.put(&above, Some(version));
+        }
     }
 
     fn owned(&mut self, owner: i64, path: &Rc<str>, came: bool) {

@@ -13,6 +13,7 @@ impl Model {
             zxid: tree.applied(),
             in_ensemble: self.in_ensemble,
             reconfigures: self.reconfigures,
+            counts_sets: tree.counts_child_sets(),
             ..Model::new()
         };
         self.lists[1] = ModelMembership {

@@ -275,6 +275,7 @@ impl Model {
         (node.stat.version, node.stat.data_length) = (-1, text.len() as i32);
         (node.stat.mzxid, node.stat.mtime) = (self.zxid.into(), self.time_ms);
         self.put(&CONFIG.into(), Some(node));
+        self.count_set(CONFIG);
         self.notice(WatchTriggerKind::Changed, &CONFIG.into());
         self.lists.swap(0, 1);
         self.lists[1] = ModelMembership {
@@ -372,9 +373,11 @@ impl Model {
                 node.data = data.as_deref().map(Rc::from);
                 node.stat.data_length = data.as_ref().map_or(0, Vec::len) as i32;
                 (node.stat.mzxid, node.stat.mtime) = (self.zxid.into(), self.time_ms);
-                let (path, data, stat) =
-                    (Rc::<str>::from(path.as_str()), node.data.clone(), node.stat);
+                let path = Rc::<str>::from(path.as_str());
+                let data = node.data.clone();
                 self.put(&path, Some(node));
+                self.count_set(&path);
+                let stat = self.now(&path).expect("just put").stat;
                 self.notice(WatchTriggerKind::Changed, &path);
                 Ok(ModelChange::SetData { path, data, stat })
             }

@@ -10,7 +10,7 @@ use falconer_core::log::recovery::RecoveredLog;
 use falconer_core::pipeline::{ANSWERS_MS, LoadError};
 use falconer_core::testing::disk::DiskFault;
 use falconer_wire::members::Members;
-use falconer_wire::version;
+
 use std::rc::Rc;
 
 impl World {
@@ -58,8 +58,9 @@ impl World {
                 self.stop(server, down_ms * 1000);
                 Some("stop")
             }
+            crate::plan::KEEPER_MODE => None,
             SimFault::Upgrade { server, down_ms } => {
-                self.machine(server).reads = version::NEWEST;
+                self.machine(server).reads = self.plan.newest_version();
                 self.stop(server, down_ms * 1000);
                 Some("upgrade")
             }
@@ -673,7 +674,7 @@ impl World {
             priority: self
                 .plan
                 .priority(server)
-                .filter(|_| self.machines[&server].reads == version::NEWEST),
+                .filter(|_| self.machines[&server].reads == self.plan.newest_version()),
             relays: self.plan.relays,
             tight: self.plan.tight,
             small_writes: self.plan.small_writes,
@@ -686,7 +687,7 @@ impl World {
                 )
             }),
             rollback_protection: self.plan.rollback_protection,
-            scrubs: self.plan.scrubs && self.machines[&server].reads == version::NEWEST,
+            scrubs: self.plan.scrubs && self.machines[&server].reads == self.plan.newest_version(),
             edits_list: self.plan.edited_list().is_some(),
             seed: self.plan.seed ^ u64::from(server) << 32,
         };
@@ -781,8 +782,8 @@ impl World {
             if machine.process.is_none() {
                 self.after(1000, SimEvent::Restart { server });
             }
-            if std::mem::replace(&mut self.machine(server).reads, version::NEWEST) < version::NEWEST
-            {
+            let newest = self.plan.newest_version();
+            if std::mem::replace(&mut self.machine(server).reads, newest) < newest {
                 self.crash(server, false, 1000);
             }
         }

@@ -36,6 +36,7 @@ impl World {
         });
         self.agree(server, survivor.state());
         self.digests.clear();
+        self.child_sets.clear();
 
         let (kept, wall_ms) = (survivor.state().applied(), self.clock(server).wall_ms);
         let [cluster, chain, incarnation] = [(); 3].map(|()| u128::from(self.rng.roll()));

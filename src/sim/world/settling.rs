@@ -260,7 +260,7 @@ impl World {
             && in_use.all(|(server, machine)| {
                 caught_up(machine)
                     && self.is_member(*server)
-                    && self.uses(*server) == version::NEWEST
+                    && self.uses(*server) == self.plan.newest_version()
             })
             && self.clients.iter().all(clients::ClientSlot::is_idle)
     }

@@ -161,7 +161,9 @@ impl SnapshotEncoder {
             } else {
                 record.encode(out);
             }
-            encode_child_sets(out, node.child_sets());
+            if !falconer_wire::mutant!(SnapshotDropsChildSets) {
+                encode_child_sets(out, node.child_sets());
+            }
             Ok(if out.len() < bytes && omitted.is_none() {
                 ControlFlow::Continue(())
             } else {
