@@ -4,7 +4,7 @@
 //! The tree is read through the client protocol, so the caller's ACLs apply.
 
 use super::history::HistoryPoint;
-use super::web::HttpResponse;
+use super::response::HttpResponse;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use falconer_core::tree::owner::NodeOwner;

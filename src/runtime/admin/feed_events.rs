@@ -5,7 +5,7 @@
 //! complete.
 
 use super::api::stat_json;
-use super::web::HttpResponse;
+use super::response::HttpResponse;
 use crate::escape::Escaped;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;

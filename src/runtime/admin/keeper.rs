@@ -2,7 +2,7 @@
 
 use super::escape::Lines;
 use super::metrics::java_double;
-use super::web::HttpResponse;
+use super::response::HttpResponse;
 use super::{ServerMode, ServerStats};
 use falconer_core::keeper::KeeperProfile;
 

@@ -22,6 +22,7 @@ pub mod metrics;
 pub(crate) mod node_history;
 #[doc(hidden)]
 pub mod report;
+mod response;
 pub mod sessions;
 mod sites;
 mod split;

@@ -1,11 +1,12 @@
 //! Pages of the admin port: the stats that each needs, and its response. `http::routes` maps URLs
 //! to them.
 
+pub use super::response::HttpResponse;
+
 use super::api::TreeLookup;
 use super::commands::{self, AdminCommand};
 use super::fourletter::{HISTORY, SESSIONS, TOP};
 use super::{ServerStats, metrics};
-use crate::escape::Escaped;
 use falconer_config::rights::Right;
 use falconer_wire::batch::LogPosition;
 use falconer_wire::zxid::Zxid;
@@ -127,55 +128,6 @@ pub(crate) static CONSOLE: [ConsoleAsset; 21] = [
     asset!("/console/top.js", "top.js", "text/javascript"),
     asset!("/console/tree.js", "tree.js", "text/javascript"),
 ];
-
-/// An HTTP response.
-#[derive(PartialEq, Eq, Debug)]
-pub struct HttpResponse {
-    pub status: u16,
-    pub content_type: &'static str,
-    pub body: String,
-}
-
-impl HttpResponse {
-    pub fn text(status: u16, body: impl Into<String>) -> HttpResponse {
-        HttpResponse {
-            status,
-            content_type: "text/plain; charset=utf-8",
-            body: body.into(),
-        }
-    }
-
-    fn html(body: String) -> HttpResponse {
-        HttpResponse {
-            status: 200,
-            content_type: "text/html; charset=utf-8",
-            body,
-        }
-    }
-
-    /// Also escapes the control characters that JSON allows, because a response may be printed to a
-    /// terminal.
-    pub fn json(body: String) -> HttpResponse {
-        let body = body
-            .split('\n')
-            .map(|line| Escaped(line).to_string())
-            .collect::<Vec<_>>()
-            .join("\n");
-        HttpResponse {
-            status: 200,
-            content_type: "application/json",
-            body,
-        }
-    }
-
-    /// Returns a JSON error response.
-    pub fn refusal(status: u16, why: &str) -> HttpResponse {
-        HttpResponse {
-            status,
-            ..HttpResponse::json(json!({ "error": why }).to_string())
-        }
-    }
-}
 
 impl Page {
     /// Parses a URL of release 0.1.0. Only library users need this. `commands` is the base path of
