@@ -33,6 +33,8 @@ const UNSAFE_ALLOWED: &[&str] = &[
     "src/core/tree/heap.rs",
     "src/core/tree/heap/chunks.rs",
     "src/core/tree/heap/memory.rs",
+    "src/core/tree/mod.rs",
+    "src/core/tree/view.rs",
     "src/wire/aligned.rs",
     "src/wire/archived.rs",
     "src/wire/prefetch.rs",

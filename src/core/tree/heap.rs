@@ -11,16 +11,19 @@
 //! large    header: creating version << 10 | LARGE   address   words      the payload is a separate allocation (always so from 4 KiB)
 //! free     EMPTY   next free slot in its chunk
 //! ```
-//! All `unsafe` code of the tree is in this module. Its rules:
+//! All `unsafe` code of the tree is in this module, except for the call of [`Heap::own_reader`].
+//! Its rules:
 //! 1. Only objects of the version being built are written. [`Heap::words_mut`] panics otherwise.
 //! 2. A retired object is freed immediately only if no published version contains it.
 //! 3. A retired object is unreachable from the version being built. The tree must guarantee this.
 //!
-//! A handle that breaks rule 3 may point anywhere, because chunks are released and change their
-//! slot size. Every build panics if a handle is outside the heap or at a free header, and follows
-//! an address only if a slot for large objects holds it. A wrong handle therefore never reaches
-//! memory outside the heap. Debug builds also panic unless each handle is at the start of a slot
-//! that is in use.
+//! Soundness depends on rule 3. A handle that breaks it may point anywhere, because chunks are
+//! released and change their slot size. Every build panics if a handle is outside the heap, and
+//! follows an address only if a slot for large objects holds it. A wrong handle therefore never
+//! reaches memory outside the heap. But in a release build it can read another object without a
+//! panic: [`HeapRef::page`] reads no header, and a recently freed slot keeps its old one. Debug
+//! builds panic unless each handle is at the start of a slot that is in use, and `tree::model` uses
+//! that to check the rule after every step.
 
 mod chunks;
 mod memory;
@@ -317,9 +320,13 @@ impl Heap {
         }
     }
 
-    /// Returns a reader that also sees the version being built. It must not be used while objects
-    /// are written, so the owner of the heap must keep it private and lend the two only together.
-    pub(super) fn own_reader(&self) -> HeapReader {
+    /// Returns a reader that also sees the version being built.
+    ///
+    /// # Safety
+    ///
+    /// The reader must not be used while objects are written, so the owner of the heap must keep it
+    /// private and lend the two only together.
+    pub(super) unsafe fn own_reader(&self) -> HeapReader {
         HeapReader {
             base: self.region.base,
             _version: VersionRef::new(self.region.clone()),

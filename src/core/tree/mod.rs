@@ -201,7 +201,9 @@ impl TreeState {
             skipped: 0,
         };
         let view = TreeView {
-            reader: heap.own_reader(),
+            // SAFETY: the `TreeState` owns the heap and this view. It lends the view only through
+            // `&self`, and writes only through `&mut self`.
+            reader: unsafe { heap.own_reader() },
             acls,
             quotas: Quotas::new(seed),
             root,

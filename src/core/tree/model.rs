@@ -784,6 +784,23 @@ proptest! {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(60))]
 
+    /// Rule 3 of the heap. With no view held, publishing frees all that a step has retired, and a
+    /// debug build panics when it reads a freed object.
+    #[test]
+    fn no_retired_object_is_reachable(intents in prop::collection::vec(model_request(), 1..40)) {
+        let mut model = TreeModel::new();
+        let mut state = TreeState::new(true);
+        for intent in &intents {
+            apply_all(&mut model, &mut state, std::slice::from_ref(intent));
+            // The first call settles the step, which retires objects too.
+            state.publish();
+            state.publish();
+            prop_assert_eq!(state.heap.garbage_bytes(), 0);
+            model.assert_equals(&state);
+            prop_assert_eq!(state.scrub(), Ok(()));
+        }
+    }
+
     /// Holds views for widely varying times, one until the end, while memory is freed and reused.
     #[test]
     fn old_views_stay_as_they_were(intents in prop::collection::vec(model_request(), 1..400), every in 1..20usize) {

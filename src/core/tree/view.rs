@@ -670,7 +670,8 @@ mod tests {
         );
         let held = state.publish();
         let not_held = TreeView {
-            reader: state.heap.own_reader(),
+            // SAFETY: this thread never reads through the view while it writes.
+            reader: unsafe { state.heap.own_reader() },
             acls: held.acls.clone(),
             quotas: held.quotas.clone(),
             root: held.root,
