@@ -357,7 +357,8 @@ fn a_connection_may_use_all_of_the_budgets_for_watches() {
         };
         let (first, second) = (fill(), fill());
         let granted_bytes = first * path_bytes;
-        assert!(first == 5000 || granted_bytes > 15 << 20, "{first} watches");
+        // A persistent watch counts twice.
+        assert!(first == 2500 || granted_bytes > 15 << 20, "{first} watches");
         assert!(second * path_bytes <= 64 << 10, "{second} more watches");
     }
 }
