@@ -1,6 +1,6 @@
 //! What a server offers to clients of ClickHouse Keeper: the virtual nodes that they read when they
 //! connect, and the rules for writes that differ from ZooKeeper's. `shard::keeper` has their
-//! framing and reads.
+//! connections and reads.
 //!
 //! The virtual nodes appear in no child list, count, digest or snapshot, and a real node at the
 //! same path hides them.

@@ -13,6 +13,8 @@ pub mod create_mode;
 pub mod feed;
 mod framing;
 pub mod jute;
+#[doc(hidden)]
+pub mod keeper_framing;
 pub mod limits;
 pub mod marks;
 pub mod members;

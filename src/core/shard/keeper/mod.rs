@@ -5,8 +5,6 @@
 //! Compressed input therefore meets the same backpressure, memory limit and time budget as any
 //! other.
 
-mod blocks;
-mod framing;
 mod reads;
 
 use super::Shard;
@@ -17,7 +15,7 @@ use super::input::InputBuffer;
 use super::scheduler::WaitReason;
 use crate::cost;
 use crate::keeper::KeeperProfile;
-use framing::{Framing, SIGNATURE_BYTES};
+use falconer_wire::keeper_framing::{Framing, SIGNATURE_BYTES};
 use std::sync::Arc;
 
 /// The framing of one connection, and the received bytes that it has not decoded.
@@ -101,6 +99,7 @@ mod tests {
     use crate::shard::bounds::ShardLimits;
     use crate::shard::{ConnectionCounts, ShardConfig};
     use crate::tree::TreeState;
+    use falconer_wire::keeper_framing::compress;
     use falconer_wire::record::ConnectRequest;
 
     /// Sends `plain` compressed on a read-only session, which needs no sequencer. The client never
@@ -135,7 +134,7 @@ mod tests {
         bytes.drain(..).for_each(|byte| shard.receive(id, &[byte]));
         plain
             .chunks(1 << 20)
-            .for_each(|part| blocks::compress(part, &mut bytes));
+            .for_each(|part| compress(part, &mut bytes));
         shard.receive(id, &bytes);
         assert!(
             shard.ctx.conns.get(id).unwrap().unparsed() < 2 << 20,

@@ -2,13 +2,20 @@
 //! add compression, 64-bit xids and a tracing context. `docs/reference/extensions.md` specifies
 //! them. Both directions are streams that may be cut at any byte.
 
-use super::blocks::{self, Block, BlockError};
-use crate::shard::backlog::CHUNK_BYTES;
-use falconer_wire::jute::{JuteReader, write_i32, write_i64};
+mod blocks;
+mod responses;
+
+pub use blocks::compress;
+pub use responses::ResponseDecoder;
+
+use crate::jute::{JuteReader, write_i32, write_i64};
+use blocks::{Block, BlockError};
 use smallvec::SmallVec;
 
+/// The most plain input that one step decodes.
+const CHUNK_BYTES: usize = 256 << 10;
 /// The length and the version of a handshake.
-pub(super) const SIGNATURE_BYTES: usize = 8;
+pub const SIGNATURE_BYTES: usize = 8;
 const COMPRESSION_VERSION: i32 = 10;
 const TRACING_VERSION: i32 = 12;
 /// A ConnectRequest with the readOnly byte. Keeper's clients declare this length even if they
@@ -22,7 +29,7 @@ const XID_BITS: u32 = 30;
 
 /// The reason why a connection's input cannot be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub(in crate::shard) enum FramingError {
+pub enum FramingError {
     #[error(transparent)]
     Block(#[from] BlockError),
     #[error("a request of {0} bytes is too short for its header")]
@@ -109,7 +116,7 @@ impl WideXids {
 }
 
 /// The framing state of one connection.
-pub(in crate::shard) struct Framing {
+pub struct Framing {
     version: i32,
     is_compressed: bool,
     wide_xids: Option<WideXids>,
@@ -119,7 +126,7 @@ pub(in crate::shard) struct Framing {
 
 impl Framing {
     /// Recognizes a Keeper handshake by its first [`SIGNATURE_BYTES`].
-    pub(crate) fn detect(first: &[u8]) -> Option<Framing> {
+    pub fn detect(first: &[u8]) -> Option<Framing> {
         let mut fields = JuteReader::new(first);
         let (len @ 44..=47, version @ COMPRESSION_VERSION..=TRACING_VERSION) =
             (fields.i32().ok()?, fields.i32().ok()?)
@@ -144,7 +151,7 @@ impl Framing {
     }
 
     /// Returns how many bytes [`Framing::decode`] would process, or `None` if it needs more input.
-    pub(crate) fn next_step_bytes(&self, input: &[u8]) -> Option<usize> {
+    pub fn next_step_bytes(&self, input: &[u8]) -> Option<usize> {
         match self.request {
             RequestPart::Handshake { connect_bytes } => {
                 Some(4 + connect_bytes + self.option_bytes()).filter(|all| *all <= input.len())
@@ -159,11 +166,7 @@ impl Framing {
     }
 
     /// Translates the handshake, one block or one chunk. Returns the number of bytes consumed.
-    pub(crate) fn decode(
-        &mut self,
-        input: &[u8],
-        out: &mut Vec<u8>,
-    ) -> Result<usize, FramingError> {
+    pub fn decode(&mut self, input: &[u8], out: &mut Vec<u8>) -> Result<usize, FramingError> {
         if self.is_compressed {
             let Some(block) = Block::first(input)? else {
                 return Ok(0);
@@ -256,7 +259,7 @@ impl Framing {
     ///
     /// A block ends with its frame. ClickHouse waits for the socket after each response, so it
     /// would not notice a second one in the block.
-    pub(crate) fn encode(&mut self, mut frames: &[u8]) -> Vec<u8> {
+    pub fn encode(&mut self, mut frames: &[u8]) -> Vec<u8> {
         // The shortest frame has 20 bytes, and gains 4 with a wide xid.
         let (mut out, mut block) = (
             Vec::with_capacity(frames.len() + frames.len() / 5),
@@ -268,7 +271,7 @@ impl Framing {
                 self.encode_frame(&mut frames, &mut block);
                 block
                     .chunks(2 * CHUNK_BYTES)
-                    .for_each(|plain| blocks::compress(plain, &mut out));
+                    .for_each(|plain| compress(plain, &mut out));
             } else {
                 self.encode_frame(&mut frames, &mut out);
             }

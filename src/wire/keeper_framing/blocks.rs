@@ -14,7 +14,7 @@ const PLAIN_BYTES_MAX: usize = 2 << 20;
 const BLOCK_BYTES_MAX: usize = HEADER_BYTES + get_maximum_output_size(PLAIN_BYTES_MAX);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub(in crate::shard) enum BlockError {
+pub enum BlockError {
     #[error("compression method {0:#04x} is not LZ4")]
     Method(u8),
     #[error("a compressed block declares a size that is invalid or above {PLAIN_BYTES_MAX} bytes")]
@@ -64,7 +64,7 @@ impl<'a> Block<'a> {
 }
 
 /// Appends one block.
-pub(super) fn compress(plain: &[u8], out: &mut Vec<u8>) {
+pub fn compress(plain: &[u8], out: &mut Vec<u8>) {
     let mark = out.len();
     out.resize(
         mark + HEADER_BYTES + get_maximum_output_size(plain.len()),
