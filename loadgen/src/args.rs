@@ -6,6 +6,7 @@ use crate::background::BackgroundCommand;
 use crate::clock::StartTime;
 use crate::content::SizeDistribution;
 use crate::gates::Gates;
+use crate::help::with_headings;
 use crate::knob::Knob;
 use crate::pace::Speed;
 use crate::security::Security;
@@ -38,7 +39,7 @@ pub struct Arguments {
 impl Arguments {
     /// Parses the command line, warns of flags without an effect, and loads the TLS files.
     pub fn read() -> Result<Arguments, String> {
-        let matches = Arguments::command().get_matches();
+        let matches = with_headings(Arguments::command()).get_matches();
         let mut arguments =
             Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
         crate::unused_flags::warnings(&Arguments::command(), &matches)
@@ -70,7 +71,13 @@ impl Arguments {
             Some(
                 Command::Tune(TuneArgs { local, load, .. })
                 | Command::Scale(ScaleArgs { local, load, .. }),
-            ) => Some((local.target, load)),
+            ) => Some((
+                local.target,
+                LoadArgs {
+                    is_rating: true,
+                    ..load
+                },
+            )),
             Some(_) => None,
         }
     }
@@ -96,6 +103,13 @@ pub enum Command {
     /// Act as one of the generators of a command with --generators, which starts this itself.
     #[command(hide = true)]
     Worker,
+    /// Write the trace of `record`, which starts this itself.
+    #[command(hide = true)]
+    Recorder {
+        sorting_bytes: usize,
+        #[command(flatten)]
+        trace: NewTraceArgs,
+    },
     /// Generate the man pages.
     Man {
         /// Output directory. Receives falconer-loadgen.1 and one page per command.
@@ -189,8 +203,8 @@ pub struct RecordArgs {
     /// Stop after this time instead of at Ctrl-C.
     #[arg(long, short, value_name = "TIME", value_parser = parse_duration)]
     pub duration: Option<Duration>,
-    /// Traffic that may wait to be recorded. If there is more, the trace ends and is marked as
-    /// incomplete.
+    /// Memory for traffic that waits to be recorded. If that is not enough, the trace ends and is
+    /// marked as incomplete.
     #[arg(long, default_value_t = 256, value_name = "MIB", value_parser = clap::value_parser!(u32).range(1..=65_536))]
     pub buffer_mib: u32,
     #[command(flatten)]
@@ -304,7 +318,9 @@ pub struct LocalArgs {
 /// Adapts an option of [`LoadArgs`] to the commands that perform many runs on their own servers.
 fn local_load_arg(arg: clap::Arg) -> clap::Arg {
     match arg.get_id().as_str() {
-        "duration" => arg.default_value("2").help("Duration of each run"),
+        "duration" => arg
+            .default_value("2")
+            .help("Duration of each run. A trace runs to its end"),
         "warmup" => arg.default_value("500ms"),
         "threads" => {
             let cpus = std::thread::available_parallelism().map_or(1, usize::from);
@@ -406,13 +422,20 @@ pub struct LoadArgs {
     /// Duration of the measured phase. Defaults to 5 s, or to the whole of a trace.
     #[arg(long, short, value_name = "TIME", value_parser = parse_duration)]
     pub duration: Option<Duration>,
-    /// Replay a trace at this multiple of its recorded speed, or at the `max` that its dependencies
-    /// allow.
-    #[arg(long, value_name = "FACTOR|max", value_parser = Speed::parse, conflicts_with_all = ["rate", "find_max"])]
+    /// Replay a trace at this multiple of its recorded speed, as fast as its `client` would go on
+    /// this server, or at the `max` without any pause.
+    #[arg(long, value_name = "FACTOR|client|max", value_parser = Speed::parse, conflicts_with_all = ["rate", "find_max"])]
     pub speed: Option<Speed>,
     /// Replay this many independent copies of a trace at once.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub copies: u32,
+    /// Send a trace's requests without waiting for the responses that its clients waited for. This
+    /// measures the server's capacity, and not what the application would see.
+    #[arg(long)]
+    pub pipeline: bool,
+    /// Set by the commands that rate settings.
+    #[arg(skip)]
+    pub is_rating: bool,
     /// Apply the load from these comma-separated hosts. They share --rate and --ops; every other
     /// option applies to each.
     #[arg(long, value_name = "HOSTS", value_delimiter = ',', value_parser = host)]
@@ -448,7 +471,7 @@ pub struct LoadArgs {
     #[arg(long, num_args = 2, value_names = ["TIME", "COMMAND"])]
     pub at: Vec<String>,
     /// Find the highest rate that meets conditions such as 'p99<5ms'. The search starts at --rate,
-    /// or at 1000.
+    /// or at 1000. On a trace, it starts near the maximum speed, and each run replays all of it.
     #[arg(long, value_name = "CONDITIONS", conflicts_with_all = ["ops", "repeat"])]
     pub find_max: Option<Gates>,
     /// Number of runs. Reports the run with the median throughput, and the range of all runs.
@@ -531,6 +554,17 @@ impl LoadArgs {
     /// Returns the duration of a workload that is not a trace.
     pub(crate) fn duration(&self) -> Duration {
         self.duration.unwrap_or(Duration::from_secs(5))
+    }
+
+    /// Returns whether a run replays all of a trace, whatever `--duration` says. The beginning
+    /// alone may be much easier than the rest.
+    pub(crate) fn rates_whole_trace(&self) -> bool {
+        self.is_rating || self.find_max.is_some()
+    }
+
+    /// Returns the number of copies of a trace on all generators together.
+    pub(crate) fn total_copies(&self) -> u64 {
+        u64::from(self.copies) * self.generators.len().max(1) as u64
     }
 
     /// Rejects the options whose values `command` chooses itself.

@@ -198,6 +198,26 @@ impl ControlClient {
         Ok(exists)
     }
 
+    /// Returns the data of a node, or nothing if it cannot be read.
+    pub(crate) fn readable_data(&mut self, path: &str) -> Result<Vec<u8>, ControlError> {
+        let mut data = Vec::new();
+        let request = Request::GetData {
+            path: path.into(),
+            watch: false,
+        };
+        let on_response = |_, (err, body): ControlResponse| {
+            if err == Code::OK {
+                data = JuteReader::new(&body)
+                    .buffer()?
+                    .unwrap_or_default()
+                    .to_vec();
+            }
+            Ok(())
+        };
+        self.pipeline(1, |_, send| send(&request), on_response)?;
+        Ok(data)
+    }
+
     /// Returns the names of the children, or `None` if the node does not exist.
     pub fn children(&mut self, path: &str) -> Result<Option<Vec<String>>, ControlError> {
         Ok(self.children_of_each(&[path.into()])?.remove(0))

@@ -22,7 +22,9 @@ use std::time::Duration;
 const ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 fn send(message: &Message) {
-    print_line(serde_json::to_string(message).expect("numbers and strings only"));
+    let json = serde_json::to_string(message).expect("numbers and strings only");
+    // A login script may have printed something without a line end.
+    print_line(format_args!("\n{json}"));
 }
 
 /// Returns whether the job produced a report.

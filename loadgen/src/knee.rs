@@ -9,6 +9,9 @@ use crate::report::{CurvePoint, Report};
 
 /// Default starting rate.
 pub const FIRST_RATE: f64 = 1000.0;
+pub(crate) const RATE_MIN: f64 = 1.0;
+/// A search that knows the rate of a closed loop starts at this share of it.
+pub(crate) const FIRST_SHARE: f64 = 0.7;
 const DOUBLINGS_MAX: usize = 20;
 /// Bisection steps between the highest sustained rate and the lowest failed one.
 const HALVINGS: usize = 4;
@@ -19,6 +22,16 @@ const INVALID_MAX: usize = 2;
 /// Runs the search. Returns the report of the highest sustained rate, with the whole load-latency
 /// curve.
 pub fn find_max(
+    first_rate: f64,
+    gates: &Gates,
+    run: impl FnMut(f64) -> Result<Report, PlanError>,
+) -> Result<Report, PlanError> {
+    find_max_above(RATE_MIN, first_rate, gates, run)
+}
+
+/// Like [`find_max`], but gives up below `rate_min`.
+pub(crate) fn find_max_above(
+    rate_min: f64,
     first_rate: f64,
     gates: &Gates,
     mut run: impl FnMut(f64) -> Result<Report, PlanError>,
@@ -46,7 +59,7 @@ pub fn find_max(
         let close_enough = failed_at
             .as_ref()
             .is_some_and(|(failed, _)| failed - lowest < failed / f64::from(1 << HALVINGS));
-        if interrupted || close_enough || rate < 1.0 {
+        if interrupted || close_enough || rate < rate_min {
             break;
         }
     }

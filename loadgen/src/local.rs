@@ -346,6 +346,7 @@ pub(crate) fn bench_load(
     }
     let mut load = LoadArgs {
         speed: Some(Speed::Max),
+        is_rating: true,
         ..load.clone()
     };
     // The default number of threads follows the machine, and a copy cannot use several.

@@ -28,6 +28,7 @@ mod description;
 mod failure;
 mod gates;
 mod generators;
+mod help;
 mod import;
 mod job;
 mod knee;
@@ -116,6 +117,14 @@ fn run_command() -> ExitCode {
         Some(Command::Record(options)) => {
             return exit_code(record::record(options, &interrupted).map_err(PlanError::Refused));
         }
+        Some(Command::Recorder {
+            sorting_bytes,
+            trace,
+        }) => {
+            return exit_code(
+                record::write_trace(trace, *sorting_bytes).map_err(PlanError::Refused),
+            );
+        }
         Some(Command::Import(options)) => {
             return exit_code(import::import(options, &interrupted).map_err(PlanError::Refused));
         }
@@ -157,8 +166,9 @@ fn unusable(path: &Path, error: &dyn std::fmt::Display) -> PlanError {
 }
 
 fn write_man_pages(directory: &Path) -> Result<(), PlanError> {
-    let written = std::fs::create_dir_all(directory)
-        .and_then(|()| clap_mangen::generate_to(Arguments::command(), directory));
+    let written = std::fs::create_dir_all(directory).and_then(|()| {
+        clap_mangen::generate_to(help::with_headings(Arguments::command()), directory)
+    });
     written.map_err(|error| unusable(directory, &error))
 }
 
@@ -288,10 +298,36 @@ fn find_max(
     live: &mut ProgressDisplay,
     interrupted: &AtomicBool,
 ) -> Result<Report, PlanError> {
-    let first = plan
+    let mut first = plan
         .schedule
         .as_ref()
-        .map_or(knee::FIRST_RATE, |schedule| schedule.steps[0].rate);
+        .map(|schedule| schedule.steps[0].rate);
+    let mut rate_min = knee::RATE_MIN;
+    // Each run replays the whole trace, so a search from a low rate would take very long.
+    if let Some(trace) = &plan.spec.trace {
+        let load = args::LoadArgs {
+            speed: Some(pace::Speed::Max),
+            ..plan.load.clone()
+        };
+        let closed_loop = RunPlan {
+            schedule: None,
+            load: &load,
+            ..plan.clone()
+        };
+        let report = run_once(name, &closed_loop, live, interrupted)?;
+        live.note(&format!("maximum speed: {}", report::one_line(&report)));
+        if !report.is_clean() || report.ended_early.is_some() {
+            return Ok(report);
+        }
+        first.get_or_insert(knee::FIRST_SHARE * report.ops_per_s);
+        rate_min = pace::search_rate_min(
+            trace,
+            load.total_copies(),
+            report.ops_per_s,
+            plan.target.limit,
+        );
+    }
+    let first = first.unwrap_or(knee::FIRST_RATE);
     let at_rate = |rate| {
         let schedule = Schedule {
             steps: vec![RateStep { rate, length: None }],
@@ -312,7 +348,7 @@ fn find_max(
         ));
         Ok(report)
     };
-    knee::find_max(first, gates, at_rate)
+    knee::find_max_above(rate_min, first, gates, at_rate)
 }
 
 /// Runs the `compare` command and returns its exit status.
@@ -340,10 +376,6 @@ fn compare(options: &args::CompareArgs, interrupted: &AtomicBool) -> ExitCode {
                 compare::generator_warning(&sides)
                     .iter()
                     .for_each(|why| print_line(format_args!("\n{why}")));
-                all()
-                    .flat_map(|report| &report.examples)
-                    .take(5)
-                    .for_each(|example| print_line(format_args!("wrong: {example}")));
             }
             ExitCode::from(u8::from(!all().all(Report::is_clean)))
         }

@@ -9,7 +9,7 @@ use crate::operation::OpTiming;
 use crate::stats::{Op, TICK_NS, Tally, Violation};
 use hdrhistogram::Histogram;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 
 const SECOND_NS: u64 = 1_000_000_000;
 /// Number of 100 ms ticks tracked (one day). Later operations count in one further tick.
@@ -36,6 +36,10 @@ pub struct SharedRunState {
     replied_ns: AtomicU64,
     stall_ns: AtomicU64,
     stall_from_ns: AtomicU64,
+    /// Whether the workload pauses by itself, and if so the number of workers that await a
+    /// response. A gap counts only while one does.
+    has_pauses: AtomicBool,
+    waiting_workers: AtomicU32,
 }
 
 impl Default for SharedRunState {
@@ -48,6 +52,8 @@ impl Default for SharedRunState {
             replied_ns: AtomicU64::new(0),
             stall_ns: AtomicU64::new(0),
             stall_from_ns: AtomicU64::new(0),
+            has_pauses: AtomicBool::new(false),
+            waiting_workers: AtomicU32::new(0),
         }
     }
 }
@@ -80,7 +86,11 @@ impl SharedRunState {
     /// Ends the measured phase if it has not ended yet. Returns its start and end.
     pub fn end(&self, now_ns: u64) -> (u64, u64) {
         let to_ns = self.to_ns.fetch_min(now_ns, Ordering::AcqRel).min(now_ns);
-        self.note_reply(to_ns);
+        let is_paused = self.has_pauses.load(Ordering::Relaxed)
+            && self.waiting_workers.load(Ordering::Relaxed) == 0;
+        if !is_paused {
+            self.note_reply(to_ns);
+        }
         self.set(RunPhase::Drain);
         (self.from_ns.load(Ordering::Acquire).min(to_ns), to_ns)
     }
@@ -230,6 +240,19 @@ impl Meter {
                 .then(|| now_ns.saturating_sub(timing.begun_ns));
             self.tally.record(op, server, response_ns, service_ns);
         }
+    }
+
+    /// Ends a pause of the workload, which is not a stall of the server.
+    pub(crate) fn begin_waiting(&self, now_ns: u64) {
+        self.shared.has_pauses.store(true, Ordering::Relaxed);
+        if self.shared.waiting_workers.fetch_add(1, Ordering::Relaxed) == 0 {
+            self.shared.replied_ns.fetch_max(now_ns, Ordering::Relaxed);
+        }
+    }
+
+    /// Begins a pause: the worker has no request in flight.
+    pub(crate) fn end_waiting(&self) {
+        self.shared.waiting_workers.fetch_sub(1, Ordering::Relaxed);
     }
 
     /// Records the generator's lag for an operation that was due at `due_ns`.

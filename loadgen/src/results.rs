@@ -2,6 +2,7 @@
 
 use falconer_wire::code::Code;
 use falconer_wire::jute::{JuteReader, Malformed};
+use falconer_wire::request::keeper::LIST_RECURSIVE;
 use falconer_wire::request::opcode;
 use falconer_wire::response::Response;
 
@@ -30,6 +31,15 @@ pub(crate) fn op_results(
         } {
             (_, true, _) => Err(Malformed),
             (-1, ..) => Ok((Code(reader.i32()?), Response::Done)),
+            // Keeper's multiRead reports an error only in the header.
+            (_, _, code) if code != Code::OK.0 && op == opcode::MULTI_READ => {
+                Ok((Code(code), Response::Done))
+            }
+            // The recursive list has the record of a list.
+            (LIST_RECURSIVE, ..) => Ok((
+                Code::OK,
+                Response::decode(opcode::GET_CHILDREN, &mut reader)?,
+            )),
             (kind, ..) => Ok((Code::OK, Response::decode(kind, &mut reader)?)),
         }
     };

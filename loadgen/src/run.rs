@@ -74,12 +74,9 @@ pub fn run_once(
         .map(|schedule| schedule.mean_rate(findings.measured.elapsed));
     if let (Some(trace), Some(pace)) = (&plan.spec.trace, findings.pace) {
         report.offered_per_s = pace.offered_per_s();
-        report.replay = Some(ReplaySummary {
-            trace: trace.header.clone(),
-            results: findings.measured.tally.comparison.clone(),
-        });
+        report.replay = Some(ReplaySummary::new(&trace.header, &findings.measured.tally));
     }
-    report.events_unchecked = matches!(plan.spec.recipe, Recipe::Described | Recipe::Replay);
+    report.events_unchecked = plan.spec.recipe == Recipe::Described;
     let joint = |start_at: u64| {
         JointRun::new(
             start_at,
@@ -114,11 +111,14 @@ fn title(name: &str, plan: &RunPlan<'_>, header: &RunEnvironment, pace: Option<P
     };
     let servers = header.servers.join(",");
     if let Some(pace) = pace {
-        let speed = pace.times().map_or("the maximum speed".into(), |times| {
-            format!("{times:.2} times the recorded speed")
-        });
+        let speed = match pace.times() {
+            Some(times) => format!("{times:.2} times the recorded speed"),
+            None if pace.keeps_pauses => "the clients' own speed".into(),
+            None => "the maximum speed".into(),
+        };
+        let pipelined = if load.pipeline { ", pipelined" } else { "" };
         return format!(
-            "{name} on {servers}: {} connections, {} of the trace at {speed}, {} thread(s)",
+            "{name} on {servers}: {} connections, {} of the trace at {speed}{pipelined}, {} thread(s)",
             spec.connections,
             copies(pace.copies),
             load.threads

@@ -305,6 +305,9 @@ pub fn scale(options: &ScaleArgs, interrupted: &AtomicBool) -> Result<(), PlanEr
             spec.connections
         ));
         print(tables(&points, bench.cpus));
+        if let Some(trace) = &workload.1.trace {
+            print_line(format_args!("\nThe trace has {}.", trace.header));
+        }
     }
     if bench.is_ensemble() {
         print_line(

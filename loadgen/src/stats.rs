@@ -135,9 +135,17 @@ impl Violation {
 
 /// How the results of a replay compare with the recording.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct Comparison {
     pub compared: u64,
     pub different: u64,
+    pub events_expected: u64,
+    pub events_lost: u64,
+    pub events_unexpected: u64,
+    /// Extensions that were sent as standard operations.
+    pub substituted: u64,
+    /// Syncs that the replay added.
+    pub syncs: u64,
     pub examples: Vec<String>,
 }
 
@@ -146,13 +154,25 @@ impl Comparison {
     pub(crate) fn count(&mut self, difference: Option<String>) {
         self.compared += 1;
         self.different += u64::from(difference.is_some());
-        self.examples
-            .extend(difference.filter(|_| self.examples.len() < EXAMPLES_MAX));
+        if let Some(text) = difference {
+            self.add_example(text);
+        }
+    }
+
+    pub(crate) fn add_example(&mut self, text: String) {
+        if self.examples.len() < EXAMPLES_MAX {
+            self.examples.push(text);
+        }
     }
 
     pub(crate) fn add(&mut self, other: &Comparison) {
         self.compared += other.compared;
         self.different += other.different;
+        self.events_expected += other.events_expected;
+        self.events_lost += other.events_lost;
+        self.events_unexpected += other.events_unexpected;
+        self.substituted += other.substituted;
+        self.syncs += other.syncs;
         self.examples.extend(other.examples.iter().cloned());
         self.examples.truncate(EXAMPLES_MAX);
     }
@@ -226,6 +246,8 @@ pub struct Tally {
     pub misses: BTreeMap<ViolationKind, u64>,
     pub examples: Vec<String>,
     pub comparison: Comparison,
+    /// The latencies that a replay's requests had in the recording.
+    pub recorded_latencies: Latencies,
     pub disconnects: u64,
     pub expiries: u64,
     pub events: u64,
@@ -249,6 +271,7 @@ impl Tally {
             misses: BTreeMap::new(),
             examples: Vec::new(),
             comparison: Comparison::default(),
+            recorded_latencies: latencies(),
             disconnects: 0,
             expiries: 0,
             events: 0,
@@ -297,6 +320,9 @@ impl Tally {
         self.lag.add(&other.lag).expect("same bounds");
         self.add_violations(other);
         self.comparison.add(&other.comparison);
+        self.recorded_latencies
+            .add(&other.recorded_latencies)
+            .expect("same bounds");
         self.unsent += other.unsent;
         self.disconnects += other.disconnects;
         self.expiries += other.expiries;
@@ -325,7 +351,7 @@ impl Tally {
             .misses
             .iter()
             .for_each(|(kind, count)| *self.misses.entry(*kind).or_default() += count);
-        let room = EXAMPLES_MAX - self.examples.len();
+        let room = EXAMPLES_MAX.saturating_sub(self.examples.len());
         self.examples
             .extend(other.examples.iter().take(room).cloned());
     }

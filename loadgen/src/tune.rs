@@ -10,6 +10,7 @@ use crate::knee;
 use crate::knob::Knob;
 use crate::local::{LocalBench, Settings, bench_load, profile_text};
 use crate::output::{print, print_line};
+use crate::pace::search_rate_min;
 use crate::plan::PlanError;
 use crate::progress::ProgressDisplay;
 use crate::report::si;
@@ -235,6 +236,15 @@ pub fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), PlanErro
             .budget
             .is_none_or(|budget| started.elapsed() / done * (done + more) <= budget)
     };
+    let rate_min = match &workload.1.trace {
+        Some(trace) => search_rate_min(
+            trace,
+            load.total_copies(),
+            saturated.ops_per_s,
+            options.local.target.limit,
+        ),
+        None => RUN_OPS_MIN / load.duration().as_secs_f64(),
+    };
     let (mut runs, mut invalid_runs) = (0, 0);
     // The first rating, which is the default's. Later searches start near it, and give up far below
     // it.
@@ -242,11 +252,7 @@ pub fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), PlanErro
     let mut measure = |settings: &Settings, round: u32| {
         let server = bench.start(settings)?;
         let at_rate = |rate: f64| {
-            if rate
-                < reference.map_or(RUN_OPS_MIN / load.duration().as_secs_f64(), |reference| {
-                    reference / 4.0
-                })
-            {
+            if rate < reference.map_or(rate_min, |reference| reference / 4.0) {
                 return Err(PlanError::NoRate {
                     rate,
                     why: String::new(),
@@ -275,7 +281,7 @@ pub fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), PlanErro
         // step every time.
         let offset = 1.0 + RESOLUTION * f64::from(round) / f64::from(options.rounds);
         let rate = match knee::find_max(
-            0.7 * reference.unwrap_or(saturated.ops_per_s) * offset,
+            knee::FIRST_SHARE * reference.unwrap_or(saturated.ops_per_s) * offset,
             &options.goal,
             at_rate,
         ) {
@@ -314,6 +320,9 @@ pub fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), PlanErro
         "{verdict}\n\n{goal}\n{machine}\n\n{}",
         tuning.tables()
     ));
+    if let Some(trace) = &workload.1.trace {
+        print_line(format_args!("\nThe trace has {}.", trace.header));
+    }
     if invalid_runs > 0 {
         print_line(format_args!(
             "\nThe generator was the bottleneck in {invalid_runs} of {runs} runs, which can hide a gain. Raise -t or use an idle machine."

@@ -20,6 +20,8 @@ enum Condition {
     With(&'static str),
     /// Every workload is a trace, or none is.
     Trace(bool),
+    /// The workload is a trace, and this flag is given.
+    TraceWith(&'static str),
     /// No operation waits for its time.
     Unpaced,
 }
@@ -51,7 +53,17 @@ pub(crate) const NOT_FOR_TRACES: &[&str] = &[
     "seed",
     "skip_final_check",
 ];
-const RULES: [Rule; 14] = [
+const RULES: [Rule; 16] = [
+    Rule {
+        commands: &["", "replay", "compare"],
+        flags: &["duration"],
+        condition: Condition::TraceWith("find_max"),
+    },
+    Rule {
+        commands: &["tune", "scale"],
+        flags: &["duration"],
+        condition: Condition::Trace(true),
+    },
     Rule {
         commands: LOADING,
         flags: NOT_FOR_TRACES,
@@ -59,7 +71,7 @@ const RULES: [Rule; 14] = [
     },
     Rule {
         commands: LOADING,
-        flags: &["speed", "copies"],
+        flags: &["speed", "copies", "pipeline"],
         condition: Condition::Trace(false),
     },
     Rule {
@@ -165,6 +177,9 @@ pub fn warnings(program: &clap::Command, matches: &ArgMatches) -> Vec<String> {
             }
             Condition::With(id) if is_given(id) => format!("with {}", flag(id)),
             Condition::Trace(true) if has_trace && !traces.contains(&false) => "on a trace".into(),
+            Condition::TraceWith(id) if has_trace && is_given(id) => {
+                format!("on a trace with {}", flag(id))
+            }
             Condition::Trace(false) if !has_trace => "without a trace".into(),
             Condition::Unpaced if !has_trace && !["rate", "find_max"].iter().any(is_given) => {
                 "without --rate or --find-max".into()

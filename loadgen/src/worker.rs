@@ -167,6 +167,10 @@ impl<W: Workload> Worker<W> {
     /// passed to `tell` at most once.
     pub fn run(mut self, mut notify: impl FnMut(WorkerEvent)) -> WorkerOutcome {
         let result = self.event_loop(&mut notify);
+        if result.is_ok() {
+            self.workload
+                .finish_comparison(&mut self.meter.tally.comparison);
+        }
         if let Some(violation) = self.workload.unfinished().filter(|_| result.is_ok()) {
             self.meter.violation(violation);
         }

@@ -26,10 +26,10 @@ TRACES = servers.ROOT / "benches" / "traces"
 
 
 @contextlib.contextmanager
-def recording(hosts: str, trace: Path, *flags: str) -> Iterator[tuple[str, subprocess.Popen[str]]]:
+def recording(hosts: str, trace: Path, *flags: str, program: Path = LOADGEN) -> Iterator[tuple[str, subprocess.Popen[str]]]:
     """Yields the address and the process of a recorder in front of `hosts`. The trace exists afterwards."""
-    command = [str(LOADGEN), "record", "--listen", "127.0.0.1:0", "--server", hosts, "--output", str(trace), *flags]
-    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as recorder:
+    command = [str(program), "record", "--listen", "127.0.0.1:0", "--server", hosts, "--output", str(trace), *flags]
+    with subprocess.Popen(command, stdout=sys.stderr, stderr=subprocess.PIPE, text=True) as recorder:
         try:
             assert recorder.stderr
             first_line = recorder.stderr.readline()
@@ -53,11 +53,14 @@ def clickhouse(hosts: str, inserts: int = 800) -> None:
         assert int(first.query("SELECT max(level) FROM system.parts WHERE table = 'events'")) > 0, "no parts were merged"
 
 
-def curator(hosts: str, updates: int = 40) -> None:
+def curator(hosts: str, updates: int = 40, pause_ms_max: int = 39) -> float:
+    """Returns the seconds that the work took, without the start of the JVM."""
     source = Path(__file__).with_name("java") / "CuratorTraffic.java"
-    command = ["java", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-cp", f"{servers.CLASSPATH}/*", str(source), hosts, str(updates)]
+    command = ["java", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-cp", f"{servers.CLASSPATH}/*", str(source), hosts]
+    command += [str(updates), str(pause_ms_max)]
     done = subprocess.run(command, capture_output=True, text=True, timeout=300, check=False)
     assert done.returncode == 0, done.stderr[-4000:]
+    return float(done.stdout.split()[-1])
 
 
 def zookeeper_log(port: int) -> bytes:

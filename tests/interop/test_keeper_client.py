@@ -5,11 +5,14 @@ import importlib.util
 import socket
 import subprocess
 import sys
+import types
 
 import keeper
 import pytest
 import sessions
 import wire
+from recordings import recording
+from test_loadgen import report
 
 pytestmark = [
     pytest.mark.falconer_only("ClickHouse needs operations of Keeper"),
@@ -143,3 +146,13 @@ def test_a_clean_stop_removes_the_ephemeral_nodes_of_clickhouse(tmp_path, stops_
             # The session would last for 100 seconds.
             wire.eventually(lambda: not witness.retry(witness.exists, "/k/replicas/a/is_active"))
         sessions.end(witness)
+
+
+@pytest.mark.parametrize("options", [[COMPRESSION], [COMPRESSION, XID_64, TRACING]])
+def test_the_recorder_understands_the_client(make_server, tmp_path, options):
+    server = make_server().start()
+    with recording(server.hosts, tmp_path / "trace") as (address, _):
+        with clickhouse(tmp_path, [types.SimpleNamespace(port=int(address.split(":")[1]))], options) as run:
+            assert run(FILL_MAP.format(2000), COUNT_INTACT, "SELECT generateSerialID('s')", "DROP TABLE d.m SYNC") == "2000 0"
+    replay = report(server, "replay", tmp_path / "trace", "--speed", "max", "-w", 0)["replay"]
+    assert replay["compared"] > 20 and (replay["different"], replay["trace"]["connections_left_out"]) == (0, 0)

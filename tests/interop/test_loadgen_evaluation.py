@@ -55,7 +55,7 @@ def test_the_memory_of_a_replay_does_not_grow_with_the_trace(server, tmp_path):
         request = json.dumps({"us": 0, "lane": 0, "ops": [{"do": "exists", "path": "/" + "x" * 200, "code": wire.NO_NODE}]})
         with gzip.open(tmp_path / "trace", "wt") as trace:
             print(json.dumps(header), '["/",0]', *[request] * requests, sep="\n", file=trace)
-        command = [LOADGEN, "replay", tmp_path / "trace", *FAST, "--server", server.hosts, "-q"]
+        command = [LOADGEN, "replay", tmp_path / "trace", *FAST, "--pipeline", "--server", server.hosts, "-q"]
         peak = 0
         with subprocess.Popen([str(word) for word in command]) as child, contextlib.suppress(IndexError):
             while True:
@@ -179,7 +179,7 @@ def test_scale_and_tune_restart_an_ensemble_and_leave_it_with_the_defaults(ensem
 def test_the_commands_of_the_guide_run(make_server, ensemble, tmp_path):
     """Stand-ins replace ssh and clickhouse-client, and the searches get less time."""
     page = (servers.ROOT / "docs/getting-started/evaluate.md").read_text()
-    page = page.replace("-d 10 ", "-d 300ms -w 0 ").replace("--budget 30m", "--budget 1s -d 300ms -w 0")
+    page = page.replace("--find-max", "-w 0 --find-max").replace("--budget 30m", "--budget 1s -w 0")
     record, *commands = (line.strip() for line in page.splitlines() if line.startswith("    "))
     zookeeper = make_server({"4lw.commands.whitelist": "*", "maxClientCnxns": 0}, apache=True).start()
     (tmp_path / "version-2").symlink_to(zookeeper.data_dir / "version-2")
@@ -193,7 +193,7 @@ def test_the_commands_of_the_guide_run(make_server, ensemble, tmp_path):
     with subprocess.Popen(["sh", "-c", f"exec {record}"], stderr=subprocess.PIPE, **options) as recorder:
         try:
             assert "recording on" in recorder.stderr.readline()
-            recordings.curator(proxy, updates=2)
+            recordings.curator(proxy, updates=1)
         finally:
             recorder.send_signal(signal.SIGINT)
     assert recorder.returncode == 0

@@ -164,7 +164,7 @@ def test_truncated_and_foreign_files_get_clear_errors(server, imported, tmp_path
     for foreign in (b"", b"connections = 1", gzip.compress(b"{}\n"), gzip.compress(b"\xff")):
         assert "not a trace" in error(foreign, *replay)
     for records, expected in [
-        ([header | {"version": 2}, root, first, *rest], "format version 2"),
+        ([header | {"version": 3}, root, first, *rest], "format version 3"),
         ([header, root, first], "is truncated"),
         ([header, root, first | {"after": [[0, 5]]}, *rest], "unknown lane or request"),
         ([header, root, first | {"ops": [{"do": "delete", "path": "/../x"}]}, *rest], "invalid operation"),

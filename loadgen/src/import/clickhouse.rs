@@ -3,7 +3,7 @@
 //!
 //! A request and its response have a row each, and a multi has a further row per operation in both.
 
-use crate::trace::{Exchange, Form, ObservedOp, OpKind, TraceOp};
+use crate::trace::{Exchange, Extension, Form, ObservedOp, OpKind, TraceOp, split_sequence};
 use falconer_wire::code::Code;
 use serde::{Deserialize, Deserializer, de};
 use serde_json::Value;
@@ -87,6 +87,7 @@ impl Rows {
             session,
             sent_us,
             replied_us,
+            is_timed: true,
             zxid,
             form,
             ops: rows
@@ -107,6 +108,9 @@ pub(super) fn read(
             format!("line {number} is not a complete row of system.zookeeper_log: {why}")
         };
         let line = line.map_err(|error| error.to_string())?;
+        if line.trim_ascii().is_empty() {
+            continue;
+        }
         // Values need not be UTF-8. Replacing their bytes one for one keeps their sizes.
         let text: String = line
             .utf8_chunks()
@@ -149,28 +153,40 @@ pub(super) fn read(
     Ok(open.len() as u64)
 }
 
-fn operation(request: &Row, response: Row) -> Option<ObservedOp> {
-    let kind = match request.op_num.as_str() {
-        "Create" => OpKind::Create,
-        "Create2" => OpKind::Create2,
-        "Remove" => OpKind::Delete,
-        "Set" => OpKind::Set,
-        "Check" => OpKind::Check,
-        "Exists" => OpKind::Exists,
-        "Get" => OpKind::Get,
-        "SimpleList" => OpKind::List,
-        "List" => OpKind::List2,
-        // The log does not name the filter, but shows whether it removed any name.
-        "FilteredList" | "FilteredListWithStatsAndData"
-            if response.children.len() == response.stat_num_children =>
-        {
-            OpKind::List2
-        }
-        "GetACL" => OpKind::GetAcl,
-        "SetACL" => OpKind::SetAcl,
-        "Sync" => OpKind::Sync,
-        _ => return None,
+/// Returns the kind of an operation, and the extension that it was sent as.
+fn kind_of(op_num: &str) -> Option<(OpKind, Option<Extension>)> {
+    // The log names neither the filter of a list nor the parts that it asked for.
+    let list_with_data = Extension::ListWithData {
+        filter: 0,
+        stats: true,
+        data: true,
     };
+    Some(match op_num {
+        "Create" => (OpKind::Create, None),
+        "Create2" | "CreateTTL" | "CreateContainer" => (OpKind::Create2, None),
+        "Remove" => (OpKind::Delete, None),
+        "Set" => (OpKind::Set, None),
+        "Check" => (OpKind::Check, None),
+        "Exists" => (OpKind::Exists, None),
+        "Get" => (OpKind::Get, None),
+        "SimpleList" | "ListRecursive" => (OpKind::List, None),
+        "List" => (OpKind::List2, None),
+        "GetACL" => (OpKind::GetAcl, None),
+        "SetACL" => (OpKind::SetAcl, None),
+        "Sync" => (OpKind::Sync, None),
+        "FilteredList" => (OpKind::List2, Some(Extension::FilteredList { filter: 0 })),
+        "FilteredListWithStatsAndData" => (OpKind::List2, Some(list_with_data)),
+        "CheckNotExists" => (OpKind::NoEffect, Some(Extension::CheckNotExists)),
+        "CreateIfNotExists" => (OpKind::Create, Some(Extension::CreateIfNotExists)),
+        "CheckStat" => (OpKind::Check, Some(Extension::CheckStat)),
+        "TryRemove" => (OpKind::Delete, Some(Extension::TryRemove)),
+        "RemoveRecursive" => (OpKind::Delete, Some(Extension::RemoveRecursive)),
+        _ => return None,
+    })
+}
+
+fn operation(request: &Row, response: Row) -> Option<ObservedOp> {
+    let (kind, sent_as) = kind_of(&request.op_num)?;
     let code = match response.error.as_deref()? {
         "ZOK" => Code::OK,
         "ZRUNTIMEINCONSISTENCY" => Code::RUNTIME_INCONSISTENCY,
@@ -192,14 +208,28 @@ fn operation(request: &Row, response: Row) -> Option<ObservedOp> {
         sequential: request.is_sequential != 0,
         if_version: request.version.filter(|version| *version != -1),
         code: code.0,
+        sent_as,
         ..TraceOp::new(kind, &request.path)
     });
+    if sent_as == Some(Extension::CheckStat) {
+        // Any field of the Stat may fail the check, which a replay reproduces with the version.
+        seen.op.if_version = Some(0);
+    }
     match kind {
         _ if code != Code::OK => {}
         OpKind::Get | OpKind::Exists | OpKind::Set => seen.version = Some(response.stat_version),
-        OpKind::List | OpKind::List2 => seen.names = Some(response.children),
-        _ if seen.op.sequential && !response.path_created.is_empty() => {
-            seen.set_created_path(&response.path_created)
+        OpKind::List if request.op_num == "ListRecursive" => seen.is_substitute = true,
+        OpKind::List | OpKind::List2 => {
+            seen.is_partial_list =
+                sent_as.is_some() && response.children.len() != response.stat_num_children;
+            seen.is_substitute = seen.is_partial_list;
+            seen.names = Some(response.children);
+        }
+        // With a `<root>`, ClickHouse logs the created path without it.
+        _ if seen.op.sequential => {
+            if let Some((_, digits)) = split_sequence(&response.path_created) {
+                seen.set_created_path(&format!("{}{digits}", request.path));
+            }
         }
         _ => {}
     }

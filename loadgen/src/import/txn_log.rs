@@ -109,6 +109,7 @@ fn decode(payload: &[u8]) -> Result<Exchange, Malformed> {
         session,
         sent_us: us,
         replied_us: us,
+        is_timed: false,
         zxid,
         form,
         ops,

@@ -1,21 +1,60 @@
 //! The run of a trace: builds a starting tree for each copy, and replays them once.
 
 use super::{
-    PlanError, RunObserver, RunPlan, RunResult, partition, prepare, remove_root, run_unmeasured,
+    PlanError, RunObserver, RunPlan, RunResult, connect, partition, prepare, remove_root,
+    run_unmeasured,
 };
 use crate::arrivals::{RateStep, Schedule};
 use crate::coordinator::{PhaseEnd, Phases, RunError};
 use crate::pace::{Pace, Speed};
-use crate::stats::ViolationKind;
-use crate::trace::{TraceFile, TraceReader};
+use crate::stats::{Tally, ViolationKind};
+use crate::trace::{KeeperFeatures, TraceFile, TraceReader};
 use crate::worker::WorkerSettings;
-use crate::workload::{Filler, Replay, SequenceNames};
+use crate::workload::{Filler, Replay, ReplaySettings, SequenceNames};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// The share of results that may differ from the recording without failing the run. The inference
 /// of unrecorded changes is not perfect.
 const DIFFERENT_SHARE_MAX: f64 = 0.001;
+/// What ZooKeeper and Falconer allow by default.
+const CONNECTIONS_PER_ADDRESS: u32 = 60;
+
+/// Returns how many consecutive lanes share a server. A copy on one server needs no added syncs, so
+/// it is split only if it would otherwise reach that server's limit.
+fn consecutive_lanes(lanes: u32, copies: u32, servers: u32) -> u32 {
+    let is_crowded = copies.div_ceil(servers).saturating_mul(lanes) >= CONNECTIONS_PER_ADDRESS;
+    if is_crowded && !copies.is_multiple_of(servers) {
+        1
+    } else {
+        lanes
+    }
+}
+
+/// Turns the differences from the recording into errors, unless they are few enough.
+fn count_errors(tally: &mut Tally) {
+    let results = &mut tally.comparison;
+    let exceeds = |count: u64, all: u64| count as f64 > DIFFERENT_SHARE_MAX * all as f64;
+    let wrong_events = results.events_lost + results.events_unexpected;
+    // A result that differs may explain an event, but nothing else does.
+    let has_wrong_events = if results.different == 0 {
+        wrong_events > 0
+    } else {
+        exceeds(wrong_events, results.events_expected)
+    };
+    if !has_wrong_events && !exceeds(results.different, results.compared) {
+        return;
+    }
+    let counts = [
+        (ViolationKind::Recording, results.different),
+        (ViolationKind::LostEvent, results.events_lost),
+        (ViolationKind::DuplicateEvent, results.events_unexpected),
+    ];
+    for (kind, count) in counts.into_iter().filter(|(_, count)| *count > 0) {
+        *tally.misses.entry(kind).or_default() += count;
+    }
+    tally.examples.append(&mut results.examples);
+}
 
 impl RunPlan<'_> {
     pub(super) fn replay(
@@ -33,8 +72,9 @@ impl RunPlan<'_> {
                 ));
             }
         };
-        let pace = Pace::new(trace, load.copies, speed, load.duration, load.ops)
-            .map_err(PlanError::Refused)?;
+        let duration = load.duration.filter(|_| !load.rates_whole_trace());
+        let pace =
+            Pace::new(trace, load.copies, speed, duration, load.ops).map_err(PlanError::Refused)?;
         // The measurement must start at the starting tree, so the warm-up has trees of its own.
         let mut warm_up = load.warmup;
         while !warm_up.is_zero() {
@@ -55,10 +95,7 @@ impl RunPlan<'_> {
             }
         }
         let workers = self.set_up_replay(trace, pace, &filler, observer)?;
-        let limit = self
-            .target
-            .limit
-            .saturating_add(pace.length.max(pace.cut.unwrap_or_default()));
+        let limit = self.target.limit.saturating_add(pace.planned_time());
         let phases = Phases {
             warm_up: Duration::ZERO,
             start_at: self.start_at,
@@ -66,20 +103,19 @@ impl RunPlan<'_> {
             limit,
         };
         let mut measured = self.run_measured(workers, phases, observer)?;
-        let tally = &mut measured.tally;
-        if tally.comparison.different as f64
-            > DIFFERENT_SHARE_MAX * tally.comparison.compared as f64
-        {
-            tally
-                .misses
-                .insert(ViolationKind::Recording, tally.comparison.different);
-            tally.examples.append(&mut tally.comparison.examples);
-        }
+        count_errors(&mut measured.tally);
         Ok(RunResult {
             measured,
             checked_at_end: None,
             pace: Some(pace),
         })
+    }
+
+    fn keeper_features(&self) -> Result<KeeperFeatures, PlanError> {
+        let mut control = connect(self.target)?;
+        let flags = control.readable_data(KeeperFeatures::PATH)?;
+        control.close()?;
+        Ok(KeeperFeatures::new(&flags))
     }
 
     /// Creates the starting trees, and returns the workers.
@@ -104,15 +140,23 @@ impl RunPlan<'_> {
                 observer,
             )?;
         }
-        let (lanes, parts, outstanding) =
-            (trace.header.lanes, self.load.threads, self.spec.outstanding);
+        let lanes = trace.header.lanes;
+        let parts = self.load.threads;
+        let outstanding = self.spec.outstanding;
+        let replay_settings = ReplaySettings {
+            pace,
+            outstanding,
+            pipeline: self.load.pipeline,
+            features: self.keeper_features()?,
+        };
+        let connections_per_server =
+            consecutive_lanes(lanes, pace.copies, self.target.servers.len() as u32);
         let worker = |part| {
             let copies = partition(pace.copies, part, parts);
             let settings = WorkerSettings {
                 first_number: copies.start * lanes,
                 connections: copies.len() * lanes as usize,
-                // Only on the same server is a session sure to see the completed writes of another.
-                connections_per_server: lanes,
+                connections_per_server,
                 storm: true,
                 schedule: pace.offered_per_s().map(|rate| Schedule {
                     steps: vec![RateStep { rate, length: None }],
@@ -125,9 +169,8 @@ impl RunPlan<'_> {
                 settings,
                 Replay::new(
                     trace,
-                    pace,
+                    replay_settings,
                     copies.map(|copy| (copy, root(copy))).collect(),
-                    outstanding,
                     filler.clone(),
                 )?,
             ))

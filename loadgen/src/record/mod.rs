@@ -1,139 +1,161 @@
 //! `record`: a proxy between unchanged clients and their servers, which writes the traffic to a
 //! trace.
 //!
-//! The proxy only forwards bytes, and queues a copy for this module's loop. It never waits for that
-//! loop: if the queue is full, the trace ends there and is marked, while the forwarding goes on.
+//! ```text
+//! clients <── proxy ──> servers
+//!               └─> tap (a bounded queue) ── pipe ──> recorder (a child process) ──> trace
+//! ```
+//!
+//! The proxy never waits for the recorder, and survives its failure. The recorder finishes the
+//! trace when its input ends, so it also survives the end of the proxy.
 
+mod config_filter;
 mod conversation;
+mod frames;
+mod observe;
 mod proxy;
+mod recorder;
+mod tap;
+
+pub(crate) use recorder::write_trace;
 
 use crate::args::RecordArgs;
-use crate::clock::now_ns;
-use crate::output::{print_line, warn};
-use crate::trace::{Exchange, Form, TraceWriter};
-use conversation::Conversation;
-use proxy::{Tap, Tapped, Traffic};
-use std::collections::HashMap;
+use crate::output::{print, warn};
+use std::io::{self, BufRead, BufReader, Write};
 use std::net::TcpListener;
+use std::os::unix::process::CommandExt;
+use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
+use tap::{Tap, Traffic};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How often an empty queue is checked, and how often the recorder is told the time.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+const TICK_INTERVAL: Duration = Duration::from_millis(100);
+/// The recorder's first line.
+const READY: &str = "ready";
+/// The recorder sorts responses in this part of `--buffer-mib`, and the queue has the rest.
+const SORTING_SHARE: usize = 4;
 
-struct Recorder {
-    writer: TraceWriter,
-    conversations: HashMap<u64, Conversation>,
-    /// The sessions that have lost their connection, and the times at which they expire.
-    expiries_us: HashMap<i64, u64>,
+struct RecorderProcess {
+    child: Child,
+    input: ChildStdin,
+    output: BufReader<ChildStdout>,
 }
 
-impl Recorder {
-    fn on_traffic(
-        &mut self,
-        Tapped {
-            connection,
-            us,
-            traffic,
-        }: Tapped,
-    ) -> Result<(), String> {
-        let conversation = self.conversations.entry(connection).or_default();
-        match traffic {
-            Traffic::FromClient(bytes) => conversation.on_client_bytes(&bytes, us),
-            Traffic::FromServer(bytes) => {
-                for exchange in conversation.on_server_bytes(&bytes, us) {
-                    self.expiries_us.remove(&exchange.session);
-                    self.writer.add(exchange)?;
-                }
-            }
-            Traffic::End => {
-                let (session, unanswered) =
-                    (conversation.open_session(), conversation.unanswered());
-                self.conversations.remove(&connection);
-                self.writer.header.left_out += unanswered;
-                let is_resumed = |id| {
-                    self.conversations
-                        .values()
-                        .any(|other| other.open_session().is_some_and(|(other, _)| other == id))
-                };
-                self.expiries_us.extend(
-                    session
-                        .filter(|(id, _)| !is_resumed(*id))
-                        .map(|(id, timeout_us)| (id, us + timeout_us)),
-                );
-            }
+impl RecorderProcess {
+    fn start(options: &RecordArgs, sorting_bytes: usize) -> Result<RecorderProcess, String> {
+        let failed = |error| format!("cannot start the recorder: {error}");
+        let mut output_option = std::ffi::OsString::from("--output=");
+        output_option.push(&options.trace.output);
+        // In a group of its own, it does not get the terminal's signals.
+        let mut child = Command::new(std::env::current_exe().map_err(failed)?)
+            .args(["recorder", &sorting_bytes.to_string()])
+            .arg(output_option)
+            .args(options.trace.anonymise.then_some("--anonymise"))
+            .process_group(0)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .map_err(failed)?;
+        let input = child.stdin.take().expect("it is piped");
+        let mut output = BufReader::new(child.stdout.take().expect("it is piped"));
+        let mut line = String::new();
+        output.read_line(&mut line).map_err(failed)?;
+        if line.trim_end() != READY {
+            let status = child.wait().map_err(failed)?;
+            return Err(format!("the recorder did not start ({status})"));
         }
-        Ok(())
+        Ok(RecorderProcess {
+            child,
+            input,
+            output,
+        })
     }
 
-    fn expire_sessions(&mut self, now_us: u64) -> Result<(), String> {
-        for (session, us) in self.expiries_us.extract_if(|_, us| *us <= now_us) {
-            self.writer.add(Exchange {
-                session,
-                sent_us: us,
-                replied_us: us,
-                form: Form::Close,
-                ..Exchange::default()
-            })?;
+    /// Passes on the queue's content until `is_over`, and then the rest.
+    fn feed(&mut self, tap: &Tap, is_over: impl Fn() -> bool) -> io::Result<()> {
+        let mut chunk = Vec::new();
+        let mut last_tick = Instant::now();
+        let mut has_warned = false;
+        loop {
+            let is_last = is_over();
+            if is_last || last_tick.elapsed() >= TICK_INTERVAL {
+                tap.send(0, Traffic::Tick, &[]);
+                last_tick = Instant::now();
+            }
+            if is_last {
+                tap.stop();
+            }
+            if !has_warned && tap.has_overflowed() {
+                has_warned = true;
+                warn(
+                    "the recorder fell behind, so the trace ends here; only forwarding from now on (raise --buffer-mib, or record fewer clients)",
+                );
+            }
+            tap.take(&mut chunk);
+            self.input.write_all(&chunk)?;
+            if chunk.is_empty() && is_last {
+                return Ok(());
+            }
+            if chunk.is_empty() {
+                std::thread::sleep(POLL_INTERVAL);
+            }
         }
-        Ok(())
+    }
+
+    /// Ends the recorder's input, and returns its summary.
+    fn finish(self) -> Result<String, String> {
+        let RecorderProcess {
+            mut child,
+            input,
+            output,
+        } = self;
+        drop(input);
+        let summary = io::read_to_string(output).map_err(|error| error.to_string())?;
+        match child.wait().map_err(|error| error.to_string())? {
+            status if status.success() => Ok(summary),
+            status => Err(format!("the recorder failed ({status})")),
+        }
     }
 }
 
 /// Runs the command until its time is over or it is interrupted.
 pub(crate) fn record(options: &RecordArgs, interrupted: &AtomicBool) -> Result<(), String> {
-    let writer = TraceWriter::create(&options.trace.output, options.trace.anonymise)?;
+    // The clients depend on the proxy, so it outlives its terminal.
+    signal_hook::flag::register(signal_hook::consts::SIGHUP, Arc::default())
+        .map_err(|error| format!("cannot install signal handlers: {error}"))?;
     let listener = TcpListener::bind(options.listen.address)
         .map_err(|error| format!("cannot listen on {}: {error}", options.listen))?;
     let address = listener.local_addr().map_err(|error| error.to_string())?;
-    let (tap, queue) = Tap::new(options.buffer_mib as usize * (1 << 20));
-    proxy::start(listener, options.servers.clone(), tap.clone())?;
+    let buffer_bytes = options.buffer_mib as usize * (1 << 20);
+    let sorting_bytes = buffer_bytes / SORTING_SHARE;
+    let tap = Arc::new(Tap::new(buffer_bytes - sorting_bytes));
+    proxy::check(&listener, &options.servers)?;
+    let mut recorder = RecorderProcess::start(options, sorting_bytes)?;
+    proxy::start(listener, options.servers.clone(), tap.clone());
     warn(format_args!(
         "recording on {address}; Ctrl-C writes the trace and closes the connections"
     ));
 
-    let mut recorder = Recorder {
-        writer,
-        conversations: HashMap::new(),
-        expiries_us: HashMap::new(),
-    };
-    let (begin, mut next_expiry_us, mut result) = (Instant::now(), 0, Ok(()));
-    let mut on_traffic = |recorder: &mut Recorder, tapped: Tapped| {
-        tap.release(&tapped);
-        if tapped.us >= next_expiry_us {
-            next_expiry_us = tapped.us + POLL_INTERVAL.as_micros() as u64;
-            recorder.expire_sessions(tapped.us)?;
-        }
-        recorder.on_traffic(tapped)
-    };
-    while !interrupted.load(Ordering::Relaxed)
-        && options
+    let begin = Instant::now();
+    let is_over = || {
+        let has_time = options
             .duration
-            .is_none_or(|duration| begin.elapsed() < duration)
-    {
-        if let Ok(tapped) = queue.recv_timeout(POLL_INTERVAL)
-            && result.is_ok()
-        {
-            // A full disk must not cut off the clients either.
-            result = on_traffic(&mut recorder, tapped)
-                .inspect_err(|error| warn(format_args!("{error}; only forwarding from now on")));
-        }
-        if result.is_ok()
-            && tap.is_stopped()
-            && !std::mem::replace(&mut recorder.writer.header.fell_behind, true)
-        {
-            warn(
-                "the recorder fell behind, so the trace ends here; only forwarding from now on (raise --buffer-mib, or record fewer clients)",
-            );
+            .is_none_or(|duration| begin.elapsed() < duration);
+        interrupted.load(Ordering::Relaxed) || !has_time
+    };
+    if recorder.feed(&tap, is_over).is_err() {
+        tap.stop();
+        warn(format_args!(
+            "the recorder failed, and {} keeps what it had saved; only forwarding from now on",
+            options.trace.output.display()
+        ));
+        while !is_over() {
+            std::thread::sleep(TICK_INTERVAL);
         }
     }
-    result?;
-    recorder.writer.header.fell_behind |= tap.stop();
-    queue
-        .try_iter()
-        .try_for_each(|tapped| on_traffic(&mut recorder, tapped))?;
-    if !recorder.writer.header.fell_behind {
-        recorder.expire_sessions(now_ns() / 1000)?;
-    }
-    print_line(recorder.writer.finish()?);
+    print(recorder.finish()?);
     Ok(())
 }

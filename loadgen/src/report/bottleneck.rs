@@ -40,7 +40,7 @@ impl Report {
                 .as_ref()
                 .is_none_or(|service| all.p90_us > QUEUED * service.p90_us)
         {
-            let text = "the trace's dependencies: requests waited for each other (for more load, raise --copies rather than the speed)";
+            let text = "the trace's clients: requests waited for earlier responses (for more load, raise --copies rather than the speed)";
             return self.saturated().or(Some(text.into()));
         }
         if let Some(offered) = self.offered_per_s {

@@ -1,7 +1,7 @@
 //! Compares services under the same load. Rounds alternate their order (A B, B A), so that drift on
 //! the machine affects all of them equally. Every ratio is printed with its confidence interval.
 
-use super::{Report, si, us_text};
+use super::{ReplaySummary, Report, si, us_text};
 use crate::significance::Ratio;
 use falconer_host::table::markdown_table;
 use serde_json::json;
@@ -9,12 +9,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// An interval whose ends differ by more than this factor is not worth printing.
 const INTERVAL_SPAN_MAX: f64 = 100.0;
+const EXAMPLES_MAX: usize = 3;
 
 /// The reports of one side, in round order.
 #[derive(serde::Serialize)]
 pub struct SideReports {
     pub name: String,
     pub reports: Vec<Report>,
+}
+
+impl SideReports {
+    fn errors(&self) -> u64 {
+        self.reports.iter().map(|report| report.errors).sum()
+    }
 }
 
 /// Returns the median, minimum and maximum.
@@ -98,7 +105,9 @@ fn ratios(
             .zip(&other.reports)
             .filter_map(|(a, b)| Some((value(a)?, value(b)?)))
             .collect();
-        (*name, Ratio::of(&pairs, compared))
+        // A refusal is faster than the work, so wrong results make every figure meaningless.
+        let is_comparable = first.errors() == 0 && other.errors() == 0;
+        (*name, Ratio::of(&pairs, compared).filter(|_| is_comparable))
     };
     MEASURES.iter().map(ratio).collect()
 }
@@ -113,7 +122,8 @@ fn compared(sides: &[SideReports]) -> usize {
     (MEASURES.iter().filter(has).count() * (sides.len() - 1)).max(1)
 }
 
-/// Returns a one-sentence result for each side but the first.
+/// Returns a sentence for each side with wrong results, and then for each comparison of a correct
+/// side with a correct first one.
 pub fn verdicts(sides: &[SideReports]) -> Vec<String> {
     let (first, compared) = (&sides[0], compared(sides));
     let verdict = |other: &SideReports| {
@@ -149,7 +159,67 @@ pub fn verdicts(sides: &[SideReports]) -> Vec<String> {
             ),
         }
     };
-    sides[1..].iter().map(verdict).collect()
+    let wrong = sides.iter().filter(|side| side.errors() > 0).map(|side| {
+        format!(
+            "{} returned wrong results, so it gets no ratio (errors: {})",
+            side.name,
+            side.errors()
+        )
+    });
+    let comparable = sides[1..]
+        .iter()
+        .filter(|other| first.errors() == 0 && other.errors() == 0);
+    wrong.chain(comparable.map(verdict)).collect()
+}
+
+/// Returns the first few errors of each side.
+pub(super) fn wrong_examples(sides: &[SideReports]) -> Vec<String> {
+    let of_side = |side: &SideReports| {
+        let examples = side.reports.iter().flat_map(|report| &report.examples);
+        let named = examples
+            .take(EXAMPLES_MAX)
+            .map(|example| format!("wrong: {}: {example}", side.name));
+        named.collect::<Vec<_>>()
+    };
+    sides.iter().flat_map(of_side).collect()
+}
+
+/// For a trace, returns how each side's results compare with it in all rounds, and how faithful it
+/// is.
+pub(super) fn replay_notes(sides: &[SideReports]) -> Vec<String> {
+    let mut notes = Vec::new();
+    let mut trace = None;
+    for side in sides {
+        let mut replays = side
+            .reports
+            .iter()
+            .filter_map(|report| report.replay.as_ref());
+        let Some(mut sum) = replays.next().cloned() else {
+            continue;
+        };
+        for replay in replays {
+            sum.results.add(&replay.results);
+        }
+        let adaptations = sum
+            .adaptations()
+            .map_or(String::new(), |text| format!("; {text}"));
+        notes.push(format!("{}: {sum}{adaptations}.", side.name));
+        trace = Some(sum);
+    }
+    if let Some(ReplaySummary {
+        trace, recorded, ..
+    }) = trace
+    {
+        notes.push(format!("The trace has {trace}."));
+        notes.extend(recorded.map(|latency| {
+            format!(
+                "Recorded latency: p50 {}, p99 {}.",
+                us_text(latency.p50_us),
+                us_text(latency.p99_us)
+            )
+        }));
+    }
+    notes
 }
 
 /// Returns a table of medians with their ranges, and each side's ratio to the first. Significant
@@ -163,6 +233,15 @@ pub fn rows(sides: &[SideReports]) -> Vec<Vec<String>> {
             format!("{} / {}", side.name, sides[0].name),
         ]
     }));
+    if sides.iter().any(|side| side.errors() > 0) {
+        let mut row = vec!["errors".to_string(), sides[0].errors().to_string()];
+        row.extend(
+            sides[1..]
+                .iter()
+                .flat_map(|side| [side.errors().to_string(), "-".into()]),
+        );
+        rows.push(row);
+    }
     let compared = compared(sides);
     let ratios: Vec<_> = sides[1..]
         .iter()
@@ -270,7 +349,9 @@ pub fn text(sides: &[SideReports]) -> String {
     }
     format!(
         "{}\n\n{}\n{}",
-        verdicts(sides).join("\n"),
+        [verdicts(sides), wrong_examples(sides), replay_notes(sides)]
+            .concat()
+            .join("\n"),
         markdown_table(&rows(sides)),
         markdown_table(&spread)
     )

@@ -42,7 +42,13 @@ pub fn md(report: &Report) -> String {
         .operations
         .iter()
         .map(|(name, op)| (name.clone(), &op.response));
-    for (name, l) in all.chain(each) {
+    let recorded = report
+        .recorded_and_replayed()
+        .into_iter()
+        .flat_map(|(recorded, replayed)| {
+            [("replayed".into(), replayed), ("recorded".into(), recorded)]
+        });
+    for (name, l) in all.chain(each).chain(recorded) {
         let times = [
             l.p50_us, l.p90_us, l.p99_us, l.p999_us, l.p9999_us, l.max_us,
         ]
@@ -50,13 +56,16 @@ pub fn md(report: &Report) -> String {
         rows.push([vec![name, l.ops.to_string()], times.to_vec()].concat());
     }
     let mut out = format!("{}\n\n    {}\n\n", report.title, report.header.command);
+    if let Some(headline) = report.wrong_headline() {
+        let _ = writeln!(out, "**WRONG**: {headline}.\n");
+    }
     let _ = writeln!(
         out,
         "{:.0} ops/s over {:.1} s, {} errors.\n",
         report.ops_per_s, report.seconds, report.errors
     );
     if let Some(replay) = &report.replay {
-        let _ = writeln!(out, "{replay}. The trace has {}.\n", replay.trace);
+        let _ = writeln!(out, "{replay}. {}\n", replay.fidelity());
     }
     for why in &report.generator.invalid {
         let _ = writeln!(out, "**INVALID**: {why}\n");

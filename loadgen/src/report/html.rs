@@ -33,6 +33,7 @@ const SECONDS: Axis = (Scale::Linear, second_mark);
 pub fn html(report: &Report) -> String {
     let mut body = String::new();
     summary(&mut body, report);
+    recorded_latency(&mut body, report);
     let plain = |lines, x, y| Chart {
         lines,
         x,
@@ -131,28 +132,30 @@ fn summary(body: &mut String, report: &Report) {
         Some(all) => format!("{rate} operations per second, p99 {}", us_text(all.p99_us)),
         None => format!("{rate} operations per second"),
     };
+    let headline = report.wrong_headline().unwrap_or(headline);
     let _ = write!(
         body,
         "<p class=\"quiet\">{}</p><h1>{}</h1>",
         escape(&report.title),
         escape(&headline)
     );
-    if let Some(limit) = report
-        .limited_by()
-        .filter(|_| report.curve.is_empty() && report.generator.invalid.is_empty())
-    {
+    for example in &report.examples {
+        let _ = write!(body, "<p class=\"bad\">{}</p>", escape(example));
+    }
+    if let Some(limit) = report.limited_by().filter(|_| {
+        report.is_clean() && report.curve.is_empty() && report.generator.invalid.is_empty()
+    }) {
         let _ = write!(body, "<p>Limited by {}.</p>", escape(&limit));
     }
     if let Some(replay) = &report.replay {
-        let _ = write!(body, "<p>{replay}. The trace has {}.</p>", replay.trace);
+        let _ = write!(body, "<p>{replay}. {}</p>", escape(&replay.fidelity()));
     }
     let invalid = report
         .generator
         .invalid
         .iter()
         .map(|why| format!("This run is invalid: {why}"));
-    let wrong = (!report.is_clean()).then(|| format!("{} responses were wrong", report.errors));
-    for text in invalid.chain(wrong).chain(report.ended_early.clone()) {
+    for text in invalid.chain(report.ended_early.clone()) {
         let _ = write!(body, "<p class=\"bad\">{}</p>", escape(&text));
     }
     let latencies = report.all.iter().flat_map(|all| {
@@ -176,6 +179,22 @@ fn summary(body: &mut String, report: &Report) {
         .map(|(name, value)| format!("<div><b>{value}</b><span>{name}</span></div>"))
         .collect();
     let _ = write!(body, "<div class=\"tiles\">{tiles}</div>");
+}
+
+fn recorded_latency(body: &mut String, report: &Report) {
+    let Some((recorded, replayed)) = report.recorded_and_replayed() else {
+        return;
+    };
+    let mut rows = vec![
+        ["", "p50", "p90", "p99", "p99.9", "max"]
+            .map(String::from)
+            .to_vec(),
+    ];
+    for (name, l) in [("recorded", recorded), ("replayed", replayed)] {
+        let times = [l.p50_us, l.p90_us, l.p99_us, l.p999_us, l.max_us].map(us_text);
+        rows.push([vec![name.into()], times.to_vec()].concat());
+    }
+    section(body, "Time from request to response", &table(&rows));
 }
 
 fn over_time(body: &mut String, report: &Report) {
@@ -329,6 +348,12 @@ pub fn compare_html(sides: &[SideReports]) -> String {
     compare::verdicts(sides)
         .iter()
         .for_each(|verdict| body += &format!("<h1>{}</h1>", escape(verdict)));
+    for example in compare::wrong_examples(sides) {
+        body += &format!("<p class=\"bad\">{}</p>", escape(&example));
+    }
+    for note in compare::replay_notes(sides) {
+        body += &format!("<p>{}</p>", escape(&note));
+    }
     compare::generator_warning(sides)
         .iter()
         .for_each(|why| body += &format!("<p class=\"bad\">{}</p>", escape(why)));
@@ -484,7 +509,7 @@ mod tests {
         assert!(
             !page.contains("<script")
                 && page.contains("&lt;script&gt;")
-                && page.contains("2 responses were wrong")
+                && page.contains("<h1>2 responses or events were wrong")
         );
         assert!(!page.contains("http") && page.contains("<polyline"));
         assert!(

@@ -10,6 +10,7 @@ mod files;
 mod header;
 mod html;
 mod merge;
+mod replay;
 mod server_load;
 mod text;
 
@@ -18,14 +19,14 @@ pub use files::{csv, curve_rows, hgrm, md};
 pub use header::RunEnvironment;
 pub use html::{compare_html, html};
 pub use merge::{JointRun, combine, merge};
+pub use replay::ReplaySummary;
 pub use text::{one_line, screen, si, us_text};
 
 use crate::actions::ActionResult;
 use crate::coordinator::{RunMeasurements, SecondStats};
 use crate::process::MonitorSample;
 use crate::server_metrics::ServerMetrics;
-use crate::stats::{Comparison, Latencies, Op, OpLatencies, Tally};
-use crate::trace::TraceHeader;
+use crate::stats::{Latencies, Op, OpLatencies, Tally};
 use serde::{Deserialize, Serialize};
 use server_load::{LogUtilization, ThreadUtilization};
 use std::collections::BTreeMap;
@@ -146,24 +147,6 @@ impl CurvePoint {
             p999_us,
             why,
         }
-    }
-}
-
-/// The trace of a replay, and how the results compare with it.
-#[derive(Clone, Serialize, Deserialize, Debug)]
-pub struct ReplaySummary {
-    pub trace: TraceHeader,
-    #[serde(flatten)]
-    pub results: Comparison,
-}
-
-impl std::fmt::Display for ReplaySummary {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(
-            f,
-            "{} of {} results differ from the recording",
-            self.results.different, self.results.compared
-        )
     }
 }
 
@@ -497,6 +480,21 @@ impl Report {
     /// Returns true if every response was correct.
     pub fn is_clean(&self) -> bool {
         self.errors == 0
+    }
+
+    /// Returns the headline of a run with errors, which precedes its figures in every format.
+    pub(crate) fn wrong_headline(&self) -> Option<String> {
+        match self.errors {
+            0 => None,
+            1 => Some("1 response or event was wrong".into()),
+            errors => Some(format!("{errors} responses or events were wrong")),
+        }
+    }
+
+    /// Returns the recorded latency of a replay, and the replayed one that corresponds to it.
+    fn recorded_and_replayed(&self) -> Option<(&LatencySummary, &LatencySummary)> {
+        let recorded = self.replay.as_ref()?.recorded.as_ref()?;
+        Some((recorded, self.service.as_ref().or(self.all.as_ref())?))
     }
 
     pub fn to_json(&self) -> String {

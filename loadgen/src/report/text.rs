@@ -37,7 +37,12 @@ fn quantiles(l: &LatencySummary) -> String {
 
 /// Formats the one-line summary.
 pub fn one_line(report: &Report) -> String {
-    let mut line = format!("{}: {} ops/s", report.scenario, si(report.ops_per_s));
+    let wrong = if report.is_clean() {
+        ""
+    } else {
+        "WRONG RESULTS, "
+    };
+    let mut line = format!("{}: {wrong}{} ops/s", report.scenario, si(report.ops_per_s));
     if let Some(all) = &report.all {
         let [p50, p99, p999] = [all.p50_us, all.p99_us, all.p999_us].map(us_text);
         let _ = write!(line, ", p50 {p50}, p99 {p99}, p99.9 {p999}");
@@ -57,6 +62,7 @@ pub fn screen(report: &Report) -> String {
     let mut out = String::new();
     let f = &mut out;
     let _ = writeln!(f, "{}", report.title);
+    correctness_lines(f, report);
     header_lines(f, report);
     if report.ops > 0 {
         let offered = report
@@ -82,6 +88,29 @@ pub fn screen(report: &Report) -> String {
     resource_lines(f, report);
     verdict_lines(f, report);
     out
+}
+
+/// Writes what was wrong, and how a replay compares with its recording.
+fn correctness_lines(f: &mut String, report: &Report) {
+    if let Some(headline) = report.wrong_headline() {
+        let _ = writeln!(
+            f,
+            "  WRONG        {headline}, so the figures below are not comparable"
+        );
+    }
+    for example in &report.examples {
+        let _ = writeln!(f, "    {example}");
+    }
+    if let Some(replay) = &report.replay {
+        let _ = writeln!(f, "  results      {replay}");
+        for example in &replay.results.examples {
+            let _ = writeln!(f, "    {example}");
+        }
+        let _ = writeln!(f, "  trace        {}", replay.trace);
+        if let Some(adaptations) = replay.adaptations() {
+            let _ = writeln!(f, "  adapted      {adaptations}");
+        }
+    }
 }
 
 fn header_lines(f: &mut String, report: &Report) {
@@ -143,6 +172,9 @@ fn latency_lines(f: &mut String, report: &Report) {
     } else {
         "latency"
     };
+    if let Some((recorded, _)) = report.recorded_and_replayed() {
+        let _ = writeln!(f, "  recorded     {}", quantiles(recorded));
+    }
     let _ = writeln!(f, "  {name:12} {}", quantiles(all));
     if let Some(service) = &report.service {
         let _ = writeln!(f, "  service      {}", quantiles(service));
@@ -189,7 +221,8 @@ fn bars(f: &mut String, bars: &[(f64, u64)]) {
 }
 
 fn stability_lines(f: &mut String, report: &Report) {
-    if let Some(worst) = report.worst_second_ops {
+    // A slow second of a replay may be the application's own pause.
+    if let Some(worst) = report.worst_second_ops.filter(|_| report.replay.is_none()) {
         let share = if report.ops_per_s > 0.0 {
             100.0 * worst as f64 / report.ops_per_s
         } else {
@@ -349,16 +382,6 @@ fn verdict_lines(f: &mut String, report: &Report) {
             report.unsent
         );
     }
-    if let Some(replay) = &report.replay {
-        let _ = writeln!(
-            f,
-            "  trace        {}\n  results      {replay}",
-            replay.trace
-        );
-        for example in &replay.results.examples {
-            let _ = writeln!(f, "    {example}");
-        }
-    }
     if let Some(checked) = report.checked_at_end {
         let _ = writeln!(f, "  at the end   {checked} nodes verified");
     }
@@ -374,9 +397,6 @@ fn verdict_lines(f: &mut String, report: &Report) {
     }
     for (code, count) in &report.codes {
         let _ = writeln!(f, "    error code {code} ({}): {count}", Code(*code).name());
-    }
-    for example in &report.examples {
-        let _ = writeln!(f, "    {example}");
     }
 }
 

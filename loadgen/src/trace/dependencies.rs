@@ -8,7 +8,7 @@
 use super::{Form, OpKind, TraceOp, slot_of, split_path};
 use std::collections::{BTreeMap, HashMap};
 
-const SLOTS: usize = 1 << 18;
+const SLOTS: usize = 1 << 15;
 
 /// Lanes, each with a number of its requests.
 type Progress = BTreeMap<u32, u64>;
@@ -125,6 +125,7 @@ fn accesses(op: &TraceOp, is_applied: bool) -> Vec<(Resource<'_>, Access)> {
     let (node, children) = (Resource::Node(&op.path), Resource::Children(&op.path));
     let parent = split_path(&op.path).map_or("/", |(parent, _)| parent);
     match op.kind {
+        OpKind::WhoAmI | OpKind::GetEphemerals => Vec::new(),
         OpKind::Create | OpKind::Create2 | OpKind::Delete if is_applied => {
             vec![
                 (node, Access::Write),
@@ -135,6 +136,11 @@ fn accesses(op: &TraceOp, is_applied: bool) -> Vec<(Resource<'_>, Access)> {
         OpKind::Create | OpKind::Create2 => {
             vec![(node, Access::Read), (Resource::Node(parent), Access::Read)]
         }
+        OpKind::NoEffect => vec![
+            (node, Access::Read),
+            (children, Access::Read),
+            (Resource::Node(parent), Access::Read),
+        ],
         OpKind::Set if is_applied => vec![(node, Access::Write)],
         // Whether a watch is still set depends on the changes that fire it.
         OpKind::Delete

@@ -9,7 +9,6 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
-const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 const LINE_BYTES_MAX: u64 = 64 << 20;
 const LANES_MAX: u32 = 1_000_000;
 
@@ -22,6 +21,8 @@ pub(crate) struct TraceFile {
 }
 
 impl TraceFile {
+    pub(crate) const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
+
     /// Returns whether the file may be a trace, as opposed to a workload in TOML.
     pub(crate) fn is_compressed(path: &Path) -> bool {
         let mut magic = [0; 2];
@@ -29,7 +30,7 @@ impl TraceFile {
             && File::open(path)
                 .and_then(|mut file| file.read_exact(&mut magic))
                 .is_ok()
-            && magic == GZIP_MAGIC
+            && magic == TraceFile::GZIP_MAGIC
     }
 
     pub(crate) fn open(path: &Path) -> Result<TraceFile, String> {
@@ -118,18 +119,18 @@ impl TraceReader {
             .ok_or_else(foreign)?;
         match reader.header {
             TraceHeader {
-                version: FORMAT_VERSION,
+                version: 1..=FORMAT_VERSION,
                 lanes: 1..=LANES_MAX,
                 nodes: 1..,
                 requests: 1..,
                 ..
             } => Ok(reader),
             TraceHeader {
-                version: FORMAT_VERSION,
+                version: 1..=FORMAT_VERSION,
                 ..
             } => Err(reader.damaged("invalid counts")),
             TraceHeader { version, .. } => Err(format!(
-                "{name} has format version {version}, and this release reads {FORMAT_VERSION}"
+                "{name} has format version {version}, and this release reads up to {FORMAT_VERSION}"
             )),
         }
     }

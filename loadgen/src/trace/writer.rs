@@ -1,26 +1,24 @@
 //! Turns the requests and responses of any source into a trace.
 //!
 //! Responses of different sessions arrive out of order, so they wait briefly and are sorted by
-//! zxid. The starting tree is known only at the end, so the requests go to a temporary file first.
-//! Memory depends on the size of the tree, not on the number of requests.
+//! zxid. Memory depends on the size of the tree, not on the number of requests.
 
 use super::dependencies::Dependencies;
+use super::file::TraceOutput;
 use super::names::Anonymiser;
 use super::tree::TreeModel;
-use super::{FORMAT, FORMAT_VERSION, Form, OpKind, TraceHeader, TraceOp, TraceRequest};
+use super::{Extension, Form, OpKind, TraceHeader, TraceOp, TraceRequest};
 use falconer_wire::code::Code;
-use flate2::Compression;
-use flate2::write::GzEncoder;
-use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
-use std::fs::File;
-use std::io::{self, BufWriter, Seek, Write};
-use std::path::{Path, PathBuf};
-use tempfile::NamedTempFile;
+use std::path::Path;
 
-/// How long a response waits for others with lower zxids, and how many may wait.
+/// How long a response waits for others with lower zxids.
 const REORDER_US: u64 = 2_000_000;
-const REORDER_MAX: usize = 50_000;
+/// What an allocation and its place in a collection cost beyond its content.
+const ALLOCATION_BYTES: usize = 64;
+/// The limit on the length of a path times its depth. The tree holds the path of every ancestor,
+/// and is walked recursively.
+const ANCESTRY_BYTES_MAX: usize = 8 << 20;
 /// The results that follow from the tree and the watches. A replay cannot reproduce others, such as
 /// NoAuth.
 const REPRODUCIBLE: [Code; 8] = [
@@ -40,6 +38,10 @@ pub(crate) struct ObservedOp {
     /// The version that the server returned.
     pub version: Option<i32>,
     pub names: Option<BTreeSet<String>>,
+    /// Whether `names` lacks some children, because of a filter or a page size.
+    pub is_partial_list: bool,
+    /// The trace has a different request than the client sent, such as a list for a page.
+    pub is_substitute: bool,
     /// False for a sequential create that returned no path.
     pub is_named: bool,
 }
@@ -51,13 +53,21 @@ impl From<TraceOp> for ObservedOp {
             op,
             version: None,
             names: None,
+            is_partial_list: false,
+            is_substitute: false,
         }
     }
 }
 
 impl ObservedOp {
     pub(crate) fn set_created_path(&mut self, path: &str) {
-        (self.op.path, self.is_named) = (path.into(), true);
+        self.op.path = path.into();
+        self.is_named = true;
+    }
+
+    fn memory_bytes(&self) -> usize {
+        let texts = self.names.iter().flatten().chain([&self.op.path]);
+        texts.map(|text| text.len() + ALLOCATION_BYTES).sum()
     }
 }
 
@@ -68,6 +78,8 @@ pub(crate) struct Exchange {
     /// Microseconds since any fixed time.
     pub sent_us: u64,
     pub replied_us: u64,
+    /// Whether the two times were observed, as opposed to being the time of a transaction.
+    pub is_timed: bool,
     /// The zxid of the response, or 0 if there is none.
     pub zxid: i64,
     pub form: Form,
@@ -75,65 +87,71 @@ pub(crate) struct Exchange {
     pub ops: Vec<Option<ObservedOp>>,
 }
 
+impl Exchange {
+    fn memory_bytes(&self) -> usize {
+        let contents: usize = self
+            .ops
+            .iter()
+            .flatten()
+            .map(ObservedOp::memory_bytes)
+            .sum();
+        2 * size_of::<Exchange>() + self.ops.capacity() * size_of::<ObservedOp>() + contents
+    }
+}
+
+/// The requests of a lane so far.
+#[derive(Default)]
+struct WrittenLane {
+    requests: u64,
+    /// The times of the responses that a later request may have been sent before.
+    replies_us: VecDeque<u64>,
+}
+
+impl WrittenLane {
+    /// Adds a request, and returns the number of earlier ones that were in flight at its time.
+    fn add(&mut self, sent_us: u64, replied_us: u64) -> u32 {
+        while self.replies_us.pop_front_if(|us| *us <= sent_us).is_some() {}
+        let in_flight = self.replies_us.len() as u32;
+        self.replies_us.push_back(replied_us);
+        self.requests += 1;
+        in_flight
+    }
+}
+
 /// A position in the order of execution: a zxid, and whether it is after the write with that zxid.
 type Position = (i64, bool);
 
 pub(crate) struct TraceWriter {
-    path: PathBuf,
-    file: NamedTempFile,
-    requests: BufWriter<GzEncoder<File>>,
+    output: TraceOutput,
     pub header: TraceHeader,
     names: Option<Anonymiser>,
     /// Exchanges by position and order of arrival.
     waiting: BTreeMap<(Position, u64), Exchange>,
+    waiting_bytes: usize,
+    waiting_bytes_max: usize,
     arrivals: u64,
     zxid_max: i64,
     positions: HashMap<i64, Position>,
     first_us: Option<u64>,
     lanes: HashMap<i64, u32>,
     free_lanes: VecDeque<u32>,
-    lane_lengths: Vec<u64>,
+    written: Vec<WrittenLane>,
     tree: TreeModel,
     dependencies: Dependencies,
 }
 
-fn write_line(out: &mut impl Write, record: &impl Serialize) -> io::Result<()> {
-    serde_json::to_writer(&mut *out, record)?;
-    out.write_all(b"\n")
-}
-
-fn compressed<W: Write>(out: W) -> BufWriter<GzEncoder<W>> {
-    BufWriter::with_capacity(64 << 10, GzEncoder::new(out, Compression::default()))
-}
-
-fn unwritable(path: &Path, error: io::Error) -> String {
-    format!("cannot write {}: {error}", path.display())
-}
-
 impl TraceWriter {
-    /// The file appears only when it is complete.
-    pub(crate) fn create(path: &Path, anonymise: bool) -> Result<TraceWriter, String> {
-        if path.symlink_metadata().is_ok() {
-            return Err(format!(
-                "{} exists; delete it or choose another name",
-                path.display()
-            ));
-        }
-        let directory = path
-            .parent()
-            .filter(|parent| !parent.as_os_str().is_empty())
-            .unwrap_or(Path::new("."));
-        let failed = |error| unwritable(path, error);
+    /// `waiting_bytes_max` limits the memory of the exchanges that wait to be sorted.
+    pub(crate) fn create(
+        path: &Path,
+        anonymise: bool,
+        waiting_bytes_max: usize,
+    ) -> Result<TraceWriter, String> {
         Ok(TraceWriter {
-            path: path.into(),
-            requests: compressed(tempfile::tempfile_in(directory).map_err(failed)?),
-            file: NamedTempFile::new_in(directory).map_err(failed)?,
-            header: TraceHeader {
-                format: FORMAT.into(),
-                version: FORMAT_VERSION,
-                anonymised: anonymise,
-                ..TraceHeader::default()
-            },
+            output: TraceOutput::create(path)?,
+            header: TraceHeader::new(anonymise),
+            waiting_bytes: 0,
+            waiting_bytes_max,
             names: anonymise.then(Anonymiser::new).transpose()?,
             waiting: BTreeMap::new(),
             arrivals: 0,
@@ -142,7 +160,7 @@ impl TraceWriter {
             first_us: None,
             lanes: HashMap::new(),
             free_lanes: VecDeque::new(),
-            lane_lengths: Vec::new(),
+            written: Vec::new(),
             tree: TreeModel::new(),
             dependencies: Dependencies::new(),
         })
@@ -151,11 +169,8 @@ impl TraceWriter {
     /// Adds an exchange. Those of one session must be added in their order.
     pub(crate) fn add(&mut self, exchange: Exchange) -> Result<(), String> {
         let ops = || exchange.ops.iter().flatten().map(|seen| &seen.op);
-        let writes = |op: &TraceOp| {
-            op.kind.is_create() || matches!(op.kind, OpKind::Delete | OpKind::Set | OpKind::SetAcl)
-        };
-        let is_write =
-            exchange.form == Form::Close || (ops().any(writes) && ops().all(TraceOp::is_ok));
+        let has_write = ops().any(|op| op.kind.is_write());
+        let is_write = exchange.form == Form::Close || (has_write && ops().all(TraceOp::is_ok));
         self.zxid_max = self.zxid_max.max(exchange.zxid);
         let own = if exchange.zxid > 0 {
             (exchange.zxid, !is_write)
@@ -168,33 +183,35 @@ impl TraceWriter {
         }
         let now_us = exchange.replied_us;
         self.arrivals += 1;
+        self.waiting_bytes += exchange.memory_bytes();
         self.waiting.insert((position, self.arrivals), exchange);
-        while self.waiting.len() > REORDER_MAX
-            || self
-                .waiting
-                .values()
-                .next()
-                .is_some_and(|first| first.replied_us + REORDER_US < now_us)
-        {
-            self.write_first()?;
+        self.advance_to(now_us)
+    }
+
+    /// Writes the exchanges that need not wait any longer.
+    pub(crate) fn advance_to(&mut self, now_us: u64) -> Result<(), String> {
+        while let Some(first) = self.waiting.first_entry() {
+            let is_settled = first.get().replied_us.saturating_add(REORDER_US) < now_us;
+            if !is_settled && self.waiting_bytes <= self.waiting_bytes_max {
+                break;
+            }
+            let exchange = first.remove();
+            self.waiting_bytes -= exchange.memory_bytes();
+            self.write_exchange(exchange)?;
         }
         Ok(())
     }
 
-    fn write_first(&mut self) -> Result<(), String> {
-        let Some((
-            _,
-            Exchange {
-                session,
-                sent_us,
-                mut form,
-                ops,
-                ..
-            },
-        )) = self.waiting.pop_first()
-        else {
-            return Ok(());
-        };
+    fn write_exchange(&mut self, exchange: Exchange) -> Result<(), String> {
+        let Exchange {
+            session,
+            sent_us,
+            replied_us,
+            is_timed,
+            mut form,
+            ops,
+            ..
+        } = exchange;
         let lane = self.lane_of(session);
         let ops = self.replayable(&mut form, ops);
         if form == Form::Close {
@@ -202,23 +219,33 @@ impl TraceWriter {
         } else if ops.is_empty() {
             return Ok(());
         }
+        self.header.substituted += ops.iter().filter(|seen| seen.is_substitute).count() as u64;
         let us = sent_us.saturating_sub(*self.first_us.get_or_insert(sent_us));
         let ops = self.tree.add(lane, form, ops);
+        // An extension may stand for several operations, or for one that only a multi allows.
+        if form == Form::Single && (ops.len() > 1 || ops[0].kind == OpKind::Check) {
+            form = Form::Multi;
+        }
         for op in std::mem::take(&mut self.tree.inferred) {
             self.header.inferred += 1;
+            let in_flight = self.written[lane as usize].add(sent_us, sent_us);
             self.write(TraceRequest {
                 us,
                 lane,
+                in_flight,
                 ops: vec![op],
                 ..TraceRequest::default()
             })?;
         }
+        let in_flight = self.written[lane as usize].add(sent_us, replied_us);
         self.write(TraceRequest {
             us,
             lane,
             form,
-            ops,
             after: Vec::new(),
+            in_flight,
+            took_us: is_timed.then(|| replied_us.saturating_sub(sent_us)),
+            ops,
         })
     }
 
@@ -232,7 +259,10 @@ impl TraceWriter {
                 seen.op.path += "0000000000";
             }
             seen.op.kind = match (*form, seen.op.kind) {
-                (Form::MultiRead, OpKind::Exists) => OpKind::Get,
+                (Form::MultiRead, OpKind::Exists) => {
+                    seen.op.sent_as = Some(Extension::ExistsInMulti);
+                    OpKind::Get
+                }
                 (Form::MultiRead, OpKind::List2) => OpKind::List,
                 (Form::Single, OpKind::Check) => {
                     *form = Form::Multi;
@@ -241,8 +271,12 @@ impl TraceWriter {
                 (_, kind) => kind,
             };
         }
-        let is_valid =
-            |op: &TraceOp| REPRODUCIBLE.contains(&Code(op.code)) && op.is_well_formed(*form);
+        let is_valid = |op: &TraceOp| {
+            let ancestry_bytes = op.path.len() * op.path.matches('/').count();
+            REPRODUCIBLE.contains(&Code(op.code))
+                && op.is_well_formed(*form)
+                && ancestry_bytes <= ANCESTRY_BYTES_MAX
+        };
         // Without the operation that failed, the others of a multi would succeed.
         let first_error = ops
             .iter()
@@ -262,67 +296,60 @@ impl TraceWriter {
         *self.lanes.entry(session).or_insert_with(|| {
             self.header.sessions += 1;
             self.free_lanes.pop_front().unwrap_or_else(|| {
-                self.lane_lengths.push(0);
-                self.lane_lengths.len() as u32 - 1
+                self.written.push(WrittenLane::default());
+                self.written.len() as u32 - 1
             })
         })
     }
 
     fn write(&mut self, mut request: TraceRequest) -> Result<(), String> {
-        let length = &mut self.lane_lengths[request.lane as usize];
-        *length += 1;
+        let number = self.written[request.lane as usize].requests;
         request.after = self
             .dependencies
-            .add(request.lane, *length, request.form, &request.ops);
+            .add(request.lane, number, request.form, &request.ops);
         if let Some(names) = &self.names {
-            request
-                .ops
-                .iter_mut()
-                .for_each(|op| op.path = names.path(&op.path));
+            for op in &mut request.ops {
+                op.path = names.path(&op.path);
+            }
         }
         self.header.requests += 1;
         self.header.duration_us = self.header.duration_us.max(request.us);
-        write_line(&mut self.requests, &request).map_err(|error| unwritable(&self.path, error))
+        self.output.append(&request)
+    }
+
+    /// Saves what has been written so far as a trace that is marked as unfinished.
+    pub(crate) fn checkpoint(&mut self) -> Result<(), String> {
+        self.header.unfinished = true;
+        self.save()
     }
 
     /// Writes the file, and returns a line that describes it.
     pub(crate) fn finish(mut self) -> Result<String, String> {
-        while !self.waiting.is_empty() {
-            self.write_first()?;
-        }
-        let path = self.path.clone();
+        self.waiting_bytes_max = 0;
+        self.advance_to(u64::MAX)?;
+        let path = self.output.path().display().to_string();
         if self.header.requests == 0 {
+            let fidelity = self.header.fidelity();
             return Err(format!(
-                "there were no requests to replay, so {} was not written",
-                path.display()
+                "there were no requests to replay, so {path} was not written ({fidelity})"
             ));
         }
-        (self.header.lanes, self.header.nodes) =
-            (self.lane_lengths.len() as u32, self.tree.start.len() as u64);
-        let summary = format!("{}: {}", path.display(), self.header);
-        self.assemble()
-            .map(|()| summary)
-            .map_err(|error| unwritable(&path, error))
+        self.header.unfinished = false;
+        self.save()?;
+        Ok(format!("{path}: {}", self.header))
     }
 
-    fn assemble(mut self) -> io::Result<()> {
-        let mut head = compressed(self.file.as_file_mut());
-        write_line(&mut head, &self.header)?;
-        for (path, size) in &self.tree.start {
-            write_line(
-                &mut head,
-                &(
-                    self.names
-                        .as_ref()
-                        .map_or(path.clone(), |names| names.path(path)),
-                    size,
-                ),
-            )?;
-        }
-        head.into_inner()?.finish()?;
-        let mut requests = self.requests.into_inner()?.finish()?;
-        requests.rewind()?;
-        io::copy(&mut requests, self.file.as_file_mut())?;
-        self.file.persist(&self.path)?.sync_all()
+    fn save(&mut self) -> Result<(), String> {
+        self.header.lanes = self.written.len() as u32;
+        self.header.nodes = self.tree.start.len() as u64;
+        let nodes = self
+            .tree
+            .start
+            .iter()
+            .map(|(path, size)| match &self.names {
+                Some(names) => (names.path(path), *size),
+                None => (path.clone(), *size),
+            });
+        self.output.save(&self.header, nodes)
     }
 }

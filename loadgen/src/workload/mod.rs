@@ -39,14 +39,14 @@ pub use mix::{Mix, MixPlan};
 pub(crate) use op_sender::Filler;
 pub use queue::Queue;
 pub use registry::Registry;
-pub(crate) use replay::Replay;
+pub(crate) use replay::{Replay, ReplaySettings};
 pub(crate) use sequence_names::SequenceNames;
 pub use storm::Storm;
 pub use table::{BLOCK_BYTES, FILLED_LEAVES, TablePaths};
 
 use crate::meter::Meter;
 use crate::operation::{OpTiming, Reply, Session};
-use crate::stats::{Op, Violation, ViolationKind};
+use crate::stats::{Comparison, Op, Violation, ViolationKind};
 use falconer_wire::code::Code;
 use falconer_wire::feed::FeedMessage;
 use falconer_wire::jute::{JuteReader, Malformed};
@@ -178,6 +178,9 @@ pub trait Workload: Send + 'static {
     fn drain_checks(&mut self, _port: &mut ConnectionHandle<'_, Self::Sent>) -> bool {
         true
     }
+
+    /// Called after all sessions have closed, to add what only the end of a replay shows.
+    fn finish_comparison(&mut self, _comparison: &mut Comparison) {}
 
     /// Returns a violation if the run ends before the checks of [`Workload::drain_checks`] are
     /// complete.

@@ -6,11 +6,14 @@ use crate::content::XorShiftRng;
 use crate::operation::{OpTiming, Reply};
 use crate::results::op_results;
 use crate::stats::{Op, Violation, ViolationKind};
-use crate::trace::{Form, OpKind, TraceOp};
+use crate::trace::{Extension, Form, OpKind, TraceOp};
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
+use falconer_wire::record::Stat;
+use falconer_wire::request::extension::{ChildFilter, ExtensionRequest};
 use falconer_wire::request::{CreateRequest, MultiOps, OPEN_ACL, Request};
 use falconer_wire::response::{Response, multi_end, multi_header};
+use std::borrow::Cow;
 use std::sync::Arc;
 
 /// The number of different offsets into the random bytes.
@@ -87,32 +90,115 @@ impl OpSender {
     }
 }
 
+/// A Stat that every node matches.
+const ANY_STAT: Stat = Stat {
+    czxid: -1,
+    mzxid: -1,
+    ctime: -1,
+    mtime: -1,
+    version: -1,
+    cversion: -1,
+    aversion: -1,
+    ephemeral_owner: -1,
+    data_length: -1,
+    num_children: -1,
+    pzxid: -1,
+};
+
 fn request<'a>(op: &TraceOp, path: &'a str, filler: &'a Filler) -> Request<'a> {
-    let (path, version, watch) = (path.into(), op.if_version.unwrap_or(-1), op.watch);
-    let data = || Some(filler.data(&op.path, op.size as usize));
+    match op.sent_as {
+        Some(extension) => extension_request(extension, op, path, filler),
+        None => standard_request(op, path, filler),
+    }
+}
+
+fn create_record<'a>(op: &TraceOp, path: Cow<'a, str>, filler: &'a Filler) -> CreateRequest<'a> {
     let mode = match (op.ephemeral, op.sequential) {
         (false, false) => CreateMode::Persistent,
         (true, false) => CreateMode::Ephemeral,
         (false, true) => CreateMode::PersistentSequential,
         (true, true) => CreateMode::EphemeralSequential,
     };
+    CreateRequest {
+        path,
+        data: Some(filler.data(&op.path, op.size as usize)),
+        acl: OPEN_ACL,
+        mode,
+    }
+}
+
+fn child_filter(number: u8) -> ChildFilter {
+    match number {
+        1 => ChildFilter::Persistent,
+        2 => ChildFilter::Ephemeral,
+        _ => ChildFilter::All,
+    }
+}
+
+fn extension_request<'a>(
+    extension: Extension,
+    op: &TraceOp,
+    path: &'a str,
+    filler: &'a Filler,
+) -> Request<'a> {
+    let path = path.into();
+    let version = op.if_version.unwrap_or(-1);
+    let watch = op.watch;
+    Request::Extension(match extension {
+        Extension::ExistsInMulti => return Request::Exists { path, watch },
+        Extension::RemovedDescendant => return Request::Delete { path, version },
+        Extension::FilteredList { filter } => ExtensionRequest::FilteredList {
+            path,
+            watch,
+            filter: child_filter(filter),
+        },
+        Extension::ListWithData {
+            filter,
+            stats,
+            data,
+        } => ExtensionRequest::ListWithStatsAndData {
+            path,
+            watch,
+            filter: child_filter(filter),
+            stats,
+            data,
+        },
+        Extension::CheckNotExists => ExtensionRequest::CheckNotExists { path, version: -1 },
+        Extension::CreateIfNotExists => {
+            ExtensionRequest::CreateIfNotExists(create_record(op, path, filler))
+        }
+        Extension::CheckStat => ExtensionRequest::CheckStat {
+            path,
+            version,
+            stat: ANY_STAT,
+        },
+        Extension::TryRemove => ExtensionRequest::TryRemove { path, version },
+        // In a trace, the node of a removal that failed has a child.
+        Extension::RemoveRecursive if op.code == Code::NOT_EMPTY.0 => {
+            ExtensionRequest::RemoveRecursive { path, nodes_max: 1 }
+        }
+        Extension::RemoveRecursive => ExtensionRequest::RemoveRecursive {
+            path,
+            nodes_max: i32::MAX as u32,
+        },
+    })
+}
+
+fn standard_request<'a>(op: &TraceOp, path: &'a str, filler: &'a Filler) -> Request<'a> {
+    let path = path.into();
+    let version = op.if_version.unwrap_or(-1);
+    let watch = op.watch;
     match op.kind {
-        OpKind::Create => Request::Create(CreateRequest {
-            path,
-            data: data(),
-            acl: OPEN_ACL,
-            mode,
-        }),
-        OpKind::Create2 => Request::Create2(CreateRequest {
-            path,
-            data: data(),
-            acl: OPEN_ACL,
-            mode,
-        }),
+        OpKind::Create => Request::Create(create_record(op, path, filler)),
+        OpKind::Create2 => Request::Create2(create_record(op, path, filler)),
+        OpKind::GetEphemerals => Request::GetEphemerals { prefix: path },
+        OpKind::CountDescendants => Request::GetAllChildrenNumber { path },
+        OpKind::WhoAmI => Request::WhoAmI,
+        OpKind::NoEffect => unreachable!("a replay sends it as an extension, a check or an exists"),
         OpKind::Delete => Request::Delete { path, version },
         OpKind::Set => Request::SetData {
             path,
-            data: data(),
+            data: Some(filler.data(&op.path, op.size as usize)),
             version,
         },
         OpKind::Check => Request::Check { path, version },
@@ -164,9 +250,12 @@ pub(super) fn op_type(form: Form, ops: &[TraceOp]) -> Op {
         (_, Some(OpKind::Create | OpKind::Create2)) => Op::Create,
         (_, Some(OpKind::Delete)) => Op::Delete,
         (_, Some(OpKind::Set | OpKind::SetAcl)) => Op::Set,
-        (_, Some(OpKind::Exists)) => Op::Exists,
-        (_, Some(OpKind::Get | OpKind::GetAcl)) => Op::Get,
-        (_, Some(OpKind::List | OpKind::List2)) => Op::List,
+        (_, Some(OpKind::Exists | OpKind::NoEffect)) => Op::Exists,
+        (_, Some(OpKind::Get | OpKind::GetAcl | OpKind::WhoAmI)) => Op::Get,
+        (
+            _,
+            Some(OpKind::List | OpKind::List2 | OpKind::GetEphemerals | OpKind::CountDescendants),
+        ) => Op::List,
         (_, Some(OpKind::Sync)) => Op::Sync,
         (_, Some(OpKind::AddWatch | OpKind::CheckWatches | OpKind::RemoveWatches)) => Op::Watch,
     }

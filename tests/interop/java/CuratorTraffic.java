@@ -24,17 +24,19 @@ final class CuratorTraffic {
     public static void main(String[] arguments) throws Exception {
         String hosts = arguments[0];
         int updates = Integer.parseInt(arguments[1]);
+        int pauseMsMax = Integer.parseInt(arguments[2]);
         try (CuratorFramework client = connect(hosts)) {
             for (int setting = 0; setting < SETTINGS; setting++) {
                 client.create().creatingParentsIfNeeded().forPath("/service/settings/" + setting);
             }
         }
+        long begin = System.nanoTime();
         List<Callable<Void>> workers = new ArrayList<>();
         for (int number = 0; number < WORKERS; number++) {
             Random random = new Random(number);
             workers.add(() -> {
                 for (int life = 0; life < LIVES; life++) {
-                    work(hosts, random, updates);
+                    work(hosts, random, updates, pauseMsMax);
                 }
                 return null;
             });
@@ -47,6 +49,7 @@ final class CuratorTraffic {
         } finally {
             pool.shutdown();
         }
+        System.out.println((System.nanoTime() - begin) / 1e9);
     }
 
     static CuratorFramework connect(String hosts) {
@@ -55,7 +58,7 @@ final class CuratorTraffic {
         return client;
     }
 
-    static void work(String hosts, Random random, int updates) throws Exception {
+    static void work(String hosts, Random random, int updates, int pauseMsMax) throws Exception {
         try (CuratorFramework client = connect(hosts); CuratorCache cache = CuratorCache.build(client, "/service")) {
             cache.start();
             client.create().creatingParentContainersIfNeeded().withMode(CreateMode.EPHEMERAL_SEQUENTIAL).forPath("/service/workers/worker-");
@@ -68,7 +71,7 @@ final class CuratorTraffic {
                 // Without mutual exclusion, this would fail.
                 client.setData().withVersion(stat.getVersion()).forPath("/service/settings/" + setting, new byte[random.nextInt(500)]);
                 mutex.release();
-                Thread.sleep(random.nextInt(40));
+                Thread.sleep(random.nextInt(pauseMsMax + 1));
             }
         }
     }

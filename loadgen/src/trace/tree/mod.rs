@@ -5,7 +5,9 @@
 //! showed that it was absent. Any other result that contradicts the known tree was caused by an
 //! unrecorded client or by the server, and yields an inferred operation with that effect.
 
-use super::{Form, ObservedOp, OpKind, TraceOp, slot_of, split_path};
+mod extensions;
+
+use super::{Form, ObservedOp, OpKind, TraceOp, path_and_ancestors, slot_of, split_path};
 use falconer_wire::code::Code;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
@@ -88,6 +90,7 @@ impl TreeModel {
                 .map(|(_, path)| TraceOp::new(OpKind::Delete, path).into())
                 .collect();
         }
+        let mut observed = self.resolve_extensions(observed);
         // A replay learns an assigned name only from the response, so a multi that uses the name
         // must choose it.
         let mut used_later = HashSet::new();
@@ -97,10 +100,7 @@ impl TreeModel {
             .filter(|seen| form == Form::Multi && seen.is_named)
         {
             seen.op.sequential &= !used_later.contains(&seen.op.path);
-            used_later.extend(
-                std::iter::successors(Some(&*seen.op.path), |path| Some(split_path(path)?.0))
-                    .map(String::from),
-            );
+            used_later.extend(path_and_ancestors(&seen.op.path).map(String::from));
         }
         // The paths that earlier operations of a multi have created or deleted, and the versions
         // that they have left.
@@ -129,6 +129,7 @@ impl TreeModel {
                     op.version = Some(version + 1);
                 }
                 OpKind::Get | OpKind::Exists => op.version = Some(version),
+                _ if seen.is_partial_list => {}
                 _ => op.children = seen.names.as_ref().map(|names| names.len() as u32),
             }
         }
@@ -153,6 +154,7 @@ impl TreeModel {
         match (op.kind, Code(op.code)) {
             _ if replaced.contains(parent) => {}
             (_, Code::NO_CHILDREN_FOR_EPHEMERALS) => {}
+            (OpKind::NoEffect | OpKind::GetEphemerals | OpKind::WhoAmI, _) => {}
             (OpKind::Sync | OpKind::AddWatch | OpKind::CheckWatches | OpKind::RemoveWatches, _)
             | (_, Code::RUNTIME_INCONSISTENCY) => {}
             (OpKind::Create | OpKind::Create2, Code::NO_NODE) => self.ensure_absent(parent),
@@ -188,6 +190,12 @@ impl TreeModel {
                 }
             }
             _ => match &seen.names {
+                Some(names) if seen.is_partial_list => {
+                    self.ensure_present(path, 0);
+                    for name in names {
+                        self.ensure_present(&child_path(path, name), 0);
+                    }
+                }
                 Some(names) => self.ensure_listed(path, names),
                 None => drop(self.ensure_present(path, 0)),
             },
@@ -196,10 +204,7 @@ impl TreeModel {
 
     fn ensure_present(&mut self, path: &str, size: u32) -> &mut Node {
         if let Some((parent, name)) = split_path(path).filter(|_| !self.nodes.contains_key(path)) {
-            let bit = slot_of(path, ABSENT_BITS);
-            if self.ensure_parent(parent).knows_all_children
-                || self.was_absent[bit / 8] & 1 << (bit % 8) != 0
-            {
+            if self.ensure_parent(parent).knows_all_children || self.has_been_absent(path) {
                 self.infer(TraceOp {
                     size,
                     ..TraceOp::new(OpKind::Create, path)
@@ -227,6 +232,11 @@ impl TreeModel {
             self.infer(TraceOp::new(OpKind::Delete, path));
         }
         self.note_absent(path);
+    }
+
+    fn has_been_absent(&self, path: &str) -> bool {
+        let bit = slot_of(path, ABSENT_BITS);
+        self.was_absent[bit / 8] & 1 << (bit % 8) != 0
     }
 
     fn note_absent(&mut self, path: &str) {
