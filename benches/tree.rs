@@ -110,10 +110,8 @@ impl TreeBench {
 
     fn report(&mut self, what: &str) {
         self.flush();
-        let (took, count) = (
-            &self.batches_ns[self.reported..],
-            std::mem::take(&mut self.changes),
-        );
+        let took = &self.batches_ns[self.reported..];
+        let count = std::mem::take(&mut self.changes);
         let mean = took.iter().map(|ns| u64::from(*ns)).sum::<u64>() / count;
         let max = f64::from(*took.iter().max().expect("a batch was applied")) / 1000.0;
         println!("{what:<40} {mean:>6} ns   longest batch {max:>8.1} us   ({count})");
@@ -141,13 +139,13 @@ fn grow(
     data: impl Fn(usize) -> Option<&'static [u8]>,
 ) {
     let parts: Vec<String> = directory(0).split('/').skip(1).map(String::from).collect();
-    let (first, second) = (
-        format!("/{}", parts[0]),
-        format!("/{}/{}", parts[0], parts[1]),
-    );
+    let first = format!("/{}", parts[0]);
+    let second = format!("/{}/{}", parts[0], parts[1]);
     driver.create(&first, None, 1);
     driver.create(&second, None, 1);
-    (0..FANOUT).for_each(|i| driver.create(&directory(i), None, i as u32 + 1));
+    for i in 0..FANOUT {
+        driver.create(&directory(i), None, i as u32 + 1);
+    }
     driver.report("create directories");
     let mut held = driver.state.publish();
     for i in 0..nodes {
@@ -179,20 +177,26 @@ fn measure(
 fn snapshot(driver: &mut TreeBench) {
     let start = Instant::now();
     let mut walk = SnapshotEncoder::new(driver.state.publish());
-    let (taken, mut chunks, mut more) = (start.elapsed(), Vec::new(), true);
+    let taken = start.elapsed();
+    let mut chunks = Vec::new();
+    let mut more = true;
     while more {
         let mut chunk = Vec::with_capacity(300 << 10);
         more = walk.write(256 << 10, &mut chunk);
         chunks.push(chunk);
     }
-    let (bytes, took) = (chunks.iter().map(Vec::len).sum::<usize>(), start.elapsed());
+    let bytes = chunks.iter().map(Vec::len).sum::<usize>();
+    let took = start.elapsed();
     println!(
         "snapshot of {bytes} bytes: taken in {:.1} us, walked in {:.3} s",
         taken.as_secs_f64() * 1e6,
         took.as_secs_f64()
     );
-    let (start, mut loader) = (Instant::now(), SnapshotLoader::new(false));
-    chunks.iter().for_each(|chunk| loader.push(chunk));
+    let start = Instant::now();
+    let mut loader = SnapshotLoader::new(false);
+    for chunk in &chunks {
+        loader.push(chunk);
+    }
     let pushed = start.elapsed();
     let state = loader.finish().expect("the snapshot is valid");
     println!(

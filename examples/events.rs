@@ -111,7 +111,8 @@ async fn wait_for(client: &zk::Client, path: &str) -> Result<String, Error> {
 
 /// Deletes the events that all handlers have finished, except the newest [`KEPT`].
 async fn trim(client: &zk::Client, path: &str) -> Result<(), Error> {
-    let (handlers, events) = (format!("{path}/handlers"), format!("{path}/events"));
+    let handlers = format!("{path}/handlers");
+    let events = format!("{path}/events");
     let mut done = u64::MAX;
     for name in persist(|| client.list_children(&handlers)).await? {
         let handler = format!("{handlers}/{name}");
@@ -212,7 +213,8 @@ impl<'a> Handler<'a> {
         let event = self.next_event(after.parse().unwrap_or(0)).await?;
         let place = format!("{}/{event}", self.events);
         let (text, _) = persist(|| self.client.get_data(&place)).await?;
-        let (number, text) = (number(&event), String::from_utf8_lossy(&text).into_owned());
+        let number = number(&event);
+        let text = String::from_utf8_lossy(&text).into_owned();
 
         self.step(stat.version, &format!("{number} begun"), None)
             .await?;

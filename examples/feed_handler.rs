@@ -57,7 +57,8 @@ async fn handle(
     ledger: &str,
 ) -> Result<std::convert::Infallible, Box<dyn Error>> {
     let client = connect(address).await?;
-    let (checkpoint_path, total_path) = (format!("{ledger}/checkpoint"), format!("{ledger}/total"));
+    let checkpoint_path = format!("{ledger}/checkpoint");
+    let total_path = format!("{ledger}/total");
     client.mkdir(&checkpoint_path, &PERSISTENT).await?;
     client.mkdir(&total_path, &PERSISTENT).await?;
     // If another process commits between these reads, the version is outdated and the first multi
@@ -92,7 +93,8 @@ async fn handle(
         )?;
         multi.add_set_data(&total_path, total.to_string().as_bytes(), None)?;
         multi.commit().await.map_err(zk::Error::from)?;
-        (version, saved) = (version.wrapping_add(1), Instant::now());
+        version = version.wrapping_add(1);
+        saved = Instant::now();
         println!("total {total} at zxid {}", position.zxid);
     }
 }

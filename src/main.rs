@@ -49,20 +49,18 @@ fn serve(arguments: &Serve) -> ExitCode {
         }
     };
     if arguments.settings.check {
-        loaded
-            .warnings
-            .iter()
-            .for_each(|warning| logging::print_line(format_args!("{warning}")));
+        for warning in &loaded.warnings {
+            logging::print_line(format_args!("{warning}"));
+        }
         return cli::print(Serve::describe(&loaded.config), Exit::Clean).into();
     }
     if let Err(error) = logging::start(&loaded.config) {
         logging::print_line(format_args!("{error}"));
         return Exit::Usage.into();
     }
-    loaded
-        .warnings
-        .iter()
-        .for_each(|warning| tracing::warn!("{warning}"));
+    for warning in &loaded.warnings {
+        tracing::warn!("{warning}");
+    }
     let running = loaded.config.clone();
     let reload = || match arguments.load_settings() {
         Ok(loaded) => {

@@ -264,7 +264,8 @@ fn system_properties_have_zookeepers_precedence() {
         "zoo.cfg:4: clientPort: no effect, overridden by -D",
     ];
     assert_eq!(loaded.warnings, expected);
-    let (client, features) = (loaded.config.client, loaded.config.features);
+    let client = loaded.config.client;
+    let features = loaded.config.features;
     assert_eq!(
         (
             loaded.config.data.snapshot_txns,
@@ -456,10 +457,8 @@ fn every_listener_provides_every_requested_protection() {
     dir.write("secret", &"s".repeat(32));
     let tls_only = format!("{STORES}secureClientPort=4\n");
     let digest = "enforce.auth.enabled=true\nenforce.auth.schemes=digest\n";
-    let (quorum_stores, revocations) = (
-        STORES.replace("ssl.", "ssl.quorum."),
-        "ssl.quorum.crlFile=tests/tls/revocations.pem\n",
-    );
+    let quorum_stores = STORES.replace("ssl.", "ssl.quorum.");
+    let revocations = "ssl.quorum.crlFile=tests/tls/revocations.pem\n";
     for (lines, error) in [
         (
             format!("{tls_only}{LEARNERS}"),
@@ -654,7 +653,8 @@ fn no_output_contains_a_secret() {
     )];
     let mut errors = vec![dir.zoo(&format!("{base}peerSecretFile=DIR/short"), &[&flag])];
     for setting in secrets {
-        let (key, zoo) = (setting.key, setting.zoo);
+        let key = setting.key;
+        let zoo = setting.zoo;
         let mistakes = format!("{zoo}={SECRET}\n{zoo}=u:{SECRET}\n{zoo}x={SECRET}\n{key}={SECRET}");
         dir.write(
             "java.env",

@@ -46,7 +46,8 @@ fn unhex(text: &str) -> Vec<u8> {
 fn read_lines(path: &Path) -> Vec<Line> {
     let text = std::fs::read_to_string(path).unwrap();
     let name = path.file_name().unwrap().to_string_lossy().into_owned();
-    let (mut note, mut lines) = ("", Vec::new());
+    let mut note = "";
+    let mut lines = Vec::new();
     for (at, line) in text.lines().enumerate() {
         if let Some(words) = line.strip_prefix("# ") {
             note = words;
@@ -416,10 +417,8 @@ fn corrupt_frames_do_not_panic() {
         .flatten()
         .filter(|line| line.frame.len() > 12)
     {
-        let (op, body) = (
-            i32::from_be_bytes(line.frame[8..12].try_into().unwrap()),
-            &line.frame[12..],
-        );
+        let op = i32::from_be_bytes(line.frame[8..12].try_into().unwrap());
+        let body = &line.frame[12..];
         let is_request = matches!(line.kind, Kind::Request | Kind::OddRequest);
         let mut corrupt = body.to_vec();
         for at in 0..body.len() {
@@ -484,9 +483,9 @@ fn values() -> impl Strategy<Value = Values> {
     let paths = prop::collection::vec(".{0,20}", 0..5).prop_map(|paths| {
         let mut encoded = Vec::new();
         write_i32(&mut encoded, paths.len() as i32);
-        paths
-            .iter()
-            .for_each(|path| write_string(&mut encoded, path));
+        for path in &paths {
+            write_string(&mut encoded, path);
+        }
         encoded
     });
     let stat = any::<[u8; 68]>()
@@ -512,8 +511,9 @@ fn values() -> impl Strategy<Value = Values> {
 
 /// Returns the requests that a multi can contain.
 fn changes(v: &Values) -> Vec<Request<'_>> {
-    let (path, data, (number, long, _)) =
-        (Cow::Borrowed(v.path.as_str()), v.data.as_deref(), v.numbers);
+    let path = Cow::Borrowed(v.path.as_str());
+    let data = v.data.as_deref();
+    let (number, long, _) = v.numbers;
     let acl = AclList::from_encoded(&v.acl).unwrap();
     let create = CreateRequest {
         path: path.clone(),
@@ -543,7 +543,8 @@ fn changes(v: &Values) -> Vec<Request<'_>> {
 }
 
 fn reads(v: &Values) -> Vec<Request<'_>> {
-    let (path, watch) = (Cow::Borrowed(v.path.as_str()), v.numbers.2);
+    let path = Cow::Borrowed(v.path.as_str());
+    let watch = v.numbers.2;
     vec![
         Request::GetData {
             path: path.clone(),
@@ -554,7 +555,8 @@ fn reads(v: &Values) -> Vec<Request<'_>> {
 }
 
 fn others(v: &Values) -> Vec<Request<'_>> {
-    let (path, (number, long, watch)) = (Cow::Borrowed(v.path.as_str()), v.numbers);
+    let path = Cow::Borrowed(v.path.as_str());
+    let (number, long, watch) = v.numbers;
     let list = StringList::from_encoded(&v.paths).unwrap();
     let set = SetWatches {
         relative_zxid: long,
@@ -622,7 +624,9 @@ fn assert_request_round_trips(request: &Request<'_>) {
 }
 
 fn responses(v: &Values) -> Vec<(i32, Response<'_>)> {
-    let (path, data, stat) = (Cow::Borrowed(v.path.as_str()), v.data.as_deref(), v.stat);
+    let path = Cow::Borrowed(v.path.as_str());
+    let data = v.data.as_deref();
+    let stat = v.stat;
     let names = StringList::from_encoded(&v.paths).unwrap();
     vec![
         (opcode::CREATE, Response::Path(path.clone())),
@@ -679,7 +683,7 @@ proptest! {
     #[test]
     fn responses_round_trip(v in values()) {
         let all = responses(&v);
-        all.iter().for_each(|(op, response)| assert_response_round_trips(*op, response));
+        for (op, response) in &all { assert_response_round_trips(*op, response); }
         // The first six responses can occur in a multi or multiRead.
         let inside = all.into_iter().take(6).map(|(kind, response)| OpResponse { kind, result: Ok(response) });
         let failed = OpResponse { kind: -1, result: Err(Code(v.numbers.0)) };

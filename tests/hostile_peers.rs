@@ -14,10 +14,15 @@ const SCRIPTS: u64 = 1500;
 
 #[test]
 fn arbitrary_peer_messages_do_not_crash_a_server() {
-    let (mut led, mut followed, mut had_history, mut skipped, mut grew) = (0, 0, 0, 0, 0);
+    let mut led = 0;
+    let mut followed = 0;
+    let mut had_history = 0;
+    let mut skipped = 0;
+    let mut grew = 0;
     for seed in 0..SCRIPTS {
         let mut rng = SimRng::new(seed);
-        let (mut member, mut left) = (Member::default(), 200 + rng.below(5000));
+        let mut member = Member::default();
+        let mut left = 200 + rng.below(5000);
         member.live(|n| {
             left = left.checked_sub(1)?;
             Some(rng.below(n))

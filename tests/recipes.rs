@@ -95,11 +95,14 @@ fn kill_and_restart(server: Server, dir: &Path, port: u16) -> Server {
 fn a_lock_has_one_holder_at_a_time_across_a_kill_of_the_server() {
     const CONTENDERS: usize = 3;
     const ROUNDS: usize = 6;
-    let (dir, scratch, port) = (data_dir(), data_dir(), free_port());
+    let dir = data_dir();
+    let scratch = data_dir();
+    let port = free_port();
     let mut server = Server::start(dir.path(), port);
     // The file system checks mutual exclusion independently of the server: a second holder would
     // fail to create the directory.
-    let (held, tokens) = (scratch.path().join("held"), scratch.path().join("tokens"));
+    let held = scratch.path().join("held");
+    let tokens = scratch.path().join("tokens");
     let script = format!(
         "mkdir {0} && echo $LOCK_TOKEN >> {1} && sleep 0.1 && rmdir {0}",
         held.display(),
@@ -114,7 +117,8 @@ fn a_lock_has_one_holder_at_a_time_across_a_kill_of_the_server() {
     };
 
     let mut running: Vec<Recipe> = (0..CONTENDERS).map(|_| run(&server)).collect();
-    let (mut started, mut killed) = (CONTENDERS, false);
+    let mut started = CONTENDERS;
+    let mut killed = false;
     while !running.is_empty() {
         if !killed && seen() >= CONTENDERS * ROUNDS / 3 {
             server = kill_and_restart(server, dir.path(), port);
@@ -151,7 +155,9 @@ fn a_lock_has_one_holder_at_a_time_across_a_kill_of_the_server() {
 
 #[test]
 fn a_lock_that_may_be_lost_stops_its_command() {
-    let (dir, scratch, port) = (data_dir(), data_dir(), free_port());
+    let dir = data_dir();
+    let scratch = data_dir();
+    let port = free_port();
     let server = Server::start(dir.path(), port);
     let running = scratch.path().join("pid");
     let script = format!("echo $$ > {} && exec sleep 60", running.display());
@@ -172,7 +178,8 @@ fn a_lock_that_may_be_lost_stops_its_command() {
 #[test]
 fn a_queue_neither_loses_nor_repeats_across_a_kill_of_the_server() {
     const ITEMS: usize = 80;
-    let (dir, port) = (data_dir(), free_port());
+    let dir = data_dir();
+    let port = free_port();
     let server = Server::start(dir.path(), port);
     let mut producers = Vec::new();
     for producer in 0..3 {
@@ -223,7 +230,8 @@ fn a_queue_neither_loses_nor_repeats_across_a_kill_of_the_server() {
 
 #[test]
 fn a_consumer_that_dies_leaves_its_item_to_others() {
-    let (dir, port) = (data_dir(), free_port());
+    let dir = data_dir();
+    let port = free_port();
     let server = Server::start(dir.path(), port);
     Recipe::start("queue", &server, &["/queue", "put", "a", "b", "c"]).wait_for_success();
     // A client claims the first item and later dies without closing its session, which then
@@ -257,7 +265,8 @@ fn a_consumer_that_dies_leaves_its_item_to_others() {
 #[test]
 fn configuration_keeps_every_edit_and_watchers_see_the_last() {
     const EDITORS: usize = 8;
-    let (dir, port) = (data_dir(), free_port());
+    let dir = data_dir();
+    let port = free_port();
     let server = Server::start(dir.path(), port);
     let watchers: Vec<Recipe> = (0..2)
         .map(|_| Recipe::start("configuration", &server, &["/config", "watch"]))
@@ -309,10 +318,13 @@ fn configuration_keeps_every_edit_and_watchers_see_the_last() {
 
 #[test]
 fn group_members_see_joins_and_departures() {
-    let (dir, port) = (data_dir(), free_port());
+    let dir = data_dir();
+    let port = free_port();
     let server = Server::start(dir.path(), port);
     let join = |name| Recipe::start("membership", &server, &["/group", name]);
-    let (one, mut two, three) = (join("one"), join("two"), join("three"));
+    let one = join("one");
+    let mut two = join("two");
+    let three = join("three");
     let all_see = |members: &[&Recipe], text: &str| {
         holds(text, || members.iter().all(|member| member.last() == text));
     };
@@ -346,7 +358,8 @@ fn group_members_see_joins_and_departures() {
 
 #[test]
 fn an_election_has_one_leader_and_the_next_in_line_follows() {
-    let (dir, port) = (data_dir(), free_port());
+    let dir = data_dir();
+    let port = free_port();
     let server = Server::start(dir.path(), port);
     let mut candidates: Vec<(&str, Recipe)> = ["anna", "ben", "cleo"]
         .map(|name| {
@@ -381,10 +394,12 @@ fn an_election_has_one_leader_and_the_next_in_line_follows() {
 #[test]
 fn every_handler_sees_every_event_with_one_active_process_each() {
     const EVENTS: usize = 40;
-    let (dir, port) = (data_dir(), free_port());
+    let dir = data_dir();
+    let port = free_port();
     let server = Server::start(dir.path(), port);
     let handle = |name| Recipe::start("events", &server, &["/news", "handle", name]);
-    let (mut mailers, billing) = (vec![handle("mailer"), handle("mailer")], handle("billing"));
+    let mut mailers = vec![handle("mailer"), handle("mailer")];
+    let billing = handle("billing");
     let texts: Vec<String> = (0..EVENTS).map(|event| format!("e{event:02}")).collect();
     let mut words = vec!["/news", "publish"];
     words.extend(texts.iter().map(String::as_str));
@@ -447,7 +462,8 @@ fn every_handler_sees_every_event_with_one_active_process_each() {
 #[tokio::test]
 async fn the_feed_keeps_a_cache_and_a_total_exact_across_kills() {
     const ORDERS: u32 = 30;
-    let (dir, port) = (data_dir(), free_port());
+    let dir = data_dir();
+    let port = free_port();
     let mut server = Server::start(dir.path(), port);
     let open = zk::CreateMode::Persistent.with_acls(zk::Acls::anyone_all());
     let mut client = zk::Client::connect(&server.address).await.unwrap();

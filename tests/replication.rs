@@ -16,11 +16,9 @@ const LONG_TIMEOUTS: &str =
 
 /// Starts three servers with two shards each, linked without proxies.
 fn start(data_settings: &str) -> Ensemble {
-    let (settings, data_settings, placement) = (
-        LONG_TIMEOUTS.into(),
-        data_settings.into(),
-        Some(vec![Host::LOOPBACK; 3]),
-    );
+    let settings = LONG_TIMEOUTS.into();
+    let data_settings = data_settings.into();
+    let placement = Some(vec![Host::LOOPBACK; 3]);
     Ensemble::of(&EnsembleSpec {
         shards: 2,
         settings,
@@ -82,7 +80,8 @@ async fn read_on(ensemble: &Ensemble, id: u16, path: &str) -> Option<Vec<u8>> {
 async fn a_write_on_one_server_is_readable_on_all() {
     let mut ensemble = start("");
     let leader = ensemble.wait_for_leader();
-    let (one, other) = (ensemble.others(leader)[0], ensemble.others(leader)[1]);
+    let one = ensemble.others(leader)[0];
+    let other = ensemble.others(leader)[1];
     let connector = || zk::Client::connector().with_session_timeout(SESSION_TIMEOUT);
     let writer = connector()
         .with_detached()
@@ -194,7 +193,8 @@ async fn a_follower_far_behind_gets_a_snapshot() {
     create(&ensemble.hosts(0), "/old").await;
     create(&ensemble.hosts(0), "/large").await;
     let leader = ensemble.wait_for_leader();
-    let (late, third) = (ensemble.others(leader)[0], ensemble.others(leader)[1]);
+    let late = ensemble.others(leader)[0];
+    let third = ensemble.others(leader)[1];
     ensemble.kill(late);
     let client = connect(&ensemble.address(leader)).await;
     client.delete("/old", None).await.unwrap();

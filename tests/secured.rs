@@ -67,7 +67,8 @@ fn http_get(stream: &mut (impl Read + Write), path: &str) -> String {
 #[test]
 fn five_commands_make_a_secured_ensemble() {
     let dir = crate::process::data_dir();
-    let (certs, base) = (dir.path().join("certs"), crate::process::free_base_port());
+    let certs = dir.path().join("certs");
+    let base = crate::process::free_base_port();
     let at = certs.display();
     assert_eq!(falconer(&format!("certs init --dir {at}")).0, 0);
     assert_eq!(
@@ -87,10 +88,8 @@ fn five_commands_make_a_secured_ensemble() {
     ensemble.stdin(Stdio::null()).stderr(Stdio::piped());
     // The command prints its ready line once all three servers serve.
     let _ensemble = crate::process::Server::spawn(ensemble, base);
-    let (ca, own) = (
-        format!("--tls-ca {at}/ca.pem"),
-        format!("--tls-cert {at}/alice.pem"),
-    );
+    let ca = format!("--tls-ca {at}/ca.pem");
+    let own = format!("--tls-cert {at}/alice.pem");
     assert_eq!(
         falconer(&format!(
             "create /hello world --server 127.0.0.1:{base} {ca} {own}"
@@ -183,7 +182,8 @@ fn five_commands_make_a_secured_ensemble() {
 fn tls_check_explains_each_failure() {
     let dir = crate::process::data_dir();
     let file = |name: &str| format!("{}/tests/tls/{name}", env!("CARGO_MANIFEST_DIR"));
-    let (port, tls_port) = (crate::process::free_port(), crate::process::free_port());
+    let port = crate::process::free_port();
+    let tls_port = crate::process::free_port();
     let config = dir.path().join("f.toml");
     let text = format!(
         "client.address = '0.0.0.0'\nclient.tls_port = {tls_port}\n[tls]\ncertificate = {:?}\ntrust = {:?}\nrevocations = {:?}\n",
@@ -198,15 +198,13 @@ fn tls_check_explains_each_failure() {
     let greeter = TcpListener::bind("127.0.0.1:0").unwrap();
     let greets = greeter.local_addr().unwrap();
     std::thread::spawn(move || {
-        greeter
-            .incoming()
-            .for_each(|stream| drop(stream.unwrap().write_all(b"220 mail ESMTP\r\n")))
+        for stream in greeter.incoming() {
+            let _ = stream.unwrap().write_all(b"220 mail ESMTP\r\n");
+        }
     });
 
-    let (ca, alice) = (
-        format!("--tls-ca {}", file("ca.pem")),
-        format!("--tls-cert {}", file("alice.pem")),
-    );
+    let ca = format!("--tls-ca {}", file("ca.pem"));
+    let alice = format!("--tls-cert {}", file("alice.pem"));
     let with = |name: &str| format!("localhost:{tls_port} {ca} --tls-cert {}", file(name));
     for (asked, told) in [
         (
@@ -292,11 +290,9 @@ fn only_clients_that_are_no_longer_trusted_are_disconnected() {
     let file = |name: &str| {
         std::fs::read(format!("{}/tests/tls/{name}", env!("CARGO_MANIFEST_DIR"))).unwrap()
     };
-    let (trust, port, tls_port) = (
-        dir.path().join("trust.pem"),
-        crate::process::free_port(),
-        crate::process::free_port(),
-    );
+    let trust = dir.path().join("trust.pem");
+    let port = crate::process::free_port();
+    let tls_port = crate::process::free_port();
     std::fs::write(&trust, [file("ca.pem"), file("self.pem")].concat()).unwrap();
     let config = dir.path().join("f.toml");
     let own = format!("{}/tests/tls/server.pem", env!("CARGO_MANIFEST_DIR"));
@@ -306,10 +302,8 @@ fn only_clients_that_are_no_longer_trusted_are_disconnected() {
     let mut command = crate::process::command(&dir.path().join("data"), port);
     command.arg(&config);
     let server = crate::process::Server::spawn(command, port);
-    let (mut alice, mut by_hand) = (
-        open_session(tls_port, "alice.pem"),
-        open_session(tls_port, "self.pem"),
-    );
+    let mut alice = open_session(tls_port, "alice.pem");
+    let mut by_hand = open_session(tls_port, "self.pem");
     std::fs::write(&trust, file("ca.pem")).unwrap();
     server.signal("-HUP");
     let mut answer = Vec::new();
@@ -341,7 +335,8 @@ fn audited(file: &Path) -> Vec<String> {
 #[test]
 fn the_audit_log_records_each_change_and_its_client() {
     let dir = crate::process::data_dir();
-    let (log, port) = (dir.path().join("audit.log"), crate::process::free_port());
+    let log = dir.path().join("audit.log");
+    let port = crate::process::free_port();
     let config = dir.path().join("f.toml");
     std::fs::write(
         &config,

@@ -71,7 +71,8 @@ async fn data_has_versions_and_stats() {
 async fn sequential_names_grow_and_ephemerals_go_with_their_session() {
     let dir = data_dir();
     let server = Server::start(dir.path(), free_port());
-    let (one, two) = (connect(&server).await, connect(&server).await);
+    let one = connect(&server).await;
+    let two = connect(&server).await;
     one.create("/q", b"", &OPEN(zk::CreateMode::Persistent))
         .await
         .unwrap();
@@ -99,7 +100,8 @@ async fn sequential_names_grow_and_ephemerals_go_with_their_session() {
 async fn watches_fire_once_and_before_the_change_is_seen() {
     let dir = data_dir();
     let server = Server::start(dir.path(), free_port());
-    let (watching, writing) = (connect(&server).await, connect(&server).await);
+    let watching = connect(&server).await;
+    let writing = connect(&server).await;
     let (none, created) = watching.check_and_watch_stat("/w").await.unwrap();
     assert_eq!(none, None);
     writing
@@ -161,7 +163,8 @@ async fn a_transaction_is_all_or_nothing() {
 async fn acls_grant_access_by_identity() {
     let dir = data_dir();
     let server = Server::start(dir.path(), free_port());
-    let (bob, nobody) = (connect(&server).await, connect(&server).await);
+    let bob = connect(&server).await;
+    let nobody = connect(&server).await;
     bob.auth("digest", b"bob:secret").await.unwrap();
     bob.create(
         "/private",
@@ -237,7 +240,8 @@ async fn data_on_tmpfs_survives_a_kill() {
 
 #[test]
 fn a_second_server_reports_the_port_or_directory_in_use() {
-    let (dir, other) = (data_dir(), data_dir());
+    let dir = data_dir();
+    let other = data_dir();
     let port = free_port();
     let server = Server::start(dir.path(), port);
     let stderr_of = |dir: &std::path::Path, port| {

@@ -87,7 +87,8 @@ fn all() -> Vec<(String, String)> {
 
 /// Returns formatted source text without the items that are marked `#[cfg(test)]`.
 fn code(text: &str) -> String {
-    let (mut lines, mut kept) = (text.split_inclusive('\n'), String::new());
+    let mut lines = text.split_inclusive('\n');
+    let mut kept = String::new();
     while let Some(line) = lines.next() {
         match line
             .strip_suffix("#[cfg(test)]\n")
@@ -240,10 +241,8 @@ fn unsafe_stays_where_it_is_needed() {
                 UNSAFE_ALLOWED.contains(&file.as_str()),
                 "{file} uses unsafe"
             );
-            let (blocks, reasons) = (
-                text.matches("unsafe {").count() + text.matches("unsafe impl").count(),
-                text.matches("SAFETY:").count(),
-            );
+            let blocks = text.matches("unsafe {").count() + text.matches("unsafe impl").count();
+            let reasons = text.matches("SAFETY:").count();
             assert!(
                 reasons >= blocks,
                 "{file}: {blocks} unsafe blocks, {reasons} SAFETY comments"

@@ -60,7 +60,9 @@ fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["--list"] => {
-            COMPONENTS.iter().for_each(|(name, _)| println!("{name}"));
+            for (name, _) in &COMPONENTS {
+                println!("{name}");
+            }
             ExitCode::SUCCESS
         }
         ["--run", name, count] => match count.parse() {

@@ -23,7 +23,8 @@ fn session() -> Vec<SessionKeys> {
     ];
     let mut keys = Vec::new();
     for step in 0..4 {
-        let (side, mut out) = (&mut sides[step % 2], Vec::new());
+        let side = &mut sides[step % 2];
+        let mut out = Vec::new();
         while !said.is_empty() {
             let rest = said.split_off(side.wanted().min(said.len()));
             keys.extend(
@@ -48,10 +49,8 @@ pub(crate) fn measure(c: &mut Criterion) {
         ("batch of 256 KiB", 256 << 10),
     ] {
         let mut keys = session().into_iter();
-        let (mut receive, mut send) = (
-            FrameReceiver::new(keys.next().unwrap().receive),
-            keys.next().unwrap().send,
-        );
+        let mut receive = FrameReceiver::new(keys.next().unwrap().receive);
+        let mut send = keys.next().unwrap().send;
         let batch = vec![7; bytes];
         let head = [&((21 + bytes) as u32).to_le_bytes()[..], &[9; 21]].concat();
         group.throughput(Throughput::Bytes(bytes.max(1) as u64));
@@ -61,13 +60,15 @@ pub(crate) fn measure(c: &mut Criterion) {
                 let mut pieces = [&before[..], &head, &batch, &mac].into_iter();
                 let mut piece = pieces.next().unwrap();
                 while !piece.is_empty() {
-                    let (mut room, mut filled) = (receive.room(), 0);
+                    let mut room = receive.room();
+                    let mut filled = 0;
                     for part in room.parts_mut() {
                         let mut at = 0;
                         while at < part.len() && !piece.is_empty() {
                             let count = (part.len() - at).min(piece.len());
                             part[at..at + count].copy_from_slice(&piece[..count]);
-                            (at, piece) = (at + count, &piece[count..]);
+                            at += count;
+                            piece = &piece[count..];
                             while piece.is_empty() && pieces.len() > 0 {
                                 piece = pieces.next().unwrap();
                             }

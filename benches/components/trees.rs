@@ -51,7 +51,9 @@ impl TreeFixture {
         for directory in 0..DIRECTORIES {
             grown.create(&format!("/tenant-{directory}"), directory as u32 + 1);
         }
-        (0..NODES).for_each(|i| grown.create(&node(i), (i / DIRECTORIES) as u32 + 1));
+        for i in 0..NODES {
+            grown.create(&node(i), (i / DIRECTORIES) as u32 + 1);
+        }
         grown.apply();
         grown
     }
@@ -117,7 +119,8 @@ impl TreeFixture {
 }
 
 pub(crate) fn read() -> Work {
-    let (grown, paths) = (TreeFixture::new(), hundred());
+    let grown = TreeFixture::new();
+    let paths = hundred();
     Box::new(move || {
         let found = paths
             .iter()
@@ -129,7 +132,8 @@ pub(crate) fn read() -> Work {
 }
 
 pub(crate) fn apply_sets() -> Work {
-    let (mut grown, paths) = (TreeFixture::new(), hundred());
+    let mut grown = TreeFixture::new();
+    let paths = hundred();
     Box::new(move || {
         for path in &paths {
             grown.push(Change::SetData {
@@ -156,12 +160,12 @@ pub(crate) fn apply_creates_and_deletes() -> Work {
             grown.create(path, creates + (nth / DIRECTORIES) as u32 + 1);
         }
         creates += (paths.len() / DIRECTORIES) as u32;
-        paths.iter().for_each(|path| {
+        for path in &paths {
             grown.push(Change::Delete {
                 path,
                 path_hash: path::hash(path),
             })
-        });
+        }
         grown.apply();
         grown.state.node_count()
     })
@@ -199,11 +203,9 @@ pub(crate) fn apply_multi() -> Work {
 /// Validates 100 `requests` in sequence, as the leader does, then clears the overlay as if they had
 /// been applied.
 fn plan(requests: impl Fn(usize) -> Request<'static> + 'static) -> Work {
-    let (grown, mut prepare, anonymous) = (
-        TreeFixture::new(),
-        Preparer::default(),
-        Identities::default(),
-    );
+    let grown = TreeFixture::new();
+    let mut prepare = Preparer::default();
+    let anonymous = Identities::default();
     let mut zxid = grown.zxid;
     Box::new(move || {
         let mut bytes = 0;
@@ -247,10 +249,13 @@ pub(crate) fn prepare_creates() -> Work {
 
 /// Registers 1,000 watches on one node and fires them.
 pub(crate) fn watch_fan_out() -> Work {
-    let (mut watches, mut fired) = (Watches::new([0; 16]), Vec::new());
+    let mut watches = Watches::new([0; 16]);
+    let mut fired = Vec::new();
     let path = node(5);
     Box::new(move || {
-        (0..1000).for_each(|conn| watches.add(&path, ConnId::new(conn, 1), WatchKind::Data));
+        for conn in 0..1000 {
+            watches.add(&path, ConnId::new(conn, 1), WatchKind::Data);
+        }
         fired.clear();
         let audience = watches.audience(event::NODE_DATA_CHANGED, &path, WatchSearch::Complete);
         watches.fire(&audience, &mut fired);
@@ -261,7 +266,8 @@ pub(crate) fn watch_fan_out() -> Work {
 /// Writes one snapshot chunk of about 500 nodes. Starts a new snapshot when the last one is
 /// complete.
 pub(crate) fn snapshot_piece() -> Work {
-    let (mut grown, mut chunk) = (TreeFixture::new(), Vec::new());
+    let mut grown = TreeFixture::new();
+    let mut chunk = Vec::new();
     let mut walk = SnapshotEncoder::new(grown.state.publish());
     Box::new(move || {
         chunk.clear();

@@ -52,8 +52,12 @@ impl IterationBench {
         .encode_frame(1, &mut turns.requests);
         assert!(turns.turn() > 0);
         turns.requests.clear();
-        (0..100).for_each(|xid| request.encode_frame(xid, &mut turns.requests));
-        (0..ANSWERS_PER_S / 100).for_each(|_| assert!(turns.turn() > 0));
+        for xid in 0..100 {
+            request.encode_frame(xid, &mut turns.requests);
+        }
+        for _ in 0..ANSWERS_PER_S / 100 {
+            assert!(turns.turn() > 0);
+        }
         turns.take_stats();
         turns.requests.truncate(turns.requests.len() / 100 * count);
         turns
@@ -85,11 +89,9 @@ impl IterationBench {
     /// Collects the stats that a shard reports for metrics.
     fn take_stats(&mut self) -> usize {
         let shard = &mut self.server.shards[0];
-        let (figures, times, stages) = (
-            shard.stats(),
-            shard.meter().times().to_vec(),
-            shard.meter().stages().to_vec(),
-        );
+        let figures = shard.stats();
+        let times = shard.meter().times().to_vec();
+        let stages = shard.meter().stages().to_vec();
         let (samples, slowest) = shard.take_samples();
         figures.sent() as usize + times.len() + stages.len() + samples.len() + slowest.len()
     }

@@ -90,9 +90,9 @@ pub(crate) fn commit_ring_turns() -> Work {
     let (mut producer, mut readers) = commit_ring::<u64>(128, 2);
     let mut batches: Vec<Arc<u64>> = (0..64).map(Arc::new).collect();
     Box::new(move || {
-        batches
-            .drain(..)
-            .for_each(|batch| producer.publish(batch).expect("the ring has capacity"));
+        for batch in batches.drain(..) {
+            producer.publish(batch).expect("the ring has capacity");
+        }
         let mut sum = 0;
         for reader in &mut readers {
             let published = reader.published();
@@ -126,10 +126,8 @@ fn build(builder: &mut BatchBuilder, mut zxid: Zxid, buffer: AlignedBuf) -> Batc
 }
 
 pub(crate) fn log_batch() -> Work {
-    let (mut builder, mut spare) = (
-        BatchBuilder::default(),
-        Some(AlignedBuf::with_capacity(BATCH_BYTES_POOLED)),
-    );
+    let mut builder = BatchBuilder::default();
+    let mut spare = Some(AlignedBuf::with_capacity(BATCH_BYTES_POOLED));
     let mut zxid = Zxid::begin(1);
     Box::new(move || {
         let batch = build(

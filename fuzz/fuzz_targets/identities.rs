@@ -50,7 +50,9 @@ static ALICE: LazyLock<Arc<ClientConfig>> = LazyLock::new(|| {
 
 /// Checks that arbitrary bytes never complete a TLS handshake or yield plaintext.
 fn records(data: &[u8]) {
-    let (mut session, mut text, mut out) = (TlsSession::new(&ACCEPTOR), Vec::new(), Vec::new());
+    let mut session = TlsSession::new(&ACCEPTOR);
+    let mut text = Vec::new();
+    let mut out = Vec::new();
     for piece in data.to_vec().chunks_mut(97) {
         if session.receive(piece, &mut text).is_err() {
             break;
@@ -65,7 +67,9 @@ fn records(data: &[u8]) {
 fn tampered_records(changes: &[u8]) {
     let mut client = ClientConnection::new(ALICE.clone(), "localhost".try_into().expect("a name"))
         .expect("a good configuration");
-    let (mut session, mut text, mut answer) = (TlsSession::new(&ACCEPTOR), Vec::new(), Vec::new());
+    let mut session = TlsSession::new(&ACCEPTOR);
+    let mut text = Vec::new();
+    let mut answer = Vec::new();
     let sent_by = |client: &mut ClientConnection| {
         let mut sent = Vec::new();
         while client.wants_write() {
@@ -92,12 +96,12 @@ fn tampered_records(changes: &[u8]) {
         answer.clear();
     }
     let said: Vec<u8> = (0..3000).map(|number| number as u8).collect();
-    said.chunks(700).for_each(|part| {
+    for part in said.chunks(700) {
         client
             .writer()
             .write_all(part)
             .expect("the send buffer has capacity")
-    });
+    }
     let mut sent = sent_by(&mut client);
     for change in changes.chunks_exact(3) {
         let at = usize::from(u16::from_le_bytes([change[0], change[1]])) % sent.len();

@@ -29,10 +29,8 @@ fn session() -> (SessionKeys, SessionKeys) {
         } else {
             &mut dials
         };
-        let (mut out, mut said) = (
-            Vec::new(),
-            heard.pop().expect("the other side has sent its message"),
-        );
+        let mut out = Vec::new();
+        let mut said = heard.pop().expect("the other side has sent its message");
         while !said.is_empty() {
             let rest = said.split_off(side.wanted().min(said.len()));
             keys.extend(
@@ -61,7 +59,8 @@ fn read(mut bytes: &[u8], piece: usize) -> Vec<PeerFrame> {
         for part in room.parts_mut() {
             let count = part.len().min(piece - filled).min(bytes.len());
             part[..count].copy_from_slice(&bytes[..count]);
-            (bytes, filled) = (&bytes[count..], filled + count);
+            bytes = &bytes[count..];
+            filled += count;
         }
         assert!(filled > 0, "the receiver must always offer buffer space");
         if receiver.filled(room, filled).is_err() {

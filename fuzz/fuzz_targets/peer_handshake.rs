@@ -6,10 +6,12 @@ use falconer::peer::{HANDSHAKE_BYTES_MAX, PeerHandshake, PeerHello, PeerSecretKe
 use libfuzzer_sys::fuzz_target;
 
 fn meet(mut handshake: PeerHandshake, mut said: &[u8], pieces: usize) {
-    let (mut out, mut read) = (Vec::new(), 0);
+    let mut out = Vec::new();
+    let mut read = 0;
     while !said.is_empty() {
         let (next, rest) = said.split_at(handshake.wanted().min(pieces).min(said.len()));
-        (said, read) = (rest, read + next.len());
+        said = rest;
+        read += next.len();
         match handshake.receive(next, &mut out) {
             Ok(None) => assert!(handshake.wanted() > 0),
             Ok(Some(_)) => panic!("the handshake succeeded without the secret"),

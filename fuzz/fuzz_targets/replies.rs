@@ -26,7 +26,8 @@ fn record(op: i32, data: &[u8]) {
     let Ok(response) = Response::decode(op, &mut JuteReader::new(data)) else {
         return;
     };
-    let (mut once, mut twice) = (Vec::new(), Vec::new());
+    let mut once = Vec::new();
+    let mut twice = Vec::new();
     response.encode(&mut once);
     Response::decode(op, &mut JuteReader::new(&once))
         .expect("an encoded response decodes")
@@ -36,13 +37,13 @@ fn record(op: i32, data: &[u8]) {
 
 fn stream(data: &[u8]) {
     let mut session = ClientSession::new(SessionTicket::default(), 5000);
-    (0..4).for_each(|_| {
+    for _ in 0..4 {
         session.send(&Request::Ping);
         session.send(&Request::GetData {
             path: "/".into(),
             watch: true,
         });
-    });
+    }
     for piece in data.chunks(7) {
         session.receive(piece);
         loop {

@@ -53,7 +53,8 @@ struct Bystander {
 impl Bystander {
     fn new(server: &mut SoloServer, shard: usize, base: &str) -> Bystander {
         let client = server::session(server, shard, [0xb5; 16]);
-        let (changing, ephemeral) = (format!("{base}/n"), format!("{base}/e"));
+        let changing = format!("{base}/n");
+        let ephemeral = format!("{base}/e");
         let mut bystander = Bystander {
             client,
             changing,
@@ -74,7 +75,8 @@ impl Bystander {
             falconer::wire::jute::write_string(&mut acl, text);
         }
         let acl = AclList::from_encoded(&acl).expect("a list of one");
-        let (persistent, ephemeral) = (CreateMode::Persistent, CreateMode::Ephemeral);
+        let persistent = CreateMode::Persistent;
+        let ephemeral = CreateMode::Ephemeral;
         for (path, mode) in [
             (base, persistent),
             (&bystander.changing, persistent),
@@ -102,7 +104,8 @@ impl Bystander {
             "the bystander's connection was closed"
         );
         let bytes = server.take_received(self.client);
-        let (mut rest, mut frames) = (&bytes[..], Vec::new());
+        let mut rest = &bytes[..];
+        let mut frames = Vec::new();
         while let Some((len, tail)) = rest.split_first_chunk::<4>() {
             let (frame, tail) = tail.split_at(u32::from_be_bytes(*len) as usize);
             let mut reader = JuteReader::new(frame);
@@ -118,7 +121,8 @@ impl Bystander {
     /// Sends a ping, a read with a watch, a write, a read, and an exists for the ephemeral node.
     /// The responses must arrive in that order, with the watch event before the write's response.
     fn check(&mut self, server: &mut SoloServer) {
-        let (before, after) = (self.value.to_be_bytes(), (self.value + 1).to_be_bytes());
+        let before = self.value.to_be_bytes();
+        let after = (self.value + 1).to_be_bytes();
         let version = self.value as i32;
         self.value += 1;
         self.xid += 4;
@@ -176,7 +180,8 @@ impl Bystander {
 /// Generates a well-formed request. Requests use few paths, so that they often conflict.
 fn plausible(input: &mut Input<'_>, frame: &mut Vec<u8>) {
     let path: Cow<'_, str> = input.pick(PATHS).into();
-    let (flag, number) = (input.u8(), i32::from(input.u8() as i8));
+    let flag = input.u8();
+    let number = i32::from(input.u8() as i8);
     let len = usize::from(input.u8());
     let data = (flag & 2 != 0).then(|| input.bytes(len));
     let watch = flag & 1 != 0;
@@ -251,14 +256,12 @@ fn extension<'a>(
     number: i32,
     watch: bool,
 ) -> ExtensionRequest<'a> {
-    let (version, filter) = (
-        number.clamp(-1, 2),
-        [
-            ChildFilter::All,
-            ChildFilter::Persistent,
-            ChildFilter::Ephemeral,
-        ][number.rem_euclid(3) as usize],
-    );
+    let version = number.clamp(-1, 2);
+    let filter = [
+        ChildFilter::All,
+        ChildFilter::Persistent,
+        ChildFilter::Ephemeral,
+    ][number.rem_euclid(3) as usize];
     match which % 8 {
         0 | 1 => ExtensionRequest::RemoveRecursive {
             path,
@@ -371,13 +374,15 @@ impl Hostile {
             9 => server.settle(),
             10 => {
                 server.wait(u64::from(input.u8()) * 20);
-                bystanders
-                    .iter_mut()
-                    .for_each(|bystander| bystander.check(server));
+                for bystander in bystanders.iter_mut() {
+                    bystander.check(server);
+                }
             }
-            11 => bystanders
-                .iter_mut()
-                .for_each(|bystander| bystander.check(server)),
+            11 => {
+                for bystander in bystanders.iter_mut() {
+                    bystander.check(server);
+                }
+            }
             12 => {
                 server.hang_up(client);
                 self.clients[who] =
@@ -397,7 +402,8 @@ impl Hostile {
                     entropy,
                     entropy,
                 ) {
-                    (self.clients[who], self.sessions[who]) = (fresh, session);
+                    self.clients[who] = fresh;
+                    self.sessions[who] = session;
                 }
             }
             14 => server.listen(client, false),

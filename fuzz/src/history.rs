@@ -70,13 +70,15 @@ pub fn snapshot_records(state: &mut TreeState) -> Vec<u8> {
 /// Returns the state after applying `batches`.
 pub fn state_of(batches: &[Batch]) -> TreeState {
     let mut state = TreeState::new(true);
-    batches.iter().for_each(|batch| apply(&mut state, batch));
+    for batch in batches.iter() {
+        apply(&mut state, batch);
+    }
     state
 }
 
 fn apply(state: &mut TreeState, batch: &Batch) {
     let mut applied = ApplyOutput::default();
-    batch.txns().for_each(|txn| {
+    for txn in batch.txns() {
         state.apply(
             txn,
             &mut applied,
@@ -85,7 +87,7 @@ fn apply(state: &mut TreeState, batch: &Batch) {
                 paths: false,
             },
         )
-    });
+    }
 }
 
 /// Builds the data directory.

@@ -91,9 +91,9 @@ impl Default for Member {
             honest: VecDeque::new(),
             now_ms: 0,
         };
-        OTHERS
-            .into_iter()
-            .for_each(|peer| member.node.peer_up(peer, version::NEWEST, 0));
+        for peer in OTHERS {
+            member.node.peer_up(peer, version::NEWEST, 0);
+        }
         member
     }
 }
@@ -110,7 +110,9 @@ fn remember<T: PartialEq>(list: &mut Vec<T>, item: T) {
 /// Returns the responses to `message` of a correct peer that has no history or has just become
 /// leader.
 fn honest_answers(message: PeerMessage<'_>) -> Vec<Vec<u8>> {
-    let (last, member, granted) = (LogPosition::default(), true, true);
+    let last = LogPosition::default();
+    let member = true;
+    let granted = true;
     let answers = match message {
         PeerMessage::PreVote { round, .. } => {
             vec![PeerMessage::PreVoteReply {
@@ -248,8 +250,9 @@ impl Member {
     /// Returns the tree, after checking that it passes a scrub and that a snapshot of it loads with
     /// the same digest.
     pub fn checked_tree(&mut self) -> Arc<TreeView> {
-        let (view, mut records, mut loader) =
-            (self.state.publish(), Vec::new(), SnapshotLoader::new(true));
+        let view = self.state.publish();
+        let mut records = Vec::new();
+        let mut loader = SnapshotLoader::new(true);
         assert_eq!(view.scrub(), Ok(()));
         SnapshotEncoder::new(view.clone()).write(usize::MAX, &mut records);
         loader.push(&records);
@@ -368,7 +371,8 @@ impl Member {
     fn turn(&mut self) {
         for _ in 0..4 {
             self.serve_client();
-            let (now_ms, wall_ms) = (self.now_ms, self.wall_ms());
+            let now_ms = self.now_ms;
+            let wall_ms = self.wall_ms();
             self.node.applied(&self.state, now_ms, wall_ms);
             self.take_submits();
             self.effects();
@@ -533,16 +537,15 @@ impl Member {
             } => {
                 known.epoch = promised;
                 remember(&mut known.numbers, attempt);
-                table
-                    .into_iter()
-                    .for_each(|position| remember(&mut known.positions, position));
+                for position in table {
+                    remember(&mut known.positions, position);
+                }
             }
             PeerMessage::Append { round, batch, .. } => {
                 remember(&mut known.numbers, round);
-                batch
-                    .and_then(|batch| batch.check().ok())
-                    .into_iter()
-                    .for_each(|b| remember(&mut known.positions, b.position()));
+                if let Some(b) = batch.and_then(|batch| batch.check().ok()) {
+                    remember(&mut known.positions, b.position());
+                }
             }
             PeerMessage::Ack { upto, round, .. } => {
                 remember(&mut known.numbers, round);

@@ -82,12 +82,11 @@ fn check_shard(shard: &mut Shard) {
         shard.submits().len() < SUBMITS_BYTES_MAX + (2 << 20),
         "the submit buffer exceeds its bound"
     );
-    let (mut unparsed, mut queued) = (0, 0);
+    let mut unparsed = 0;
+    let mut queued = 0;
     for conn in shard.conns() {
-        (unparsed, queued) = (
-            unparsed + conn.unparsed() as u64,
-            queued + conn.queued() as u64,
-        );
+        unparsed += conn.unparsed() as u64;
+        queued += conn.queued() as u64;
         assert!(
             conn.pending.len() <= PENDING_REQUESTS_MAX,
             "pending requests exceed their bound"

@@ -77,7 +77,9 @@ pub fn snapshot(file: &mut [u8]) {
     };
     let sum = crc32c(&file[..60]).to_le_bytes();
     put(file, 60, &sum);
-    let (mut at, mut chunks, mut payload_bytes) = (END, 0u64, 0u64);
+    let mut at = END;
+    let mut chunks = 0u64;
+    let mut payload_bytes = 0u64;
     while at + 16 <= end {
         let len = u32_at(file, at + 8);
         if len > end - at - 16 {
@@ -86,7 +88,9 @@ pub fn snapshot(file: &mut [u8]) {
         let sum =
             crc32c_append(crc32c(&file[at..at + 12]), &file[at + 16..at + 16 + len]).to_le_bytes();
         put(file, at + 12, &sum);
-        (at, chunks, payload_bytes) = (at + 16 + len, chunks + 1, payload_bytes + len as u64);
+        at = at + 16 + len;
+        chunks += 1;
+        payload_bytes += len as u64;
     }
     let digest = xxh3_128(&file[..end]).to_le_bytes();
     put(file, end + 8, &chunks.to_le_bytes());

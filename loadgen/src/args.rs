@@ -613,12 +613,13 @@ impl LoadArgs {
             set_read_percent(spec, percent)?;
         }
         spec.validate()?;
-        match self.threads <= spec.connections {
-            true => spec.validate_watches(self.threads),
-            false => Err(format!(
+        if self.threads <= spec.connections {
+            spec.validate_watches(self.threads)
+        } else {
+            Err(format!(
                 "{} threads for {} connections: each thread needs at least one connection",
                 self.threads, spec.connections
-            )),
+            ))
         }
     }
 
@@ -655,7 +656,8 @@ fn set_read_percent(spec: &mut WorkloadSpec, percent: u32) -> Result<(), String>
         spec.operation.len(),
     ) {
         (Some(get), Some(set), 2) => {
-            (spec.operation[get].weight, spec.operation[set].weight) = (percent, 100 - percent);
+            spec.operation[get].weight = percent;
+            spec.operation[set].weight = 100 - percent;
             Ok(())
         }
         _ => Err("--read-percent requires a workload with only `get` and `set`".into()),
@@ -681,9 +683,10 @@ fn root(text: &str) -> Result<String, String> {
             .split('/')
             .skip(1)
             .all(|part| !part.is_empty() && part != "." && part != "..");
-    match right && text.starts_with('/') && !text.starts_with("/zookeeper") {
-        true => Ok(text.into()),
-        false => Err("expected an absolute path such as /falconer-loadgen, other than / and outside /zookeeper".into()),
+    if right && text.starts_with('/') && !text.starts_with("/zookeeper") {
+        Ok(text.into())
+    } else {
+        Err("expected an absolute path such as /falconer-loadgen, other than / and outside /zookeeper".into())
     }
 }
 

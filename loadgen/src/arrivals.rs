@@ -60,15 +60,18 @@ impl Schedule {
             .enumerate()
             .map(step)
             .collect::<Result<Vec<_>, String>>()?;
-        match steps.iter().any(|step| step.rate > 0.0) {
-            true => Ok(steps),
-            false => Err("at least one rate must be positive".into()),
+        if steps.iter().any(|step| step.rate > 0.0) {
+            Ok(steps)
+        } else {
+            Err("at least one rate must be positive".into())
         }
     }
 
     /// Returns the mean rate per second over the first `duration` of the phase.
     pub fn mean_rate(&self, duration: Duration) -> f64 {
-        let (mut left, mut due, mut at) = (duration.as_secs_f64(), 0.0, 0);
+        let mut left = duration.as_secs_f64();
+        let mut due = 0.0;
+        let mut at = 0;
         while left > 0.0 {
             let step = self.steps[at % self.steps.len()];
             let length = step
@@ -111,7 +114,8 @@ impl ArrivalGenerator {
 
     /// Holds the first step's rate indefinitely, for the warm-up.
     pub fn hold(&mut self, now_ns: u64) {
-        (self.step, self.step_end_ns) = (0, u64::MAX);
+        self.step = 0;
+        self.step_end_ns = u64::MAX;
         self.next_ns = now_ns;
         self.advance();
     }
@@ -215,9 +219,9 @@ mod tests {
         let times = due("10k", Arrivals::Poisson, 3, 10);
         assert!((98_000..102_000).contains(&times.len()), "{}", times.len());
         let mut per_ms = vec![0u32; 10_000];
-        times
-            .iter()
-            .for_each(|at| per_ms[(at / 1_000_000) as usize] += 1);
+        for at in &times {
+            per_ms[(at / 1_000_000) as usize] += 1;
+        }
         let mean = times.len() as f64 / 10_000.0;
         let variance = per_ms
             .iter()

@@ -24,10 +24,8 @@ impl StartTime {
 
     /// Returns the time until the start, or as an error the time since.
     pub fn remaining(self) -> Result<Duration, Duration> {
-        let (start, now) = (
-            Duration::from_secs(self.0),
-            SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default(),
-        );
+        let start = Duration::from_secs(self.0);
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         start.checked_sub(now).ok_or_else(|| now - start)
     }
 

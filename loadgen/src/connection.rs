@@ -158,7 +158,9 @@ impl<S> WorkerConnection<S> {
             },
             begun_ns: now_ns,
         };
-        (self.stream, self.session, self.was_open) = (None, session, false);
+        self.stream = None;
+        self.session = session;
+        self.was_open = false;
     }
 
     /// Writes as much output as the socket accepts.

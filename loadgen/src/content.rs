@@ -165,15 +165,17 @@ impl Content {
 fn push_decimal(out: &mut String, mut value: u64, width: usize) {
     let mut digits = [b'0'; 20];
     let mut start = digits.len();
-    (digits.len()..width).for_each(|_| out.push('0'));
+    for _ in digits.len()..width {
+        out.push('0');
+    }
     while value > 0 || digits.len() - start < width.min(digits.len()) {
         start -= 1;
         digits[start] = b'0' + (value % 10) as u8;
         value /= 10;
     }
-    digits[start..]
-        .iter()
-        .for_each(|&digit| out.push(digit as char));
+    for &digit in &digits[start..] {
+        out.push(digit as char);
+    }
 }
 
 /// Assignment of keys to directories. `Uneven` holds the first key of each directory, followed by
@@ -355,11 +357,9 @@ mod tests {
             .filter(|&key| content.size(key, 3) == 4000)
             .count();
         assert!((800..1200).contains(&large), "{large}");
-        let (content, mut seen, mut data) = (
-            Content::new(SizeDistribution::Between([5, 14])),
-            [0; 20],
-            Vec::new(),
-        );
+        let content = Content::new(SizeDistribution::Between([5, 14]));
+        let mut seen = [0; 20];
+        let mut data = Vec::new();
         for key in 0..10_000 {
             content.write(key, 1, &mut data);
             assert!(content.matches(key, 1, &data));
@@ -420,7 +420,9 @@ mod tests {
     fn random_numbers_cover_their_range() {
         let mut rng = XorShiftRng::new(1);
         let mut seen = [false; 10];
-        (0..1000).for_each(|_| seen[rng.below(10) as usize] = true);
+        for _ in 0..1000 {
+            seen[rng.below(10) as usize] = true;
+        }
         assert_eq!(seen, [true; 10]);
     }
 }

@@ -119,7 +119,8 @@ impl ControlClient {
         mut request: impl FnMut(usize, &mut dyn FnMut(&Request<'_>)),
         mut on_response: impl FnMut(usize, ControlResponse) -> Result<(), ControlError>,
     ) -> Result<(), ControlError> {
-        let (mut sent, mut done) = (0, 0);
+        let mut sent = 0;
+        let mut done = 0;
         while done < count {
             while sent < count && sent - done < DEPTH {
                 request(sent, &mut |request| {

@@ -102,7 +102,8 @@ impl NodeSpec {
 
     /// Returns path number `index`. The last range varies fastest.
     fn path(&self, index: u64) -> String {
-        let (mut path, mut place) = (String::new(), self.per_actor());
+        let mut path = String::new();
+        let mut place = self.per_actor();
         self.path.fill(&mut path, |placeholder| match placeholder {
             Placeholder::Range(first, last) => {
                 let values = u64::from(last - first + 1);
@@ -134,11 +135,12 @@ impl NodeSpec {
 }
 
 fn validate_path(text: &str, example: &str) -> Result<(), String> {
-    match falconer_wire::path::validate(example) && example != "/" {
-        true => Ok(()),
-        false => Err(format!(
+    if falconer_wire::path::validate(example) && example != "/" {
+        Ok(())
+    } else {
+        Err(format!(
             "{text}: expected a path such as /a/b, which is relative to --root"
-        )),
+        ))
     }
 }
 

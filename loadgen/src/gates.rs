@@ -122,11 +122,9 @@ fn parse_gate(text: &str) -> Result<Gate, String> {
     let at = text.find(['<', '>', '=']).ok_or_else(|| {
         format!("invalid condition {text:?}: expected a form such as p99<5ms or errors=0")
     })?;
-    let (name, relation, value) = (
-        text[..at].trim(),
-        text.as_bytes()[at] as char,
-        text[at + 1..].trim(),
-    );
+    let name = text[..at].trim();
+    let relation = text.as_bytes()[at] as char;
+    let value = text[at + 1..].trim();
     let Some((_, field)) = FIELDS.iter().find(|(known, _)| *known == name) else {
         let known: Vec<&str> = FIELDS.iter().map(|(known, _)| *known).collect();
         return Err(format!(
@@ -308,7 +306,8 @@ mod tests {
 
     #[test]
     fn only_worse_results_are_regressions() {
-        let (old, mut new) = (report(), report());
+        let old = report();
+        let mut new = report();
         new.ops_per_s = 950.0;
         assert!(regressions(&new, &old, 0.1).is_empty());
         new.ops_per_s = 850.0;

@@ -64,7 +64,8 @@ fn perform(interrupted: &Arc<AtomicBool>) -> Result<Report, Box<dyn Error>> {
         &load,
     )?;
 
-    let ((go, gone), stop) = (std::sync::mpsc::channel(), interrupted.clone());
+    let (go, gone) = std::sync::mpsc::channel();
+    let stop = interrupted.clone();
     thread::spawn(move || {
         let _ = io::stdin()
             .lines()

@@ -36,7 +36,8 @@ pub(crate) fn find_max_above(
     gates: &Gates,
     mut run: impl FnMut(f64) -> Result<Report, PlanError>,
 ) -> Result<Report, PlanError> {
-    let (mut curve, mut best): (Vec<CurvePoint>, Option<(f64, Report)>) = (Vec::new(), None);
+    let mut curve: Vec<CurvePoint> = Vec::new();
+    let mut best: Option<(f64, Report)> = None;
     let mut failed_at = None;
     let mut rate = first_rate;
     for _ in 0..DOUBLINGS_MAX + HALVINGS {
@@ -47,9 +48,10 @@ pub(crate) fn find_max_above(
         };
         let interrupted = report.ended_early.is_some();
         curve.push(CurvePoint::of(rate, why.clone(), &report));
-        match why.is_empty() {
-            true => best = Some((rate, report)),
-            false => failed_at = Some((rate, why)),
+        if why.is_empty() {
+            best = Some((rate, report))
+        } else {
+            failed_at = Some((rate, why))
         }
         let lowest = best.as_ref().map_or(0.0, |(rate, _)| *rate);
         rate = match &failed_at {
@@ -84,7 +86,8 @@ fn test_rate(
     gates: &Gates,
     run: &mut impl FnMut(f64) -> Result<Report, PlanError>,
 ) -> Result<(Report, String), PlanError> {
-    let (mut held, mut failed) = (0, 0);
+    let mut held = 0;
+    let mut failed = 0;
     loop {
         let report = run_until_valid(rate, gates, run)?;
         let why = failure_reasons(rate, gates, &report);

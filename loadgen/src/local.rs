@@ -38,7 +38,8 @@ pub type Settings = BTreeMap<String, toml::Value>;
 
 /// Formats settings as a profile.
 pub fn profile_text(settings: &Settings) -> String {
-    let (mut text, mut current) = (String::new(), "");
+    let mut text = String::new();
+    let mut current = "";
     for (key, value) in settings {
         let (section, name) = key.split_once('.').expect("every setting is in a section");
         if std::mem::replace(&mut current, section) != section {
@@ -127,16 +128,17 @@ impl<'a> LocalBench<'a> {
         let ensemble = self.options.ensemble.map_or(String::new(), |count| {
             format!(" An ensemble of {count} servers on one disk.")
         });
-        let cpus = match self.server_cpus == self.generator_cpus {
-            true => format!(
+        let cpus = if self.server_cpus == self.generator_cpus {
+            format!(
                 "CPUs: {}, shared by the server and the generator",
                 self.cpus
-            ),
-            false => format!(
+            )
+        } else {
+            format!(
                 "CPUs: {} for the server, {} for the generator",
                 self.cpus,
                 self.generator_cpus.len()
-            ),
+            )
         };
         format!(
             "{}, Linux {}. {cpus}. Load average: {}.{ensemble}",

@@ -221,9 +221,9 @@ fn publish_report(report: &Report, output: &OutputArgs) -> Result<u8, PlanError>
             f64::from(output.tolerance) / 100.0,
         ));
     }
-    failures
-        .iter()
-        .for_each(|text| warn(format_args!("FAILED {text}")));
+    for text in &failures {
+        warn(format_args!("FAILED {text}"));
+    }
     Ok(match (report.is_clean(), failures.is_empty()) {
         (false, _) => 1,
         (true, false) => 3,
@@ -373,9 +373,9 @@ fn compare(options: &args::CompareArgs, interrupted: &AtomicBool) -> ExitCode {
             }
             let all = || sides.iter().flat_map(|side| &side.reports);
             if !options.json {
-                compare::generator_warning(&sides)
-                    .iter()
-                    .for_each(|why| print_line(format_args!("\n{why}")));
+                if let Some(why) = &compare::generator_warning(&sides) {
+                    print_line(format_args!("\n{why}"));
+                }
             }
             ExitCode::from(u8::from(!all().all(Report::is_clean)))
         }
@@ -414,8 +414,10 @@ fn compare_sides(
             order.reverse();
         }
         for at in order {
-            let (side, reports) = (&options.sides[at], &mut sides[at]);
-            let (servers, server_pids) = (side.servers.clone(), side.pid.into_iter().collect());
+            let side = &options.sides[at];
+            let reports = &mut sides[at];
+            let servers = side.servers.clone();
+            let server_pids = side.pid.into_iter().collect();
             let target = args::TargetArgs {
                 servers,
                 server_pids,

@@ -203,11 +203,10 @@ impl Meter {
     fn close_second(&mut self) {
         let next = SecondHistogram::new(self.now.index + 1);
         let mut over = std::mem::replace(&mut self.now, next);
-        (over.wrong, over.disconnects) = (
-            self.tally.wrong() - self.wrong_before,
-            self.tally.disconnects - self.disconnects_before,
-        );
-        (self.wrong_before, self.disconnects_before) = (self.tally.wrong(), self.tally.disconnects);
+        over.wrong = self.tally.wrong() - self.wrong_before;
+        over.disconnects = self.tally.disconnects - self.disconnects_before;
+        self.wrong_before = self.tally.wrong();
+        self.disconnects_before = self.tally.disconnects;
         self.passed.push(over);
     }
 

@@ -62,12 +62,10 @@ impl Pace {
                 trace.path.display()
             ));
         }
-        let (seconds, all) = (
-            duration
-                .filter(|_| ops.is_none())
-                .map_or(f64::INFINITY, |time| time.as_secs_f64()),
-            f64::from(copies),
-        );
+        let seconds = duration
+            .filter(|_| ops.is_none())
+            .map_or(f64::INFINITY, |time| time.as_secs_f64());
+        let all = f64::from(copies);
         let requests_max = ops.map_or(u64::MAX, |ops| ops.div_ceil(copies.into()));
         let (requests, recorded_us) = match speed {
             Speed::Times(times) => beginning(trace, requests_max, (seconds * times * 1e6) as u64)?,
@@ -166,12 +164,15 @@ fn beginning(trace: &TraceFile, requests_max: u64, us_max: u64) -> Result<(u64, 
     if trace.header.requests <= requests_max && trace.header.duration_us <= us_max {
         return Ok((trace.header.requests, trace.header.duration_us));
     }
-    let (mut reader, mut requests, mut us) = (TraceReader::open(&trace.path)?, 0, 0);
+    let mut reader = TraceReader::open(&trace.path)?;
+    let mut requests = 0;
+    let mut us = 0;
     while let Some(request) = reader
         .next_request()?
         .filter(|request| requests == 0 || (requests < requests_max && request.us <= us_max))
     {
-        (requests, us) = (requests + 1, us.max(request.us));
+        requests += 1;
+        us = us.max(request.us);
     }
     Ok((requests, us))
 }

@@ -39,7 +39,8 @@ impl ProcessSample {
     /// Samples a process.
     pub fn of(pid: u32) -> Result<ProcessSample, ProcessError> {
         let error = |reason: String| ProcessError { pid, reason };
-        let (mut threads, mut names) = (BTreeMap::new(), BTreeMap::new());
+        let mut threads = BTreeMap::new();
+        let mut names = BTreeMap::new();
         let tasks = fs::read_dir(format!("/proc/{pid}/task")).map_err(|e| error(e.to_string()))?;
         for task in tasks.flatten() {
             // A thread may exit after the directory is listed.
@@ -114,7 +115,8 @@ impl ProcessSample {
 fn process_cpu_ns(pid: u32) -> Option<u64> {
     let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let mut fields = text.rsplit_once(')')?.1.split_whitespace().skip(11);
-    let (user, system): (u64, u64) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+    let user: u64 = fields.next()?.parse().ok()?;
+    let system: u64 = fields.next()?.parse().ok()?;
     Some((user + system) * TICK_NS)
 }
 

@@ -88,10 +88,9 @@ impl ProgressDisplay {
     }
 
     pub fn advance(&mut self, steps: u64) {
-        self.bars
-            .last_mut()
-            .into_iter()
-            .for_each(|bar| bar.done += steps);
+        if let Some(bar) = self.bars.last_mut() {
+            bar.done += steps;
+        }
         self.draw("");
     }
 
@@ -112,11 +111,9 @@ impl ProgressDisplay {
     /// Prints the stats of a completed second.
     pub fn row(&mut self, row: &SecondStats) {
         self.has_rows = true;
-        let (p50, p99, max) = (
-            us_text(row.p50_us),
-            us_text(row.p99_us),
-            us_text(row.max_us),
-        );
+        let p50 = us_text(row.p50_us);
+        let p99 = us_text(row.p99_us);
+        let max = us_text(row.max_us);
         let mut line = format!(
             "{:4} s  {:>8} ops/s  p50 {p50:>8}  p99 {p99:>8}  max {max:>8}",
             row.second + 1,

@@ -30,7 +30,8 @@ pub(crate) fn restart(command: &str, profile: &str, target: &TargetArgs) -> Resu
         .process_group(0)
         .stdin(Stdio::null())
         .stdout(std::io::stderr());
-    let (mut child, began) = (shell.spawn().map_err(failed)?, Instant::now());
+    let mut child = shell.spawn().map_err(failed)?;
+    let began = Instant::now();
     let status = loop {
         match child.try_wait().map_err(failed)? {
             Some(status) => break status,

@@ -16,10 +16,8 @@ pub(crate) fn op_results(
     err: Code,
     body: &[u8],
 ) -> Result<Vec<(Code, Response<'_>)>, Malformed> {
-    let (mut reader, is_multi) = (
-        JuteReader::new(body),
-        matches!(op, opcode::MULTI | opcode::MULTI_READ),
-    );
+    let mut reader = JuteReader::new(body);
+    let is_multi = matches!(op, opcode::MULTI | opcode::MULTI_READ);
     let result = |_| {
         if err != Code::OK && (!is_multi || body.is_empty()) {
             return Ok((err, Response::Done));

@@ -104,7 +104,8 @@ fn copies(count: u32) -> String {
 }
 
 fn title(name: &str, plan: &RunPlan<'_>, header: &RunEnvironment, pace: Option<Pace>) -> String {
-    let (spec, load) = (plan.spec, plan.load);
+    let spec = plan.spec;
+    let load = plan.load;
     let loop_text = match &plan.schedule {
         Some(schedule) => format!("open loop, {:?} arrivals", schedule.arrivals).to_lowercase(),
         None => "closed loop".into(),

@@ -106,7 +106,8 @@ impl CostModel {
         let mean = |term: &dyn Fn(f64, f64) -> f64| {
             costs.iter().map(|(n, us)| term(*n, *us)).sum::<f64>() / costs.len() as f64
         };
-        let (mean_n, mean_us) = (mean(&|n, _| n), mean(&|_, us| us));
+        let mean_n = mean(&|n, _| n);
+        let mean_us = mean(&|_, us| us);
         let slope =
             mean(&|n, us| (n - mean_n) * (us - mean_us)) / mean(&|n, _| (n - mean_n).powi(2));
         // Noise must not make either part negative.
@@ -243,10 +244,8 @@ pub fn scale(options: &ScaleArgs, interrupted: &AtomicBool) -> Result<(), PlanEr
         keep: options.local.restart.is_none(),
         ..load
     };
-    let (bench, mut live) = (
-        LocalBench::new(&options.local, load.threads, interrupted),
-        ProgressDisplay::new(true),
-    );
+    let bench = LocalBench::new(&options.local, load.threads, interrupted);
+    let mut live = ProgressDisplay::new(true);
     let mut counts = if options.shards.is_empty() {
         default_shards(bench.cpus)
     } else {

@@ -26,10 +26,8 @@ impl Ratio {
             .filter(|(a, b)| *a > 0.0 && *b > 0.0)
             .map(|(a, b)| (b / a).ln())
             .collect();
-        let (count, freedom) = (
-            logs.len() as f64,
-            logs.len().checked_sub(1).filter(|freedom| *freedom > 0)?,
-        );
+        let count = logs.len() as f64;
+        let freedom = logs.len().checked_sub(1).filter(|freedom| *freedom > 0)?;
         let mean = logs.iter().sum::<f64>() / count;
         let variance = logs.iter().map(|log| (log - mean).powi(2)).sum::<f64>() / freedom as f64;
         let reach =
@@ -49,7 +47,8 @@ impl Ratio {
 
 /// Returns the two-sided critical value of Student's t for `probability`.
 fn critical_t(freedom: usize, probability: f64) -> f64 {
-    let (mut low, mut high) = (0.0, 1e6);
+    let mut low = 0.0;
+    let mut high = 1e6;
     for _ in 0..80 {
         let middle = (low + high) / 2.0;
         if 1.0 - within(middle, freedom) > probability {
@@ -127,7 +126,8 @@ mod tests {
             };
             (0..1000).filter(differs).count()
         };
-        let (itself, slower) = (found(1.0, COMPARED), found(4.0, 1));
+        let itself = found(1.0, COMPARED);
+        let slower = found(4.0, 1);
         assert!(itself <= 50, "in {itself} of 1000 comparisons");
         assert!(slower > 900, "in {slower} of 1000 comparisons");
     }

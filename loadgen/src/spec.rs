@@ -379,13 +379,15 @@ impl WorkloadSpec {
     /// Checks that the settings are in range and consistent.
     pub fn validate(&self) -> Result<(), String> {
         self.size.validate()?;
-        let in_range =
-            |name: &str, value: u32, min: u32, max: u32| match (min..=max).contains(&value) {
-                true => Ok(()),
-                false => Err(format!(
+        let in_range = |name: &str, value: u32, min: u32, max: u32| {
+            if (min..=max).contains(&value) {
+                Ok(())
+            } else {
+                Err(format!(
                     "{name} must be between {min} and {max}, got {value}"
-                )),
-            };
+                ))
+            }
+        };
         in_range("connections", self.connections, 1, 1_000_000)?;
         in_range("outstanding", self.outstanding, 1, 1_000_000)?;
         in_range("keys", self.keys, 0, 100_000_000)?;
@@ -498,28 +500,38 @@ impl WorkloadSpec {
     /// Checks that each of `threads` has enough keys and connections, so that no change triggers
     /// two watches of one connection.
     pub fn validate_watches(&self, threads: u32) -> Result<(), String> {
-        let (watch, keys, connections) =
-            (self.watch, self.keys / threads, self.connections / threads);
+        let watch = self.watch;
+        let keys = self.keys / threads;
+        let connections = self.connections / threads;
         let creates = |operation: &MixEntry| {
             matches!(
                 operation.kind,
                 OperationKind::Create | OperationKind::Churn | OperationKind::MultiCreate
             )
         };
-        match () {
-            () if watch == WatchCounts::default() => Ok(()),
-            () if self.recipe != Recipe::Mix => Err("watch: valid only for mixes; recipes set their own watches".into()),
-            () if watch.of_keys() > keys => {
-                Err(format!("watch: {} keys per connection requested, but each thread has only {keys}", watch.of_keys()))
-            }
-            () if watch.of_neighbours() >= connections.max(1) => {
-                let wanted = watch.of_neighbours();
-                Err(format!("watch: {wanted} other connections to watch, but each thread has only {connections} connections"))
-            }
-            () if watch.of_neighbours() > 0 && !self.operation.iter().any(|op| creates(op) && !op.sequential) => {
-                Err("watch: child, exist and recursive need an operation that creates non-sequential nodes".into())
-            }
-            () => Ok(()),
+        if watch == WatchCounts::default() {
+            Ok(())
+        } else if self.recipe != Recipe::Mix {
+            Err("watch: valid only for mixes; recipes set their own watches".into())
+        } else if watch.of_keys() > keys {
+            Err(format!(
+                "watch: {} keys per connection requested, but each thread has only {keys}",
+                watch.of_keys()
+            ))
+        } else if watch.of_neighbours() >= connections.max(1) {
+            let wanted = watch.of_neighbours();
+            Err(format!(
+                "watch: {wanted} other connections to watch, but each thread has only {connections} connections"
+            ))
+        } else if watch.of_neighbours() > 0
+            && !self
+                .operation
+                .iter()
+                .any(|op| creates(op) && !op.sequential)
+        {
+            Err("watch: child, exist and recursive need an operation that creates non-sequential nodes".into())
+        } else {
+            Ok(())
         }
     }
 
@@ -562,7 +574,8 @@ impl WorkloadSpec {
                 return Err("population cannot be combined with ephemeral creates".into());
             }
             if operation.kind.needs_keys() && self.keys < self.connections {
-                let (keys, connections) = (self.keys, self.connections);
+                let keys = self.keys;
+                let connections = self.connections;
                 return Err(format!(
                     "{keys} keys for {connections} connections: every connection needs at least one key"
                 ));
@@ -574,9 +587,10 @@ impl WorkloadSpec {
             .filter(|op| op.kind.op() == Op::Create)
             .map(|op| op.ephemeral)
             .collect();
-        match kinds.windows(2).all(|pair| pair[0] == pair[1]) {
-            true => Ok(()),
-            false => Err("either all creates must be ephemeral or none".into()),
+        if kinds.windows(2).all(|pair| pair[0] == pair[1]) {
+            Ok(())
+        } else {
+            Err("either all creates must be ephemeral or none".into())
         }
     }
 

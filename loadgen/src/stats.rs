@@ -332,10 +332,9 @@ impl Tally {
         if self.ticks.len() < other.ticks.len() {
             self.ticks.resize(other.ticks.len(), 0);
         }
-        self.ticks
-            .iter_mut()
-            .zip(&other.ticks)
-            .for_each(|(own, theirs)| *own += theirs);
+        for (own, theirs) in self.ticks.iter_mut().zip(&other.ticks) {
+            *own += theirs;
+        }
         if other.thread.wanted() > self.thread.wanted() {
             self.thread = other.thread;
         }
@@ -343,14 +342,12 @@ impl Tally {
 
     /// Merges only the violations and error codes of another tally.
     pub fn add_violations(&mut self, other: &Tally) {
-        other
-            .codes
-            .iter()
-            .for_each(|(code, count)| *self.codes.entry(*code).or_default() += count);
-        other
-            .misses
-            .iter()
-            .for_each(|(kind, count)| *self.misses.entry(*kind).or_default() += count);
+        for (code, count) in &other.codes {
+            *self.codes.entry(*code).or_default() += count;
+        }
+        for (kind, count) in &other.misses {
+            *self.misses.entry(*kind).or_default() += count;
+        }
         let room = EXAMPLES_MAX.saturating_sub(self.examples.len());
         self.examples
             .extend(other.examples.iter().take(room).cloned());
@@ -359,10 +356,9 @@ impl Tally {
     /// Returns the merged times of the operation types that `wanted` selects.
     pub fn times(&self, wanted: impl Fn(Op) -> bool) -> OpLatencies {
         let mut all = OpLatencies::default();
-        self.ops
-            .iter()
-            .filter(|(op, _)| wanted(**op))
-            .for_each(|(_, times)| all.add(times));
+        for (_, times) in self.ops.iter().filter(|(op, _)| wanted(**op)) {
+            all.add(times);
+        }
         all
     }
 }
@@ -373,7 +369,8 @@ mod tests {
 
     #[test]
     fn stats_are_merged() {
-        let (mut one, mut two) = (Tally::new(2), Tally::new(2));
+        let mut one = Tally::new(2);
+        let mut two = Tally::new(2);
         one.record(Op::Get, 0, 5_000, None);
         two.record(Op::Get, 1, 7_000, None);
         two.record(Op::Set, 1, 9_000, Some(8_000));

@@ -33,7 +33,8 @@ impl TryFrom<String> for Template {
     type Error = String;
 
     fn try_from(text: String) -> Result<Template, String> {
-        let (mut parts, mut rest) = (Vec::new(), text.as_str());
+        let mut parts = Vec::new();
+        let mut rest = text.as_str();
         while let Some((before, after)) = rest.split_once('{') {
             let (inner, after) = after
                 .split_once('}')
@@ -62,7 +63,8 @@ fn parse_placeholder(text: &str) -> Option<(Placeholder, usize)> {
         ("n", ..) => Placeholder::Run(0),
         (_, Some(offset), _) => Placeholder::Run(offset.parse().ok()?),
         (_, _, Some((first, last))) => {
-            let (first, last) = (first.parse().ok()?, last.parse().ok()?);
+            let first = first.parse().ok()?;
+            let last = last.parse().ok()?;
             (first <= last && last < u32::MAX).then_some(Placeholder::Range(first, last))?
         }
         _ => name

@@ -63,7 +63,9 @@ impl Tuning {
         has_time: impl Fn(u32, u32) -> bool,
         mut measure: impl FnMut(&Settings, u32) -> Result<f64, PlanError>,
     ) -> Result<Tuning, PlanError> {
-        let (default, mut candidate, mut ratings) = (Settings::new(), Settings::new(), 1);
+        let default = Settings::new();
+        let mut candidate = Settings::new();
+        let mut ratings = 1;
         let mut best = measure(&default, 0)?;
         let mut trials = vec![vec![label(&default), si(best), String::new()]];
         for (key, value) in knobs
@@ -80,7 +82,8 @@ impl Tuning {
             ratings += 1;
             trials.push(match measure(&settings, 0) {
                 Ok(rate) if rate >= best * GAIN_MIN => {
-                    (best, candidate) = (rate, settings);
+                    best = rate;
+                    candidate = settings;
                     vec![label(&candidate), si(rate), "kept".into()]
                 }
                 Ok(0.0) => vec![label(&settings), "-".into(), "far below the default".into()],
@@ -98,7 +101,8 @@ impl Tuning {
             } else {
                 [&candidate, &default]
             };
-            let (first, second) = (measure(sides[0], round)?, measure(sides[1], round)?);
+            let first = measure(sides[0], round)?;
+            let second = measure(sides[1], round)?;
             pairs.push(if round.is_multiple_of(2) {
                 (first, second)
             } else {
@@ -184,7 +188,8 @@ pub fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), PlanErro
         &options.load,
         std::slice::from_ref(&options.workload),
     )?;
-    let (load, workload) = (&load, workloads.remove(0));
+    let load = &load;
+    let workload = workloads.remove(0);
     if options.output.is_dir()
         || options
             .output
@@ -196,10 +201,8 @@ pub fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), PlanErro
             options.output.display()
         )));
     }
-    let (bench, mut live) = (
-        LocalBench::new(&options.local, load.threads, interrupted),
-        ProgressDisplay::new(true),
-    );
+    let bench = LocalBench::new(&options.local, load.threads, interrupted);
+    let mut live = ProgressDisplay::new(true);
     options
         .knobs
         .iter()
@@ -209,13 +212,11 @@ pub fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), PlanErro
     } else {
         options.knobs.clone()
     };
-    let (started, candidates) = (
-        Instant::now(),
-        knobs
-            .iter()
-            .map(|knob| knob.values.len() as u32)
-            .sum::<u32>(),
-    );
+    let started = Instant::now();
+    let candidates = knobs
+        .iter()
+        .map(|knob| knob.values.len() as u32)
+        .sum::<u32>();
     let saturated = bench.run(&bench.start(&Settings::new())?, &workload, load, None)?;
     if saturated.ops == 0 {
         return Err(PlanError::Refused(format!(
@@ -245,7 +246,8 @@ pub fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), PlanErro
         ),
         None => RUN_OPS_MIN / load.duration().as_secs_f64(),
     };
-    let (mut runs, mut invalid_runs) = (0, 0);
+    let mut runs = 0;
+    let mut invalid_runs = 0;
     // The first rating, which is the default's. Later searches start near it, and give up far below
     // it.
     let mut reference: Option<f64> = None;
@@ -263,10 +265,8 @@ pub fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), PlanErro
                 arrivals: load.arrivals,
             };
             let report = bench.run(&server, &workload, load, Some(schedule))?;
-            (runs, invalid_runs) = (
-                runs + 1,
-                invalid_runs + u32::from(knee::is_inconclusive(rate, &options.goal, &report)),
-            );
+            runs += 1;
+            invalid_runs += u32::from(knee::is_inconclusive(rate, &options.goal, &report));
             // Near the closed loop's rate, inconclusive runs are normal.
             let is_hopeless = runs >= INCONCLUSIVE_SAMPLE_MIN
                 && invalid_runs * 2 > runs
@@ -315,7 +315,8 @@ pub fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), PlanErro
         "Goal: the highest rate of the workload {} with {}.",
         workload.0, options.goal
     );
-    let (verdict, machine) = (tuning.verdict(), bench.describe(&saturated));
+    let verdict = tuning.verdict();
+    let machine = bench.describe(&saturated);
     print(format_args!(
         "{verdict}\n\n{goal}\n{machine}\n\n{}",
         tuning.tables()

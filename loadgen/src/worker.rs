@@ -129,10 +129,8 @@ impl<W: Workload> Worker<W> {
         let poll = Poll::new()?;
         let timer = Timer::new(poll.registry(), TIMER)?;
         let open_loop = settings.schedule.is_some();
-        let ((part, parts), schedule) = (
-            settings.part,
-            settings.schedule.clone().filter(|_| !W::HAS_OWN_SCHEDULE),
-        );
+        let (part, parts) = settings.part;
+        let schedule = settings.schedule.clone().filter(|_| !W::HAS_OWN_SCHEDULE);
         Ok(Worker {
             workload,
             meter: Meter::new(
@@ -194,7 +192,8 @@ impl<W: Workload> Worker<W> {
     fn event_loop(&mut self, notify: &mut impl FnMut(WorkerEvent)) -> Result<(), WorkerError> {
         let mut events = Events::with_capacity(1024);
         let mut next_tick_ns = now_ns() + TICK_NS;
-        let (mut reported_opened, mut reported_finished) = (false, false);
+        let mut reported_opened = false;
+        let mut reported_finished = false;
         while self.closed < self.settings.connections && now_ns() < self.drain_deadline_ns {
             self.open_more()?;
             let timeout = self.time_to_sleep()?;
@@ -227,9 +226,9 @@ impl<W: Workload> Worker<W> {
                 next_tick_ns = now_ns + TICK_NS;
             }
             self.meter.refresh(now_ns);
-            self.meter
-                .passed_seconds()
-                .for_each(|second| notify(WorkerEvent::Second(second)));
+            for second in self.meter.passed_seconds() {
+                notify(WorkerEvent::Second(second));
+            }
             if !reported_opened
                 && self.open == self.settings.connections
                 && self.workload.is_ready()
@@ -303,9 +302,9 @@ impl<W: Workload> Worker<W> {
                     self.drain_deadline_ns = now_ns + self.settings.reply_timeout_ms * MS;
                 }
                 let op = self.workload.default_op();
-                self.backlog
-                    .drain(..)
-                    .for_each(|due_ns| self.meter.unsent(op, due_ns, now_ns));
+                for due_ns in self.backlog.drain(..) {
+                    self.meter.unsent(op, due_ns, now_ns);
+                }
             }
             _ => {}
         }

@@ -102,7 +102,8 @@ impl Store {
         fault: Fault,
         body: &mut Vec<u8>,
     ) -> Code {
-        let (mut path, data) = (create.path.to_string(), create.data.unwrap_or(&[]));
+        let mut path = create.path.to_string();
+        let data = create.data.unwrap_or(&[]);
         if create.mode.is_sequential() {
             path += &format!("{:010}", self.sequence);
             self.sequence += u32::from(fault != Fault::RepeatedSequence || self.sequence != 40);
@@ -228,7 +229,9 @@ fn read_frame(stream: &mut impl Read) -> Option<Vec<u8>> {
 
 fn children_body(names: &[String], body: &mut Vec<u8>) -> Code {
     write_i32(body, names.len() as i32);
-    names.iter().for_each(|name| write_string(body, name));
+    for name in names {
+        write_string(body, name);
+    }
     Code::OK
 }
 
@@ -286,10 +289,8 @@ fn execute(
 
 /// SASL, for bob alone; None closes the connection, as ZooKeeper does.
 fn answer_to_token(token: &[u8]) -> Option<Vec<u8>> {
-    let (challenge, users) = (
-        DigestChallenge::new(&[7; 24]),
-        SaslUsers(vec![("bob".into(), "secret".into())]),
-    );
+    let challenge = DigestChallenge::new(&[7; 24]);
+    let users = SaslUsers(vec![("bob".into(), "secret".into())]);
     if token.is_empty() {
         Some(challenge.token())
     } else {
@@ -307,15 +308,14 @@ fn serve(mut stream: impl Read + Write, store: &Mutex<Store>, fault: Fault) -> O
         store.sessions
     };
     // One-shot watches on data; in these tests only the session itself changes what it watches.
-    let (mut watched, mut fired) = (BTreeSet::new(), 0);
+    let mut watched = BTreeSet::new();
+    let mut fired = 0;
     loop {
         stream.write_all(&out).ok()?;
         out.clear();
         let frame = read_frame(&mut stream)?;
-        let (mut xid, op) = (
-            i32::from_be_bytes(*frame.first_chunk()?),
-            i32::from_be_bytes(*frame[4..].first_chunk()?),
-        );
+        let mut xid = i32::from_be_bytes(*frame.first_chunk()?);
+        let op = i32::from_be_bytes(*frame[4..].first_chunk()?);
         if op == opcode::SASL {
             let mark = response::begin_reply(&mut out, xid, Zxid::ZERO, Code::OK);
             write_buffer(
@@ -355,9 +355,9 @@ fn serve(mut stream: impl Read + Write, store: &Mutex<Store>, fault: Fault) -> O
                     (20, Fault::DuplicateEvent) => 2,
                     _ => 1,
                 };
-                (0..times).for_each(|_| {
+                for _ in 0..times {
                     response::watch_event(&mut out, zxid, event::NODE_DATA_CHANGED, path)
-                });
+                }
             }
             _ => {}
         }
@@ -395,7 +395,8 @@ fn start_on(store: Arc<Mutex<Store>>, fault: Fault, tls: Option<TlsAcceptor>) ->
     let address = listener.local_addr().unwrap();
     std::thread::spawn(move || {
         for stream in listener.incoming() {
-            let (store, tls) = (store.clone(), tls.clone());
+            let store = store.clone();
+            let tls = tls.clone();
             std::thread::spawn(move || serve(accepted(stream.unwrap(), &tls), &store, fault));
         }
     });
@@ -747,7 +748,8 @@ fn a_pause_shows_in_the_percentiles_of_an_open_loop_only() {
     };
     let mut timing = Timing::default();
     while timing.next_attempt() {
-        let (open, closed) = (report("--rate 200 --arrivals constant"), report(""));
+        let open = report("--rate 200 --arrivals constant");
+        let closed = report("");
         // A fifth of the time nothing was answered: a tenth of what was due waited for half a
         // second and more.
         assert!(

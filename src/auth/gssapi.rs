@@ -217,7 +217,8 @@ impl GssFunctions {
         }
         let mut messages = Vec::new();
         for (code, kind) in [status, minor].into_iter().zip(STATUSES) {
-            let (mut more, mut ignored) = (0, 0);
+            let mut more = 0;
+            let mut ignored = 0;
             for _ in 0..MESSAGES_MAX {
                 let mut text = GssBuffer::NONE;
                 // SAFETY: every pointer refers to a live local value.
@@ -309,7 +310,8 @@ impl GssName<'_> {
     }
 
     fn text(&self) -> Result<String, String> {
-        let (mut minor, mut text) = (0, GssBuffer::NONE);
+        let mut minor = 0;
+        let mut text = GssBuffer::NONE;
         // SAFETY: as above.
         let status = unsafe {
             (self.functions.display_name)(&mut minor, self.handle, &raw mut text, null_mut())
@@ -362,22 +364,22 @@ impl GssCredential {
             key: c"keytab".as_ptr(),
             value: file.as_ptr(),
         };
-        let (store, kerberos) = (
-            GssCredentialStore {
-                count: 1,
-                elements: &raw const place,
-            },
-            GssOid::of(KERBEROS),
-        );
+        let store = GssCredentialStore {
+            count: 1,
+            elements: &raw const place,
+        };
+        let kerberos = GssOid::of(KERBEROS);
         let mechanisms = GssOidSet {
             count: 1,
             elements: &raw const kerberos,
         };
-        let (mut minor, mut credential) = (0, null_mut());
+        let mut minor = 0;
+        let mut credential = null_mut();
         let wanted = name.as_ref().map_or(null_mut(), |name| name.handle);
         // SAFETY: every pointer refers to a live value, or is null where the argument is optional.
         let status = unsafe {
-            let (mechanisms, store) = (&raw const mechanisms, &raw const store);
+            let mechanisms = &raw const mechanisms;
+            let store = &raw const store;
             (functions.acquire_cred_from)(
                 &mut minor,
                 wanted,
@@ -427,7 +429,8 @@ impl GssContext {
 
     /// Signs a message. The context must be established.
     fn wrap(&mut self, text: &[u8]) -> Result<Vec<u8>, String> {
-        let (mut minor, mut token) = (0, GssBuffer::NONE);
+        let mut minor = 0;
+        let mut token = GssBuffer::NONE;
         // SAFETY: every pointer refers to a live value; the library rejects a context that is not
         // established.
         let status = unsafe {
@@ -446,7 +449,8 @@ impl GssContext {
     }
 
     fn unwrap(&mut self, token: &[u8]) -> Result<Vec<u8>, String> {
-        let (mut minor, mut text) = (0, GssBuffer::NONE);
+        let mut minor = 0;
+        let mut text = GssBuffer::NONE;
         // MIT Kerberos rotates the token in place.
         let mut copy = token.to_vec();
         let mut token = GssBuffer {
@@ -502,11 +506,14 @@ impl GssMechanism for GssAcceptor {
             functions,
             handle: null_mut(),
         };
-        let (mut minor, mut answer) = (0, GssBuffer::NONE);
+        let mut minor = 0;
+        let mut answer = GssBuffer::NONE;
         // SAFETY: every pointer refers to a live value, or is null where the argument is optional.
         let status = unsafe {
-            let (context, client) = (&raw mut self.context.handle, &raw mut client.handle);
-            let (token, unwanted) = (GssBuffer::of(token), null_mut());
+            let context = &raw mut self.context.handle;
+            let client = &raw mut client.handle;
+            let token = GssBuffer::of(token);
+            let unwanted = null_mut();
             let accept = functions.accept_sec_context;
             accept(
                 &mut minor,
@@ -557,18 +564,18 @@ impl GssInitiator {
     pub fn step(&mut self, token: &[u8]) -> Result<(Vec<u8>, bool), String> {
         let functions = self.context.functions.clone();
         let service = GssName::import(&functions, &self.service, SERVICE)?;
-        let (mut minor, mut answer) = (0, GssBuffer::NONE);
+        let mut minor = 0;
+        let mut answer = GssBuffer::NONE;
         // SAFETY: every pointer refers to a live value, or is null to select a default or omit an
         // output.
         let status = unsafe {
-            let (context, kerberos, token, unwanted) = (
-                &raw mut self.context.handle,
-                GssOid::of(KERBEROS),
-                GssBuffer::of(token),
-                null_mut(),
-            );
+            let context = &raw mut self.context.handle;
+            let kerberos = GssOid::of(KERBEROS);
+            let token = GssBuffer::of(token);
+            let unwanted = null_mut();
             let init = functions.init_sec_context;
-            let (flags, answer) = (MUTUAL, &raw mut answer);
+            let flags = MUTUAL;
+            let answer = &raw mut answer;
             init(
                 &mut minor,
                 null_mut(),

@@ -73,7 +73,8 @@ impl PrincipalMapper {
         let grammar =
             r"^(?:(DEFAULT)|RULE:\[(\d+):([^\]]*)\](?:\(([^)]*)\))?(?:s/([^/]*)/([^/]*)/(g)?)?)";
         let grammar = Regex::new(grammar).expect("the grammar is a valid regex");
-        let (mut found, mut rest) = (Vec::new(), rules.trim());
+        let mut found = Vec::new();
+        let mut rest = rules.trim();
         while !rest.is_empty() {
             let parts = grammar.captures(rest).ok_or_else(|| {
                 format!("expected DEFAULT or RULE:[PARTS:FORMAT](REGEX)s/FROM/TO/g, found: {rest}")
@@ -226,7 +227,8 @@ fn format(text: &str, parts: usize) -> Option<Vec<RuleFormatPart>> {
 /// Translates a Java replacement string. There, `$12` is group 12 if that exists and otherwise
 /// group 1 followed by `2`, and `\` escapes the next character.
 fn replacement(text: &str, groups: usize) -> Option<String> {
-    let (mut found, mut chars) = (String::new(), text.chars().peekable());
+    let mut found = String::new();
+    let mut chars = text.chars().peekable();
     while let Some(c) = chars.next() {
         match c {
             '$' => {

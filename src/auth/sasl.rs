@@ -140,7 +140,8 @@ impl DigestMd5Fields {
         if response.len() > RESPONSE_BYTES_MAX {
             return None;
         }
-        let (mut fields, mut rest) = (Vec::new(), response);
+        let mut fields = Vec::new();
+        let mut rest = response;
         while !rest.is_empty() {
             let end = rest.iter().position(|&byte| byte == b'=')?;
             let name = std::str::from_utf8(&rest[..end])

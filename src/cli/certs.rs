@@ -69,15 +69,14 @@ struct AddCertificate {
 /// Validates a common name, which is also used as a file name.
 fn name(text: &str) -> Result<String, String> {
     let is_plain = |c: char| c.is_alphanumeric() || "-_.@ ".contains(c);
-    match text.chars().all(is_plain)
+    if text.chars().all(is_plain)
         && !text.starts_with('.')
         && !text.trim().is_empty()
         && text != "ca"
     {
-        true => Ok(text.to_owned()),
-        false => Err(
-            "use letters, digits, spaces and -_.@ without a leading dot; \"ca\" is reserved".into(),
-        ),
+        Ok(text.to_owned())
+    } else {
+        Err("use letters, digits, spaces and -_.@ without a leading dot; \"ca\" is reserved".into())
     }
 }
 
@@ -179,21 +178,23 @@ impl AddCertificate {
             .signed_by(&key, &issuer)
             .map_err(|error| error.to_string())?;
         let text = key.serialize_pem() + &certificate.pem();
-        match self.renew {
-            true => replace(&file, &text)
-                .map_err(|error| format!("cannot replace {}: {error}", file.display()))?,
-            false => write_new(&file, &text, 0o600)?,
+        if self.renew {
+            replace(&file, &text)
+                .map_err(|error| format!("cannot replace {}: {error}", file.display()))?
+        } else {
+            write_new(&file, &text, 0o600)?
         }
         let file = file.display();
-        Ok(match hosts.is_empty() {
-            true => format!(
+        Ok(if hosts.is_empty() {
+            format!(
                 "Created client certificate {file}; its ACL identity is x509:CN={}\n",
                 self.name
-            ),
-            false => format!(
+            )
+        } else {
+            format!(
                 "Created server certificate {file} for {}\n",
                 hosts.join(", ")
-            ),
+            )
         })
     }
 }
@@ -209,7 +210,8 @@ fn issuer(dir: &Path) -> Result<Issuer<'static, KeyPair>, String> {
             )
         })
     };
-    let (certificate, key) = (read(AUTHORITY)?, read(AUTHORITY_KEY)?);
+    let certificate = read(AUTHORITY)?;
+    let key = read(AUTHORITY_KEY)?;
     let foreign = || {
         format!(
             "{} was not created by `falconer certs init`: request the certificate from that CA",
@@ -253,10 +255,8 @@ fn hosts_in(file: &Path) -> Result<Vec<String>, String> {
 /// it.
 fn replace(file: &Path, text: &str) -> std::io::Result<()> {
     let file = file.canonicalize()?;
-    let (old, mut new) = (
-        file.metadata()?,
-        tempfile::NamedTempFile::new_in(file.parent().expect("a file has a directory"))?,
-    );
+    let old = file.metadata()?;
+    let mut new = tempfile::NamedTempFile::new_in(file.parent().expect("a file has a directory"))?;
     new.write_all(text.as_bytes())?;
     fchown(&new, Some(old.uid()), Some(old.gid()))?;
     new.as_file().set_permissions(old.permissions())?;
@@ -323,7 +323,8 @@ mod tests {
         };
         let first = store("zk1.pem");
         assert!(renew("zk1").unwrap().contains("for localhost, 10.0.0.1") && renew("bob").is_err());
-        let (authority, server) = (store("ca.pem"), store("zk1.pem"));
+        let authority = store("ca.pem");
+        let server = store("zk1.pem");
         assert_ne!(first.certificates, server.certificates);
         let now = SystemTime::now()
             .duration_since(SystemTime::UNIX_EPOCH)

@@ -75,9 +75,10 @@ impl Digest {
             return Err(CliError::Usage("the password is empty".into()));
         }
         let id = digest_id(algorithm, &[self.user.as_bytes(), b":", &password].concat());
-        Ok(match is_toml {
-            true => format!("super_digest = {}\n", toml::Value::String(id)),
-            false => format!("DigestAuthenticationProvider.superDigest={id}\n"),
+        Ok(if is_toml {
+            format!("super_digest = {}\n", toml::Value::String(id))
+        } else {
+            format!("DigestAuthenticationProvider.superDigest={id}\n")
         })
     }
 

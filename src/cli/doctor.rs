@@ -117,8 +117,10 @@ fn kernel_file(path: &str) -> Option<String> {
 }
 
 fn check_machine(data_dir: &Path) -> Vec<DoctorFinding> {
-    let (machine, mut defaults) = (Machine::detect(), Settings::default());
-    (defaults.data.dir, defaults.data.log_dir) = (data_dir.into(), data_dir.into());
+    let machine = Machine::detect();
+    let mut defaults = Settings::default();
+    defaults.data.dir = data_dir.into();
+    defaults.data.log_dir = data_dir.into();
     let placements = ThreadPlacement::plan(&machine, &defaults);
     let cores = placements.cores().len();
     let release = kernel_file("/proc/sys/kernel/osrelease").unwrap_or_default();
@@ -181,11 +183,12 @@ fn check_plan(plan: &ResourcePlan) -> Vec<DoctorFinding> {
         own_descriptors,
         ..
     } = plan;
-    let mut found = vec![match plan.is_overcommitted() {
-        true => advice(format!(
+    let mut found = vec![if plan.is_overcommitted() {
+        advice(format!(
             "memory: {plan}: this exceeds the available memory; add memory, or lower threads.shards"
-        )),
-        false => good(format!("memory: {plan}")),
+        ))
+    } else {
+        good(format!("memory: {plan}"))
     }];
     if plan.memory_bytes < system.memory_bytes {
         found.push(advice(format!(
@@ -197,7 +200,8 @@ fn check_plan(plan: &ResourcePlan) -> Vec<DoctorFinding> {
         "clients: at most {connections} connections and {sessions} sessions; the server keeps {own_descriptors} descriptors for itself"
     )));
     if system.disk_bytes > 0 {
-        let (total, reserve) = (system.disk_bytes >> 20, plan.disk_reserve_bytes >> 20);
+        let total = system.disk_bytes >> 20;
+        let reserve = plan.disk_reserve_bytes >> 20;
         found.push(good(format!("disk space: {total} MiB, of which {reserve} are reserved for sessions and deletes when it is full")));
     }
     found
@@ -286,10 +290,11 @@ fn check_disk(dir: &Path, length: Duration) -> Vec<DoctorFinding> {
     }
     match durable_writes(dir, length) {
         Ok((direct, latencies)) => {
-            found.push(match direct {
-                true => good("O_DIRECT: supported"),
-                false => advice("O_DIRECT: not supported by the file system: log writes go through the page cache, which is slower"),
-            });
+            found.push(if direct {
+good("O_DIRECT: supported")
+} else {
+advice("O_DIRECT: not supported by the file system: log writes go through the page cache, which is slower")
+});
             found.push(check_write_latency(&latencies));
         }
         Err(error) => found.push(bad(format!(
@@ -336,7 +341,8 @@ fn check_file_system(kind: &str, options: &str) -> DoctorFinding {
 
 /// Reports whether the disk declares a volatile write cache.
 fn write_cache(device: u64) -> Option<DoctorFinding> {
-    let (major, minor) = (libc::major(device), libc::minor(device));
+    let major = libc::major(device);
+    let minor = libc::minor(device);
     let base = format!("/sys/dev/block/{major}:{minor}");
     // For a partition, the queue settings belong to the parent disk.
     let text = kernel_file(&format!("{base}/queue/write_cache"))
@@ -351,7 +357,9 @@ fn write_cache(device: u64) -> Option<DoctorFinding> {
 
 fn check_write_latency(latencies: &Histogram<u64>) -> DoctorFinding {
     let at = |quantile| Duration::from_nanos(latencies.value_at_quantile(quantile));
-    let (p50, p99, max) = (at(0.5), at(0.99), Duration::from_nanos(latencies.max()));
+    let p50 = at(0.5);
+    let p99 = at(0.99);
+    let max = Duration::from_nanos(latencies.max());
     let text = format!(
         "durable 4 KiB writes, one at a time: {} writes, p50 {p50:.1?}, p99 {p99:.1?}, max {max:.1?}",
         latencies.len()

@@ -143,11 +143,9 @@ impl LocalEnsemble {
                 Ok(child) => running.children.push(Some(child)),
                 Err(error) => {
                     running.stop();
-                    running
-                        .children
-                        .iter_mut()
-                        .flatten()
-                        .for_each(|child| drop(child.wait()));
+                    for child in running.children.iter_mut().flatten() {
+                        let _ = child.wait();
+                    }
                     return Err(error);
                 }
             }

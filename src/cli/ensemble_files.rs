@@ -164,8 +164,8 @@ impl LocalEnsemblePlan {
             }
             member.client_port = config.client.port;
             if let Some(ensemble) = &config.ensemble {
-                (member.peer_port, member.observer) =
-                    (ensemble.own().peer_port, ensemble.own().observer);
+                member.peer_port = ensemble.own().peer_port;
+                member.observer = ensemble.own().observer;
             }
             members.push(member);
         }

@@ -125,7 +125,8 @@ impl Export {
         )
         .map_err(|error| error.to_string())?;
         warn_about_minority(&sources, &state);
-        let (mut contents, mut staged) = (TreeSummary::default(), Vec::new());
+        let mut contents = TreeSummary::default();
+        let mut staged = Vec::new();
         let in_dir = |dir: &Path, error: io::Error| format!("{}: {error}", dir.display());
         // No directory gets its snapshot until all are written.
         for dir in &self.to {
@@ -224,7 +225,8 @@ fn ensure_no_data(dir: &Path) -> Result<(), String> {
 
 /// Writes the snapshot into a staging directory that only the owner of `dir` can read.
 fn stage(dir: &Path, state: &TreeView) -> io::Result<(Unfinished, TreeSummary)> {
-    let (staging, owner) = (dir.join(UNFINISHED_DIR), fs::metadata(dir)?);
+    let staging = dir.join(UNFINISHED_DIR);
+    let owner = fs::metadata(dir)?;
     if staging.exists() {
         fs::remove_dir_all(&staging)?;
     }

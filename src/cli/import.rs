@@ -123,7 +123,9 @@ impl Import {
     }
 
     fn check_warnings(&self, doubts: &[ImportWarning]) -> Result<(), ImportFailure> {
-        doubts.iter().for_each(|doubt| stderr_line!("{doubt}"));
+        for doubt in doubts {
+            stderr_line!("{doubt}");
+        }
         if doubts.is_empty() || self.accept_doubts {
             return Ok(());
         }

@@ -42,7 +42,8 @@ const STYLES: [&str; 6] = [
 /// Escapes preformatted output for a terminal, keeping its newlines and [`STYLES`].
 fn escape_page(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(bytes);
-    let (mut page, mut rest) = (String::new(), &*text);
+    let mut page = String::new();
+    let mut rest = &*text;
     while let Some(at) = rest.find(['\n', '\x1b']) {
         let (plain, control) = rest.split_at(at);
         let kept = STYLES
@@ -147,9 +148,10 @@ impl CommandOutput {
         record: &impl Serialize,
         line: impl Display,
     ) -> Result<(), CliError> {
-        match self.json {
-            true => self.record(record)?,
-            false => writeln!(self, "{line}")?,
+        if self.json {
+            self.record(record)?
+        } else {
+            writeln!(self, "{line}")?
         }
         Ok(self.flush()?)
     }

@@ -134,7 +134,9 @@ impl Registry {
                     std::thread::sleep(STOP_TIMEOUT);
                 }
                 let registry = registry();
-                registry.unfinished.iter().for_each(|path| remove(path));
+                for path in &registry.unfinished {
+                    remove(path);
+                }
                 if stop.is_none() {
                     // Returns only for a signal that it does not know.
                     let _ = emulate_default_handler(signal);

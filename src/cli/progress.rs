@@ -121,7 +121,8 @@ impl ByteProgress {
     pub(crate) fn add(&mut self, bytes: u64) {
         self.done += bytes;
         if self.terminal && self.shown.elapsed() >= SHOW_EVERY {
-            (self.shown, self.has_shown) = (Instant::now(), true);
+            self.shown = Instant::now();
+            self.has_shown = true;
             // Progress output is best effort.
             let _ = write!(
                 std::io::stderr(),

@@ -91,7 +91,8 @@ pub fn run(arguments: &StatusCommand) -> Exit {
     });
     let wrong = found.findings();
     let text = if arguments.json {
-        let (state, verdict) = (state(&wrong).0, verdict(&found.servers, &wrong));
+        let state = state(&wrong).0;
+        let verdict = verdict(&found.servers, &wrong);
         format!(
             "{}\n",
             Escaped(
@@ -147,7 +148,8 @@ fn can_stop(id: Option<u16>, addresses: &[String], options: &SurveyOptions) -> E
 }
 
 fn ready(addresses: &[String], options: &SurveyOptions) -> Exit {
-    let (mut text, mut exit) = (String::new(), Exit::Clean);
+    let mut text = String::new();
+    let mut exit = Exit::Clean;
     for address in addresses {
         let problem = match survey::status(address, options) {
             Ok(status) if status.serving && status.mode != "read-only" => None,
@@ -230,13 +232,15 @@ fn page(report: &EnsembleReport, wrong: &[Finding], colours: bool) -> String {
             version,
             ..
         } = status;
-        let (nodes, sessions) = (counted(*nodes, "node"), counted(*sessions, "session"));
-        let sums = match is_from_srvr(status) {
-            true => format!("{nodes}, zxid {zxid:#x}, version {version}"),
-            false => format!(
+        let nodes = counted(*nodes, "node");
+        let sessions = counted(*sessions, "session");
+        let sums = if is_from_srvr(status) {
+            format!("{nodes}, zxid {zxid:#x}, version {version}")
+        } else {
+            format!(
                 "{nodes} with {}, {sessions}, zxid {zxid:#x}, version {version}",
                 bytes(*data_bytes)
-            ),
+            )
         };
         writeln!(out, "{}", paint(FAINT, &sums)).expect("a string");
     }

@@ -104,7 +104,8 @@ pub(crate) fn read_archive(
 ) -> Result<(), CliError> {
     let damaged =
         |what: &dyn std::fmt::Display| CliError::Damaged(format!("the archive is corrupt: {what}"));
-    let (mut at, mut is_whole) = (LogPosition::default(), false);
+    let mut at = LogPosition::default();
+    let mut is_whole = false;
     while let Some(batch) = read_batch(source).map_err(|bad| damaged(&bad))? {
         if batch.header().prev_chain != at.chain {
             return Err(damaged(&"a batch is missing"));
@@ -144,10 +145,8 @@ fn entry(txn: &ArchivedTxn<'_>) -> Option<SubtreeEntry> {
         EncodedAcl::write(&entries)
     });
     let data = data.as_ref().map(|data| data.to_vec());
-    let (owner, next_sequence) = (
-        NodeOwner::of(owner.to_native()),
-        parent_creates.to_native().checked_sub(1),
-    );
+    let owner = NodeOwner::of(owner.to_native());
+    let next_sequence = parent_creates.to_native().checked_sub(1);
     Some(SubtreeEntry {
         data,
         acl,
@@ -171,7 +170,8 @@ mod tests {
     ];
 
     fn archive(large: usize) -> Vec<u8> {
-        let (mut writer, mut bytes) = (ArchiveWriter::new(), Vec::new());
+        let mut writer = ArchiveWriter::new();
+        let mut bytes = Vec::new();
         for line in LINES {
             writer
                 .add(&dump::parse(line.as_bytes()).unwrap()[0], &mut bytes)

@@ -52,10 +52,8 @@ pub(crate) fn rebuild(
     if found.is_empty() {
         return Err(SurvivorError::Empty);
     }
-    let (data_dir, log_dir) = (
-        outside_quarantine(old.dirs().0),
-        outside_quarantine(old.dirs().1),
-    );
+    let data_dir = outside_quarantine(old.dirs().0);
+    let log_dir = outside_quarantine(old.dirs().1);
     let survivor = Survivor::load(old, found, hash_seed())?;
     let members = survivor.members();
     let server = if members.is_some() {
@@ -139,7 +137,9 @@ fn server_id(found: &RecoveredLog, dir: &Path) -> Result<u16, SurvivorError> {
 /// Reports what `new` contains. `acknowledged` is the highest zxid known to have been acknowledged,
 /// if it is beyond the log.
 fn summary(server: u16, found: &RecoveredLog, acknowledged: Option<Zxid>, new: &Path) -> String {
-    let (last, committed, new) = (found.tail.zxid, found.committed, new.display());
+    let last = found.tail.zxid;
+    let committed = found.committed;
+    let new = new.display();
     let unsure = if last > committed {
         format!(" (transactions after {committed} may never have been acknowledged)")
     } else {
@@ -161,7 +161,8 @@ fn summary(server: u16, found: &RecoveredLog, acknowledged: Option<Zxid>, new: &
 /// files in `new` into their place. The configuration can then stay as it is, including a separate
 /// log directory.
 fn install_commands(data_dir: &Path, log_dir: &Path, new: &Path, kept: &str) -> Vec<String> {
-    let (mut save, mut install) = (Vec::new(), Vec::new());
+    let mut save = Vec::new();
+    let mut install = Vec::new();
     let places: &[(&Path, &[&str])] = if data_dir == log_dir {
         &[(data_dir, &["log.", "snapshot.", "superblock"])]
     } else {
@@ -171,7 +172,8 @@ fn install_commands(data_dir: &Path, log_dir: &Path, new: &Path, kept: &str) -> 
         ]
     };
     for (dir, prefixes) in places {
-        let (old_files, kept) = (patterns(dir, prefixes), quoted(&dir.join(kept)));
+        let old_files = patterns(dir, prefixes);
+        let kept = quoted(&dir.join(kept));
         if !old_files.is_empty() {
             save.extend([format!("mkdir {kept}"), format!("mv {old_files} {kept}")]);
         }

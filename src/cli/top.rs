@@ -169,7 +169,9 @@ impl TopPoller {
 
     fn poll(&mut self, addresses: &[String]) -> TopReport {
         let servers = survey(addresses, &self.options).servers;
-        let (mut all, mut warning, mut counted) = (LoadReport::default(), None, HashMap::new());
+        let mut all = LoadReport::default();
+        let mut warning = None;
+        let mut counted = HashMap::new();
         let mut not_whitelisted = None;
         for seen in &servers {
             let query = |word: [u8; 4]| {
@@ -626,13 +628,11 @@ mod tests {
     #[test]
     fn the_busiest_thread_comes_first() {
         let json = r#"{"threads": [{"server": 1, "name": "pipeline", "busy_percent": 5}, {"server": 2, "name": "shard-3", "busy_percent": 99}]}"#;
-        let (report, mut view) = (
-            TopReport {
-                load: serde_json::from_str(json).unwrap(),
-                ..TopReport::default()
-            },
-            TopScreen::default(),
-        );
+        let report = TopReport {
+            load: serde_json::from_str(json).unwrap(),
+            ..TopReport::default()
+        };
+        let mut view = TopScreen::default();
         view.press(KeyCode::Char('7').into());
         let rows = screen(&view, &report);
         assert!(

@@ -193,7 +193,8 @@ pub(crate) fn read_nodes(
             nodes.push(None);
             continue;
         }
-        let (mut entry, mut typed) = (SubtreeEntry::at(path.into()), None);
+        let mut entry = SubtreeEntry::at(path.into());
+        let mut typed = None;
         for reply in own {
             match reply.checked(path)?.response()? {
                 Response::Acl(list, _) => {
@@ -217,15 +218,11 @@ pub(crate) fn read_nodes(
                 }
                 Response::Stat(stat) => typed = Some(stat),
                 Response::Data(data, stat) => {
-                    let (data, owner) = (
-                        data.map(Into::into),
-                        NodeOwner::of(typed.unwrap_or(stat).ephemeral_owner),
-                    );
-                    let (next_sequence, version, aversion) = (
-                        Some(sequence::counter(&typed.unwrap_or(stat))),
-                        stat.version,
-                        stat.aversion,
-                    );
+                    let data = data.map(Into::into);
+                    let owner = NodeOwner::of(typed.unwrap_or(stat).ephemeral_owner);
+                    let next_sequence = Some(sequence::counter(&typed.unwrap_or(stat)));
+                    let version = stat.version;
+                    let aversion = stat.aversion;
                     nodes.push(Some((
                         SubtreeEntry {
                             data,
@@ -297,9 +294,9 @@ pub(crate) fn write_subtree(
             twice[0].path
         )));
     }
-    entries
-        .iter_mut()
-        .for_each(|entry| entry.path = path::join(root, &entry.path));
+    for entry in &mut entries {
+        entry.path = path::join(root, &entry.path);
+    }
     let with_types = reports_types(to)?;
     let existing = stats(
         to,
@@ -309,7 +306,8 @@ pub(crate) fn write_subtree(
             .collect::<Vec<_>>(),
         with_types,
     )?;
-    let (mut plan, mut counter_gaps) = (ChangePlan::default(), Vec::new());
+    let mut plan = ChangePlan::default();
+    let mut counter_gaps = Vec::new();
     for (entry, stat) in entries.into_iter().zip(existing) {
         counter_gaps.extend(CounterAdvance::toward(
             &entry,

@@ -26,8 +26,9 @@ impl TypedFlags {
     /// Warns about each of `ids` that was given. For options that cannot change the result, such as
     /// unneeded credentials.
     pub(crate) fn warn(&self, ids: &[&str], reason: &str) {
-        self.among(ids)
-            .for_each(|flag| stderr_line!("{flag} has no effect {reason}"));
+        for flag in self.among(ids) {
+            stderr_line!("{flag} has no effect {reason}");
+        }
     }
 
     pub(crate) fn contains(&self, id: &str) -> bool {

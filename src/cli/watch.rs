@@ -30,9 +30,10 @@ pub(crate) fn print(
     path: &str,
     out: &mut CommandOutput,
 ) -> Result<(), CliError> {
-    match out.json {
-        true => out.record(&WatchEventJson { event, path })?,
-        false => writeln!(out, "{event} {path}")?,
+    if out.json {
+        out.record(&WatchEventJson { event, path })?
+    } else {
+        writeln!(out, "{event} {path}")?
     }
     // Flush so that the reader sees the event immediately.
     Ok(out.flush()?)

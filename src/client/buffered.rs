@@ -211,7 +211,8 @@ mod tests {
     #[test]
     fn replies_come_in_order_and_events_in_between() {
         let mut session = connected();
-        let (first, second) = (session.send(&exists("/a")), session.send(&exists("/b")));
+        let first = session.send(&exists("/a"));
+        let second = session.send(&exists("/b"));
         assert_eq!((first, second), (1, 2));
         let mut bytes = Vec::new();
         response::reply(&mut bytes, 1, Zxid(7), Code::NO_NODE);

@@ -80,7 +80,8 @@ mod tests {
         }
         for first in 0..=stream.len() {
             for second in first..=stream.len() {
-                let (mut frames, mut seen) = (FrameSplitter::default(), Vec::new());
+                let mut frames = FrameSplitter::default();
+                let mut seen = Vec::new();
                 for part in [&stream[..first], &stream[first..second], &stream[second..]] {
                     let on_frame = |frame: &[u8]| {
                         seen.push(frame.to_vec());

@@ -386,7 +386,8 @@ impl<T> SessionMachine<T> {
                 return Ok(None);
             }
         }
-        (self.phase, self.sasl) = (SessionPhase::Open, None);
+        self.phase = SessionPhase::Open;
+        self.sasl = None;
         for (scheme, credentials) in self.credentials.clone() {
             self.queue(
                 &Request::Auth {
@@ -539,10 +540,11 @@ mod tests {
         session: &mut SessionMachine<u32>,
         replies: &[(i32, u64)],
     ) -> Result<Vec<u32>, SessionError> {
-        let (mut bytes, mut seen) = (Vec::new(), Vec::new());
-        replies
-            .iter()
-            .for_each(|&(xid, zxid)| response::reply(&mut bytes, xid, Zxid(zxid), Code::OK));
+        let mut bytes = Vec::new();
+        let mut seen = Vec::new();
+        for &(xid, zxid) in replies {
+            response::reply(&mut bytes, xid, Zxid(zxid), Code::OK);
+        }
         session.receive(&bytes, |_, incoming| {
             let Incoming::Reply(_, context) = incoming else {
                 panic!("only replies were sent")
@@ -672,7 +674,8 @@ mod tests {
             (reply(&mut next, &[(xid::AUTH, 0)]), next.outstanding()),
             (Ok(vec![]), 0)
         );
-        let (mut next, mut bytes) = (next.successor(7), Vec::new());
+        let mut next = next.successor(7);
+        let mut bytes = Vec::new();
         handshake(&mut next, 77).unwrap();
         response::reply(&mut bytes, xid::AUTH, Zxid::ZERO, Code::AUTH_FAILED);
         assert_eq!(

@@ -23,7 +23,8 @@ impl SaslSection {
     /// setting.
     pub fn naming(&self) -> Result<PrincipalMapper, String> {
         let mut naming = PrincipalMapper::new(&self.principal_rules)?;
-        (naming.removes_host, naming.removes_realm) = (self.remove_host, self.remove_realm);
+        naming.removes_host = self.remove_host;
+        naming.removes_realm = self.remove_realm;
         Ok(naming)
     }
 

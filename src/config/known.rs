@@ -325,9 +325,10 @@ pub(crate) fn without_effect(key: &str) -> Option<&'static str> {
 /// Explains why ZooKeeper ignores a system property that looks like a setting. Returns `None` for
 /// other JVM options.
 pub(crate) fn ignored_jvm_option(key: &str) -> Option<&'static str> {
-    let why = match is_file_only(key) {
-        true => "ZooKeeper reads this key only from the zoo.cfg",
-        false => "the name of this system property starts with \"zookeeper.\"",
+    let why = if is_file_only(key) {
+        "ZooKeeper reads this key only from the zoo.cfg"
+    } else {
+        "the name of this system property starts with \"zookeeper.\""
     };
     has_effect(key).then_some(why)
 }

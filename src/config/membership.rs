@@ -57,10 +57,8 @@ impl MembershipLines {
             }
             _ => {
                 let allowed = "weight.ID = 0 to 4294967295";
-                let (id, weight) = (
-                    name.parse().map_err(|_| bad(allowed))?,
-                    value.parse::<u32>().map_err(|_| bad(allowed))?,
-                );
+                let id = name.parse().map_err(|_| bad(allowed))?;
+                let weight = value.parse::<u32>().map_err(|_| bad(allowed))?;
                 self.weights.insert(id, (place.clone(), weight.into()));
             }
         }

@@ -40,9 +40,10 @@ impl ThreadPlacement {
     /// Places all threads of a server.
     #[doc(hidden)]
     pub fn plan(machine: &Machine, config: &Settings) -> ThreadPlacement {
-        let (mut placement, mut automatic) =
-            (ThreadPlacement::place(machine, config), config.clone());
-        (automatic.threads.shards, automatic.threads.pipeline) = (None, PipelinePlacement::Auto);
+        let mut placement = ThreadPlacement::place(machine, config);
+        let mut automatic = config.clone();
+        automatic.threads.shards = None;
+        automatic.threads.pipeline = PipelinePlacement::Auto;
         automatic.tuning.apply = PipelinePlacement::Auto;
         placement.review_against(&ThreadPlacement::place(machine, &automatic), config);
         placement
@@ -139,10 +140,8 @@ impl ThreadPlacement {
             Ok(ranked) => ranked,
             Err(reason) => return ThreadPlacement::unpinned(machine, config, reason),
         };
-        let (counts, cpus) = (
-            ThreadCounts::for_cores(config, &ranked),
-            cores::spread(&ranked).count(),
-        );
+        let counts = ThreadCounts::for_cores(config, &ranked);
+        let cpus = cores::spread(&ranked).count();
         if counts.total() <= cpus {
             return ThreadPlacement::on_cores(counts, &ranked);
         }
@@ -164,7 +163,8 @@ impl ThreadPlacement {
         let ranked = cores::best_first(&cores::of(machine, &usable));
         let counts = ThreadCounts::for_cores(config, &ranked);
         if counts.total() > usable.len() {
-            let (cpus, threads) = (counted(usable.len(), "usable CPU"), counts.total());
+            let cpus = counted(usable.len(), "usable CPU");
+            let threads = counts.total();
             problems.unmet(format!("threads.pinning lists {cpus} for {threads} threads, so the apply stage is not pinned: list more"));
         }
         if let Some(quota) = machine.quota.filter(|quota| *quota < counts.total()) {
@@ -264,7 +264,8 @@ impl ThreadPlacement {
             .into_iter()
             .filter_map(|(key, is_set)| is_set.then_some(key))
             .collect();
-        let (causes, shards) = (causes.join(" and "), counted(automatic.shards, "shard"));
+        let causes = causes.join(" and ");
+        let shards = counted(automatic.shards, "shard");
         self.problems.caution(format!(
             "{lost}, which lowers the write throughput: unset {causes} to run both beside {shards}"
         ));
@@ -344,10 +345,8 @@ impl ThreadPlacement {
                 .filter(|_| cpus.len() == 1)
                 .and_then(|cpu| machine.cpu(*cpu))
             {
-                let (core, cache) = (
-                    machine.numbers(|cpu| cpu.core == own.core),
-                    machine.numbers(|cpu| cpu.cache == own.cache),
-                );
+                let core = machine.numbers(|cpu| cpu.core == own.core);
+                let cache = machine.numbers(|cpu| cpu.cache == own.cache);
                 row.extend([cpu_ranges(&core), cpu_ranges(&cache), own.node.to_string()]);
             }
             row

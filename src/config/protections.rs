@@ -169,7 +169,8 @@ fn admin_coverage(protection: Protection, config: &Settings) -> Coverage {
 
 fn peer_coverage(protection: Protection, config: &Settings) -> Coverage {
     use Protection::*;
-    let (links, has_secret) = (&config.links, config.replication.peer_secret_file.is_some());
+    let links = &config.links;
+    let has_secret = config.replication.peer_secret_file.is_some();
     let has_certificate = links.certificate.is_some();
     // `ensemble::validate` confines peers that do not authenticate to loopback.
     let authenticates = has_secret || has_certificate && !links.accept_uncertified;
@@ -241,6 +242,8 @@ pub(crate) fn check(builder: &mut ConfigBuilder) -> Result<(), ConfigError> {
             }
         }
     }
-    warnings.into_iter().for_each(|text| builder.warn(text));
+    for text in warnings {
+        builder.warn(text);
+    }
     Ok(())
 }

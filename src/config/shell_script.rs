@@ -82,11 +82,12 @@ impl ShellVariables {
             };
             let (words, separator) = lexer.command(self).ok_or_else(unterminated)?;
             let words = flow.enter(&words);
-            let (runs, defaults) = (flow.runs(), std::mem::take(&mut lexer.defaults));
+            let runs = flow.runs();
+            let defaults = std::mem::take(&mut lexer.defaults);
             if runs != Truth::No {
-                defaults.into_iter().for_each(|(name, value)| {
+                for (name, value) in defaults {
                     self.assign(&name, value, runs == Truth::Maybe, &place)
-                });
+                }
                 self.run(words, runs, file, line);
             }
             flow.leave(words, separator);
@@ -99,7 +100,8 @@ impl ShellVariables {
         let Some((command, arguments)) = words.split_first() else {
             return;
         };
-        let (place, is_conditional) = (ConfigLocation::line(file, line), runs == Truth::Maybe);
+        let place = ConfigLocation::line(file, line);
+        let is_conditional = runs == Truth::Maybe;
         let assignments = if DECLARATIONS.contains(&command.as_str()) {
             arguments
         } else if words.iter().all(|word| assignment(word).is_some()) {

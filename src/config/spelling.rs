@@ -89,10 +89,8 @@ pub(crate) fn is_similar(key: &str, name: &str) -> bool {
             .to_ascii_lowercase()
     };
     let name = letters(name, usize::MAX);
-    let (key, edits_max) = (
-        letters(key, name.len() + 3),
-        if name.len() < LONG_NAME_CHARS { 1 } else { 2 },
-    );
+    let key = letters(key, name.len() + 3);
+    let edits_max = if name.len() < LONG_NAME_CHARS { 1 } else { 2 };
     key.len().abs_diff(name.len()) <= edits_max && strsim::osa_distance(&key, &name) <= edits_max
 }
 
@@ -103,10 +101,8 @@ pub(crate) fn nearest(
     names: impl Iterator<Item = &'static str>,
 ) -> Option<&'static str> {
     let wanted = key.to_ascii_lowercase();
-    let (wanted_chars, wanted_last) = (
-        wanted.chars().count(),
-        wanted.rsplit('.').next().unwrap_or_default(),
-    );
+    let wanted_chars = wanted.chars().count();
+    let wanted_last = wanted.rsplit('.').next().unwrap_or_default();
     names
         .filter(|name| !name.ends_with('*'))
         .map(|name| {

@@ -175,7 +175,7 @@ const AN_ADDRESS: &str = "an IP address or a resolvable host name";
 pub(crate) const ADDRESS: Syntax<IpAddr> = Syntax::Text {
     allowed: AN_ADDRESS,
     parse: resolve,
-    show: show,
+    show,
 };
 
 pub(crate) const OPTIONAL_ADDRESS: Syntax<Option<IpAddr>> = Syntax::Text {
@@ -254,7 +254,7 @@ pub(crate) const fn optional_name(allowed: &'static str) -> Syntax<Option<String
 pub(crate) const NAME: Syntax<String> = Syntax::Text {
     allowed: "a name",
     parse: nonempty,
-    show: show,
+    show,
 };
 
 /// Like [`optional_name`], but printed as the empty text when it is unset.
@@ -286,7 +286,7 @@ pub(crate) const ACL_SCHEMES: Syntax<Vec<String>> = Syntax::Text {
 pub(crate) const PRINCIPAL_RULES: Syntax<String> = Syntax::Text {
     allowed: "DEFAULT, or `RULE:[PARTS:FORMAT](REGEX)s/FROM/TO/g`, or several",
     parse: |text| (!text.trim().is_empty()).then(|| text.into()),
-    show: show,
+    show,
 };
 
 pub(crate) const DIGEST_ALGORITHM: Syntax<DigestAlgorithm> = Syntax::Text {
@@ -298,7 +298,7 @@ pub(crate) const DIGEST_ALGORITHM: Syntax<DigestAlgorithm> = Syntax::Text {
 pub(crate) const COMMANDS: Syntax<Whitelist> = Syntax::Text {
     allowed: "\"*\", or comma-separated commands from apiv, conf, cons, crst, dirs, dump, envi, ftfl, gtmk, hash, isro, lgif, mntr, ruok, srst, srvr, stat, stmk, wchc, wchp, wchs, whis, wnod, wses, wtop",
     parse: Whitelist::parse,
-    show: show,
+    show,
 };
 
 pub(crate) const COMMAND_PATH: Syntax<String> = Syntax::Text {
@@ -309,7 +309,7 @@ pub(crate) const COMMAND_PATH: Syntax<String> = Syntax::Text {
             && text.bytes().all(|byte| byte.is_ascii_graphic());
         is_valid.then(|| text.into())
     },
-    show: show,
+    show,
 };
 
 pub(crate) const URL_PATH: Syntax<String> = Syntax::Text {
@@ -319,7 +319,7 @@ pub(crate) const URL_PATH: Syntax<String> = Syntax::Text {
         let is_valid = text.starts_with('/') && text.chars().all(is_plain);
         is_valid.then(|| text.into())
     },
-    show: show,
+    show,
 };
 
 pub(crate) const LOG_LEVEL: Syntax<String> = Syntax::Text {
@@ -329,7 +329,7 @@ pub(crate) const LOG_LEVEL: Syntax<String> = Syntax::Text {
         let levels = ["off", "error", "warn", "info", "debug", "trace"];
         levels.contains(&level.as_str()).then_some(level)
     },
-    show: show,
+    show,
 };
 
 pub(crate) const PINNING: Syntax<Pinning> = Syntax::Text {

@@ -47,11 +47,9 @@ fn read_rate(
     let mut whose = Vec::new();
     let mut per_s = [0; 3];
     for (key, value) in fields {
-        let (name, place, value) = (
-            key.get_ref().as_ref(),
-            at(key.span().start),
-            value.get_ref(),
-        );
+        let name = key.get_ref().as_ref();
+        let place = at(key.span().start);
+        let value = value.get_ref();
         let key = format!("limits.rates.{name}");
         let bad = |allowed: &str| ConfigError::BadValue {
             place: place.clone(),

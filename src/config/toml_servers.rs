@@ -38,7 +38,8 @@ pub(crate) fn read(
     };
     let mut listed = Vec::new();
     for (key, value) in table {
-        let (place, name) = (at(key.span().start), format!("ensemble.{}", key.get_ref()));
+        let place = at(key.span().start);
+        let name = format!("ensemble.{}", key.get_ref());
         let DeValue::Array(servers) = value.get_ref() else {
             return Err(wrong(place, &name));
         };
@@ -65,13 +66,13 @@ fn read_server(
     place: ConfigLocation,
 ) -> Result<ListedMember, ConfigError> {
     let mut server = ServerConfig::new(0, String::new(), PEER_PORT);
-    let (mut id, mut group, mut election_port) = (None, None, None);
+    let mut id = None;
+    let mut group = None;
+    let mut election_port = None;
     for (key, value) in fields {
-        let (name, place, value) = (
-            key.get_ref().as_ref(),
-            at(key.span().start),
-            value.get_ref(),
-        );
+        let name = key.get_ref().as_ref();
+        let place = at(key.span().start);
+        let value = value.get_ref();
         let bad = |allowed: &str| ConfigError::BadValue {
             place: place.clone(),
             key: format!("ensemble.servers.{name}"),

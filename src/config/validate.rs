@@ -39,7 +39,8 @@ impl ConfigBuilder {
             &mut warnings,
         )?;
         self.warnings.append(&mut warnings);
-        (self.config.sasl.users, self.config.sasl.kerberos) = (users, kerberos);
+        self.config.sasl.users = users;
+        self.config.sasl.kerberos = kerberos;
         self.config.sasl.naming().map_err(|why| {
             ConfigError::Relation(format!(
                 "{}: {why}",
@@ -188,7 +189,8 @@ impl ConfigBuilder {
 
     /// Checks that the key store and trust store for clients can be loaded and used together.
     fn check_certificates(&mut self) -> Result<(), ConfigError> {
-        let (client, tls) = (&self.config.client, &self.config.tls.tls());
+        let client = &self.config.client;
+        let tls = &self.config.tls.tls();
         let port = self.describe_key(if client.tls_port > 0 {
             "client.tls_port"
         } else {
@@ -219,7 +221,9 @@ impl ConfigBuilder {
             .into_iter()
             .map(|name| format!("ignoring unsupported TLS version or cipher suite {name}"));
         let warnings: Vec<String> = left_out.chain(open).collect();
-        warnings.into_iter().for_each(|text| self.warn(text));
+        for text in warnings {
+            self.warn(text);
+        }
         Ok(())
     }
 
@@ -368,7 +372,8 @@ impl ConfigBuilder {
             listed.push(ensemble::unlisted_entry(&listed, id));
         }
         let own = ensemble::find_own(&listed, self.config.server.id, &id_source)?;
-        let (place, server) = (listed[own].place.clone(), listed[own].server.clone());
+        let place = listed[own].place.clone();
+        let server = listed[own].server.clone();
         self.apply_listed_client_address(
             &place,
             server.client_address.as_deref(),
@@ -421,16 +426,17 @@ impl ConfigBuilder {
             .membership_path
             .take()
             .filter(|_| self.config.features.reconfig);
-        ensemble::warnings(&ensemble)
-            .into_iter()
-            .for_each(|text| self.warn(text));
+        for text in ensemble::warnings(&ensemble) {
+            self.warn(text);
+        }
         self.config.ensemble = Some(ensemble);
         self.check_links(&server.host)
     }
 
     /// Checks that the peer TLS settings are complete and that their files can be loaded.
     fn check_links(&mut self, host: &str) -> Result<(), ConfigError> {
-        let (named, links) = (|key: &str| self.describe_key(key), &self.config.links);
+        let named = |key: &str| self.describe_key(key);
+        let links = &self.config.links;
         if links.certificate.is_none() {
             let alone = [("links.key", &links.key), ("links.trust", &links.trust)]
                 .into_iter()
@@ -495,22 +501,19 @@ impl ConfigBuilder {
     /// Checks the replication timeouts against each other.
     fn check_replication(&self) -> Result<(), ConfigError> {
         let replication = &self.config.replication;
-        let (beat, election) = (replication.heartbeat_ms, replication.election_timeout_ms);
+        let beat = replication.heartbeat_ms;
+        let election = replication.election_timeout_ms;
         if beat * 3 > election {
-            let (short, long) = (
-                self.describe_key("replication.heartbeat_ms"),
-                self.describe_key("replication.election_timeout_ms"),
-            );
+            let short = self.describe_key("replication.heartbeat_ms");
+            let long = self.describe_key("replication.election_timeout_ms");
             let what = format!(
                 "{short} = {beat} must be at most a third of {long} = {election}, so that one late heartbeat causes no election"
             );
             return Err(ConfigError::Relation(what));
         }
         if replication.leaderless_ms < 2 * election {
-            let (short, long) = (
-                self.describe_key("replication.leaderless_ms"),
-                self.describe_key("replication.election_timeout_ms"),
-            );
+            let short = self.describe_key("replication.leaderless_ms");
+            let long = self.describe_key("replication.election_timeout_ms");
             let what = format!(
                 "{short} = {} must be at least twice {long} = {election}, to allow for an election",
                 replication.leaderless_ms
@@ -531,12 +534,11 @@ impl ConfigBuilder {
         if session.timeout_ms_max == 0 {
             session.timeout_ms_max = ticks_ms(20);
         }
-        let (min, max) = (session.timeout_ms_min, session.timeout_ms_max);
+        let min = session.timeout_ms_min;
+        let max = session.timeout_ms_max;
         if min > max {
-            let (shortest, longest) = (
-                self.describe_key("session.timeout_ms_min"),
-                self.describe_key("session.timeout_ms_max"),
-            );
+            let shortest = self.describe_key("session.timeout_ms_min");
+            let longest = self.describe_key("session.timeout_ms_max");
             return Err(ConfigError::Relation(format!(
                 "{shortest} = {min} is above {longest} = {max}"
             )));

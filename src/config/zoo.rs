@@ -147,7 +147,9 @@ pub(crate) fn apply(
     }
     auth.finish(builder)?;
     let (listed, warnings) = members.finish()?;
-    warnings.into_iter().for_each(|text| builder.warn(text));
+    for text in warnings {
+        builder.warn(text);
+    }
     if !listed.is_empty() {
         builder.set_servers(listed);
     }
@@ -159,7 +161,8 @@ fn apply_one<'p>(
     deferred: &mut DeferredKeys<'p>,
     builder: &mut ConfigBuilder,
 ) -> Result<(), ConfigError> {
-    let (key, place) = (property.name(), &property.place);
+    let key = property.name();
+    let place = &property.place;
     let Some(value) =
         zoo_values::normalize(key, property.value.trim(), &property.key, place, builder)?
     else {
@@ -254,7 +257,8 @@ pub(crate) fn resolve_quorum_certificates(builder: &mut ConfigBuilder) {
         .any(|(protection, _)| protection == Protection::PeerEncryption);
     let config = builder.config_mut();
     if config.https().is_some() && config.tls.certificate.is_none() && !config.client.takes_tls() {
-        let (own, quorum) = (config.tls.tls(), config.links.tls());
+        let own = config.tls.tls();
+        let quorum = config.links.tls();
         config.tls = TlsSettings {
             policy: own.policy,
             revocations: quorum.revocations.or(own.revocations),
@@ -292,7 +296,8 @@ fn read_dynamic(
     builder: &mut ConfigBuilder,
 ) -> Result<(), ConfigError> {
     for property in effective(&file_properties(&read(file)?, file), builder) {
-        let (key, place) = (property.key.as_str(), &property.place);
+        let key = property.key.as_str();
+        let place = &property.place;
         if known::is_membership(key) {
             members.take(key, property, place)?;
         } else if key != "version" {

@@ -122,10 +122,8 @@ impl KeeperProfile {
             VirtualNode::ApiVersion => API_VERSION.into(),
             VirtualNode::MaxRequestSize => frame_bytes_max.to_string().into(),
             VirtualNode::Config => {
-                let (configured, logged) = (
-                    self.servers.as_deref()?,
-                    tree.members().and_then(|text| Members::parse(text).ok()),
-                );
+                let configured = self.servers.as_deref()?;
+                let logged = tree.members().and_then(|text| Members::parse(text).ok());
                 config_text(
                     logged.as_ref().map_or(configured, Members::servers),
                     &self.priorities,

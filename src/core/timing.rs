@@ -223,9 +223,9 @@ impl LatencyHistogram {
         let mut counts = [0; N];
         for step in self.counts.iter_recorded() {
             let first = bounds_us.partition_point(|bound| *bound < step.value_iterated_to());
-            counts[first..]
-                .iter_mut()
-                .for_each(|count| *count += step.count_at_value());
+            for count in &mut counts[first..] {
+                *count += step.count_at_value();
+            }
         }
         counts
     }
@@ -311,7 +311,9 @@ mod tests {
     fn the_first_latency_sample_sets_the_minimum() {
         let mut answers = ResponseStats::default();
         assert_eq!(answers.latency(), Latency::default());
-        [5, 2, 9].into_iter().for_each(|ms| answers.late(ms));
+        for ms in [5, 2, 9] {
+            answers.late(ms);
+        }
         assert_eq!(
             answers.latency(),
             Latency {
@@ -364,7 +366,9 @@ mod tests {
     fn quantiles_are_accurate_and_a_window_excludes_earlier_samples() {
         let mut times = LatencyHistogram::default();
         assert_eq!((times.count(), times.quantile_us(0.99)), (0, 0));
-        (1..=1000).for_each(|us| times.record(us));
+        for us in 1..=1000 {
+            times.record(us);
+        }
         let earlier = times.clone();
         for (quantile, us) in [(0.5, 500.0), (0.99, 990.0), (1.0, 1000.0)] {
             assert!(

@@ -229,7 +229,8 @@ impl ZkLearners {
     pub fn replace(&mut self, view: Arc<TreeView>) {
         self.close_all("the tree was replaced");
         self.deferred.clear();
-        (self.applied, self.view) = (view.applied(), view);
+        self.applied = view.applied();
+        self.view = view;
     }
 
     /// Periodic work: closes links that timed out, sends pings and reports session activity.
@@ -258,7 +259,9 @@ impl ZkLearners {
             .filter(|(_, link)| is_late(link))
             .map(|(id, _)| *id)
             .collect();
-        late.into_iter().for_each(|id| self.close(id, "timed out"));
+        for id in late {
+            self.close(id, "timed out");
+        }
         let following = self
             .links
             .values_mut()
@@ -323,12 +326,15 @@ impl ZkLearners {
 
     fn close_all(&mut self, why: &str) {
         let all: Vec<ConnId> = self.links.keys().copied().collect();
-        all.into_iter().for_each(|id| self.close(id, why));
+        for id in all {
+            self.close(id, why);
+        }
     }
 
     /// Handles a packet from a learner.
     pub fn take(&mut self, id: ConnId, said: ZkLearnerPacket) {
-        let (now_ms, applied) = (self.now_ms, self.applied);
+        let now_ms = self.now_ms;
+        let applied = self.applied;
         let Some(link) = self.links.get_mut(&id) else {
             return;
         };
@@ -361,15 +367,16 @@ impl ZkLearners {
             }
             (ZkLearnerPhase::Joining, ZkLearnerPacket::Ack) => {
                 packet::up_to_date(&mut link.output);
-                (link.phase, link.drained_ms) = (ZkLearnerPhase::Following, now_ms);
+                link.phase = ZkLearnerPhase::Following;
+                link.drained_ms = now_ms;
                 tracing::info!(learner = %link.name, "ZooKeeper learner is following");
             }
             (ZkLearnerPhase::Following, ZkLearnerPacket::Ack) => {}
             (ZkLearnerPhase::Following, ZkLearnerPacket::Pong { sessions }) => {
                 link.drained_ms = link.pings.pop_front().unwrap_or(link.drained_ms);
-                sessions
-                    .into_iter()
-                    .for_each(|session| ToSequencer::Touch { session }.encode(&mut self.submits));
+                for session in sessions {
+                    ToSequencer::Touch { session }.encode(&mut self.submits);
+                }
             }
             (ZkLearnerPhase::Following, _) if self.leaving => {}
             (
@@ -429,7 +436,8 @@ impl ZkLearners {
             "non-voting follower"
         };
         link.name = format!("server {server} ({}, {role})", link.name);
-        (link.observes, link.phase) = (observes, ZkLearnerPhase::Accepting);
+        link.observes = observes;
+        link.phase = ZkLearnerPhase::Accepting;
         packet::leader_info(epoch, &mut link.output);
     }
 
@@ -612,9 +620,9 @@ impl ZkLearners {
             txn.op,
             ArchivedOp::CloseSession | ArchivedOp::AttachSession { .. }
         ) {
-            self.links
-                .values_mut()
-                .for_each(|link| drop(link.sent_identities.remove(&txn.session.to_native())));
+            for link in self.links.values_mut() {
+                link.sent_identities.remove(&txn.session.to_native());
+            }
         }
         for (id, link) in self
             .links
@@ -742,10 +750,9 @@ impl ZkLearners {
                 SequencerResponse::Refused { .. } | SequencerResponse::Drop,
             ) => {
                 // The client's identities may have been evicted, so send them again next time.
-                self.links
-                    .get_mut(&id)
-                    .into_iter()
-                    .for_each(|link| drop(link.sent_identities.remove(&session)));
+                if let Some(link) = self.links.get_mut(&id) {
+                    link.sent_identities.remove(&session);
+                }
                 self.refuse(id, session, cxid, code);
             }
             _ => self.close(id, "unexpected response type"),

@@ -75,8 +75,8 @@ fn read_values(
 /// group upwards.
 fn controller_files(groups: &str, mount: &str, wanted: &Controller) -> Option<Vec<PathBuf>> {
     let (place, file_system) = mount.split_once(" - ")?;
-    let (place, file_system): (Vec<_>, Vec<_>) =
-        (place.split(' ').collect(), file_system.split(' ').collect());
+    let place: Vec<_> = place.split(' ').collect();
+    let file_system: Vec<_> = file_system.split(' ').collect();
     let (controller, names) = match file_system[..] {
         ["cgroup2", ..] => ("", wanted.files[1]),
         ["cgroup", _, options] if options.split(',').any(|option| option == wanted.name) => {
@@ -90,7 +90,8 @@ fn controller_files(groups: &str, mount: &str, wanted: &Controller) -> Option<Ve
     let (_, group) =
         groups.find(|(controllers, _)| controllers.split(',').any(|name| name == controller))?;
     // A container may have only its own group mounted.
-    let (root, point) = (place.get(3)?, Path::new(place.get(4)?));
+    let root = place.get(3)?;
+    let point = Path::new(place.get(4)?);
     let dir = point.join(Path::new(group).strip_prefix(root).ok()?);
     Some(
         dir.ancestors()

@@ -35,10 +35,8 @@ pub fn parse_cpu_list(text: &str) -> Option<Vec<usize>> {
     let mut cpus = Vec::new();
     for part in text.split(',') {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
-        let (first, last) = (
-            first.trim().parse::<usize>().ok()?,
-            last.trim().parse::<usize>().ok()?,
-        );
+        let first = first.trim().parse::<usize>().ok()?;
+        let last = last.trim().parse::<usize>().ok()?;
         if first > last
             || last >= libc::CPU_SETSIZE as usize
             || cpus.iter().any(|cpu| (first..=last).contains(cpu))

@@ -34,7 +34,8 @@ fn time_writes(path: &Path, length: Duration) -> io::Result<(bool, Histogram<u64
     }
     let mut latencies =
         Histogram::new_with_bounds(1000, 60_000_000_000, 3).expect("constant bounds");
-    let (begin, mut offset) = (Instant::now(), 0);
+    let begin = Instant::now();
+    let mut offset = 0;
     while begin.elapsed() < length {
         let start = Instant::now();
         file.write_all_at(&block, offset)?;
@@ -77,7 +78,8 @@ mod tests {
     #[test]
     fn write_latency_is_measured() {
         let dir = tempfile::tempdir().unwrap();
-        let (begin, length) = (Instant::now(), Duration::from_millis(100));
+        let begin = Instant::now();
+        let length = Duration::from_millis(100);
         let (_, latencies) = time_writes(&dir.path().join("trial"), length).unwrap();
         let sum = latencies.mean() * latencies.len() as f64;
         // Apart from preparing the file, nearly all the time is spent in timed writes.

@@ -62,8 +62,9 @@ impl Machine {
         );
         let interrupts =
             device_interrupts(&fs::read_to_string("/proc/interrupts").unwrap_or_default());
-        cpus.iter_mut()
-            .for_each(|cpu| cpu.interrupts = interrupts.get(&cpu.number).copied().unwrap_or(0));
+        for cpu in &mut cpus {
+            cpu.interrupts = interrupts.get(&cpu.number).copied().unwrap_or(0);
+        }
         // The result is also limited by the affinity, which a running server has narrowed.
         let affinity = process::background_cpus().len();
         let quota = std::thread::available_parallelism()
@@ -114,21 +115,18 @@ impl Machine {
 
     /// Returns the CPUs whose core handles more than twice an even share of the interrupts.
     pub fn interrupted(&self) -> Vec<usize> {
-        let (cores, total) = (self.count(|cpu| cpu.core) as u64, self.interrupts(|_| true));
+        let cores = self.count(|cpu| cpu.core) as u64;
+        let total = self.interrupts(|_| true);
         self.numbers(|cpu| self.interrupts(|other| other.core == cpu.core) * cores > 2 * total)
     }
 }
 
 impl fmt::Display for Machine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (cores, sockets) = (
-            counted(self.count(|cpu| cpu.core), "physical core"),
-            counted(self.count(|cpu| cpu.socket), "socket"),
-        );
-        let (nodes, caches) = (
-            counted(self.count(|cpu| cpu.node), "NUMA node"),
-            counted(self.count(|cpu| cpu.cache), "L3 cache"),
-        );
+        let cores = counted(self.count(|cpu| cpu.core), "physical core");
+        let sockets = counted(self.count(|cpu| cpu.socket), "socket");
+        let nodes = counted(self.count(|cpu| cpu.node), "NUMA node");
+        let caches = counted(self.count(|cpu| cpu.cache), "L3 cache");
         write!(
             f,
             "{} on {cores} in {sockets}, with {nodes} and {caches}",
@@ -169,15 +167,14 @@ fn read_cpus(
     cpuset: Option<Vec<usize>>,
     memory_nodes: Option<Vec<usize>>,
 ) -> Vec<HardwareThread> {
-    let (cpu_root, node_root) = (devices.join("system/cpu"), devices.join("system/node"));
+    let cpu_root = devices.join("system/cpu");
+    let node_root = devices.join("system/node");
     let online: BTreeSet<usize> = read_list(&cpu_root.join("online"))
         .into_iter()
         .chain(allowed.iter().copied())
         .collect();
-    let (isolated, atoms) = (
-        read_list(&cpu_root.join("isolated")),
-        read_list(&devices.join("cpu_atom/cpus")),
-    );
+    let isolated = read_list(&cpu_root.join("isolated"));
+    let atoms = read_list(&devices.join("cpu_atom/cpus"));
     let node_cpus = |node| {
         (
             node,
@@ -190,10 +187,8 @@ fn read_cpus(
         .collect();
     // The kernel keeps the affinity within the cpuset, so any other list is that of another group.
     let cpuset = cpuset.filter(|cpuset| allowed.iter().all(|cpu| cpuset.contains(cpu)));
-    let (memory_nodes, with_memory) = (
-        memory_nodes.filter(|_| cpuset.is_some()),
-        read_list(&node_root.join("has_memory")),
-    );
+    let memory_nodes = memory_nodes.filter(|_| cpuset.is_some());
+    let with_memory = read_list(&node_root.join("has_memory"));
     let has_memory = |node| {
         (with_memory.is_empty() || with_memory.contains(node))
             && memory_nodes
@@ -275,9 +270,9 @@ fn device_interrupts(text: &str) -> BTreeMap<usize, u64> {
     let mut sums: BTreeMap<usize, u64> = columns.map(|cpu| (cpu, 0)).collect();
     for (name, counts) in lines.filter_map(|line| line.split_once(':')) {
         if name.trim().parse::<u32>().is_ok() && !counts.contains("timer") {
-            sums.values_mut()
-                .zip(counts.split_whitespace())
-                .for_each(|(sum, count)| *sum += count.parse().unwrap_or(0));
+            for (sum, count) in sums.values_mut().zip(counts.split_whitespace()) {
+                *sum += count.parse().unwrap_or(0);
+            }
         }
     }
     sums

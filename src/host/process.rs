@@ -42,9 +42,9 @@ pub fn cpu_set(cpus: &[usize]) -> libc::cpu_set_t {
     // SAFETY: the set is an array of integers, so all zeros is valid.
     let mut set: libc::cpu_set_t = unsafe { std::mem::zeroed() };
     // SAFETY: the index is below the size of the set.
-    cpus.iter()
-        .filter(|cpu| **cpu < libc::CPU_SETSIZE as usize)
-        .for_each(|cpu| unsafe { libc::CPU_SET(*cpu, &mut set) });
+    for cpu in cpus.iter().filter(|cpu| **cpu < libc::CPU_SETSIZE as usize) {
+        unsafe { libc::CPU_SET(*cpu, &mut set) };
+    }
     set
 }
 

@@ -103,10 +103,8 @@ impl CpuTopology {
 
 impl fmt::Display for CpuTopology {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (cores, sockets) = (
-            counted(self.count(|cpu| cpu.core), "physical core"),
-            counted(self.count(|cpu| cpu.socket), "socket"),
-        );
+        let cores = counted(self.count(|cpu| cpu.core), "physical core");
+        let sockets = counted(self.count(|cpu| cpu.socket), "socket");
         write!(
             f,
             "{} on {cores} in {sockets}",

@@ -10,10 +10,8 @@ pub fn own_uid() -> Option<u32> {
 
 /// Looks the user up in `/etc/passwd`.
 pub fn user_name(uid: u32) -> Option<String> {
-    let (uid, passwd) = (
-        uid.to_string(),
-        std::fs::read_to_string("/etc/passwd").ok()?,
-    );
+    let uid = uid.to_string();
+    let passwd = std::fs::read_to_string("/etc/passwd").ok()?;
     passwd
         .lines()
         .find(|line| line.split(':').nth(2) == Some(&uid))?

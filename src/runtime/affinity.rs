@@ -54,7 +54,8 @@ struct AffinityGuard {
 
 impl AffinityGuard {
     fn check(&mut self) {
-        let (cpuset, affinities) = (cgroup::cpuset(), affinities());
+        let cpuset = cgroup::cpuset();
+        let affinities = affinities();
         // A change in between would look like an operator's.
         if cpuset != cgroup::cpuset() {
             return;
@@ -74,13 +75,12 @@ impl AffinityGuard {
                 );
             } else if actual != thread.actual {
                 moved.extend((thread.wanted.len() == 1).then(|| thread.name.clone()));
-                (thread.wanted, thread.actual) = (actual.clone(), actual);
+                thread.wanted = actual.clone();
+                thread.actual = actual;
             }
         }
-        let (threads, cpus) = (
-            moved.join(","),
-            cpu_list(cpuset.as_deref().unwrap_or_default()),
-        );
+        let threads = moved.join(",");
+        let cpus = cpu_list(cpuset.as_deref().unwrap_or_default());
         match (cpuset != self.cpuset, moved.is_empty()) {
             (false, true) => {}
             (false, false) => {
@@ -120,7 +120,9 @@ impl PlacedThread {
 
     fn restore(&mut self, id: i32) {
         let mut set = CpuSet::new();
-        self.wanted.iter().for_each(|cpu| set.set(*cpu));
+        for cpu in &self.wanted {
+            set.set(*cpu);
+        }
         // The kernel keeps the CPUs that the cpuset has, and fails if there are none. `actual`
         // shows either.
         let _ = sched_setaffinity(Pid::from_raw(id), &set);

@@ -43,7 +43,8 @@ impl AuditLog {
     /// Starts the thread, which writes to `file`, or to standard output if it is `None`.
     pub(crate) fn start(file: Option<&Path>) -> io::Result<AuditLog> {
         let (sender, messages) = mpsc::channel();
-        let (waiting_bytes, lost) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicU64::new(0)));
+        let waiting_bytes = Arc::new(AtomicUsize::new(0));
+        let lost = Arc::new(AtomicU64::new(0));
         let mut writer = AuditWriter {
             sink: AuditSink::open(file)?,
             waiting_bytes: waiting_bytes.clone(),
@@ -52,9 +53,9 @@ impl AuditLog {
             is_failing: false,
         };
         thread::Builder::new().name("audit".into()).spawn(move || {
-            messages
-                .into_iter()
-                .for_each(|message| writer.on_message(message))
+            for message in messages {
+                writer.on_message(message);
+            }
         })?;
         Ok(AuditLog {
             sender,
@@ -201,13 +202,13 @@ impl AuditWriter {
             }
         };
         let mut escaped = Lines::default();
-        lines.lines().for_each(|line| {
+        for line in lines.lines() {
             escaped.fields(
                 [&date, level(line), LOGGER_NAME, " ", line]
                     .concat()
                     .split('\t'),
             )
-        });
+        }
         let mut text = String::from(escaped);
         let lost = self.lost.load(Ordering::Relaxed);
         if lost > self.reported_lost {
@@ -224,7 +225,8 @@ impl AuditWriter {
                         "audit log lines were dropped"
                     );
                 }
-                (self.reported_lost, self.is_failing) = (lost, false);
+                self.reported_lost = lost;
+                self.is_failing = false;
             }
             Err(error) => {
                 self.lost.fetch_add(count(&lines), Ordering::Relaxed);

@@ -70,7 +70,8 @@ fn spawn_scrubs(server: Arc<ServerShared>) -> std::io::Result<mpsc::Sender<Arc<T
         let _abort = AbortOnPanic;
         for view in views {
             let started = Instant::now();
-            let (zxid, result) = (view.applied(), view.scrub());
+            let zxid = view.applied();
+            let result = view.scrub();
             server.post_pipeline(PipelineMessage::Scrubbed {
                 zxid,
                 result,
@@ -92,9 +93,9 @@ pub(crate) fn long_reads(
         .spawn(move || {
             let _abort = AbortOnPanic;
             sys::lower_priority();
-            reads
-                .iter()
-                .for_each(|read| server.cores[core].post(CoreMessage::LongReply(read.answer())));
+            for read in &reads {
+                server.cores[core].post(CoreMessage::LongReply(read.answer()));
+            }
         })?;
     Ok(sender)
 }
@@ -121,7 +122,8 @@ fn spawn(
         let mut worker = LaneWorker::new(disk.clone());
         worker.enable_fast_loads(server.load_permit.clone(), run_on_all_cpus);
         while let Some(first) = next_task(&tasks, &mut worker) {
-            let (release_at, mut next) = (Instant::now() + RELEASE_EVERY, Some(first));
+            let release_at = Instant::now() + RELEASE_EVERY;
+            let mut next = Some(first);
             while let Some(task) = next {
                 let outcome = worker.run(task);
                 if matches!(

@@ -95,7 +95,8 @@ where
         match found.and_then(|files| (self.apply)(&files, CredentialLoad::Reload).map(|()| files)) {
             Ok(files) => {
                 tracing::info!(files = self.what, "reloaded credentials");
-                (self.current, self.rejected) = (files, None);
+                self.current = files;
+                self.rejected = None;
                 true
             }
             Err(error) => {
@@ -149,10 +150,8 @@ pub(crate) fn start(
     server: &Arc<ServerShared>,
     config: &Arc<Settings>,
 ) -> Result<Certificates, CertificatesError> {
-    let (current, http) = (
-        SharedPeerCredentials::new(PeerCredentials::of_secret(None)),
-        Arc::new(HttpTls::default()),
-    );
+    let current = SharedPeerCredentials::new(PeerCredentials::of_secret(None));
+    let http = Arc::new(HttpTls::default());
     let mut polls: Vec<ReloadPoll> = Vec::new();
     if config.client.takes_tls() {
         polls.push(

@@ -408,7 +408,9 @@ impl ServerShared {
 
     /// Posts to every core.
     pub(crate) fn post_all(&self, message: impl Fn() -> CoreMessage) {
-        self.cores.iter().for_each(|core| core.post(message()));
+        for core in &self.cores {
+            core.post(message());
+        }
     }
 }
 

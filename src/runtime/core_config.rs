@@ -114,12 +114,12 @@ fn zab_config(config: &Settings, members: &MembersConfig, seed: u64) -> ZabConfi
     let (ensemble, ensemble_since) = members.at_start(config.server.id);
     let may_be_stale = |list: &Members| members.may_change || list.servers().len() == 1;
     ZabConfig {
-        version: match () {
-            () if config.keeper.enabled => version::KEEPER_CVERSION,
-            () if config.client.frame_bytes_max > FRAME_BYTES_BASIC_MAX => {
-                version::LARGE_TRANSACTIONS
-            }
-            () => version::NEWEST,
+        version: if config.keeper.enabled {
+            version::KEEPER_CVERSION
+        } else if config.client.frame_bytes_max > FRAME_BYTES_BASIC_MAX {
+            version::LARGE_TRANSACTIONS
+        } else {
+            version::NEWEST
         },
         ensemble_since,
         election_timeout_ms: replication.election_timeout_ms,
@@ -227,12 +227,13 @@ pub(crate) fn shard_config(
         credit_pool: server.credit_pool.clone(),
         handshake_timeout_ms: config.limits.handshake_timeout_ms,
         // Do not wait for the argument of a command that will be rejected.
-        word_argument: match config.admin.four_letter_words.allows(*b"stmk") {
-            true => fourletter::argument_bytes,
-            false => |word, rest| {
+        word_argument: if config.admin.four_letter_words.allows(*b"stmk") {
+            fourletter::argument_bytes
+        } else {
+            |word, rest| {
                 fourletter::argument_bytes(word, rest)
                     .map(|len| if word == *b"stmk" { 0 } else { len })
-            },
+            }
         },
         requests_outstanding_max: u64::from(config.client.requests_outstanding_max),
         alone: config.ensemble.is_none(),

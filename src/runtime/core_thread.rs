@@ -123,7 +123,8 @@ fn spawn_hosted(
 
 fn run(args: CoreThreadArgs) {
     let _abort = AbortOnPanic;
-    let (milestones, server) = (args.milestones.clone(), args.links.server.clone());
+    let milestones = args.milestones.clone();
+    let server = args.links.server.clone();
     match build(args) {
         // The core that failed to load the tree reports the error.
         Ok(None) => {}
@@ -141,7 +142,8 @@ fn run(args: CoreThreadArgs) {
 }
 
 fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
-    let (server, core) = (args.links.server.clone(), args.links.core);
+    let server = args.links.server.clone();
+    let core = args.links.core;
     // glommio appends a number to the name, and its idle helper thread keeps that name.
     sys::set_thread_name(&thread_name(core, server.shards))?;
     if core != server.pipeline {
@@ -187,13 +189,11 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
     let options = server_options(&config, &server, has_apply_stage);
     let pipeline = ends.map(|(ends, waiting)| -> Result<PipelineDriver, StartError> {
         let report = |bytes| server.progress.set_done(bytes);
-        let (hash_seed, snapshot_zxid) = (
-            server_hash_seed(),
-            recovered
-                .snapshot
-                .map(|snapshot| snapshot.position.zxid)
-                .unwrap_or_default(),
-        );
+        let hash_seed = server_hash_seed();
+        let snapshot_zxid = recovered
+            .snapshot
+            .map(|snapshot| snapshot.position.zxid)
+            .unwrap_or_default();
         let state = match preload.and_then(|begun| begun.finish(&recovered, &server.feed)) {
             Some(state) => state,
             None => load_state(&*disk, &recovered, snapshot_zxid, hash_seed, report).map_err(

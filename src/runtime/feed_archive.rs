@@ -50,7 +50,9 @@ pub(crate) fn start(
     let archive = Arc::new(FeedArchive::new(disk.clone(), server.feed.clone()));
     archive.set_limits(limits(&server, &disk, archive.bytes()));
     let writer = {
-        let (server, disk, archive) = (server.clone(), disk.clone(), Arc::downgrade(&archive));
+        let server = server.clone();
+        let disk = disk.clone();
+        let archive = Arc::downgrade(&archive);
         thread::Builder::new()
             .name("changes".into())
             .spawn(move || write(&server, &disk, &archive))?
@@ -59,9 +61,11 @@ pub(crate) fn start(
     };
     let woken = writer.clone();
     server.feed.set_writer(move || woken.unpark());
-    let ((sender, reads), (backfiller, backfills)) = (mpsc::channel(), mpsc::channel());
+    let (sender, reads) = mpsc::channel();
+    let (backfiller, backfills) = mpsc::channel();
     {
-        let (server, archive) = (server.clone(), Arc::downgrade(&archive));
+        let server = server.clone();
+        let archive = Arc::downgrade(&archive);
         thread::Builder::new()
             .name("backfill".into())
             .spawn(move || backfill(&server, &archive, backfills))?;
@@ -79,7 +83,8 @@ pub(crate) fn start(
 /// The pipeline wakes this thread for the first batch of its queue, and again if the queue grows
 /// quickly.
 fn write(server: &ServerShared, disk: &FileDisk, archive: &Weak<Archive>) {
-    let (_abort, mut next_measure_ms) = (AbortOnPanic, 0);
+    let _abort = AbortOnPanic;
+    let mut next_measure_ms = 0;
     while let Some(archive) = archive.upgrade() {
         let now_ms = server.now().ms;
         if now_ms >= next_measure_ms {
@@ -138,19 +143,22 @@ fn read(
     reads: mpsc::Receiver<(usize, ArchiveRead)>,
     backfiller: &mpsc::Sender<Backfill>,
 ) {
-    let (_abort, mut free_memory_bytes, mut next_measure_ms) = (AbortOnPanic, 0, 0);
+    let _abort = AbortOnPanic;
+    let mut free_memory_bytes = 0;
+    let mut next_measure_ms = 0;
     for (core, read) in reads {
         let now_ms = server.now().ms;
         if now_ms >= next_measure_ms {
             archive.set_limits(limits(server, disk, archive.bytes()));
-            (free_memory_bytes, next_measure_ms) = (free_bytes(server), now_ms + MEASURE_EVERY_MS);
+            free_memory_bytes = free_bytes(server);
+            next_measure_ms = now_ms + MEASURE_EVERY_MS;
         }
         let (reply, backfill) = archive.start_read(source(server, free_memory_bytes), read, now_ms);
-        backfill.into_iter().for_each(|backfill| {
+        if let Some(backfill) = backfill {
             backfiller
                 .send(backfill)
                 .expect("that thread outlives this one")
-        });
+        }
         server.cores[core].post(CoreMessage::Archive(reply));
     }
 }

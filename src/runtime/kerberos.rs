@@ -44,7 +44,8 @@ pub(crate) fn start(
     let keys = GssCredential::open(&service.keytab, service.principal.as_deref())
         .map_err(KerberosError::Keys)?;
     let naming = sasl.naming().map_err(KerberosError::Keys)?;
-    let (keys, server) = (Arc::new(keys), server.clone());
+    let keys = Arc::new(keys);
+    let server = server.clone();
     let (sender, tokens) = mpsc::channel::<KerberosRequest>();
     thread::Builder::new()
         .name("kerberos".into())

@@ -30,9 +30,9 @@ impl ClientListeners {
     pub(crate) fn open(&self, backlog: u32, cores: &[CoreHandle]) -> Result<(), ListenError> {
         for (listener, port) in &self.0 {
             listener.listen(backlog)?;
-            cores
-                .iter()
-                .for_each(|core| core.post(CoreMessage::Serve(listener.fd(), *port)));
+            for core in cores {
+                core.post(CoreMessage::Serve(listener.fd(), *port));
+            }
         }
         readiness::print_ready_text();
         Ok(())
@@ -40,7 +40,9 @@ impl ClientListeners {
 
     /// Stops listening, so that new clients are refused immediately and try another server.
     pub(crate) fn shut(&self) {
-        self.0.iter().for_each(|(listener, _)| listener.interrupt());
+        for (listener, _) in &self.0 {
+            listener.interrupt();
+        }
     }
 }
 

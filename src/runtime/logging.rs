@@ -224,17 +224,19 @@ pub use stderr_line;
 /// Prints a message regardless of the log filter: as a plain line, or as an info event if the log
 /// format is JSON.
 pub fn announce(what: impl Display) {
-    match is_json() {
-        true => tracing::info!("{what}"),
-        false => print_line(format_args!("{what}")),
+    if is_json() {
+        tracing::info!("{what}")
+    } else {
+        print_line(format_args!("{what}"))
     }
 }
 
 /// Like [`announce`], for the error that ends the process.
 pub fn announce_fatal(what: impl Display) {
-    match is_json() {
-        true => tracing::error!("{what}"),
-        false => print_line(format_args!("{what}")),
+    if is_json() {
+        tracing::error!("{what}")
+    } else {
+        print_line(format_args!("{what}"))
     }
 }
 

@@ -57,11 +57,9 @@ impl SnapshotPreload {
             memory::use_huge_pages();
         }
         progress.set_sizes(pointer.bytes, pointer.bytes);
-        let ((on_verified, verified), (sender, batches), (recycle, spares)) = (
-            mpsc::channel(),
-            mpsc::sync_channel(READ_AHEAD),
-            mpsc::channel(),
-        );
+        let (on_verified, verified) = mpsc::channel();
+        let (sender, batches) = mpsc::sync_channel(READ_AHEAD);
+        let (recycle, spares) = mpsc::channel();
         let scanned = ScannedBatches::new(pointer.position, until);
         let feed = LoaderFeed {
             scanned,
@@ -76,10 +74,8 @@ impl SnapshotPreload {
             progress.begin(LoadPhase::BuildingTree);
             // Recovery may have failed already.
             let _ = on_verified.send(pointer);
-            let (mut replayer, mut done_bytes) = (
-                LogReplayer::new(loader.finish_on(run_on_all_cpus).ok()?),
-                pointer.bytes,
-            );
+            let mut replayer = LogReplayer::new(loader.finish_on(run_on_all_cpus).ok()?);
+            let mut done_bytes = pointer.bytes;
             progress.begin(LoadPhase::ReplayingLog);
             // The first buffer starts the scan, unless recovery has ended.
             let _ = recycle.send(AlignedBuf::with_capacity(0));
@@ -157,7 +153,8 @@ fn read_snapshot(
     cluster: u128,
     progress: &LoadProgress,
 ) -> Option<SnapshotLoader> {
-    let ((sender, chunks), (recycle, spares)) = (mpsc::sync_channel(READ_AHEAD), mpsc::channel());
+    let (sender, chunks) = mpsc::sync_channel(READ_AHEAD);
+    let (recycle, spares) = mpsc::channel();
     let read = move || {
         let hand_on = |chunk: &[u8]| {
             let mut copy: Vec<u8> = spares.try_recv().unwrap_or_default();
@@ -192,8 +189,11 @@ pub(crate) fn run_on_all_cpus(jobs: Vec<LoadJob<'_>>) {
         .map_or(1, usize::from)
         .min(jobs.len());
     let jobs = Mutex::new(jobs);
-    let work =
-        || std::iter::from_fn(|| jobs.lock().expect("lock poisoned").pop()).for_each(|job| job());
+    let work = || {
+        for job in std::iter::from_fn(|| jobs.lock().expect("lock poisoned").pop()) {
+            job();
+        }
+    };
     std::thread::scope(|scope| {
         for _ in 1..threads {
             // The other threads do the work of one that cannot start.
@@ -218,7 +218,8 @@ pub(crate) fn replay_log(
     if after == recovered.committed {
         return Ok(state);
     }
-    let ((sender, batches), (recycle, spares)) = (mpsc::sync_channel(READ_AHEAD), mpsc::channel());
+    let (sender, batches) = mpsc::sync_channel(READ_AHEAD);
+    let (recycle, spares) = mpsc::channel();
     let read = move || {
         // Undo the pinning inherited from the parent thread. A failure only slows startup.
         let _ = sys::stay_on(&sys::allowed_cpus());
@@ -239,11 +240,9 @@ pub(crate) fn replay_log(
         let reader = Builder::new()
             .name("loader".into())
             .spawn_scoped(scope, read)?;
-        let (mut replayer, mut batches, unrecorded_after) = (
-            LogReplayer::new(state),
-            batches.iter().peekable(),
-            feed.unrecorded_after(),
-        );
+        let mut replayer = LogReplayer::new(state);
+        let mut batches = batches.iter().peekable();
+        let unrecorded_after = feed.unrecorded_after();
         while let Some(batch) = batches.next_if(|batch| batch.position().zxid <= unrecorded_after) {
             replayer.apply(&batch);
             // The reader exits after the last batch.

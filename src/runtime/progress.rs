@@ -83,13 +83,15 @@ impl LoadProgress {
 
     pub(crate) fn set_sizes(&self, snapshot_bytes: u64, total_bytes: u64) {
         let mut state = self.state();
-        (state.snapshot_bytes, state.total_bytes) = (snapshot_bytes, total_bytes);
+        state.snapshot_bytes = snapshot_bytes;
+        state.total_bytes = total_bytes;
     }
 
     /// Records how many bytes are loaded.
     pub(crate) fn set_done(&self, bytes: u64) {
         let mut state = self.state();
-        (state.done_bytes, state.done_after) = (bytes, self.started.elapsed());
+        state.done_bytes = bytes;
+        state.done_after = self.started.elapsed();
     }
 
     pub(crate) fn is_loading(&self) -> bool {
@@ -129,7 +131,8 @@ impl LoadProgress {
 
 impl LoadState {
     fn describe(&self, elapsed: Duration) -> String {
-        let (done_mib, total_mib) = (self.done_bytes >> 20, self.total_bytes >> 20);
+        let done_mib = self.done_bytes >> 20;
+        let total_mib = self.total_bytes >> 20;
         match self.remaining(elapsed) {
             _ if self.total_bytes == 0 => format!("loading data: {}", self.phase),
             Some(left) => format!(
@@ -152,10 +155,8 @@ impl LoadState {
         } else {
             0
         };
-        let (done, total) = (
-            self.done_bytes + built_bytes,
-            self.total_bytes + self.snapshot_bytes,
-        );
+        let done = self.done_bytes + built_bytes;
+        let total = self.total_bytes + self.snapshot_bytes;
         (self.done_bytes > 0).then(|| {
             self.done_after
                 .mul_f64(total as f64 / done as f64)
@@ -182,7 +183,8 @@ mod tests {
     #[test]
     fn the_remaining_time_falls_through_all_phases() {
         let describe = |phase, done_mib: u64, done_after_s, elapsed_s| {
-            let (done_bytes, done_after) = (done_mib << 20, Duration::from_secs(done_after_s));
+            let done_bytes = done_mib << 20;
+            let done_after = Duration::from_secs(done_after_s);
             LoadState {
                 phase,
                 snapshot_bytes: 400 << 20,

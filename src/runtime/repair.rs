@@ -168,13 +168,11 @@ mod tests {
     #[test]
     fn a_recurring_fault_does_not_fill_the_disk_or_stop_a_server_that_is_needed() {
         use Repair::{Reload, Resync};
-        let (memory, minority) = (
-            Corruption::Memory {
-                zxid: Zxid(1),
-                damage: TreeDamage::Digest,
-            },
-            Corruption::Minority { zxid: Zxid(1) },
-        );
+        let memory = Corruption::Memory {
+            zxid: Zxid(1),
+            damage: TreeDamage::Digest,
+        };
+        let minority = Corruption::Minority { zxid: Zxid(1) };
         let cases = [
             (Resync, 0, true),
             (Resync, 0, false),

@@ -172,10 +172,8 @@ impl ResourcePlan {
             .min(memory_within(system.mappable_bytes, cores)?);
         let proposed_bytes = (memory_bytes / 32).clamp(MIB, PROPOSED_BYTES_MAX as u64);
         let waiting_bytes = (memory_bytes / 128).clamp(MIB, FORWARDED_BYTES_MAX as u64);
-        let (feed_bytes, feed_default) = (
-            config.feed.buffer_mb << 20,
-            FeedConfig::default().buffer_bytes as u64,
-        );
+        let feed_bytes = config.feed.buffer_mb << 20;
+        let feed_default = FeedConfig::default().buffer_bytes as u64;
         let feed_bytes = if feed_bytes > feed_default {
             feed_bytes
         } else {
@@ -235,7 +233,8 @@ impl ResourcePlan {
         };
 
         // A value above the default is deliberate. Any other is an upper bound.
-        let (limits, defaults) = (&config.limits, LimitsSection::default());
+        let limits = &config.limits;
+        let defaults = LimitsSection::default();
         let within = |share: u64, of: fn(&LimitsSection) -> u64| {
             if of(limits) > of(&defaults) {
                 of(limits)
@@ -333,10 +332,8 @@ impl ResourcePlan {
 /// By default the change files take at most a sixteenth of the disk. A retention time is
 /// deliberate, and lifts that limit, as does a consumer that needs older changes.
 fn change_file_limits(config: &Settings, disk_bytes: u64) -> ChangeFileLimits {
-    let (bytes_kept, keep_ms) = (
-        ChangeFileLimits::default().bytes_kept.min(disk_bytes / 16),
-        config.feed.retention_s * 1000,
-    );
+    let bytes_kept = ChangeFileLimits::default().bytes_kept.min(disk_bytes / 16);
+    let keep_ms = config.feed.retention_s * 1000;
     ChangeFileLimits {
         bytes_max: (config.feed.retention_mb << 20).max(if keep_ms > 0 { 0 } else { bytes_kept }),
         bytes_kept,
@@ -402,7 +399,8 @@ mod tests {
 
     #[test]
     fn a_large_machine_keeps_the_defaults() {
-        let (plan, defaults) = (plan(AMPLE, |_| ()).unwrap(), LimitsSection::default());
+        let plan = plan(AMPLE, |_| ()).unwrap();
+        let defaults = LimitsSection::default();
         assert_eq!(
             plan.client_bytes(),
             defaults.unparsed_bytes_max + defaults.queued_bytes_max + defaults.watch_bytes_max
@@ -442,11 +440,9 @@ mod tests {
                 ..AMPLE
             },
             |config| {
-                (
-                    config.limits.watch_bytes_max,
-                    config.limits.sessions_max,
-                    config.client.connections_max,
-                ) = (3 << 30, 0, 1000);
+                config.limits.watch_bytes_max = 3 << 30;
+                config.limits.sessions_max = 0;
+                config.client.connections_max = 1000;
             },
         );
         let plan = plan.unwrap();

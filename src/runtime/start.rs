@@ -348,7 +348,8 @@ impl RunningServer {
             },
             waiting,
         ));
-        let (config, recovered) = (Arc::new(config), Arc::new(recovered));
+        let config = Arc::new(config);
+        let recovered = Arc::new(recovered);
         http.open(&config, queries.clone());
         let kerberos = kerberos::start(&server, &config.sasl)?;
         handle_signals(sender.clone(), watcher)?;
@@ -356,13 +357,11 @@ impl RunningServer {
             let milestones = sender.clone();
             files.watch(move || milestones.send(LifecycleEvent::Reload).is_ok())?;
         }
-        let (mut cores, budgets) = (
-            Vec::new(),
-            Arc::new(SharedBudgets::with_memory(
-                server.plan.process_bytes(),
-                crate::os::memory::anonymous_bytes,
-            )),
-        );
+        let mut cores = Vec::new();
+        let budgets = Arc::new(SharedBudgets::with_memory(
+            server.plan.process_bytes(),
+            crate::os::memory::anonymous_bytes,
+        ));
         for (core, (((commits, submits), responses), first_view)) in readers
             .into_iter()
             .zip(submit_ends)
@@ -370,11 +369,9 @@ impl RunningServer {
             .zip(first_views)
             .enumerate()
         {
-            let (queries, kerberos, long_reads) = (
-                queries.clone(),
-                kerberos.clone(),
-                background::long_reads(server.clone(), core)?,
-            );
+            let queries = queries.clone();
+            let kerberos = kerberos.clone();
+            let long_reads = background::long_reads(server.clone(), core)?;
             let archive = archive.clone();
             let links = ShardChannels {
                 server: server.clone(),
@@ -391,7 +388,8 @@ impl RunningServer {
                 let listeners = learners
                     .take()
                     .expect("the extra core exists only for learners");
-                let (config, milestones) = (config.clone(), sender.clone());
+                let config = config.clone();
+                let milestones = sender.clone();
                 let args = zk_learners::ZkLearnerThreadArgs {
                     ends: links,
                     listeners,
@@ -432,7 +430,8 @@ impl RunningServer {
             cores.push(spawn(args, placements.cores()[core])?);
         }
         server.set_rates(RateLimiter::new(config.limits.rates.clone()));
-        let (backlog, alone) = (config.client.backlog, config.ensemble.is_none());
+        let backlog = config.client.backlog;
+        let alone = config.ensemble.is_none();
         let links = config
             .ensemble
             .is_some()
@@ -476,9 +475,11 @@ impl RunningServer {
                 Ok(LifecycleEvent::Serving) => self.on_serving().map(|()| on_serving())?,
                 Ok(LifecycleEvent::Failed(error)) => return Err(error),
                 Ok(LifecycleEvent::Stopping) => return Ok(()),
-                Ok(LifecycleEvent::Reload) => reload()
-                    .into_iter()
-                    .for_each(|config| self.on_reloaded(config)),
+                Ok(LifecycleEvent::Reload) => {
+                    if let Some(config) = reload() {
+                        self.on_reloaded(config);
+                    }
+                }
                 Ok(LifecycleEvent::Settled) => unreachable!("shutdown has not been requested"),
                 Err(mpsc::RecvTimeoutError::Timeout) => self.join()?,
                 Err(mpsc::RecvTimeoutError::Disconnected) => {
@@ -615,10 +616,9 @@ impl RunningServer {
 
 /// Records a server start or stop in the audit log, if it is enabled.
 fn audit_event(server: &ServerShared, operation: &str, result: &str) {
-    server
-        .audit
-        .iter()
-        .for_each(|audit| audit.note(operation, result, server.now().wall_ms));
+    if let Some(audit) = &server.audit {
+        audit.note(operation, result, server.now().wall_ms);
+    }
 }
 
 /// Starts the audit log if it is enabled.

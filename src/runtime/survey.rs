@@ -82,11 +82,9 @@ pub(crate) fn complete_with(
             listed: Vec::new(),
         };
     };
-    let (listed, port, via) = (
-        membership::servers(&status.membership),
-        port_of(&reporter.address),
-        reporter.id,
-    );
+    let listed = membership::servers(&status.membership);
+    let port = port_of(&reporter.address);
+    let via = reporter.id;
     // A server that has reported its id is not queried again, even if it was reached at another
     // address.
     let missing: Vec<&ListedServer> = listed
@@ -103,7 +101,8 @@ pub(crate) fn complete_with(
         .find(|server| server.id == via)
         .map(|server| client_address(server, port));
     let survey_one = |server: &ListedServer| {
-        let (id, address) = (server.id, client_address(server, port));
+        let id = server.id;
+        let address = client_address(server, port);
         // `None` if the reporter cannot tell, and `Some(None)` if it has no link to the server.
         let over_link = peers.as_ref().map(|peers| peers.get(&id).cloned());
         let error = match over_link {

@@ -28,14 +28,14 @@ pub(crate) fn start(server: Arc<ServerShared>) -> io::Result<()> {
 
 fn report(server: &ServerShared) {
     while server.admin_thread.get().is_none() {
-        server
-            .progress
-            .describe()
-            .into_iter()
-            .for_each(|progress| readiness::notify(&format!("STATUS=Not ready: {progress}")));
+        if let Some(progress) = server.progress.describe() {
+            readiness::notify(&format!("STATUS=Not ready: {progress}"));
+        }
         thread::sleep(POLL_INTERVAL);
     }
-    let (mut last_status, mut loaded_at, mut has_started) = (String::new(), None, false);
+    let mut last_status = String::new();
+    let mut loaded_at = None;
+    let mut has_started = false;
     loop {
         let stats = (!server.is_ready()).then(|| query_stats(server));
         let reason = stats.as_ref().and_then(ServerStats::not_ready_reason);

@@ -113,10 +113,8 @@ impl ThreadMonitor {
     pub(crate) fn register(&self, name: &str) -> Arc<PollTime> {
         let poll_time = Arc::<PollTime>::default();
         if let Ok(task) = std::fs::read_link("/proc/thread-self") {
-            let (schedstat, mut threads) = (
-                Path::new("/proc").join(task).join("schedstat"),
-                self.threads(),
-            );
+            let schedstat = Path::new("/proc").join(task).join("schedstat");
+            let mut threads = self.threads();
             threads.push(MonitoredThread {
                 name: name.into(),
                 schedstat,
@@ -140,9 +138,9 @@ impl ThreadMonitor {
     /// Advances the window of the utilization to the last call of [`ThreadMonitor::stats`], which
     /// was made at `now_ms`.
     pub(crate) fn tick(&self, now_ms: u64) {
-        self.threads()
-            .iter_mut()
-            .for_each(|thread| thread.history.tick(now_ms));
+        for thread in self.threads().iter_mut() {
+            thread.history.tick(now_ms);
+        }
     }
 }
 
@@ -152,7 +150,8 @@ mod tests {
 
     #[test]
     fn utilization_is_recent_and_excludes_polling() {
-        let (mut history, mut times) = (LoadHistory::default(), ThreadTimes::default());
+        let mut history = LoadHistory::default();
+        let mut times = ThreadTimes::default();
         let mut run_for_20_s = |start_s: u64, [run_ms, wait_ms, poll_ms]: [u64; 3]| {
             for second in start_s + 1..=start_s + 20 {
                 times.run += run_ms * 1_000_000;

@@ -77,7 +77,8 @@ impl TlsLayer {
     /// Re-verifies the next queued connection, which must be closed on error. Returns `None` if the
     /// queue is empty.
     pub(crate) fn reverify_next(&mut self) -> Option<(ConnId, Result<(), TlsSessionError>)> {
-        let (conn, acceptor) = (self.to_reverify.pop()?, self.acceptor.clone()?);
+        let conn = self.to_reverify.pop()?;
+        let acceptor = self.acceptor.clone()?;
         Some((
             conn,
             self.session_of(conn)

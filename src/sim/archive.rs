@@ -65,7 +65,8 @@ impl SimArchive {
         let source = pipeline
             .backup_source()
             .map(|source| source.into_archive_source(hash_seed, self.free_memory_bytes));
-        let (writes, rebuilds) = (source.is_some(), self.hub.stats().rebuilds);
+        let writes = source.is_some();
+        let rebuilds = self.hub.stats().rebuilds;
         let reply = self.archive.read(source, read, now_ms);
         assert!(
             self.free_memory_bytes > 0 || self.hub.stats().rebuilds == rebuilds,

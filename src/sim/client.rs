@@ -221,11 +221,9 @@ impl SimClient {
     /// Disables all misbehaviour.
     pub fn behave(&mut self) {
         self.faults = ClientFaults::default();
-        (
-            self.silent_until_ms,
-            self.deaf_until_ms,
-            self.next_connect_ms,
-        ) = (0, 0, 0);
+        self.silent_until_ms = 0;
+        self.deaf_until_ms = 0;
+        self.next_connect_ms = 0;
     }
 
     pub fn is_connected(&self) -> bool {
@@ -265,8 +263,10 @@ impl SimClient {
             outgoing,
             ..
         } = self;
-        let (stash, outgoing) = (stash.len(), outgoing.len());
-        let (last_zxid, timeout_ms) = (self.last_zxid, self.timeout_ms);
+        let stash = stash.len();
+        let outgoing = outgoing.len();
+        let last_zxid = self.last_zxid;
+        let timeout_ms = self.timeout_ms;
         format!(
             "timeout {timeout_ms} seen {last_zxid} session 0x{session:x} attached {attached} closing {closing} waiting {waiting} stash {stash} outgoing {outgoing}"
         )
@@ -317,7 +317,8 @@ impl SimClient {
         };
         let link = checker.connecting(hello, self.outgoing.len());
         self.link = Some(link);
-        (self.last_sent_ms, self.last_received_ms) = (now_ms, now_ms);
+        self.last_sent_ms = now_ms;
+        self.last_received_ms = now_ms;
         link
     }
 
@@ -326,7 +327,9 @@ impl SimClient {
             && session != self.session
         {
             self.forget_session(checker);
-            (self.session, self.password, self.borrowed) = (session, password, true);
+            self.session = session;
+            self.password = password;
+            self.borrowed = true;
         }
     }
 
@@ -334,8 +337,10 @@ impl SimClient {
         if let Some(recipe) = &mut self.recipe {
             recipe.session_lost(&mut checker.recipes);
         }
-        (self.session, self.password, self.last_zxid, self.reply_zxid) =
-            (0, [0; 16], Zxid::ZERO, Zxid::ZERO);
+        self.session = 0;
+        self.password = [0; 16];
+        self.last_zxid = Zxid::ZERO;
+        self.reply_zxid = Zxid::ZERO;
         self.borrowed = false;
         self.expected_watches = ClientWatches::default();
         self.credentials.clear();
@@ -354,7 +359,9 @@ impl SimClient {
             // Whether the session was closed is unknown; the next handshake will tell.
             self.closing = false;
         }
-        (self.attached, self.closing, self.waiting) = (false, false, 0);
+        self.attached = false;
+        self.closing = false;
+        self.waiting = 0;
         self.outgoing.clear();
         self.incoming.clear();
         self.stash.clear();
@@ -577,9 +584,10 @@ impl SimClient {
             else {
                 break;
             };
-            match self.attached {
-                true => self.frame(frame, checker),
-                false => self.welcome(frame, checker, now_ms),
+            if self.attached {
+                self.frame(frame, checker)
+            } else {
+                self.welcome(frame, checker, now_ms)
             }
             rest = tail;
         }
@@ -599,12 +607,14 @@ impl SimClient {
                 timeout_ms,
                 password,
             } => {
-                match self.session == session {
-                    true => self.tally.resumed += 1,
-                    false => self.tally.sessions += 1,
+                if self.session == session {
+                    self.tally.resumed += 1
+                } else {
+                    self.tally.sessions += 1
                 }
-                (self.session, self.password, self.timeout_ms) =
-                    (session, password, timeout_ms as u64);
+                self.session = session;
+                self.password = password;
+                self.timeout_ms = timeout_ms as u64;
                 self.attached = true;
                 for credentials in std::mem::take(&mut self.credentials) {
                     self.request(SimRequest::Auth { credentials }, None, checker, now_ms);
@@ -650,10 +660,12 @@ impl SimClient {
             } => {
                 self.waiting -= 1;
                 self.tally.replies += 1;
-                (self.last_zxid, self.reply_zxid) = (zxid, zxid);
-                match request.is_write() {
-                    true => self.tally.writes_acknowledged += 1,
-                    false => self.tally.reads_checked += 1,
+                self.last_zxid = zxid;
+                self.reply_zxid = zxid;
+                if request.is_write() {
+                    self.tally.writes_acknowledged += 1
+                } else {
+                    self.tally.reads_checked += 1
                 }
                 self.learn(&request, err, &record, checker);
             }

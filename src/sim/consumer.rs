@@ -119,10 +119,13 @@ impl SimConsumer {
 
     /// Starts the handshake on a new connection.
     pub(crate) fn connect(&mut self, now_ms: u64) {
-        (self.has_session, self.is_gone, self.heard_ms) = (false, false, now_ms);
+        self.has_session = false;
+        self.is_gone = false;
+        self.heard_ms = now_ms;
         let last_zxid_seen = match &mut self.role {
             Role::Feed(feed) => {
-                (feed.progress, feed.requested) = (None, None);
+                feed.progress = None;
+                feed.requested = None;
                 Zxid::ZERO
             }
             Role::Watcher(progress) => {
@@ -133,7 +136,8 @@ impl SimConsumer {
                 progress.map_or(Zxid::ZERO, |progress| progress.since)
             }
         };
-        let ((session, password), timeout_ms) = (self.session, TIMEOUT_MS as i32);
+        let (session, password) = self.session;
+        let timeout_ms = TIMEOUT_MS as i32;
         self.outgoing.clear();
         let last_zxid_seen = last_zxid_seen.into();
         ConnectRequest {
@@ -221,7 +225,8 @@ impl SimConsumer {
             ),
         };
         let credit_bytes = *self.rng.pick(&[0, 1, 300, 5000]);
-        (feed.requested, feed.consumed) = (Some(progress), (credit_bytes > 0).then_some(0));
+        feed.requested = Some(progress);
+        feed.consumed = (credit_bytes > 0).then_some(0);
         let Interest {
             path,
             is_recursive: recursive,
@@ -248,7 +253,8 @@ impl SimConsumer {
         if self.is_gone {
             return;
         }
-        (self.heard_ms, self.interest.now) = (context.now_ms, context.applied);
+        self.heard_ms = context.now_ms;
+        self.interest.now = context.applied;
         if !self.has_session {
             return self
                 .on_handshake(&ConnectResponse::decode(frame).expect("a handshake response"));
@@ -258,7 +264,9 @@ impl SimConsumer {
         match (&mut self.role, header.xid) {
             // The node is unreadable, so the consumer follows its parent.
             (Role::Feed(feed), START) if header.err == Code::NO_AUTH => {
-                (feed.requested, feed.position, self.interest.path) = (None, None, "/");
+                feed.requested = None;
+                feed.position = None;
+                self.interest.path = "/";
                 return;
             }
             (Role::Feed(feed), START) => feed.progress = feed.requested.take(),
@@ -298,7 +306,9 @@ impl SimConsumer {
                 self.lose_session()
             }
             (Role::Watcher(progress), xid::NOTIFICATION) => {
-                let (kind, _state, path) = (reader.i32(), reader.i32(), reader.utf8());
+                let kind = reader.i32();
+                let _state = reader.i32();
+                let path = reader.utf8();
                 let event = (
                     header.zxid.into(),
                     kind.expect("an event has a type"),
@@ -324,7 +334,8 @@ impl SimConsumer {
     }
 
     fn lose_session(&mut self) {
-        (self.session, self.is_gone) = ((0, [0; 16]), true);
+        self.session = (0, [0; 16]);
+        self.is_gone = true;
         if let Role::Watcher(progress) = &mut self.role {
             *progress = None;
         }
@@ -334,13 +345,11 @@ impl SimConsumer {
         if response.session == 0 {
             return self.lose_session();
         }
-        (self.session, self.has_session) = (
-            (
-                response.session,
-                response.password.try_into().expect("16 bytes"),
-            ),
-            true,
+        self.session = (
+            response.session,
+            response.password.try_into().expect("16 bytes"),
         );
+        self.has_session = true;
         Request::Auth {
             scheme: "digest".into(),
             credentials: Some(self.credentials),
@@ -384,9 +393,11 @@ impl SimConsumer {
                 feed.position.map(|position| position.zxid),
                 zxid,
             ),
-            Role::Watcher(progress) => progress
-                .iter()
-                .for_each(|progress| checker.watcher_caught_up(&self.interest, progress, zxid)),
+            Role::Watcher(progress) => {
+                if let Some(progress) = progress {
+                    checker.watcher_caught_up(&self.interest, progress, zxid);
+                }
+            }
         }
     }
 }

@@ -86,7 +86,8 @@ pub fn misdirect(disk: &SimDisk, pick: u32) -> bool {
     if blocks.len() < 2 {
         return false;
     }
-    let ((from, from_at), (to, to_at)) = (rng.pick(&blocks).clone(), rng.pick(&blocks).clone());
+    let (from, from_at) = rng.pick(&blocks).clone();
+    let (to, to_at) = rng.pick(&blocks).clone();
     let block = disk.contents(&from)[from_at as usize..from_at as usize + BLOCK_BYTES].to_vec();
     let is_traceable = from_at == 0
         || LocalHeader::decode(&block).is_some()

@@ -49,7 +49,8 @@ pub fn invent_history(
     after: LogPosition,
     choose: &mut dyn FnMut(usize) -> usize,
 ) -> Vec<u8> {
-    let (mut faulty, mut frame) = (FaultyPeer { known, choose }, Vec::new());
+    let mut faulty = FaultyPeer { known, choose };
+    let mut frame = Vec::new();
     let count = 1 + faulty.below(3) as u64;
     let batch = Some(faulty.batch_of(after, after.zxid.0.wrapping_add(1), count));
     let committed = Zxid(after.zxid.0.saturating_add(count));
@@ -202,11 +203,9 @@ impl FaultyPeer<'_, '_> {
         } else {
             self.one_of(&["/a", "/a", "/a/b", "/c"])
         };
-        let (path_hash, data, version) = (
-            0,
-            self.one_of(&[None, Some(&b"x"[..])]),
-            self.one_of(&[-1, 1, i32::MAX]),
-        );
+        let path_hash = 0;
+        let data = self.one_of(&[None, Some(&b"x"[..])]);
+        let version = self.one_of(&[-1, 1, i32::MAX]);
         let acl = self.one_in(3).then(|| {
             vec![
                 AclRef {
@@ -219,10 +218,8 @@ impl FaultyPeer<'_, '_> {
         });
         match self.below(10) {
             0..=4 => {
-                let (owner, parent_creates) = (
-                    if self.one_in(4) { self.session() } else { 0 },
-                    self.one_of(&[1, 1, 1, 1, 1, 2, 3, 0]),
-                );
+                let owner = if self.one_in(4) { self.session() } else { 0 };
+                let parent_creates = self.one_of(&[1, 1, 1, 1, 1, 2, 3, 0]);
                 Change::Create {
                     path,
                     path_hash,
@@ -284,7 +281,9 @@ impl FaultyPeer<'_, '_> {
     fn batch_of(&mut self, after: LogPosition, first: u64, count: u64) -> RawBatch {
         let mut builder = BatchBuilder::default();
         for zxid in (0..count).filter_map(|more| first.checked_add(more)) {
-            let (origin, session, op) = (self.origin(), self.session(), self.op());
+            let origin = self.origin();
+            let session = self.session();
+            let op = self.op();
             builder
                 .push(&Txn {
                     zxid: Zxid(zxid),
@@ -295,7 +294,8 @@ impl FaultyPeer<'_, '_> {
                 })
                 .expect("a few small ones");
         }
-        let (cluster, committed) = (self.known.cluster, Zxid(self.number()));
+        let cluster = self.known.cluster;
+        let committed = Zxid(self.number());
         RawBatch::copy_of(
             builder
                 .close(
@@ -309,11 +309,10 @@ impl FaultyPeer<'_, '_> {
     }
 
     fn message(&mut self) -> PeerMessage<'static> {
-        let (epoch, cluster) = (
-            self.epoch(),
-            self.known.cluster ^ u128::from(self.one_in(10)),
-        );
-        let (member, granted) = (!self.one_in(4), !self.one_in(3));
+        let epoch = self.epoch();
+        let cluster = self.known.cluster ^ u128::from(self.one_in(10));
+        let member = !self.one_in(4);
+        let granted = !self.one_in(3);
         match self.below(19) {
             0 => PeerMessage::PreVote {
                 round: self.number(),
@@ -348,7 +347,8 @@ impl FaultyPeer<'_, '_> {
                 }
             }
             4 | 5 => {
-                let (attempt, promised) = (self.number(), self.epoch());
+                let attempt = self.number();
+                let promised = self.epoch();
                 PeerMessage::AckEpoch {
                     epoch,
                     attempt,

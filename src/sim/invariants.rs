@@ -230,7 +230,8 @@ impl InvariantChecker {
 
     /// Checks a batch that a server appends to its log (A6, A7, R2).
     pub fn took(&mut self, server: u16, batch: &Batch) {
-        let (first, position) = (batch.header().first_zxid, batch.position());
+        let first = batch.header().first_zxid;
+        let position = batch.position();
         self.spreads(server, batch);
         let voter = self.voters.contains(&server);
         assert!(
@@ -409,7 +410,10 @@ impl InvariantChecker {
             .filter(|p| p.zxid > Zxid::ZERO)
             .collect();
         seen.taken.clear();
-        (seen.floor, seen.promised, seen.published, seen.wiped) = (floor, promised, known, false);
+        seen.floor = floor;
+        seen.promised = promised;
+        seen.published = known;
+        seen.wiped = false;
     }
 
     /// Records that a server's disk was replaced by an empty one.
@@ -569,7 +573,8 @@ impl InvariantChecker {
                 last.chain,
                 "B4: server {server} publishes {position:x?} after {last:x?}"
             );
-            let (servers, ensemble) = (&self.servers, &self.ensemble);
+            let servers = &self.servers;
+            let ensemble = &self.ensemble;
             let list = self.lists.get(&position.zxid);
             let has = |voter: u16| servers[&voter].has(position) || servers[&voter].had(position);
             let safe = ensemble.is_quorum(has) && list.is_none_or(|list| list.is_quorum(has));

@@ -10,7 +10,9 @@ const FOR_MS: u64 = 10_000;
 
 pub(crate) fn maintenance(plan: &mut SimPlan, rng: &mut SimRng) {
     plain_ensemble(plan, *rng.pick(&[3, 3, 5]));
-    (plan.election_timeout_ms, plan.duration_ms, plan.events_max) = (120, 3500, 200_000);
+    plan.election_timeout_ms = 120;
+    plan.duration_ms = 3500;
+    plan.events_max = 200_000;
     for _ in 0..rng.below(usize::from(plan.voters)) {
         let [a, b] = [(); 2].map(|()| 1 + rng.below(usize::from(plan.voters)) as u16);
         if a == b {

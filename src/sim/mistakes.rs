@@ -89,7 +89,8 @@ fn wrong_file_during_growth(plan: &mut SimPlan, rng: &mut SimRng, at_ms: u64) ->
 /// One voter and two observers become three voters. Then the first loses its disk and the edit to
 /// its file.
 fn original_file_on_empty_disk(plan: &mut SimPlan, rng: &mut SimRng, at_ms: u64) -> u64 {
-    (plan.voters, plan.observers) = (1, 2);
+    plan.voters = 1;
+    plan.observers = 2;
     for server in 1..=3 {
         plan.schedule_fault(
             at_ms,
@@ -100,14 +101,12 @@ fn original_file_on_empty_disk(plan: &mut SimPlan, rng: &mut SimRng, at_ms: u64)
             },
         );
     }
-    let (list, lost_ms) = (
-        SimServerList {
-            voters: 1,
-            observers: 2,
-            moved: 0,
-        },
-        at_ms + 1000,
-    );
+    let list = SimServerList {
+        voters: 1,
+        observers: 2,
+        moved: 0,
+    };
+    let lost_ms = at_ms + 1000;
     plan.schedule_fault(
         lost_ms,
         SimFault::Replace {
@@ -139,7 +138,8 @@ fn duplicate_id(plan: &mut SimPlan, rng: &mut SimRng, at_ms: u64) -> u64 {
         },
     );
     for step in 0..4 {
-        let (server, down_ms) = (1 + rng.below(3) as u16, 1 + rng.below(300) as u64);
+        let server = 1 + rng.below(3) as u16;
+        let down_ms = 1 + rng.below(300) as u64;
         let faults = [
             SimFault::Kill { server, down_ms },
             SimFault::Reset {
@@ -155,12 +155,10 @@ fn duplicate_id(plan: &mut SimPlan, rng: &mut SimRng, at_ms: u64) -> u64 {
 /// A fourth server has too little memory for the tree and for its own snapshots. An operator keeps
 /// removing and adding servers.
 fn low_limit(plan: &mut SimPlan, rng: &mut SimRng, at_ms: u64) -> u64 {
-    (
-        plan.observers,
-        plan.reconfigures,
-        plan.tight,
-        plan.snapshot_txns,
-    ) = (1, true, true, 15);
+    plan.observers = 1;
+    plan.reconfigures = true;
+    plan.tight = true;
+    plan.snapshot_txns = 15;
     plan.schedule_fault(
         at_ms,
         SimFault::Shortage {

@@ -128,10 +128,9 @@ impl SimNetwork {
             0
         };
         let chunks = [&bytes[..split], &bytes[split..]];
-        chunks
-            .into_iter()
-            .filter(|chunk| !chunk.is_empty())
-            .for_each(|chunk| pipe.queue.push_back((at_us, chunk.to_vec())));
+        for chunk in chunks.into_iter().filter(|chunk| !chunk.is_empty()) {
+            pipe.queue.push_back((at_us, chunk.to_vec()));
+        }
         Some(at_us)
     }
 
@@ -188,7 +187,8 @@ impl SimNetwork {
 
     /// Completes the send in flight, if any, and starts the next one if messages are queued.
     pub(crate) fn transmit(&mut self, from: u16, to: u16, now_us: u64) -> Option<Transmission> {
-        let (mut done_us, speed) = (self.open_us(from, to, now_us), self.speed(now_us));
+        let mut done_us = self.open_us(from, to, now_us);
+        let speed = self.speed(now_us);
         let pipe = self.pipes.get_mut(&(from, to))?;
         let waiting = pipe.waiting.as_mut()?;
         if std::mem::replace(&mut pipe.is_sending, !waiting.is_empty()) {

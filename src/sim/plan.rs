@@ -479,10 +479,8 @@ impl SimPlan {
         self.upgrades = rng.chance(15);
         if self.upgrades {
             for server in 1..=self.servers() {
-                let (at_ms, down_ms) = (
-                    rng.below(self.duration_ms as usize) as u64,
-                    *rng.pick(&[1, 50, 400]),
-                );
+                let at_ms = rng.below(self.duration_ms as usize) as u64;
+                let down_ms = *rng.pick(&[1, 50, 400]);
                 self.faults
                     .push((at_ms, SimFault::Upgrade { server, down_ms }));
             }
@@ -500,7 +498,8 @@ impl SimPlan {
     }
 
     fn roll_fault(&self, kind: usize, rng: &mut SimRng) -> SimFault {
-        let (server, other) = (self.roll_server(rng), self.roll_server(rng));
+        let server = self.roll_server(rng);
+        let other = self.roll_server(rng);
         let voter = 1 + rng.below(usize::from(self.voters)) as u16;
         let down_ms = *rng.pick(&[1, 20, 100, 400, 1500]);
         let for_ms = *rng.pick(&[10, 60, 150, 400, 1200]);

@@ -383,7 +383,9 @@ impl SimProcess {
                 .thread(TaskLane::Snapshots)
                 .worker
                 .enable_fast_loads(load_permit, |jobs| {
-                    jobs.into_iter().rev().for_each(|job| job())
+                    for job in jobs.into_iter().rev() {
+                        job();
+                    }
                 });
         }
         process.pipeline.begin(now);
@@ -446,10 +448,12 @@ impl SimProcess {
             .published
             .drain(..applied)
             .filter_map(|committed| Arc::into_inner(Arc::into_inner(committed)?.into_batch()?));
-        unshared.for_each(|batch| self.pipeline.recycle(batch));
-        self.shards
-            .iter_mut()
-            .for_each(|shard| shard.applied -= applied);
+        for batch in unshared {
+            self.pipeline.recycle(batch);
+        }
+        for shard in &mut self.shards {
+            shard.applied -= applied;
+        }
     }
 
     /// Whether shard `k` has pending input.
@@ -490,9 +494,9 @@ impl SimProcess {
         if now_ms >= shard.next_tick_ms {
             shard.next_tick_ms = now_ms + TICK_MS;
             shard.replica.tick();
-            self.archive
-                .iter_mut()
-                .for_each(|archive| archive.tick(now_ms));
+            if let Some(archive) = &mut self.archive {
+                archive.tick(now_ms);
+            }
         }
         self.act(k);
         !self.requests[k].is_empty()
@@ -652,10 +656,11 @@ impl SimProcess {
                         .tasks
                         .push_back(task);
                 }
-                PipelineEffect::TellAll(order) => self
-                    .shards
-                    .iter_mut()
-                    .for_each(|shard| shard.orders.push_back(order.clone())),
+                PipelineEffect::TellAll(order) => {
+                    for shard in &mut self.shards {
+                        shard.orders.push_back(order.clone());
+                    }
+                }
                 PipelineEffect::SetAside => self.outs.push(ProcessEffect::SetAside),
                 PipelineEffect::StartAgain => self.outs.push(ProcessEffect::StartAgain),
                 PipelineEffect::Fatal(failure) => self.die(&failure),
@@ -723,10 +728,8 @@ fn roster(
     loaded_line: Option<&Member>,
     has_history: bool,
 ) -> Option<(Roster, (String, u16))> {
-    let (own, members) = (
-        settings.server,
-        settings.members.as_ref().filter(|_| settings.edits_list)?,
-    );
+    let own = settings.server;
+    let members = settings.members.as_ref().filter(|_| settings.edits_list)?;
     let peers = members
         .servers()
         .iter()
@@ -752,7 +755,9 @@ fn auth_config() -> AuthConfig {
 }
 
 fn pipeline_config(settings: &ProcessSettings, boot: u32) -> PipelineConfig {
-    let (server, cores, alone) = (settings.server, settings.shards, settings.members.is_none());
+    let server = settings.server;
+    let cores = settings.shards;
+    let alone = settings.members.is_none();
     PipelineConfig {
         boot,
         server,
@@ -850,13 +855,14 @@ fn replica_config(settings: &ProcessSettings, boot: u32) -> ShardConfig {
 
 /// See [`ProcessSettings::tight`].
 pub fn waiting_config(tight: bool) -> SequencerQueueLimits {
-    match tight {
-        true => SequencerQueueLimits {
+    if tight {
+        SequencerQueueLimits {
             proposed_bytes_max: 32 << 10,
             forwarded_bytes_max: 400,
             parked_bytes_max: 2 << 10,
-        },
-        false => SequencerQueueLimits::default(),
+        }
+    } else {
+        SequencerQueueLimits::default()
     }
 }
 

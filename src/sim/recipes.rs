@@ -330,11 +330,12 @@ impl Recipe {
 fn chooses(mut items: Vec<String>, rng: &mut SimRng) -> RecipeStep {
     items.sort_by_key(|name| number(name));
     items.truncate(3);
-    match items.is_empty() {
-        true => RecipeStep::Choose,
-        false => RecipeStep::Take {
+    if items.is_empty() {
+        RecipeStep::Choose
+    } else {
+        RecipeStep::Take {
             item: format!("{QUEUE}/{}", rng.pick(&items)),
-        },
+        }
     }
 }
 

@@ -56,13 +56,15 @@ impl ReconfigSpec {
             .map(|(server, observer)| ReconfigSpec::line(*server, *observer))
             .collect();
         let leaving: Vec<String> = self.leaving.iter().map(u16::to_string).collect();
-        let (joining, leaving) = (lines.join(","), leaving.join(","));
-        match self.all {
-            true => [None, None, Some(joining)],
-            false => [Some(joining), Some(leaving), None],
+        let joining = lines.join(",");
+        let leaving = leaving.join(",");
+        for text in &if self.all {
+            [None, None, Some(joining)]
+        } else {
+            [Some(joining), Some(leaving), None]
+        } {
+            write_buffer(out, text.as_deref().map(str::as_bytes));
         }
-        .iter()
-        .for_each(|text| write_buffer(out, text.as_deref().map(str::as_bytes)));
         write_i64(out, self.version);
     }
 }
@@ -355,7 +357,9 @@ impl SimRequest {
                     &lists.recursive,
                 ] {
                     write_i32(out, list.len() as i32);
-                    list.iter().for_each(|path| write_string(out, path));
+                    for path in list {
+                        write_string(out, path);
+                    }
                 }
             }
         }

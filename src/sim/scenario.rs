@@ -179,7 +179,8 @@ fn ping_pong(plan: &mut SimPlan, rng: &mut SimRng) {
     );
     let mut at_ms = 300;
     while at_ms < plan.duration_ms {
-        let (server, for_ms) = (voter(plan, rng), 100 + rng.below(600) as u64);
+        let server = voter(plan, rng);
+        let for_ms = 100 + rng.below(600) as u64;
         plan.schedule_fault(
             at_ms,
             SimFault::SlowDisk {
@@ -243,7 +244,9 @@ fn replaced_disk(plan: &mut SimPlan, rng: &mut SimRng) {
 /// that has them is unreachable.
 fn retired_disk(plan: &mut SimPlan, rng: &mut SimRng) {
     plan.voters = 3;
-    (plan.observers, plan.reconfigures, plan.founded) = (0, false, false);
+    plan.observers = 0;
+    plan.reconfigures = false;
+    plan.founded = false;
     plan.clients = plan.clients.max(3);
     plan.election_timeout_ms = *rng.pick(&[60, 120]);
     let knows = if rng.chance(80) { 3 } else { voter(plan, rng) };
@@ -290,7 +293,9 @@ fn retired_disk(plan: &mut SimPlan, rng: &mut SimRng) {
 /// have no leader for a while, because one of them is down.
 fn stale_config(plan: &mut SimPlan, rng: &mut SimRng) {
     plan.voters = 3;
-    (plan.observers, plan.reconfigures, plan.founded) = (0, false, false);
+    plan.observers = 0;
+    plan.reconfigures = false;
+    plan.founded = false;
     plan.election_timeout_ms = *rng.pick(&[60, 120]);
     let stale = voter(plan, rng);
     let wiped_ms = 600 + rng.below(300) as u64;
@@ -329,7 +334,8 @@ fn disk_by_disk(plan: &mut SimPlan, rng: &mut SimRng) {
     }
     let mut at_ms = 600;
     while at_ms < plan.duration_ms && rng.chance(95) {
-        let (server, down_ms) = (*rng.pick(&[0, 0, 1, 2, 3]), 1 + rng.below(300) as u64);
+        let server = *rng.pick(&[0, 0, 1, 2, 3]);
+        let down_ms = 1 + rng.below(300) as u64;
         let fault = match rng.below(4) {
             0 => SimFault::Kill { server, down_ms },
             1 => SimFault::PowerCut { server, down_ms },
@@ -355,7 +361,8 @@ fn rot_everywhere(plan: &mut SimPlan, rng: &mut SimRng) {
     plan.duration_ms = 2500;
     let files = rng.chance(30);
     for turn in 0..24 {
-        let (server, pick) = (1 + (turn % 3) as u16, rng.roll() as u32);
+        let server = 1 + (turn % 3) as u16;
+        let pick = rng.roll() as u32;
         plan.schedule_fault(
             1000 + turn * 10,
             if files {
@@ -438,7 +445,8 @@ fn left_behind(plan: &mut SimPlan, rng: &mut SimRng) {
         }
         for _ in 0..rng.below(4) {
             at_ms += 30 + rng.below(150) as u64;
-            let (server, down_ms) = (voter(plan, rng), 1 + rng.below(30) as u64);
+            let server = voter(plan, rng);
+            let down_ms = 1 + rng.below(30) as u64;
             let dies = if rng.chance(50) {
                 SimFault::Kill { server, down_ms }
             } else {
@@ -455,7 +463,8 @@ fn left_behind(plan: &mut SimPlan, rng: &mut SimRng) {
 fn flapping(plan: &mut SimPlan, rng: &mut SimRng) {
     plan.voters = 3;
     plan.election_timeout_ms = *rng.pick(&[60, 60, 120]);
-    let (flaps, timeout_ms) = (voter(plan, rng), plan.election_timeout_ms);
+    let flaps = voter(plan, rng);
+    let timeout_ms = plan.election_timeout_ms;
     for towards in [true, false] {
         let mut at_ms = 400 + rng.below(100) as u64;
         while at_ms < plan.duration_ms {
@@ -492,7 +501,8 @@ fn slow_leader(plan: &mut SimPlan, rng: &mut SimRng) {
         );
         at_ms += for_ms + 100 + rng.below(600) as u64;
         if rng.chance(40) {
-            let (server, down_ms) = (*rng.pick(&[0, 1, 2]), 1 + rng.below(200) as u64);
+            let server = *rng.pick(&[0, 1, 2]);
+            let down_ms = 1 + rng.below(200) as u64;
             plan.schedule_fault(
                 at_ms - rng.below(300) as u64,
                 SimFault::PowerCut { server, down_ms },
@@ -506,7 +516,8 @@ fn slow_leader(plan: &mut SimPlan, rng: &mut SimRng) {
 fn slow_follower(plan: &mut SimPlan, rng: &mut SimRng) {
     plan.voters = 3;
     plan.clients = 8;
-    (plan.tight, plan.small_writes) = (true, true);
+    plan.tight = true;
+    plan.small_writes = true;
     plan.election_timeout_ms = 300;
     plan.snapshot_txns = *rng.pick(&[150, 300]);
     plan.duration_ms = 5000 + rng.below(2000) as u64;
@@ -526,7 +537,9 @@ fn slow_follower(plan: &mut SimPlan, rng: &mut SimRng) {
 /// acknowledged writes, is unreachable. In half of the runs all servers have lost power in between.
 fn old_copy(plan: &mut SimPlan, rng: &mut SimRng) {
     plan.voters = 3;
-    (plan.observers, plan.reconfigures, plan.founded) = (0, false, false);
+    plan.observers = 0;
+    plan.reconfigures = false;
+    plan.founded = false;
     plan.clients = plan.clients.max(3);
     plan.election_timeout_ms = 300;
     let knows = if rng.chance(80) { 3 } else { voter(plan, rng) };
@@ -567,7 +580,10 @@ fn old_copy(plan: &mut SimPlan, rng: &mut SimRng) {
 
 /// Makes the plan one of `voters` servers with a fixed membership.
 pub(crate) fn plain_ensemble(plan: &mut SimPlan, voters: u16) {
-    (plan.voters, plan.observers, plan.reconfigures, plan.founded) = (voters, 0, false, false);
+    plan.voters = voters;
+    plan.observers = 0;
+    plan.reconfigures = false;
+    plan.founded = false;
     plan.clients = plan.clients.max(3);
 }
 
@@ -584,20 +600,19 @@ fn edited_list(plan: &mut SimPlan, rng: &mut SimRng, drops_lines: bool) {
         (3, 5, 2),
     ]);
     plain_ensemble(plan, before);
-    (plan.spares, plan.wildcards) = (voters.saturating_sub(before), rng.chance(40));
+    plan.spares = voters.saturating_sub(before);
+    plan.wildcards = rng.chance(40);
     plan.election_timeout_ms = *rng.pick(&[60, 120]);
     // One file cannot remove voters, so the servers that lose their votes get the list too, as
     // observers or without their lines.
     let leaving = if voters == 1 { before - 1 } else { 0 };
     let observers = if drops_lines { 0 } else { leaving };
-    let (list, mut waiting) = (
-        SimServerList {
-            voters,
-            observers,
-            moved,
-        },
-        Vec::from_iter(1..=voters + leaving),
-    );
+    let list = SimServerList {
+        voters,
+        observers,
+        moved,
+    };
+    let mut waiting = Vec::from_iter(1..=voters + leaving);
     let mut at_ms = 600 + rng.below(300) as u64;
     while !waiting.is_empty() {
         let server = waiting.swap_remove(rng.below(waiting.len()));
@@ -613,10 +628,8 @@ fn edited_list(plan: &mut SimPlan, rng: &mut SimRng, drops_lines: bool) {
     }
     plan.duration_ms = at_ms + 1000;
     for _ in 0..rng.below(6) {
-        let (server, for_ms) = (
-            rng.below(usize::from(plan.servers()) + 1) as u16,
-            1 + rng.below(300) as u64,
-        );
+        let server = rng.below(usize::from(plan.servers()) + 1) as u16;
+        let for_ms = 1 + rng.below(300) as u64;
         let faults = [
             SimFault::PowerCut {
                 server,
@@ -633,10 +646,12 @@ fn edited_list(plan: &mut SimPlan, rng: &mut SimRng, drops_lines: bool) {
 /// rollback protection keeps them.
 fn unwitnessed_rollback(plan: &mut SimPlan, rng: &mut SimRng) {
     plain_ensemble(plan, 3);
-    (plan.election_timeout_ms, plan.rollback_protection) = (*rng.pick(&[60, 120]), true);
+    plan.election_timeout_ms = *rng.pick(&[60, 120]);
+    plan.rollback_protection = true;
     let away = voter(plan, rng);
     let old = another(plan, rng, &[away]);
-    let (away_ms, back_ms) = (600 + rng.below(200) as u64, 1200 + rng.below(300) as u64);
+    let away_ms = 600 + rng.below(200) as u64;
+    let back_ms = 1200 + rng.below(300) as u64;
     plan.schedule_fault(
         away_ms,
         SimFault::PowerCut {
@@ -669,9 +684,9 @@ fn volume_snapshots(plan: &mut SimPlan, rng: &mut SimRng) {
     plain_ensemble(plan, 3);
     plan.election_timeout_ms = 300;
     plan.rollback_protection = true;
-    (1..=plan.voters).for_each(|server| {
+    for server in 1..=plan.voters {
         plan.schedule_fault(700 + rng.below(600) as u64, SimFault::Copy { server })
-    });
+    }
     plan.schedule_fault(
         1300 + rng.below(400) as u64,
         SimFault::RestoreVolumes { down_ms },
@@ -682,7 +697,8 @@ fn volume_snapshots(plan: &mut SimPlan, rng: &mut SimRng) {
 /// One request crashes every leader that receives it.
 fn poisoned_request(plan: &mut SimPlan, rng: &mut SimRng) {
     plain_ensemble(plan, 5);
-    (plan.election_timeout_ms, plan.duration_ms) = (300, 3500);
+    plan.election_timeout_ms = 300;
+    plan.duration_ms = 3500;
     plan.schedule_fault(800 + rng.below(500) as u64, SimFault::Poison);
 }
 
@@ -697,11 +713,9 @@ fn lost_majority(plan: &mut SimPlan, rng: &mut SimRng) {
     if plan.focus == WorkloadFocus::Recipes {
         plan.focus = WorkloadFocus::Everything;
     }
-    let (survivor, away_ms, lost_ms) = (
-        voter(plan, rng),
-        400 + rng.below(200) as u64,
-        1100 + rng.below(200) as u64,
-    );
+    let survivor = voter(plan, rng);
+    let away_ms = 400 + rng.below(200) as u64;
+    let lost_ms = 1100 + rng.below(200) as u64;
     if rng.chance(60) {
         plan.schedule_fault(
             away_ms,
@@ -732,10 +746,8 @@ fn lost_majority(plan: &mut SimPlan, rng: &mut SimRng) {
         SimFault::QuarantineOldData,
     );
     for _ in 0..rng.below(5) {
-        let (server, for_ms) = (
-            rng.below(usize::from(plan.voters) + 1) as u16,
-            1 + rng.below(300) as u64,
-        );
+        let server = rng.below(usize::from(plan.voters) + 1) as u16;
+        let for_ms = 1 + rng.below(300) as u64;
         let faults = [
             SimFault::PowerCut {
                 server,
@@ -751,14 +763,14 @@ fn lost_majority(plan: &mut SimPlan, rng: &mut SimRng) {
 /// Bits flip in memory: on one server, on two at once, or while another server is down.
 fn flipped_bits(plan: &mut SimPlan, rng: &mut SimRng) {
     plain_ensemble(plan, *rng.pick(&[1, 2, 3, 3, 3, 5]));
-    (plan.focus, plan.scrubs, plan.relays, plan.duration_ms) =
-        (WorkloadFocus::LargeTree, true, false, 2500);
+    plan.focus = WorkloadFocus::LargeTree;
+    plan.scrubs = true;
+    plan.relays = false;
+    plan.duration_ms = 2500;
     // A consumer of the root would read the corrupt node before a scrub finds it.
     plan.consumers = 0;
-    let (at_ms, server) = (
-        900 + rng.below(400) as u64,
-        if rng.chance(40) { 0 } else { voter(plan, rng) },
-    );
+    let at_ms = 900 + rng.below(400) as u64;
+    let server = if rng.chance(40) { 0 } else { voter(plan, rng) };
     let site = *rng.pick(&[FlipSite::Data, FlipSite::Stat, FlipSite::Name]);
     let flip = |server, site, rng: &mut SimRng| SimFault::FlipBit {
         server,

@@ -14,21 +14,20 @@ const LASTING_MS: u64 = 3_600_000;
 
 /// Makes `plan` a run with default timeouts in which one kind of slowness lasts.
 pub(crate) fn lasting_slowness(plan: &mut SimPlan, rng: &mut SimRng) {
-    (plan.voters, plan.observers, plan.reconfigures, plan.founded) =
-        (*rng.pick(&[3, 3, 5]), 0, false, false);
-    (
-        plan.clients,
-        plan.focus,
-        plan.tight,
-        plan.offloads,
-        plan.relays,
-    ) = (4, WorkloadFocus::Everything, false, false, false);
-    (
-        plan.election_timeout_ms,
-        plan.counter_max,
-        plan.snapshot_txns,
-    ) = (300, u32::MAX >> 1, 100_000);
-    (plan.duration_ms, plan.events_max) = (30_000, 300_000);
+    plan.voters = *rng.pick(&[3, 3, 5]);
+    plan.observers = 0;
+    plan.reconfigures = false;
+    plan.founded = false;
+    plan.clients = 4;
+    plan.focus = WorkloadFocus::Everything;
+    plan.tight = false;
+    plan.offloads = false;
+    plan.relays = false;
+    plan.election_timeout_ms = 300;
+    plan.counter_max = u32::MAX >> 1;
+    plan.snapshot_txns = 100_000;
+    plan.duration_ms = 30_000;
+    plan.events_max = 300_000;
     let network = |kbit_per_s, round_trip_ms| SimFault::SlowNetwork {
         kbit_per_s,
         round_trip_ms,
@@ -107,7 +106,8 @@ pub(crate) fn lasting_slowness(plan: &mut SimPlan, rng: &mut SimRng) {
         // 700 ms.
         _ => {
             plan.faults.extend(slow_disks(300, 1..=plan.voters));
-            (plan.offloads, plan.duration_ms) = (true, 15_000);
+            plan.offloads = true;
+            plan.duration_ms = 15_000;
         }
     }
 }
@@ -123,8 +123,8 @@ impl SimPlan {
         if self.story.is_some() || !rng.chance(25) {
             return;
         }
-        let (kbit_per_s, round_trip_ms) =
-            (*rng.pick(&[300, 5000, 20_000]), *rng.pick(&[1, 10, 50]));
+        let kbit_per_s = *rng.pick(&[300, 5000, 20_000]);
+        let round_trip_ms = *rng.pick(&[1, 10, 50]);
         let at_ms = rng.below(self.duration_ms as usize / 2) as u64;
         self.faults.push((
             at_ms,

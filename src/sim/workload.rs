@@ -199,7 +199,8 @@ impl RequestMix {
     /// Returns a random reconfiguration, occasionally without any voter.
     fn intent(&self, rng: &mut SimRng) -> ReconfigSpec {
         let all = rng.chance(60);
-        let (mut joining, mut leaving) = (Vec::new(), Vec::new());
+        let mut joining = Vec::new();
+        let mut leaving = Vec::new();
         for server in 1..=self.servers {
             match rng.below(8) {
                 0..4 if all => joining.push((server, false)),
@@ -307,10 +308,13 @@ impl RequestMix {
             },
             RequestClass::Get => SimRequest::GetData { path, watch },
             RequestClass::Exists => SimRequest::Exists { path, watch },
-            RequestClass::Children => match rng.chance(50) {
-                true => SimRequest::GetChildren { path, watch },
-                false => SimRequest::GetChildren2 { path, watch },
-            },
+            RequestClass::Children => {
+                if rng.chance(50) {
+                    SimRequest::GetChildren { path, watch }
+                } else {
+                    SimRequest::GetChildren2 { path, watch }
+                }
+            }
             RequestClass::GetAcl => SimRequest::GetAcl { path },
             // Keep the root's ACL, or no more nodes could be created.
             RequestClass::SetAcl if path == "/" => SimRequest::GetAcl { path },
@@ -403,7 +407,8 @@ impl RequestMix {
     }
 
     fn in_multi_read(&self, rng: &mut SimRng, recent: &[String]) -> SimRequest {
-        let (path, watch) = (self.path(rng, recent), rng.chance(20));
+        let path = self.path(rng, recent);
+        let watch = rng.chance(20);
         if rng.chance(50) {
             SimRequest::GetData { path, watch }
         } else {
@@ -414,7 +419,8 @@ impl RequestMix {
 
 /// Returns a random restore step, regardless of whether the earlier steps were done.
 fn restore(rng: &mut SimRng) -> SimRequest {
-    let (records, cut) = (old_tree::records(), 100);
+    let records = old_tree::records();
+    let cut = 100;
     let (path, data, mode) = match rng.below(4) {
         0 => (PARTS.to_owned(), &[][..], CreateMode::Persistent),
         1 => (format!("{PARTS}/1"), &records[..cut], CreateMode::Ephemeral),

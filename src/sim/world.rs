@@ -326,7 +326,8 @@ impl World {
             | u128::from(server) << 8
             | u128::from(machine.formats);
         let member = machine.list.is_none() && !machine.is_off;
-        let (incarnation, segment_bytes) = (identity, SEGMENT_BYTES);
+        let incarnation = identity;
+        let segment_bytes = SEGMENT_BYTES;
         // An operator never sets the bootstrap flag on a replacement disk.
         let founds = self.plan.founded && machine.formats == 1;
         let format = FormatOptions {
@@ -723,7 +724,8 @@ fn checker_settings(plan: &SimPlan) -> CheckerSettings {
         reconfigures,
         ..
     } = *plan;
-    let (drift_ppm, in_ensemble) = (u64::from(plan.drift_ppm), plan.servers() > 1);
+    let drift_ppm = u64::from(plan.drift_ppm);
+    let in_ensemble = plan.servers() > 1;
     CheckerSettings {
         refusals,
         drift_ppm,

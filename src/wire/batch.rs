@@ -106,11 +106,9 @@ impl BatchHeader {
     }
 
     fn check_shape(&self) -> Result<(), BatchError> {
-        let (count, bytes, table) = (
-            self.count as usize,
-            self.bytes as usize,
-            self.table as usize,
-        );
+        let count = self.count as usize;
+        let bytes = self.bytes as usize;
+        let table = self.table as usize;
         let fits = (1..=BATCH_TXNS_MAX).contains(&count)
             && bytes <= TXN_BYTES_MAX + BLOCK_BYTES + BATCH_BYTES_POOLED
             && table >= BODY_START

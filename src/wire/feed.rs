@@ -42,9 +42,9 @@ pub struct FeedPosition {
 
 impl FeedPosition {
     fn encode(&self, out: &mut Vec<u8>) {
-        [self.cluster, self.zxid.0, self.chain]
-            .into_iter()
-            .for_each(|field| write_i64(out, field as i64));
+        for field in [self.cluster, self.zxid.0, self.chain] {
+            write_i64(out, field as i64);
+        }
     }
 
     fn decode(r: &mut JuteReader<'_>) -> Result<FeedPosition, Malformed> {
@@ -121,7 +121,8 @@ pub struct FeedParams<'a> {
 
 impl<'a> FeedParams<'a> {
     fn decode(r: &mut JuteReader<'a>) -> Result<FeedParams<'a>, Malformed> {
-        let (path, recursive) = (r.utf8()?, r.bool()?);
+        let path = r.utf8()?;
+        let recursive = r.bool()?;
         let start = match (r.u8()?, FeedPosition::decode(r)?) {
             (0, _) => FeedStart::Now,
             (1, _) => FeedStart::Snapshot,
@@ -215,14 +216,14 @@ impl<'a> FeedSelection<'a> {
     /// Appends the whole frame: length, header and record.
     pub fn encode_frame(&self, xid: i32, out: &mut Vec<u8>) {
         let mark = out.len();
-        [0, xid, opcode::FEED_SELECT]
-            .into_iter()
-            .for_each(|field| write_i32(out, field));
+        for field in [0, xid, opcode::FEED_SELECT] {
+            write_i32(out, field);
+        }
         FeedRequest::Start(self.params).encode(out);
         write_i32(out, self.more_paths.len() as i32);
-        self.more_paths
-            .iter()
-            .for_each(|path| write_string(out, path));
+        for path in &self.more_paths {
+            write_string(out, path);
+        }
         write_i32(out, self.filter.kinds as i32);
         write_bool(out, self.filter.omits_data);
         write_bool(out, self.filter.with_previous);
@@ -310,9 +311,9 @@ impl<'a> FeedRequest<'a> {
     /// Appends the whole frame: length, header and record.
     pub fn encode_frame(&self, xid: i32, out: &mut Vec<u8>) {
         let mark = out.len();
-        [0, xid, self.opcode()]
-            .into_iter()
-            .for_each(|field| write_i32(out, field));
+        for field in [0, xid, self.opcode()] {
+            write_i32(out, field);
+        }
         self.encode(out);
         end_frame(out, mark);
     }
@@ -380,7 +381,8 @@ impl<'a> FeedChange<'a> {
     }
 
     pub fn decode(r: &mut JuteReader<'a>) -> Result<FeedChange<'a>, Malformed> {
-        let (number, path) = (r.u8()?, r.utf8()?);
+        let number = r.u8()?;
+        let path = r.utf8()?;
         let kind = FeedChangeKind::ALL
             .into_iter()
             .find(|kind| *kind as u8 == number)
@@ -470,7 +472,8 @@ impl<'a> FeedMessage<'a> {
                 nodes: FeedChange::decode_all(r)?,
             }),
             CHANGES => {
-                let (position, count) = (FeedPosition::decode(r)?, r.vector(28)?.ok_or(Malformed)?);
+                let position = FeedPosition::decode(r)?;
+                let count = r.vector(28)?.ok_or(Malformed)?;
                 let group = |_| {
                     let position = FeedPosition {
                         zxid: r.i64()?.into(),
@@ -508,15 +511,17 @@ impl<'a> FeedMessage<'a> {
                 let mark = begin_message(out, SNAPSHOT);
                 write_i64(out, (*zxid).into());
                 write_i32(out, nodes.len() as i32);
-                nodes.iter().for_each(|node| node.encode(out));
+                for node in nodes {
+                    node.encode(out);
+                }
                 end_frame(out, mark);
             }
             FeedMessage::Changes { position, groups } => {
                 let mut encoder = ChangesEncoder::begin(out);
                 for group in groups {
-                    group.changes.iter().for_each(|change| {
+                    for change in &group.changes {
                         change.encode(encoder.add_change(group.position, group.time_ms))
-                    });
+                    }
                 }
                 encoder.finish(*position);
             }
@@ -559,7 +564,8 @@ impl<'o> ChangesEncoder<'o> {
     const POSITION_BYTES: usize = 24;
 
     pub fn begin(out: &'o mut Vec<u8>) -> ChangesEncoder<'o> {
-        let (frame_at, position_at) = (begin_message(out, CHANGES), out.len());
+        let frame_at = begin_message(out, CHANGES);
+        let position_at = out.len();
         out.extend_from_slice(&[0; ChangesEncoder::POSITION_BYTES + 4]);
         ChangesEncoder {
             out,
@@ -671,14 +677,12 @@ mod tests {
             omits_data: false,
             with_previous: true,
         };
-        let (selection, mut frame) = (
-            FeedSelection {
-                params,
-                more_paths: vec!["/b", "/c"],
-                filter,
-            },
-            Vec::new(),
-        );
+        let selection = FeedSelection {
+            params,
+            more_paths: vec!["/b", "/c"],
+            filter,
+        };
+        let mut frame = Vec::new();
         selection.encode_frame(1, &mut frame);
         assert_eq!(
             FeedSelection::decode(opcode::FEED_SELECT, &frame[12..]),

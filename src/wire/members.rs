@@ -98,8 +98,10 @@ pub enum MembershipError {
 impl Member {
     /// Creates a voter with weight 1, no group and no client address.
     pub fn new(id: u16, host: String, peer_port: u16) -> Member {
-        let (election_port, others, client_address, client_port) =
-            (default_election_port(peer_port), Vec::new(), None, None);
+        let election_port = default_election_port(peer_port);
+        let others = Vec::new();
+        let client_address = None;
+        let client_port = None;
         Member {
             id,
             host,
@@ -121,7 +123,8 @@ impl Member {
         let (addresses, client) = value
             .split_once(';')
             .map_or((value, None), |(a, c)| (a.trim(), Some(c.trim())));
-        let (mut places, mut observer) = (Vec::new(), false);
+        let mut places = Vec::new();
+        let mut observer = false;
         for address in addresses.split('|').map(str::trim) {
             let (head, tail) = address.rsplit_once(':')?;
             places.push(MemberAddress::parse(
@@ -199,10 +202,8 @@ impl MemberAddress {
     pub fn parse(text: &str) -> Option<MemberAddress> {
         let (rest, election) = text.rsplit_once(':')?;
         let (host, peer) = rest.rsplit_once(':')?;
-        let (peer_port, election_port) = (
-            peer.trim().parse().ok()?,
-            election.trim().parse::<u16>().ok()?,
-        );
+        let peer_port = peer.trim().parse().ok()?;
+        let election_port = election.trim().parse::<u16>().ok()?;
         let election_port = if election_port == peer_port {
             default_election_port(peer_port)
         } else {
@@ -325,8 +326,10 @@ impl Members {
 
     /// Parses entries separated by newlines or, as in reconfig requests, by commas.
     pub fn parse(text: &str) -> Result<Members, MembershipError> {
-        let (mut servers, mut version) = (Vec::new(), 0);
-        let (mut groups, mut weights) = (BTreeMap::new(), BTreeMap::new());
+        let mut servers = Vec::new();
+        let mut version = 0;
+        let mut groups = BTreeMap::new();
+        let mut weights = BTreeMap::new();
         for line in text
             .split(['\n', ','])
             .map(str::trim)
@@ -473,12 +476,12 @@ impl fmt::Display for Members {
         if !self.is_plain() {
             let voters = || self.servers.iter().filter(|server| !server.observer);
             let mut groups: BTreeMap<u64, Vec<String>> = BTreeMap::new();
-            voters().for_each(|server| {
+            for server in voters() {
                 groups
                     .entry(server.group)
                     .or_default()
                     .push(server.id.to_string())
-            });
+            }
             groups
                 .iter()
                 .try_for_each(|(group, ids)| writeln!(f, "group.{group}={}", ids.join(":")))?;

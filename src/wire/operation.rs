@@ -29,7 +29,8 @@ pub enum Operation {
 
 /// Lookup table for the low opcodes, which cover nearly all traffic.
 const SMALL: [Operation; 32] = {
-    let (mut small, mut op) = ([Operation::Other; 32], 0);
+    let mut small = [Operation::Other; 32];
+    let mut op = 0;
     while op < small.len() {
         small[op] = Operation::of_any(op as i32);
         op += 1;

@@ -45,7 +45,9 @@ pub fn line_for_write(address: *const u8) {
 /// Calls [`line_for_write`] for `lines` consecutive cache lines.
 #[inline]
 pub fn lines_for_write(start: *const u8, lines: usize) {
-    (0..lines).for_each(|number| line_for_write(start.wrapping_add(number * LINE_BYTES)));
+    for number in 0..lines {
+        line_for_write(start.wrapping_add(number * LINE_BYTES));
+    }
 }
 
 /// Prepares the part of `vec` that is written a few pushes from now.
@@ -62,6 +64,7 @@ pub fn tail<T>(vec: &[T]) {
 #[inline]
 pub fn value<T: ?Sized>(value: &T) {
     let start = std::ptr::from_ref(value).cast::<u8>();
-    (0..=size_of_val(value) / LINE_BYTES)
-        .for_each(|number| line(start.wrapping_add(number * LINE_BYTES)));
+    for number in 0..=size_of_val(value) / LINE_BYTES {
+        line(start.wrapping_add(number * LINE_BYTES));
+    }
 }

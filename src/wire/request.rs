@@ -274,7 +274,9 @@ impl<'a> Request<'a> {
                 Request::MultiRead(MultiOps::read(&mut r, is_read, MULTI_OPS_MAX)?)
             }
             opcode::RECONFIG => {
-                let (joining, leaving, members) = (r.string()?, r.string()?, r.string()?);
+                let joining = r.string()?;
+                let leaving = r.string()?;
+                let members = r.string()?;
                 Request::Reconfig(ReconfigRequest {
                     joining,
                     leaving,
@@ -466,9 +468,9 @@ impl<'a> Request<'a> {
                 members,
                 version,
             }) => {
-                [joining, leaving, members]
-                    .into_iter()
-                    .for_each(|text| write_buffer(out, text.as_deref().map(str::as_bytes)));
+                for text in [joining, leaving, members] {
+                    write_buffer(out, text.as_deref().map(str::as_bytes));
+                }
                 write_i64(out, *version);
             }
             Request::Create(create)
@@ -848,7 +850,8 @@ impl<'a> MultiOps<'a> {
         ops_max: usize,
     ) -> Result<MultiOps<'a>, Malformed> {
         let start = *r;
-        let (mut count, mut removes_subtree) = (0, false);
+        let mut count = 0;
+        let mut removes_subtree = false;
         loop {
             while let Some(op) = NodeWrite::skip_in_multi(r)
                 .map(|write| write.opcode)
@@ -880,7 +883,9 @@ impl<'a> MultiOps<'a> {
 
     /// Reads one operation header and its record. Returns `None` at the end marker.
     fn read_op(r: &mut JuteReader<'a>) -> Result<Option<Request<'a>>, Malformed> {
-        let (kind, done, _err) = (r.i32()?, r.bool()?, r.i32()?);
+        let kind = r.i32()?;
+        let done = r.bool()?;
+        let _err = r.i32()?;
         if done {
             return Ok(None);
         }

@@ -78,7 +78,9 @@ pub fn multi_error(out: &mut Vec<u8>, err: Code) {
 /// (T01, T02).
 pub fn multi_refused(out: &mut Vec<u8>, xid: i32, zxid: Zxid, codes: impl Iterator<Item = Code>) {
     let mark = begin_reply(out, xid, zxid, Code::OK);
-    codes.for_each(|code| multi_error(out, code));
+    for code in codes {
+        multi_error(out, code);
+    }
     multi_end(out);
     end_frame(out, mark);
 }
@@ -253,9 +255,13 @@ impl<'a> Response<'a> {
                 names.encode(out);
                 stat.encode(out);
                 write_i32(out, stats.len() as i32);
-                stats.iter().for_each(|stat| stat.encode(out));
+                for stat in stats {
+                    stat.encode(out);
+                }
                 write_i32(out, data.len() as i32);
-                data.iter().for_each(|data| write_buffer(out, *data));
+                for data in data {
+                    write_buffer(out, *data);
+                }
             }
             Response::Page(names, more, stat) => {
                 names.encode(out);
@@ -269,12 +275,14 @@ impl<'a> Response<'a> {
             Response::Number(number) => write_i32(out, *number),
             Response::Identities(list) => {
                 write_i32(out, list.len() as i32);
-                list.iter()
-                    .flat_map(|(scheme, user)| [scheme, user])
-                    .for_each(|text| write_string(out, text));
+                for text in list.iter().flat_map(|(scheme, user)| [scheme, user]) {
+                    write_string(out, text);
+                }
             }
             Response::Multi(results) => {
-                results.iter().for_each(|result| result.encode(out));
+                for result in results {
+                    result.encode(out);
+                }
                 multi_end(out);
             }
         }
@@ -284,7 +292,9 @@ impl<'a> Response<'a> {
 impl<'a> OpResponse<'a> {
     /// Decodes one result header and its record. Returns `None` at the end marker.
     fn decode(r: &mut JuteReader<'a>) -> Result<Option<OpResponse<'a>>, Malformed> {
-        let (kind, done, _err) = (r.i32()?, r.bool()?, r.i32()?);
+        let kind = r.i32()?;
+        let done = r.bool()?;
+        let _err = r.i32()?;
         let result = match kind {
             _ if done => return Ok(None),
             -1 => Err(Code(r.i32()?)),

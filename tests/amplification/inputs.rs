@@ -143,12 +143,10 @@ fn no_configuration_file_is_amplified() {
     let findings = Findings::of(|findings| {
         for large in (0..16u32).filter(|large| large.count_ones() <= 2) {
             let size = |bit: u32, size: usize| if large >> bit & 1 == 1 { size } else { 1 };
-            let (name, value, depth, count) = (
-                "n".repeat(size(0, 50_000)),
-                "v".repeat(size(1, 50_000)),
-                size(2, 20_000),
-                size(3, 2000),
-            );
+            let name = "n".repeat(size(0, 50_000));
+            let value = "v".repeat(size(1, 50_000));
+            let depth = size(2, 20_000);
+            let count = size(3, 2000);
             for (number, (extension, text)) in configurations(&name, &value, depth, count)
                 .into_iter()
                 .enumerate()
@@ -200,10 +198,8 @@ fn store(name: &str) -> KeyStore {
 /// Clients, peers and servers have the same verifier.
 #[test]
 fn no_certificate_chain_is_amplified() {
-    let (trusted, own) = (
-        store("constraints/root.crt"),
-        store("constraints/false-intermediates.pem"),
-    );
+    let trusted = store("constraints/root.crt");
+    let own = store("constraints/false-intermediates.pem");
     let large = store("constraints/false-and-large.pem");
     let findings = Findings::of(|findings| {
         for chain in [

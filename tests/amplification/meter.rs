@@ -94,7 +94,8 @@ pub(super) fn measure<T>(run: impl FnOnce() -> T) -> (T, Usage) {
         peak: 0,
         allocated: 0,
     });
-    let (start_ns, result) = (thread_cpu_ns(), run());
+    let start_ns = thread_cpu_ns();
+    let result = run();
     let Counts {
         peak, allocated, ..
     } = COUNTS.get();

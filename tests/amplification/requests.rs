@@ -23,11 +23,9 @@ const FEED_COPY_BYTES: u64 = 8 << 20;
 
 /// Returns the opcode and record of each case, with those that remove nodes last.
 fn cases(world: &World) -> Vec<(i32, Vec<u8>)> {
-    let (parent, child, any) = (
-        &text(&world.parent)[..],
-        &text(format!("{}/0", world.parent))[..],
-        &int(-1)[..],
-    );
+    let parent = &text(&world.parent)[..];
+    let child = &text(format!("{}/0", world.parent))[..];
+    let any = &int(-1)[..];
     let create = |mode| world.create_record(&format!("{}/new{mode}-", world.parent), mode);
     let count = world
         .shape
@@ -142,10 +140,8 @@ fn multi(op: i32, record: &[u8], count: usize) -> Vec<u8> {
 /// Returns what the server charges to its budgets before it executes a request: the cost of a
 /// write, or a visit to each node for a read.
 fn charge(world: &World, op: i32, record: &[u8]) -> u64 {
-    let (state, identity_bytes) = (
-        world.server.shards[0].state(),
-        world.shape.size(Dimension::Identity),
-    );
+    let state = world.server.shards[0].state();
+    let identity_bytes = world.shape.size(Dimension::Identity);
     match Request::decode(op, record) {
         Ok(request) if is_sequenced(op) => {
             let copy_bytes = if cost::nodes_asked(state, 0, &request) > 1 {
@@ -186,11 +182,9 @@ fn check_shape(shape: Shape, has_features: bool, findings: &mut Findings) {
     let mut world = World::new(shape, has_features, ShardLimits::default());
     for (op, record) in cases(&world) {
         let mut send = |outer: i32, record: &[u8], count: usize| {
-            let (client, frames, charged) = (
-                world.connect(),
-                frame(outer, record).repeat(count),
-                count as u64 * charge(&world, outer, record),
-            );
+            let client = world.connect();
+            let frames = frame(outer, record).repeat(count);
+            let charged = count as u64 * charge(&world, outer, record);
             // Reading this node makes it a Keeper client, whose multiReads may hold more kinds of
             // operation.
             if has_features {
@@ -230,9 +224,9 @@ fn check_shape(shape: Shape, has_features: bool, findings: &mut Findings) {
         if count > 1 {
             send(op, &record, count.min(PIPELINED_MAX));
             let operations = multi(op, &record, count);
-            [opcode::MULTI, opcode::MULTI_READ]
-                .into_iter()
-                .for_each(|outer| _ = send(outer, &operations, 1));
+            for outer in [opcode::MULTI, opcode::MULTI_READ].into_iter() {
+                _ = send(outer, &operations, 1)
+            }
         }
     }
 }
@@ -341,7 +335,8 @@ fn a_connection_may_use_all_of_the_budgets_for_watches() {
     ] {
         let mut world = small_world(bounds);
         let mut fill = || {
-            let (client, count) = (world.connect(), 5000.min((20 << 20) / path_bytes));
+            let client = world.connect();
+            let count = 5000.min((20 << 20) / path_bytes);
             let watch = |number: usize| {
                 frame(
                     opcode::ADD_WATCH,
@@ -355,7 +350,8 @@ fn a_connection_may_use_all_of_the_budgets_for_watches() {
                 .filter(|code| *code == 0)
                 .count()
         };
-        let (first, second) = (fill(), fill());
+        let first = fill();
+        let second = fill();
         let granted_bytes = first * path_bytes;
         // A persistent watch counts twice.
         assert!(first == 2500 || granted_bytes > 15 << 20, "{first} watches");

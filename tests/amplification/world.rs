@@ -149,7 +149,8 @@ impl World {
             parent: String::new(),
             bystander,
         };
-        let (builder, depth) = (world.connect(), shape.size(Dimension::Depth));
+        let builder = world.connect();
+        let depth = shape.size(Dimension::Depth);
         for level in 1..=depth {
             world.parent += &format!(
                 "/{}",
@@ -283,17 +284,18 @@ impl World {
             .concat(),
         );
         let mut chunks = frames.chunks(64 << 10).chain([&last[..]]);
-        let (mut input, mut codes, mut bytes, mut is_answered) = (Vec::new(), Vec::new(), 0, false);
+        let mut input = Vec::new();
+        let mut codes = Vec::new();
+        let mut bytes = 0;
+        let mut is_answered = false;
         while !self.server.is_closed(client) {
             let shard = &mut self.server.shards[0];
             if shard
                 .conns()
                 .any(|conn| conn.id == client.conn && !conn.paused)
+                && let Some(chunk) = chunks.next()
             {
-                chunks
-                    .next()
-                    .into_iter()
-                    .for_each(|chunk| shard.receive(client.conn, chunk));
+                shard.receive(client.conn, chunk);
             }
             self.server.wait(10);
             self.server.shards[0].take_audit_lines();
@@ -304,7 +306,8 @@ impl World {
             }
             bytes += step_bytes;
             input.extend(received);
-            let (mut reader, mut used) = (JuteReader::new(&input), 0);
+            let mut reader = JuteReader::new(&input);
+            let mut used = 0;
             while let Ok(Some(response)) = reader.buffer() {
                 let field =
                     |at: usize| i32::from_be_bytes(response[at..at + 4].try_into().unwrap());

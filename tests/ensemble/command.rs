@@ -106,7 +106,8 @@ pub(crate) async fn one_command() {
 
 /// Killing the command with SIGKILL also stops its servers.
 pub(crate) async fn no_orphans() {
-    let (dir, base) = (data_dir(), free_base_port());
+    let dir = data_dir();
+    let base = free_base_port();
     let (mut command, _) = start(dir.path(), base);
     command.signal("-KILL");
     command.wait();

@@ -119,7 +119,8 @@ fn newest_segment(dir: &Path) -> (PathBuf, Vec<u64>, u64) {
     let path = newest.expect("there is a log");
     let file = open(&path);
     let generation = number::<8>(&file, 40);
-    let (mut frames, mut at) = (Vec::new(), BLOCK);
+    let mut frames = Vec::new();
+    let mut at = BLOCK;
     while number::<4>(&file, at) == u64::from(u32::from_le_bytes(*b"FLOG"))
         && number::<8>(&file, at + 8) == generation
     {
@@ -164,7 +165,8 @@ impl Corruption {
     }
 
     fn write(&mut self, path: &Path, at: u64, bytes: &[u8]) {
-        let (file, mut before) = (open(path), vec![0; bytes.len()]);
+        let file = open(path);
+        let mut before = vec![0; bytes.len()];
         file.read_exact_at(&mut before, at)
             .and_then(|()| file.write_all_at(bytes, at))
             .expect("the file is long enough");
@@ -236,7 +238,9 @@ fn remove_log(corruption: &mut Corruption) {
 
 fn superblock(corruption: &mut Corruption, copies: u64) {
     let files = ["superblock", "superblock.copy"].map(|name| corruption.dir.join(name));
-    (0..copies).for_each(|copy| corruption.flip(&files[copy as usize / 4], copy % 4 * BLOCK + 100));
+    for copy in 0..copies {
+        corruption.flip(&files[copy as usize / 4], copy % 4 * BLOCK + 100);
+    }
 }
 
 fn snapshots(corruption: &mut Corruption, newest: usize) {
@@ -245,11 +249,9 @@ fn snapshots(corruption: &mut Corruption, newest: usize) {
         !snapshots.is_empty(),
         "{SNAPSHOT_TXNS} transactions make a snapshot"
     );
-    snapshots
-        .iter()
-        .rev()
-        .take(newest)
-        .for_each(|path| corruption.flip(path, CONTENT_BYTES_MIN));
+    for path in snapshots.iter().rev().take(newest) {
+        corruption.flip(path, CONTENT_BYTES_MIN);
+    }
 }
 
 /// Applies a random row of [`ROWS`] and returns its description, or `None` if the directory has too
@@ -269,7 +271,8 @@ pub(crate) fn flip_different_entries(dirs: impl Iterator<Item = PathBuf>, first:
         let (path, frames, _) = newest_segment(&dir);
         if frames.len() > 8 {
             // The logs differ in length and layout, so only its header identifies an entry.
-            let (file, durable) = (open(&path), &frames[..frames.len() - 4]);
+            let file = open(&path);
+            let durable = &frames[..frames.len() - 4];
             let header = |at: u64| {
                 Vec::from_iter(
                     (0..BATCH_HEADER)
@@ -321,18 +324,20 @@ pub(crate) async fn corruption_on_one_server() {
         } else {
             vec![victim]
         };
-        killed.iter().for_each(|id| ensemble.kill(*id));
+        for id in &killed {
+            ensemble.kill(*id);
+        }
         Corruption::to(&ensemble.data_dir(victim), *inject);
-        killed
-            .into_iter()
-            .filter(|id| *id != victim)
-            .for_each(|id| ensemble.launch(id));
+        for id in killed.into_iter().filter(|id| *id != victim) {
+            ensemble.launch(id);
+        }
         load.wait_for_writes(WRITES_BETWEEN_FAULTS).await;
         ensemble.launch(victim);
         ensemble.wait_until_all_admitted();
         ensemble.wait_until_logged(victim, SERVING);
         let output = ensemble.log(victim);
-        let (quarantined, repaired) = (output.contains(QUARANTINED), output.contains(REPAIRED));
+        let quarantined = output.contains(QUARANTINED);
+        let repaired = output.contains(REPAIRED);
         match expected {
             Starts => assert!(!quarantined && !repaired, "{what}: {output}"),
             Repairs => assert!(!quarantined && repaired, "{what}: {output}"),
@@ -364,16 +369,20 @@ pub(crate) async fn different_entries_corrupt_on_all() {
     load.wait_for_writes(3 * WRITES_BETWEEN_FAULTS).await;
     ensemble.wait_until_caught_up();
     let ids = ensemble.ids();
-    ids.iter().for_each(|id| ensemble.kill(*id));
+    for id in &ids {
+        ensemble.kill(*id);
+    }
     let places: [Injector; 3] = [
         |corruption| flip_entry(corruption, 20),
         |corruption| flip_entry(corruption, 30),
         |corruption| flip_entry(corruption, 31),
     ];
-    ids.iter()
-        .zip(places)
-        .for_each(|(id, inject)| drop(Corruption::to(&ensemble.data_dir(*id), inject)));
-    ids.iter().for_each(|id| ensemble.launch(*id));
+    for (id, inject) in ids.iter().zip(places) {
+        Corruption::to(&ensemble.data_dir(*id), inject);
+    }
+    for id in &ids {
+        ensemble.launch(*id);
+    }
     ensemble.wait_until_all_admitted();
     for id in &ids {
         ensemble.wait_until_logged(*id, REPAIRED);
@@ -398,15 +407,20 @@ pub(crate) async fn same_entry_corrupt_on_all() {
     load.wait_for_writes(3 * WRITES_BETWEEN_FAULTS).await;
     ensemble.wait_until_caught_up();
     let ids = ensemble.ids();
-    ids.iter().for_each(|id| ensemble.kill(*id));
+    for id in &ids {
+        ensemble.kill(*id);
+    }
     let flip: Injector = |corruption| flip_entry(corruption, 20);
     let mut corruptions: Vec<Corruption> = ids
         .iter()
         .map(|id| Corruption::to(&ensemble.data_dir(*id), flip))
         .collect();
-    ids.iter().for_each(|id| ensemble.launch(*id));
-    ids.iter()
-        .for_each(|id| ensemble.wait_until_logged(*id, "cannot read it either"));
+    for id in &ids {
+        ensemble.launch(*id);
+    }
+    for id in &ids {
+        ensemble.wait_until_logged(*id, "cannot read it either");
+    }
     // Leaves time for an election that must not succeed.
     tokio::time::sleep(Duration::from_secs(4)).await;
     for id in &ids {

@@ -312,7 +312,8 @@ pub(crate) async fn a_new_disk_with_the_longest_log() {
     });
     let load = load(&ensemble, 10).await;
     load.wait_for_writes(WRITES_BETWEEN_FAULTS).await;
-    let (leader, wiped) = (ensemble.wait_for_leader(), ensemble.wait_for_follower());
+    let leader = ensemble.wait_for_leader();
+    let wiped = ensemble.wait_for_follower();
     ensemble.kill(wiped);
     ensemble.wipe(wiped);
     for follower in ensemble
@@ -328,16 +329,13 @@ pub(crate) async fn a_new_disk_with_the_longest_log() {
     ensemble.wait_until_logged(leader, "admitting the new disk");
     tokio::time::sleep(Duration::from_millis(200)).await;
     // The leader last, so that no election starts.
-    ensemble
-        .others(leader)
-        .into_iter()
-        .chain([leader])
-        .for_each(|id| ensemble.kill(id));
+    for id in ensemble.others(leader).into_iter().chain([leader]) {
+        ensemble.kill(id);
+    }
     ensemble.network.heal();
-    ensemble
-        .others(leader)
-        .into_iter()
-        .for_each(|id| ensemble.launch(id));
+    for id in ensemble.others(leader) {
+        ensemble.launch(id);
+    }
     ensemble.wait_for_leader();
     load.wait_for_writes(WRITES_BETWEEN_FAULTS).await;
     println!(

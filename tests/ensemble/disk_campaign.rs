@@ -66,10 +66,9 @@ async fn round(seed: u64, end: Instant) {
             load.now_ms(),
             begin.elapsed().as_millis()
         );
-        ensemble
-            .ids()
-            .iter()
-            .for_each(|id| remove_quarantined(&ensemble.data_dir(*id)));
+        for id in &ensemble.ids() {
+            remove_quarantined(&ensemble.data_dir(*id));
+        }
         faults += 1;
     }
     load.wait_for_writes(50).await;
@@ -105,19 +104,27 @@ async fn one_fault(
             } else {
                 vec![victim]
             };
-            killed.iter().for_each(|id| ensemble.kill(*id));
+            for id in &killed {
+                ensemble.kill(*id);
+            }
             let what =
                 inject_random_corruption(&ensemble.data_dir(victim), random).unwrap_or("kill -9");
-            killed.iter().for_each(|id| ensemble.launch(*id));
+            for id in &killed {
+                ensemble.launch(*id);
+            }
             format!("{what}, server {victim}, {} killed", killed.len())
         }
         4 => {
-            ids.iter().for_each(|id| ensemble.kill(*id));
+            for id in &ids {
+                ensemble.kill(*id);
+            }
             flip_different_entries(
                 ids.iter().map(|id| ensemble.data_dir(*id)),
                 random.random_range(0..1000),
             );
-            ids.iter().for_each(|id| ensemble.launch(*id));
+            for id in &ids {
+                ensemble.launch(*id);
+            }
             "a different corrupt entry in every log".into()
         }
         5 => {
@@ -158,7 +165,8 @@ fn empty_disk(ensemble: &mut Ensemble, victim: u16) {
 
 /// Copies a data directory, and restores the copy after the server has acknowledged more writes.
 async fn old_copy(ensemble: &mut Ensemble, victim: u16, load: &Load) {
-    let (data, copies) = (ensemble.data_dir(victim), data_dir());
+    let data = ensemble.data_dir(victim);
+    let copies = data_dir();
     let copy = |from: &Path, to: &Path| {
         let copied = Command::new("cp")
             .args(["-a", "--sparse=always"])
@@ -192,7 +200,9 @@ fn cut_power(ensemble: &mut Ensemble, volumes: &[Volume], hit: &[u16]) {
         ensemble.end(*id);
         volumes[usize::from(*id) - 1].power_on();
     }
-    hit.iter().for_each(|id| ensemble.launch(*id));
+    for id in hit {
+        ensemble.launch(*id);
+    }
 }
 
 /// Deletes quarantined files, as an operator would after readmission. They would otherwise fill the

@@ -118,7 +118,8 @@ impl JepsenLoad {
         sync_first: bool,
     ) -> Option<JepsenLoad> {
         directory()?;
-        let (shared, mut sessions) = (Shared::new(), Vec::new());
+        let shared = Shared::new();
+        let mut sessions = Vec::new();
         for number in 0..SESSIONS {
             let mut session = Session::open(hosts, &shared, seed * SESSIONS + number).await;
             sessions.push(tokio::spawn(async move {
@@ -165,7 +166,8 @@ fn failure(error: &zk::Error) -> &'static str {
 
 impl Session {
     async fn open(hosts: &str, shared: &Arc<Shared>, seed: u64) -> Session {
-        let (client, process) = (connect(hosts).await, shared.number());
+        let client = connect(hosts).await;
+        let process = shared.number();
         ensure(&client, &shared.root).await;
         let client = client.chroot(&*shared.root).expect("a valid path");
         Session {
@@ -198,10 +200,8 @@ impl Session {
         } else {
             self.shared.registers.events()
         };
-        let (index, time) = (
-            events.len(),
-            self.shared.started.elapsed().as_nanos() as u64,
-        );
+        let index = events.len();
+        let time = self.shared.started.elapsed().as_nanos() as u64;
         events.push(
             json!({"index": index, "time": time, "process": self.process, "type": kind, "f": function, "value": value, "version": version}),
         );
@@ -233,7 +233,8 @@ impl Session {
     }
 
     async fn write(&mut self) {
-        let (key, new) = (self.shared.registers.current_key(), self.shared.number());
+        let key = self.shared.registers.current_key();
+        let new = self.shared.number();
         let Some(path) = self.node("register", key).await else {
             return;
         };
@@ -243,7 +244,8 @@ impl Session {
     /// Sets with a version. Values are unique, so the history names the value that had this
     /// version.
     async fn compare_and_set(&mut self) {
-        let (key, new) = (self.shared.registers.current_key(), self.shared.number());
+        let key = self.shared.registers.current_key();
+        let new = self.shared.number();
         let Some(path) = self.node("register", key).await else {
             return;
         };
@@ -282,8 +284,9 @@ impl Session {
     /// Reads some lists, and commits reads and appends in one multi that `checks_versions` of all
     /// those lists.
     async fn transact(&mut self, checks_versions: bool) {
-        let (first, mut paths, mut steps) =
-            (self.shared.lists.current_key(), BTreeMap::new(), Vec::new());
+        let first = self.shared.lists.current_key();
+        let mut paths = BTreeMap::new();
+        let mut steps = Vec::new();
         for _ in 0..self.random.random_range(1..=4) {
             let key = first + self.random.random_range(0..LISTS_IN_USE);
             let Some(path) = self.node("list", key).await else {
@@ -325,16 +328,17 @@ impl Session {
         let mut multi = self.client.new_multi_writer();
         for (key, (list, version)) in lists {
             let version = if checks_versions { version } else { -1 };
-            let added = match steps
+            let added = if steps
                 .iter()
                 .any(|(other, appended)| *other == key && appended.is_some())
             {
-                true => multi.add_set_data(
+                multi.add_set_data(
                     &paths[&key],
                     json!(list).to_string().as_bytes(),
                     Some(version),
-                ),
-                false => multi.add_check_version(&paths[&key], version),
+                )
+            } else {
+                multi.add_check_version(&paths[&key], version)
             };
             added.expect("a valid path");
         }
@@ -348,8 +352,10 @@ impl Session {
 /// Records two histories that the checkers must reject: a plain read from an isolated follower, and
 /// multis without version checks.
 pub(crate) async fn bad_histories() {
-    let (mut ensemble, shared) = (Ensemble::start(), Shared::new());
-    let (leader, follower) = (ensemble.wait_for_leader(), ensemble.wait_for_follower());
+    let mut ensemble = Ensemble::start();
+    let shared = Shared::new();
+    let leader = ensemble.wait_for_leader();
+    let follower = ensemble.wait_for_follower();
     let mut writer = Session::open(&ensemble.address(leader), &shared, 1).await;
     let mut reader = Session::open(&ensemble.address(follower), &shared, 2).await;
     tokio::join!(

@@ -166,10 +166,8 @@ impl Load {
 
     /// Waits until `more` additional writes are acknowledged.
     pub(crate) async fn wait_for_writes(&self, more: u64) {
-        let (target, deadline) = (
-            self.acknowledged() + more,
-            Instant::now() + Duration::from_secs(60),
-        );
+        let target = self.acknowledged() + more;
+        let deadline = Instant::now() + Duration::from_secs(60);
         while self.acknowledged() < target {
             assert!(
                 Instant::now() < deadline,
@@ -316,7 +314,8 @@ impl Session {
     }
 
     async fn create(&mut self) -> bool {
-        let (value, called) = (self.shared.value(), self.shared.now());
+        let value = self.shared.value();
+        let called = self.shared.now();
         let path = format!("/load/{}/{value}", self.number);
         let response = self
             .client
@@ -336,13 +335,12 @@ impl Session {
         let Some(index) = self.random_node() else {
             return true;
         };
-        let (path, (version, _)) = (
-            self.nodes[index].path.clone(),
-            self.nodes[index]
-                .acknowledged
-                .expect("an acknowledged node"),
-        );
-        let (value, called) = (self.shared.value(), self.shared.now());
+        let path = self.nodes[index].path.clone();
+        let (version, _) = self.nodes[index]
+            .acknowledged
+            .expect("an acknowledged node");
+        let value = self.shared.value();
+        let called = self.shared.now();
         let response = self
             .client
             .set_data(&path, data(value).as_bytes(), Some(version))
@@ -370,12 +368,10 @@ impl Session {
         let Some(index) = self.random_node() else {
             return true;
         };
-        let (path, acknowledged) = (
-            self.nodes[index].path.clone(),
-            self.nodes[index]
-                .acknowledged
-                .expect("an acknowledged node"),
-        );
+        let path = self.nodes[index].path.clone();
+        let acknowledged = self.nodes[index]
+            .acknowledged
+            .expect("an acknowledged node");
         match self.client.get_data(&path).await {
             Ok((bytes, stat)) if (stat.version, value_of(&bytes)) == acknowledged => true,
             Ok((bytes, stat)) => {
@@ -399,7 +395,8 @@ impl Session {
 
     /// Creates two nodes in one multi.
     async fn create_two(&mut self) -> bool {
-        let (value, called) = (self.shared.value(), self.shared.now());
+        let value = self.shared.value();
+        let called = self.shared.now();
         let paths = [
             format!("/load/{}/{value}a", self.number),
             format!("/load/{}/{value}b", self.number),
@@ -436,7 +433,8 @@ impl Session {
             }
             Err(error) => return !is_session_lost(&error),
         };
-        let (value, called) = (self.shared.value(), self.shared.now());
+        let value = self.shared.value();
+        let called = self.shared.now();
         let response = self
             .client
             .set_data("/counter", data(value).as_bytes(), Some(version))

@@ -41,7 +41,8 @@ impl Namespaces {
     }
 
     fn build(&self) -> Result<(), String> {
-        let (name, net) = (&self.name, self.net);
+        let name = &self.name;
+        let net = self.net;
         ip(&format!("netns add {name}-r"))?;
         ip(&format!(
             "netns exec {name}-r sysctl -q -w net.ipv4.ip_forward=1"
@@ -49,7 +50,8 @@ impl Namespaces {
         // Interface names are limited to 15 bytes.
         let link = |place: &str| format!("fv{net}{place}");
         for server in 0..=self.servers {
-            let (inside, outside) = (link(&format!("i{server}")), link(&format!("o{server}")));
+            let inside = link(&format!("i{server}"));
+            let outside = link(&format!("o{server}"));
             ip(&format!("link add {inside} type veth peer name {outside}"))?;
             ip(&format!("link set {outside} netns {name}-r"))?;
             ip(&format!(
@@ -91,7 +93,8 @@ impl Namespaces {
 
     /// Drops all packets from `from` to `to`.
     pub(crate) fn cut(&self, from: u16, to: u16) {
-        let (from, to) = (self.address(from), self.address(to));
+        let from = self.address(from);
+        let to = self.address(to);
         ip(&format!(
             "-n {}-r rule add from {from} to {to} blackhole",
             self.name

@@ -160,7 +160,8 @@ impl Ensemble {
                     (false, None) => network.port(id, other),
                     (false, Some(_)) => peers[usize::from(other) - 1].1,
                 };
-                let (host, observer) = (host(other).address, other > spec.voters);
+                let host = host(other).address;
+                let observer = other > spec.voters;
                 text += &format!(
                     "[[ensemble.servers]]\nid = {other}\nhost = \"{host}\"\npeer_port = {port}\nobserver = {observer}\n"
                 );

@@ -158,12 +158,9 @@ impl Network {
 
     /// Removes all cuts and delays.
     pub(crate) fn heal(&self) {
-        self.shared
-            .directions
-            .lock()
-            .unwrap()
-            .values()
-            .for_each(|direction| direction.set(|condition| *condition = Condition::default()));
+        for direction in self.shared.directions.lock().unwrap().values() {
+            direction.set(|condition| *condition = Condition::default());
+        }
     }
 }
 
@@ -191,7 +188,8 @@ fn accept(listener: &TcpListener, (from, to): (u16, u16), target: u16, shared: &
 
 /// Proxies one connection. Like a TCP handshake, this starts only when both directions are open.
 fn connect(dialed: TcpStream, (from, to): (u16, u16), target: u16, shared: &Shared) {
-    let (there, back) = (shared.direction(from, to), shared.direction(to, from));
+    let there = shared.direction(from, to);
+    let back = shared.direction(to, from);
     if !there.wait_until_open(&shared.is_closed) || !back.wait_until_open(&shared.is_closed) {
         return;
     }
@@ -214,7 +212,8 @@ fn connect(dialed: TcpStream, (from, to): (u16, u16), target: u16, shared: &Shar
         (reached, dialed, back),
     ] {
         let (sender, chunks) = sync_channel(CHUNKS_IN_FLIGHT);
-        let (reads, is_closed) = (direction.clone(), is_closed.clone());
+        let reads = direction.clone();
+        let is_closed = is_closed.clone();
         std::thread::spawn(move || read_chunks(source, &reads, &sender));
         std::thread::spawn(move || deliver(sink, &direction, &chunks, &is_closed));
     }

@@ -96,7 +96,8 @@ impl CannedResponder {
     /// Appends the response and returns the request's opcode.
     fn answer(&mut self, frame: &[u8], out: &mut Vec<u8>) -> Result<i32, Malformed> {
         let mut request = JuteReader::new(frame);
-        let (id, op) = (request.i32()?, request.i32()?);
+        let id = request.i32()?;
+        let op = request.i32()?;
         let err = match op {
             _ if id == xid::PING => Code::OK,
             opcode::GET_DATA
@@ -119,7 +120,8 @@ impl CannedResponder {
                 stat(0, self.data.len()).encode(out);
             }
             opcode::SET_DATA => {
-                let (_, data) = (request.utf8()?, request.buffer()?.unwrap_or(&[]));
+                let _ = request.utf8()?;
+                let data = request.buffer()?.unwrap_or(&[]);
                 stat(Content::version_in(data).unwrap_or(1), data.len()).encode(out);
             }
             opcode::CREATE | opcode::SYNC => write_string(out, request.utf8()?),
@@ -178,8 +180,9 @@ mod tests {
         }
         .encode_frame(9, &mut bytes);
         for cut in 0..bytes.len() {
-            let (mut answers, mut greeted, mut out) =
-                (CannedResponder::new(100, 0), false, Vec::new());
+            let mut answers = CannedResponder::new(100, 0);
+            let mut greeted = false;
+            let mut out = Vec::new();
             let taken = answers
                 .answer_all(&bytes[..cut], &mut greeted, &mut out)
                 .unwrap();
@@ -209,7 +212,8 @@ mod tests {
 
     #[test]
     fn only_writes_are_passed_to_the_log() {
-        let (mut bytes, mut set) = (hello(), Vec::new());
+        let mut bytes = hello();
+        let mut set = Vec::new();
         Request::GetData {
             path: "/k1".into(),
             watch: false,
@@ -222,7 +226,8 @@ mod tests {
         }
         .encode_frame(2, &mut set);
         bytes.extend_from_slice(&set);
-        let (mut out, mut logged) = (Vec::new(), Vec::new());
+        let mut out = Vec::new();
+        let mut logged = Vec::new();
         let on_write = |frame: &[u8], offset| logged.push((frame.to_vec(), offset));
         CannedResponder::new(100, 0)
             .answer_frames(&bytes, &mut false, &mut out, on_write)

@@ -38,9 +38,9 @@ impl Outbox {
         }
         spare.extend_from_slice(&self.bytes[ready..]);
         self.bytes.truncate(ready);
-        self.holds
-            .iter_mut()
-            .for_each(|(offset, _)| *offset -= ready);
+        for (offset, _) in &mut self.holds {
+            *offset -= ready;
+        }
         Some(std::mem::replace(&mut self.bytes, std::mem::take(spare)))
     }
 }

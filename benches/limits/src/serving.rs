@@ -243,7 +243,8 @@ impl CannedLoop {
         // A slot is not reused while its send is in flight.
         let conn = &mut self.conns[token.slot as usize];
         buffer.clear();
-        (conn.sending, conn.spare) = (false, buffer);
+        conn.sending = false;
+        conn.spare = buffer;
         match (conn.ended, errno) {
             (true, _) => drop(self.conns.remove(token.slot as usize)),
             (false, 0) => self.dirty.push(token.slot as usize),

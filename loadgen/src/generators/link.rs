@@ -89,11 +89,11 @@ impl<'a> Links<'a> {
             .stdout(Stdio::piped())
             .spawn()
             .map_err(failed)?;
-        let (stdin, stdout) = (
-            child.stdin.take().expect("it is piped"),
-            child.stdout.take().expect("it is piped"),
-        );
-        let ((input, go), index, messages) = (channel(), self.links.len(), self.messages.0.clone());
+        let stdin = child.stdin.take().expect("it is piped");
+        let stdout = child.stdout.take().expect("it is piped");
+        let (input, go) = channel();
+        let index = self.links.len();
+        let messages = self.messages.0.clone();
         // A generator that is gone is noticed at its output.
         thread::spawn(move || feed(stdin, &job, file, &go));
         thread::spawn(move || {
@@ -154,7 +154,9 @@ impl<'a> Links<'a> {
 
     fn receive(&mut self) -> Result<(), PlanError> {
         if self.interrupted.load(Ordering::Relaxed) {
-            self.links.iter_mut().for_each(|link| link.input = None);
+            for link in &mut self.links {
+                link.input = None;
+            }
             if self
                 .links
                 .iter()
@@ -199,7 +201,9 @@ impl<'a> Links<'a> {
 
 impl Drop for Links<'_> {
     fn drop(&mut self) {
-        self.links.iter_mut().for_each(|link| link.input = None);
+        for link in &mut self.links {
+            link.input = None;
+        }
         let deadline = Instant::now() + STOP_TIMEOUT;
         for Link { child, .. } in &mut self.links {
             while let Ok(None) = child.try_wait() {

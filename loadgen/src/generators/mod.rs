@@ -52,7 +52,8 @@ pub(crate) enum Message {
 }
 
 fn job(name: &str, plan: &RunPlan<'_>, index: usize) -> Job {
-    let (load, count) = (plan.load, plan.load.generators.len());
+    let load = plan.load;
+    let count = plan.load.generators.len();
     Job {
         version: VERSION.into(),
         arguments: std::env::args_os()
@@ -104,7 +105,8 @@ fn measure(
     header: RunEnvironment,
     interrupted: &AtomicBool,
 ) -> Result<Report, PlanError> {
-    let (monitor, hosts) = (plan.monitor(), &plan.load.generators);
+    let monitor = plan.monitor();
+    let hosts = &plan.load.generators;
     let before = monitor.sample().map_err(RunError::from)?;
     let mut links = Links::new(
         Duration::from_millis(plan.target.reply_timeout_ms),
@@ -121,13 +123,12 @@ fn measure(
     links.wait_for(RunStep::Opened, || {})?;
     links.go();
     links.wait_for(RunStep::Measuring, || {})?;
-    let (began, mut schedule) = (Instant::now(), ActionSchedule::new(plan.actions));
+    let began = Instant::now();
+    let mut schedule = ActionSchedule::new(plan.actions);
     let start = monitor.sample_with_metrics().map_err(RunError::from)?;
     links.wait_for(RunStep::Measured, || schedule.start_due(began.elapsed()))?;
-    let (after, mut actions) = (
-        monitor.sample_with_metrics().map_err(RunError::from)?,
-        schedule.finish(),
-    );
+    let after = monitor.sample_with_metrics().map_err(RunError::from)?;
+    let mut actions = schedule.finish();
     let reports = links.reports()?;
 
     let mut merged = report::combine(&reports);
@@ -135,7 +136,8 @@ fn measure(
         compute_recovery_times(&mut actions, &joint.ticks);
     }
     merged.title = format!("{}, on each of {}", reports[0].1.title, hosts.join(", "));
-    (merged.header, merged.actions) = (header, actions);
+    merged.header = header;
+    merged.actions = actions;
     merged.set_server_costs(&before, &start, &after);
     Ok(merged)
 }

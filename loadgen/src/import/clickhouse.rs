@@ -69,15 +69,18 @@ impl Rows {
     }
 
     fn into_exchange(self) -> Exchange {
-        let (request, response) = (&self.requests[&0], &self.responses[&0]);
+        let request = &self.requests[&0];
+        let response = &self.responses[&0];
         let form = match request.op_num.as_str() {
             "Multi" => Form::Multi,
             "MultiRead" => Form::MultiRead,
             "Close" => Form::Close,
             _ => Form::Single,
         };
-        let (session, sent_us, replied_us, zxid) =
-            (request.session_id, request.us, response.us, response.zxid);
+        let session = request.session_id;
+        let sent_us = request.us;
+        let replied_us = response.us;
+        let zxid = response.zxid;
         let rows = self
             .requests
             .into_values()
@@ -102,7 +105,8 @@ pub(super) fn read(
     input: impl BufRead,
     mut add: impl FnMut(Exchange) -> Result<(), String>,
 ) -> Result<u64, String> {
-    let (mut open, mut latest_us) = (HashMap::<(i64, i64), Rows>::new(), 0);
+    let mut open = HashMap::<(i64, i64), Rows>::new();
+    let mut latest_us = 0;
     for (line, number) in input.split(b'\n').zip(1u64..) {
         let invalid = |why: &dyn std::fmt::Display| {
             format!("line {number} is not a complete row of system.zookeeper_log: {why}")

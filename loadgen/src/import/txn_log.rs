@@ -36,10 +36,8 @@ pub(super) fn read(
     };
     let mut offset = take(HEADER_BYTES)?.len();
     loop {
-        let (truncated, damaged) = (
-            || format!("the file is truncated at byte {offset}"),
-            || format!("the entry at byte {offset} is damaged"),
-        );
+        let truncated = || format!("the file is truncated at byte {offset}");
+        let damaged = || format!("the entry at byte {offset} is damaged");
         let head = take(ENTRY_HEADER_BYTES)?;
         if head.iter().all(|byte| *byte == 0) {
             return if offset < HEADER_BYTES {
@@ -75,13 +73,11 @@ pub(super) fn read(
 
 fn decode(payload: &[u8]) -> Result<Exchange, Malformed> {
     let mut reader = JuteReader::new(payload);
-    let (session, _cxid, zxid, time_ms, kind) = (
-        reader.i64()?,
-        reader.i32()?,
-        reader.i64()?,
-        reader.i64()?,
-        reader.i32()?,
-    );
+    let session = reader.i64()?;
+    let _cxid = reader.i32()?;
+    let zxid = reader.i64()?;
+    let time_ms = reader.i64()?;
+    let kind = reader.i32()?;
     let (form, mut ops) = match kind {
         CREATE_SESSION => (Form::Single, Vec::new()),
         opcode::CLOSE_SESSION => (Form::Close, Vec::new()),

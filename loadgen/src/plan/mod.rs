@@ -194,13 +194,15 @@ const OTHER_FILES: u64 = 30;
 
 /// Raises the open file limit to its maximum. Fails if `connections` would exceed it.
 fn ensure_file_limit(connections: u32, threads: u32) -> Result<(), PlanError> {
-    let (limit, others) = (raise_open_files(), OTHER_FILES + 3 * u64::from(threads));
-    match u64::from(connections) + others <= limit {
-        true => Ok(()),
-        false => Err(PlanError::Refused(format!(
+    let limit = raise_open_files();
+    let others = OTHER_FILES + 3 * u64::from(threads);
+    if u64::from(connections) + others <= limit {
+        Ok(())
+    } else {
+        Err(PlanError::Refused(format!(
             "cannot open {connections} connections: the open file limit of {limit} allows {}; raise it with `ulimit -Hn`",
             limit.saturating_sub(others)
-        ))),
+        )))
     }
 }
 
@@ -324,7 +326,8 @@ impl<'a> RunPlan<'a> {
     }
 
     fn directories(&self) -> Vec<String> {
-        let (names, spec) = (self.paths(), self.spec);
+        let names = self.paths();
+        let spec = self.spec;
         let mut all: Vec<String> = self.levels().collect();
         all.extend(paths(
             0..names.directories.count(spec.keys),
@@ -340,8 +343,9 @@ impl<'a> RunPlan<'a> {
         }));
         if spec.recipe == Recipe::Insert {
             all.push(format!("{}/tables", names.root));
-            (0..spec.connections * spec.outstanding)
-                .for_each(|table| all.extend(TablePaths::new(&names.root, table).initial_nodes()));
+            for table in 0..spec.connections * spec.outstanding {
+                all.extend(TablePaths::new(&names.root, table).initial_nodes());
+            }
         }
         all
     }
@@ -375,11 +379,9 @@ impl<'a> RunPlan<'a> {
         &self,
         observer: &mut RunObserver<'_>,
     ) -> Result<RunMeasurements, RunError> {
-        let (count, is_over, (responses, watching)) = (
-            self.spec.idle_watchers,
-            AtomicBool::new(false),
-            mpsc::channel(),
-        );
+        let count = self.spec.idle_watchers;
+        let is_over = AtomicBool::new(false);
+        let (responses, watching) = mpsc::channel();
         let settings = WorkerSettings {
             reconnect: self.reconnects(),
             ..self.worker_settings((0, 1), count, 1)
@@ -387,7 +389,8 @@ impl<'a> RunPlan<'a> {
         let workers = vec![(settings, IdleWatchers::new(self.paths().root, responses))];
         std::thread::scope(|scope| {
             let until = PhaseEnd::Elapsed(Duration::from_secs(u32::MAX.into()));
-            let (target, is_over) = (self.target, &is_over);
+            let target = self.target;
+            let is_over = &is_over;
             let watchers =
                 scope.spawn(move || run_unmeasured(target, workers, until, &mut |_| {}, is_over));
             // The channel closes if the watchers fail, and their result says why.
@@ -447,7 +450,8 @@ impl<'a> RunPlan<'a> {
             }
             Recipe::Insert => self.measure(RunPlan::insert, observer)?,
             Recipe::Described => {
-                let (root, filler) = (self.paths().root, Filler::new(self.spec.data_bytes_max()));
+                let root = self.paths().root;
+                let filler = Filler::new(self.spec.data_bytes_max());
                 self.measure(
                     |plan, part| {
                         Described::new(
@@ -499,10 +503,8 @@ impl<'a> RunPlan<'a> {
     fn prefill(&self, observer: &mut RunObserver<'_>) -> Result<(), PlanError> {
         let spec = self.spec;
         if spec.recipe == Recipe::Described {
-            let (root, nodes) = (
-                self.paths().root,
-                starting_tree(&spec.node, spec.actors(), &spec.size).map(Ok),
-            );
+            let root = self.paths().root;
+            let nodes = starting_tree(&spec.node, spec.actors(), &spec.size).map(Ok);
             return self.create_tree(
                 nodes,
                 |path, out| out.extend([&root, path]),
@@ -516,10 +518,8 @@ impl<'a> RunPlan<'a> {
         let parts = self.load.threads;
         let worker = |part| {
             let settings = self.worker_settings((part, parts), PIPELINED.0.max(parts), PIPELINED.1);
-            let (keys, numbers) = (
-                partition(spec.keys, part, parts),
-                partition(spec.connections, part, parts),
-            );
+            let keys = partition(spec.keys, part, parts);
+            let numbers = partition(spec.connections, part, parts);
             (
                 settings,
                 Fill::new(
@@ -633,7 +633,8 @@ impl<'a> RunPlan<'a> {
         workload: impl Fn(&Self, u32) -> W,
         observer: &mut RunObserver<'_>,
     ) -> Result<RunMeasurements, RunError> {
-        let (load, parts) = (self.load, self.load.threads);
+        let load = self.load;
+        let parts = self.load.threads;
         let connections = self.spec.connections;
         let worker = |part| {
             let worker_settings =
@@ -676,13 +677,13 @@ impl<'a> RunPlan<'a> {
         ProcessMonitor {
             servers: self.target.server_pids.clone(),
             mntr: self.responsive_servers.clone(),
-            pages: match self.target.metrics.is_empty() {
-                true => self
-                    .responsive_servers
+            pages: if self.target.metrics.is_empty() {
+                self.responsive_servers
                     .iter()
                     .filter_map(|server| find_metrics_page(server, &self.target.security))
-                    .collect(),
-                false => self.target.metrics.clone(),
+                    .collect()
+            } else {
+                self.target.metrics.clone()
             },
             security: self.target.security.clone(),
         }
@@ -694,13 +695,11 @@ impl<'a> RunPlan<'a> {
         phases: Phases,
         observer: &mut RunObserver<'_>,
     ) -> Result<RunMeasurements, RunError> {
-        let (
-            RunObserver {
-                display,
-                interrupted,
-            },
-            on_step,
-        ) = (observer, self.on_step.unwrap_or(&|_| {}));
+        let RunObserver {
+            display,
+            interrupted,
+        } = observer;
+        let on_step = self.on_step.unwrap_or(&|_| {});
         run(
             workers,
             phases,
@@ -764,8 +763,9 @@ pub fn fill(
     let mut parents = Vec::new();
     if options.clickhouse {
         parents.push(format!("{}/tables", names.root));
-        (0..options.nodes.div_ceil(FILLED_LEAVES))
-            .for_each(|table| parents.extend(TablePaths::new(&names.root, table).filled_parents()));
+        for table in 0..options.nodes.div_ceil(FILLED_LEAVES) {
+            parents.extend(TablePaths::new(&names.root, table).filled_parents());
+        }
     } else {
         parents.extend(paths(
             0..options.nodes.div_ceil(FILL_PER_DIR),
@@ -797,10 +797,8 @@ pub fn fill(
         until: PhaseEnd::Finished,
         limit: options.target.limit,
     };
-    let (servers, pages) = (
-        options.target.server_pids.clone(),
-        options.target.metrics.clone(),
-    );
+    let servers = options.target.server_pids.clone();
+    let pages = options.target.metrics.clone();
     let monitor = ProcessMonitor {
         servers,
         pages,

@@ -62,7 +62,8 @@ impl RunPlan<'_> {
         trace: &TraceFile,
         observer: &mut RunObserver<'_>,
     ) -> Result<RunResult, PlanError> {
-        let (load, filler) = (self.load, Filler::new(trace.data_bytes_max as usize));
+        let load = self.load;
+        let filler = Filler::new(trace.data_bytes_max as usize);
         let speed = match self.schedule.as_ref().map(|schedule| &schedule.steps[..]) {
             None => load.speed.unwrap_or(Speed::Times(1.0)),
             Some([RateStep { rate, length: None }]) => Speed::Rate(*rate),
@@ -128,10 +129,8 @@ impl RunPlan<'_> {
     ) -> Result<Vec<(WorkerSettings, Replay)>, PlanError> {
         let root = |copy: u32| format!("{}/{copy}", self.target.root);
         for copy in 0..pace.copies {
-            let (mut reader, names) = (
-                TraceReader::open(&trace.path).map_err(PlanError::Refused)?,
-                SequenceNames::new(root(copy)),
-            );
+            let mut reader = TraceReader::open(&trace.path).map_err(PlanError::Refused)?;
+            let names = SequenceNames::new(root(copy));
             let nodes = std::iter::from_fn(|| reader.next_node().transpose());
             self.create_tree(
                 nodes,

@@ -37,7 +37,8 @@ pub(super) fn start(listener: TcpListener, servers: Vec<Server>, tap: Arc<Tap>) 
     let servers = Arc::new(servers);
     thread::spawn(move || {
         for (connection, client) in (0..).zip(listener.incoming()) {
-            let (servers, tap) = (servers.clone(), tap.clone());
+            let servers = servers.clone();
+            let tap = tap.clone();
             let serve =
                 move |client| serve(&client, &servers, connection, &tap).unwrap_or_else(warn);
             if let Err(error) =

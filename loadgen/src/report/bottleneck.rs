@@ -20,10 +20,8 @@ impl Report {
     /// Returns whether an open loop completed too few operations for `offered_per_s`. Arrivals are
     /// random, so the measure is the number that were really due, as long as that is plausible.
     pub fn fell_behind(&self, offered_per_s: f64) -> bool {
-        let (due, expected) = (
-            self.all.as_ref().map_or(0, |all| all.ops) as f64,
-            offered_per_s * self.seconds,
-        );
+        let due = self.all.as_ref().map_or(0, |all| all.ops) as f64;
+        let expected = offered_per_s * self.seconds;
         self.ops as f64 + IN_FLIGHT < COMPLETED * due.max(expected - DEVIATIONS * expected.sqrt())
     }
 
@@ -56,7 +54,8 @@ impl Report {
                 |resource| format!("{resource}; {offered}"),
             ));
         }
-        let (under_way, p50) = (self.under_way, us_text(all.p50_us));
+        let under_way = self.under_way;
+        let p50 = us_text(all.p50_us);
         let threads = match self.request_threads().first() {
             Some(thread) => format!(
                 "the busiest server thread, {}, was at {:.0} %",
@@ -65,12 +64,13 @@ impl Report {
             ),
             None => "to check the server's threads, give --server-pid".into(),
         };
-        let (limit, threads) = match self.server_figures.is_empty() && self.server_log.is_none() {
-            true => (
+        let (limit, threads) = if self.server_figures.is_empty() && self.server_log.is_none() {
+            (
                 "concurrency or the disk",
                 "to check the disk and the server's threads, allow mntr or give --metrics".into(),
-            ),
-            false => ("concurrency", threads),
+            )
+        } else {
+            ("concurrency", threads)
         };
         self.saturated().or_else(|| {
             Some(format!("{limit}: {under_way} operations in flight at a p50 latency of {p50} (raise -c or -o for more load; {threads})"))
@@ -105,7 +105,8 @@ impl Report {
             ));
         }
         if let Some(server) = self.server_cpu_percent {
-            let (generator, cores) = (self.generator.cpu_percent, self.header.cores);
+            let generator = self.generator.cpu_percent;
+            let cores = self.header.cores;
             if cores > 0 && server + generator > BUSY * 100.0 * cores as f64 {
                 return Some(format!(
                     "the {cores} cores of this machine: the server used {server:.0} % and the generator {generator:.0} % of one core"
@@ -116,11 +117,9 @@ impl Report {
             .first()
             .filter(|thread| thread.percent() >= SATURATED_PERCENT)
         {
-            let (label, busy, waiting) = (
-                self.thread_label(thread),
-                thread.busy_percent,
-                thread.waiting_percent,
-            );
+            let label = self.thread_label(thread);
+            let busy = thread.busy_percent;
+            let waiting = thread.waiting_percent;
             return Some(format!(
                 "the server's thread {label}, which was busy {busy:.0} % and waited for a core {waiting:.0} % of the time"
             ));
@@ -129,7 +128,9 @@ impl Report {
             .server_log
             .as_ref()
             .filter(|log| log.busy_percent >= SATURATED_PERCENT)?;
-        let (server, percent, each) = (&log.server, log.busy_percent, us_text(log.write_us));
+        let server = &log.server;
+        let percent = log.busy_percent;
+        let each = us_text(log.write_us);
         Some(format!(
             "the disk of {server}: log writes of {each} took {percent:.0} % of the time (more operations in flight share each write)"
         ))

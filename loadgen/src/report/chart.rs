@@ -54,7 +54,8 @@ impl Scale {
         match self {
             Scale::Linear => {
                 let step = nice_step(high - low);
-                let (first, last) = ((low / step).ceil() as i32, (high / step).floor() as i32);
+                let first = (low / step).ceil() as i32;
+                let last = (high / step).floor() as i32;
                 (first..=last)
                     .map(|mark| step * f64::from(mark))
                     .map(|at| (at, text(at)))
@@ -115,7 +116,8 @@ impl PlotArea {
 impl Chart<'_> {
     /// Renders the chart, or an empty string if it has fewer than two points.
     pub fn svg(&self) -> String {
-        let (x, y) = (self.x.0, self.y.0);
+        let x = self.x.0;
+        let y = self.y.0;
         let placed: Vec<Vec<(f64, f64)>> = self
             .lines
             .iter()
@@ -170,7 +172,8 @@ impl Chart<'_> {
 
     fn grid(&self, out: &mut String, frame: &PlotArea) {
         for (at, text) in self.y.0.marks(frame.y.0, frame.y.1, self.y.1) {
-            let (at, right) = (frame.py(at), WIDTH - RIGHT);
+            let at = frame.py(at);
+            let right = WIDTH - RIGHT;
             let _ = write!(
                 out,
                 "<line class=\"grid\" x1=\"{LEFT}\" x2=\"{right}\" y1=\"{at:.1}\" y2=\"{at:.1}\"/>"
@@ -217,7 +220,8 @@ impl Chart<'_> {
             );
         }
         for (text, limit) in &self.limits {
-            let (at, right) = (frame.py(self.y.0.place(*limit)), WIDTH - RIGHT);
+            let at = frame.py(self.y.0.place(*limit));
+            let right = WIDTH - RIGHT;
             let _ = write!(
                 out,
                 "<line class=\"limit\" x1=\"{LEFT}\" x2=\"{right}\" y1=\"{at:.1}\" y2=\"{at:.1}\"/>"
@@ -244,16 +248,15 @@ pub fn bars(names: &[&str], groups: &[(String, Vec<f64>)]) -> String {
         return String::new();
     }
     let mut out = format!("<svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=\"img\">");
-    let (room, top) = (
-        (WIDTH - LEFT - RIGHT) / groups.len() as f64,
-        nice_step(most * 5.0),
-    );
+    let room = (WIDTH - LEFT - RIGHT) / groups.len() as f64;
+    let top = nice_step(most * 5.0);
     let frame = PlotArea {
         x: (0.0, 1.0),
         y: (0.0, top),
     };
     for (at, text) in Scale::Linear.marks(0.0, top, |percent| format!("{percent:.0} %")) {
-        let (at, right) = (frame.py(at), WIDTH - RIGHT);
+        let at = frame.py(at);
+        let right = WIDTH - RIGHT;
         let _ = write!(
             out,
             "<line class=\"grid\" x1=\"{LEFT}\" x2=\"{right}\" y1=\"{at:.1}\" y2=\"{at:.1}\"/>"
@@ -271,10 +274,8 @@ pub fn bars(names: &[&str], groups: &[(String, Vec<f64>)]) -> String {
     for (number, (text, values)) in groups.iter().enumerate() {
         let middle = LEFT + room * (number as f64 + 0.5);
         for (side, value) in values.iter().enumerate() {
-            let (x, y) = (
-                middle + width * (side as f64 - values.len() as f64 / 2.0),
-                frame.py(*value),
-            );
+            let x = middle + width * (side as f64 - values.len() as f64 / 2.0);
+            let y = frame.py(*value);
             let _ = write!(
                 out,
                 "<rect class=\"s{}\" x=\"{x:.1}\" y=\"{y:.1}\" width=\"{:.1}\" height=\"{:.1}\" rx=\"2\">",

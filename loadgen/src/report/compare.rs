@@ -27,7 +27,8 @@ impl SideReports {
 /// Returns the median, minimum and maximum.
 fn spread(mut values: Vec<f64>) -> Option<(f64, f64, f64)> {
     values.sort_by(f64::total_cmp);
-    let (min, max) = (*values.first()?, *values.last()?);
+    let min = *values.first()?;
+    let max = *values.last()?;
     Some((
         values[(values.len() - 1) / 2].midpoint(values[values.len() / 2]),
         min,
@@ -125,7 +126,8 @@ fn compared(sides: &[SideReports]) -> usize {
 /// Returns a sentence for each side with wrong results, and then for each comparison of a correct
 /// side with a correct first one.
 pub fn verdicts(sides: &[SideReports]) -> Vec<String> {
-    let (first, compared) = (&sides[0], compared(sides));
+    let first = &sides[0];
+    let compared = compared(sides);
     let verdict = |other: &SideReports| {
         let rounds = first.reports.len().min(other.reports.len());
         if rounds < 2 {
@@ -146,17 +148,18 @@ pub fn verdicts(sides: &[SideReports]) -> Vec<String> {
                 )
             })
             .collect();
-        match different.is_empty() {
-            true => format!(
+        if different.is_empty() {
+            format!(
                 "{} and {}: no significant difference in {rounds} rounds",
                 other.name, first.name
-            ),
-            false => format!(
+            )
+        } else {
+            format!(
                 "{} relative to {}: {}",
                 other.name,
                 first.name,
                 different.join(", ")
-            ),
+            )
         }
     };
     let wrong = sides.iter().filter(|side| side.errors() > 0).map(|side| {
@@ -292,17 +295,15 @@ pub fn distribution(sides: &[SideReports]) -> Vec<(f64, Vec<f64>)> {
         // Bounds are powers of two in microseconds and can be below 1, so the key is in
         // nanoseconds.
         let all = side.reports.iter().flat_map(|report| &report.bars);
-        all.for_each(|(upper_us, count)| {
+        for (upper_us, count) in all {
             *bars.entry((upper_us * 1000.0) as u64).or_default() += count
-        });
+        }
         bars
     };
     let bars: Vec<BTreeMap<u64, u64>> = sides.iter().map(of_side).collect();
     let share = |bars: &BTreeMap<u64, u64>, upper_ns: &u64| {
-        let (count, total) = (
-            bars.get(upper_ns).copied().unwrap_or(0),
-            bars.values().sum::<u64>(),
-        );
+        let count = bars.get(upper_ns).copied().unwrap_or(0);
+        let total = bars.values().sum::<u64>();
         100.0 * count as f64 / total.max(1) as f64
     };
     let bounds = bars

@@ -99,12 +99,13 @@ impl RunEnvironment {
                 .map(|response| version_and_mode(response))
                 .collect(),
             // Avoid a second timeout if the server did not respond to `srvr`.
-            server_configuration: match responses[0].is_empty() {
-                true => Vec::new(),
-                false => query(&servers[0], "conf")
+            server_configuration: if responses[0].is_empty() {
+                Vec::new()
+            } else {
+                query(&servers[0], "conf")
                     .lines()
                     .map(str::to_string)
-                    .collect(),
+                    .collect()
             },
             round_trip_us: round_trip_us(&servers[0], security),
             disk: disk.map(DiskProbe::of).transpose()?,
@@ -140,7 +141,8 @@ impl RunEnvironment {
 
 /// Returns the command line with passwords redacted.
 fn without_passwords(words: impl Iterator<Item = String>) -> String {
-    let (mut shown, mut hides_next) = (Vec::new(), false);
+    let mut shown = Vec::new();
+    let mut hides_next = false;
     for word in words {
         let option = word.split('=').next().unwrap_or_default();
         let is_secret = matches!(option, "--sasl" | "--tls-password");

@@ -345,18 +345,18 @@ fn environment(body: &mut String, report: &Report) {
 /// Renders a comparison: the result, overlaid latency percentiles and each round's throughput.
 pub fn compare_html(sides: &[SideReports]) -> String {
     let mut body = format!("<p class=\"quiet\">{}</p>", escape(&title_of(sides)));
-    compare::verdicts(sides)
-        .iter()
-        .for_each(|verdict| body += &format!("<h1>{}</h1>", escape(verdict)));
+    for verdict in &compare::verdicts(sides) {
+        body += &format!("<h1>{}</h1>", escape(verdict));
+    }
     for example in compare::wrong_examples(sides) {
         body += &format!("<p class=\"bad\">{}</p>", escape(&example));
     }
     for note in compare::replay_notes(sides) {
         body += &format!("<p>{}</p>", escape(&note));
     }
-    compare::generator_warning(sides)
-        .iter()
-        .for_each(|why| body += &format!("<p class=\"bad\">{}</p>", escape(why)));
+    if let Some(why) = &compare::generator_warning(sides) {
+        body += &format!("<p class=\"bad\">{}</p>", escape(why));
+    }
     let rows: Vec<Vec<String>> = compare::rows(sides)
         .into_iter()
         .map(|row| row.into_iter().map(|cell| cell.replace("**", "")).collect())
@@ -431,10 +431,9 @@ pub fn compare_html(sides: &[SideReports]) -> String {
         "Operations per second by round",
         &chart(lines, (Scale::Linear, round_mark), COUNT),
     );
-    medians
-        .first()
-        .into_iter()
-        .for_each(|report| environment(&mut body, report));
+    if let Some(report) = medians.first() {
+        environment(&mut body, report);
+    }
     page(&title_of(sides), &body)
 }
 

@@ -23,9 +23,9 @@ fn buckets(histogram: &Latencies) -> Buckets {
 }
 
 fn add_buckets(histogram: &mut Latencies, buckets: &Buckets) {
-    buckets
-        .iter()
-        .for_each(|(ns, count)| histogram.saturating_record_n(*ns, *count));
+    for (ns, count) in buckets {
+        histogram.saturating_record_n(*ns, *count);
+    }
 }
 
 /// The part of a report that only `merge` needs.
@@ -80,7 +80,8 @@ pub fn combine(reports: &[(String, Report)]) -> Report {
         .iter()
         .filter_map(|(_, report)| report.joint.as_ref())
         .collect();
-    let (mut tally, mut servers) = (Tally::new(0), BTreeMap::new());
+    let mut tally = Tally::new(0);
+    let mut servers = BTreeMap::new();
     for run in &runs {
         for (op, (response, service)) in &run.operations {
             let times: &mut OpLatencies = tally.ops.entry(*op).or_default();
@@ -90,17 +91,15 @@ pub fn combine(reports: &[(String, Report)]) -> Report {
         tally
             .ticks
             .resize(tally.ticks.len().max(run.ticks.len()), 0);
-        tally
-            .ticks
-            .iter_mut()
-            .zip(&run.ticks)
-            .for_each(|(sum, ops)| *sum += ops);
-        run.servers.iter().for_each(|(name, buckets)| {
+        for (sum, ops) in tally.ticks.iter_mut().zip(&run.ticks) {
+            *sum += ops;
+        }
+        for (name, buckets) in &run.servers {
             add_buckets(
                 servers.entry(name.clone()).or_insert_with(latencies),
                 buckets,
             )
-        });
+        }
     }
     let names: Vec<String>;
     (names, tally.servers) = servers.into_iter().unzip();
@@ -114,9 +113,9 @@ pub fn combine(reports: &[(String, Report)]) -> Report {
         .clone();
     let own_ops = merged.ops as f64;
     merged.clear_counts();
-    reports
-        .iter()
-        .for_each(|(file, report)| merged.add_counts(file, report));
+    for (file, report) in reports {
+        merged.add_counts(file, report);
+    }
     merged.ops_per_s = if merged.seconds > 0.0 {
         merged.ops as f64 / merged.seconds
     } else {
@@ -205,10 +204,12 @@ impl Report {
             .server_threads
             .iter_mut()
             .map(|ThreadCpu { cpu_us_per_op, .. }| cpu_us_per_op);
-        threads
+        for cost in threads
             .chain(&mut self.server_cpu_us_per_op)
             .chain(&mut self.server_disk_bytes_per_op)
-            .for_each(|cost| *cost *= share);
+        {
+            *cost *= share;
+        }
     }
 
     fn add_counts(&mut self, file: &str, other: &Report) {
@@ -243,14 +244,12 @@ impl Report {
             .into_iter()
             .flatten()
             .reduce(f64::max);
-        other
-            .misses
-            .iter()
-            .for_each(|(kind, count)| *self.misses.entry(kind.clone()).or_default() += count);
-        other
-            .codes
-            .iter()
-            .for_each(|(code, count)| *self.codes.entry(*code).or_default() += count);
+        for (kind, count) in &other.misses {
+            *self.misses.entry(kind.clone()).or_default() += count;
+        }
+        for (code, count) in &other.codes {
+            *self.codes.entry(*code).or_default() += count;
+        }
         self.examples.extend(other.examples.iter().map(named));
         self.ended_early = self
             .ended_early
@@ -266,20 +265,16 @@ impl Report {
             .extend(other.generator.invalid.iter().map(named));
         self.server_figures.extend(other.server_figures.clone());
         if other.longest_stall_ms > self.longest_stall_ms {
-            (self.longest_stall_ms, self.longest_stall_at_s) =
-                (other.longest_stall_ms, other.longest_stall_at_s);
+            self.longest_stall_ms = other.longest_stall_ms;
+            self.longest_stall_at_s = other.longest_stall_at_s;
         }
         for (sum, row) in self.rows.iter_mut().zip(&other.rows) {
-            (sum.ops, sum.wrong, sum.disconnects) = (
-                sum.ops + row.ops,
-                sum.wrong + row.wrong,
-                sum.disconnects + row.disconnects,
-            );
-            (sum.p50_us, sum.p99_us, sum.max_us) = (
-                sum.p50_us.max(row.p50_us),
-                sum.p99_us.max(row.p99_us),
-                sum.max_us.max(row.max_us),
-            );
+            sum.ops += row.ops;
+            sum.wrong += row.wrong;
+            sum.disconnects += row.disconnects;
+            sum.p50_us = sum.p50_us.max(row.p50_us);
+            sum.p99_us = sum.p99_us.max(row.p99_us);
+            sum.max_us = sum.max_us.max(row.max_us);
         }
         let known = self.rows.len();
         self.rows.extend(other.rows.iter().skip(known));
@@ -294,7 +289,9 @@ mod tests {
     /// A saved and reloaded report of one second with `ops` reads of `us` each.
     fn saved(root: &str, ops: u64, us: u64) -> (String, Report) {
         let mut tally = Tally::new(1);
-        (0..ops).for_each(|_| tally.record(Op::Get, 0, us * 1000, None));
+        for _ in 0..ops {
+            tally.record(Op::Get, 0, us * 1000, None);
+        }
         let joint = Some(JointRun::new(
             1000,
             vec![root.into()],
@@ -352,8 +349,8 @@ mod tests {
     fn merging_keeps_errors_and_counts_server_cpu_once() {
         let mut reports = [saved("/a", 100, 100), saved("/b", 300, 100)];
         for (_, report) in &mut reports {
-            (report.server_cpu_percent, report.server_cpu_us_per_op) =
-                (Some(0.12), Some(1200.0 / report.ops as f64));
+            report.server_cpu_percent = Some(0.12);
+            report.server_cpu_us_per_op = Some(1200.0 / report.ops as f64);
         }
         (reports[1].1.errors, reports[1].1.examples) = (1, vec!["stale".into()]);
         reports[1].1.generator.invalid.push("late".into());

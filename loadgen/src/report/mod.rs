@@ -138,7 +138,9 @@ pub struct CurvePoint {
 impl CurvePoint {
     pub fn of(offered_per_s: f64, why: String, report: &Report) -> CurvePoint {
         let all = report.all.clone().unwrap_or_default();
-        let (p50_us, p99_us, p999_us) = (all.p50_us, all.p99_us, all.p999_us);
+        let p50_us = all.p50_us;
+        let p99_us = all.p99_us;
+        let p999_us = all.p999_us;
         CurvePoint {
             offered_per_s,
             ops_per_s: report.ops_per_s,
@@ -294,7 +296,8 @@ impl Report {
         measured: &RunMeasurements,
         extra: MemoryUnit,
     ) -> Report {
-        let (tally, seconds) = (&measured.tally, measured.elapsed.as_secs_f64());
+        let tally = &measured.tally;
+        let seconds = measured.elapsed.as_secs_f64();
         // In an open loop, throughput counts operations completed within the phase, while latency
         // covers those due within it.
         let in_rows: u64 = tally.ticks.iter().map(|&ops| u64::from(ops)).sum();
@@ -352,11 +355,10 @@ impl Report {
         start: &MonitorSample,
         after: &MonitorSample,
     ) {
-        let (ops, seconds) = (self.ops, self.seconds);
-        let (cpu_ns, disk_bytes) = (
-            after.server_cpu_ns_since(start),
-            after.server_disk_bytes_since(start),
-        );
+        let ops = self.ops;
+        let seconds = self.seconds;
+        let cpu_ns = after.server_cpu_ns_since(start);
+        let disk_bytes = after.server_disk_bytes_since(start);
         let per_op = |cpu_ns: u64| (ops > 0).then(|| cpu_ns as f64 / 1000.0 / ops as f64);
         let thread = |(name, cpu_ns): (&str, u64)| {
             Some(ThreadCpu {
@@ -373,8 +375,8 @@ impl Report {
         self.server_disk_bytes_per_s = disk_bytes
             .filter(|_| seconds > 0.0)
             .map(|bytes| bytes as f64 / seconds);
-        (self.server_rss_before_bytes, self.server_rss_after_bytes) =
-            (before.server_rss_bytes(), after.server_rss_bytes());
+        self.server_rss_before_bytes = before.server_rss_bytes();
+        self.server_rss_after_bytes = after.server_rss_bytes();
         self.server_threads = after
             .server_thread_ns_since(start)
             .into_iter()
@@ -417,9 +419,8 @@ impl Report {
     }
 
     fn add_generator(&mut self, measured: &RunMeasurements) {
-        let (tally, percent) = (&measured.tally, |part: u64, whole: u64| {
-            100.0 * part as f64 / whole.max(1) as f64
-        });
+        let tally = &measured.tally;
+        let percent = |part: u64, whole: u64| 100.0 * part as f64 / whole.max(1) as f64;
         let thread = tally.thread;
         let own_ns = measured.after.own_cpu_ns_since(&measured.start);
         let generator = &mut self.generator;
@@ -427,17 +428,16 @@ impl Report {
         generator.thread_running_percent = percent(thread.running, thread.elapsed);
         generator.thread_waiting_percent = percent(thread.waiting, thread.elapsed);
         if thread.wanted() > THREAD_BUSY_MAX {
-            let (running, waiting) = (
-                generator.thread_running_percent,
-                generator.thread_waiting_percent,
-            );
+            let running = generator.thread_running_percent;
+            let waiting = generator.thread_waiting_percent;
             let text = format!(
                 "a generator thread ran {running:.0} % and waited for a core {waiting:.0} % of the time (raise -t, or use a separate machine)"
             );
             generator.invalid.push(text);
         }
         if let Some(lag) = LatencySummary::of(&tally.lag) {
-            (generator.lag_p99_us, generator.lag_max_us) = (Some(lag.p99_us), Some(lag.max_us));
+            generator.lag_p99_us = Some(lag.p99_us);
+            generator.lag_max_us = Some(lag.max_us);
             let p99_us = self.all.as_ref().map_or(0.0, |all| all.p99_us);
             if lag.p99_us > LAG_US_MAX && lag.p99_us > p99_us / 10.0 {
                 generator.invalid.push(format!(
@@ -558,7 +558,9 @@ mod tests {
     #[test]
     fn the_percentile_spectrum_is_monotonic_and_ends_at_the_maximum() {
         let mut histogram = latencies();
-        (1..=1000).for_each(|us| histogram.record(us * 1000).unwrap());
+        for us in 1..=1000 {
+            histogram.record(us * 1000).unwrap();
+        }
         let points = spectrum(&histogram);
         assert!(
             points
@@ -572,9 +574,9 @@ mod tests {
     #[test]
     fn histogram_bars_count_every_operation_once() {
         let mut histogram = latencies();
-        [3_000, 3_500, 5_000, 60_000]
-            .iter()
-            .for_each(|ns| histogram.record(*ns).unwrap());
+        for ns in &[3_000, 3_500, 5_000, 60_000] {
+            histogram.record(*ns).unwrap();
+        }
         assert_eq!(
             bars(&histogram),
             [(4.0, 2), (8.0, 1), (16.0, 0), (32.0, 0), (64.0, 1)]

@@ -75,8 +75,8 @@ pub fn threads(endpoints: &BTreeMap<String, MetricPairs>) -> Vec<ThreadUtilizati
                         .min(100.0),
                 )
             };
-            let (busy_percent, waiting_percent) =
-                (percent("thread_busy_us")?, percent("thread_cpu_wait_us")?);
+            let busy_percent = percent("thread_busy_us")?;
+            let waiting_percent = percent("thread_cpu_wait_us")?;
             Some(ThreadUtilization {
                 server: address_of(server),
                 name: name.into(),

@@ -241,14 +241,16 @@ fn stability_lines(f: &mut String, report: &Report) {
         );
     }
     if report.ops > 0 {
-        let (ms, at) = (report.longest_stall_ms, report.longest_stall_at_s);
+        let ms = report.longest_stall_ms;
+        let at = report.longest_stall_at_s;
         let _ = writeln!(f, "  longest stall {} at {at:.1} s", us_text(ms * 1000.0));
     }
     if report.events > 0 && report.events_unchecked {
         let _ = writeln!(f, "  events       {} delivered", report.events);
     } else if report.events > 0 {
         let wrong = |kind: &str| report.misses.get(kind).copied().unwrap_or(0);
-        let (lost, twice) = (wrong("lost-event"), wrong("duplicate-event"));
+        let lost = wrong("lost-event");
+        let twice = wrong("duplicate-event");
         let _ = writeln!(
             f,
             "  events       {} delivered, {lost} lost, {twice} duplicated",

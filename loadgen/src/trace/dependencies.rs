@@ -65,7 +65,8 @@ impl Dependencies {
         form: Form,
         ops: &[TraceOp],
     ) -> Vec<(u32, u64)> {
-        let (is_applied, mut after) = (ops.iter().all(TraceOp::is_ok), Progress::new());
+        let is_applied = ops.iter().all(TraceOp::is_ok);
+        let mut after = Progress::new();
         // Each access, and whether it assigns a sequential name.
         let mut all = Vec::from_iter((form == Form::Close).then_some((
             Resource::Ephemerals(lane),
@@ -92,7 +93,8 @@ impl Dependencies {
         for (resource, access, is_named) in all {
             let slot = &mut self.slots[slot_of(resource, SLOTS)];
             if access == Access::Write || access != slot.access {
-                (slot.access, slot.before) = (access, std::mem::take(&mut slot.latest));
+                slot.access = access;
+                slot.before = std::mem::take(&mut slot.latest);
             }
             slot.latest.insert(lane, number);
             let others = slot
@@ -122,7 +124,8 @@ impl Dependencies {
 }
 
 fn accesses(op: &TraceOp, is_applied: bool) -> Vec<(Resource<'_>, Access)> {
-    let (node, children) = (Resource::Node(&op.path), Resource::Children(&op.path));
+    let node = Resource::Node(&op.path);
+    let children = Resource::Children(&op.path);
     let parent = split_path(&op.path).map_or("/", |(parent, _)| parent);
     match op.kind {
         OpKind::WhoAmI | OpKind::GetEphemerals => Vec::new(),
@@ -176,7 +179,8 @@ mod tests {
 
     #[test]
     fn only_requests_that_conflict_wait() {
-        let (mut dependencies, mut numbers) = (Dependencies::new(), [0; 3]);
+        let mut dependencies = Dependencies::new();
+        let mut numbers = [0; 3];
         let mut after = |lane: u32, kind, path: &str| {
             numbers[lane as usize] += 1;
             dependencies.add(

@@ -35,7 +35,8 @@ impl TraceFile {
 
     pub(crate) fn open(path: &Path) -> Result<TraceFile, String> {
         let mut reader = TraceReader::open(path)?;
-        let (header, mut data_bytes_max) = (reader.header.clone(), 0);
+        let header = reader.header.clone();
+        let mut data_bytes_max = 0;
         while let Some((path, size)) = reader.next_node()? {
             if !is_valid_node(&path, size) {
                 return Err(reader.damaged("invalid path or size"));

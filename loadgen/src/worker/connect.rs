@@ -56,7 +56,8 @@ impl<W: Workload> Worker<W> {
     pub(super) fn connect(&mut self, index: usize) -> Result<(), WorkerError> {
         let number = self.number(index);
         let link = &mut self.links[index];
-        let (server, security) = (&self.settings.servers[link.server], &self.settings.security);
+        let server = &self.settings.servers[link.server];
+        let security = &self.settings.security;
         match link.connect(server, security, number, self.poll.registry(), Token(index)) {
             Ok(()) => Ok(()),
             Err(cause) => self.on_disconnect(index, cause),

@@ -45,7 +45,8 @@ impl<W: Workload> Worker<W> {
 
     /// Distributes the backlog round-robin over the connections with capacity.
     pub(super) fn spread_backlog(&mut self, now_ns: u64) {
-        let (mut full, active) = (0, self.active().min(self.links.len()));
+        let mut full = 0;
+        let active = self.active().min(self.links.len());
         while !self.backlog.is_empty() && full < active && !self.finished {
             let index = self.next_link;
             self.next_link = (index + 1) % active;

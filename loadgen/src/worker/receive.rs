@@ -84,13 +84,12 @@ impl<W: Workload> Worker<W> {
     ) -> Result<(), SessionError> {
         let link = &mut self.links[index];
         let was_closed = link.session.is_closed();
-        let (workload, meter, running, server) = (
-            &mut self.workload,
-            &mut self.meter,
-            &mut link.running,
-            link.server,
-        );
-        let (opening, was_open) = (link.opening, &mut link.was_open);
+        let workload = &mut self.workload;
+        let meter = &mut self.meter;
+        let running = &mut link.running;
+        let server = link.server;
+        let opening = link.opening;
+        let was_open = &mut link.was_open;
         let mut opened = 0;
         let result = link
             .session

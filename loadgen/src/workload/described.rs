@@ -169,7 +169,8 @@ impl Workload for Described {
         if self.actors[index as usize].step == 0 {
             self.actors[index as usize].task = self.pick_task();
         }
-        let (actor, rng) = (&mut self.actors[index as usize], &mut self.rng);
+        let actor = &mut self.actors[index as usize];
+        let rng = &mut self.rng;
         let step = &self.tasks[actor.task].steps[actor.step];
         let op = |spec: &StepSpec| TraceOp {
             path: actor.fill(spec.path.as_ref().expect("the step was validated"), rng),

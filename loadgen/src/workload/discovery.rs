@@ -87,7 +87,8 @@ impl Discovery {
         numbers: Range<u32>,
         directory: Arc<DiscoveryShared>,
     ) -> Discovery {
-        let (watched, drained) = (vec![None; numbers.len()], vec![false; numbers.len()]);
+        let watched = vec![None; numbers.len()];
+        let drained = vec![false; numbers.len()];
         Discovery {
             paths,
             numbers,
@@ -169,10 +170,8 @@ impl Discovery {
         let malformed =
             |_: Malformed| Violation::new(ViolationKind::Malformed, "malformed instance list");
         let mut reader = JuteReader::new(body);
-        let (count, own) = (
-            reader.vector(4).map_err(malformed)?.unwrap_or(0),
-            self.name(index),
-        );
+        let count = reader.vector(4).map_err(malformed)?.unwrap_or(0);
+        let own = self.name(index);
         let mut is_listed = false;
         for _ in 0..count {
             is_listed |= reader.utf8().map_err(malformed)? == own;
@@ -221,7 +220,8 @@ impl Workload for Discovery {
         handle: &mut ConnectionHandle<'_, DiscoveryStep>,
         reply: &Reply<'_, DiscoveryStep>,
     ) {
-        let (step, timing) = (reply.context, reply.timing);
+        let step = reply.context;
+        let timing = reply.timing;
         let result = match (step, reply.err) {
             (DiscoveryStep::Await, Code::NO_NODE)
             | (DiscoveryStep::Register | DiscoveryStep::Begin | DiscoveryStep::Start, Code::OK) => {

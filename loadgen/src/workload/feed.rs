@@ -184,15 +184,14 @@ impl Feed {
         let (last_label, last_version) =
             std::mem::replace(&mut history.key(key).acked, (label, stat.version));
         // The writes in between were lost with their connection, and may have been applied.
-        match (last_version + 1..=last_version + label - last_label).contains(&stat.version) {
-            true => Ok(()),
-            false => {
-                let text = format!(
-                    "key {key}: set produced version {} after {last_version}: a write was lost or duplicated",
-                    stat.version
-                );
-                Err(Violation::new(ViolationKind::Version, text))
-            }
+        if (last_version + 1..=last_version + label - last_label).contains(&stat.version) {
+            Ok(())
+        } else {
+            let text = format!(
+                "key {key}: set produced version {} after {last_version}: a write was lost or duplicated",
+                stat.version
+            );
+            Err(Violation::new(ViolationKind::Version, text))
         }
     }
 }
@@ -235,7 +234,8 @@ impl Workload for Feed {
     /// Writes the connection's next key. Key n of the worker belongs to writer n modulo the number
     /// of writers.
     fn issue(&mut self, handle: &mut Handle<'_>, timing: OpTiming) -> bool {
-        let (index, writers) = (handle.index as u32, self.writers.len() as u32);
+        let index = handle.index as u32;
+        let writers = self.writers.len() as u32;
         let writer = &mut self.writers[handle.index];
         writer.writes = writer.writes.wrapping_add(1);
         let key = self.keys.start
@@ -255,14 +255,12 @@ impl Workload for Feed {
         drop(known);
         history.paths.key(&mut self.path, key);
         history.content.write(key, label, &mut self.data);
-        let (set, sent) = (
-            Request::SetData {
-                path: self.path.as_str().into(),
-                data: Some(&self.data),
-                version: -1,
-            },
-            FeedSent::Write { key, label },
-        );
+        let set = Request::SetData {
+            path: self.path.as_str().into(),
+            data: Some(&self.data),
+            version: -1,
+        };
+        let sent = FeedSent::Write { key, label };
         if history.is_multi(key) {
             let child = format!("{}{CHILD}", self.path);
             let create = CreateRequest {
@@ -346,8 +344,8 @@ impl Workload for Feed {
                         .meter
                         .violation(Violation::new(ViolationKind::EventOrder, text));
                 }
-                (consumer.checker.zxid, consumer.start) =
-                    (position.zxid, FeedStart::Position(*position));
+                consumer.checker.zxid = position.zxid;
+                consumer.start = FeedStart::Position(*position);
             }
             (FeedMessage::Error(FeedError::Unavailable), Some(_)) if handle.session.is_open() => {
                 self.start_feed(handle)

@@ -102,13 +102,15 @@ impl FeedChecker {
             .rsplit_once("/k")
             .and_then(|(_, digits)| digits.parse::<u32>().ok())
             .filter(|key| (*key as usize) < self.versions.len());
-        key.iter()
-            .for_each(|key| history.paths.key(&mut self.path, *key));
+        if let Some(key) = &key {
+            history.paths.key(&mut self.path, *key);
+        }
         let Some(key) = key.filter(|_| self.path == *path) else {
             return wrong(ViolationKind::Path, format!("{path} was never written"));
         };
 
-        let (version, last) = (stat.version, self.versions[key as usize]);
+        let version = stat.version;
+        let last = self.versions[key as usize];
         self.versions[key as usize] = last.max(version);
         let before = self.zxid;
         self.zxid = before.max(zxid);
@@ -242,10 +244,13 @@ mod tests {
 
     /// The transaction of a write, with the changes of a multi if `key` is 0.
     fn group(zxid: u64, key: u32, label: i32, version: i32) -> FeedGroup<'static> {
-        let (history, mut path, mut data) = (history(), String::new(), Vec::new());
+        let history = history();
+        let mut path = String::new();
+        let mut data = Vec::new();
         history.paths.key(&mut path, key);
         history.content.write(key, label, &mut data);
-        let (child, data): (&str, &[u8]) = (format!("{path}{CHILD}").leak(), data.leak());
+        let child: &str = format!("{path}{CHILD}").leak();
+        let data: &[u8] = data.leak();
         let stat = Some(Stat {
             version,
             mzxid: zxid as i64,
@@ -347,13 +352,11 @@ mod tests {
 
     #[test]
     fn the_timing_of_a_write_is_kept_until_the_last_consumer_has_it() {
-        let (history, timing) = (
-            history(),
-            OpTiming {
-                due_ns: 7,
-                begun_ns: 8,
-            },
-        );
+        let history = history();
+        let timing = OpTiming {
+            due_ns: 7,
+            begun_ns: 8,
+        };
         history.key(1).undelivered.push_back(Undelivered {
             label: 1,
             timing,

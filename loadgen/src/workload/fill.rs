@@ -81,10 +81,8 @@ impl Fill {
         if self.next_own >= u64::from(self.population) * self.numbers.len() as u64 {
             return None;
         }
-        let (number, sequence) = (
-            self.next_own / u64::from(self.population),
-            self.next_own % u64::from(self.population),
-        );
+        let number = self.next_own / u64::from(self.population);
+        let sequence = self.next_own % u64::from(self.population);
         self.next_own += 1;
         Some(FillNode::Own {
             number: self.numbers.start + number as u32,

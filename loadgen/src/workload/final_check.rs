@@ -115,10 +115,8 @@ impl FinalCheck {
         match target {
             FinalCheckRequest::Sync => Ok(()),
             FinalCheckRequest::Key(at) => {
-                let (data, stat) = (
-                    reader.buffer().map_err(malformed)?,
-                    Stat::decode(&mut reader).map_err(malformed)?,
-                );
+                let data = reader.buffer().map_err(malformed)?;
+                let stat = Stat::decode(&mut reader).map_err(malformed)?;
                 self.check_key(self.keys[at], data.unwrap_or(&[]), &stat)
             }
             FinalCheckRequest::Own { entry, sequence } => {
@@ -128,11 +126,10 @@ impl FinalCheck {
                     Code::NO_NODE => lost(format!("{path} was created but is missing")),
                     _ => {
                         let data = reader.buffer().map_err(malformed)?.unwrap_or(&[]);
-                        match self.content.matches(own.number ^ sequence, 0, data) {
-                            true => Ok(()),
-                            false => {
-                                lost(format!("{path} does not have the data it was created with"))
-                            }
+                        if self.content.matches(own.number ^ sequence, 0, data) {
+                            Ok(())
+                        } else {
+                            lost(format!("{path} does not have the data it was created with"))
                         }
                     }
                 }
@@ -181,15 +178,14 @@ impl FinalCheck {
         } else {
             Content::version_in(data).unwrap_or(label)
         };
-        match self.content.matches(key, written, data) {
-            true => Ok(()),
-            false => {
-                let text = format!(
-                    "final check: key {key}: the data of version {} is not what was written",
-                    stat.version
-                );
-                Err(Violation::new(ViolationKind::LostWrite, text))
-            }
+        if self.content.matches(key, written, data) {
+            Ok(())
+        } else {
+            let text = format!(
+                "final check: key {key}: the data of version {} is not what was written",
+                stat.version
+            );
+            Err(Violation::new(ViolationKind::LostWrite, text))
         }
     }
 }
@@ -236,7 +232,8 @@ impl Workload for FinalCheck {
         handle: &mut ConnectionHandle<'_, FinalCheckRequest>,
         reply: &Reply<'_, FinalCheckRequest>,
     ) {
-        let (target, err) = (reply.context, reply.err);
+        let target = reply.context;
+        let err = reply.err;
         self.write_path(target);
         let result = match (target, err) {
             (FinalCheckRequest::Key(_) | FinalCheckRequest::Children(_), Code::NO_NODE) => {

@@ -96,10 +96,12 @@ impl Table {
 
     /// Returns the operations of the next request, and notes the paths that it creates.
     fn operations<'a>(&mut self, entry: &'a [u8]) -> Vec<Request<'a>> {
-        let (paths, insert) = (&self.paths, self.insert);
+        let paths = &self.paths;
+        let insert = self.insert;
         let (operations, created) = match self.step {
             InsertStep::AllocateBlock => {
-                let (block, prefix) = (paths.block(insert), paths.block_number_prefix());
+                let block = paths.block(insert);
+                let prefix = paths.block_number_prefix();
                 let created = vec![block.clone(), self.sequential(&prefix)];
                 (
                     vec![
@@ -135,10 +137,8 @@ impl Table {
                 vec![],
             ),
             InsertStep::Enqueue => {
-                let (path, data) = (
-                    paths.node("replicas/r2/log_pointer").into(),
-                    Some(&entry[..entry.len().min(12)]),
-                );
+                let path = paths.node("replicas/r2/log_pointer").into();
+                let data = Some(&entry[..entry.len().min(12)]);
                 let set = Request::SetData {
                     path,
                     data,
@@ -233,12 +233,13 @@ impl Table {
             }
             _ => {}
         }
-        match self.step == InsertStep::CleanUp && self.awaits_event {
-            true => Err(self.violation(
+        if self.step == InsertStep::CleanUp && self.awaits_event {
+            Err(self.violation(
                 ViolationKind::LostEvent,
                 "no watch event for the log preceded the response",
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 
@@ -368,10 +369,8 @@ impl Workload for Insert {
         let mut ledger = Ledger::default();
         for table in &self.tables {
             let past = |step| i64::from(table.step > step);
-            let (committed, fetched) = (
-                i64::from(KEPT) + past(InsertStep::Commit),
-                i64::from(KEPT) + past(InsertStep::FetchPart),
-            );
+            let committed = i64::from(KEPT) + past(InsertStep::Commit);
+            let fetched = i64::from(KEPT) + past(InsertStep::FetchPart);
             let queued = past(InsertStep::Enqueue) - past(InsertStep::Dequeue);
             let names = [
                 "log",

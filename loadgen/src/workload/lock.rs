@@ -353,7 +353,8 @@ mod tests {
     };
 
     fn session() -> Session<ClaimStep> {
-        let (mut session, mut bytes) = (Session::new(9000, 0), Vec::new());
+        let mut session = Session::new(9000, 0);
+        let mut bytes = Vec::new();
         response::connect(&mut bytes, 6000, 77, &[1; 16], Some(false));
         session.receive(&bytes, |_, _| {}).unwrap();
         session
@@ -370,7 +371,8 @@ mod tests {
         let holders: Holders = Arc::new(vec![AtomicU32::new(0)]);
         let mut lock = Lock::new(paths, 0..2, holders, 1);
         let mut meter = Meter::new(1, false, None, Arc::new(SharedRunState::default()));
-        let (mut sessions, mut running) = ([session(), session()], [1, 1]);
+        let mut sessions = [session(), session()];
+        let mut running = [1, 1];
         for index in 0..2 {
             let handle = &mut ConnectionHandle {
                 index,
@@ -417,9 +419,9 @@ mod tests {
     fn listed(numbers: &[u32]) -> Vec<u8> {
         let mut body = Vec::new();
         write_i32(&mut body, numbers.len() as i32);
-        numbers
-            .iter()
-            .for_each(|number| write_string(&mut body, &format!("lock-{number:010}")));
+        for number in numbers {
+            write_string(&mut body, &format!("lock-{number:010}"));
+        }
         body
     }
 

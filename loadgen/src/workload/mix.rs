@@ -247,7 +247,8 @@ impl Mix {
     /// Turns a create into a delete if the connection has too many nodes, and a delete into a
     /// create if it has too few.
     fn keep_balance(&self, operation: MixEntry, index: usize) -> OperationKind {
-        let (live, population) = (self.own[index].live(), self.plan.population);
+        let live = self.own[index].live();
+        let population = self.plan.population;
         let slack = (population / 10).max(4 * operation.ops[1]).max(8);
         match operation.kind {
             OperationKind::Delete if live == 0 => OperationKind::Create,
@@ -285,10 +286,12 @@ impl Mix {
     /// Returns the lowest version that a read on this connection may return.
     fn floor(&self, offset: usize, index: usize, last_zxid: i64) -> i32 {
         let known = &self.keys[offset];
-        match () {
-            () if self.is_owner(offset, index) => known.version_range().0,
-            () if self.plan.one_server || known.mzxid <= last_zxid => known.seen,
-            () => 0,
+        if self.is_owner(offset, index) {
+            known.version_range().0
+        } else if self.plan.one_server || known.mzxid <= last_zxid {
+            known.seen
+        } else {
+            0
         }
     }
 
@@ -331,17 +334,18 @@ impl Mix {
         let floor = self.floor(offset, handle.index, handle.session.ticket().last_zxid);
         self.plan.paths.key(&mut self.path, key);
         let path = self.path.as_str().into();
-        match data {
-            true => handle.send(
+        if data {
+            handle.send(
                 &Request::GetData { path, watch: false },
                 MixSent::Get { key, floor },
                 timing,
-            ),
-            false => handle.send(
+            )
+        } else {
+            handle.send(
                 &Request::Exists { path, watch: false },
                 MixSent::Exists { key, floor },
                 timing,
-            ),
+            )
         }
     }
 
@@ -357,7 +361,8 @@ impl Mix {
 
     /// Increments the key's label and generates its path and data. Returns the key and the label.
     fn next_data(&mut self, offset: usize, timing: OpTiming) -> (u32, i32) {
-        let (key, known) = (self.plan.keys.start + offset as u32, &mut self.keys[offset]);
+        let key = self.plan.keys.start + offset as u32;
+        let known = &mut self.keys[offset];
         known.sent = known.sent.wrapping_add(1);
         let label = known.sent;
         self.tracker
@@ -459,7 +464,9 @@ impl Mix {
         watch_request: WatchRequest,
     ) {
         if let WatchRequest::Set(slot) = watch_request {
-            let (paths, first, own) = (&self.plan.paths, self.plan.numbers.start, &self.own);
+            let paths = &self.plan.paths;
+            let first = self.plan.numbers.start;
+            let own = &self.own;
             let watch = self.tracker.watch(handle.index, slot);
             if watch.kind == MixWatchKind::Exist {
                 paths.own(&mut watch.path, first + watch.at as u32, own[watch.at].next);
@@ -476,7 +483,8 @@ impl Mix {
         kind: OperationKind,
         count: u32,
     ) {
-        let (index, number) = (handle.index, self.plan.numbers.start + handle.index as u32);
+        let index = handle.index;
+        let number = self.plan.numbers.start + handle.index as u32;
         let mut parts: Vec<(String, Vec<u8>)> = Vec::new();
         let sent = match kind {
             OperationKind::MultiSet => {
@@ -565,15 +573,14 @@ fn tracker(plan: &MixPlan) -> WatchTracker {
     let connections = plan.numbers.len();
     let watches_of = |index: usize| {
         let key = |(nth, kind): (usize, &MixWatchKind)| {
-            let (at, mut path) = (
-                (index * of_keys.len() + nth) % plan.keys.len(),
-                String::new(),
-            );
+            let at = (index * of_keys.len() + nth) % plan.keys.len();
+            let mut path = String::new();
             plan.paths.key(&mut path, plan.keys.start + at as u32);
             (*kind, at, path)
         };
         let neighbour = |(nth, kind): (usize, &MixWatchKind)| {
-            let (at, mut path) = ((index + 1 + nth) % connections, String::new());
+            let at = (index + 1 + nth) % connections;
+            let mut path = String::new();
             match kind {
                 MixWatchKind::Exist => {
                     plan.paths
@@ -698,9 +705,9 @@ impl Workload for Mix {
 
     fn drain_checks(&mut self, handle: &mut ConnectionHandle<'_, MixSent>) -> bool {
         let watch_request = self.tracker.drain_checks(handle.index);
-        watch_request
-            .iter()
-            .for_each(|watch_request| self.send_watch_request(handle, *watch_request));
+        for watch_request in &watch_request {
+            self.send_watch_request(handle, *watch_request);
+        }
         watch_request.is_empty()
     }
 
@@ -760,7 +767,8 @@ impl Workload for Mix {
             });
         }
         let mut path = String::new();
-        let (mut counted, mut uncertain) = (0, 0);
+        let mut counted = 0;
+        let mut uncertain = 0;
         for (own, number) in self.own.into_iter().zip(self.plan.numbers) {
             let live = if self.ephemeral {
                 0

@@ -109,9 +109,10 @@ impl Mix {
                 self.check_multi(handle, sent, &response)?;
             }
         }
-        match reader.rest().is_empty() {
-            true => Ok(()),
-            false => Err(malformed(Malformed)),
+        if reader.rest().is_empty() {
+            Ok(())
+        } else {
+            Err(malformed(Malformed))
         }
     }
 
@@ -143,7 +144,8 @@ impl Mix {
             };
         };
         let watch = self.tracker.watch(handle.index, slot);
-        let (kind, at) = (watch.kind, watch.at);
+        let kind = watch.kind;
+        let at = watch.at;
         let shown = match (kind, err) {
             (MixWatchKind::Exist, Code::NO_NODE) => Some(0),
             (MixWatchKind::Exist, Code::OK) => Some(1),
@@ -170,10 +172,10 @@ impl Mix {
             (WatchRequest::Read(_), Some(shown)) => self.tracker.on_read(handle.index, slot, shown),
             _ => {
                 let next = self.tracker.was_set(handle.index, slot, shown);
-                next.into_iter().for_each(|next| {
+                if let Some(next) = next {
                     self.tracker
                         .send_request(handle, next, MixSent::Watch(next))
-                });
+                }
                 Ok(())
             }
         }
@@ -201,27 +203,29 @@ impl Mix {
             _ => {}
         }
         let stat = Stat::decode(reader)?;
-        Ok(match kind.is_of_key() {
-            true => self
-                .check_read(self.plan.keys.start + at as u32, 0, data, &stat)
-                .map(|()| i64::from(stat.version)),
-            false => Ok(i64::from(stat.cversion)),
+        Ok(if kind.is_of_key() {
+            self.check_read(self.plan.keys.start + at as u32, 0, data, &stat)
+                .map(|()| i64::from(stat.version))
+        } else {
+            Ok(i64::from(stat.cversion))
         })
     }
 
     fn check_path(&self, got: &str) -> Checked {
-        match got == self.path {
-            true => Ok(()),
-            false => Err(Violation::new(
+        if got == self.path {
+            Ok(())
+        } else {
+            Err(Violation::new(
                 ViolationKind::Path,
                 format!("created {got:?} instead of {:?}", self.path),
-            )),
+            ))
         }
     }
 
     fn check_read(&mut self, key: u32, floor: i32, data: Option<&[u8]>, stat: &Stat) -> Checked {
         let known = self.keys[(key - self.plan.keys.start) as usize];
-        let (got, newest) = (stat.version, known.sent - known.skew);
+        let got = stat.version;
+        let newest = known.sent - known.skew;
         if got < floor {
             let text = format!(
                 "key {key}: stale read: version {got}, but version {floor} was already known"
@@ -257,7 +261,8 @@ impl Mix {
 
     fn check_set(&mut self, key: u32, label: i32, stat: &Stat) -> Checked {
         let known = &mut self.keys[(key - self.plan.keys.start) as usize];
-        let (last, first) = (label - known.skew, label - known.skew - known.uncertain);
+        let last = label - known.skew;
+        let first = label - known.skew - known.uncertain;
         if !(first..=last).contains(&stat.version) {
             let text = format!(
                 "key {key}: set produced version {} instead of {last}: a write was lost or duplicated",
@@ -265,8 +270,10 @@ impl Mix {
             );
             return Err(Violation::new(ViolationKind::Version, text));
         }
-        (known.skew, known.uncertain) = (label - stat.version, 0);
-        let (got, expected) = (stat.data_length as usize, self.content.size(key, label));
+        known.skew = label - stat.version;
+        known.uncertain = 0;
+        let got = stat.data_length as usize;
+        let expected = self.content.size(key, label);
         if got != expected {
             let text = format!(
                 "key {key}: version {} is {got} bytes long, {expected} were written",
@@ -288,7 +295,8 @@ impl Mix {
             std::cmp::Ordering::Greater => stat.mzxid > known.mzxid,
         };
         if !right {
-            let (version, mzxid) = (stat.version, stat.mzxid);
+            let version = stat.version;
+            let mzxid = stat.mzxid;
             let text = format!(
                 "key {key}: version {version} with mzxid {mzxid:#x}, but version {} had {:#x}",
                 known.seen, known.mzxid
@@ -296,7 +304,8 @@ impl Mix {
             return Err(Violation::new(ViolationKind::Mzxid, text));
         }
         if stat.version >= known.seen {
-            (known.seen, known.mzxid) = (stat.version, stat.mzxid);
+            known.seen = stat.version;
+            known.mzxid = stat.mzxid;
         }
         Ok(())
     }
@@ -319,15 +328,14 @@ impl Mix {
         let expected_sum: u64 = keys.map(u64::from).sum();
         let right =
             count == expected && stat.num_children == expected as i32 && sum == expected_sum;
-        Ok(match right {
-            true => Ok(()),
-            false => {
-                let text = format!(
-                    "directory {dir}: {count} names, numChildren {}, {expected} keys were created",
-                    stat.num_children
-                );
-                Err(Violation::new(ViolationKind::List, text))
-            }
+        Ok(if right {
+            Ok(())
+        } else {
+            let text = format!(
+                "directory {dir}: {count} names, numChildren {}, {expected} keys were created",
+                stat.num_children
+            );
+            Err(Violation::new(ViolationKind::List, text))
         })
     }
 

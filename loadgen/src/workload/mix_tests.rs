@@ -136,7 +136,8 @@ fn stat(version: i32, mzxid: i64) -> Vec<u8> {
 }
 
 fn data_and_stat(key: u32, label: i32, version: i32, mzxid: i64) -> Vec<u8> {
-    let (mut body, mut data) = (Vec::new(), Vec::new());
+    let mut body = Vec::new();
+    let mut data = Vec::new();
     Content::new(SizeDistribution::Fixed(SIZE)).write(key, label, &mut data);
     write_buffer(&mut body, Some(&data));
     body.extend(stat(version, mzxid));
@@ -197,7 +198,8 @@ fn the_latest_node_is_read_most_and_must_exist_once_it_is_visible() {
     let mut fixture = fixture(&[OperationKind::Get], true);
     fixture.mix.plan.pick = KeyDistribution::Latest(0.99);
     for sequence in 0..10 {
-        let (mut path, mut body) = (String::new(), Vec::new());
+        let mut path = String::new();
+        let mut body = Vec::new();
         fixture.mix.plan.paths.own(&mut path, 1, sequence);
         write_string(&mut body, &path);
         assert_eq!(
@@ -205,7 +207,9 @@ fn the_latest_node_is_read_most_and_must_exist_once_it_is_visible() {
             None
         );
     }
-    (0..1000).for_each(|_| fixture.issue(0));
+    for _ in 0..1000 {
+        fixture.issue(0);
+    }
     let sent: Vec<MixSent> = fixture
         .session
         .take_unanswered()
@@ -355,7 +359,8 @@ fn floor(fixture: &mut MixFixture, index: usize) -> i32 {
             running,
         };
         mix.issue(handle, SPAN);
-        let (mut reply, mut sent) = (Vec::new(), None);
+        let mut reply = Vec::new();
+        let mut sent = None;
         response::reply(&mut reply, 1, Zxid(1), Code::OK);
         fresh
             .receive(&reply, |_, incoming| {
@@ -413,7 +418,9 @@ fn a_list_must_hold_exactly_the_keys() {
     let body = |names: &[&str], children: i32| {
         let mut body = Vec::new();
         write_i32(&mut body, names.len() as i32);
-        names.iter().for_each(|name| write_string(&mut body, name));
+        for name in names {
+            write_string(&mut body, name);
+        }
         Stat {
             num_children: children,
             ..Stat::default()

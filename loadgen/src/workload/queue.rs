@@ -154,9 +154,10 @@ impl Workload for Queue {
 
     fn issue(&mut self, handle: &mut ConnectionHandle<'_, QueueStep>, timing: OpTiming) -> bool {
         let produces = (self.numbers.start + handle.index as u32).is_multiple_of(2);
-        match produces && self.seen_length[handle.index] < LENGTH_MAX {
-            true => self.put(handle, timing),
-            false => self.list(handle, timing),
+        if produces && self.seen_length[handle.index] < LENGTH_MAX {
+            self.put(handle, timing)
+        } else {
+            self.list(handle, timing)
         }
         true
     }

@@ -176,15 +176,16 @@ impl Registry {
             )
         };
         let stat = Stat::decode(&mut JuteReader::new(body)).map_err(malformed)?;
-        match stat.version == version {
-            true => Ok(()),
-            false => Err(Violation::new(
+        if stat.version == version {
+            Ok(())
+        } else {
+            Err(Violation::new(
                 ViolationKind::Version,
                 format!(
                     "key {key}: set produced version {} instead of {version}",
                     stat.version
                 ),
-            )),
+            ))
         }
     }
 }
@@ -205,11 +206,13 @@ impl Workload for Registry {
         handle: &mut ConnectionHandle<'_, RegistryRequest>,
         timing: OpTiming,
     ) -> bool {
-        let (connections, count) = (self.watched.len() as u32, self.keys.len() as u32);
+        let connections = self.watched.len() as u32;
+        let count = self.keys.len() as u32;
         let own = (count - handle.index as u32).div_ceil(connections);
         let offset = handle.index as u32 + connections * (self.next % own);
         self.next = self.next.wrapping_add(1);
-        let (number, key) = (self.first_key + offset, &mut self.keys[offset as usize]);
+        let number = self.first_key + offset;
+        let key = &mut self.keys[offset as usize];
         key.sent += 1;
         let version = key.sent;
         key.due_ns[version as usize % REMEMBERED] = timing.due_ns;

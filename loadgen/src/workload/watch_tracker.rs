@@ -192,7 +192,9 @@ impl WatchTracker {
             };
             let mut raw = Vec::new();
             write_i32(&mut raw, paths().count() as i32);
-            paths().for_each(|watch| write_string(&mut raw, &watch.path));
+            for watch in paths() {
+                write_string(&mut raw, &watch.path);
+            }
             raw
         };
         // An exists watch on an existing node is a data watch, as if set with `getData`.
@@ -201,14 +203,10 @@ impl WatchTracker {
             watch.kind == MixWatchKind::Data
                 || (watch.kind == MixWatchKind::Exist && !exists(watch))
         });
-        let (exist, child) = (
-            list(&exists),
-            list(&|watch| watch.kind == MixWatchKind::Child),
-        );
-        let (persistent, recursive) = (
-            list(&|watch| watch.kind == MixWatchKind::Persistent),
-            list(&|watch| watch.kind == MixWatchKind::Recursive),
-        );
+        let exist = list(&exists);
+        let child = list(&|watch| watch.kind == MixWatchKind::Child);
+        let persistent = list(&|watch| watch.kind == MixWatchKind::Persistent);
+        let recursive = list(&|watch| watch.kind == MixWatchKind::Recursive);
         let read = |raw| StringList::from_encoded(raw).expect("just encoded");
         let set = SetWatches {
             relative_zxid: handle.session.ticket().last_zxid,
@@ -353,7 +351,8 @@ impl WatchTracker {
             None
         };
         let on_event = if watch.kind.is_one_shot() {
-            (watch.set, watch.seen) = (false, None);
+            watch.set = false;
+            watch.seen = None;
             WatchFollowUp::SetAgain(slot as u32)
         } else {
             WatchFollowUp::Stays

@@ -101,11 +101,14 @@ impl<'a> Certificate<'a> {
     /// Returns the reason, if any, why clients would reject this certificate from a server. Checks
     /// only validity period and usage.
     pub fn server_use_problem(&self, unix_s: i64) -> Option<&'static str> {
-        match () {
-            () if unix_s < self.valid.0 => Some("is not valid yet"),
-            () if unix_s > self.valid.1 => Some("has expired"),
-            () if !self.is_for_servers => Some("is for clients only"),
-            () => None,
+        if unix_s < self.valid.0 {
+            Some("is not valid yet")
+        } else if unix_s > self.valid.1 {
+            Some("has expired")
+        } else if !self.is_for_servers {
+            Some("is for clients only")
+        } else {
+            None
         }
     }
 

@@ -119,7 +119,8 @@ impl<'a> EndEntity<'a> {
     ) -> Option<EndEntity<'a>> {
         let mut rest = DerReader(der).open(tag::SEQUENCE)?;
         let signed = rest.take(tag::SEQUENCE)?;
-        let (mut fields, mut content) = (signed.inside(), VERSION_3.to_vec());
+        let mut fields = signed.inside();
+        let mut content = VERSION_3.to_vec();
         let version = fields.take(tag::context(0));
         for _ in 0..BASIC_FIELDS {
             content.extend(fields.value()?.whole);

@@ -28,7 +28,8 @@ pub(super) fn certified_key(
         .iter()
         .filter_map(|der| Certificate::read(der))
         .collect();
-    let (mut candidates, mut error) = (Vec::new(), TlsConfigError::NoKey);
+    let mut candidates = Vec::new();
+    let mut error = TlsConfigError::NoKey;
     for der in &store.keys {
         let native = PROVIDER.key_provider.load_private_key(der.clone_key()).ok();
         let is_native = native.is_some();

@@ -33,7 +33,8 @@ pub struct CertificateSummary {
 impl CertificateSummary {
     pub fn of(certificate: &CertificateDer<'_>) -> Option<CertificateSummary> {
         let fields = Certificate::read(certificate)?;
-        let (subject, issuer) = (fields.subject_text()?, fields.issuer_text()?);
+        let subject = fields.subject_text()?;
+        let issuer = fields.issuer_text()?;
         Some(CertificateSummary {
             subject,
             issuer,

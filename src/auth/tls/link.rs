@@ -218,12 +218,13 @@ impl PeerTlsConfig {
     /// Verifies this server's own certificate for `host`, as a peer with the same trust store
     /// would.
     pub fn check_own(&self, host: &str, now_unix_s: u64) -> Result<(), BadCertificate> {
-        match self
+        if self
             .verify_chain(&self.own.cert, [(0, host)].into_iter(), now_unix_s)?
             .is_empty()
         {
-            true => Err(BadCertificate::Name),
-            false => Ok(()),
+            Err(BadCertificate::Name)
+        } else {
+            Ok(())
         }
     }
 
@@ -458,7 +459,8 @@ mod tests {
     const NOW: u64 = 1_900_000_000;
 
     fn pair(dials: &PeerTlsConfig, listens: &PeerTlsConfig) -> [PeerTlsSession; 2] {
-        let (mut one, mut other) = (dials.dial(), listens.listen());
+        let mut one = dials.dial();
+        let mut other = listens.listen();
         for _ in 0..4 {
             for _ in 0..2 {
                 let records = one.seal([].into_iter());

@@ -30,7 +30,8 @@ const KEYWORDS: &[(&[u8], &str)] = &[
 /// Formats a distinguished name, given its DER content without tag and length. Returns `None` if it
 /// is malformed.
 pub fn text(name: &[u8]) -> Option<String> {
-    let (mut parts, mut rest) = (Vec::new(), DerReader(name));
+    let mut parts = Vec::new();
+    let mut rest = DerReader(name);
     while !rest.is_empty() {
         let mut values = rest.open(tag::SET)?;
         let mut part = String::new();
@@ -64,9 +65,9 @@ fn write_attribute(out: &mut String, kind: &[u8], value: super::der::DerValue<'_
                 None => write_oid(out, kind)?,
             }
             out.push_str("=#");
-            value.whole.iter().for_each(|byte| {
+            for byte in value.whole {
                 write!(out, "{byte:02x}").expect("writing to a String cannot fail")
-            });
+            }
         }
     }
     Some(())
@@ -90,10 +91,8 @@ fn characters(tag: u8, content: &[u8]) -> Option<String> {
 
 fn escape(out: &mut String, text: &str) {
     let blank = [' ', '\r'];
-    let (first, last) = (
-        text.len() - text.trim_start_matches(blank).len(),
-        text.trim_end_matches(blank).len(),
-    );
+    let first = text.len() - text.trim_start_matches(blank).len();
+    let last = text.trim_end_matches(blank).len();
     for (at, c) in text.char_indices() {
         match c {
             '\0' => out.push_str("\\00"),
@@ -118,8 +117,9 @@ fn write_oid(out: &mut String, kind: &[u8]) -> Option<()> {
     let root = (*first / 40).min(2);
     *first -= root * 40;
     write!(out, "{root}").ok()?;
-    arcs.iter()
-        .for_each(|arc| write!(out, ".{arc}").expect("writing to a String cannot fail"));
+    for arc in &arcs {
+        write!(out, ".{arc}").expect("writing to a String cannot fail");
+    }
     (kind.last()? & 0x80 == 0).then_some(())
 }
 
@@ -418,9 +418,11 @@ mod tests {
             "CN=a;",
             "CN=a>b",
         ];
-        good.into_iter()
-            .for_each(|text| assert!(is_name(text), "{text}"));
-        bad.into_iter()
-            .for_each(|text| assert!(!is_name(text), "{text}"));
+        for text in good {
+            assert!(is_name(text), "{text}");
+        }
+        for text in bad {
+            assert!(!is_name(text), "{text}");
+        }
     }
 }

@@ -124,10 +124,8 @@ pub(super) fn verify_mac(
         _ => return Ok(()),
     };
     check_iterations(mac.iterations)?;
-    let (password, key_bytes) = (
-        bmp_string(password),
-        algorithm.digest_algorithm().output_len(),
-    );
+    let password = bmp_string(password);
+    let key_bytes = algorithm.digest_algorithm().output_len();
     let key = derive(
         &password,
         mac.mac_salt.as_bytes(),

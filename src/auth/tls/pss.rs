@@ -63,8 +63,10 @@ fn with_hash<H: Digest + FixedOutputReset>(standard: AlgorithmIdentifier) -> Vec
 
 fn with_salt(standard: AlgorithmIdentifier, salt_bytes: usize) -> Option<AlgorithmIdentifier> {
     let mut fields = DerReader(standard.as_ref());
-    let (oid, mut parameters) = (fields.value()?, fields.open(tag::SEQUENCE)?);
-    let (hash, mask) = (parameters.value()?, parameters.value()?);
+    let oid = fields.value()?;
+    let mut parameters = fields.open(tag::SEQUENCE)?;
+    let hash = parameters.value()?;
+    let mask = parameters.value()?;
     let salt = encode(tag::context(2), &(salt_bytes as u32).to_der().ok()?)?;
     let parameters = encode(tag::SEQUENCE, &[hash.whole, mask.whole, &salt].concat())?;
     Some(AlgorithmIdentifier::from_slice(

@@ -159,7 +159,8 @@ impl TlsSession {
             let Some(config) = hello.select_config(&self.received) else {
                 return Ok(());
             };
-            (self.tls, self.hello) = (connection(config), None);
+            self.tls = connection(config);
+            self.hello = None;
             return self.go_on(plain);
         }
         if self.received.is_empty() {
@@ -285,7 +286,8 @@ impl TlsSession {
             }
         };
         if let Err(error) = outcome {
-            (self.has_failed, self.unreported) = (true, Some(error));
+            self.has_failed = true;
+            self.unreported = Some(error);
         }
     }
 }

@@ -50,7 +50,8 @@ pub fn read(bytes: &[u8], password: &str) -> Result<KeyStore, KeyStoreError> {
 
 pub(super) fn read_pem(bytes: &[u8], password: &str) -> Result<KeyStore, KeyStoreError> {
     let text = String::from_utf8_lossy(bytes);
-    let (mut store, mut rest) = (KeyStore::default(), &*text);
+    let mut store = KeyStore::default();
+    let mut rest = &*text;
     while let Some((_, after)) = rest.split_once("-----BEGIN ") {
         let (label, body) = after.split_once("-----").ok_or(KeyStoreError::Damaged)?;
         let (body, after) = body
@@ -125,8 +126,10 @@ fn read_jks(bytes: &[u8], password: &str) -> Result<KeyStore, KeyStoreError> {
     if !password.is_empty() && expected[..] != sum[..] {
         return Err(KeyStoreError::WrongPassword);
     }
-    let (mut store, mut rest) = (KeyStore::default(), JksReader(&content[4..]));
-    let (_version, count) = (rest.number(4)?, rest.number(4)?);
+    let mut store = KeyStore::default();
+    let mut rest = JksReader(&content[4..]);
+    let _version = rest.number(4)?;
+    let count = rest.number(4)?;
     for _ in 0..count {
         let kind = rest.number(4)?;
         let alias = rest.number(2)?;
@@ -177,10 +180,9 @@ fn open_jks_key(
     let mut key = hidden.to_vec();
     let mut stream = sum(salt);
     for chunk in key.chunks_mut(20) {
-        chunk
-            .iter_mut()
-            .zip(&stream)
-            .for_each(|(byte, mask)| *byte ^= mask);
+        for (byte, mask) in chunk.iter_mut().zip(&stream) {
+            *byte ^= mask;
+        }
         stream = sum(&stream);
     }
     if sum(&key)[..] != check[..] {

@@ -113,9 +113,9 @@ fn data_arrives_intact_in_both_versions_and_any_fragmentation() {
                 "{}",
                 sealed.len()
             );
-            sealed
-                .chunks(chunk_bytes)
-                .for_each(|chunk| pair.deliver(chunk));
+            for chunk in sealed.chunks(chunk_bytes) {
+                pair.deliver(chunk);
+            }
             assert!(pair.at_client == long);
             assert_eq!(
                 pair.client.reader().read(&mut [0]).unwrap(),
@@ -476,11 +476,9 @@ fn a_partial_handshake_message_is_kept() {
         &[0xff; 9],
         &[0x16, 3, 1, 0, 4, 0, 0, 1, 0],
     ] {
-        let (mut session, mut text, mut out) = (
-            TlsSession::new(&acceptor(ClientAuth::None)),
-            Vec::new(),
-            Vec::new(),
-        );
+        let mut session = TlsSession::new(&acceptor(ClientAuth::None));
+        let mut text = Vec::new();
+        let mut out = Vec::new();
         session.receive(&mut half.clone(), &mut text).unwrap();
         session.seal(b"too early", true, &mut out);
         let outcome = session.receive(&mut next.to_vec(), &mut text);

@@ -94,7 +94,8 @@ pub(super) struct TrustStore {
 impl TrustStore {
     pub(super) fn new(store: &KeyStore) -> Result<TrustStore, TlsConfigError> {
         let revoked = revoked_entries(store)?;
-        let (mut all, mut anchors) = (RootCertStore::empty(), RootCertStore::empty());
+        let mut all = RootCertStore::empty();
+        let mut anchors = RootCertStore::empty();
         all.add_parsable_certificates(store.trusted.iter().cloned());
         anchors.add_parsable_certificates(
             store
@@ -246,12 +247,11 @@ impl PathSearch<'_> {
         path: &VerifiedPath<'_>,
         own: Option<&Certificate<'_>>,
     ) -> Result<(), webpki::Error> {
-        let (issuers, mut has_constraints): (Vec<_>, _) = (
-            path.intermediate_certificates()
-                .map(|issuer| issuer.der())
-                .collect(),
-            false,
-        );
+        let issuers: Vec<_> = path
+            .intermediate_certificates()
+            .map(|issuer| issuer.der())
+            .collect();
+        let mut has_constraints = false;
         for der in &issuers {
             let issuer = Certificate::read(der)
                 .filter(Certificate::is_ca)

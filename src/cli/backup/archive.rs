@@ -74,7 +74,8 @@ pub(super) fn changes_name(zxid: Zxid) -> String {
 impl BackupArchive {
     pub(super) fn open(path: &Path) -> Result<BackupArchive, CliError> {
         if std::fs::metadata(path).map_err(file_error(path))?.is_file() {
-            let (bases, coverage) = (vec![BaseSnapshot::open(path)?], Some(Coverage::default()));
+            let bases = vec![BaseSnapshot::open(path)?];
+            let coverage = Some(Coverage::default());
             return Ok(BackupArchive {
                 path: path.into(),
                 bases,
@@ -86,7 +87,9 @@ impl BackupArchive {
         // A running backup updates the coverage last, so it must be read first.
         let coverage = Some(Coverage::read(path));
         let changes = numbered(path, ".changes").map_err(file_error(path))?;
-        let (mut bases, mut files, mut unreadable) = (Vec::new(), Vec::new(), Vec::new());
+        let mut bases = Vec::new();
+        let mut files = Vec::new();
+        let mut unreadable = Vec::new();
         for (zxid, path) in numbered(path, ".base").map_err(file_error(path))? {
             match BaseSnapshot::open(&path) {
                 Ok(base) => {
@@ -103,7 +106,8 @@ impl BackupArchive {
             .iter()
             .position(|base| base.cluster != bases[0].cluster)
         {
-            let (one, other) = (files[0].display(), files[other].display());
+            let one = files[0].display();
+            let other = files[other].display();
             let remedy = "move the .base and .changes files of one ensemble to another directory; `falconer inspect` shows a file's cluster";
             return Err(CliError::Failed(format!(
                 "{one} and {other} are backups of different ensembles; {remedy}"

@@ -107,7 +107,9 @@ impl BaseSnapshot {
         };
         let mut loader = SnapshotLoader::with_seed(true, hash_seed());
         if let Some(records) = &self.converted {
-            records.iter().for_each(|chunk| loader.push(chunk));
+            for chunk in records {
+                loader.push(chunk);
+            }
         } else {
             let (disk, name) = ReadOnlyDisk::beside(path);
             snapshot::read(
@@ -129,10 +131,8 @@ impl BaseSnapshot {
 
     /// Verifies the base by loading it.
     pub(super) fn verify(&self, progress: impl FnMut(u64)) -> Result<VerifiedBase, CliError> {
-        let (state, file) = (
-            self.load(progress)?,
-            self.path.as_ref().map(std::fs::metadata).transpose()?,
-        );
+        let state = self.load(progress)?;
+        let file = self.path.as_ref().map(std::fs::metadata).transpose()?;
         let bytes = file.map_or(0, |file| file.len());
         Ok(VerifiedBase {
             bytes,

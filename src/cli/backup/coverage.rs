@@ -93,10 +93,8 @@ impl Coverage {
             ranges: self.ranges.clone(),
             checksum: Some(checksum(&self.ranges)),
         };
-        let (next, json) = (
-            dir.join(NEXT_FILE),
-            serde_json::to_vec(&file).expect("plain values always serialize"),
-        );
+        let next = dir.join(NEXT_FILE);
+        let json = serde_json::to_vec(&file).expect("plain values always serialize");
         let written = private_files::options()
             .create(true)
             .truncate(true)

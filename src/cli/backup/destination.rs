@@ -87,7 +87,8 @@ pub(super) fn misfits(
     state: &TreeState,
     LoadedSettings { config, .. }: &LoadedSettings,
 ) -> Vec<String> {
-    let (mut largest, mut beyond_zookeeper) = (None, None);
+    let mut largest = None;
+    let mut beyond_zookeeper = None;
     let mut waiting: Vec<_> = state
         .find(path::ROOT)
         .into_iter()

@@ -120,7 +120,8 @@ impl ClientPorts {
         &self,
         server: &ClientPortStatus,
     ) -> Result<Vec<AdminEndpoint>, CliError> {
-        let (address, name) = (&server.address, host(&server.address));
+        let address = &server.address;
+        let name = host(&server.address);
         let is_local = is_local(name);
         let on_same_host = |port: u16| {
             if name.contains(':') {
@@ -214,7 +215,8 @@ impl ClientPortStatus {
     /// Returns true if `admin` is this very process. Release 0.1.0 has no instance id and is
     /// recognised by start time and client port.
     pub(super) fn is_same_process(&self, admin: &AdminPortStatus) -> bool {
-        let (ours, theirs) = (&self.status, &admin.status);
+        let ours = &self.status;
+        let theirs = &admin.status;
         if ours.instance_id.is_some() || theirs.instance_id.is_some() {
             return ours.instance_id == theirs.instance_id;
         }

@@ -83,30 +83,27 @@ pub(super) fn run(
     let mut retention = Retention::new(options.keep);
     retention.prune(&BackupArchive::open(dir)?, &mut coverage, &mut out)?;
     let archive = BackupArchive::open(dir)?;
-    let (source, changes) = (
-        BackupSource::new(http, archive.newest().cluster),
-        ChangesWriter::resume(&archive)?,
-    );
-    let (shown, zxid) = (dir.display(), changes.end.zxid);
+    let source = BackupSource::new(http, archive.newest().cluster);
+    let changes = ChangesWriter::resume(&archive)?;
+    let shown = dir.display();
+    let zxid = changes.end.zxid;
     out.result(
         &json!({ "directory": shown.to_string(), "followed_from_zxid": zxid.to_string() }),
         format_args!(
             "{shown}: following from zxid {zxid}; stop with Ctrl-C, the next start resumes"
         ),
     )?;
-    let (mut backup, mut failure) = (
-        ContinuousBackup {
-            dir,
-            source,
-            changes,
-            coverage,
-            retention,
-            metrics,
-            out,
-            has_warned: false,
-        },
-        None,
-    );
+    let mut backup = ContinuousBackup {
+        dir,
+        source,
+        changes,
+        coverage,
+        retention,
+        metrics,
+        out,
+        has_warned: false,
+    };
+    let mut failure = None;
     while !stop.load(Ordering::Relaxed) {
         match reopen() {
             None => {}
@@ -241,7 +238,8 @@ impl ContinuousBackup<'_> {
     /// Saves the new batches, and records that the backup is complete.
     fn poll(&mut self) -> Result<(), CliError> {
         let (local_ms, time_ms) = self.source.download(self.changes.end, |server, status| {
-            let (local_ms, is_confirmed) = (now_ms(), confirm_current(server));
+            let local_ms = now_ms();
+let is_confirmed = confirm_current(server);
             // A server without a quorum still has committed batches to offer.
             self.changes.append_from(server)?;
             if !is_confirmed? && !std::mem::replace(&mut self.has_warned, true) {
@@ -309,7 +307,8 @@ fn save_base(
             server.url()
         )));
     }
-    let (path, after_ms) = (dir.join(base_name(verified.zxid)), server.status()?.now_ms);
+    let path = dir.join(base_name(verified.zxid));
+    let after_ms = server.status()?.now_ms;
     publish(file, &path, true)?;
     out.result(
         &verified.record(&path),
@@ -383,7 +382,8 @@ impl ChangesWriter {
 
     /// Downloads the new batches and fsyncs them.
     fn append_from(&mut self, server: &AdminServer<'_>) -> Result<(), CliError> {
-        let (start, url) = (self.end, server.url());
+        let start = self.end;
+        let url = server.url();
         let download = server.get(&format!(
             "/backup/changes?after={:x}-{:x}",
             start.zxid, start.chain
@@ -417,7 +417,8 @@ impl ChangesWriter {
 /// Truncates the file after its last valid batch, and returns the position of that batch. The rest
 /// is downloaded again.
 fn truncate_partial_write(path: &Path) -> Result<Option<LogPosition>, CliError> {
-    let (mut file, mut end) = (ChangesFile::open(path)?, None);
+    let mut file = ChangesFile::open(path)?;
+    let mut end = None;
     loop {
         match file.next() {
             Ok(Some(batch)) => end = Some(batch.position()),

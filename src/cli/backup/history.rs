@@ -208,7 +208,8 @@ impl HistoryCommand {
                 break;
             };
             stderr_line!("the backup {}", archive.gap_text(&replay, next));
-            (replay, is_complete) = (archive.start(next)?, false);
+            replay = archive.start(next)?;
+            is_complete = false;
         }
         if is_complete {
             Ok(())
@@ -398,7 +399,8 @@ fn differences<'v>(
         });
     }
     for path in paths.iter().filter(|path| !is_below(PARTS, path)) {
-        let (old, new) = (before.find(path), after.find(path));
+        let old = before.find(path);
+        let new = after.find(path);
         let change = match (&old, &new) {
             (None, _) => Some("created"),
             (_, None) => Some("deleted"),

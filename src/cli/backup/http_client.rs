@@ -173,7 +173,8 @@ impl HttpClient {
         &self,
         mut requests: impl FnMut(&AdminServer<'_>) -> Result<T, CliError>,
     ) -> Result<T, CliError> {
-        let (first, mut failure) = (self.current.get(), None);
+        let first = self.current.get();
+        let mut failure = None;
         for index in (first..self.routes.len()).chain(0..first) {
             let route = &self.routes[index];
             let error = match self.resolve(route) {
@@ -228,7 +229,8 @@ impl HttpClient {
     /// Selects the first server that serves clients. Fails if the routes lead to more than one
     /// ensemble.
     pub(super) fn pin(&self) -> Result<PinnedServer, CliError> {
-        let (mut pinned, mut failure) = (None::<PinnedServer>, None);
+        let mut pinned = None::<PinnedServer>;
+        let mut failure = None;
         for route in &self.routes {
             match (self.describe(route), &pinned) {
                 (Ok(next), None) => pinned = Some(next),
@@ -266,7 +268,8 @@ impl HttpClient {
         view: Arc<TreeView>,
     ) -> Result<ResponseBody<'_>, CliError> {
         // Another process may have taken the port while the user read the prompt.
-        let (before, now) = (&server.admin.status, self.status(&server.port)?.status);
+        let before = &server.admin.status;
+        let now = self.status(&server.port)?.status;
         if now.instance_id != before.instance_id || now.uptime_ms < before.uptime_ms {
             return Err(CliError::Failed(format!(
                 "the server at {} has restarted; nothing was changed",
@@ -298,7 +301,8 @@ impl HttpClient {
 
     fn describe(&self, route: &AdminRoute) -> Result<PinnedServer, CliError> {
         let port = self.resolve(route)?;
-        let (admin, url) = (self.status(&port)?, &port.endpoint.url);
+        let admin = self.status(&port)?;
+        let url = &port.endpoint.url;
         if !admin.status.serving {
             return Err(CliError::NoServer(format!(
                 "{url}: the server is not serving clients"
@@ -338,7 +342,8 @@ impl HttpClient {
         {
             return Ok(port);
         }
-        let (mut other, mut failure) = (None, None);
+        let mut other = None;
+        let mut failure = None;
         for address in client_ports.addresses() {
             match client_ports.status(address) {
                 Ok(server) if server.is_same_ensemble(&admin) => {
@@ -536,7 +541,8 @@ impl HttpClient {
         response: Response<Incoming>,
         sent_credentials: bool,
     ) -> Result<ResponseBody<'_>, CliError> {
-        let (status, body) = (response.status(), self.reader(response));
+        let status = response.status();
+        let body = self.reader(response);
         if status == StatusCode::OK {
             return Ok(body);
         }

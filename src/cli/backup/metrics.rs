@@ -82,9 +82,11 @@ impl BackupMetrics {
                 continue;
             };
             connections.retain(|connection| !connection.is_finished());
-            connections
-                .drain(..(connections.len() + 1).saturating_sub(CONNECTIONS_MAX))
-                .for_each(|oldest| oldest.abort());
+            for oldest in
+                connections.drain(..(connections.len() + 1).saturating_sub(CONNECTIONS_MAX))
+            {
+                oldest.abort();
+            }
             let metrics = self.clone();
             let service = service_fn(move |request| {
                 let (status, body) = match request.uri().path() {

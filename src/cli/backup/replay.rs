@@ -57,7 +57,8 @@ impl BackupReplay {
                     None => return Ok(false),
                 },
             };
-            let (applied, mut reached) = (self.state.applied(), false);
+            let applied = self.state.applied();
+            let mut reached = false;
             for txn in batch.txns().filter(|txn| txn.zxid.to_native() > applied) {
                 reached = until.is_before(txn.zxid.to_native(), txn.time_ms.to_native());
                 if reached {
@@ -121,7 +122,8 @@ impl BatchReader {
                 self.file = None;
                 continue;
             };
-            let (at, here) = (self.at, batch.position());
+            let at = self.at;
+            let here = batch.position();
             if here.zxid == at.zxid && here != at
                 || here.zxid > at.zxid && batch.header().prev_chain != at.chain
             {

@@ -182,7 +182,8 @@ impl Restore {
         }
         let disk = FileDisk::open(&config.data.dir, &config.data.log_dir)
             .map_err(|error| CliError::Failed(error.to_string()))?;
-        let (zxid, mut state) = (past.state.applied(), past.state);
+        let zxid = past.state.applied();
+        let mut state = past.state;
         let new_dir = new_identity(&mut state, u64::from(config.server.id));
         new_data_dir::create(&disk, &new_dir, &mut state)
             .map_err(|error| CliError::Failed(error.to_string()))?;
@@ -193,12 +194,10 @@ impl Restore {
         let when = past
             .time_ms
             .map_or(String::new(), |ms| format!(", {} UTC", utc(ms)));
-        let (dir, nodes, sessions, id) = (
-            config.data.dir.display(),
-            state.node_count(),
-            state.session_count(),
-            config.server.id,
-        );
+        let dir = config.data.dir.display();
+        let nodes = state.node_count();
+        let sessions = state.session_count();
+        let id = config.server.id;
         out.result(
             &json!({ "data_dir": dir.to_string(), "nodes": nodes, "sessions": sessions, "zxid": zxid.to_string(), "server": id }),
             format_args!("{dir}: {nodes} nodes and {sessions} sessions as of zxid {zxid}{when}, for server {id}"),
@@ -225,10 +224,8 @@ impl Restore {
         mut past: BackupReplay,
         out: &mut CommandOutput,
     ) -> Result<(), CliError> {
-        let (nodes, zxid) = (
-            past.state.node_count() - past.state.ephemeral_count(),
-            past.state.applied(),
-        );
+        let nodes = past.state.node_count() - past.state.ephemeral_count();
+        let zxid = past.state.applied();
         let when = past
             .time_ms
             .map_or(String::new(), |ms| format!(", {} UTC", utc(ms)));

@@ -37,10 +37,8 @@ impl Retention {
             .iter()
             .rfind(|base| base.age() >= self.keep && !self.corrupt.contains(&base.position.zxid));
         let Some(needed) = needed else { return Ok(()) };
-        let (zxid, obsolete) = (
-            needed.position.zxid,
-            files_before(archive, needed.position.zxid),
-        );
+        let zxid = needed.position.zxid;
+        let obsolete = files_before(archive, needed.position.zxid);
         if obsolete.is_empty() {
             return Ok(());
         }

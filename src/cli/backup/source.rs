@@ -48,7 +48,9 @@ impl BackupSource {
         end: LogPosition,
         mut download: impl FnMut(&AdminServer<'_>, &ServerStatus) -> Result<T, CliError>,
     ) -> Result<T, CliError> {
-        let (cluster, mut foreign, mut has_stalled) = (self.cluster, None, false);
+        let cluster = self.cluster;
+        let mut foreign = None;
+        let mut has_stalled = false;
         self.http.set_stall_timeout(self.stall_timeout);
         let result = self.http.on_any_server(|server| {
             let status = server.status()?;

@@ -86,10 +86,8 @@ pub(super) fn run(
     counter_gaps.extend(ancestors.counter_gaps);
     plan.plan_counters(counter_gaps, &options.counters)?;
     let tally = plan.tally();
-    let (summary, record) = (
-        format!("{root}: {tally}"),
-        SubtreeSummary { path: root, tally },
-    );
+    let summary = format!("{root}: {tally}");
+    let record = SubtreeSummary { path: root, tally };
     if plan.is_empty() {
         return out.result(&record, format_args!("{root} already matches the backup"));
     }
@@ -111,7 +109,8 @@ pub(super) fn run(
 
 /// Returns the non-ephemeral nodes at and below `top`, by path.
 fn gather(past: &TreeView, top: NodeRef<'_>, root: &str) -> BTreeMap<String, SubtreeEntry> {
-    let (mut found, mut waiting) = (BTreeMap::new(), vec![(root.to_owned(), top)]);
+    let mut found = BTreeMap::new();
+    let mut waiting = vec![(root.to_owned(), top)];
     while let Some((path, node)) = waiting.pop() {
         if node.path() == SYSTEM || NodeOwner::of(node.owner()).is_session() {
             continue;
@@ -134,11 +133,9 @@ fn entry_of(past: &TreeView, node: NodeRef<'_>, path: String) -> SubtreeEntry {
             .collect();
         EncodedAcl::write(&entries)
     });
-    let (data, owner, next_sequence) = (
-        node.data().map(Into::into),
-        NodeOwner::of(node.owner()),
-        Some(node.creates()),
-    );
+    let data = node.data().map(Into::into);
+    let owner = NodeOwner::of(node.owner());
+    let next_sequence = Some(node.creates());
     SubtreeEntry {
         data,
         acl,
@@ -192,7 +189,8 @@ impl AncestorChanges {
         past: &TreeView,
         root: &str,
     ) -> Result<AncestorChanges, CliError> {
-        let (mut changes, mut below) = (AncestorChanges::default(), root);
+        let mut changes = AncestorChanges::default();
+        let mut below = root;
         while let Some(path) = parent(below) {
             let full_path = to.full_path(path);
             let entry = entry_of(
@@ -225,7 +223,8 @@ impl AncestorChanges {
 impl LiveSubtree {
     /// The result is empty if `root` does not exist.
     fn read(to: &mut ClientConnection, root: &str) -> Result<LiveSubtree, CliError> {
-        let (mut subtree, has_types) = (Subtree::default(), reports_types(to)?);
+        let mut subtree = Subtree::default();
+        let has_types = reports_types(to)?;
         match subtree.read(
             to,
             root,
@@ -271,8 +270,10 @@ fn compare(
     wanted: BTreeMap<String, SubtreeEntry>,
     mut live: LiveSubtree,
 ) -> Result<(ChangePlan, Vec<CounterAdvance>), CliError> {
-    let (mut plan, mut counter_gaps, mut replaced, mut unknown_types) =
-        (ChangePlan::default(), Vec::new(), HashSet::new(), 0);
+    let mut plan = ChangePlan::default();
+    let mut counter_gaps = Vec::new();
+    let mut replaced = HashSet::new();
+    let mut unknown_types = 0;
     for (path, entry) in wanted {
         let current = live.nodes.remove(&path);
         // The type of a node is immutable, so the node and its descendants are recreated.
@@ -341,12 +342,13 @@ fn explain(rejected: &RejectedChange, changed: u64) -> CliError {
     } else {
         format!("{changed} nodes were already changed")
     };
-    CliError::Failed(match rejected.is_overtaken() {
-        true => format!(
+    CliError::Failed(if rejected.is_overtaken() {
+        format!(
             "another client changed {} during the restore; {outcome}. Run the command again",
             rejected.path
-        ),
-        false => format!("{}; {outcome}", rejected.error()),
+        )
+    } else {
+        format!("{}; {outcome}", rejected.error())
     })
 }
 
@@ -430,10 +432,8 @@ mod tests {
 
     #[test]
     fn a_node_of_another_type_is_recreated_with_its_descendants() {
-        let (wanted, live) = (
-            [("/a", "container"), ("/a-b", ""), ("/a/b", "")],
-            [("/a", ""), ("/a-b", ""), ("/a/b", "")],
-        );
+        let wanted = [("/a", "container"), ("/a-b", ""), ("/a/b", "")];
+        let live = [("/a", ""), ("/a-b", ""), ("/a/b", "")];
         assert_eq!(
             plan(&wanted, &live, &[]).unwrap(),
             ["/a/b /a", "/a /a/b", ""]

@@ -58,7 +58,8 @@ impl Backup {
                 },
             )
         };
-        let (mut tls_files, http) = (self.server.tls_files(), open()?);
+        let mut tls_files = self.server.tls_files();
+        let http = open()?;
         let reopen =
             || (std::mem::replace(&mut tls_files, self.server.tls_files()) != tls_files).then(open);
         let mut out = CommandOutput::new(self.format.json, false);
@@ -93,11 +94,11 @@ fn take(
         replaced::keep_unless_older(file, &base)?;
     }
     publish(downloaded, file, overwrite)?;
-    let (mib, seconds) = (
-        verified.bytes as f64 / f64::from(1 << 20),
-        start.elapsed().as_secs_f64(),
-    );
-    let (nodes, sessions, zxid) = (verified.nodes, verified.sessions, verified.zxid);
+    let mib = verified.bytes as f64 / f64::from(1 << 20);
+    let seconds = start.elapsed().as_secs_f64();
+    let nodes = verified.nodes;
+    let sessions = verified.sessions;
+    let zxid = verified.zxid;
     out.result(
         &verified.record(file),
         format_args!(
@@ -108,16 +109,18 @@ fn take(
 }
 
 pub(super) fn check_vacant(file: &Path, overwrite: bool) -> Result<(), CliError> {
-    match () {
-        () if file.is_dir() => Err(CliError::Failed(format!(
+    if file.is_dir() {
+        Err(CliError::Failed(format!(
             "{} already exists as a directory; name a file",
             file.display()
-        ))),
-        () if !overwrite && file.exists() => Err(CliError::Failed(format!(
+        )))
+    } else if !overwrite && file.exists() {
+        Err(CliError::Failed(format!(
             "{} already exists; --overwrite replaces it",
             file.display()
-        ))),
-        () => Ok(()),
+        )))
+    } else {
+        Ok(())
     }
 }
 

@@ -46,13 +46,11 @@ impl LocalToken {
     /// server.
     pub(super) fn find(&self, address: SocketAddr, data_dir: &Path) -> Option<String> {
         let file = data_dir.join(TOKEN_FILE);
-        let (owner, found) = (
-            fs::symlink_metadata(&file)
-                .ok()
-                .filter(fs::Metadata::is_file)?
-                .uid(),
-            (listeners(address), data_dir.to_owned()),
-        );
+        let owner = fs::symlink_metadata(&file)
+            .ok()
+            .filter(fs::Metadata::is_file)?
+            .uid();
+        let found = (listeners(address), data_dir.to_owned());
         if found.0.is_empty() || found.0.iter().any(|socket| socket.uid != owner) {
             return None;
         }
@@ -155,11 +153,13 @@ mod tests {
 
     #[test]
     fn only_the_holder_of_the_lock_gets_the_token() {
-        let (dir, token) = (tempfile::tempdir().unwrap(), "a".repeat(64));
+        let dir = tempfile::tempdir().unwrap();
+        let token = "a".repeat(64);
         fs::write(dir.path().join(TOKEN_FILE), &token).unwrap();
         fs::write(dir.path().join(LOCK_FILE), "").unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let (local, address) = (LocalToken::default(), listener.local_addr().unwrap());
+        let local = LocalToken::default();
+        let address = listener.local_addr().unwrap();
         assert_eq!(local.find(address, dir.path()), None);
         let _lock = File::open(dir.path().join(LOCK_FILE)).unwrap();
         assert_eq!(local.find(address, dir.path()), Some(token));

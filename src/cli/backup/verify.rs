@@ -56,7 +56,9 @@ impl Verify {
             let found = base.verify(|bytes| progress.add(bytes));
             drop(progress);
             if let Some(found) = note_fault(found, &mut faults)? {
-                let (nodes, sessions, zxid) = (found.nodes, found.sessions, found.zxid);
+                let nodes = found.nodes;
+                let sessions = found.sessions;
+                let zxid = found.zxid;
                 let line = format_args!(
                     "ok  {}: {nodes} nodes and {sessions} sessions as of zxid {zxid}",
                     path.display()
@@ -82,7 +84,9 @@ impl Verify {
 
     /// Verifies a file written by `dump --archive`.
     fn check_subtree(&self, out: &mut CommandOutput) -> Result<(), CliError> {
-        let (path, mut nodes, mut data_bytes) = (self.backup.display(), 0_u64, 0);
+        let path = self.backup.display();
+        let mut nodes = 0_u64;
+        let mut data_bytes = 0;
         let read = read_archive(&mut BufReader::new(File::open(&self.backup)?), |entry| {
             nodes += 1;
             data_bytes += entry.data.map_or(0, |data| data.len() as u64);
@@ -124,7 +128,8 @@ struct RestorableRange {
 
 impl RestorableRange {
     fn print(&self, out: &mut CommandOutput) -> Result<(), CliError> {
-        let (from, to) = (self.from.to_string(), self.to.to_string());
+        let from = self.from.to_string();
+        let to = self.to.to_string();
         if let Some((first, last)) = &self.times {
             out.result(
                 &json!({ "from": first, "to": last, "from_zxid": from, "to_zxid": to }),
@@ -210,10 +215,8 @@ fn replay_all(
             .min()
             .zip(archive.end_ms(&replay));
         let times = times.filter(|(first_ms, last_ms)| first_ms <= last_ms);
-        let (times, gap) = (
-            times.map(|(first_ms, last_ms)| (utc(first_ms), utc(last_ms))),
-            note_fault(gap, faults)?.flatten(),
-        );
+        let times = times.map(|(first_ms, last_ms)| (utc(first_ms), utc(last_ms)));
+        let gap = note_fault(gap, faults)?.flatten();
         ranges.push(RestorableRange {
             from: base.position.zxid,
             to: replay.state.applied(),

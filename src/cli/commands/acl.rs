@@ -167,7 +167,8 @@ impl SetAcl {
         for paths in paths.chunks(WINDOW) {
             let requests: Vec<Request<'_>> =
                 paths.iter().map(|path| self.request(path, to)).collect();
-            let (mut changed, mut rejection) = (0, Ok(()));
+            let mut changed = 0;
+            let mut rejection = Ok(());
             for (path, reply) in paths.iter().zip(to.call_all(&requests)?) {
                 match reply.checked(path) {
                     Ok(reply) => {

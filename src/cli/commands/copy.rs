@@ -85,7 +85,8 @@ impl Cp {
     }
 
     fn read(&self, from: &mut ClientConnection) -> Result<Vec<SubtreeEntry>, CliError> {
-        let (source, target) = (&self.source, &self.target);
+        let source = &self.source;
+        let target = &self.target;
         let is_part = path::below(&source.path, &target.path)
             .is_some_and(|below| self.recursive || below == path::ROOT);
         if source.server == target.server && is_part {
@@ -227,7 +228,8 @@ impl RunCommand for Load {
 
 /// Parses all of standard input, so that an error in it stops the command before the first write.
 fn read_input() -> Result<Vec<SubtreeEntry>, CliError> {
-    let (mut input, mut entries) = (Vec::new(), Vec::new());
+    let mut input = Vec::new();
+    let mut entries = Vec::new();
     std::io::stdin().lock().read_to_end(&mut input)?;
     match FileFormat::of(&input) {
         Some(FileFormat::Batches) => {

@@ -59,25 +59,26 @@ impl RunCommand for DeleteArgs {
         if self.recursive {
             return delete_subtrees(to, &self.paths, &self.confirmation, out);
         }
-        each(&self.paths, |path| match self.confirmation.dry_run {
-            true => to
-                .call(
+        each(&self.paths, |path| {
+            if self.confirmation.dry_run {
+                to.call(
                     &Request::Exists {
                         path: to.full_path(path).into(),
                         watch: false,
                     },
                     path,
                 )
-                .and_then(|_| out.path(path)),
-            false => to
-                .call(
+                .and_then(|_| out.path(path))
+            } else {
+                to.call(
                     &Request::Delete {
                         path: to.full_path(path).into(),
                         version: self.version,
                     },
                     path,
                 )
-                .map(drop),
+                .map(drop)
+            }
         })
     }
 }
@@ -214,7 +215,8 @@ fn delete_by_batch(
 ) -> Result<(), CliError> {
     // List the whole subtree first, so that an unreadable node fails the command before anything is
     // deleted.
-    let (mut walk, mut paths) = (SubtreeWalk::from(root), Vec::new());
+    let mut walk = SubtreeWalk::from(root);
+    let mut paths = Vec::new();
     while let Some(step) = walk.next(to)? {
         if let WalkStep::Left(path) = step {
             paths.push(path);

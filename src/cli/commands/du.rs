@@ -31,7 +31,8 @@ impl RunCommand for Du {
         let mut walk = SubtreeWalk::from(&self.path);
         // `open` holds the current node's ancestors down to the depth limit. Deeper nodes are added
         // to the last of them.
-        let (mut open, mut sums): (Vec<SubtreeUsage>, Vec<SubtreeUsage>) = (Vec::new(), Vec::new());
+        let mut open: Vec<SubtreeUsage> = Vec::new();
+        let mut sums: Vec<SubtreeUsage> = Vec::new();
         // Print the totals even if some nodes are unreadable.
         let end = loop {
             let step = match walk.next(to) {

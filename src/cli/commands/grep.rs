@@ -34,7 +34,9 @@ impl RunCommand for Grep {
             .case_insensitive(self.ignore_case)
             .build();
         let pattern = pattern.map_err(|error| CliError::Usage(error.to_string()))?;
-        let (mut walk, mut found, mut unreadable) = (SubtreeWalk::from(&self.path), false, 0);
+        let mut walk = SubtreeWalk::from(&self.path);
+        let mut found = false;
+        let mut unreadable = 0;
         loop {
             let nodes = match walk.next_nodes(to, BATCH_NODES) {
                 Err(CliError::Unreadable(count)) => {

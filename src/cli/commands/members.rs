@@ -199,7 +199,9 @@ impl MembersCommand {
                         ))
                     };
                     let server = Member::parse(id, address).ok_or_else(form)?;
-                    known.into_iter().for_each(|at| drop(servers.remove(at)));
+                    if let Some(at) = known {
+                        servers.remove(at);
+                    }
                     servers.push(server);
                 }
                 (MembersAction::Remove | MembersAction::Replace, None) => {
@@ -437,7 +439,9 @@ pub(super) fn show(
             .iter()
             .position(|name| *name == "PRIORITY")
             .expect("the column exists");
-        rows.iter_mut().for_each(|row| drop(row.remove(column)));
+        for row in &mut rows {
+            row.remove(column);
+        }
     }
     if !out.json {
         aligned(&rows)
@@ -528,18 +532,16 @@ fn wait_for(new: &[u16], to: &ClientConnection, deadline: Instant) -> Result<(),
 
 /// Adds the remedy to a rejected reconfiguration.
 fn explained(error: CliError) -> CliError {
-    let why = match () {
-        () if error.is(Code::RECONFIG_DISABLED) => {
-            "reconfiguration is disabled; set reconfigEnabled (features.reconfig) on all servers"
-        }
-        () if error.is(Code::NO_AUTH) => {
-            "this needs the super user or write permission on /zookeeper/config; use --auth digest:super:PASSWORD"
-        }
-        () if error.is(Code::NEW_CONFIG_NO_QUORUM) => {
-            "no quorum of the new voters is connected and has caught up"
-        }
-        () if error.is(Code::BAD_VERSION) => "another client changed the membership concurrently",
-        () => return error,
+    let why = if error.is(Code::RECONFIG_DISABLED) {
+        "reconfiguration is disabled; set reconfigEnabled (features.reconfig) on all servers"
+    } else if error.is(Code::NO_AUTH) {
+        "this needs the super user or write permission on /zookeeper/config; use --auth digest:super:PASSWORD"
+    } else if error.is(Code::NEW_CONFIG_NO_QUORUM) {
+        "no quorum of the new voters is connected and has caught up"
+    } else if error.is(Code::BAD_VERSION) {
+        "another client changed the membership concurrently"
+    } else {
+        return error;
     };
     CliError::Failed(format!("nothing was changed: {why}"))
 }

@@ -25,12 +25,13 @@ impl RunCommand for WhoAmI {
         let Response::Identities(identities) = reply.response()? else {
             unreachable!("the reply to whoAmI")
         };
-        identities
-            .iter()
-            .try_for_each(|(scheme, user)| match out.json {
-                true => out.record(&IdentityJson { scheme, user }),
-                false => Ok(writeln!(out, "{scheme}: {user}")?),
-            })
+        identities.iter().try_for_each(|(scheme, user)| {
+            if out.json {
+                out.record(&IdentityJson { scheme, user })
+            } else {
+                Ok(writeln!(out, "{scheme}: {user}")?)
+            }
+        })
     }
 }
 
@@ -90,9 +91,10 @@ impl RunCommand for CountArgs {
         let Response::Number(nodes_below) = reply.response()? else {
             unreachable!("the reply to getAllChildrenNumber")
         };
-        match out.json {
-            true => out.record(&DescendantCountJson { path, nodes_below }),
-            false => Ok(writeln!(out, "{nodes_below}")?),
+        if out.json {
+            out.record(&DescendantCountJson { path, nodes_below })
+        } else {
+            Ok(writeln!(out, "{nodes_below}")?)
         }
     }
 }

@@ -116,9 +116,10 @@ pub(crate) fn with_two_dashes(
         {
             options = known;
         }
-        match options.iter().any(|known| word == *known) {
-            true => format!("-{}", word.to_string_lossy()).into(),
-            false => word,
+        if options.iter().any(|known| word == *known) {
+            format!("-{}", word.to_string_lossy()).into()
+        } else {
+            word
         }
     })
 }
@@ -145,7 +146,8 @@ mod tests {
                     .collect::<Vec<_>>()
             })
         };
-        let (three, text) = ("server.3=c:1:2;9", |text: &str| Some(text.to_owned()));
+        let three = "server.3=c:1:2;9";
+        let text = |text: &str| Some(text.to_owned());
         assert_eq!(
             ids(ReconfigArgs {
                 add: text(three),

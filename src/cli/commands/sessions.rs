@@ -191,10 +191,8 @@ fn print(sessions: &[&ListedSession], out: &mut CommandOutput) -> Result<(), Cli
         let first = paths.first().map_or(String::new(), |path| {
             format!(" ({path}{})", if *ephemerals > 1 { ", ..." } else { "" })
         });
-        let (client, timeout) = (
-            address.clone().unwrap_or("-".into()),
-            format!("{timeout_ms} ms"),
-        );
+        let client = address.clone().unwrap_or("-".into());
+        let timeout = format!("{timeout_ms} ms");
         vec![
             id.clone(),
             state.clone(),

@@ -59,7 +59,8 @@ impl DriverState {
     /// Prepares for the end of the connection, which is then neither reported nor followed by a
     /// reconnect.
     pub(super) fn begin_close(&mut self) {
-        (self.closing, self.listener) = (true, None);
+        self.closing = true;
+        self.listener = None;
     }
 
     /// Shuts down the connection. The reader thread then reconnects, unless the session is closing.
@@ -86,7 +87,8 @@ impl SessionDriver {
         request_timeout: Duration,
         messages: Sender<ReaderMessage>,
     ) -> Result<Arc<Self>, CliError> {
-        let (epoch, timeout_ms) = (Instant::now(), request_timeout.as_millis() as u32 * 3 / 2);
+        let epoch = Instant::now();
+        let timeout_ms = request_timeout.as_millis() as u32 * 3 / 2;
         let (stream, session) = dialer.connect(
             || SessionMachine::new(timeout_ms, epoch.elapsed().as_nanos() as u64),
             request_timeout,
@@ -179,7 +181,8 @@ impl SessionDriver {
                 state.expired = true;
                 return self.notify(&mut state.listener, SessionEvent::Expired);
             };
-            (state.stream, state.session) = (Some(stream), session);
+            state.stream = Some(stream);
+            state.session = session;
             state.flush();
             self.notify(&mut state.listener, SessionEvent::Resumed);
         }
@@ -202,8 +205,9 @@ impl SessionDriver {
             .ok_or(CliError::Closed)?
             .socket()
             .try_clone()?;
-        let (timeout, mut buffer, mut last_received) =
-            (self.state().timeout(), vec![0; 64 << 10], Instant::now());
+        let timeout = self.state().timeout();
+        let mut buffer = vec![0; 64 << 10];
+        let mut last_received = Instant::now();
         loop {
             let mut state = self.state();
             let count = match state

@@ -266,7 +266,8 @@ impl ClientConnection {
     /// Pipelines the requests and waits for all replies. The caller must send at most [`WINDOW`]
     /// requests.
     pub fn call_all(&mut self, requests: &[Request<'_>]) -> Result<Vec<OwnedReply>, CliError> {
-        let (sizes, mut replies) = (self.send(requests)?, Vec::with_capacity(requests.len()));
+        let sizes = self.send(requests)?;
+        let mut replies = Vec::with_capacity(requests.len());
         let received = self.receive(&mut replies, requests.len(), self.driver.request_timeout);
         let name = |to: &Self, at: usize| {
             requests[at]

@@ -146,7 +146,8 @@ impl MirrorLedger {
                 ..entry
             }),
             (Some((wanted, source)), Some((there, target))) => {
-                let (same_data, same_acl) = (wanted.data == there.data, wanted.acl == there.acl);
+                let same_data = wanted.data == there.data;
+                let same_acl = wanted.acl == there.acl;
                 // The type of the root node cannot be changed.
                 let same_kind = wanted.owner == there.owner || place == ROOT || self.ignores_types;
                 if same_data && same_acl && same_kind {
@@ -194,7 +195,8 @@ pub(super) fn side_by_side<E>(
     source: impl Iterator<Item = Result<ListedNode, E>>,
     target: impl Iterator<Item = Result<ListedNode, E>>,
 ) -> impl Iterator<Item = Result<(String, Option<Stat>, Option<Stat>), E>> {
-    let (mut source, mut target) = (source.peekable(), target.peekable());
+    let mut source = source.peekable();
+    let mut target = target.peekable();
     std::iter::from_fn(move || {
         let order = match (source.peek(), target.peek()) {
             (None, None) => return None,
@@ -242,7 +244,9 @@ impl ListingDiff {
     /// Nodes in `excluded` are ignored on both sides.
     pub(super) fn new(excluded: &[String]) -> ListingDiff {
         let mut diff = ListingDiff::default();
-        excluded.iter().for_each(|path| diff.keep(path));
+        for path in excluded {
+            diff.keep(path);
+        }
         diff
     }
 
@@ -467,7 +471,9 @@ mod tests {
             )?);
             target.make(changes);
         }
-        diff.surplus().for_each(|(path, _)| target.delete(path));
+        for (path, _) in diff.surplus() {
+            target.delete(path);
+        }
         Ok(())
     }
 

@@ -98,7 +98,8 @@ impl MirrorEndpoint {
     /// Drains the watch events and returns their relative paths. Waits until `wait_until` for the
     /// first event.
     pub(super) fn changed(&mut self, wait_until: Instant) -> Result<Vec<String>, CliError> {
-        let (mut changed, mut until) = (Vec::new(), wait_until);
+        let mut changed = Vec::new();
+        let mut until = wait_until;
         while let Some(event) = self.connection.next_event(Some(until)) {
             until = Instant::now();
             match event {
@@ -210,7 +211,8 @@ impl MirrorRateLimiter {
         }
         // Unused budget does not carry over to the next second.
         if self.since.elapsed() > Duration::from_secs(1) {
-            (self.since, self.nodes) = (Instant::now(), 0);
+            self.since = Instant::now();
+            self.nodes = 0;
         }
         Ok(())
     }
@@ -222,8 +224,11 @@ mod tests {
 
     #[test]
     fn the_limiter_delays_work_and_stops_at_a_signal() {
-        let (mut limiter, begin) = (MirrorRateLimiter::new(1000), Instant::now());
-        (0..30).for_each(|_| limiter.spend(10).unwrap());
+        let mut limiter = MirrorRateLimiter::new(1000);
+        let begin = Instant::now();
+        for _ in 0..30 {
+            limiter.spend(10).unwrap();
+        }
         assert!(begin.elapsed() >= Duration::from_millis(300) - SLEEP_MIN);
         limiter.signal.store(15, Ordering::Relaxed);
         assert_eq!(

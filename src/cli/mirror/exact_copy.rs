@@ -89,7 +89,9 @@ impl ExactCopy {
         server.reconnect()?;
         self.pass += 1;
         let roots = roots(&server.top);
-        let (mut pass, mut waiting, mut listed) = (Pass::default(), roots.clone(), 0);
+        let mut pass = Pass::default();
+        let mut waiting = roots.clone();
+        let mut listed = 0;
         let mut continuity = Continuity::default();
         for node in self.nodes.values() {
             continuity.on_earlier_node(NodeStamp::of(&node.stat));
@@ -107,7 +109,8 @@ impl ExactCopy {
                 })
                 .collect();
             let listings = server.connection.call_all(&requests)?;
-            let (mut changed, mut stats) = (Vec::new(), Vec::new());
+            let mut changed = Vec::new();
+            let mut stats = Vec::new();
             for (path, listing) in paths.into_iter().zip(listings) {
                 if listing.reply().err == Code::NO_NODE {
                     if !roots.contains(&path) {
@@ -160,9 +163,9 @@ impl ExactCopy {
                 .try_for_each(|(paths, stats)| self.read(server, paths, stats))?;
         }
         continuity.finish().map_err(|why| lost_data(server, &why))?;
-        self.nodes
-            .extract_if(|_, node| node.pass != self.pass)
-            .for_each(|(path, _)| pass.note_change(&path));
+        for (path, _) in self.nodes.extract_if(|_, node| node.pass != self.pass) {
+            pass.note_change(&path);
+        }
         self.has_ephemerals = !pass.ephemerals.is_empty();
         Ok(pass)
     }
@@ -173,14 +176,12 @@ impl ExactCopy {
         paths: &[String],
         stats: &[Stat],
     ) -> Result<(), CliError> {
-        let (paths, parts) = (
-            Vec::from_iter(paths.iter().map(String::as_str)),
-            NodeParts {
-                acl: true,
-                is_acl_optional: false,
-                types: server.reads_types,
-            },
-        );
+        let paths = Vec::from_iter(paths.iter().map(String::as_str));
+        let parts = NodeParts {
+            acl: true,
+            is_acl_optional: false,
+            types: server.reads_types,
+        };
         for (node, &stat) in read_nodes(&mut server.connection, &paths, parts)?
             .into_iter()
             .zip(stats)

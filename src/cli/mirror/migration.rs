@@ -32,14 +32,12 @@ pub(super) fn open(
     path: &str,
 ) -> Result<MirrorEndpoint, CliError> {
     let (servers, chroot) = split_chroot(&access.server);
-    let (servers, top) = (
-        servers.to_owned(),
-        if chroot.is_empty() {
-            path.to_owned()
-        } else {
-            join(chroot, path)
-        },
-    );
+    let servers = servers.to_owned();
+    let top = if chroot.is_empty() {
+        path.to_owned()
+    } else {
+        join(chroot, path)
+    };
     access.server = servers;
     let mut server = MirrorEndpoint::open(access, arguments.to.timeout_s(), &top)?;
     server.reads_types = reports_types(&server.connection)?;
@@ -93,8 +91,10 @@ fn copy_until_quiet(
     source: &mut MirrorEndpoint,
     report: &mut MirrorReport,
 ) -> Result<ExactCopy, CliError> {
-    let (mut copy, mut limiter, mut busy_passes, mut is_waiting) =
-        (ExactCopy::default(), limiter(arguments), 0, false);
+    let mut copy = ExactCopy::default();
+    let mut limiter = limiter(arguments);
+    let mut busy_passes = 0;
+    let mut is_waiting = false;
     loop {
         let begin = Instant::now();
         let mut timer = ProgressTimer::new();

@@ -66,10 +66,8 @@ pub(super) fn lock(
 ) -> Result<(), CliError> {
     let node = child(RUNNING, &name(top));
     create_parents(to, &node)?;
-    let (name, until) = (
-        own_name(),
-        Instant::now() + to.session_timeout() + EXPIRY_SLACK,
-    );
+    let name = own_name();
+    let until = Instant::now() + to.session_timeout() + EXPIRY_SLACK;
     loop {
         let create = CreateRequest {
             path: node.as_str().into(),

@@ -111,8 +111,9 @@ impl MirrorReport {
         };
         self.out
             .result(&line, format_args!("{}  {message}", log_date(time_ms)))?;
-        (self.done, self.behind, self.last_printed) =
-            (ChangeCounts::default(), Duration::ZERO, Instant::now());
+        self.done = ChangeCounts::default();
+        self.behind = Duration::ZERO;
+        self.last_printed = Instant::now();
         Ok(())
     }
 

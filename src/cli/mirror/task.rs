@@ -117,11 +117,9 @@ impl<'a> MirrorTask<'a> {
         for signal in [SIGHUP, SIGINT, SIGTERM] {
             flag::register_usize(signal, limiter.signal.clone(), signal as usize)?;
         }
-        let (ledger, report, now) = (
-            MirrorLedger::new(arguments.overwrite),
-            MirrorReport::new(arguments.json),
-            Instant::now(),
-        );
+        let ledger = MirrorLedger::new(arguments.overwrite);
+        let report = MirrorReport::new(arguments.json);
+        let now = Instant::now();
         let changed = BTreeSet::new();
         Ok(MirrorTask {
             arguments,
@@ -258,7 +256,8 @@ impl<'a> MirrorTask<'a> {
     /// a cycle. The target is already locked, so of two mirrors that start together at least one
     /// sees the other, and a mirror into its own source sees itself.
     fn check_cycle(&mut self, top: &str) -> Result<(), CliError> {
-        let (source, own) = (self.source.server_path(), &mut self.source.connection);
+        let source = self.source.server_path();
+        let own = &mut self.source.connection;
         if let Some(written) = records::written(own, &source)?.first() {
             let why = format!(
                 "a mirror is writing to {written} in the source: copy from that mirror's source instead"
@@ -277,10 +276,8 @@ impl<'a> MirrorTask<'a> {
     /// Returns true if the target is a copy of this source. Otherwise fails, or returns false with
     /// `--overwrite`.
     fn is_origin(&self, copied: &MirrorOrigin) -> Result<bool, CliError> {
-        let (name, now) = (
-            &self.source.name,
-            Zxid::from(self.source.connection.last_zxid()),
-        );
+        let name = &self.source.name;
+        let now = Zxid::from(self.source.connection.last_zxid());
         let has_other_root = copied
             .source_root
             .zip(self.source_root)
@@ -383,9 +380,9 @@ impl<'a> MirrorTask<'a> {
     fn collect_target_events(&mut self, own: &HashSet<String>) -> Result<(), CliError> {
         let mut foreign = self.target.changed(Instant::now())?;
         foreign.retain(|path| !own.contains(path) && path::name(path) != SCRATCH_NAME);
-        foreign
-            .iter()
-            .for_each(|path| self.ledger.note_foreign(path));
+        for path in &foreign {
+            self.ledger.note_foreign(path);
+        }
         self.note_changed(foreign);
         Ok(())
     }
@@ -421,7 +418,8 @@ impl<'a> MirrorTask<'a> {
 
     /// Runs a full comparison and applies the differences. Returns true if there were none.
     fn compare(&mut self) -> Result<bool, CliError> {
-        let (begin, before) = (Instant::now(), (self.report.total, self.rejections));
+        let begin = Instant::now();
+        let before = (self.report.total, self.rejections);
         let diff = self.list()?;
         let rest = if diff.is_replacing() {
             Duration::ZERO
@@ -601,8 +599,11 @@ impl<'a> MirrorTask<'a> {
             .filter_map(|entry| below(top, &entry.path))
             .map(String::from)
             .collect();
-        own.iter().for_each(|path| self.ledger.note_own(path));
-        let (node, data) = (records::node(&self.target.server_path()), self.copied());
+        for path in &own {
+            self.ledger.note_own(path);
+        }
+        let node = records::node(&self.target.server_path());
+        let data = self.copied();
         let note = Request::SetData {
             path: node.as_str().into(),
             data: Some(&data),
@@ -612,10 +613,12 @@ impl<'a> MirrorTask<'a> {
             return self.on_rejection(&rejected, &node);
         }
         self.collect_target_events(&own)?;
-        delete
+        for path in delete
             .iter()
             .filter_map(|entry| below(&self.target.top, &entry.path))
-            .for_each(|path| self.ledger.forget(path));
+        {
+            self.ledger.forget(path);
+        }
         self.rejections = 0;
         self.report.add(changes.tally());
         Ok(())
@@ -635,10 +638,10 @@ impl<'a> MirrorTask<'a> {
             return Err(rejected.error());
         }
         self.collect_target_events(&HashSet::new())?;
-        if matches!(rejected.code, Code::BAD_VERSION | Code::NODE_EXISTS) {
-            below(&self.target.top, &rejected.path)
-                .into_iter()
-                .for_each(|path| self.ledger.note_foreign(path));
+        if matches!(rejected.code, Code::BAD_VERSION | Code::NODE_EXISTS)
+            && let Some(path) = below(&self.target.top, &rejected.path)
+        {
+            self.ledger.note_foreign(path);
         }
         self.compare_at = Instant::now();
         Ok(())
@@ -675,7 +678,8 @@ impl<'a> MirrorTask<'a> {
     /// Advances the target's counters to those of `source_nodes`. Returns the errors of the
     /// counters that remain behind.
     fn advance_counters(&mut self, source_nodes: &[ListedNode]) -> Result<Vec<CliError>, CliError> {
-        let (mut pending, mut errors) = (VecDeque::new(), Vec::new());
+        let mut pending = VecDeque::new();
+        let mut errors = Vec::new();
         for advance in counters::lagging(&mut self.target, source_nodes, self.arguments.once)? {
             match self.arguments.counters.allows(&advance) {
                 Ok(allowed) => pending.extend(allowed.then_some(advance)),

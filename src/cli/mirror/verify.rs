@@ -41,10 +41,8 @@ pub(super) fn run(arguments: &Mirror) -> Result<(), CliError> {
         arguments.target_access()?,
         &arguments.target().path,
     )?;
-    let (mut source, mut target) = (
-        TreeReader::new(source, limiter(arguments)),
-        TreeReader::new(target, limiter(arguments)),
-    );
+    let mut source = TreeReader::new(source, limiter(arguments));
+    let mut target = TreeReader::new(target, limiter(arguments));
     let done = verify(arguments, &mut source, &mut target);
     source.server.connection.close();
     target.server.connection.close();
@@ -57,7 +55,8 @@ fn verify(
     target: &mut TreeReader,
 ) -> Result<(), CliError> {
     if source.server.top != target.server.top {
-        let (ours, theirs) = (&source.server.top, &target.server.top);
+        let ours = &source.server.top;
+        let theirs = &target.server.top;
         return Err(CliError::Usage(format!(
             "the source is {ours} and the target {theirs}, but a migration keeps all paths"
         )));

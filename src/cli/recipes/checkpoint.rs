@@ -87,7 +87,8 @@ impl Checkpoint {
             in_snapshot,
         } = serde_json::from_slice(&text).map_err(|error| invalid(&error))?;
         if path != self.path || recursive != self.recursive {
-            let (file, flag) = (self.file.display(), if recursive { "-R " } else { "" });
+            let file = self.file.display();
+            let flag = if recursive { "-R " } else { "" };
             return Err(CliError::Usage(format!(
                 "{file} is the checkpoint of `watch {flag}{path}`; use another file"
             )));

@@ -197,11 +197,9 @@ impl<'a> FeedHandler<'a> {
         time_ms: Option<i64>,
     ) -> Result<u8, CliError> {
         self.check_signals()?;
-        let (event, zxid, path) = (
-            event_name(change.kind),
-            position.zxid.to_string(),
-            change.path.as_str(),
-        );
+        let event = event_name(change.kind);
+        let zxid = position.zxid.to_string();
+        let path = change.path.as_str();
         if !self.program.is_empty() {
             let environment = [
                 ("FALCONER_EVENT", event),

@@ -78,7 +78,8 @@ impl HoldCommand for Elect {
         retry_on_disconnect(to, |to| {
             // Check this client's node in the same transaction, so that a deposed leader cannot
             // announce itself.
-            let (own, election) = (to.full_path(&contender.nodes[0]), to.full_path(&self.path));
+            let own = to.full_path(&contender.nodes[0]);
+            let election = to.full_path(&self.path);
             let set = Request::SetData {
                 path: election.into(),
                 data: Some(announcement.as_bytes()),

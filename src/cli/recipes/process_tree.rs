@@ -122,7 +122,8 @@ fn descendants(excluded: &[Pid]) -> Vec<Pid> {
     let mut others: Vec<(Pid, Pid)> = ids
         .filter_map(|id| Some((id, parent_of_running(id)?)))
         .collect();
-    let (mut tree, mut next) = (vec![getpid()], 0);
+    let mut tree = vec![getpid()];
+    let mut next = 0;
     while let Some(&current) = tree.get(next) {
         tree.extend(
             others
@@ -140,7 +141,9 @@ fn parent_of_running(process: Pid) -> Option<Pid> {
     let stat = String::from_utf8_lossy(&stat);
     // The fields follow the program's name, which may contain any character.
     let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
-    let (state, parent, threads) = (*fields.first()?, fields.get(1)?, *fields.get(17)?);
+    let state = *fields.first()?;
+    let parent = fields.get(1)?;
+    let threads = *fields.get(17)?;
     // A process whose main thread has exited appears as a zombie while its other threads run.
     Pid::from_raw(parent.parse().ok()?).filter(|_| state != "Z" || threads != "1")
 }

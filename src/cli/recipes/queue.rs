@@ -217,7 +217,8 @@ impl QueuePaths {
 impl QueueClaim {
     /// Tries to claim the item. Returns false if another consumer has claimed or finished it.
     fn try_acquire(&self, to: &mut ClientConnection) -> Result<bool, CliError> {
-        let (item, node) = (to.full_path(&self.item), to.full_path(&self.node));
+        let item = to.full_path(&self.item);
+        let node = to.full_path(&self.node);
         let check = Request::Check {
             path: item.into(),
             version: 0,

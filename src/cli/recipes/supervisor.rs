@@ -92,7 +92,8 @@ fn supervise(parent: u32, program: &[OsString], own_group: bool) -> io::Result<u
     let (mut tree, _) = ProcessTree::spawn(&mut direct_command(program, own_group))?;
     // Leaves the parent's process group, which may be killed as a whole.
     setpgid(None, None)?;
-    let (has_parent, mut is_stopping) = (|| parent_id() == parent, false);
+    let has_parent = || parent_id() == parent;
+    let mut is_stopping = false;
     while has_parent() {
         if let Some(code) = tree.exit_code() {
             if is_stopping || was_killed(code) {

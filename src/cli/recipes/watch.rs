@@ -84,9 +84,10 @@ impl HoldCommand for WatchArgs {
                 Some(SessionEvent::Signal(number)) => return Err(CliError::Signal(number)),
                 Some(SessionEvent::Expired) | None => return Err(CliError::Expired),
             };
-            let code = match self.program.is_given() {
-                true => self.run_program(event, &path, to, &mut queued),
-                false => watch::print(event, &path, &mut out).map(|()| 0)?,
+            let code = if self.program.is_given() {
+                self.run_program(event, &path, to, &mut queued)
+            } else {
+                watch::print(event, &path, &mut out).map(|()| 0)?
             };
             if self.once || code != 0 {
                 return Ok(code);

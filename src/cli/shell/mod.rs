@@ -287,7 +287,8 @@ impl ShellState {
     }
 
     fn listen(&self) {
-        let (printer, print_watches) = (self.printer.clone(), self.print_watches.clone());
+        let printer = self.printer.clone();
+        let print_watches = self.print_watches.clone();
         if let Some(connection) = self.open.borrow().as_ref() {
             connection.listen(move |event| {
                 let line = match event {
@@ -312,7 +313,8 @@ fn other(error: ReadlineError) -> CliError {
 
 /// Splits typed or pasted text into commands at newlines outside quotes.
 fn commands(text: &str) -> Vec<String> {
-    let (mut commands, mut open) = (Vec::new(), String::new());
+    let mut commands = Vec::new();
+    let mut open = String::new();
     for line in text.split_inclusive('\n') {
         open.push_str(line);
         if words::split(&open).is_some() {

@@ -5,7 +5,8 @@
 
 /// Returns the words of `line`, or `None` if a quote is not closed.
 pub(super) fn split(line: &str) -> Option<Vec<String>> {
-    let (mut words, mut rest) = (Vec::new(), line.trim_ascii());
+    let mut words = Vec::new();
+    let mut rest = line.trim_ascii();
     // zkCli has no comments. These two forms leave `#ff0000`, and a `#` as the last word, for data.
     while !(rest.is_empty() || rest.starts_with("# ") || words.is_empty() && rest.starts_with('#'))
     {

@@ -65,7 +65,8 @@ impl ControlChannel {
         key: &ControlKey,
         side: ControlRole,
     ) -> io::Result<ControlChannel> {
-        let (mut own, mut theirs) = ([0; NONCE_BYTES], [0; NONCE_BYTES]);
+        let mut own = [0; NONCE_BYTES];
+        let mut theirs = [0; NONCE_BYTES];
         getrandom::fill(&mut own).map_err(Error::other)?;
         stream.set_nodelay(true)?;
         stream.write_all(&own)?;
@@ -95,7 +96,8 @@ impl ControlChannel {
     }
 
     pub(super) fn receive<T: DeserializeOwned>(&mut self) -> io::Result<T> {
-        let (mut len, mut proof) = ([0; 4], [0; 32]);
+        let mut len = [0; 4];
+        let mut proof = [0; 32];
         self.stream.read_exact(&mut len)?;
         self.stream.read_exact(&mut proof)?;
         let len = u32::from_le_bytes(len) as usize;

@@ -53,7 +53,8 @@ impl ControlHandler {
                 "this server has committed to serving; waiting for the other new servers to decide the interrupted switch"
             );
         }
-        let (cutover, store) = (Mutex::new(cutover), Mutex::new(Some(store)));
+        let cutover = Mutex::new(cutover);
+        let store = Mutex::new(Some(store));
         ControlHandler {
             config: config.clone(),
             link,
@@ -118,10 +119,8 @@ impl ControlHandler {
     }
 
     fn inspect(&self) -> ShadowInspection {
-        let (old, lease) = (
-            self.link.old(),
-            self.link.with_follower(|follower| follower.lease()),
-        );
+        let old = self.link.old();
+        let lease = self.link.with_follower(|follower| follower.lease());
         let mut findings = settings::compare(old, &self.config);
         findings
             .warnings

@@ -39,7 +39,8 @@ fn tracked_membership(text: &str) -> Option<Members> {
 pub(super) fn with_new_servers(response: &[u8], new: &[Member]) -> Option<Vec<u8>> {
     let (header, body) = response.split_at_checked(HEADER_BYTES)?;
     let mut reader = JuteReader::new(body);
-    let (text, stat) = (reader.utf8().ok()?, Stat::decode(&mut reader).ok()?);
+    let text = reader.utf8().ok()?;
+    let stat = Stat::decode(&mut reader).ok()?;
     let old = tracked_membership(text)?;
     let unused = IDS_OF_FIRST_RELEASE
         .rev()
@@ -62,7 +63,8 @@ pub(super) fn with_new_servers(response: &[u8], new: &[Member]) -> Option<Vec<u8
         })
         .collect();
     let (servers, version) = text.split_at(text.rfind("version=").unwrap_or(0));
-    let (text, mut extended) = ([servers, &lines, version].concat(), header.to_vec());
+    let text = [servers, &lines, version].concat();
+    let mut extended = header.to_vec();
     jute::write_string(&mut extended, &text);
     Stat {
         data_length: text.len() as i32,

@@ -196,7 +196,8 @@ impl ZkLeaderLink {
             if inner.stopped {
                 return Err(ZkLeaderLinkEnd::Stopped);
             }
-            let (before, markers) = (inner.follower.phase(), inner.follower.markers_seen());
+            let before = inner.follower.phase();
+            let markers = inner.follower.markers_seen();
             if let Some(zxid) = inner.follower.take(packet)? {
                 drop(inner);
                 let tree = read_streamed(&mut input)?;
@@ -234,7 +235,8 @@ impl ZkLeaderLink {
             }
             ZkLinkPhase::Following => {
                 inner.last_error = None;
-                let (epoch, committed) = (inner.follower.epoch(), inner.follower.committed());
+                let epoch = inner.follower.epoch();
+                let committed = inner.follower.committed();
                 tracing::info!(peer = server.id, address = %server.host, epoch, zxid = %committed, "following the ZooKeeper leader");
                 socket.set_read_timeout(Some(tick * SILENT_TICKS))
             }
@@ -441,7 +443,8 @@ mod tests {
     #[test]
     fn a_silent_server_is_dialed_less_and_less_often() {
         let begin = Instant::now();
-        let (mut backoff, mut dialed) = (DialBackoff::new(begin), 0);
+        let mut backoff = DialBackoff::new(begin);
+        let mut dialed = 0;
         for now in (0..10_000).map(|ms| begin + Duration::from_millis(ms)) {
             if backoff.is_due(now) {
                 dialed += 1;

@@ -144,10 +144,9 @@ impl NewEnsembleArgs {
 
     fn check(&self) -> Result<Exit, TakeoverFailure> {
         let plan = plan::plan(&self.load()?).map_err(|problems| failed(problems.join("\n")))?;
-        plan.findings
-            .notes
-            .iter()
-            .for_each(|note| stderr_line!("note: {note}"));
+        for note in &plan.findings.notes {
+            stderr_line!("note: {note}");
+        }
         print(plan.to_string(), Exit::Clean);
         Ok(if plan.findings.warnings.is_empty() {
             Exit::Clean

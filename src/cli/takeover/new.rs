@@ -107,7 +107,8 @@ impl NewEnsemble {
         ensemble: &EnsembleConfig,
     ) -> Result<NewEnsemble, TakeoverFailure> {
         let key = ControlKey::of(config).map_err(|text| (Exit::Usage, text))?;
-        let (own, port) = (ensemble.own().id, config.client.port);
+        let own = ensemble.own().id;
+        let port = config.client.port;
         Ok(NewEnsemble {
             members: ensemble.members().with_client_port(own, port),
             key,
@@ -130,7 +131,9 @@ impl NewEnsemble {
     {
         let (sender, pending) = mpsc::channel();
         for server in self.members.servers() {
-            let (server, key, sender) = (server.clone(), self.key.clone(), sender.clone());
+            let server = server.clone();
+            let key = self.key.clone();
+            let sender = sender.clone();
             thread::spawn(move || {
                 let response = call(&server, &key, request, timeout)
                     .map_err(describe_error)

@@ -204,10 +204,12 @@ impl OldZooCfg {
     /// ZooKeeper ignores them in a zoo.cfg.
     pub(super) fn required_schemes(&self) -> Vec<String> {
         let is_enforced = |key| self.values.contains_key(key) && self.is_on(key);
-        match () {
-            () if is_enforced("sessionRequireClientSASLAuth") => vec!["sasl".into()],
-            () if is_enforced("enforce.auth.enabled") => self.list("enforce.auth.schemes"),
-            () => Vec::new(),
+        if is_enforced("sessionRequireClientSASLAuth") {
+            vec!["sasl".into()]
+        } else if is_enforced("enforce.auth.enabled") {
+            self.list("enforce.auth.schemes")
+        } else {
+            Vec::new()
         }
     }
 
@@ -231,14 +233,12 @@ impl OldZooCfg {
 
     /// Fails if the old servers require TLS or SASL from their followers.
     fn ensure_followable(&self) -> Result<(), String> {
-        let (key, remedy) = match () {
-            () if self.is_on("sslQuorum") && !self.is_on("portUnification") => {
-                ("sslQuorum", "portUnification=true")
-            }
-            () if self.is_on("quorum.auth.serverRequireSasl") => {
-                ("quorum.auth.serverRequireSasl", "it to false")
-            }
-            () => return Ok(()),
+        let (key, remedy) = if self.is_on("sslQuorum") && !self.is_on("portUnification") {
+            ("sslQuorum", "portUnification=true")
+        } else if self.is_on("quorum.auth.serverRequireSasl") {
+            ("quorum.auth.serverRequireSasl", "it to false")
+        } else {
+            return Ok(());
         };
         Err(format!(
             "{}: cannot follow servers with {key}=true; set {remedy} with a rolling restart, or use `falconer import`",

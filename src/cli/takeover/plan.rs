@@ -59,9 +59,9 @@ pub(super) fn plan(new: &NewEnsemble) -> Result<SwitchPlan, Vec<String>> {
     };
     let inspections = inspect(new)?;
     let mut findings = Findings::default();
-    inspections
-        .iter()
-        .for_each(|inspection| findings.merge(&inspection.findings));
+    for inspection in &inspections {
+        findings.merge(&inspection.findings);
+    }
     findings
         .warnings
         .extend(curator::warning(&first.listed, &old, &inspections));
@@ -86,10 +86,8 @@ pub(super) fn plan(new: &NewEnsemble) -> Result<SwitchPlan, Vec<String>> {
         .filter(|server| server.observer)
         .map(|server| server.id)
         .collect();
-    let (steps, tick) = (
-        CutoverPlan::new(leader, &followers, &observers),
-        Duration::from_millis(first.tick_ms),
-    );
+    let steps = CutoverPlan::new(leader, &followers, &observers);
+    let tick = Duration::from_millis(first.tick_ms);
     Ok(SwitchPlan {
         old,
         tick,

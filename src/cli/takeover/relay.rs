@@ -128,12 +128,11 @@ impl Relay {
     }
 
     fn admit(&self, address: SocketAddr) -> bool {
-        let (limits, mut clients) = (&self.config.client, self.clients());
+        let limits = &self.config.client;
+        let mut clients = self.clients();
         let is_reached = |count: usize, max: u32| max > 0 && count >= max as usize;
-        let (total, from_address) = (
-            clients.sessions.len(),
-            clients.per_address.get(&address.ip()).copied().unwrap_or(0),
-        );
+        let total = clients.sessions.len();
+        let from_address = clients.per_address.get(&address.ip()).copied().unwrap_or(0);
         let is_limited = limits.limit_loopback || !address.ip().to_canonical().is_loopback();
         if total >= CLIENTS_MAX
             || is_reached(total, limits.connections_max)
@@ -185,8 +184,8 @@ impl Relay {
             .await?
             .map(drop);
         }
-        let ((from_client, to_client), (from_server, to_server)) =
-            (client.into_split(), server.into_split());
+        let (from_client, to_client) = client.into_split();
+        let (from_server, to_server) = server.into_split();
         let config_reads = ConfigReads::default();
         // When the requests end, the server sees the end of the stream and sends its remaining
         // responses.
@@ -216,10 +215,8 @@ impl Relay {
             let Ok(Ok(server)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await else {
                 continue;
             };
-            let (own, client) = (
-                server.local_addr()?.ip().to_canonical(),
-                client.to_canonical(),
-            );
+            let own = server.local_addr()?.ip().to_canonical();
+            let client = client.to_canonical();
             if let Some(network) = self.link.with_follower(|follower| {
                 follower
                     .tree()
@@ -241,13 +238,12 @@ impl Relay {
         mut to: OwnedWriteHalf,
         config_reads: ConfigReads,
     ) -> io::Result<()> {
-        let (mut from, mut out) = (BufReader::new(from), Vec::new());
+        let mut from = BufReader::new(from);
+        let mut out = Vec::new();
         loop {
-            let (len, xid, op) = (
-                from.read_u32().await? as usize,
-                from.read_i32().await?,
-                from.read_i32().await?,
-            );
+            let len = from.read_u32().await? as usize;
+            let xid = from.read_i32().await?;
+            let op = from.read_i32().await?;
             let is_set_watches = matches!(op, opcode::SET_WATCHES | opcode::SET_WATCHES2);
             let len_max = self.config.client.frame_bytes_max.max(if is_set_watches {
                 self.config.limits.set_watches_bytes_max as usize
@@ -286,7 +282,9 @@ impl Relay {
         config_reads: &ConfigReads,
         on_session: impl Fn(i64),
     ) -> io::Result<()> {
-        let (mut from, mut out, mut is_handshake) = (BufReader::new(from), Vec::new(), true);
+        let mut from = BufReader::new(from);
+        let mut out = Vec::new();
+        let mut is_handshake = true;
         loop {
             let len = from.read_u32().await?;
             out.extend(len.to_be_bytes());

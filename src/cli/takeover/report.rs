@@ -24,9 +24,9 @@ impl SwitchReport {
         let (alive, writes) = mpsc::channel::<()>();
         thread::spawn(move || {
             // Lines that cannot be written are dropped.
-            to_write
-                .iter()
-                .for_each(|line| drop(io::stdout().write_all(line.as_bytes())));
+            for line in &to_write {
+                let _ = io::stdout().write_all(line.as_bytes());
+            }
             drop(alive);
         });
         SwitchReport {

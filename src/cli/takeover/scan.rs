@@ -18,9 +18,12 @@ const NODE_BYTES_MIN: usize = 48;
 
 /// Returns one warning for each kind of problem. Each names a node that has it, and the remedy.
 pub(super) fn problems(tree: &ZkTree, new: &Settings) -> Vec<String> {
-    let (mut first_ttl, mut first_unused_container, mut largest, mut tree_bytes) =
-        (None, None, (0, ""), 0);
-    let (mut acls, mut ephemerals) = (BTreeMap::new(), BTreeMap::<i64, usize>::new());
+    let mut first_ttl = None;
+    let mut first_unused_container = None;
+    let mut largest = (0, "");
+    let mut tree_bytes = 0;
+    let mut acls = BTreeMap::new();
+    let mut ephemerals = BTreeMap::<i64, usize>::new();
     for (path, node) in tree.nodes() {
         let data_bytes = node.data.as_ref().map_or(0, |data| data.len());
         largest = largest.max((REQUEST_OVERHEAD_BYTES + path.len() + data_bytes, path));
@@ -48,7 +51,8 @@ pub(super) fn problems(tree: &ZkTree, new: &Settings) -> Vec<String> {
         let remedy = remedy("znode.container.maxNeverUsedIntervalMs", 0);
         problems.push(format!("{path} is a container that never had a child, which the new servers would delete: {remedy}"));
     }
-    let ((bytes, path), max) = (largest, new.client.frame_bytes_max);
+    let (bytes, path) = largest;
+    let max = new.client.frame_bytes_max;
     if bytes > max {
         let remedy = if bytes > FRAME_BYTES_CEILING {
             "split its data".into()
@@ -85,7 +89,8 @@ pub(super) fn problems(tree: &ZkTree, new: &Settings) -> Vec<String> {
 }
 
 fn session_problems(tree: &ZkTree, new: &Settings) -> Vec<String> {
-    let (mut problems, max) = (Vec::new(), new.limits.sessions_max);
+    let mut problems = Vec::new();
+    let max = new.limits.sessions_max;
     if max > 0 && tree.sessions().len() as u64 >= max {
         problems.push(format!("the old servers have at least the {max} sessions that the new ones allow: raise limits.sessions_max"));
     }
@@ -101,7 +106,8 @@ fn session_problems(tree: &ZkTree, new: &Settings) -> Vec<String> {
 
 /// `acls` holds each ACL that is in use, with the first node that has it.
 fn acl_problems(tree: &ZkTree, acls: &BTreeMap<FileAcl, &str>, new: &Settings) -> Vec<String> {
-    let (mut problems, mut unsupported) = (Vec::new(), BTreeMap::new());
+    let mut problems = Vec::new();
+    let mut unsupported = BTreeMap::new();
     let acls = || acls.iter().map(|(id, path)| (tree.acl(*id), *path));
     if let Some((acl, path)) = acls()
         .max_by_key(|(acl, _)| acl.len())

@@ -66,7 +66,8 @@ pub(super) fn supports_scheme(config: &Settings, scheme: &str) -> bool {
 /// Lists the demands of the `new` configuration that a plaintext proxy to the old servers cannot
 /// meet.
 pub(super) fn unmet_by_proxy(old: &OldEnsemble, new: &Settings) -> Vec<String> {
-    let (old, required) = (&old.settings, &new.auth.required);
+    let old = &old.settings;
+    let required = &new.auth.required;
     let enforced = old.required_schemes();
     let is_enforced = required.is_empty()
         || !enforced.is_empty() && enforced.iter().all(|scheme| required.contains(scheme));
@@ -155,15 +156,13 @@ impl Comparison<'_> {
     }
 
     fn features(&mut self) {
-        let (
-            old,
-            Settings {
-                features,
-                replication,
-                container,
-                ..
-            },
-        ) = (self.old, self.new);
+        let old = self.old;
+        let Settings {
+            features,
+            replication,
+            container,
+            ..
+        } = self.new;
         let yes_or_no = |skips| if skips { "yes" } else { "no" };
         let effect = if features.skip_acl {
             "every client could read and change every node"
@@ -272,10 +271,8 @@ impl Comparison<'_> {
             client.connections_max.into(),
             "connections could be refused",
         );
-        let (old, new) = (
-            self.old.number_or("minSessionTimeout", 2 * tick_ms),
-            u64::from(session.timeout_ms_min),
-        );
+        let old = self.old.number_or("minSessionTimeout", 2 * tick_ms);
+        let new = u64::from(session.timeout_ms_min);
         self.warn_if(
             new > old,
             difference(
@@ -292,15 +289,13 @@ impl Comparison<'_> {
     }
 
     fn authentication(&mut self) {
-        let (
-            old,
-            Settings {
-                auth,
-                sasl,
-                digest_auth,
-                ..
-            },
-        ) = (self.old, self.new);
+        let old = self.old;
+        let Settings {
+            auth,
+            sasl,
+            digest_auth,
+            ..
+        } = self.new;
         let sorted = |names: &[String]| {
             names
                 .iter()
@@ -310,7 +305,8 @@ impl Comparison<'_> {
                 .collect::<Vec<_>>()
                 .join(",")
         };
-        let (before, after) = (sorted(&old.required_schemes()), sorted(&auth.required));
+        let before = sorted(&old.required_schemes());
+        let after = sorted(&auth.required);
         self.warn_if(
             before != after,
             format!(
@@ -369,17 +365,17 @@ impl Comparison<'_> {
                 sasl.principal_rules.as_str(),
             ),
         ];
-        names.into_iter().for_each(|(key, default, new)| {
+        for (key, default, new) in names {
             self.same(key, old.text(key).unwrap_or(default), new, effect)
-        });
+        }
         let switches = [
             ("kerberos.removeHostFromPrincipal", sasl.remove_host),
             ("kerberos.removeRealmFromPrincipal", sasl.remove_realm),
             ("allowSaslFailedClients", sasl.keep_failed),
         ];
-        switches
-            .into_iter()
-            .for_each(|(key, new)| self.same(key, old.is_on(key), new, effect));
+        for (key, new) in switches {
+            self.same(key, old.is_on(key), new, effect);
+        }
         for user in old
             .numbered("superUser")
             .filter(|user| !sasl.super_users.iter().any(|known| known == user))
@@ -419,12 +415,10 @@ impl Comparison<'_> {
     }
 
     fn listeners(&mut self, ensemble: &OldEnsemble) {
-        let (
-            old,
-            Settings {
-                client, tls, admin, ..
-            },
-        ) = (self.old, self.new);
+        let old = self.old;
+        let Settings {
+            client, tls, admin, ..
+        } = self.new;
         self.warn_if(
             !client.plaintext,
             "the old servers accept clients without TLS and the new ones do not: set clientPort (client.plaintext) on every new server",
@@ -448,10 +442,8 @@ impl Comparison<'_> {
         if client.takes_tls()
             && (old.text("secureClientPort").is_some() || old.is_on("client.portUnification"))
         {
-            let (old, new) = (
-                old.text("ssl.clientAuth").unwrap_or("need").to_lowercase(),
-                format!("{:?}", tls.clients).to_lowercase(),
-            );
+            let old = old.text("ssl.clientAuth").unwrap_or("need").to_lowercase();
+            let new = format!("{:?}", tls.clients).to_lowercase();
             self.same(
                 "ssl.clientAuth",
                 old,

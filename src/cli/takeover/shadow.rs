@@ -50,10 +50,9 @@ impl ShadowArgs {
         let new = NewEnsemble::of(&config, &ensemble)?;
         let mut old = OldEnsemble::read(&self.from).map_err(|text| (Exit::Usage, text))?;
         logging::start(&config).map_err(|text| (Exit::Usage, text))?;
-        loaded
-            .warnings
-            .iter()
-            .for_each(|warning| tracing::warn!("{warning}"));
+        for warning in &loaded.warnings {
+            tracing::warn!("{warning}");
+        }
         prepare_process();
         let store = ShadowStore::open(&config);
         let is_sealed = store
@@ -67,7 +66,9 @@ impl ShadowArgs {
             )));
         }
         old.resolve_wildcards();
-        undialable(&old.members).for_each(|server| tracing::warn!("{}", unknown_address(server)));
+        for server in undialable(&old.members) {
+            tracing::warn!("{}", unknown_address(server));
+        }
         let link = Arc::new(ZkLeaderLink::new(old, config.server.id, is_sealed));
         let relay = Arc::new(Relay::new(&config, &new.members, link.clone()));
         let (open, mut opened) = mpsc::channel(1);
@@ -99,7 +100,8 @@ impl ShadowArgs {
                 config.client_address()
             ))
         })?;
-        let (follower, watcher) = (link.clone(), handler.clone());
+        let follower = link.clone();
+        let watcher = handler.clone();
         thread::Builder::new()
             .name("follower".into())
             .spawn(move || follower.run())
@@ -202,7 +204,9 @@ async fn accept_control_connections(
         let Ok(permit) = permits.clone().try_acquire_owned() else {
             continue;
         };
-        let (stream, key, handler) = (stream.into_std(), key.clone(), handler.clone());
+        let stream = stream.into_std();
+        let key = key.clone();
+        let handler = handler.clone();
         thread::spawn(move || {
             if let Err(error) = stream.and_then(|stream| handler.on_connection(stream, &key)) {
                 tracing::debug!(%error, "control request failed");

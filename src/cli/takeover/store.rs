@@ -103,7 +103,9 @@ impl ShadowStore {
     fn clear(&mut self) -> StoreResult<()> {
         if self.attempt.is_some() {
             recovery::unformat(&self.disk)?;
-            (self.attempt, self.checkpoint, self.is_sealed) = (None, None, false);
+            self.attempt = None;
+            self.checkpoint = None;
+            self.is_sealed = false;
         }
         Ok(self.disk.remove(TAKEOVER_MARKER)?)
     }

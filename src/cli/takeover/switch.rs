@@ -109,7 +109,8 @@ impl<'a> SwitchAttempt<'a> {
             self.new.end(self.id);
             return Err(not_started(&problems));
         }
-        let (mut steps, mut paused_at) = (self.plan.steps.clone(), Instant::now());
+        let mut steps = self.plan.steps.clone();
+        let mut paused_at = Instant::now();
         while let Some(step) = steps.next() {
             let done = match step {
                 CutoverStep::Stop(server) => self.stop(self.member(server)),
@@ -182,7 +183,8 @@ impl<'a> SwitchAttempt<'a> {
         {
             self.wait_for_stop_commands()?;
         }
-        let (name, mut ports) = (server_name(server), PortWatcher::new(server));
+        let name = server_name(server);
+        let mut ports = PortWatcher::new(server);
         self.report.progress(&match self.args.stop {
             Some(_) => format!("stopping {name} ..."),
             None => format!("NOW STOP {name} and anything that would restart it"),
@@ -234,7 +236,9 @@ impl<'a> SwitchAttempt<'a> {
 
     fn wait_for(&self, command: OperatorCommand) -> Result<(), String> {
         let (output, done) = command.wait();
-        output.lines().for_each(|line| self.report.progress(line));
+        for line in output.lines() {
+            self.report.progress(line);
+        }
         done
     }
 
@@ -287,10 +291,8 @@ impl<'a> SwitchAttempt<'a> {
         let Some(command) = &self.args.start else {
             return false;
         };
-        let (done, name) = (
-            self.wait_for(self.spawn(command, server)),
-            server_name(server),
-        );
+        let done = self.wait_for(self.spawn(command, server));
+        let name = server_name(server);
         self.report.progress(&done.as_ref().map_or_else(
             |error| format!("cannot restart {name}: {error}"),
             |()| format!("{name} was restarted"),
@@ -310,10 +312,9 @@ impl<'a> SwitchAttempt<'a> {
     // ---- New servers
 
     fn report_failures(&self, responses: &Responses<Option<u128>>) {
-        responses
-            .failures(self.new)
-            .iter()
-            .for_each(|failure| self.report.progress(failure));
+        for failure in &responses.failures(self.new) {
+            self.report.progress(failure);
+        }
     }
 
     /// Runs a step on a majority, without waiting for the other servers. Reports `success`, or
@@ -416,7 +417,8 @@ impl<'a> SwitchAttempt<'a> {
             },
             ELECTION_TIMEOUT,
         );
-        let (servers, addresses) = (self.new.members.servers(), &self.plan.addresses);
+        let servers = self.new.members.servers();
+        let addresses = &self.plan.addresses;
         // A server serves only with a quorum. One that has started by itself does not respond to
         // the request.
         if !responses.wait_until(|so_far| so_far.received.values().any(Result::is_ok))

@@ -68,10 +68,8 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<Vec<SubtreeEntry>, String> {
     let text = text
         .trim_start_matches('\u{feff}')
         .trim_end_matches('\u{1a}');
-    let (mut objects, mut entries) = (
-        serde_json::Deserializer::from_str(text).into_iter::<EntryJson>(),
-        Vec::new(),
-    );
+    let mut objects = serde_json::Deserializer::from_str(text).into_iter::<EntryJson>();
+    let mut entries = Vec::new();
     while let Some(object) = objects.next() {
         let object = object.map_err(|error| {
             let message = error.to_string();

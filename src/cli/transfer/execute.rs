@@ -221,12 +221,15 @@ fn commit(
 
 /// Splits the requests into transactions that fit a server's default limits.
 fn steps(requests: &[Request<'_>]) -> Vec<Range<usize>> {
-    let (mut steps, mut start, mut bytes) = (Vec::new(), 0, 0);
+    let mut steps = Vec::new();
+    let mut start = 0;
+    let mut bytes = 0;
     for (at, request) in requests.iter().enumerate() {
         let own = encoded_bytes(request);
         if at > start && (bytes + own > TXN_BYTES_MAX || at - start == MULTI_OPS_MAX - 1) {
             steps.push(start..at);
-            (start, bytes) = (at, 0);
+            start = at;
+            bytes = 0;
         }
         bytes += own;
     }
@@ -248,7 +251,8 @@ mod tests {
             data: Some(data),
             version: -1,
         };
-        let (small, large) = (vec![0; 400_000], vec![0; FRAME_BYTES_MAX]);
+        let small = vec![0; 400_000];
+        let large = vec![0; FRAME_BYTES_MAX];
         let requests = [
             set(&small),
             set(&small),

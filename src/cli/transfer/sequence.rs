@@ -41,9 +41,9 @@ pub(crate) fn counter(stat: &Stat) -> u32 {
 /// Returns the number of `paths` directly under each parent.
 pub(crate) fn count_children<'p>(paths: impl Iterator<Item = &'p str>) -> HashMap<&'p str, u32> {
     let mut counts = HashMap::new();
-    paths
-        .filter_map(parent)
-        .for_each(|parent| *counts.entry(parent).or_default() += 1);
+    for parent in paths.filter_map(parent) {
+        *counts.entry(parent).or_default() += 1;
+    }
     counts
 }
 
@@ -150,7 +150,9 @@ pub(crate) fn advance_some(
     to: &mut ClientConnection,
     pending: &mut VecDeque<CounterAdvance>,
 ) -> Result<Result<u32, RejectedChange>, CliError> {
-    let (mut parts, mut steps, mut bytes) = (Vec::new(), 0, 0);
+    let mut parts = Vec::new();
+    let mut steps = 0;
+    let mut bytes = 0;
     for advance in pending.iter() {
         let scratch = advance.scratch(to);
         let fitting = (TXN_BYTES_MAX.saturating_sub(bytes) / step_bytes(&scratch))
@@ -182,10 +184,9 @@ pub(crate) fn advance_some(
             Err(RejectedChange::of_counter(code, advance.path))
         });
     }
-    pending
-        .iter_mut()
-        .zip(&parts)
-        .for_each(|(advance, (_, count))| advance.steps -= count);
+    for (advance, (_, count)) in pending.iter_mut().zip(&parts) {
+        advance.steps -= count;
+    }
     while pending.pop_front_if(|advance| advance.steps == 0).is_some() {}
     Ok(Ok(steps))
 }

@@ -34,13 +34,12 @@ pub(super) fn check(
     to: &mut ClientConnection,
 ) -> Result<Option<RejectedChange>, CliError> {
     check_size(plan, to)?;
-    let (stand_ins, scratches) = (
-        stand_ins(plan, to),
-        plan.advance
-            .iter()
-            .map(|advance| advance.scratch(to))
-            .collect::<Vec<_>>(),
-    );
+    let stand_ins = stand_ins(plan, to);
+    let scratches = plan
+        .advance
+        .iter()
+        .map(|advance| advance.scratch(to))
+        .collect::<Vec<_>>();
     let created: HashSet<&str> = plan
         .create
         .iter()
@@ -121,17 +120,16 @@ fn stand_ins<'p>(plan: &'p ChangePlan, to: &ClientConnection) -> Vec<StandIn<'p>
         .and_then(|path| parent(path))
         .unwrap_or(ROOT)
         .to_owned();
-    let (mut stand_ins, mut seen) = (Vec::new(), HashSet::new());
+    let mut stand_ins = Vec::new();
+    let mut seen = HashSet::new();
     for entry in &plan.create {
         let full_path = to.full_path(&entry.path);
         if let Some(existing) = parent(&full_path).filter(|parent| !created.contains(*parent)) {
             anchor = existing.to_owned();
         }
         created.insert(full_path);
-        let (has_children, has_advance) = (
-            children.contains_key(entry.path.as_str()),
-            advanced.contains(entry.path.as_str()),
-        );
+        let has_children = children.contains_key(entry.path.as_str());
+        let has_advance = advanced.contains(entry.path.as_str());
         let acl = entry.acl.as_ref().map(|acl| acl_text::text(&acl.list()));
         if seen.insert((
             anchor.clone(),
@@ -186,9 +184,10 @@ fn run(
         if let Some((failed, code)) = to.transaction(&requests)?
             && let Some((trial, index)) = operations.get(failed)
         {
-            return Ok(Some(match *index >= trial.counter_from {
-                true => RejectedChange::of_counter(code, trial.path.into()),
-                false => RejectedChange::of(&requests[failed], code, trial.path),
+            return Ok(Some(if *index >= trial.counter_from {
+                RejectedChange::of_counter(code, trial.path.into())
+            } else {
+                RejectedChange::of(&requests[failed], code, trial.path)
             }));
         }
         trials = rest;

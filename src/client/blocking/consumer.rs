@@ -89,7 +89,8 @@ impl FeedOptions {
 
     /// Connects with TLS. The settings must name a trust store.
     pub fn tls(mut self, tls: TlsSettings) -> FeedOptions {
-        (self.access.tls, self.requires_tls) = (tls, true);
+        self.access.tls = tls;
+        self.requires_tls = true;
         self
     }
 
@@ -244,7 +245,8 @@ impl FeedConsumer {
         };
         let result = connection.poll(&mut self.cursor, &self.options, wait);
         if connection.has_messages {
-            (self.failures, self.rejections) = (0, 0);
+            self.failures = 0;
+            self.rejections = 0;
         }
         self.next_poll = Instant::now() + POLL_INTERVAL;
         result
@@ -292,9 +294,9 @@ impl FeedConsumer {
             .collect::<Result<Vec<_>, _>>()?;
         let new_session = || {
             let mut session = SessionMachine::new(timeout.as_millis() as u32 * 3 / 2, 0);
-            credentials
-                .iter()
-                .for_each(|(scheme, secret)| session.add_credentials(scheme, secret));
+            for (scheme, secret) in &credentials {
+                session.add_credentials(scheme, secret);
+            }
             session
         };
         let (mut stream, mut session) = self.dialer.connect(new_session, *timeout)?;
@@ -416,7 +418,10 @@ impl FeedConnection {
                     failure = Some(rejection(reply.err, path))
                 }
                 Incoming::Feed { message, bytes } => match cursor.on_message(message) {
-                    Ok(()) => (*used_bytes, *has_messages) = (*used_bytes + bytes, true),
+                    Ok(()) => {
+                        *used_bytes += bytes;
+                        *has_messages = true;
+                    }
                     Err(error @ (FeedError::Unavailable | FeedError::SnapshotStalled)) => {
                         failure = Some(ConsumerError::Unreachable(error.to_string()));
                     }

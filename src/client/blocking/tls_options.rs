@@ -99,16 +99,21 @@ impl TlsOptions {
     fn over(&self, mut access: ClientSettings) -> ClientSettings {
         let tls = &mut access.tls;
         if self.tls_ca.is_some() {
-            (tls.trust, tls.trust_password, tls.trust_password_file) =
-                (self.tls_ca.clone(), Password::default(), None);
+            tls.trust = self.tls_ca.clone();
+            tls.trust_password = Password::default();
+            tls.trust_password_file = None;
         }
         if self.tls_cert.is_some() {
-            (tls.certificate, tls.key) = (self.tls_cert.clone(), self.tls_key.clone());
-            (tls.password, tls.password_file) = (Password::default(), None);
+            tls.certificate = self.tls_cert.clone();
+            tls.key = self.tls_key.clone();
+            tls.password = Password::default();
+            tls.password_file = None;
         }
         if let Some(password) = &self.tls_password {
-            (tls.password, tls.password_file) = (password.clone(), None);
-            (tls.trust_password, tls.trust_password_file) = (password.clone(), None);
+            tls.password = password.clone();
+            tls.password_file = None;
+            tls.trust_password = password.clone();
+            tls.trust_password_file = None;
         }
         access
     }

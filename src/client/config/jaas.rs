@@ -115,12 +115,15 @@ pub enum BadJaas {
 
 /// Returns the client credentials in `section`.
 pub fn client_login(text: &str, section: &str) -> Result<SaslLogin, BadJaas> {
-    let login = |module: &JaasModule| match module.is_kerberos() {
-        true => Some(SaslLogin::Kerberos),
-        false => Some(SaslLogin::Password {
-            user: module.get("username")?.into(),
-            password: module.get("password")?.into(),
-        }),
+    let login = |module: &JaasModule| {
+        if module.is_kerberos() {
+            Some(SaslLogin::Kerberos)
+        } else {
+            Some(SaslLogin::Password {
+                user: module.get("username")?.into(),
+                password: module.get("password")?.into(),
+            })
+        }
     };
     JaasSection::parse(text, section)?
         .modules
@@ -160,7 +163,8 @@ impl JaasSection {
             .iter_mut()
             .flat_map(|module| &mut module.options)
         {
-            let (mut expanded, mut rest) = (String::new(), value.0.as_str());
+            let mut expanded = String::new();
+            let mut rest = value.0.as_str();
             while let Some((before, (name, after))) = rest
                 .split_once("${")
                 .and_then(|(before, open)| Some((before, open.split_once('}')?)))
@@ -232,10 +236,8 @@ impl JaasModule {
     }
 
     fn service(&self) -> Option<KerberosService> {
-        let (keytab, principal) = (
-            strip_file_scheme(self.get("keyTab")?),
-            self.get("principal")?,
-        );
+        let keytab = strip_file_scheme(self.get("keyTab")?);
+        let principal = self.get("principal")?;
         Some(KerberosService {
             keytab: keytab.into(),
             principal: (principal != "*").then(|| principal.into()),

@@ -101,7 +101,8 @@ impl Element {
             self.attributes
                 .retain(|name, _| !SOURCES.contains(&name.as_str()));
         }
-        (self.text, self.place) = (later.text, later.place);
+        self.text = later.text;
+        self.place = later.place;
         self.attributes.extend(later.attributes);
         let mut unpaired: Vec<usize> = (0..self.children.len()).collect();
         for child in later.children {

@@ -64,7 +64,8 @@ impl KeeperFiles {
     /// shorter one.
     pub fn watch(self, on_change: impl Fn() -> bool + Send + 'static) -> io::Result<()> {
         let poll = move || {
-            let (mut reported, mut previous) = (Ok(self.root.clone()), Ok(self.root));
+            let mut reported = Ok(self.root.clone());
+            let mut previous = Ok(self.root);
             loop {
                 thread::sleep(POLL_INTERVAL);
                 let current = KeeperFiles::read(&self.path)

@@ -276,15 +276,15 @@ impl KeeperKeys<'_> {
             base.join("logs"),
             &segment::file_name(0),
         );
-        (
-            self.builder.config.data.dir,
-            self.builder.config.data.log_dir,
-        ) = (snapshots, logs);
+        self.builder.config.data.dir = snapshots;
+        self.builder.config.data.log_dir = logs;
         Ok(())
     }
 
     fn apply_servers(&mut self) -> Result<(), ConfigError> {
-        let (mut listed, mut followers, mut priorities) = (Vec::new(), 0, Vec::new());
+        let mut listed = Vec::new();
+        let mut followers = 0;
+        let mut priorities = Vec::new();
         let raft = self
             .root
             .child_mut("keeper_server")
@@ -437,7 +437,8 @@ impl KeeperKeys<'_> {
         let features = self.builder.config.keeper_profile().features();
         let uses_tls = self.builder.config.client.takes_tls()
             || self.builder.config.links.certificate.is_some();
-        let (mut ignored, mut has_s3_snapshot) = (BTreeSet::new(), false);
+        let mut ignored = BTreeSet::new();
+        let mut has_s3_snapshot = false;
         for (path, element) in self
             .root
             .leaves()
@@ -528,7 +529,8 @@ fn check_host_names(listed: &[ListedMember]) -> Result<(), ConfigError> {
     else {
         return Ok(());
     };
-    let (id, host) = (local.server.id, &other.server.host);
+    let id = local.server.id;
+    let host = &other.server.host;
     let what = format!(
         "server {id} is at localhost, which {host} cannot reach: use its host name, or set hostname_checks_enabled to false"
     );
@@ -554,11 +556,9 @@ fn member(server: &mut Element) -> Result<ListedMember, ConfigError> {
             .filter(|number| range.contains(number))
             .ok_or_else(|| element.bad_value(&allowed))
     };
-    let (id, host, port) = (
-        number(required("id")?, IDS)?,
-        required("hostname")?.text,
-        number(required("port")?, 1..=u16::MAX)?,
-    );
+    let id = number(required("id")?, IDS)?;
+    let host = required("hostname")?.text;
+    let port = number(required("port")?, 1..=u16::MAX)?;
     if let Some(again) = server
         .children
         .iter()

@@ -165,12 +165,10 @@ fn event_weight((event, _): &LocatedEvent<'_>) -> usize {
 /// Returns the scalars and the starts and ends of collections, with each alias replaced by the
 /// events of its anchor.
 fn yaml_events<'a>(text: &'a str, file: &Path) -> Result<Vec<LocatedEvent<'a>>, ConfigError> {
-    let (mut events, mut open, mut anchors, mut aliased) = (
-        Vec::new(),
-        Vec::new(),
-        BTreeMap::<usize, Range<usize>>::new(),
-        0,
-    );
+    let mut events = Vec::new();
+    let mut open = Vec::new();
+    let mut anchors = BTreeMap::<usize, Range<usize>>::new();
+    let mut aliased = 0;
     for parsed in Parser::new_from_str(text) {
         let (event, span) = parsed.map_err(|cause| {
             // This message goes on to quote the character, which may be part of a secret.
@@ -182,7 +180,8 @@ fn yaml_events<'a>(text: &'a str, file: &Path) -> Result<Vec<LocatedEvent<'a>>, 
                 format!("invalid YAML: {what}"),
             )
         })?;
-        let (place, index) = (ConfigLocation::line(file, span.start.line()), events.len());
+        let place = ConfigLocation::line(file, span.start.line());
+        let index = events.len();
         match event {
             Event::Scalar(_, _, anchor, _) => anchors.extend([(anchor, index..index + 1)]),
             Event::SequenceStart(anchor, _) | Event::MappingStart(anchor, _) => {

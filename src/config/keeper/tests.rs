@@ -63,7 +63,8 @@ fn with_override(yaml: &str) -> Result<LoadedSettings, String> {
 #[test]
 fn both_formats_bring_keepers_defaults_in_any_encoding() {
     let loaded = with_override("# nothing").unwrap();
-    let (config, expected) = (&loaded.config, printed(&loaded));
+    let config = &loaded.config;
+    let expected = printed(&loaded);
     assert_eq!(
         (
             config.session.timeout_ms_min,

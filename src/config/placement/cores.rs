@@ -32,10 +32,8 @@ pub(super) fn of(machine: &Machine, numbers: &[usize]) -> Vec<PhysicalCore> {
         .filter(|cpu| numbers.contains(&cpu.number))
         .collect();
     cpus.sort_by_cached_key(|cpu| {
-        let (socket, node) = (
-            machine.interrupts(|other| other.socket == cpu.socket),
-            machine.interrupts(|other| other.node == cpu.node),
-        );
+        let socket = machine.interrupts(|other| other.socket == cpu.socket);
+        let node = machine.interrupts(|other| other.node == cpu.node);
         (
             Reverse(socket),
             cpu.socket,

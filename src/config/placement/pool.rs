@@ -146,7 +146,8 @@ pub(super) fn listed(
         listed.contains(&cpu.number) && cpu.access == CpuAccess::OnRequest && !cpu.is_isolated
     });
     if !outside.is_empty() {
-        let (outside, allowed) = (cpu_list(&outside), cpu_list(&machine.allowed()));
+        let outside = cpu_list(&outside);
+        let allowed = cpu_list(&machine.allowed());
         problems.caution(format!("threads.pinning lists {outside} and overrides the affinity of the process, which is {allowed}"));
     }
     usable

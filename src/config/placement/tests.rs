@@ -49,7 +49,8 @@ fn hybrid() -> Machine {
 
 fn isolating(machine: Machine, cpus: RangeInclusive<usize>) -> Machine {
     changed(machine, cpus, |cpu| {
-        (cpu.is_isolated, cpu.access) = (true, CpuAccess::OnRequest)
+        cpu.is_isolated = true;
+        cpu.access = CpuAccess::OnRequest;
     })
 }
 
@@ -213,11 +214,13 @@ fn the_only_server_of_a_host_runs_beside_the_devices() {
                 "server.id = {id}\n{}",
                 [1, 2, 3].map(member).concat()
             ));
-            config
+            for server in config
                 .ensemble
                 .iter_mut()
                 .flat_map(|ensemble| &mut ensemble.servers)
-                .for_each(|server| server.host = format!("zk{}", server.id));
+            {
+                server.host = format!("zk{}", server.id);
+            }
             assert_eq!(
                 ThreadPlacement::plan(&machine, &config).tree_node,
                 Some(device_cpu / 32),
@@ -476,7 +479,9 @@ fn a_list_with_one_cpu_per_thread_keeps_its_order() {
 
 #[test]
 fn a_setting_that_cannot_be_honoured_is_reported() {
-    let (error, strict_error, warning) = ((false, false), (true, false), (true, true));
+    let error = (false, false);
+    let strict_error = (true, false);
+    let warning = (true, true);
     let staged = "threads.pipeline = \"dedicated\"\ntuning.apply = \"dedicated\"\n";
     let cases = [
         (
@@ -595,8 +600,10 @@ fn every_combination_of_settings_pins_each_cpu_at_most_once() {
             for (pinning, shards) in pinnings.iter().flat_map(|pinning| {
                 [None, Some(1), Some(11), Some(64)].map(|shards| (pinning, shards))
             }) {
-                (config.threads.pipeline, config.tuning.apply) = (pipeline, apply);
-                (config.threads.pinning, config.threads.shards) = (pinning.clone(), shards);
+                config.threads.pipeline = pipeline;
+                config.tuning.apply = apply;
+                config.threads.pinning = pinning.clone();
+                config.threads.shards = shards;
                 let placement = ThreadPlacement::plan(&machine, &config);
                 let cpus = pinned(&placement);
                 assert_eq!(

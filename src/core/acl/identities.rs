@@ -216,16 +216,15 @@ mod tests {
             scheme: "digest".into(),
             id: format!("u{n}:x"),
         };
-        let (list, other): (Vec<Acl>, Vec<Acl>) = (
-            (0..1000).map(entry).collect(),
-            (0..500).map(entry).collect(),
-        );
+        let list: Vec<Acl> = (0..1000).map(entry).collect();
+        let other: Vec<Acl> = (0..500).map(entry).collect();
         let ids = Identities::new(
             (990..3000)
                 .map(|n| id("digest", &format!("u{n}:x")))
                 .collect(),
         );
-        let (cache, config) = (AclResultCache::default(), AuthConfig::default());
+        let cache = AclResultCache::default();
+        let config = AuthConfig::default();
         for _ in 0..100 {
             assert!(
                 cache.permits(&config, &list, 1, &ids) && !cache.permits(&config, &other, 1, &ids)

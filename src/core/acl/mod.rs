@@ -55,10 +55,8 @@ impl AuthConfig {
 /// Omits the hash of the super user's password.
 impl fmt::Debug for AuthConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (mut fields, super_digest) = (
-            f.debug_struct("AuthConfig"),
-            self.super_digest.as_deref().map(redacted),
-        );
+        let mut fields = f.debug_struct("AuthConfig");
+        let super_digest = self.super_digest.as_deref().map(redacted);
         fields
             .field("skip_acl", &self.skip_acl)
             .field("super_digest", &super_digest)

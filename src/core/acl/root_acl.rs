@@ -124,7 +124,8 @@ mod tests {
             ("x509", "CN=eve"),
         ] {
             for perms in [perm::ALL, 63, -1, perm::ALL | SPLIT_ADMIN] {
-                let (requested, eve) = (acl(&[(perms, scheme, id)]), client(scheme, id));
+                let requested = acl(&[(perms, scheme, id)]);
+                let eve = client(scheme, id);
                 let root = stored(&requested, &[]);
                 assert!(
                     is_owner(&requested, &eve) && !is_owner(&root, &eve),

@@ -170,13 +170,11 @@ mod tests {
 
     #[test]
     fn an_acl_entry_can_match_every_sasl_user() {
-        let (open, closed) = (
-            AuthSchemes {
-                every_sasl: Some("all".into()),
-                ..schemes()
-            },
-            schemes(),
-        );
+        let open = AuthSchemes {
+            every_sasl: Some("all".into()),
+            ..schemes()
+        };
+        let closed = schemes();
         let [bob, alice] = [
             closed.of_sasl("bob".into()),
             closed.of_certificate("CN=alice".into()),
@@ -209,13 +207,11 @@ mod tests {
 
     #[test]
     fn one_of_the_required_schemes_is_enough() {
-        let (schemes, ip) = (
-            schemes(),
-            Identities::new(vec![AuthId {
-                scheme: "ip".into(),
-                id: "::1".into(),
-            }]),
-        );
+        let schemes = schemes();
+        let ip = Identities::new(vec![AuthId {
+            scheme: "ip".into(),
+            id: "::1".into(),
+        }]);
         assert!(!schemes.satisfies_required(&ip) && AuthSchemes::NONE.satisfies_required(&ip));
         assert!(schemes.satisfies_required(&ip.with(schemes.of_sasl("bob".into()))));
     }

@@ -149,8 +149,8 @@ impl<D: Disk> FeedArchive<D> {
 
     fn written(&self, now_ms: u64) -> MutexGuard<'_, ArchiveState> {
         let mut state = self.lock();
-        let (limits, ArchiveState { files, active, .. }) =
-            (state.current_limits(now_ms), &mut *state);
+        let limits = state.current_limits(now_ms);
+        let ArchiveState { files, active, .. } = &mut *state;
         files.append(
             &self.disk,
             self.hub.take_queue().iter().map(Arc::as_ref),
@@ -171,7 +171,7 @@ impl<D: Disk> FeedArchive<D> {
         now_ms: u64,
     ) -> ArchiveReply {
         let (reply, backfill) = self.start_read(source, read, now_ms);
-        backfill.into_iter().for_each(|backfill| {
+        if let Some(backfill) = backfill {
             self.backfill(
                 backfill,
                 BackfillHost {
@@ -179,7 +179,7 @@ impl<D: Disk> FeedArchive<D> {
                     has_memory: &|| true,
                 },
             )
-        });
+        }
         reply
     }
 
@@ -214,9 +214,9 @@ impl<D: Disk> FeedArchive<D> {
             {
                 let start =
                     files.scan_before(&self.disk, indexed_after, |batch| self.hub.index(batch));
-                start
-                    .into_iter()
-                    .for_each(|start| self.hub.on_indexed(start, indexed_after));
+                if let Some(start) = start {
+                    self.hub.on_indexed(start, indexed_after);
+                }
             } else if read.after < oldest {
                 match self.backfill_start(&mut state, &source, read.after, now_ms) {
                     None if read.watermark_of.is_some() => break ArchiveOutcome::Watermark(None),

@@ -124,7 +124,9 @@ impl Backfill {
         let mut loader = Some(SnapshotLoader::with_seed(false, source.hash_seed));
         let push = |chunk: &[u8]| {
             loader.take_if(|_| !(host.has_memory)());
-            loader.iter_mut().for_each(|loader| loader.push(chunk));
+            if let Some(loader) = &mut loader {
+                loader.push(chunk);
+            }
         };
         let pointer = snapshot::read(disk, &name, source.cluster, push, |_| ())?;
         Ok((
@@ -157,8 +159,10 @@ impl Backfill {
             bytes_kept: self.disk_bytes_max,
             keep_ms: 0,
         };
-        let (mut files, mut pending, mut pending_bytes, mut failure) =
-            (ChangeFiles::default(), Vec::<ChangeBatch>::new(), 0, None);
+        let mut files = ChangeFiles::default();
+        let mut pending = Vec::<ChangeBatch>::new();
+        let mut pending_bytes = 0;
+        let mut failure = None;
         let read = feed::for_each(disk, &self.source.log, position, |batch| {
             let changes = ChangeRecorder::apply_batch(&mut tree, &batch, copy_bytes_max);
             let is_last = changes.end.zxid >= self.end;

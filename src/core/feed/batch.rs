@@ -130,10 +130,8 @@ impl ChangeBatch {
 
     /// Like [`ChangeBatch::empty`], with memory for the changes of a typical batch.
     pub(super) fn with_capacity(batch: &Batch, after: Zxid) -> ChangeBatch {
-        let (changes, encoded) = (
-            Vec::with_capacity(batch.header().count as usize),
-            Vec::with_capacity(2 * batch.bytes().len()),
-        );
+        let changes = Vec::with_capacity(batch.header().count as usize);
+        let encoded = Vec::with_capacity(2 * batch.bytes().len());
         ChangeBatch {
             changes,
             encoded,
@@ -215,7 +213,8 @@ impl ChangeBatch {
     pub(super) fn without_copies(&self) -> ChangeBatch {
         let mut encoded = Vec::new();
         let mut shorten = |change: &RecordedChange| {
-            let (start, own) = (encoded.len(), self.decoded(change));
+            let start = encoded.len();
+            let own = self.decoded(change);
             let is_needed = |data: &&[u8]| {
                 change.kind != FeedChangeKind::AclChanged || data.len() < SHARED_DATA_BYTES_MIN
             };
@@ -296,7 +295,8 @@ impl ChangeBatch {
         node: Option<NodeState<'_>>,
         (acl, other_acl): (AclIndex, AclIndex),
     ) {
-        let (start, (data, stat)) = (self.encoded.len(), node.unzip());
+        let start = self.encoded.len();
+        let (data, stat) = node.unzip();
         FeedChange {
             kind,
             path,
@@ -305,12 +305,11 @@ impl ChangeBatch {
         }
         .encode(&mut self.encoded);
         let encoded = start..self.encoded.len();
-        let (zxid, time_ms, number) = (
-            txn.zxid.to_native(),
-            txn.time_ms.to_native(),
-            self.changes.len() as u32,
-        );
-        let (path_bytes, previous_bytes) = (path.len() as u32, (start - self.changes_end()) as u32);
+        let zxid = txn.zxid.to_native();
+        let time_ms = txn.time_ms.to_native();
+        let number = self.changes.len() as u32;
+        let path_bytes = path.len() as u32;
+        let previous_bytes = (start - self.changes_end()) as u32;
         self.changes.push(RecordedChange {
             zxid,
             time_ms,
@@ -337,15 +336,21 @@ impl ChangeBatch {
         out.extend_from_slice(fields.map(u64::to_be_bytes).as_flattened());
         write_bool(out, self.is_restore);
         write_i32(out, self.marks.len() as i32);
-        self.marks
+        for field in self
+            .marks
             .iter()
             .flat_map(|(session, zxid)| [*session, (*zxid).into()])
-            .for_each(|field| write_i64(out, field));
+        {
+            write_i64(out, field);
+        }
         write_i32(out, self.protected.len() as i32);
-        self.protected
+        for field in self
+            .protected
             .iter()
             .flat_map(|(number, czxid)| [(*number).into(), (*czxid).into()])
-            .for_each(|field| write_i64(out, field));
+        {
+            write_i64(out, field);
+        }
         write_i32(out, self.acls.len() as i32);
         for acl in &self.acls {
             write_i32(out, acl.len() as i32);
@@ -384,8 +389,10 @@ impl ChangeBatch {
                 chain: r.i64()? as u64,
             })
         };
-        let (start, first_zxid, end, is_restore) =
-            (position(r)?, Zxid::from(r.i64()?), position(r)?, r.bool()?);
+        let start = position(r)?;
+        let first_zxid = Zxid::from(r.i64()?);
+        let end = position(r)?;
+        let is_restore = r.bool()?;
         let mut batch = ChangeBatch {
             start,
             first_zxid,
@@ -411,20 +418,18 @@ impl ChangeBatch {
             batch.add_acl((0..count).map(entry).collect::<Result<_, Malformed>>()?);
         }
         let count = r.vector(STORED_CHANGE_BYTES)?.ok_or(Malformed)?;
-        let (all, mut at) = (
-            r.rest()
-                .get(count * STORED_CHANGE_BYTES..)
-                .ok_or(Malformed)?,
-            0,
-        );
+        let all = r
+            .rest()
+            .get(count * STORED_CHANGE_BYTES..)
+            .ok_or(Malformed)?;
+        let mut at = 0;
         for number in 0..count as u32 {
-            let (zxid, time_ms, acl, other_acl) = (
-                Zxid::from(r.i64()?),
-                r.i64()?,
-                AclIndex(r.i32()? as u32),
-                AclIndex(r.i32()? as u32),
-            );
-            let (bytes, previous_bytes) = (r.i32()? as u32 as usize, r.i32()? as u32);
+            let zxid = Zxid::from(r.i64()?);
+            let time_ms = r.i64()?;
+            let acl = AclIndex(r.i32()? as u32);
+            let other_acl = AclIndex(r.i32()? as u32);
+            let bytes = r.i32()? as u32 as usize;
+            let previous_bytes = r.i32()? as u32;
             at += previous_bytes as usize;
             let encoded = at..at + bytes;
             let FeedChange { kind, path, .. } = FeedChange::decode(&mut JuteReader::new(

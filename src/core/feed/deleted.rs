@@ -40,7 +40,8 @@ impl DeletedAcls {
             .extend(batch.is_restore.then_some(batch.end.zxid));
         for &(number, czxid) in &batch.protected {
             let change = &batch.changes[number as usize];
-            let (deletion, path) = (change.id(), Arc::<str>::from(batch.path(change)));
+            let deletion = change.id();
+            let path = Arc::<str>::from(batch.path(change));
             let Some(acl) = batch
                 .acl(change.acl)
                 .filter(|_| !self.by_deletion.contains_key(&deletion))

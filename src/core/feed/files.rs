@@ -103,10 +103,9 @@ impl ChangeFile {
         {
             self.offsets.push((batch.start, self.bytes));
         }
-        batch
-            .marks
-            .iter()
-            .for_each(|(session, zxid)| self.watermarks.on_mark(*session, *zxid));
+        for (session, zxid) in &batch.marks {
+            self.watermarks.on_mark(*session, *zxid);
+        }
         self.bytes += bytes as u64;
     }
 
@@ -119,7 +118,8 @@ impl ChangeFile {
         mut visit: impl FnMut(ChangeBatch, usize) -> bool,
     ) -> Result<(), ChangeFileError> {
         let file = disk.open(&self.name())?.ok_or(ChangeFileError::Corrupt)?;
-        let (mut buffer, mut wanted) = (Vec::new(), IO_BYTES as u64);
+        let mut buffer = Vec::new();
+        let mut wanted = IO_BYTES as u64;
         while offset < self.bytes {
             buffer.resize(wanted.min(self.bytes - offset) as usize, 0);
             disk.read_at(&file, offset, &mut buffer)?;
@@ -127,12 +127,10 @@ impl ChangeFile {
             wanted = IO_BYTES as u64;
             while offset < self.bytes {
                 let mut header = JuteReader::new(rest);
-                let (bytes, checksum) = (
-                    header
-                        .i64()
-                        .map_or(HEADER_BYTES as u64, |bytes| bytes as u64),
-                    header.i64(),
-                );
+                let bytes = header
+                    .i64()
+                    .map_or(HEADER_BYTES as u64, |bytes| bytes as u64);
+                let checksum = header.i64();
                 if !(HEADER_BYTES as u64..=self.bytes - offset).contains(&bytes) {
                     return Err(ChangeFileError::Corrupt);
                 }
@@ -148,7 +146,8 @@ impl ChangeFile {
                 if !visit(batch, record.len()) {
                     return Ok(());
                 }
-                (rest, offset) = (later, offset + bytes);
+                rest = later;
+                offset += bytes;
             }
         }
         Ok(())
@@ -162,14 +161,12 @@ impl ChangeFile {
         until: Zxid,
         mut visit: impl FnMut(&ChangeBatch),
     ) -> Option<FeedPosition> {
-        let (mut scanned, mut end) = (
-            ChangeFile {
-                start: self.start,
-                written_ms: self.written_ms,
-                ..ChangeFile::default()
-            },
-            None,
-        );
+        let mut scanned = ChangeFile {
+            start: self.start,
+            written_ms: self.written_ms,
+            ..ChangeFile::default()
+        };
+        let mut end = None;
         // An error only ends the valid part. The caller checks how far that reaches.
         let _ = self.read(disk, 0, |batch, bytes| {
             let is_next = end.map_or(batch.start.zxid == self.start, |end| batch.start == end)
@@ -238,7 +235,8 @@ impl ChangeFiles {
 
     /// Drops the batches that end after `until`, and an invalid tail.
     fn truncate<D: Disk>(&mut self, disk: &D, until: Zxid) {
-        (self.end, self.is_appendable) = (FeedPosition::default(), false);
+        self.end = FeedPosition::default();
+        self.is_appendable = false;
         while let Some(last) = self.files.back_mut() {
             if let Some(end) = last.scan(disk, until, |_| ()) {
                 // If this fails, the next run finds that the file does not lead to its successor.
@@ -312,7 +310,9 @@ impl ChangeFiles {
                 self.clear(disk);
                 self.end = first.start;
             }
-            let (mut end, mut sizes, mut records) = (self.end, Vec::new(), Records::default());
+            let mut end = self.end;
+            let mut sizes = Vec::new();
+            let mut records = Records::default();
             while records.bytes < IO_BYTES.min(file_bytes as usize)
                 && let Some(batch) = batches.next_if(|batch| batch.start == end)
             {
@@ -322,9 +322,11 @@ impl ChangeFiles {
             self.trim(disk, limits, records.bytes as u64, now_ms);
             if (1..=limits.bytes_max).contains(&(records.bytes as u64)) {
                 match self.write(disk, &records, file_bytes, now_ms) {
-                    Ok(file) => sizes
-                        .into_iter()
-                        .for_each(|(batch, bytes)| file.note(batch, bytes)),
+                    Ok(file) => {
+                        for (batch, bytes) in sizes {
+                            file.note(batch, bytes);
+                        }
+                    }
                     Err(error) => {
                         tracing::warn!(%error, "cannot write a change file; dropping the history of the change feed");
                         self.clear(disk);
@@ -398,10 +400,8 @@ impl ChangeFiles {
             next.offsets.first().map(|(start, _)| *start)
         });
         let file = &mut self.files[at];
-        let (bytes_before, end) = (
-            file.bytes,
-            file.scan(disk, expected.unwrap_or_default().zxid, visit),
-        );
+        let bytes_before = file.bytes;
+        let end = file.scan(disk, expected.unwrap_or_default().zxid, visit);
         self.bytes -= bytes_before - file.bytes;
         if end.is_some() && end == expected {
             return Some(file.start);
@@ -420,7 +420,9 @@ impl ChangeFiles {
     /// dropped with the older ones.
     pub(super) fn read<D: Disk>(&mut self, disk: &D, after: Zxid) -> Option<Vec<ChangeBatch>> {
         let at = self.files.partition_point(|file| file.start <= after) - 1;
-        let (file, mut batches, mut bytes) = (&self.files[at], Vec::new(), 0);
+        let file = &self.files[at];
+        let mut batches = Vec::new();
+        let mut bytes = 0;
         let (_, offset) = file.offsets[file
             .offsets
             .partition_point(|(position, _)| position.zxid <= after)
@@ -464,10 +466,8 @@ impl<'b> Records<'b> {
         self.heads.extend_from_slice(&[0; HEADER_BYTES]);
         let changes = batch.store(&mut self.heads);
         let (header, head) = self.heads[start..].split_at_mut(HEADER_BYTES);
-        let (bytes, checksum) = (
-            HEADER_BYTES + head.len() + changes.len(),
-            crc32c_append(crc32c_append(FORMAT, head), changes),
-        );
+        let bytes = HEADER_BYTES + head.len() + changes.len();
+        let checksum = crc32c_append(crc32c_append(FORMAT, head), changes);
         header.copy_from_slice(
             [bytes as u64, checksum.into()]
                 .map(u64::to_be_bytes)
@@ -518,7 +518,8 @@ mod tests {
         };
         let batch = |zxid| {
             let mut batch = ChangeBatch::at(at(zxid));
-            (batch.first_zxid, batch.end) = (Zxid(zxid + 1), at(zxid + 1));
+            batch.first_zxid = Zxid(zxid + 1);
+            batch.end = at(zxid + 1);
             batch
         };
         files.append(
@@ -557,7 +558,8 @@ mod tests {
 
     #[test]
     fn the_files_stay_within_their_limit_and_survive_a_restart() {
-        let (disk, mut files) = (SimDisk::new(1), ChangeFiles::default());
+        let disk = SimDisk::new(1);
+        let mut files = ChangeFiles::default();
         append(&mut files, &disk, 0..5000, LIMITS);
         let kept = contents(&mut files, &disk);
         assert!(
@@ -580,15 +582,13 @@ mod tests {
 
     #[test]
     fn files_beyond_the_kept_size_expire() {
-        let (disk, mut files, limits) = (
-            SimDisk::new(1),
-            ChangeFiles::default(),
-            ChangeFileLimits {
-                bytes_kept: 9000,
-                keep_ms: 500,
-                ..LIMITS
-            },
-        );
+        let disk = SimDisk::new(1);
+        let mut files = ChangeFiles::default();
+        let limits = ChangeFileLimits {
+            bytes_kept: 9000,
+            keep_ms: 500,
+            ..LIMITS
+        };
         append(&mut files, &disk, 0..500, limits);
         files.trim(&disk, limits, 0, 1499);
         assert_eq!(contents(&mut files, &disk), 0..500);
@@ -598,7 +598,8 @@ mod tests {
 
     #[test]
     fn a_batch_replaces_later_ones_and_a_gap_drops_earlier_ones() {
-        let (disk, mut files) = (SimDisk::new(1), ChangeFiles::default());
+        let disk = SimDisk::new(1);
+        let mut files = ChangeFiles::default();
         append(&mut files, &disk, 0..500, LIMITS);
         append(&mut files, &disk, 300..310, LIMITS);
         assert_eq!(contents(&mut ChangeFiles::open(&disk), &disk), 0..310);

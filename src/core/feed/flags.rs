@@ -30,6 +30,7 @@ impl FlagFile {
     }
 
     pub(super) fn clear<D: Disk>(&mut self, disk: &D) {
-        (self.is_set, self.is_stored) = (false, self.is_stored && disk.remove(self.name).is_err());
+        self.is_set = false;
+        self.is_stored = self.is_stored && disk.remove(self.name).is_err();
     }
 }

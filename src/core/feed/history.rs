@@ -208,9 +208,9 @@ impl ChangeHistory {
 
     pub(crate) fn set_fetched(&mut self, batches: Vec<ChangeBatch>) {
         self.fetched = BatchRun::default();
-        batches
-            .into_iter()
-            .for_each(|batch| self.fetched.push(Arc::new(batch)));
+        for batch in batches {
+            self.fetched.push(Arc::new(batch));
+        }
     }
 
     /// Returns whether a scan from `after` needs nothing from the archive to start.
@@ -239,7 +239,9 @@ impl ChangeHistory {
         (view, scope): (&TreeView, ReaderScope<'_>),
         mut visit: impl FnMut(&ChangeBatch, &[RecordedChange], &ChangeAccess<'_>) -> bool,
     ) -> (ScanOutcome, ScanWork) {
-        let (deleted, mut steps, mut ahead_work) = (self.hub.deleted(), 0, 0);
+        let deleted = self.hub.deleted();
+        let mut steps = 0;
+        let mut ahead_work = 0;
         let unindexed_until = deleted.complete_after().min(self.tip.zxid);
         if cursor.position.zxid < unindexed_until {
             ahead.take_if(|ahead| ahead.until < cursor.position.zxid);

@@ -119,8 +119,11 @@ impl FeedHub {
 
     /// Records every batch that the pipeline begins to apply from now on.
     pub fn activate(&self) {
-        if self.is_enabled() && !self.is_activated.swap(true, Ordering::Relaxed) {
-            self.wake_writer.get().into_iter().for_each(|wake| wake());
+        if self.is_enabled()
+            && !self.is_activated.swap(true, Ordering::Relaxed)
+            && let Some(wake) = self.wake_writer.get()
+        {
+            wake();
         }
     }
 
@@ -155,7 +158,9 @@ impl FeedHub {
         }
         range.end = batch.end;
         if range.lean_bytes > self.queue_bytes_max() {
-            (range.queue, range.queue_bytes, range.lean_bytes) = (Vec::new(), 0, 0);
+            range.queue = Vec::new();
+            range.queue_bytes = 0;
+            range.lean_bytes = 0;
         }
         // Small writes can produce copies faster than any disk takes them. The rest of a batch is
         // about as large as its log write.
@@ -168,11 +173,9 @@ impl FeedHub {
         range.queue.push(batch);
         let wakes = before == 0 || !self.is_urgent(before) && self.is_urgent(range.queue_bytes);
         drop(range);
-        self.wake_writer
-            .get()
-            .filter(|_| wakes)
-            .into_iter()
-            .for_each(|wake| wake());
+        if let Some(wake) = self.wake_writer.get().filter(|_| wakes) {
+            wake();
+        }
     }
 
     fn queue_bytes_max(&self) -> usize {
@@ -190,7 +193,8 @@ impl FeedHub {
 
     pub(super) fn take_queue(&self) -> Vec<Arc<ChangeBatch>> {
         let mut range = self.range();
-        (range.queue_bytes, range.lean_bytes) = (0, 0);
+        range.queue_bytes = 0;
+        range.lean_bytes = 0;
         std::mem::take(&mut range.queue)
     }
 
@@ -214,7 +218,8 @@ impl FeedHub {
     }
 
     pub(crate) fn set_loaded_at(&self, cluster: u128, position: LogPosition) {
-        let (mut range, position) = (self.range(), feed_position(cluster, position));
+        let mut range = self.range();
+        let position = feed_position(cluster, position);
         range.loaded_at = position;
         self.enqueue(range, Arc::new(ChangeBatch::at(position)));
     }
@@ -247,10 +252,8 @@ impl FeedHub {
 
     /// Reserves more memory for a reader that has `own_bytes`, unless that exceeds its share.
     pub(super) fn reserve_look_ahead(&self, own_bytes: usize, bytes: usize) -> bool {
-        let (all_bytes, bytes_max) = (
-            self.look_ahead_bytes.load(Ordering::Relaxed),
-            self.config.buffer_bytes.max(LOOK_AHEAD_BYTES_MIN),
-        );
+        let all_bytes = self.look_ahead_bytes.load(Ordering::Relaxed);
+        let bytes_max = self.config.buffer_bytes.max(LOOK_AHEAD_BYTES_MIN);
         let has_room = own_bytes + bytes
             <= cost::share_of(bytes_max, all_bytes - own_bytes).max(SMALL_SHARE as usize);
         self.look_ahead_bytes

@@ -57,7 +57,8 @@ struct SavedNodes {
 
 impl SavedNodes {
     fn save(&mut self, path: &str, node: NodeRef<'_>, acl: Option<AclIndex>) {
-        let (path_start, data_start) = (self.paths.len(), self.data.len());
+        let path_start = self.paths.len();
+        let data_start = self.data.len();
         self.paths.push_str(path);
         let data = (data_start < PREVIOUS_BYTES_MAX && acl.is_none()).then(|| {
             self.data.extend_from_slice(node.data()?);
@@ -130,10 +131,8 @@ impl ChangeRecorder {
         batch: &Batch,
         copy_bytes_max: usize,
     ) -> ChangeBatch {
-        let (mut recorder, mut applied) = (
-            ChangeRecorder::new(tree, batch, copy_bytes_max),
-            ApplyOutput::default(),
-        );
+        let mut recorder = ChangeRecorder::new(tree, batch, copy_bytes_max);
+        let mut applied = ApplyOutput::default();
         let mut ahead = TxnPrefetcher::new(batch.txns().map(|txn| txn.changes()));
         for txn in batch.txns() {
             let paths = ahead.step(tree);
@@ -229,10 +228,11 @@ impl ChangeRecorder {
                     self.save(tree, path, false)
                 }
                 ArchivedChange::SetAcl { path, .. } => self.save(tree, path, true),
-                ArchivedChange::DeleteTree { path, .. } => tree
-                    .find(path)
-                    .into_iter()
-                    .for_each(|top| self.saved.save_subtree(top)),
+                ArchivedChange::DeleteTree { path, .. } => {
+                    if let Some(top) = tree.find(path) {
+                        self.saved.save_subtree(top);
+                    }
+                }
                 _ => {}
             }
         }
@@ -278,12 +278,11 @@ impl ChangeRecorder {
             if !is_reported(&change.path) {
                 continue;
             }
-            let (mut previous, mut stat) = (None, None);
+            let mut previous = None;
+            let mut stat = None;
             if change.kind != ChangeKind::Created {
-                let (in_txn, before) = (
-                    rewritten.get(&*change.path).copied(),
-                    saved.find(&change.path),
-                );
+                let in_txn = rewritten.get(&*change.path).copied();
+                let before = saved.find(&change.path);
                 previous = in_txn.or_else(|| saved.state(before?));
                 stat = in_txn
                     .map(|(_, stat)| stat)
@@ -389,11 +388,9 @@ fn written_by<'a>(
 ) -> Option<NodeState<'a>> {
     match (change, result) {
         (ArchivedChange::Create { data, owner, .. }, OpResult::Created { .. }) => {
-            let (data, zxid, time_ms) = (
-                data.as_ref().map(|data| &**data),
-                i64::from(txn.zxid.to_native()),
-                txn.time_ms.to_native(),
-            );
+            let data = data.as_ref().map(|data| &**data);
+            let zxid = i64::from(txn.zxid.to_native());
+            let time_ms = txn.time_ms.to_native();
             let ephemeral_owner = if let NodeOwner::Session(id) = NodeOwner::of(owner.to_native()) {
                 id
             } else {

@@ -168,19 +168,13 @@ impl CommittedBatch {
         let mut recorder = feed
             .filter(|feed| feed.is_recording())
             .map(|feed| ChangeRecorder::new(state, &batch, feed.copy_bytes_max()));
-        let (count, total) = (
-            batch.header().count as usize,
-            batch.txns().map(|txn| txn.changes().len().max(1)).sum(),
-        );
-        let (mut steps, mut results, mut changes) = (
-            Vec::with_capacity(count),
-            Vec::with_capacity(total),
-            Vec::with_capacity(total),
-        );
-        let (mut applied, mut ahead) = (
-            ApplyOutput::with_capacity(total.min(TXN_CHANGES_RESERVED)),
-            TxnPrefetcher::new(batch.txns().map(|txn| txn.changes())),
-        );
+        let count = batch.header().count as usize;
+        let total = batch.txns().map(|txn| txn.changes().len().max(1)).sum();
+        let mut steps = Vec::with_capacity(count);
+        let mut results = Vec::with_capacity(total);
+        let mut changes = Vec::with_capacity(total);
+        let mut applied = ApplyOutput::with_capacity(total.min(TXN_CHANGES_RESERVED));
+        let mut ahead = TxnPrefetcher::new(batch.txns().map(|txn| txn.changes()));
         let mut previous = None;
         for txn in batch.txns() {
             let paths = ahead.step(state);
@@ -215,7 +209,8 @@ impl CommittedBatch {
                     },
                 ),
             }
-            let (first_result, first_change) = (results.len(), changes.len());
+            let first_result = results.len();
+            let first_change = changes.len();
             results.extend_from_slice(&applied.results);
             changes.extend(
                 applied
@@ -232,7 +227,8 @@ impl CommittedBatch {
             } else {
                 None
             };
-            let (results, changes) = (first_result..results.len(), first_change..changes.len());
+            let results = first_result..results.len();
+            let changes = first_change..changes.len();
             steps.push(StoredTxnOutcome {
                 before,
                 results,
@@ -243,9 +239,9 @@ impl CommittedBatch {
         }
         drop((applied, ahead));
         let recorded = recorder.map(|recorder| Arc::new(recorder.finish()));
-        feed.zip(recorded.as_ref())
-            .into_iter()
-            .for_each(|(feed, recorded)| feed.record(recorded));
+        if let Some((feed, recorded)) = feed.zip(recorded.as_ref()) {
+            feed.record(recorded);
+        }
         CommittedBatch {
             steps,
             results,
@@ -340,10 +336,8 @@ impl CommittedBatch {
             session,
             has_skipped,
         } = &self.steps[index];
-        let (results, changes) = (
-            &self.results[results.clone()],
-            &self.changes[changes.clone()],
-        );
+        let results = &self.results[results.clone()];
+        let changes = &self.changes[changes.clone()];
         TxnOutcome {
             before: before.as_ref(),
             results,

@@ -174,7 +174,8 @@ impl<'a> SubmitRequest<'a> {
             |at: usize| u32::from_le_bytes(head[at..at + 4].try_into().expect("four bytes"));
         let u64_at =
             |at: usize| u64::from_le_bytes(head[at..at + 8].try_into().expect("eight bytes"));
-        let (ids_len, body_len) = (u32_at(28), u32_at(32) as usize);
+        let ids_len = u32_at(28);
+        let body_len = u32_at(32) as usize;
         let (ids, body) = match ids_len {
             NO_IDENTITIES => (None, rest),
             len => rest
@@ -367,7 +368,8 @@ mod tests {
 
     #[test]
     fn records_read_back() {
-        let (conn, ids) = (ConnId::new(7, 3), Some(&b"who"[..]));
+        let conn = ConnId::new(7, 3);
+        let ids = Some(&b"who"[..]);
         let submit = SubmitRequest {
             conn,
             sequence: 9,

@@ -39,11 +39,14 @@ mod tests {
 
     #[test]
     fn only_recent_positions_of_this_history_are_known() {
-        let (mut history, position) = (DigestHistory::default(), |zxid, chain| LogPosition {
+        let mut history = DigestHistory::default();
+        let position = |zxid, chain| LogPosition {
             zxid: Zxid(zxid),
             chain,
-        });
-        (1..=5000).for_each(|batch| history.push(position(2 * batch, 7), u128::from(batch)));
+        };
+        for batch in 1..=5000 {
+            history.push(position(2 * batch, 7), u128::from(batch));
+        }
         let found = [
             (10_000, 7),
             (4000, 7),

@@ -159,7 +159,9 @@ mod tests {
             (1..=voters).filter(|server| has(*server)).count() > usize::from(voters / 2)
         };
         let mut poll = DigestPoll::default();
-        (2..=5).for_each(|peer| poll.on_peer_up(peer, version::LINK_EXTENSIONS));
+        for peer in 2..=5 {
+            poll.on_peer_up(peer, version::LINK_EXTENSIONS);
+        }
         assert_eq!(poll.ask(AT, Some(5)).count(), 4);
         for (peer, reply) in (2..).zip(replies) {
             poll.on_reply(peer, 1, *reply);

@@ -39,7 +39,8 @@ impl ScrubSchedule {
         if self.is_running || !is_due {
             return false;
         }
-        (self.is_requested, self.is_running) = (false, true);
+        self.is_requested = false;
+        self.is_running = true;
         true
     }
 

@@ -43,7 +43,8 @@ pub(super) fn read_superblock<D: Disk>(disk: &D) -> Result<(Superblock, usize), 
 /// Classifies a directory without a superblock. Formatting writes it last, so a directory with no
 /// sign of use is merely unformatted.
 fn without_superblock<D: Disk>(disk: &D) -> Result<RecoveryError, RecoveryError> {
-    let (directory, path) = (disk.directory(), disk.path(superblock::FILE_NAME));
+    let directory = disk.directory();
+    let path = disk.path(superblock::FILE_NAME);
     if is_unsealed_takeover(disk)? {
         return Ok(RecoveryError::Unfinished { directory });
     }

@@ -60,7 +60,8 @@ pub fn read<D: Disk>(
     after: LogPosition,
     bytes_max: usize,
 ) -> Result<Vec<Batch>, LogReadError> {
-    let (mut batches, mut bytes) = (Vec::new(), 0);
+    let mut batches = Vec::new();
+    let mut bytes = 0;
     visit_frames(disk, map, after, |header, frame| {
         bytes += header.bytes as usize;
         let fits = batches.is_empty() || bytes <= bytes_max;

@@ -137,7 +137,9 @@ mod tests {
             },
         )
         .unwrap();
-        (0..50).for_each(|i| file.push(&vec![i; 1000 * usize::from(i)]).unwrap());
+        for i in 0..50 {
+            file.push(&vec![i; 1000 * usize::from(i)]).unwrap();
+        }
         let pointer = file.finish().unwrap();
         (disk, pointer)
     }
@@ -149,7 +151,8 @@ mod tests {
         to: &mut IncomingSnapshot<&SimDisk>,
         chunks: u64,
     ) {
-        let (mut outgoing, mut buf) = (OutgoingSnapshots::default(), vec![0; 70_000]);
+        let mut outgoing = OutgoingSnapshots::default();
+        let mut buf = vec![0; 70_000];
         for _ in 0..chunks {
             let len = outgoing
                 .read(from, 5, 2, pointer, to.received(), &mut buf)
@@ -160,7 +163,8 @@ mod tests {
 
     #[test]
     fn the_announced_snapshot_is_accepted() {
-        let ((from, pointer), disk) = (sender(), SimDisk::new(2));
+        let (from, pointer) = sender();
+        let disk = SimDisk::new(2);
         let mut incoming = IncomingSnapshot::create(&disk, 5, pointer).unwrap();
         send(&from, &pointer, &mut incoming, 3);
         let received = incoming.received();
@@ -193,11 +197,10 @@ mod tests {
 
     #[test]
     fn records_are_passed_on_once_and_as_soon_as_their_chunk_is_complete() {
-        let ((from, pointer), disk) = (sender(), SimDisk::new(2));
-        let (mut incoming, mut chunks) = (
-            IncomingSnapshot::create(&disk, 5, pointer).unwrap(),
-            Vec::new(),
-        );
+        let (from, pointer) = sender();
+        let disk = SimDisk::new(2);
+        let mut incoming = IncomingSnapshot::create(&disk, 5, pointer).unwrap();
+        let mut chunks = Vec::new();
         for part in from.contents(&pointer.file_name()).chunks(997) {
             incoming.write(incoming.received(), part).unwrap();
             let before = chunks.len();

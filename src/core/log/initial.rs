@@ -44,7 +44,8 @@ pub struct InitialLog {
 impl InitialLog {
     /// Starts an empty log after `snapshot`. `salt` must be secret and random.
     pub fn new(format: FormatOptions, snapshot: SnapshotPointer, salt: u64) -> InitialLog {
-        let (positions, committed) = (vec![snapshot.position], snapshot.position.zxid);
+        let positions = vec![snapshot.position];
+        let committed = snapshot.position.zxid;
         InitialLog {
             format,
             snapshot,
@@ -65,7 +66,8 @@ impl InitialLog {
     /// Appends `batch` and a durability mark, and syncs them. After an error the log must be
     /// discarded.
     pub fn append<D: Disk>(&mut self, disk: &D, batch: &mut Batch) -> Result<(), Errno> {
-        let (header, frame_bytes) = (*batch.header(), batch.frame().len() as u64);
+        let header = *batch.header();
+        let frame_bytes = batch.frame().len() as u64;
         assert!(
             header.prev_chain == self.tail().chain && header.cluster == self.format.cluster,
             "a batch must continue the hash chain"
@@ -73,7 +75,8 @@ impl InitialLog {
         if self.segments.is_empty() || self.end + frame_bytes + BLOCK > self.format.segment_bytes {
             self.start_segment(disk)?;
         }
-        let (after, mark_at) = (self.tail(), self.end + frame_bytes);
+        let after = self.tail();
+        let mark_at = self.end + frame_bytes;
         let segment = self.segments.last_mut().expect("a segment was started");
         // The superblock is written after the last sync, so each frame may declare everything
         // before it durable.
@@ -98,7 +101,8 @@ impl InitialLog {
         segment.note(after, self.end);
         self.positions.push(batch.position());
         self.since.add(&header, frame_bytes);
-        (self.committed, self.end) = (self.committed.max(header.committed), mark_at + BLOCK);
+        self.committed = self.committed.max(header.committed);
+        self.end = mark_at + BLOCK;
         Ok(())
     }
 

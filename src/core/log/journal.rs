@@ -266,8 +266,10 @@ impl Journal {
                 .current()
                 .expect("the frame fits in the current segment")
         };
-        let (start, mut end, mut batches, mut batch) =
-            (self.end, self.end, Vec::new(), Some(first));
+        let start = self.end;
+        let mut end = self.end;
+        let mut batches = Vec::new();
+        let mut batch = Some(first);
         while let Some(one) = batch {
             let one = self.stamp(one, &segment, start, end);
             end += one.frame().len() as u64;
@@ -437,7 +439,8 @@ impl Journal {
             "the truncation point is not in this log"
         );
         self.space.truncate(to);
-        (self.appended, self.durable) = (to, to);
+        self.appended = to;
+        self.durable = to;
         self.void_write_in_flight();
         self.start_due_job(self.now_ms, out);
     }
@@ -596,7 +599,8 @@ impl Journal {
         };
         out.extend(switched.promised.map(JournalEffect::Promised));
         if let Some(pointer) = switched.installed {
-            (self.appended, self.durable) = (pointer.position, pointer.position);
+            self.appended = pointer.position;
+            self.durable = pointer.position;
             out.push(JournalEffect::Installed(pointer));
         }
         self.start_due_job(now_ms, out);

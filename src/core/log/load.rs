@@ -36,7 +36,8 @@ impl RecoveredLog {
         let Some(pointer) = self.snapshot else {
             return Ok(());
         };
-        let (mut done, total) = (0, self.bytes_to_load());
+        let mut done = 0;
+        let total = self.bytes_to_load();
         let name = pointer.file_name();
         let read = snapshot::read(disk, &name, self.superblock.cluster, on_chunk, |bytes| {
             done += bytes;
@@ -83,11 +84,9 @@ impl RecoveredLog {
         mut on_batch: impl FnMut(&Batch),
         mut progress: impl FnMut(u64, u64),
     ) -> Result<(), RecoveryError> {
-        let (total, first, mut replay) = (
-            self.bytes_to_load(),
-            self.segment_after(after),
-            LogReplay::new(after, until),
-        );
+        let total = self.bytes_to_load();
+        let first = self.segment_after(after);
+        let mut replay = LogReplay::new(after, until);
         let skipped_bytes = self.snapshot_bytes()
             + (first - self.first_segment) as u64 * self.superblock.segment_bytes;
         let take = |batch: Batch| {

@@ -136,8 +136,9 @@ mod tests {
         pointer: &SnapshotPointer,
         chunk: usize,
     ) -> Result<Vec<u8>, SnapshotFileError> {
-        let (mut outgoing, mut got, mut buf) =
-            (OutgoingSnapshots::default(), Vec::new(), vec![0; chunk]);
+        let mut outgoing = OutgoingSnapshots::default();
+        let mut got = Vec::new();
+        let mut buf = vec![0; chunk];
         while (got.len() as u64) < pointer.bytes {
             let len = outgoing.read(disk, CLUSTER, 2, pointer, got.len() as u64, &mut buf)?;
             got.extend_from_slice(&buf[..len]);
@@ -209,14 +210,15 @@ mod tests {
 
     #[test]
     fn a_peer_resumes_within_its_window_without_rereading_the_file() {
-        let ((disk, pointer), mut outgoing, mut buf) =
-            (disk(), OutgoingSnapshots::default(), [0; 10]);
-        (0..60).for_each(|chunk| {
+        let (disk, pointer) = disk();
+        let mut outgoing = OutgoingSnapshots::default();
+        let mut buf = [0; 10];
+        for chunk in 0..60 {
             assert_eq!(
                 outgoing.read(&disk, CLUSTER, 2, &pointer, 10 * chunk, &mut buf),
                 Ok(10)
             )
-        });
+        }
         disk.flip(&pointer.file_name(), 70, 1);
         assert_eq!(
             outgoing.read(&disk, CLUSTER, 2, &pointer, 275, &mut buf),
@@ -233,7 +235,8 @@ mod tests {
     fn peers_fetch_concurrently_and_resume() {
         let (disk, pointer) = disk();
         let file = disk.contents(&pointer.file_name());
-        let (mut outgoing, mut buf) = (OutgoingSnapshots::default(), vec![0; 90]);
+        let mut outgoing = OutgoingSnapshots::default();
+        let mut buf = vec![0; 90];
         // Requests repeat, go back, continue and skip ahead, as after a reconnect or a change of
         // sender.
         for (peer, offset) in [

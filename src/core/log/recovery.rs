@@ -371,7 +371,9 @@ pub(super) fn inspect_with<D: Disk>(
     let (older, needed) = slots.run.split_at(start.first_segment);
     let log_bytes = needed.len() as u64 * superblock.segment_bytes;
     let mut log = scan_log(disk, &superblock, needed, floor, |frame| {
-        on_frame.iter_mut().for_each(|pass| pass(frame, log_bytes))
+        if let Some(pass) = &mut on_frame {
+            pass(frame, log_bytes);
+        }
     })?;
     for slot in &slots.unreadable {
         check_no_hidden_frames(disk, &superblock, *slot, slots.run.last(), log.tail.zxid)?;

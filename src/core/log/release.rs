@@ -26,10 +26,8 @@ pub(super) fn is_marked(blocks: &[u8], slot: u32) -> bool {
 
 /// The slot must be one that could be reused.
 pub(super) fn release<D: Disk>(disk: &D, slot: u32) -> Result<(), Errno> {
-    let (file, mut marker) = (
-        disk.open(&file_name(slot))?.ok_or(Errno::EIO)?,
-        AlignedBuf::with_capacity(KEPT_BYTES as usize),
-    );
+    let file = disk.open(&file_name(slot))?.ok_or(Errno::EIO)?;
+    let mut marker = AlignedBuf::with_capacity(KEPT_BYTES as usize);
     marker[..8].copy_from_slice([*MAGIC, slot.to_le_bytes()].as_flattened());
     disk.write_at(&file, 0, &marker)?;
     // A header without its frames would look like corruption.

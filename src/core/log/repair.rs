@@ -138,13 +138,15 @@ fn find_corrupt_range<D: Disk>(
     let mut reader = verify::open(disk, superblock, segment.slot)?;
     let mut scan = SegmentScan::new(*segment, next);
     while scan.offset < corrupt_at && matches!(scan.next(&mut reader), Ok(ScanStep::Batch(..))) {}
-    let (from, after) = (scan.offset, scan.position);
+    let from = scan.offset;
+    let after = scan.position;
     if from != corrupt_at {
         return Ok(None);
     }
     // The first batch after the range identifies the last batch in it. At the end of the log, a
     // durability mark does.
-    let (mut next_batch, mut marked) = (None, None);
+    let mut next_batch = None;
+    let mut marked = None;
     let on_frame = |offset: u64, local: &LocalHeader, frame: &[u8]| {
         if local.length == 0 {
             marked = LocalHeader::marked(frame)
@@ -345,14 +347,12 @@ pub fn fill<D: Disk>(disk: &D, range: &CorruptRange, batches: Vec<Batch>) -> Res
         "the repaired batches must fit in the corrupt range"
     );
     let mut all = AlignedBuf::with_capacity(bytes as usize);
-    let (durable_upto, mut offset, mut last) = (
-        LogLocation {
-            sequence: segment.sequence,
-            offset: *from,
-        },
-        *from,
-        *after,
-    );
+    let durable_upto = LogLocation {
+        sequence: segment.sequence,
+        offset: *from,
+    };
+    let mut offset = *from;
+    let mut last = *after;
     let mut put = |offset: u64, frame: &[u8]| {
         all[(offset - from) as usize..][..frame.len()].copy_from_slice(frame)
     };

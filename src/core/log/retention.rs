@@ -66,7 +66,8 @@ mod tests {
 
     #[test]
     fn history_is_retained_from_the_newest_snapshot_that_is_old_enough() {
-        let (mut retention, mut snapshots) = (HistoryRetention::new(1000, 16), VecDeque::new());
+        let mut retention = HistoryRetention::new(1000, 16);
+        let mut snapshots = VecDeque::new();
         for (zxid, at_ms) in [(10, 100), (20, 600), (30, 900)] {
             snapshots.push_back(Zxid(zxid));
             retention.on_snapshot(&snapshots, at_ms);

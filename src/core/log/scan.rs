@@ -107,7 +107,8 @@ impl<'d, D: Disk> SegmentReader<'d, D> {
             offset,
             kind: ScanFaultKind::Io(errno),
         })?;
-        (self.start, self.filled) = (offset, want);
+        self.start = offset;
+        self.filled = want;
         Ok(())
     }
 }
@@ -162,9 +163,9 @@ impl LogSegment {
 
     /// Lets the next read of an unscanned segment start where this one stops.
     pub(super) fn note_read(&self, seek: SeekPoint) {
-        self.last_read
-            .iter()
-            .for_each(|last| *last.0.lock().expect("lock poisoned") = Some(seek));
+        if let Some(last) = &self.last_read {
+            *last.0.lock().expect("lock poisoned") = Some(seek);
+        }
     }
 
     /// Records that the frame at `offset` follows the batch `after`. Offsets must ascend.
@@ -349,7 +350,8 @@ impl SegmentScan {
     fn check_follows(&self, header: &BatchHeader, frame_bytes: u64) -> Result<(), ScanFault> {
         let inconsistent = |why| Err(self.fault(ScanFaultKind::Inconsistent(why)));
         let length = (LOCAL_HEADER_BYTES as u64 + u64::from(header.bytes)).next_multiple_of(BLOCK);
-        let (last, first) = (self.position.zxid, header.first_zxid);
+        let last = self.position.zxid;
+        let first = header.first_zxid;
         if header.cluster != self.segment.cluster {
             return inconsistent("a batch belongs to another cluster");
         }
@@ -376,7 +378,8 @@ impl SegmentScan {
         &self,
         reader: &mut SegmentReader<'_, D>,
     ) -> Result<Result<Vec<u64>, &'static str>, ScanFault> {
-        let (mut offset, mut orphans) = (self.offset, Vec::new());
+        let mut offset = self.offset;
+        let mut orphans = Vec::new();
         while offset + BLOCK <= reader.bytes() {
             let block = reader.view(offset, BLOCK_BYTES)?;
             if let Some(local) =

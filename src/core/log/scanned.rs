@@ -43,10 +43,8 @@ impl ScannedBatches {
             return;
         };
         if batch.header().prev_chain == reached.chain && batch.position().zxid <= self.until {
-            (self.reached, self.committed) = (
-                Some(batch.position()),
-                self.committed.max(batch.header().committed),
-            );
+            self.reached = Some(batch.position());
+            self.committed = self.committed.max(batch.header().committed);
             self.waiting.push_back(batch);
         }
     }

@@ -79,15 +79,14 @@ impl SnapshotSchedule {
 
     /// Call only if [`SnapshotSchedule::may_start`].
     pub(super) fn is_due(&self, facts: SnapshotFacts, now_ms: u64) -> bool {
-        let (
-            LogGrowth {
-                payload_bytes,
-                frame_bytes,
-                txns,
-            },
-            config,
-        ) = (self.since, &self.config);
-        let (last_bytes, bytes_min) = (facts.last_bytes, config.snapshot_payload_bytes);
+        let LogGrowth {
+            payload_bytes,
+            frame_bytes,
+            txns,
+        } = self.since;
+        let config = &self.config;
+        let last_bytes = facts.last_bytes;
+        let bytes_min = config.snapshot_payload_bytes;
         let is_resting = now_ms < self.rested_at_ms && last_bytes > bytes_min && facts.may_grow;
         let drawn_bytes = last_bytes - self.draw % (last_bytes / 2 + 1);
         let due_bytes = (bytes_min.max(drawn_bytes)

@@ -413,9 +413,9 @@ mod tests {
             (64, 7),
             (80, 9),
         ];
-        fields
-            .iter()
-            .for_each(|(at, value)| expected[*at..at + 8].copy_from_slice(&value.to_le_bytes()));
+        for (at, value) in &fields {
+            expected[*at..at + 8].copy_from_slice(&value.to_le_bytes());
+        }
         expected[88] = 8;
         let sum = crc32c(&expected[..92]).to_le_bytes();
         expected[92..].copy_from_slice(&sum);

@@ -325,7 +325,8 @@ pub(super) struct SnapshotReader {
 
 impl SnapshotReader {
     pub(super) fn new(cluster: u128, bytes: u64) -> SnapshotReader {
-        let (offset, hash) = (END_BYTES as u64, Xxh3::new());
+        let offset = END_BYTES as u64;
+        let hash = Xxh3::new();
         SnapshotReader {
             cluster,
             bytes,
@@ -359,10 +360,8 @@ impl SnapshotReader {
             self.hash.update(&header);
         }
         while self.offset < end && self.offset + CHUNK_HEADER_BYTES as u64 <= written {
-            let (payload_at, mut header) = (
-                self.offset + CHUNK_HEADER_BYTES as u64,
-                [0; CHUNK_HEADER_BYTES],
-            );
+            let payload_at = self.offset + CHUNK_HEADER_BYTES as u64;
+            let mut header = [0; CHUNK_HEADER_BYTES];
             let left = end
                 .checked_sub(payload_at)
                 .ok_or(SnapshotFileError::Chunk(self.chunks))?;
@@ -380,11 +379,9 @@ impl SnapshotReader {
             }
             self.hash.update(&header);
             self.hash.update(&self.chunk);
-            (self.offset, self.chunks, self.payload_bytes) = (
-                payload_at + len as u64,
-                self.chunks + 1,
-                self.payload_bytes + len as u64,
-            );
+            self.offset = payload_at + len as u64;
+            self.chunks += 1;
+            self.payload_bytes += len as u64;
             on_chunk(&self.chunk);
         }
         Ok(())
@@ -400,7 +397,8 @@ impl SnapshotReader {
             .position
             .filter(|_| self.offset + END_BYTES as u64 == self.bytes)
             .ok_or(SnapshotFileError::Trailer)?;
-        let (mut trailer, digest) = ([0; END_BYTES], self.hash.digest128());
+        let mut trailer = [0; END_BYTES];
+        let digest = self.hash.digest128();
         disk.read_at(file, self.offset, &mut trailer)?;
         check_trailer(&trailer, self.chunks, self.payload_bytes, digest)?;
         Ok(SnapshotPointer {
@@ -437,7 +435,8 @@ impl SnapshotVerifier {
         if pointer.bytes < 2 * END_BYTES as u64 {
             return Err(SnapshotFileError::Trailer);
         }
-        let (hash, head) = (Xxh3::new(), Vec::new());
+        let hash = Xxh3::new();
+        let head = Vec::new();
         Ok(SnapshotVerifier {
             cluster,
             pointer,
@@ -525,7 +524,8 @@ impl SnapshotVerifier {
             capacity.ok_or(SnapshotFileError::Chunk(self.chunks))?,
         )?;
         self.hash.update(head);
-        (self.crc, self.expected_crc) = (crc32c(&head[..12]), u32::from_le_bytes(get(head, 12)));
+        self.crc = crc32c(&head[..12]);
+        self.expected_crc = u32::from_le_bytes(get(head, 12));
         self.end_chunk()
     }
 

@@ -505,9 +505,9 @@ impl LogSpace {
     /// See `Journal::remember`.
     pub(super) fn remember(&mut self, disks: &[AckWatermark]) {
         let seen = self.seen.insert(Default::default());
-        seen.iter_mut()
-            .zip(disks)
-            .for_each(|(seen, disk)| *seen = *disk);
+        for (seen, disk) in seen.iter_mut().zip(disks) {
+            *seen = *disk;
+        }
     }
 
     /// Returns whether the watermarks are durable and no superblock write is in flight.
@@ -625,15 +625,14 @@ impl LogSpace {
     /// Gives up an old snapshot before a needed segment or the next snapshot fails for lack of its
     /// space.
     fn remove_oldest_snapshot(&mut self) -> Option<LogJob> {
-        let is_short = match self.available() < READY_SLOTS {
-            true => {
-                self.room.holds_snapshots
-                    && !self.room.fits(
-                        self.segment_bytes() - self.prepared,
-                        self.next_snapshot_bytes(),
-                    )
-            }
-            false => self.starves_snapshots(),
+        let is_short = if self.available() < READY_SLOTS {
+            self.room.holds_snapshots
+                && !self.room.fits(
+                    self.segment_bytes() - self.prepared,
+                    self.next_snapshot_bytes(),
+                )
+        } else {
+            self.starves_snapshots()
         };
         // A snapshot is overdue if the current one is corrupt, and an older one then holds the
         // state.
@@ -668,11 +667,10 @@ impl LogSpace {
             self.slots_before(zxid) == 0
                 || self.slots_before(zxid) + self.truncated.len() < READY_SLOTS
         };
-        let (slots, kept) = (
-            self.allocated_slots(),
-            self.retained
-                .map_or(self.floor(), |after| after.min(self.floor())),
-        );
+        let slots = self.allocated_slots();
+        let kept = self
+            .retained
+            .map_or(self.floor(), |after| after.min(self.floor()));
         let peer_slots = PEER_LOG_FACTOR * self.last_snapshot_bytes() / self.segment_bytes();
         let for_peers = (slots < self.config.slots_for_peers
             || (self.obsolete_segments() as u64) < peer_slots)
@@ -756,7 +754,8 @@ impl LogSpace {
             }
             (LogJob::PrepareSegment { .. }, Err(errno)) if !errno.is_failure() => {
                 self.segment_refused = true;
-                (self.prepared, self.refilling) = (0, None);
+                self.prepared = 0;
+                self.refilling = None;
                 self.retry_at_ms = now_ms + self.config.retry_ms;
             }
             (LogJob::WriteSuperblock(written), Ok(())) => {
@@ -767,8 +766,9 @@ impl LogSpace {
                 if !was_refused {
                     tracing::warn!(path = job.file_name(), error = %errno, "cannot update a data file; retrying");
                 }
-                (self.job, self.repeat_at_ms, self.is_job_refused) =
-                    (Some(job), Some(now_ms + REPEAT_MS), true);
+                self.job = Some(job);
+                self.repeat_at_ms = Some(now_ms + REPEAT_MS);
+                self.is_job_refused = true;
             }
             (_, Err(errno)) => {
                 return Err(DiskFailure {
@@ -801,7 +801,8 @@ impl LogSpace {
             }
             // A refused local snapshot is not retried after this one, so nothing else would clear
             // the flag.
-            (self.sent, self.snapshot_refused) = (None, false);
+            self.sent = None;
+            self.snapshot_refused = false;
             self.on_snapshot_referenced(pointer, 1, now_ms);
         } else if let Some(pointer) = written.snapshot.filter(|new| Some(*new) != before.snapshot) {
             assert_eq!(self.unreferenced_snapshot.take(), Some(pointer));
@@ -853,7 +854,8 @@ impl LogSpace {
             .drain(..self.snapshots.len().saturating_sub(count))
             .partition(|zxid| Some(*zxid) == sent);
         self.remove.extend(removed);
-        kept.into_iter()
-            .for_each(|zxid| self.snapshots.push_front(zxid));
+        for zxid in kept {
+            self.snapshots.push_front(zxid);
+        }
     }
 }

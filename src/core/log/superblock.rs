@@ -198,10 +198,8 @@ impl Superblock {
         });
         let seen = |index| {
             let at = SEEN_AT + index * SEEN_BYTES;
-            let (incarnation, zxid) = (
-                u128::from_le_bytes(get(block, at + 2)),
-                Zxid(u64::from_le_bytes(get(block, at + 18))),
-            );
+            let incarnation = u128::from_le_bytes(get(block, at + 2));
+            let zxid = Zxid(u64::from_le_bytes(get(block, at + 18)));
             AckWatermark {
                 server: u16::from_le_bytes(get(block, at)),
                 incarnation,
@@ -310,7 +308,8 @@ impl Superblock {
     /// Reads both files. Returns the current superblock and the index in [`FILES`] of the first
     /// file that holds it, or `None` if neither file exists.
     pub fn read<D: Disk>(disk: &D) -> Result<Option<(Superblock, usize)>, SuperblockError> {
-        let (mut copies, mut there) = (Vec::with_capacity(FILES.len() * COPIES), false);
+        let mut copies = Vec::with_capacity(FILES.len() * COPIES);
+        let mut there = false;
         for (index, name) in FILES.iter().enumerate() {
             let Some(file) = disk.open(name)? else {
                 continue;
@@ -352,8 +351,9 @@ impl Superblock {
     /// durable.
     pub fn write<D: Disk>(&self, disk: &D, spare: usize) -> Result<(), Errno> {
         let mut all = AlignedBuf::with_capacity(COPIES * BLOCK_BYTES);
-        all.chunks_exact_mut(BLOCK_BYTES)
-            .for_each(|block| self.encode(block));
+        for block in all.chunks_exact_mut(BLOCK_BYTES) {
+            self.encode(block);
+        }
         for name in [FILES[1 - spare], FILES[spare]] {
             let found = disk.open(name)?;
             let is_new = found.is_none();
@@ -444,9 +444,9 @@ mod tests {
             (184, 1 | 1 << 32),
             (192, 1 | 14 << 32 | 15 << 48),
         ];
-        fields
-            .iter()
-            .for_each(|(at, value)| expected[*at..at + 8].copy_from_slice(&value.to_le_bytes()));
+        for (at, value) in &fields {
+            expected[*at..at + 8].copy_from_slice(&value.to_le_bytes());
+        }
         let sum = xxh3_128(&expected[..SECTOR_BYTES]).to_le_bytes();
         expected[16..32].copy_from_slice(&sum);
         assert_eq!(block, expected);
@@ -503,13 +503,17 @@ mod tests {
         };
         second.write(&disk, 0).unwrap();
         assert_eq!(Superblock::read(&disk), Ok(Some((second, 0))));
-        (0..8).for_each(|copy| flip(&disk, copy, SECTOR_BYTES));
+        for copy in 0..8 {
+            flip(&disk, copy, SECTOR_BYTES);
+        }
         assert_eq!(
             Superblock::read(&disk),
             Ok(Some((second, 0))),
             "only the first sector is significant"
         );
-        (0..7).for_each(|copy| flip(&disk, copy, 100));
+        for copy in 0..7 {
+            flip(&disk, copy, 100);
+        }
         assert_eq!(Superblock::read(&disk), Ok(Some((second, 1))));
         flip(&disk, 7, 500);
         assert_eq!(Superblock::read(&disk), Err(SuperblockError::Lost));
@@ -571,9 +575,9 @@ mod tests {
         for good in 0..8 {
             let disk = SimDisk::new(1);
             first().write(&disk, 1).unwrap();
-            (0..8)
-                .filter(|copy| *copy != good)
-                .for_each(|copy| flip(&disk, copy, 100));
+            for copy in (0..8).filter(|copy| *copy != good) {
+                flip(&disk, copy, 100);
+            }
             let (found, spare) = Superblock::read(&disk).unwrap().unwrap();
             disk.strike(disk.ops() + 2, DiskFault::PowerCut);
             assert!(found.successor().write(&disk, spare).is_err());

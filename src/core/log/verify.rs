@@ -140,8 +140,10 @@ impl ScannedLog {
             }
         };
         self.orphans = check_end(disk, &mut reader, &scan, end, next.is_some(), slot)?;
-        (self.tail, self.end, self.marked, self.vouched) =
-            (scan.position, scan.offset, scan.marked, scan.vouched);
+        self.tail = scan.position;
+        self.end = scan.offset;
+        self.marked = scan.marked;
+        self.vouched = scan.vouched;
         let torn = next.is_none() && matches!(end, ScanEnd::Torn | ScanEnd::Garbage);
         self.cut = torn.then(|| (disk.path(&file_name(slot)), scan.offset));
         self.segments.push(segment);
@@ -187,7 +189,8 @@ fn read_older<D: Disk>(
 ) -> Option<(LogSegment, Vec<LogPosition>)> {
     let mut reader = SegmentReader::open(disk, header.slot, superblock.segment_bytes).ok()??;
     let mut scan = SegmentScan::new(*header, Some(until));
-    let (mut segment, mut ends) = (LogSegment::new(*header), vec![header.base]);
+    let mut segment = LogSegment::new(*header);
+    let mut ends = vec![header.base];
     loop {
         match scan.next(&mut reader).ok()? {
             ScanStep::Batch(..) => {

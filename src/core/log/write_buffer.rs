@@ -69,10 +69,8 @@ impl LogWriteBuffer {
 
 fn join(batches: &[Arc<Batch>]) -> AlignedBuf {
     let frames = batches.iter().map(|batch| batch.frame());
-    let (mut bytes, mut end) = (
-        AlignedBuf::with_capacity(frames.clone().map(<[u8]>::len).sum()),
-        0,
-    );
+    let mut bytes = AlignedBuf::with_capacity(frames.clone().map(<[u8]>::len).sum());
+    let mut end = 0;
     for frame in frames {
         bytes[end..end + frame.len()].copy_from_slice(frame);
         end += frame.len();

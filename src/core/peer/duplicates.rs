@@ -214,7 +214,8 @@ mod tests {
 
     #[test]
     fn an_id_is_in_use_only_if_its_holder_keeps_sending() {
-        let (mut holders, address) = (IdHolders::default(), IpAddr::from([127, 0, 0, 9]));
+        let mut holders = IdHolders::default();
+        let address = IpAddr::from([127, 0, 0, 9]);
         holders.on_link_up(3, 7);
         assert_eq!(
             [(3, 7), (3, 8), (2, 8)].map(|(peer, run)| holders.verdict(peer, run)),
@@ -242,9 +243,9 @@ mod tests {
         let mut standby = IdStandby::default();
         standby.on_verdict(1, IdVerdict::InUse, 0);
         let mut is_active = |verdict: Option<(u16, IdVerdict)>, links, is_serving, now_ms| {
-            verdict
-                .into_iter()
-                .for_each(|(peer, verdict)| standby.on_verdict(peer, verdict, now_ms));
+            if let Some((peer, verdict)) = verdict {
+                standby.on_verdict(peer, verdict, now_ms);
+            }
             standby.review(links, is_serving, now_ms);
             standby.is_active()
         };

@@ -182,7 +182,8 @@ impl PeerHandshake {
         secret: PeerSecretKey,
         nonce: [u8; 32],
     ) -> PeerHandshake {
-        let (own, holders) = ([0; HELLO_BYTES], IdHolders::default());
+        let own = [0; HELLO_BYTES];
+        let holders = IdHolders::default();
         PeerHandshake {
             role,
             me,
@@ -370,12 +371,10 @@ impl PeerHandshake {
         bytes: &[u8; HELLO_BYTES],
         out: &mut Vec<u8>,
     ) -> Result<(), HandshakeRefusal> {
-        let (reads, uses, flags, to) = (
-            u16_at(bytes, 4),
-            u16_at(bytes, 6),
-            u16_at(bytes, 8),
-            u16_at(bytes, 12),
-        );
+        let reads = u16_at(bytes, 4);
+        let uses = u16_at(bytes, 6);
+        let flags = u16_at(bytes, 8);
+        let to = u16_at(bytes, 12);
         if reads < self.me.uses {
             return Err(HandshakeRefusal::TooOld {
                 reads,
@@ -389,11 +388,9 @@ impl PeerHandshake {
             });
         }
         let server = u16_at(bytes, 10);
-        let (cluster, has_history, incarnation) = (
-            u128_at(bytes, 16),
-            flags & HAS_HISTORY != 0,
-            u128_at(bytes, 32),
-        );
+        let cluster = u128_at(bytes, 16);
+        let has_history = flags & HAS_HISTORY != 0;
+        let incarnation = u128_at(bytes, 32);
         let theirs = PeerHello {
             server,
             cluster,
@@ -527,10 +524,9 @@ impl PeerHandshake {
 
     fn prove(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(PROOF);
-        self.secret
-            .prove(self.sides().0, &self.transcript())
-            .iter()
-            .for_each(|mac| out.extend_from_slice(mac.as_bytes()));
+        for mac in &self.secret.prove(self.sides().0, &self.transcript()) {
+            out.extend_from_slice(mac.as_bytes());
+        }
     }
 
     fn proof(

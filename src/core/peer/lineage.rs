@@ -43,10 +43,12 @@ fn mark(old: u128) -> u32 {
 
 /// Explains why a peer's cluster id differs from this server's.
 pub(super) fn explain(ours: u128, theirs: u128) -> &'static str {
-    match () {
-        () if is_rebuilt_from(ours, theirs) => REBUILT_THERE,
-        () if is_rebuilt_from(theirs, ours) => REPLACED_THERE,
-        () => "one of them has the data directory of another ensemble",
+    if is_rebuilt_from(ours, theirs) {
+        REBUILT_THERE
+    } else if is_rebuilt_from(theirs, ours) {
+        REPLACED_THERE
+    } else {
+        "one of them has the data directory of another ensemble"
     }
 }
 
@@ -56,7 +58,8 @@ mod tests {
 
     #[test]
     fn both_sides_know_which_was_rebuilt() {
-        let (old, random) = (0x1111 << 64 | 0x2222, 0x3333 << 64 | 0x4444);
+        let old = 0x1111 << 64 | 0x2222;
+        let random = 0x3333 << 64 | 0x4444;
         let new = rebuilt_from(old, random);
         assert_eq!(
             (explain(old, new), explain(new, old)),

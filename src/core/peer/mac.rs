@@ -62,9 +62,9 @@ impl FrameMac {
             let taken = part.len().min(GROUP_BYTES - group.len());
             // glibc copies more with `rep movsb`, which is very slow on AMD CPUs if both sides have
             // almost the same page offset.
-            part[..taken]
-                .chunks(2048)
-                .for_each(|chunk| group.extend_from_slice(chunk));
+            for chunk in part[..taken].chunks(2048) {
+                group.extend_from_slice(chunk);
+            }
             gathered_bytes += taken;
         }
         if group.len() < GROUP_BYTES {
@@ -109,12 +109,10 @@ mod tests {
 
     #[test]
     fn the_mac_covers_the_counter_and_all_parts_however_they_are_split() {
-        let (key, bytes) = (
-            [7; 32],
-            (0..3 * GROUP_BYTES)
-                .map(|at| (at % 251) as u8)
-                .collect::<Vec<u8>>(),
-        );
+        let key = [7; 32];
+        let bytes = (0..3 * GROUP_BYTES)
+            .map(|at| (at % 251) as u8)
+            .collect::<Vec<u8>>();
         let mut mac = FrameMac::new(key);
         let splits = [
             (0, 0),

@@ -125,7 +125,8 @@ impl SendQueue {
         if self.sent_ms.replace(now_ms).is_some() && self.was_full {
             self.send_bytes = (2 * self.send_bytes).min(SEND_BYTES_MAX);
         }
-        let (mut taken, mut bytes) = (Vec::new(), 0);
+        let mut taken = Vec::new();
+        let mut bytes = 0;
         while taken.len() < count_max && !self.is_empty() {
             let message = match self.messages.front() {
                 Some((Priority::Urgent, _)) => self.pop(),
@@ -175,7 +176,8 @@ impl SendQueue {
 
     fn next_fragment(&mut self, bytes_max: usize) -> EncodedPeerMessage {
         let (message, from) = self.fragmented.take().expect("a message is partly sent");
-        let (to, head_bytes) = (message.bytes().min(from + bytes_max), message.head.len());
+        let to = message.bytes().min(from + bytes_max);
+        let head_bytes = message.head.len();
         let is_last = to == message.bytes();
         let in_head = &message.head[from.min(head_bytes)..to.min(head_bytes)];
         let in_batch =
@@ -289,11 +291,11 @@ mod tests {
         });
         queue.on_send_pending(SLOW_SEND_MS);
         let mut messages = Vec::new();
-        frames.for_each(|frame| {
+        for frame in frames {
             _ = receiver
                 .on_frame(frame, |message| messages.push(message.fields))
                 .unwrap()
-        });
+        }
         messages
     }
 
@@ -312,20 +314,16 @@ mod tests {
 
     #[test]
     fn a_heartbeat_overtakes_a_partly_sent_message_but_no_ordered_one() {
-        let (mut queue, mut receiver) = (
-            SendQueue::new(version::LINK_EXTENSIONS),
-            Reassembly::default(),
-        );
-        let (large, small, ordered) = (
-            bulk(300_000),
-            bulk(10),
-            EncodedPeerMessage::new(&PeerMessage::StepDown { heir: 0 }),
-        );
+        let mut queue = SendQueue::new(version::LINK_EXTENSIONS);
+        let mut receiver = Reassembly::default();
+        let large = bulk(300_000);
+        let small = bulk(10);
+        let ordered = EncodedPeerMessage::new(&PeerMessage::StepDown { heir: 0 });
         queue.push(large.clone());
         assert!(send(&mut queue, &mut receiver).is_empty());
-        [&small, &heartbeat(1), &ordered, &bulk(11), &heartbeat(2)]
-            .into_iter()
-            .for_each(|message| queue.push(message.clone()));
+        for message in [&small, &heartbeat(1), &ordered, &bulk(11), &heartbeat(2)] {
+            queue.push(message.clone());
+        }
         assert!(send(&mut queue, &mut receiver) == fields(&[&heartbeat(1)]));
         assert!(
             drain(&mut queue, &mut receiver)
@@ -336,9 +334,9 @@ mod tests {
     #[test]
     fn an_older_release_gets_whole_messages_in_order() {
         let mut queue = SendQueue::new(version::NEWEST);
-        [bulk(300_000), heartbeat(1)]
-            .into_iter()
-            .for_each(|message| queue.push(message));
+        for message in [bulk(300_000), heartbeat(1)] {
+            queue.push(message);
+        }
         assert!(
             fields(&queue.take(100, 0).iter().collect::<Vec<_>>())
                 == fields(&[&bulk(300_000), &heartbeat(1)])
@@ -348,7 +346,9 @@ mod tests {
     #[test]
     fn a_fast_link_soon_sends_large_messages_whole() {
         let mut queue = SendQueue::new(version::LINK_EXTENSIONS);
-        (0..6).for_each(|_| queue.push(bulk(1 << 20)));
+        for _ in 0..6 {
+            queue.push(bulk(1 << 20));
+        }
         let sends: Vec<_> =
             std::iter::from_fn(|| (!queue.is_empty()).then(|| queue.take(100, 0))).collect();
         assert!(
@@ -368,9 +368,9 @@ mod tests {
             .collect();
         let filled = |version| {
             let mut queue = SendQueue::new(version);
-            messages
-                .iter()
-                .for_each(|message| queue.push(message.clone()));
+            for message in &messages {
+                queue.push(message.clone());
+            }
             queue
         };
         assert_eq!(filled(version::LINK_EXTENSIONS).take(2000, 0).len(), 3);
@@ -401,10 +401,8 @@ mod tests {
                 Err(PeerFrameError::Shape)
             );
         }
-        let (mut receiver, half) = (
-            Reassembly::default(),
-            [vec![FRAGMENT], vec![0; PEER_FRAME_BYTES_MAX / 2 + 2]].concat(),
-        );
+        let mut receiver = Reassembly::default();
+        let half = [vec![FRAGMENT], vec![0; PEER_FRAME_BYTES_MAX / 2 + 2]].concat();
         assert_eq!(receiver.on_frame(frame(half.clone()), drop), Ok(false));
         assert!(matches!(
             receiver.on_frame(frame(half), drop),

@@ -55,10 +55,8 @@ impl PartialFrame {
     /// Returns the unfilled parts of the buffers, in order.
     fn rest_mut(&mut self) -> [&mut [u8]; 2] {
         let filled = self.filled;
-        let (in_fields, in_batch) = (
-            filled.min(self.fields.len()),
-            filled.saturating_sub(self.fields.len()),
-        );
+        let in_fields = filled.min(self.fields.len());
+        let in_batch = filled.saturating_sub(self.fields.len());
         let batch = self
             .batch
             .as_mut()

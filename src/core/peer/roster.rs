@@ -83,7 +83,10 @@ impl Roster {
         is_authoritative: bool,
         has_history: bool,
     ) -> Roster {
-        let (members, newest, reported, requested) = (configured.clone(), None, None, None);
+        let members = configured.clone();
+        let newest = None;
+        let reported = None;
+        let requested = None;
         let is_joining = !has_history;
         Roster {
             own,
@@ -109,7 +112,8 @@ impl Roster {
     /// Sets the peers of an edited configuration file.
     #[doc(hidden)]
     pub fn set_configured(&mut self, configured: Vec<PeerAddress>) {
-        (self.configured, self.is_edited) = (configured, true);
+        self.configured = configured;
+        self.is_edited = true;
     }
 
     /// Applies the current replication state. Returns true if [`Roster::peers`] may have changed.
@@ -126,11 +130,9 @@ impl Roster {
             || view.requested != self.requested.as_ref();
         self.serving = view.serving;
         if changed {
-            (self.newest, self.reported, self.requested) = (
-                view.membership.cloned(),
-                reported.cloned(),
-                view.requested.cloned(),
-            );
+            self.newest = view.membership.cloned();
+            self.reported = reported.cloned();
+            self.requested = view.requested.cloned();
             self.is_joining &= !view.serving;
             self.verification_due = true;
         }
@@ -242,10 +244,8 @@ mod tests {
 
     #[test]
     fn an_authoritative_file_admits_servers_and_replaces_addresses() {
-        let (file, current) = (
-            [(2, "x"), (4, "d")],
-            members("server.1=a:1:2,server.2=b:1:2,server.3=c:1:2,version=5"),
-        );
+        let file = [(2, "x"), (4, "d")];
+        let current = members("server.1=a:1:2,server.2=b:1:2,server.3=c:1:2,version=5");
         assert_eq!(hosts(&roster(&file, true, true, &current)), "2=x 3=c 4=d");
         assert_eq!(hosts(&roster(&file, false, true, &current)), "2=bx 3=c");
     }
@@ -262,10 +262,8 @@ mod tests {
     #[test]
     fn a_reported_membership_applies_only_if_newer_and_until_the_log_catches_up() {
         let own = members("server.1=a:1:2,server.2=b:1:2,version=5");
-        let (older, newer) = (
-            members("server.1=a:1:2,server.3=c:1:2,version=4"),
-            members("server.1=a:1:2,server.4=d:1:2,version=6"),
-        );
+        let older = members("server.1=a:1:2,server.3=c:1:2,version=4");
+        let newer = members("server.1=a:1:2,server.4=d:1:2,version=6");
         let mut roster = roster(&[], false, true, &own);
         let view = ReplicationView {
             membership: Some(&own),
@@ -318,10 +316,8 @@ mod tests {
 
     #[test]
     fn a_requested_membership_adds_peers_until_it_lapses() {
-        let (own, requested) = (
-            members("server.1=a:1:2,server.2=b:1:2,version=5"),
-            members("server.2=x:1:2,server.3=c:1:2"),
-        );
+        let own = members("server.1=a:1:2,server.2=b:1:2,version=5");
+        let requested = members("server.2=x:1:2,server.3=c:1:2");
         let mut roster = roster(&[], false, true, &own);
         let view = ReplicationView {
             membership: Some(&own),

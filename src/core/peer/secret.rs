@@ -98,11 +98,9 @@ mod tests {
 
     #[test]
     fn one_common_secret_is_enough_during_rotation() {
-        let (old, both, new) = (
-            PeerSecretKey::new(b"1", None),
-            PeerSecretKey::new(b"2", Some(b"1")),
-            PeerSecretKey::new(b"2", None),
-        );
+        let old = PeerSecretKey::new(b"1", None);
+        let both = PeerSecretKey::new(b"2", Some(b"1"));
+        let new = PeerSecretKey::new(b"2", None);
         let meet = |one: &PeerSecretKey, other: &PeerSecretKey| {
             let proofs = one.prove("a", &[0; 32]).map(|proof| *proof.as_bytes());
             other

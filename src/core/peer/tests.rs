@@ -386,10 +386,8 @@ fn no_bit_of_a_handshake_can_be_changed() {
 #[test]
 fn the_handshake_is_bound_to_the_tls_certificate_and_session() {
     let meet = |bindings: [u8; 2], vouched: Result<Vec<u16>, BadCertificate>| {
-        let ((mut dials, first), mut listens) = (
-            dial(us(2), 1, secret()),
-            PeerHandshake::listen(us(1), vec![2, 3], secret(), [8; 32]),
-        );
+        let (mut dials, first) = dial(us(2), 1, secret());
+        let mut listens = PeerHandshake::listen(us(1), vec![2, 3], secret(), [8; 32]);
         dials.within(TlsBinding {
             binding: [bindings[0]; 32],
             vouched: Ok(vec![1]),
@@ -479,14 +477,17 @@ fn deliver(
     mut bytes: &[u8],
     chunks: &[usize],
 ) -> (Vec<PeerFrame>, Option<PeerFrameError>) {
-    let (mut frames, mut bad) = (Vec::new(), None);
+    let mut frames = Vec::new();
+    let mut bad = None;
     for chunk in chunks.iter().copied().cycle() {
         let mut buffers = receiver.room();
-        let (mut filled, mut left) = (0, chunk.min(bytes.len()));
+        let mut filled = 0;
+        let mut left = chunk.min(bytes.len());
         for part in buffers.parts_mut() {
             let count = part.len().min(left);
             part[..count].copy_from_slice(&bytes[filled..filled + count]);
-            (filled, left) = (filled + count, left - count);
+            filled += count;
+            left -= count;
         }
         assert!(
             filled > 0 || bytes.is_empty(),
@@ -658,7 +659,8 @@ fn batches_are_received_into_log_buffers() {
         .flat_map(|message| message.sealed(&mut from.send))
         .collect();
     let mut receiver = FrameReceiver::new(to.receive);
-    let (mut at, mut moved) = (0, 0);
+    let mut at = 0;
+    let mut moved = 0;
     while at < bytes.len() {
         let mut buffers = receiver.room();
         let [fields, batch, link] = buffers.parts_mut().map(|part| {

@@ -155,8 +155,8 @@ impl Pipeline {
     }
 
     pub(super) fn publish_unapplied(&mut self) {
-        std::mem::take(&mut self.unapplied)
-            .into_iter()
-            .for_each(|batch| self.publish(batch, None));
+        for batch in std::mem::take(&mut self.unapplied) {
+            self.publish(batch, None);
+        }
     }
 }

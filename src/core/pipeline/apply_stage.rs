@@ -162,10 +162,8 @@ impl Pipeline {
             self.recall_state();
             return false;
         }
-        let (stage, is_large) = (
-            &mut self.apply_stage,
-            batch.bytes().len() >= config.batch_bytes_min,
-        );
+        let stage = &mut self.apply_stage;
+        let is_large = batch.bytes().len() >= config.batch_bytes_min;
         let state = match stage.phase {
             Phase::Streaming => None,
             Phase::Home if is_large && !stage.is_reserved && !self.tree.is_lent() => {
@@ -177,7 +175,9 @@ impl Pipeline {
         stage.is_loaded |= is_large;
         stage.in_flight_bytes += batch.bytes().len();
         stage.in_flight.push_back(batch.clone());
-        let (boot, server, feed) = (self.config.boot, self.config.server, self.feed.clone());
+        let boot = self.config.boot;
+        let server = self.config.server;
+        let feed = self.feed.clone();
         self.send_to_stage(Step::Apply {
             state,
             batch: batch.clone(),
@@ -198,7 +198,8 @@ impl Pipeline {
     /// keeps it until the next tick.
     pub(super) fn recall_state(&mut self) {
         if self.apply_stage.phase == Phase::Streaming {
-            (self.apply_stage.phase, self.apply_stage.is_reserved) = (Phase::Returning, true);
+            self.apply_stage.phase = Phase::Returning;
+            self.apply_stage.is_reserved = true;
             self.send_to_stage(Step::Return);
         }
     }

@@ -57,11 +57,9 @@ impl BackupSource {
     /// Streams a snapshot file in chunks until `take` returns false. Releases the view as early as
     /// possible.
     pub fn snapshot(self, mut take: impl FnMut(Vec<u8>) -> bool) {
-        let (mut walk, mut chunk, mut out) = (
-            SnapshotEncoder::without_copies(self.view),
-            Vec::with_capacity(2 * CHUNK_BYTES),
-            Vec::new(),
-        );
+        let mut walk = SnapshotEncoder::without_copies(self.view);
+        let mut chunk = Vec::with_capacity(2 * CHUNK_BYTES);
+        let mut out = Vec::new();
         let mut encoder = SnapshotFileEncoder::new(self.cluster, self.position, &mut out);
         let mut more = true;
         while more {

@@ -116,7 +116,8 @@ impl Pipeline {
         }
         self.effects
             .push_back(PipelineEffect::TellAll(CoreControl::Evict));
-        let (cluster, hash_seed) = (self.journal.superblock().cluster, self.config.hash_seed);
+        let cluster = self.journal.superblock().cluster;
+        let hash_seed = self.config.hash_seed;
         self.effects
             .push_back(PipelineEffect::Work(BackgroundTask::Load {
                 pointer,
@@ -153,7 +154,8 @@ impl Pipeline {
 
     /// Swaps the tree once no client reads the old one and the new one is loaded.
     pub(super) fn swap_when_ready(&mut self) {
-        let (cores, is_busy) = (self.config.cores, self.is_busy());
+        let cores = self.config.cores;
+        let is_busy = self.is_busy();
         let SnapshotInstall {
             pointer,
             evicted,
@@ -180,7 +182,8 @@ impl Pipeline {
         let cores = self.config.cores;
         let installing = self.installing();
         installing.swapped += 1;
-        let (pointer, swapped) = (installing.pointer, installing.swapped);
+        let pointer = installing.pointer;
+        let swapped = installing.swapped;
         if swapped == cores {
             self.installing = None;
             tracing::info!(zxid = %pointer.position.zxid, "loaded the leader's snapshot");

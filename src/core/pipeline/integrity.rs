@@ -148,11 +148,9 @@ impl Pipeline {
         }
         if !self.config.alone && self.integrity.is_comparison_due(now.ms) && self.is_in_service() {
             let checks = &mut self.integrity;
-            (
-                checks.compared_ms,
-                checks.is_comparison_requested,
-                checks.is_confirmed,
-            ) = (now.ms, false, false);
+            checks.compared_ms = now.ms;
+            checks.is_comparison_requested = false;
+            checks.is_confirmed = false;
             self.send_digest_queries(self.tree.position(), self.tree.view().digest());
         }
     }
@@ -187,7 +185,8 @@ impl Pipeline {
             _ if checks.has_withdrawn() => {}
             Ok(()) => {
                 checks.stats.scrubs_passed += 1;
-                (checks.stats.corruption, checks.is_snapshot_suspect) = (None, false);
+                checks.stats.corruption = None;
+                checks.is_snapshot_suspect = false;
             }
             // The files reproduce the damage, so it comes from a bug that every server may share.
             // Restarting again would be an outage.
@@ -319,7 +318,8 @@ impl Pipeline {
             return;
         }
         tracing::error!(error = %corruption, "this server is corrupt; closing all client connections");
-        let (deadline_ms, was_serving) = (now.ms + TAKEOVER_TIMEOUT_MS, self.is_in_service());
+        let deadline_ms = now.ms + TAKEOVER_TIMEOUT_MS;
+        let was_serving = self.is_in_service();
         self.integrity.withdrawal = Some(Withdrawal {
             deadline_ms,
             was_serving,

@@ -390,7 +390,8 @@ impl Pipeline {
         else {
             return REQUESTS_PER_PREFETCH;
         };
-        let (mut messages, mut operations) = (0, 0);
+        let mut messages = 0;
+        let mut operations = 0;
         inputs.peek_messages(REQUESTS_PER_PREFETCH, |fields| {
             if operations >= OPERATIONS_PER_PREFETCH {
                 return;
@@ -446,7 +447,8 @@ impl Pipeline {
         else {
             return most;
         };
-        let (mut requests, mut operations) = (0, 0);
+        let mut requests = 0;
+        let mut operations = 0;
         inputs.peek(shard, most, |record| {
             if operations >= OPERATIONS_PER_PREFETCH {
                 return;
@@ -608,11 +610,9 @@ impl Pipeline {
             keep_going: still.clone(),
             since_ms: now.ms,
         });
-        let (view, position, cluster) = (
-            self.tree.view().clone(),
-            self.tree.position(),
-            self.journal.superblock().cluster,
-        );
+        let view = self.tree.view().clone();
+        let position = self.tree.position();
+        let cluster = self.journal.superblock().cluster;
         self.effects
             .push_back(PipelineEffect::Work(BackgroundTask::Snapshot(
                 SnapshotSource {
@@ -625,9 +625,9 @@ impl Pipeline {
     }
 
     pub(super) fn cancel_snapshot(&self) {
-        self.writing
-            .iter()
-            .for_each(|writing| writing.keep_going.store(false, Ordering::Relaxed));
+        if let Some(writing) = &self.writing {
+            writing.keep_going.store(false, Ordering::Relaxed);
+        }
     }
 
     // ---- between the sequencer and the journal
@@ -651,9 +651,9 @@ impl Pipeline {
                 return;
             }
             let mut wanted = std::mem::take(&mut self.journal_effects);
-            wanted
-                .drain(..)
-                .for_each(|effect| self.on_journal_effect(effect, now));
+            for effect in wanted.drain(..) {
+                self.on_journal_effect(effect, now);
+            }
             if self.journal_effects.is_empty() {
                 self.journal_effects = wanted;
             }
@@ -839,8 +839,8 @@ impl Pipeline {
                     .sequencer
                     .can_load_beside(self.tree.memory_bytes(), pointer.bytes) =>
             {
-                let (cluster, hash_seed) =
-                    (self.journal.superblock().cluster, self.config.hash_seed);
+                let cluster = self.journal.superblock().cluster;
+                let hash_seed = self.config.hash_seed;
                 self.effects
                     .push_back(PipelineEffect::Work(BackgroundTask::Verify {
                         pointer,

@@ -117,7 +117,9 @@ impl NewDataDir {
     ) -> Result<UnsealedDataDir, StoreError> {
         let view = state.publish();
         let (stored, _) = self.store_and_load(disk, local, |file| {
-            let (mut walk, mut chunk, mut more) = (SnapshotEncoder::new(view), Vec::new(), true);
+            let mut walk = SnapshotEncoder::new(view);
+            let mut chunk = Vec::new();
+            let mut more = true;
             while more {
                 chunk.clear();
                 more = walk.write(CHUNK_BYTES, &mut chunk);

@@ -60,7 +60,8 @@ impl<D: Disk + Clone> SnapshotReceiver<D> {
 
     /// Frees the nodes of a transfer that may never end. If it does, its file is read again.
     pub(super) fn release_memory(&mut self) {
-        (self.loader, self.verified) = (None, None);
+        self.loader = None;
+        self.verified = None;
     }
 
     pub(super) fn store(
@@ -136,9 +137,9 @@ impl<D: Disk + Clone> SnapshotReceiver<D> {
             .ok_or(SnapshotFileError::Misplaced(0))?;
         file.write(offset, bytes)?;
         file.read_back(|records| {
-            self.loader
-                .iter_mut()
-                .for_each(|(_, loader)| loader.push(records))
+            if let Some((_, loader)) = &mut self.loader {
+                loader.push(records);
+            }
         })?;
         Ok(file.received())
     }

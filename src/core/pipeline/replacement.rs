@@ -36,11 +36,9 @@ impl Pipeline {
             .txns()
             .next()
             .expect("a replacement batch has a transaction");
-        let (session, zxid, time_ms) = (
-            txn.session.to_native(),
-            txn.zxid.to_native(),
-            txn.time_ms.to_native(),
-        );
+        let session = txn.session.to_native();
+        let zxid = txn.zxid.to_native();
+        let time_ms = txn.time_ms.to_native();
         let view = self.tree.view().clone();
         self.effects
             .push_back(super::PipelineEffect::Work(BackgroundTask::Replace(
@@ -72,10 +70,9 @@ impl Pipeline {
             Err(bad) => tracing::warn!(error = %bad, "restore failed: invalid snapshot"),
         }
         let committed = self.tree.replace(made.map(|state| *state), batch);
-        committed
-            .recorded()
-            .into_iter()
-            .for_each(|changes| self.feed.record(changes));
+        if let Some(changes) = committed.recorded() {
+            self.feed.record(changes);
+        }
         if !self.unapplied.is_empty() {
             falconer_wire::mark!("committed batches held during a tree replacement");
         }

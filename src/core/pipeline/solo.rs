@@ -114,11 +114,13 @@ impl PipelineInputs for &mut [SoloSubmitQueue] {
 
     fn peek(&self, shard: usize, max: usize, mut see: impl FnMut(&[u8])) {
         let SoloSubmitQueue { records, taken } = &self[shard];
-        std::iter::successors(next_record(&records[*taken..]), |(_, rest)| {
+        for (record, _) in std::iter::successors(next_record(&records[*taken..]), |(_, rest)| {
             next_record(rest)
         })
         .take(max)
-        .for_each(|(record, _)| see(record));
+        {
+            see(record);
+        }
     }
 
     fn requests(&mut self, shard: usize, max: usize, mut take: impl FnMut(&[u8]) -> bool) {
@@ -181,7 +183,8 @@ impl SoloServer {
             committed: tail.zxid,
             ..ZabStartState::fresh(cluster)
         };
-        let (cores, large_step_nodes) = (shards.len(), Some(LARGE_STEP_NODES));
+        let cores = shards.len();
+        let large_step_nodes = Some(LARGE_STEP_NODES);
         let pipeline = PipelineConfig {
             boot: node.boot,
             server: replica.server,
@@ -233,9 +236,9 @@ impl SoloServer {
     pub(crate) fn set_feed(&mut self, config: crate::feed::FeedConfig) {
         let hub = Arc::new(crate::feed::FeedHub::new(config));
         self.pipeline.set_feed(hub.clone());
-        self.shards
-            .iter_mut()
-            .for_each(|shard| shard.set_feed(hub.clone()));
+        for shard in &mut self.shards {
+            shard.set_feed(hub.clone());
+        }
     }
 
     /// Accepts ZooKeeper learners on the last core, which must have no clients.
@@ -379,9 +382,9 @@ impl SoloServer {
             .as_mut()
             .filter(|_| shard + 1 == self.shards.len())
         {
-            self.published[shard]
-                .iter()
-                .for_each(|committed| learners.apply(committed));
+            for committed in &self.published[shard] {
+                learners.apply(committed);
+            }
         }
         for committed in self.published[shard].drain(..) {
             self.shards[shard].apply(&committed);
@@ -447,11 +450,9 @@ impl SoloServer {
     pub fn without_background(&mut self, meanwhile: impl FnOnce(&mut SoloServer)) {
         self.stalled = Some(Vec::new());
         meanwhile(self);
-        self.stalled
-            .take()
-            .into_iter()
-            .flatten()
-            .for_each(|task| self.pipeline.on_task_done(run_without_disk(task), self.now));
+        for task in self.stalled.take().into_iter().flatten() {
+            self.pipeline.on_task_done(run_without_disk(task), self.now);
+        }
         self.settle();
     }
 
@@ -538,12 +539,12 @@ impl SoloServer {
                     _ => self.shards[usize::from(*shard)].on_sequencer_message(*message),
                 },
                 ShardMessage::Batch(committed) => {
-                    self.published
-                        .iter_mut()
-                        .for_each(|waiting| waiting.push_back(committed.clone()));
-                    self.batches
-                        .iter_mut()
-                        .for_each(|batches| batches.extend(committed.batch().cloned()));
+                    for waiting in &mut self.published {
+                        waiting.push_back(committed.clone());
+                    }
+                    if let Some(batches) = &mut self.batches {
+                        batches.extend(committed.batch().cloned());
+                    }
                 }
             }
             self.pipeline.pop_shard_message();

@@ -137,7 +137,8 @@ impl SoloServer {
 
     fn frames(&mut self, client: SoloClient) -> Vec<DecodedReply> {
         let bytes = self.take_received(client);
-        let (mut rest, mut frames) = (&bytes[..], Vec::new());
+        let mut rest = &bytes[..];
+        let mut frames = Vec::new();
         while let Some((len, tail)) = rest.split_first_chunk::<4>() {
             let (frame, tail) = tail.split_at(u32::from_be_bytes(*len) as usize);
             let mut reader = JuteReader::new(frame);
@@ -213,7 +214,8 @@ fn delete(path: &str) -> Request<'_> {
 #[test]
 fn a_write_is_seen_by_every_shard_once_it_is_answered() {
     let mut server = SoloServer::new();
-    let (one, two) = (server.session(0), server.session(1));
+    let one = server.session(0);
+    let two = server.session(1);
     let (header, body) = server.call(one, &create("/a"));
     assert_eq!(
         (header.err, JuteReader::new(&body).utf8()),
@@ -230,7 +232,8 @@ fn a_write_is_seen_by_every_shard_once_it_is_answered() {
 #[test]
 fn reads_wait_only_for_their_own_sessions_writes() {
     let mut server = SoloServer::new();
-    let (one, two) = (server.session(0), server.session(0));
+    let one = server.session(0);
+    let two = server.session(0);
     for (xid, request) in [
         (10, create("/a")),
         (11, get("/a", false)),
@@ -321,7 +324,8 @@ fn errors_are_checked_in_zookeepers_order() {
 #[test]
 fn events_come_before_the_reply_that_shows_the_change() {
     let mut server = SoloServer::new();
-    let (one, two) = (server.session(0), server.session(1));
+    let one = server.session(0);
+    let two = server.session(1);
     assert_eq!(
         server.err(
             two,
@@ -391,7 +395,8 @@ fn a_multi_is_all_or_nothing() {
 #[test]
 fn an_idle_session_expires_with_its_ephemerals() {
     let mut server = SoloServer::new();
-    let (one, two) = (server.session(0), server.session(1));
+    let one = server.session(0);
+    let two = server.session(1);
     server.call(one, &create_as("/mine", CreateMode::Ephemeral));
     server.call(two, &get("/mine", true));
     let mut notifications = Vec::new();
@@ -434,7 +439,8 @@ fn a_session_moves_and_its_old_connection_closes() {
 #[test]
 fn a_deleted_parent_is_seen_through_a_closing_session() {
     let mut server = SoloServer::new();
-    let (one, two) = (server.session(0), server.session(0));
+    let one = server.session(0);
+    let two = server.session(0);
     server.call(two, &create("/p"));
     server.call(one, &create_as("/p/e", CreateMode::Ephemeral));
     server.send(one, 4, &Request::CloseSession);
@@ -495,7 +501,8 @@ fn containers_and_ttl_nodes_are_deleted_when_due() {
 #[test]
 fn malformed_input_affects_only_its_sender() {
     let mut server = SoloServer::new();
-    let (good, bad) = (server.session(0), server.session(0));
+    let good = server.session(0);
+    let bad = server.session(0);
     let short = [0, 0, 0, 10, 0, 0, 0, 9, 0, 0, 0, 1, 0, 0];
     server.shards[0].receive(bad.conn, &short);
     server.settle();

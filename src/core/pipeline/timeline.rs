@@ -59,7 +59,9 @@ impl BatchTimeline {
             .rev()
             .skip_while(|batch| batch.zxid > zxid)
             .take_while(|batch| batch.durable_us == 0);
-        fresh.for_each(|batch| batch.durable_us = now_us);
+        for batch in fresh {
+            batch.durable_us = now_us;
+        }
     }
 
     /// Records the commit and returns the batch's times, if known. `leads`: this server proposed
@@ -111,9 +113,9 @@ mod tests {
     fn each_batch_has_its_times() {
         let mut timeline = BatchTimeline::default();
         timeline.write_begins(10);
-        [(1, 10), (5, 11), (9, 30)]
-            .into_iter()
-            .for_each(|(zxid, now_us)| timeline.begin(Zxid(zxid), now_us));
+        for (zxid, now_us) in [(1, 10), (5, 11), (9, 30)] {
+            timeline.begin(Zxid(zxid), now_us);
+        }
         timeline.write_ended(50);
         timeline.durable(Zxid(5), 50);
         let times = |zxid, ordered_us, durable_us| BatchTimes {

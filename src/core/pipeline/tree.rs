@@ -94,7 +94,8 @@ impl AppliedTree {
                 .expect("the state was lent to apply a batch")
                 .position(),
         );
-        (self.view, self.lent_bytes) = (committed.view().clone(), memory_bytes);
+        self.view = committed.view().clone();
+        self.lent_bytes = memory_bytes;
     }
 
     pub(super) fn is_lent(&self) -> bool {

@@ -245,7 +245,8 @@ impl<D: Disk + Clone> LaneWorker<D> {
     /// [`super::Pipeline::set_load_permit`].
     #[doc(hidden)]
     pub fn enable_fast_loads(&mut self, permit: LoadPermit, run_jobs: JobRunner) {
-        (self.receiver.permit, self.receiver.run_jobs) = (permit, run_jobs);
+        self.receiver.permit = permit;
+        self.receiver.run_jobs = run_jobs;
     }
 
     /// Frees the memory of a transfer that has stalled. Call after a long time without a task.
@@ -317,17 +318,16 @@ impl<D: Disk + Clone> LaneWorker<D> {
             Ok(file) => file,
             Err(errno) => return TaskResult::SnapshotWritten(Err(errno)),
         };
-        let (mut walk, mut chunk, mut more) = (
-            SnapshotEncoder::without_copies(cut.view),
-            Vec::with_capacity(CHUNK_BYTES * 2),
-            true,
-        );
+        let mut walk = SnapshotEncoder::without_copies(cut.view);
+        let mut chunk = Vec::with_capacity(CHUNK_BYTES * 2);
+        let mut more = true;
         let mut scrub = TreeScrub::default();
         while more {
             chunk.clear();
-            let written = match mutant!(SnapshotsUnverified) {
-                true => Ok(walk.write(CHUNK_BYTES, &mut chunk)),
-                false => walk.write_verified(CHUNK_BYTES, &mut chunk, &mut scrub),
+            let written = if mutant!(SnapshotsUnverified) {
+                Ok(walk.write(CHUNK_BYTES, &mut chunk))
+            } else {
+                walk.write_verified(CHUNK_BYTES, &mut chunk, &mut scrub)
             };
             if let Err(damage) = written {
                 mark!("snapshot of a corrupt tree discarded");

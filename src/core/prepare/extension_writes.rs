@@ -214,7 +214,9 @@ impl Preparer {
                 .map(|path| paths::weight(path) as usize - 1)
                 .sum::<usize>();
         let nodes_max = nodes_max.min(self.weight_left().saturating_sub(surplus));
-        let (mut nodes, mut allowed, mut freed) = (1, Ok(()), FreedQuota::default());
+        let mut nodes = 1;
+        let mut allowed = Ok(());
+        let mut freed = FreedQuota::default();
         let mut remove_one = |path: &str, children: u32, acl: &AclView, data_bytes: usize| {
             nodes += children as usize;
             if children > 0 && allowed.is_ok() {

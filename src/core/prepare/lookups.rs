@@ -193,10 +193,8 @@ fn encode_node(node: &NodeView, acl: AclId) -> [[u8; 8]; NODE_WORDS] {
 #[inline]
 fn decode_node(fields: &NodeFields) -> NodeView {
     let word = |index: usize| u64::from_le_bytes(fields.as_chunks().0[index]);
-    let (low, high) = (
-        |index| word(index) as u32,
-        |index| (word(index) >> 32) as u32,
-    );
+    let low = |index| word(index) as u32;
+    let high = |index| (word(index) >> 32) as u32;
     NodeView {
         czxid: Zxid(word(0)),
         mzxid: Zxid(word(1)),
@@ -258,7 +256,9 @@ impl AppliedChanges {
         if let Some(PathBounds { steps, zxids, step }) = self.by_path.as_deref_mut() {
             *step = step.wrapping_add(1);
             zxids[usize::from(*step)] = applied;
-            hashes.for_each(|hash| steps[hash as usize % SLOTS] = *step);
+            for hash in hashes {
+                steps[hash as usize % SLOTS] = *step;
+            }
         }
     }
 

@@ -504,7 +504,8 @@ impl Preparer {
         let parent = paths::parent(path)
             .filter(|_| !paths::is_special(path))
             .ok_or(Code::BAD_ARGUMENTS)?;
-        let (parent_key, key) = (self.overlay.key(parent), self.overlay.key(path));
+        let parent_key = self.overlay.key(parent);
+        let key = self.overlay.key(path);
         let fail = |code| unless_nul(path, code);
         let parent = self
             .view_keyed(context, parent_key, found.parent)
@@ -592,7 +593,9 @@ impl Preparer {
         self.check_quota(context, path, growth)?;
         node.version = check_version(node.version, version)?;
         self.grow(context, path, growth);
-        (node.mzxid, node.mtime_ms, node.data_bytes) = (context.zxid, context.time_ms, data_bytes);
+        node.mzxid = context.zxid;
+        node.mtime_ms = context.time_ms;
+        node.data_bytes = data_bytes;
         let version = node.version;
         self.overlay.set_data_keyed(key, context.zxid, node);
         Ok(PlannedChange::SetData {
@@ -707,12 +710,11 @@ impl Preparer {
         self.overlay.begin();
         self.quotas.begin();
         let mut planned = Vec::with_capacity(ops.count);
-        let (mut lookups, mut ahead) = (context.lookups, ops.node_writes());
+        let mut lookups = context.lookups;
+        let mut ahead = ops.node_writes();
         let prefetches = !lookups.cover(ops.count);
-        let (mut bytes, bytes_max) = (
-            0,
-            ops.encoded_bytes().max(self.rules.multi_bytes) + MULTI_GROWTH_BYTES_MAX,
-        );
+        let mut bytes = 0;
+        let bytes_max = ops.encoded_bytes().max(self.rules.multi_bytes) + MULTI_GROWTH_BYTES_MAX;
         let outcome = ops.iter().try_for_each(|request| {
             if prefetches {
                 context.state.prefetch_in_request(&mut ahead, planned.len());
@@ -754,7 +756,8 @@ impl Preparer {
     pub fn close_session(&mut self, context: &RequestContext<'_>) {
         let proposed = self.overlay.owned_by(context.session);
         // Each parent with the number of children it loses. Siblings are usually adjacent.
-        let (mut families, mut freed) = (Vec::<(String, u32)>::new(), FreedQuota::default());
+        let mut families = Vec::<(String, u32)>::new();
+        let mut freed = FreedQuota::default();
         let mut remove_one = |path: &str| {
             let parent = paths::parent(path).expect("the root is not ephemeral");
             match families.last_mut() {
@@ -767,7 +770,9 @@ impl Preparer {
                 });
             }
         };
-        proposed.iter().for_each(|path| remove_one(path));
+        for path in &proposed {
+            remove_one(path);
+        }
         context.state.for_each_ephemeral(context.session, |path| {
             if self.overlay.get(path).is_none() {
                 remove_one(path);
@@ -776,13 +781,13 @@ impl Preparer {
         if families.is_empty() {
             return;
         }
-        families
-            .into_iter()
-            .for_each(|(parent, children)| self.lose_children(context, &parent, children));
+        for (parent, children) in families {
+            self.lose_children(context, &parent, children);
+        }
         self.quotas.free(context, freed);
-        proposed
-            .iter()
-            .for_each(|path| self.overlay.set(path, context.zxid, None));
+        for path in &proposed {
+            self.overlay.set(path, context.zxid, None);
+        }
         self.overlay.end_session(context.session, context.zxid);
     }
 

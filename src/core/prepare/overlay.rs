@@ -259,10 +259,8 @@ impl Overlay {
 
     #[inline(always)]
     pub(super) fn set_keyed(&mut self, key: OverlayKey<'_>, zxid: Zxid, node: Option<NodeView>) {
-        let (before, end) = (
-            self.index_next(key),
-            self.steps.dropped_bytes + self.steps.paths.len(),
-        );
+        let before = self.index_next(key);
+        let end = self.steps.dropped_bytes + self.steps.paths.len();
         let step = OverlayEntry {
             zxid,
             hash: key.hash,
@@ -320,15 +318,13 @@ impl Overlay {
 
     /// Stores and indexes the path of the next entry. Returns its [`OverlayEntry::before`].
     fn index_next(&mut self, key: OverlayKey<'_>) -> u32 {
-        let (
-            number,
-            Overlay {
-                steps,
-                newest,
-                sorted,
-                ..
-            },
-        ) = (self.steps.next_number(), self);
+        let number = self.steps.next_number();
+        let Overlay {
+            steps,
+            newest,
+            sorted,
+            ..
+        } = self;
         steps.paths.push_str(key.path);
         match newest.entry(
             key.hash,
@@ -413,7 +409,8 @@ impl Overlay {
             .front()
             .is_some_and(|step| step.zxid <= zxid)
         {
-            let (mut queue, first) = (std::mem::take(&mut self.steps.queue), self.steps.first);
+            let mut queue = std::mem::take(&mut self.steps.queue);
+            let first = self.steps.first;
             for step in queue.iter().take_while(|step| step.zxid <= zxid) {
                 self.forget_owned(step, VecDeque::pop_front);
                 self.forget_path(step, self.steps.first);
@@ -485,7 +482,8 @@ impl Overlay {
                 .collect()
         });
         // '0' comes right after '/'.
-        let (from, to) = (format!("{root}/"), format!("{root}0"));
+        let from = format!("{root}/");
+        let to = format!("{root}0");
         let below = sorted.range::<str, _>((Included(from.as_str()), Excluded(to.as_str())));
         sorted
             .get(root)
@@ -537,7 +535,10 @@ mod tests {
 
     fn node(version: i32) -> Option<NodeView> {
         let acl = AclView::Interned(AclId::OPEN);
-        let (czxid, mzxid, pzxid, ctime_ms) = (Zxid::ZERO, Zxid::ZERO, Zxid::ZERO, 0);
+        let czxid = Zxid::ZERO;
+        let mzxid = Zxid::ZERO;
+        let pzxid = Zxid::ZERO;
+        let ctime_ms = 0;
         Some(NodeView {
             version,
             aversion: 0,
@@ -577,9 +578,9 @@ mod tests {
     fn lookup_by_owner_and_by_subtree() {
         let mut overlay = Overlay::default();
         let paths = ["/a", "/a/b", "/a/b/c", "/a-", "/a0", "/ab"];
-        (1..)
-            .zip(paths)
-            .for_each(|(zxid, path)| overlay.set(path, Zxid(zxid), node(1)));
+        for (zxid, path) in (1..).zip(paths) {
+            overlay.set(path, Zxid(zxid), node(1));
+        }
         assert_eq!(
             (overlay.owned_by(7).len(), overlay.owned_by(8).len()),
             (6, 0)
@@ -603,9 +604,9 @@ mod tests {
     #[test]
     fn the_capacity_of_a_long_multi_is_released() {
         let mut overlay = Overlay::default();
-        (0..3 * RETAINED_CAPACITY)
-            .map(|n| format!("/{n}"))
-            .for_each(|path| overlay.set(&path, Zxid(1), node(1)));
+        for path in (0..3 * RETAINED_CAPACITY).map(|n| format!("/{n}")) {
+            overlay.set(&path, Zxid(1), node(1));
+        }
         overlay.applied(Zxid(1));
         assert!(
             overlay

@@ -22,7 +22,8 @@ pub struct QuotaDelta {
 
 impl QuotaDelta {
     fn add(&mut self, other: QuotaDelta) {
-        (self.nodes, self.bytes) = (self.nodes + other.nodes, self.bytes + other.bytes);
+        self.nodes += other.nodes;
+        self.bytes += other.bytes;
     }
 
     fn minus(self) -> QuotaDelta {
@@ -89,7 +90,8 @@ impl QuotaEnforcer {
             .copied()
             .filter(|_| !falconer_wire::mutant!(QuotaIgnoresProposals))
             .unwrap_or_default();
-        let (limits, used) = (quota.limits, quota.used);
+        let limits = quota.limits;
+        let used = quota.used;
         let checks = [
             (
                 "count",
@@ -149,10 +151,9 @@ impl QuotaEnforcer {
 
     /// Records a proposed bulk deletion.
     pub fn free(&mut self, context: &RequestContext<'_>, freed: FreedQuota<'_>) {
-        freed
-            .0
-            .into_iter()
-            .for_each(|(top, growth)| self.proposed(context, top, growth));
+        for (top, growth) in freed.0 {
+            self.proposed(context, top, growth);
+        }
     }
 
     /// Starts a multi, whose proposals can be rolled back.

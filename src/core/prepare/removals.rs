@@ -39,7 +39,9 @@ impl BulkRemovals {
             .range::<str, _>((Included(&*below), Unbounded))
             .take_while(|(other, _)| other.starts_with(&below));
         let within: Vec<Box<str>> = within.map(|(other, _)| other.clone()).collect();
-        within.into_iter().for_each(|other| self.set(other, None));
+        for other in within {
+            self.set(other, None);
+        }
         self.set(below.into(), Some(SubtreeRemoval { zxid, nodes }));
     }
 

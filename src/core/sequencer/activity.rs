@@ -48,7 +48,8 @@ impl SessionActivity {
         now_ms: u64,
     ) -> Option<(u64, Vec<i64>)> {
         if std::mem::replace(&mut self.epoch, epoch) != epoch {
-            (self.received, self.reported) = (None, 0);
+            self.received = None;
+            self.reported = 0;
         }
         if round != self.reported && self.received.is_none() {
             self.received = Some((round, now_ms));

@@ -159,7 +159,9 @@ impl ClientIdentities {
     fn keep(&mut self, keeps: impl Fn(&ClientIdentity) -> bool) {
         let gone = self.by_session.iter().filter(|(_, client)| !keeps(client));
         let gone: Vec<i64> = gone.map(|(session, _)| *session).collect();
-        gone.into_iter().for_each(|session| self.forget(session));
+        for session in gone {
+            self.forget(session);
+        }
     }
 
     /// Drops all clients. Called when all sessions have ended.
@@ -211,16 +213,21 @@ mod tests {
 
     #[test]
     fn the_largest_identities_are_evicted_first() {
-        let (origin, ids) = (Origin::default(), |bytes| {
+        let origin = Origin::default();
+        let ids = |bytes| {
             Identities::new(vec![AuthId {
                 scheme: "digest".into(),
                 id: "i".repeat(bytes),
             }])
-        });
+        };
         let mut clients = ClientIdentities::default();
-        (1..9).for_each(|session| clients.insert(-session, &origin, ids(100)));
+        for session in 1..9 {
+            clients.insert(-session, &origin, ids(100));
+        }
         let most = (IDENTITIES_ALL_BYTES_MAX / 60_000) as i64;
-        (0..=most).for_each(|session| clients.insert(session, &origin, ids(60_000)));
+        for session in 0..=most {
+            clients.insert(session, &origin, ids(60_000));
+        }
         assert!((1..9).all(|session| clients.identities(-session, &origin).is_some()));
         let known = (0..=most)
             .filter(|session| clients.identities(*session, &origin).is_some())
@@ -230,7 +237,9 @@ mod tests {
             "{known} of {most}"
         );
         clients.insert(-1, &origin, ids(7));
-        (-9..=most).for_each(|session| clients.forget(session));
+        for session in -9..=most {
+            clients.forget(session);
+        }
         assert!(clients.bytes == 0 && clients.by_bytes.is_empty());
     }
 }

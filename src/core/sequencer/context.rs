@@ -66,7 +66,8 @@ impl SequencerContext {
         now_ms: u64,
     ) -> SequencerContext {
         let zab = Zab::new(config.zab.clone(), start, now_ms);
-        let (tail, mut outbox) = (zab.appended(), Outbox::new(config.shards));
+        let tail = zab.appended();
+        let mut outbox = Outbox::new(config.shards);
         if let Some(members) = &config.members.known {
             outbox.push(SequencerEffect::Members(members.clone()));
         }

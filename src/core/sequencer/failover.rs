@@ -149,8 +149,8 @@ impl SequencerContext {
     /// accepted nothing from the leader. Their writes cannot complete here, so they should connect
     /// to another server.
     pub(super) fn close_to_clients_if_stalled(&mut self, is_leader: bool, now_ms: u64) {
-        let (leaderless_ms, stalls_ms) =
-            (self.gate.leaderless_ms(now_ms), self.zab.log_stalls_ms());
+        let leaderless_ms = self.gate.leaderless_ms(now_ms);
+        let stalls_ms = self.zab.log_stalls_ms();
         if leaderless_ms.is_none() && stalls_ms == 0 {
             return self.on_leader_found(is_leader);
         }

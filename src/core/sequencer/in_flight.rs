@@ -85,7 +85,8 @@ impl RequestsInFlight {
         let mut here = HashSet::new();
         batch.txns().map(|txn| &txn.origin).any(|origin| {
             let is_ours = self.is_own(origin);
-            let (shard, conn) = (origin.shard.to_native(), origin.conn.to_native());
+            let shard = origin.shard.to_native();
+            let conn = origin.conn.to_native();
             let number = origin.sequence.to_native() & Origin::REQUEST_NUMBERS;
             let before = number.checked_sub(1).unwrap_or(Origin::REQUEST_NUMBERS - 1);
             let is_open = |sequence| {
@@ -141,11 +142,9 @@ impl RequestsInFlight {
             if !self.is_own(origin) {
                 continue;
             }
-            let (shard, conn, after) = (
-                origin.shard.to_native(),
-                origin.conn.to_native(),
-                txn.zxid.to_native().previous(),
-            );
+            let shard = origin.shard.to_native();
+            let conn = origin.conn.to_native();
+            let after = txn.zxid.to_native().previous();
             for (sequence, record) in self
                 .undecided
                 .found(shard, conn, origin.sequence.to_native())

@@ -88,7 +88,9 @@ impl Leader {
                 } else {
                     EpochStage::Renewing
                 };
-                (leader.epoch, leader.stage, leader.requested) = (epoch, stage, None);
+                leader.epoch = epoch;
+                leader.stage = stage;
+                leader.requested = None;
                 leader
             }
             None => Box::new(Leader {

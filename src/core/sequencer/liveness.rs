@@ -10,9 +10,9 @@ impl Sequencer {
     /// `receiving`.
     pub(crate) fn begin_iteration(&mut self, receiving: impl Iterator<Item = u16>, now_ms: u64) {
         self.ctx.zab.begin_iteration(now_ms);
-        receiving
-            .filter(|_| !mutant!(OnlyWholeMessagesCount))
-            .for_each(|peer| self.ctx.zab.on_partial_message(peer, now_ms));
+        for peer in receiving.filter(|_| !mutant!(OnlyWholeMessagesCount)) {
+            self.ctx.zab.on_partial_message(peer, now_ms);
+        }
     }
 
     /// Sends a heartbeat or an acknowledgement, if one is due, while a background thread holds up

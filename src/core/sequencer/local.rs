@@ -192,7 +192,8 @@ impl LocalSessions {
             .txns()
             .filter(|txn| matches!(txn.op, ArchivedOp::CreateSession { .. }));
         let upgraded = begun.filter_map(|txn| {
-            let (id, at) = (txn.session.to_native(), txn.zxid.to_native());
+            let id = txn.session.to_native();
+            let at = txn.zxid.to_native();
             self.remove(id).map(|session| {
                 (
                     id,
@@ -358,8 +359,9 @@ impl LocalSessions {
     /// upgraded.
     pub(super) fn end_all(&mut self, ctx: &mut SequencerContext) {
         let all: Vec<i64> = self.by_id.keys().copied().collect();
-        all.into_iter()
-            .for_each(|session| self.end(ctx, session, None));
+        for session in all {
+            self.end(ctx, session, None);
+        }
     }
 
     /// Expires local sessions. None expires while the server is closed to clients, since they

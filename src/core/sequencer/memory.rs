@@ -118,10 +118,8 @@ impl EnsembleMemory {
     }
 
     pub(super) fn can_load_beside(&self, tree_bytes: usize, snapshot_bytes: u64) -> bool {
-        let (needed, max) = (
-            (snapshot_bytes as usize).saturating_mul(SNAPSHOT_EXPANSION),
-            self.own.peak_bytes,
-        );
+        let needed = (snapshot_bytes as usize).saturating_mul(SNAPSHOT_EXPANSION);
+        let max = self.own.peak_bytes;
         tree_bytes.saturating_add(needed) <= max || tree_bytes < max / WORTH_FREEING_DIVISOR
     }
 
@@ -144,7 +142,8 @@ impl EnsembleMemory {
     /// send.
     pub(super) fn set_available_bytes(&mut self, bytes: usize) -> Vec<(u16, EncodedPeerMessage)> {
         self.available_bytes = bytes;
-        let (old, new) = (self.own.tree_bytes, bytes.min(self.configured_tree_bytes));
+        let old = self.own.tree_bytes;
+        let new = bytes.min(self.configured_tree_bytes);
         if new == old {
             return Vec::new();
         }
@@ -185,18 +184,17 @@ impl EnsembleMemory {
         pinned_bytes: usize,
         members: Option<&Members>,
     ) {
-        (self.live_bytes, self.pinned_bytes) = (live_bytes, pinned_bytes);
+        self.live_bytes = live_bytes;
+        self.pinned_bytes = pinned_bytes;
         let (max, server) = self.lowest(members, |limits| limits.tree_bytes);
-        let (tree_mib, is_full) = (
-            live_bytes >> 20,
-            live_bytes
-                + if mutant!(PinnedVersionsFillTree) {
-                    pinned_bytes
-                } else {
-                    0
-                }
-                > max,
-        );
+        let tree_mib = live_bytes >> 20;
+        let is_full = live_bytes
+            + if mutant!(PinnedVersionsFillTree) {
+                pinned_bytes
+            } else {
+                0
+            }
+            > max;
         match (std::mem::replace(&mut self.is_full, is_full), is_full) {
             (false, true) => tracing::warn!(
                 tree_mib,

@@ -376,14 +376,12 @@ impl Sequencer {
         now_ms: u64,
         wall_ms: i64,
     ) {
-        let (zxid, now) = (
-            state.applied(),
-            Now {
-                state,
-                ms: now_ms,
-                wall_ms,
-            },
-        );
+        let zxid = state.applied();
+        let now = Now {
+            state,
+            ms: now_ms,
+            wall_ms,
+        };
         self.ctx
             .prepare
             .applied(if mutant!(ForgetsUnappliedCommits) {
@@ -403,10 +401,8 @@ impl Sequencer {
             leader.advance_epoch(&mut self.ctx, now);
             leader.resolve_aborted_transfer(&mut self.ctx);
         }
-        let (live_bytes, pinned_bytes) = (
-            memory_bytes.saturating_sub(state.pinned_bytes()),
-            state.pinned_bytes(),
-        );
+        let live_bytes = memory_bytes.saturating_sub(state.pinned_bytes());
+        let pinned_bytes = state.pinned_bytes();
         self.ctx
             .memory
             .on_applied(live_bytes, pinned_bytes, self.ctx.lists.membership());
@@ -550,11 +546,9 @@ impl Sequencer {
 
     /// Keeps the tree within `bytes` as well as its configured limit, and announces a change.
     pub(crate) fn cap_tree_bytes(&mut self, bytes: usize) {
-        self.ctx
-            .memory
-            .set_available_bytes(bytes)
-            .into_iter()
-            .for_each(|(peer, message)| self.ctx.outbox.send_to_peer(peer, message));
+        for (peer, message) in self.ctx.memory.set_available_bytes(bytes) {
+            self.ctx.outbox.send_to_peer(peer, message);
+        }
     }
 
     /// Whether writes that could grow the tree are rejected for lack of memory on some member.

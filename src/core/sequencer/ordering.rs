@@ -197,8 +197,10 @@ impl Leader {
         let mut context = RequestContext::new(now.state, session, ids, zxid, now.wall_ms);
         context.owns_nothing = local.is_some() && !upgrading;
         if cost::nodes_asked(now.state, session, &request) >= ctx.config.large_step_nodes {
-            let (origin, ids, owns_nothing, body) =
-                (*origin, ids.clone(), context.owns_nothing, body.to_vec());
+            let origin = *origin;
+            let ids = ids.clone();
+            let owns_nothing = context.owns_nothing;
+            let body = body.to_vec();
             ctx.validation = Some(ValidationState::Queued(LongRequest {
                 zxid,
                 time_ms: now.wall_ms,
@@ -235,11 +237,10 @@ impl SequencerContext {
         if self.zab.version() >= version::IDENTITIES_AND_TREES
             && self.clients.is_due_for_log(session, wall_ms)
         {
-            let (zxid, address) = (
-                self.next_zxid(),
-                ids.address()
-                    .map_or(String::new(), |address| address.to_canonical().to_string()),
-            );
+            let zxid = self.next_zxid();
+            let address = ids
+                .address()
+                .map_or(String::new(), |address| address.to_canonical().to_string());
             self.propose(
                 zxid,
                 wall_ms,

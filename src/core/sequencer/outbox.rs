@@ -73,7 +73,9 @@ impl Outbox {
     }
 
     pub(super) fn send_to_shards(&mut self, message: FromSequencer) {
-        (0..self.shards).for_each(|shard| self.send_to_shard(shard, message));
+        for shard in 0..self.shards {
+            self.send_to_shard(shard, message);
+        }
     }
 
     pub(super) fn respond(

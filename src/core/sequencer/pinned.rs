@@ -43,7 +43,8 @@ impl PinnedBudget {
     ) {
         self.now_ms = now_ms;
         if pinned_bytes <= budget_bytes / 2 {
-            (self.pressure, self.paid_until_us) = (PinPressure::Low, 0);
+            self.pressure = PinPressure::Low;
+            self.paid_until_us = 0;
             return;
         }
         if self.pressure == PinPressure::Low {

@@ -137,7 +137,8 @@ impl Proposals {
             "nothing is proposed while a request is validated"
         );
         self.close(zab);
-        (self.open, self.last) = (batch, zxid);
+        self.open = batch;
+        self.last = zxid;
     }
 
     /// Closes the open batch, unless it is empty.

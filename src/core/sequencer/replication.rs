@@ -33,10 +33,9 @@ impl Sequencer {
             self.ctx.lists.on_peer_up(peer, version),
             self.ctx.memory.on_peer_up(peer, version),
         ];
-        announcements
-            .into_iter()
-            .flatten()
-            .for_each(|message| self.ctx.outbox.send_to_peer(peer, message));
+        for message in announcements.into_iter().flatten() {
+            self.ctx.outbox.send_to_peer(peer, message);
+        }
         self.ctx.zab.peer_up(peer, version, now_ms);
         self.drain_zab_effects(now_ms);
     }
@@ -139,9 +138,9 @@ impl Sequencer {
                     return Some(());
                 };
                 let session_ms = deadlines.turn(now.ms);
-                sessions.iter().for_each(|session| {
+                for session in sessions {
                     deadlines.touch(*session, SessionHolder::Server(peer), session_ms)
-                });
+                }
                 if let Some(sent_ms) = self.ctx.zab.round_sent_ms(*round) {
                     deadlines.report(SessionHolder::Server(peer), sent_ms);
                 }
@@ -245,9 +244,9 @@ impl Sequencer {
         if self.leader.is_none() {
             // Their clients continue before the local `TreeState` has the sessions. A leader
             // recorded them when it proposed the upgrade.
-            upgraded
-                .into_iter()
-                .for_each(|(session, owner)| self.ctx.owners.on_moved(session, owner));
+            for (session, owner) in upgraded {
+                self.ctx.owners.on_moved(session, owner);
+            }
             // A leader also dropped the identities of closed and moved sessions when it proposed
             // that.
             if !self.ctx.clients.is_empty() {
@@ -257,7 +256,9 @@ impl Sequencer {
                         ArchivedOp::CloseSession | ArchivedOp::AttachSession { .. }
                     )
                 });
-                left.for_each(|txn| self.ctx.clients.forget(txn.session.to_native()));
+                for txn in left {
+                    self.ctx.clients.forget(txn.session.to_native());
+                }
             }
         }
         self.ctx.in_flight.complete_forwarded(&batch);

@@ -85,15 +85,13 @@ impl Sequencer {
             else {
                 continue;
             };
-            let (
-                &ParkedRequest {
-                    server,
-                    boot,
-                    shard,
-                    ..
-                },
-                submit,
-            ) = (&request, request.submit());
+            let &ParkedRequest {
+                server,
+                boot,
+                shard,
+                ..
+            } = &request;
+            let submit = request.submit();
             let origin = Origin {
                 conn: submit.conn.0,
                 sequence: submit.sequence,

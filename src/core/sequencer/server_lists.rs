@@ -68,7 +68,8 @@ impl ListAnnouncement {
             .then(|| Members::parse(membership))
             .transpose()
             .map_err(|_| PeerDecodeError::Shape)?;
-        let (is_authoritative, started_with_data) = (flags & 1 != 0, flags & 2 != 0);
+        let is_authoritative = flags & 1 != 0;
+        let started_with_data = flags & 2 != 0;
         Ok(ListAnnouncement {
             configured: configured.ok_or(PeerDecodeError::Shape)?,
             is_authoritative,
@@ -192,10 +193,9 @@ impl ServerLists {
             grows: false,
             edited: None,
         };
-        config
-            .known
-            .iter()
-            .for_each(|known| lists.set_membership(known.clone()));
+        if let Some(known) = &config.known {
+            lists.set_membership(known.clone());
+        }
         lists
     }
 
@@ -277,9 +277,8 @@ impl ServerLists {
     /// Returns the announcements to send if this server's list or the newest membership has
     /// changed. `logged` is the last one in the log.
     pub(super) fn announce(&mut self, logged: Option<&Members>) -> Vec<(u16, EncodedPeerMessage)> {
-        let (newest, version) = (logged.or(self.membership.as_ref()), |members: &Members| {
-            members.version
-        });
+        let newest = logged.or(self.membership.as_ref());
+        let version = |members: &Members| members.version;
         let edited = self.edited.take_if(|_| self.membership.is_some());
         let has_changed = |own: &&mut ListAnnouncement| {
             edited.is_some() || own.membership.as_ref().map(version) != newest.map(version)
@@ -290,7 +289,8 @@ impl ServerLists {
         own.membership = newest.cloned();
         if let Some(configured) = edited.filter(|edited| *edited != own.configured) {
             // An edit of a running server's file is no result of a lost disk.
-            (own.configured, own.started_with_data) = (configured, true);
+            own.configured = configured;
+            own.started_with_data = true;
             self.reconcile();
         }
         let message = self.lists[&self.own].encode();
@@ -400,16 +400,14 @@ impl ServerLists {
         let prevails = kept.iter().filter(is_for).count()
             > kept.iter().filter(|id| !configured_on.contains(id)).count();
         let is_wanted = is_intended && prevails && !is_majority(&|id| self.runs_with(id, current));
-        let approval = match () {
-            () if mutant!(AdoptsAnyList) => Approval::Approved,
-            () if !is_wanted => Approval::Lacking,
-            () if configured_on.len() == 1
-                && !removed.is_empty()
-                && !mutant!(OneFileTakesVotes) =>
-            {
-                Approval::NeedsConfirmation(removed)
-            }
-            () => Approval::Approved,
+        let approval = if mutant!(AdoptsAnyList) {
+            Approval::Approved
+        } else if !is_wanted {
+            Approval::Lacking
+        } else if configured_on.len() == 1 && !removed.is_empty() && !mutant!(OneFileTakesVotes) {
+            Approval::NeedsConfirmation(removed)
+        } else {
+            Approval::Approved
         };
         PendingListChange {
             members,
@@ -529,7 +527,8 @@ fn at_address_of(member: &Member, line: &Member) -> Member {
     } else {
         member
     };
-    let (client_address, client_port) = (client.client_address.clone(), client.client_port);
+    let client_address = client.client_address.clone();
+    let client_port = client.client_port;
     Member {
         observer: member.observer,
         weight: member.weight,

@@ -101,11 +101,13 @@ impl ParkedRequests {
 
     /// Moves the deferred requests back to the front of the queue.
     pub(super) fn recall(&mut self) {
-        std::mem::take(&mut self.deferred)
+        for request in std::mem::take(&mut self.deferred)
             .requests
             .into_iter()
             .rev()
-            .for_each(|request| self.requests.push_front(request));
+        {
+            self.requests.push_front(request);
+        }
     }
 
     pub(super) fn has_deferred(&self, session: i64) -> bool {
@@ -251,9 +253,9 @@ impl ForwardedRequests {
     }
 
     pub(super) fn on_leader_crash(&mut self) {
-        self.requests
-            .values_mut()
-            .for_each(|request| request.crashes = request.crashes.saturating_add(1));
+        for request in self.requests.values_mut() {
+            request.crashes = request.crashes.saturating_add(1);
+        }
     }
 
     /// Carries the crash count of a resubmitted request over to its new entry.
@@ -408,11 +410,11 @@ mod tests {
 
     #[test]
     fn a_mark_in_the_history_does_not_fail_the_write_before_another_mark() {
-        let (mut forwarded, mut undecided) =
-            (ForwardedRequests::default(), UndecidedRequests::default());
-        [Origin::NO_REQUEST, 1, Origin::NO_REQUEST]
-            .into_iter()
-            .for_each(|sequence| forwarded.sent(0, 7, sequence, vec![0; 10], None));
+        let mut forwarded = ForwardedRequests::default();
+        let mut undecided = UndecidedRequests::default();
+        for sequence in [Origin::NO_REQUEST, 1, Origin::NO_REQUEST] {
+            forwarded.sent(0, 7, sequence, vec![0; 10], None);
+        }
         forwarded.assert_invariants();
         undecided.add(&mut forwarded);
         assert!(undecided.found(0, 7, Origin::NO_REQUEST).is_empty() && !undecided.is_empty());
@@ -422,16 +424,14 @@ mod tests {
     #[test]
     fn parked_requests_keep_their_order_and_can_be_dropped_by_server() {
         let mut parked = ParkedRequests::default();
-        [(1, "one"), (2, "three"), (1, "two")]
-            .iter()
-            .for_each(|(server, record)| {
-                parked.push(ParkedRequest::new(
-                    *server,
-                    1,
-                    0,
-                    record.as_bytes().to_vec(),
-                ))
-            });
+        for (server, record) in &[(1, "one"), (2, "three"), (1, "two")] {
+            parked.push(ParkedRequest::new(
+                *server,
+                1,
+                0,
+                record.as_bytes().to_vec(),
+            ))
+        }
         assert_eq!((parked.bytes(), parked.bytes_of(1)), (11, 6));
         parked.forget(2);
         assert_eq!(parked.bytes(), 6);
@@ -444,8 +444,8 @@ mod tests {
 
     #[test]
     fn undecided_requests_are_resolved_or_resubmitted_in_order() {
-        let (mut forwarded, mut undecided) =
-            (ForwardedRequests::default(), UndecidedRequests::default());
+        let mut forwarded = ForwardedRequests::default();
+        let mut undecided = UndecidedRequests::default();
         let record = |conn, sequence, opcode| {
             let submit = SubmitRequest {
                 conn: ConnId(conn),

@@ -49,9 +49,9 @@ impl DeniedReads {
 
     #[cold]
     pub(super) fn push(&mut self, op: i32, path: &str) {
-        self.0
-            .iter_mut()
-            .for_each(|reads| reads.push((op, path.to_owned())));
+        if let Some(reads) = &mut self.0 {
+            reads.push((op, path.to_owned()));
+        }
     }
 }
 
@@ -133,8 +133,9 @@ impl ShardAuditLog {
                 .extract_if(|_, audited| audited.at_ms + REQUEST_LOST_MS < now_ms)
                 .map(|(_, audited)| audited)
                 .collect();
-            lost.iter()
-                .for_each(|audited| self.report(audited, None, "invoked"));
+            for audited in &lost {
+                self.report(audited, None, "invoked");
+            }
         }
         let Ok(request) = Request::decode(op, body) else {
             return;
@@ -201,10 +202,9 @@ impl ShardAuditLog {
     pub(super) fn on_rejected(&mut self, conn: &ClientConn, op: i32, body: &[u8], now_ms: u64) {
         if self.is_enabled() {
             self.on_submitted(conn, Origin::NO_REQUEST, op, body, now_ms);
-            self.in_flight
-                .remove(&(conn.id, Origin::NO_REQUEST))
-                .into_iter()
-                .for_each(|audited| self.report(&audited, None, "failure"));
+            if let Some(audited) = self.in_flight.remove(&(conn.id, Origin::NO_REQUEST)) {
+                self.report(&audited, None, "failure");
+            }
         }
     }
 

@@ -85,10 +85,8 @@ impl Authenticator {
             self.check_login_throttle(ctx, conn)?;
         }
         // The `ip` scheme ignores credentials; all other schemes require them.
-        let (credentials, address) = (
-            credentials.or((scheme == "ip").then_some(&[])),
-            conn.peer.ip().to_canonical(),
-        );
+        let credentials = credentials.or((scheme == "ip").then_some(&[]));
+        let address = conn.peer.ip().to_canonical();
         let verified = credentials.and_then(|credentials| {
             acl::authenticate(&ctx.config.auth, &scheme, credentials, address)
         });
@@ -147,10 +145,8 @@ impl Authenticator {
             return Ok(());
         };
         let token = token.unwrap_or_default();
-        let (has_users, kerberos) = (
-            !ctx.config.auth.schemes.users.0.is_empty(),
-            ctx.config.auth.schemes.kerberos,
-        );
+        let has_users = !ctx.config.auth.schemes.users.0.is_empty();
+        let kerberos = ctx.config.auth.schemes.kerberos;
         if !has_users && !kerberos {
             send_sasl_response(conn, xid, Code::OK, None);
             return Ok(());
@@ -229,7 +225,8 @@ impl ShardContext {
         if bytes > self.config.bounds.identities_bytes_max {
             return Err(bytes);
         }
-        (conn.ids, conn.ids_told) = (Rc::new(ids), None);
+        conn.ids = Rc::new(ids);
+        conn.ids_told = None;
         Ok(())
     }
 
@@ -273,7 +270,8 @@ impl ShardContext {
 
     fn reject_sasl(&mut self, conn: &mut ClientConn, xid: i32, reason: &str) {
         let schemes = &self.config.auth.schemes;
-        let (required, keep) = (schemes.requires_sasl(), schemes.keep_failed);
+        let required = schemes.requires_sasl();
+        let keep = schemes.keep_failed;
         self.audit.on_denied(conn, "sasl");
         self.metrics
             .on_limit(ClientLimit::Authentication, conn.peer, || {

@@ -54,7 +54,8 @@ impl OutputBacklog {
 
     /// Fills the first placeholder.
     pub fn fill(&mut self, reply: Vec<u8>) {
-        (self.placeholders, self.bytes) = (self.placeholders - 1, self.bytes + reply.len());
+        self.placeholders -= 1;
+        self.bytes += reply.len();
         *self
             .parts
             .iter_mut()
@@ -86,7 +87,8 @@ impl OutputBacklog {
             chunk.extend_from_slice(&part[self.taken_bytes..end]);
             self.taken_bytes = end;
             if end == part.len() {
-                (self.taken_bytes, self.bytes) = (0, self.bytes - end);
+                self.taken_bytes = 0;
+                self.bytes -= end;
                 self.parts.pop_front();
             }
         }
@@ -100,10 +102,11 @@ mod tests {
 
     #[test]
     fn output_is_ordered_and_stops_at_a_placeholder() {
-        let (mut backlog, part) = (OutputBacklog::default(), |byte| Some(vec![byte]));
-        [part(1), None, part(3), None, part(5)]
-            .into_iter()
-            .for_each(|part| backlog.push(part));
+        let mut backlog = OutputBacklog::default();
+        let part = |byte| Some(vec![byte]);
+        for part in [part(1), None, part(3), None, part(5)] {
+            backlog.push(part);
+        }
         assert_eq!(
             (backlog.take(), backlog.take(), backlog.is_ready()),
             (vec![1], vec![], false)

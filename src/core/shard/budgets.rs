@@ -180,17 +180,15 @@ impl SessionAddresses {
 
     pub(super) fn insert(&mut self, session: i64, address: IpAddr) {
         self.increment(address);
-        self.addresses
-            .insert(session, address)
-            .into_iter()
-            .for_each(|previous| self.decrement(previous));
+        if let Some(previous) = self.addresses.insert(session, address) {
+            self.decrement(previous);
+        }
     }
 
     pub(super) fn remove(&mut self, session: i64) {
-        self.addresses
-            .remove(&session)
-            .into_iter()
-            .for_each(|address| self.decrement(address));
+        if let Some(address) = self.addresses.remove(&session) {
+            self.decrement(address);
+        }
     }
 
     /// Returns the number of sessions that are being created.

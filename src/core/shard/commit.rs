@@ -23,7 +23,8 @@ impl Shard {
             if let Some(view) = step.before {
                 self.advance_view(view);
             }
-            let (session, sequence) = (txn.session.to_native(), txn.origin.sequence.to_native());
+            let session = txn.session.to_native();
+            let sequence = txn.origin.sequence.to_native();
             let origin = self
                 .ctx
                 .config
@@ -34,9 +35,9 @@ impl Shard {
             match &txn.op {
                 ArchivedOp::CloseSession => self.detach_session(session, true, origin),
                 ArchivedOp::AttachSession { .. } | ArchivedOp::CreateSession { .. } => {
-                    requester
-                        .into_iter()
-                        .for_each(|id| self.ctx.sessions.end_create(id, Some(session)));
+                    if let Some(id) = requester {
+                        self.ctx.sessions.end_create(id, Some(session));
+                    }
                     self.detach_session(session, false, origin);
                 }
                 ArchivedOp::NewEpoch { leader } => {
@@ -50,17 +51,17 @@ impl Shard {
                 self.fire_watches(committed, index)
             };
             if self.ctx.audit.is_enabled() {
-                requester.into_iter().for_each(|id| {
+                if let Some(id) = requester {
                     self.ctx
                         .audit
                         .on_applied(id, sequence, &txn.op, step.results)
-                });
+                }
                 if self.ctx.config.shard == 0 && matches!(txn.op, ArchivedOp::CloseSession) {
-                    step.changes.iter().for_each(|change| {
+                    for change in step.changes {
                         self.ctx
                             .audit
                             .on_ephemeral_deleted(session, committed.path(change))
-                    });
+                    }
                 }
             }
             if let Some(id) = requester {
@@ -110,7 +111,8 @@ impl Shard {
         self.on_tree_replaced();
         self.completions.drop_deferred();
         self.ctx.history.reset();
-        (self.ctx.applied, self.ctx.state) = (state.applied(), state);
+        self.ctx.applied = state.applied();
+        self.ctx.state = state;
     }
 
     fn on_tree_replaced(&mut self) {
@@ -129,12 +131,12 @@ impl Shard {
 
     fn resume_completed(&mut self) {
         while let Some((conns, responses)) = self.completions.take_resumable() {
-            conns
-                .into_iter()
-                .for_each(|id| self.with_conn(id, Shard::run));
-            responses
-                .into_iter()
-                .for_each(|response| self.release(response));
+            for id in conns {
+                self.with_conn(id, Shard::run);
+            }
+            for response in responses {
+                self.release(response);
+            }
         }
     }
 

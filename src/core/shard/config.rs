@@ -103,7 +103,8 @@ impl ShardConfig {
         peer: SocketAddr,
         counts: ConnectionCounts,
     ) -> Option<String> {
-        let (address_max, total_max) = (self.connections_per_address_max, self.connections_max);
+        let address_max = self.connections_per_address_max;
+        let total_max = self.connections_max;
         let is_exempt = self.loopback_exempt && peer.ip().to_canonical().is_loopback();
         if !is_exempt && address_max > 0 && counts.from_address >= address_max {
             return Some(format!(

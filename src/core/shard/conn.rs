@@ -392,9 +392,9 @@ impl ClientConn {
         self.held = VecDeque::new();
         self.held_reply_bytes = 0;
         self.input = InputBuffer::default();
-        self.keeper
-            .iter_mut()
-            .for_each(|stream| stream.undecoded = InputBuffer::default());
+        if let Some(stream) = &mut self.keeper {
+            stream.undecoded = InputBuffer::default();
+        }
         if self.backlog.has_placeholder() {
             self.backlog.truncate_at_placeholder();
             self.output = Vec::new();
@@ -490,7 +490,8 @@ impl ClientConn {
         } else {
             self.backlog.take()
         };
-        (self.flush_queued, self.in_flight) = (false, output.len());
+        self.flush_queued = false;
+        self.in_flight = output.len();
         self.event_bytes = self.event_bytes.saturating_sub(output.len());
         output
     }
@@ -504,9 +505,10 @@ impl ClientConn {
     /// Call after executing everything possible: if `may_execute` is still true, the input is at
     /// most a partial frame, whose remainder must be received.
     pub fn pause_change(&mut self, may_execute: bool) -> Option<bool> {
-        let change = match self.paused {
-            false => (!may_execute && self.unparsed() >= INPUT_SLACK_BYTES).then_some(true),
-            true => (may_execute || self.unparsed() < INPUT_SLACK_BYTES / 2).then_some(false),
+        let change = if self.paused {
+            (may_execute || self.unparsed() < INPUT_SLACK_BYTES / 2).then_some(false)
+        } else {
+            (!may_execute && self.unparsed() >= INPUT_SLACK_BYTES).then_some(true)
         };
         self.paused = change.unwrap_or(self.paused);
         change
@@ -681,7 +683,8 @@ mod tests {
     #[test]
     fn a_moved_event_follows_earlier_output() {
         for (len, is_taken) in [(10, false), (900, true), (1000, false)] {
-            let (mut conn, mut event) = (conn(ConnPhase::Open), Vec::with_capacity(1000));
+            let mut conn = conn(ConnPhase::Open);
+            let mut event = Vec::with_capacity(1000);
             event.resize(len, 2);
             conn.output.push(1);
             conn.move_event(&mut event);

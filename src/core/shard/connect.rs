@@ -40,10 +40,8 @@ impl Handshakes {
             && request
                 .as_ref()
                 .is_some_and(|request| request.read_only == Some(true));
-        let (min, max) = (
-            ctx.config.session_timeout_ms_min,
-            ctx.config.session_timeout_ms_max,
-        );
+        let min = ctx.config.session_timeout_ms_min;
+        let max = ctx.config.session_timeout_ms_max;
         match request.map(|request| ConnectParams {
             timeout_ms: request.timeout_ms.clamp(min, max),
             ..ConnectParams::of(&request)
@@ -74,12 +72,11 @@ impl Handshakes {
             ..
         } = request;
         self.begin_attaching(conn, session);
-        (conn.timeout_ms, conn.read_only_field) = (timeout_ms, request.read_only_field);
+        conn.timeout_ms = timeout_ms;
+        conn.read_only_field = request.read_only_field;
         if session == 0 {
-            let (total_max, address_max) = (
-                ctx.config.bounds.sessions_max,
-                ctx.config.bounds.sessions_per_address_max,
-            );
+            let total_max = ctx.config.bounds.sessions_max;
+            let address_max = ctx.config.bounds.sessions_per_address_max;
             if total_max > 0 && ctx.state.session_count() >= total_max {
                 return ctx.close_at_session_limit(conn, total_max);
             }
@@ -150,7 +147,8 @@ impl Handshakes {
         response::connect(&mut conn.output, timeout_ms, session, &password, read_only);
         // Many sessions never write.
         conn.pending.shrink_to_fit();
-        (conn.session, conn.timeout_ms) = (session, timeout_ms);
+        conn.session = session;
+        conn.timeout_ms = timeout_ms;
     }
 
     fn accept_read_only(

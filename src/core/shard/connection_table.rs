@@ -84,11 +84,9 @@ impl ConnectionTable {
     /// Starts loading a connection that is about to be used into the CPU cache.
     #[inline]
     pub(super) fn prefetch(&self, id: ConnId) {
-        self.slots
-            .get(id.slot())
-            .into_iter()
-            .flatten()
-            .for_each(|conn| prefetch::value::<ClientConn>(conn));
+        for conn in self.slots.get(id.slot()).into_iter().flatten() {
+            prefetch::value::<ClientConn>(conn);
+        }
     }
 
     /// Borrows a connection in place, for changes that do not affect its usage.
@@ -105,7 +103,9 @@ impl ConnectionTable {
         let Some(conn) = self.get_mut(id) else {
             return Vec::new();
         };
-        let (before, output, after) = (conn.unsent(), conn.take_output(), conn.unsent());
+        let before = conn.unsent();
+        let output = conn.take_output();
+        let after = conn.unsent();
         self.usage.queued_bytes = self.usage.queued_bytes + after as u64 - before as u64;
         output
     }
@@ -147,10 +147,9 @@ impl ConnectionTable {
     }
 
     pub(super) fn reset_stats(&mut self) {
-        self.slots
-            .iter_mut()
-            .flatten()
-            .for_each(|conn| conn.figures = ConnStats::default());
+        for conn in self.slots.iter_mut().flatten() {
+            conn.figures = ConnStats::default();
+        }
     }
 
     pub(super) fn assert_invariants(&self) {
@@ -160,8 +159,9 @@ impl ConnectionTable {
             "a connection is still checked out"
         );
         let mut sum = ConnectionUsage::default();
-        self.iter()
-            .for_each(|conn| sum.update(conn, |total, own| total + own));
+        for conn in self.iter() {
+            sum.update(conn, |total, own| total + own);
+        }
         assert_eq!(self.usage, sum);
     }
 }

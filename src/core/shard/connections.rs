@@ -164,11 +164,9 @@ impl Shard {
         };
         self.close_where(|conn| is_unserved(conn) || is_undecided(conn));
         if has_changed {
-            self.readers
-                .replays
-                .marking_conns()
-                .into_iter()
-                .for_each(|id| self.with_conn(id, |shard, conn| shard.ctx.close(conn)));
+            for id in self.readers.replays.marking_conns() {
+                self.with_conn(id, |shard, conn| shard.ctx.close(conn));
+            }
         }
     }
 
@@ -182,7 +180,8 @@ impl Shard {
     pub fn shed(&mut self, percentage: usize) -> usize {
         // Spread the selection evenly, because clients that connected together are often of the
         // same kind.
-        let (share_of, mut open) = (|count: usize| (count * percentage + 50) / 100, 0);
+        let share_of = |count: usize| (count * percentage + 50) / 100;
+        let mut open = 0;
         self.close_where(|conn| {
             open += usize::from(conn.phase == ConnPhase::Open);
             conn.phase == ConnPhase::Open && share_of(open) > share_of(open - 1)
@@ -200,8 +199,9 @@ impl Shard {
             .filter(|conn| is_selected(conn))
             .map(|conn| conn.id)
             .collect();
-        ids.iter()
-            .for_each(|id| self.with_conn(*id, |shard, conn| shard.ctx.close(conn)));
+        for id in &ids {
+            self.with_conn(*id, |shard, conn| shard.ctx.close(conn));
+        }
         ids.len()
     }
 

@@ -168,11 +168,9 @@ fn find(by_conn: &mut [Option<Box<(ConnId, Consumer)>>], id: ConnId) -> Option<&
 
 #[inline]
 fn prefetch_consumer(by_conn: &[Option<Box<(ConnId, Consumer)>>], id: ConnId) {
-    by_conn
-        .get(id.slot())
-        .into_iter()
-        .flatten()
-        .for_each(|entry| prefetch::value(&**entry));
+    for entry in by_conn.get(id.slot()).into_iter().flatten() {
+        prefetch::value(&**entry);
+    }
 }
 
 impl Consumers {
@@ -243,7 +241,8 @@ impl Consumers {
         else {
             return;
         };
-        (consumer.is_idle, consumer.ahead) = (true, None);
+        consumer.is_idle = true;
+        consumer.ahead = None;
         self.idle_count += 1;
         self.by_path
             .get_mut(&consumer.paths.top)
@@ -268,10 +267,13 @@ impl Consumers {
         } = self;
         let mut wake = |idle: &mut Vec<ConnId>| {
             let count = idle.len();
-            idle.iter().for_each(|id| prefetch_consumer(by_conn, *id));
+            for id in idle.iter() {
+                prefetch_consumer(by_conn, *id);
+            }
             for id in idle.drain(..) {
                 let consumer = find(by_conn, id).expect("a listed consumer exists");
-                (consumer.is_idle, consumer.cursor) = (false, ChangeCursor::at(start));
+                consumer.is_idle = false;
+                consumer.cursor = ChangeCursor::at(start);
                 readers.wake(Reader::Feed(id));
             }
             count

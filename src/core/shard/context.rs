@@ -122,10 +122,8 @@ impl ShardContext {
 
     /// Returns whether there is time to serve a local request now, and memory for its response.
     pub(super) fn may_serve(&self, conn: &ClientConn, frame: &[u8]) -> bool {
-        let (queued, limit) = (
-            self.conns.queued_bytes_with(conn),
-            self.config.bounds.queued_bytes_max as u64,
-        );
+        let queued = self.conns.queued_bytes_with(conn);
+        let limit = self.config.bounds.queued_bytes_max as u64;
         if !self.scheduler.is_round_spent() && queued < limit {
             return true;
         }
@@ -161,7 +159,8 @@ impl ShardContext {
             &mut self.children_cache,
             ids,
         );
-        let (work_max, of_keeper) = (self.config.read_work_max, conn.of_keeper);
+        let work_max = self.config.read_work_max;
+        let of_keeper = conn.of_keeper;
         (
             ReadContext {
                 conn: conn.id,

@@ -84,7 +84,8 @@ impl CreditAccount {
     fn borrow(&mut self, ticket: u64, work: u64) -> bool {
         let is_lent = self.pool.lend(ticket, work);
         if is_lent {
-            (self.borrowed, self.unspent) = (self.borrowed + work, self.unspent + work);
+            self.borrowed += work;
+            self.unspent += work;
         }
         is_lent
     }
@@ -94,7 +95,8 @@ impl CreditAccount {
         if cost >= ORDERED_WORK_MAX {
             self.slot_start_us = None;
         } else {
-            (self.unspent, self.in_flight) = (self.unspent - cost, self.in_flight + cost);
+            self.unspent -= cost;
+            self.in_flight += cost;
         }
     }
 
@@ -121,7 +123,8 @@ impl CreditAccount {
             self.pool
                 .lent
                 .fetch_sub(self.borrowed - self.in_flight, Relaxed);
-            (self.borrowed, self.unspent) = (self.in_flight, 0);
+            self.borrowed = self.in_flight;
+            self.unspent = 0;
         }
     }
 
@@ -155,8 +158,8 @@ mod tests {
     #[test]
     fn busy_shards_get_equal_shares_of_the_pool() {
         let pool = Arc::<CreditPool>::default();
-        let (mut shards, mut written) =
-            ([(); 16].map(|()| CreditAccount::new(pool.clone())), [0; 16]);
+        let mut shards = [(); 16].map(|()| CreditAccount::new(pool.clone()));
+        let mut written = [0; 16];
         let mut in_flight = std::collections::VecDeque::new();
         for _ in 0..1600 {
             in_flight.extend((0..16).filter(|k| iterate(&mut shards[*k])));
@@ -171,9 +174,9 @@ mod tests {
             "{written:?}"
         );
         // The writers disconnect while their shards are queued.
-        in_flight
-            .into_iter()
-            .for_each(|k| shards[k].on_completed(COST));
+        for k in in_flight {
+            shards[k].on_completed(COST);
+        }
         for k in (0..16).cycle().take(16 * 17) {
             shards[k].claim();
             shards[k].return_unused();

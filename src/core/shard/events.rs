@@ -29,7 +29,8 @@ impl Shard {
     /// Fires the watches for transaction `step`, now or later. Returns the approximate number of
     /// events fired now.
     pub(super) fn fire_watches(&mut self, committed: &Arc<CommittedBatch>, step: usize) -> usize {
-        let (zxid, count) = (self.ctx.applied, committed.step(step).changes.len());
+        let zxid = self.ctx.applied;
+        let count = committed.step(step).changes.len();
         let admitted = self.delivery.admit_changes(count);
         let changes = ChangeRange {
             zxid,
@@ -106,7 +107,8 @@ impl WatchDelivery {
         if self.has_backlog() && conn.is_close_next() {
             self.catch_up_urgently(ctx, conn);
         }
-        let (is_caught_up, before) = (self.try_catch_up(ctx, conn), conn.output.len());
+        let is_caught_up = self.try_catch_up(ctx, conn);
+        let before = conn.output.len();
         respond(ctx, conn);
         if is_caught_up
             || conn.output.len() <= before
@@ -191,7 +193,8 @@ impl ShardContext {
     /// Closes a connection with too many unread events. Backpressure cannot help: events occur even
     /// if its requests are not read.
     fn enforce_event_limit(&mut self, conn: &mut ClientConn) {
-        let (bounds, bytes) = (&self.config.bounds, conn.event_bytes);
+        let bounds = &self.config.bounds;
+        let bytes = conn.event_bytes;
         let is_memory_short = self.conns.queued_bytes_with(conn) > bounds.queued_bytes_max as u64;
         let limit = if is_memory_short {
             SMALL_SHARE as usize

@@ -157,21 +157,19 @@ impl ReadContext<'_> {
             listed.push(child);
         }
         jute::write_i32(out, listed.len() as i32);
-        listed
-            .iter()
-            .for_each(|child| jute::write_string(out, child.name()));
+        for child in &listed {
+            jute::write_string(out, child.name());
+        }
         node.stat().encode(out);
         if columns.is_some() {
             jute::write_i32(out, if stats { listed.len() as i32 } else { 0 });
-            listed
-                .iter()
-                .filter(|_| stats)
-                .for_each(|child| child.stat().encode(out));
+            for child in listed.iter().filter(|_| stats) {
+                child.stat().encode(out);
+            }
             jute::write_i32(out, if data { listed.len() as i32 } else { 0 });
-            listed
-                .iter()
-                .filter(|_| data)
-                .for_each(|child| jute::write_buffer(out, child.data()));
+            for child in listed.iter().filter(|_| data) {
+                jute::write_buffer(out, child.data());
+            }
         }
         Ok(())
     }
@@ -198,7 +196,8 @@ impl ReadContext<'_> {
         let node = self.readable(&page.path)?;
         let mark = out.len();
         jute::write_i32(out, 0);
-        let (mut count, mut more) = (0, false);
+        let mut count = 0;
+        let mut more = false;
         for name in node.children_after(&page.after) {
             let bytes = out.len() - mark - 4;
             more = count == names_max || count > 0 && bytes + 4 + name.len() > bytes_max;

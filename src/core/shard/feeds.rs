@@ -195,7 +195,8 @@ impl Readers {
             self.consumers.marks.on_mark(ctx.now_ms);
             ctx.send_to(id, |ctx, conn| ctx.submits.push_feed_mark(conn));
         }
-        let (tip, mut stalled) = (ctx.history.tip().zxid, Vec::new());
+        let tip = ctx.history.tip().zxid;
+        let mut stalled = Vec::new();
         for (id, consumer) in self.consumers.iter() {
             if consumer.is_idle && consumer.is_progress_due(tip, ctx.now_ms) {
                 self.queue.wake(Reader::Feed(id));
@@ -205,11 +206,11 @@ impl Readers {
                 stalled.push(id);
             }
         }
-        stalled.into_iter().for_each(|id| {
+        for id in stalled {
             ctx.send_to(id, |ctx, conn| {
                 self.fail_feed(ctx, conn, FeedError::SnapshotStalled)
             })
-        });
+        }
     }
 
     /// Sends the consumer's next message, which takes no further transaction once it has `room`
@@ -228,10 +229,8 @@ impl Readers {
         else {
             return ReaderWait::Nothing;
         };
-        let (room, acl_cache) = (
-            room.min(consumer.credit_bytes as usize),
-            AclResultCache::default(),
-        );
+        let room = room.min(consumer.credit_bytes as usize);
+        let acl_cache = AclResultCache::default();
         let may_read =
             |acl: &[Acl]| acl_cache.permits(&ctx.config.auth, acl, perm::READ, &conn.ids);
         let message = &mut self.queue.scratch;
@@ -342,11 +341,12 @@ fn encode_snapshot(
     work: &mut u64,
 ) -> u64 {
     let omits_data = consumer.filter.omits_data;
-    let (walk, position) = (
-        consumer.snapshot.as_mut().expect("checked by the caller"),
-        consumer.cursor.position,
-    );
-    let (view, mut paths, mut bytes, mut visited) = (walk.view().clone(), Vec::new(), 0, 0);
+    let walk = consumer.snapshot.as_mut().expect("checked by the caller");
+    let position = consumer.cursor.position;
+    let view = walk.view().clone();
+    let mut paths = Vec::new();
+    let mut bytes = 0;
+    let mut visited = 0;
     while bytes < room
         && visited < SNAPSHOT_NODES_MAX
         && let Some(step) = walk.step(|node| {
@@ -360,7 +360,8 @@ fn encode_snapshot(
     }
     *work += visited * cost::NODE;
     if visited == 0 {
-        (consumer.snapshot, consumer.reported) = (None, Some(position.zxid));
+        consumer.snapshot = None;
+        consumer.reported = Some(position.zxid);
         FeedMessage::Changes {
             position,
             groups: Vec::new(),
@@ -421,9 +422,12 @@ fn encode_changes(
     out: &mut Vec<u8>,
     work: &mut u64,
 ) -> (ScanOutcome, u64) {
-    let (mut encoder, mut cursor, mut count, mut bytes) =
-        (ChangesEncoder::begin(out), consumer.cursor, 0, 0);
-    let (mut incomplete, mut ahead) = (None, consumer.ahead.take());
+    let mut encoder = ChangesEncoder::begin(out);
+    let mut cursor = consumer.cursor;
+    let mut count = 0;
+    let mut bytes = 0;
+    let mut incomplete = None;
+    let mut ahead = consumer.ahead.take();
     let scope = ReaderScope {
         follows: &|path| consumer.paths.above(path).is_some(),
         permits,

@@ -61,7 +61,8 @@ impl Handshakes {
             "handshake in phase {:?}",
             conn.phase
         );
-        (conn.phase, conn.session) = (ConnPhase::Attaching, session);
+        conn.phase = ConnPhase::Attaching;
+        conn.session = session;
         self.attaching.insert(conn.id);
         self.resuming += usize::from(session != 0);
     }

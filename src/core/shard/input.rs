@@ -79,8 +79,11 @@ mod tests {
     fn bytes_are_consumed_in_order_and_rarely_moved() {
         let mut input = InputBuffer::default();
         let all: Vec<u8> = (0..60_000u32).map(|n| n as u8).collect();
-        all.chunks(1000).for_each(|chunk| input.add(chunk));
-        let (mut taken, mut moves) = (Vec::new(), 0);
+        for chunk in all.chunks(1000) {
+            input.add(chunk);
+        }
+        let mut taken = Vec::new();
+        let mut moves = 0;
         for chunk in all.chunks(60) {
             taken.extend_from_slice(&input.waiting()[..60]);
             input.advance(60);

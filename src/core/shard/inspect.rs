@@ -126,7 +126,8 @@ impl Shard {
         let (stands_for, watches) = self.watches().sample(WATCHES_MAX);
         let known = watches.filter_map(|(id, path)| {
             let conn = self.ctx.conns.get(id)?;
-            let (address, session) = (conn.peer.ip(), conn.session);
+            let address = conn.peer.ip();
+            let session = conn.session;
             Some(WatchSample {
                 stands_for,
                 address,

@@ -47,18 +47,17 @@ impl LongRead {
             unreachable!("header was already parsed")
         };
         // Throwaway tables: the shard has already set the real watch.
-        let (mut watches, mut cache, ids) = (
-            Watches::new([0; 16]),
-            ChildListCache::default(),
-            Identities::new(self.ids),
-        );
+        let mut watches = Watches::new([0; 16]);
+        let mut cache = ChildListCache::default();
+        let ids = Identities::new(self.ids);
         let context = ReadContext::new(&self.config, &self.view, &mut watches, &mut cache, &ids);
         let mut reads = ReadContext {
             session: self.session,
             of_keeper: self.of_keeper,
             ..context
         };
-        let (mut bytes, mut denied) = (Vec::new(), DeniedReads::new(self.config.audit.is_some()));
+        let mut bytes = Vec::new();
+        let mut denied = DeniedReads::new(self.config.audit.is_some());
         reads.serve(&self.keeper, xid, op, body, &mut bytes, &mut denied);
         // An error may have replaced megabytes of partial response.
         bytes.shrink_to_fit();
@@ -163,7 +162,8 @@ impl LongReads {
             .get(request.conn)
             .expect("reads of closed connections are cancelled");
         let LongReadRequest { frame, ids, .. } = self.in_flight.insert(request);
-        let (config, keeper) = (config.clone(), keeper.clone());
+        let config = config.clone();
+        let keeper = keeper.clone();
         Some(LongRead {
             config,
             keeper,

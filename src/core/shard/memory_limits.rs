@@ -48,7 +48,8 @@ pub(super) struct QueuedLimit {
 impl QueuedLimit {
     /// Returns the connections to close once the limit has been exceeded for `MEMORY_GRACE_MS`.
     pub(super) fn exceeded_by(&mut self, ctx: &ShardContext) -> Vec<ConnId> {
-        let (total, budget) = (ctx.conns.usage().queued_bytes, &ctx.budgets.queued);
+        let total = ctx.conns.usage().queued_bytes;
+        let budget = &ctx.budgets.queued;
         let since_ms = self.reached_ms.take().unwrap_or(ctx.now_ms);
         if total < budget.available() {
             return Vec::new();
@@ -122,7 +123,8 @@ impl ShardContext {
     }
 
     pub(super) fn close_at_queued_limit(&mut self, conn: &mut ClientConn) {
-        let (own, limit) = (conn.queued(), self.budgets.queued.total);
+        let own = conn.queued();
+        let limit = self.budgets.queued.total;
         self.close_at_limit(
             conn,
             ClientLimit::Queued,
@@ -131,7 +133,8 @@ impl ShardContext {
     }
 
     pub(super) fn close_at_unparsed_limit(&mut self, conn: &mut ClientConn) {
-        let (own, limit) = (conn.unparsed(), self.budgets.unparsed.total);
+        let own = conn.unparsed();
+        let limit = self.budgets.unparsed.total;
         let reason = format_args!(
             "partial request of {own} bytes; the total exceeds unparsed_bytes_max ({limit})"
         );

@@ -144,9 +144,9 @@ mod tests {
             durable_us: 130,
             committed_us: 180,
         };
-        [5, 7]
-            .into_iter()
-            .for_each(|queue_us| meter.written(queue_us));
+        for queue_us in [5, 7] {
+            meter.written(queue_us);
+        }
         meter.passed(&batch, 181);
         // This batch has no writes from this shard.
         meter.passed(&batch, 300);

@@ -190,7 +190,8 @@ impl ShardMetrics {
         came_us: u64,
         work: u64,
     ) -> SlowRequest {
-        let (address, session) = (conn.peer.ip(), conn.session);
+        let address = conn.peer.ip();
+        let session = conn.session;
         SlowRequest {
             came_us,
             batch: None,
@@ -239,12 +240,11 @@ impl ShardMetrics {
             return;
         }
         let conn_stats = &mut conn.figures;
-        (
-            conn_stats.last_opcode,
-            conn_stats.last_xid,
-            conn_stats.last_zxid,
-        ) = (op, xid, zxid);
-        (conn_stats.last_response_us, conn_stats.last_latency_ms) = (self.now_us, 0);
+        conn_stats.last_opcode = op;
+        conn_stats.last_xid = xid;
+        conn_stats.last_zxid = zxid;
+        conn_stats.last_response_us = self.now_us;
+        conn_stats.last_latency_ms = 0;
         // Nearly every read completes in the loop iteration in which it arrived.
         if at_us == self.now_us {
             conn_stats.answers.prompt();

@@ -129,8 +129,9 @@ impl Shard {
 
     /// Starts a loop iteration at the monotonic time `now_us`.
     pub fn begin_iteration(&mut self, now_us: u64) {
-        (self.ctx.iteration, self.ctx.now_us, self.ctx.now_ms) =
-            (self.ctx.iteration + 1, now_us, now_us / 1000);
+        self.ctx.iteration += 1;
+        self.ctx.now_us = now_us;
+        self.ctx.now_ms = now_us / 1000;
         self.ctx.metrics.begin_iteration(now_us);
         self.ctx.scheduler.begin_iteration(self.ctx.now_ms);
         self.delivery.begin_iteration();
@@ -200,11 +201,9 @@ impl Shard {
             });
         }
         self.unpark_handshakes();
-        self.ctx
-            .sessions
-            .expire_read_only(&self.ctx.conns, now_ms)
-            .into_iter()
-            .for_each(|id| self.with_conn(id, |shard, conn| shard.ctx.close(conn)));
+        for id in self.ctx.sessions.expire_read_only(&self.ctx.conns, now_ms) {
+            self.with_conn(id, |shard, conn| shard.ctx.close(conn));
+        }
         self.authenticator.tick(now_ms);
         self.ctx.answer_delayed_pings();
         for id in self.ctx.over_unparsed_limit() {

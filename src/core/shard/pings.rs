@@ -32,8 +32,10 @@ impl ShardContext {
 
 /// Answers the pings in the input with the zxid `seen`, and removes them.
 pub(super) fn answer_pings(ctx: &mut ShardContext, conn: &mut ClientConn, seen: Zxid) {
-    let (input, mut kept) = (std::mem::take(&mut conn.input), 0);
-    let (bytes, mut frames) = (input.waiting(), JuteReader::new(input.waiting()));
+    let input = std::mem::take(&mut conn.input);
+    let mut kept = 0;
+    let bytes = input.waiting();
+    let mut frames = JuteReader::new(input.waiting());
     while let Ok(Some(frame)) = frames.buffer() {
         if let Some((xid, opcode::PING, _)) = split_header(frame) {
             let end = bytes.len() - frames.rest().len();

@@ -149,7 +149,8 @@ impl ReaderQueue {
             .fetching
             .range((self.last_fetch.map_or(Unbounded, Excluded), Unbounded));
         let reader = *later.next().or(self.fetching.first_key_value())?.0;
-        (self.last_fetch, self.in_flight) = (Some(reader), Some(Some(reader)));
+        self.last_fetch = Some(reader);
+        self.in_flight = Some(Some(reader));
         self.fetching.remove(&reader)
     }
 }
@@ -213,9 +214,9 @@ impl Readers {
         if ready.is_empty() && fetching.is_empty() && in_flight.is_none() {
             ctx.history.set_fetched(Vec::new());
         }
-        std::mem::take(delayed)
-            .into_iter()
-            .for_each(|reader| ready.insert(reader));
+        for reader in std::mem::take(delayed) {
+            ready.insert(reader);
+        }
         if !self.consumers.is_empty() {
             self.tick_consumers(ctx);
         }
@@ -245,10 +246,8 @@ impl Shard {
     pub(super) fn run_readers(&mut self) {
         // Output beyond one iteration's flushes would leave the cache before it is sent, and need
         // more buffers.
-        let (mut work, flushes_max) = (
-            0,
-            self.ctx.actions.event_flushes() + EVENT_FLUSHES_PER_ITERATION,
-        );
+        let mut work = 0;
+        let flushes_max = self.ctx.actions.event_flushes() + EVENT_FLUSHES_PER_ITERATION;
         while work < TURN_WORK_MAX
             && self.ctx.actions.event_flushes() < flushes_max
             && let Some(reader) = self.readers.queue.ready.pop()
@@ -338,9 +337,9 @@ impl Shard {
                 let is_served = |_: &Reader, read: &mut ArchiveRead| {
                     read.watermark_of.is_none() && self.ctx.history.covers(read.after)
                 };
-                fetching
-                    .extract_if(.., is_served)
-                    .for_each(|(reader, _)| ready.insert(reader));
+                for (reader, _) in fetching.extract_if(.., is_served) {
+                    ready.insert(reader);
+                }
                 // At once, because the next reply replaces these batches.
                 self.run_reader(reader);
             }

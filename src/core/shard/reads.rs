@@ -120,7 +120,10 @@ impl<'a> ReadContext<'a> {
             membership,
             ..
         } = config;
-        let (conn, session, work_max, of_keeper) = (ConnId(u64::MAX), 0, u64::MAX, false);
+        let conn = ConnId(u64::MAX);
+        let session = 0;
+        let work_max = u64::MAX;
+        let of_keeper = false;
         let (verdicts, spent) = Default::default();
         ReadContext {
             state,
@@ -421,7 +424,8 @@ impl<'a> ReadContext<'a> {
         out: &mut Vec<u8>,
     ) -> ReadResult {
         let node = self.readable(path)?;
-        let (mark, stat) = (out.len(), node.stat());
+        let mark = out.len();
+        let stat = node.stat();
         if self.listed.matches(path, stat.pzxid) {
             out.extend_from_slice(&self.listed.names);
         } else {
@@ -474,9 +478,10 @@ impl<'a> ReadContext<'a> {
         for entry in acl {
             jute::write_i32(out, entry.perms);
             jute::write_string(out, &entry.scheme);
-            match entry.scheme == "digest" && !is_admin {
-                true => jute::write_string(out, &acl::redacted(&entry.id)),
-                false => jute::write_string(out, &entry.id),
+            if entry.scheme == "digest" && !is_admin {
+                jute::write_string(out, &acl::redacted(&entry.id))
+            } else {
+                jute::write_string(out, &entry.id)
             }
         }
         node.stat().encode(out);
@@ -493,14 +498,13 @@ impl<'a> ReadContext<'a> {
         out: &mut Vec<u8>,
         denied: &mut DeniedReads,
     ) -> ReadResult {
-        let (mark, mut dropped_bytes, bytes_max) =
-            (out.len(), 0, self.bounds.multi_read_bytes_max());
+        let mark = out.len();
+        let mut dropped_bytes = 0;
+        let bytes_max = self.bounds.multi_read_bytes_max();
         for (done, op) in (0..).zip(self.state.prefetching(ops, ReadOp::path)) {
             let start = out.len();
-            let (kept, wasted) = (
-                start - mark,
-                self.work(dropped_bytes) - done * cost::REQUEST,
-            );
+            let kept = start - mark;
+            let wasted = self.work(dropped_bytes) - done * cost::REQUEST;
             // Results are sized in advance only once the response is large, which ordinary requests
             // never reach.
             let fits = wasted <= bytes_max as u64
@@ -546,10 +550,11 @@ impl<'a> ReadContext<'a> {
             }) {
                 dropped_bytes += out.len() - start;
                 out.truncate(start);
-                match self.of_keeper {
+                if self.of_keeper {
                     // Keeper clients expect the requested type and no record.
-                    true => response::multi_header(out, kind, false, code.0),
-                    false => response::multi_error(out, code),
+                    response::multi_header(out, kind, false, code.0);
+                } else {
+                    response::multi_error(out, code);
                 }
             }
         }
@@ -672,9 +677,10 @@ impl<'a> ReadContext<'a> {
         let Some(node) = self.find(path) else {
             let is_watched = list == WatchList::Exist
                 || list == WatchList::Data && VirtualNode::at(path).is_some();
-            return match is_watched {
-                true => self.watches.add(path, self.conn, kind),
-                false => response::watch_event(out, Zxid::MAX, event::NODE_DELETED, path),
+            return if is_watched {
+                self.watches.add(path, self.conn, kind)
+            } else {
+                response::watch_event(out, Zxid::MAX, event::NODE_DELETED, path)
             };
         };
         let has_changed = match list {
@@ -719,11 +725,9 @@ mod tests {
 
     #[test]
     fn watches_above_the_limit_are_rejected() {
-        let (state, mut watches, ids) = (
-            TreeState::new(false),
-            Watches::new([0; 16]),
-            Identities::default(),
-        );
+        let state = TreeState::new(false);
+        let mut watches = Watches::new([0; 16]);
+        let ids = Identities::default();
         let config = ShardConfig {
             bounds: ShardLimits {
                 watches_per_connection_max: 0,
@@ -734,7 +738,8 @@ mod tests {
         let mut cache = ChildListCache::default();
         let mut reads = ReadContext::new(&config, &state, &mut watches, &mut cache, &ids);
         let mut err = |request: Request<'_>| {
-            let (mut body, mut out) = (Vec::new(), Vec::new());
+            let mut body = Vec::new();
+            let mut out = Vec::new();
             request.encode(&mut body);
             let after = reads.answer(1, request.opcode(), &body, &mut out);
             assert_ne!(after, AfterRead::Close);

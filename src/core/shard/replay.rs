@@ -109,10 +109,9 @@ impl Replays {
         }
         for &(session, zxid) in &batch.marks {
             self.watermarks.on_mark(session, zxid);
-            sessions
-                .conn_of(session)
-                .into_iter()
-                .for_each(|id| self.restart_confirmation(id));
+            if let Some(id) = sessions.conn_of(session) {
+                self.restart_confirmation(id);
+            }
         }
     }
 
@@ -212,9 +211,9 @@ impl Replays {
             .waiting_conns(readers)
             .map(|id| (id, self.running[&id].seen))
             .collect();
-        waiting
-            .into_iter()
-            .for_each(|(id, seen)| ctx.send_to(id, |ctx, conn| answer_pings(ctx, conn, seen)));
+        for (id, seen) in waiting {
+            ctx.send_to(id, |ctx, conn| answer_pings(ctx, conn, seen));
+        }
         let ShardContext {
             conns,
             state,
@@ -309,12 +308,12 @@ impl Readers {
             }
             WatchList::Data | WatchList::Exist | WatchList::Child => None,
         });
-        let (mut paths, mut watches): (Vec<(Box<str>, WatchKind)>, _) =
-            (persistent.collect(), Watches::new(ctx.config.hash_key));
+        let mut paths: Vec<(Box<str>, WatchKind)> = persistent.collect();
+        let mut watches = Watches::new(ctx.config.hash_key);
         paths.sort_by(|(one, _), (other, _)| one.cmp(other));
-        paths
-            .iter()
-            .for_each(|(path, kind)| watches.add(path, conn.id, *kind));
+        for (path, kind) in &paths {
+            watches.add(path, conn.id, *kind);
+        }
         ctx.scheduler.charge(conn, paths.len() as u64 * cost::WATCH);
         let watermark = self.replays.watermarks.get(conn.session);
         // A client that has no zxid cannot have missed anything that it knew about.
@@ -385,12 +384,10 @@ impl Readers {
                 watermark_of: Some(conn.session),
             });
         }
-        let (frame, acl_cache, mut fired, mut bytes) = (
-            &mut self.queue.scratch,
-            AclResultCache::default(),
-            Vec::new(),
-            0,
-        );
+        let frame = &mut self.queue.scratch;
+        let acl_cache = AclResultCache::default();
+        let mut fired = Vec::new();
+        let mut bytes = 0;
         let ids = conn.ids.clone();
         let may_read = |acl: &[Acl]| acl_cache.permits(&config.auth, acl, perm::READ, &ids);
         let follows = |path: &str| {
@@ -475,10 +472,9 @@ impl Readers {
             return ReaderWait::Nothing;
         };
         self.queue.cancel(Reader::Replay(conn.id));
-        replay
-            .paths
-            .iter()
-            .for_each(|(path, kind)| delivery.watches_mut().add(path, conn.id, *kind));
+        for (path, kind) in &replay.paths {
+            delivery.watches_mut().add(path, conn.id, *kind);
+        }
         ctx.history.hub().update_stats(|stats| {
             if error.is_some() {
                 stats.replays_failed += 1
@@ -488,7 +484,8 @@ impl Readers {
         });
         if let Some(error) = error.filter(|_| ctx.now_ms >= self.replays.next_warning_ms) {
             self.replays.next_warning_ms = ctx.now_ms + WARN_EVERY_MS;
-            let (session, after) = (format!("0x{:x}", conn.session), replay.cursor.position.zxid);
+            let session = format!("0x{:x}", conn.session);
+            let after = replay.cursor.position.zxid;
             tracing::warn!(address = %conn.peer, %session, %after, %error, "cannot replay missed watch events");
         }
         self.replays.add_watcher(conn.id);

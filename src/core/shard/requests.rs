@@ -110,7 +110,9 @@ impl Shard {
 
     /// Executes the complete frames at the start of `bytes`. Returns the number of bytes consumed.
     fn execute(&mut self, conn: &mut ClientConn, bytes: &[u8]) -> usize {
-        let (mut used, mut prefetched, before) = (0, 0, conn.figures.received);
+        let mut used = 0;
+        let mut prefetched = 0;
+        let before = conn.figures.received;
         self.ctx.actions.attach_output(conn);
         if !self.delivery.try_catch_up(&mut self.ctx, conn) {
             return 0;
@@ -243,9 +245,9 @@ impl ShardContext {
             std::iter::from_fn(|| split_header(frames.buffer().ok()??)).take(PREFETCHED_TOGETHER);
         for (_, op, body) in requests {
             if !is_sequenced(op) {
-                leading_path(op, body)
-                    .into_iter()
-                    .for_each(|path| prefetch.add(path));
+                if let Some(path) = leading_path(op, body) {
+                    prefetch.add(path);
+                }
             } else if with_writes {
                 prefetch.add_write(op, body);
             }
@@ -325,10 +327,8 @@ impl ShardContext {
             return false;
         }
         // The connection needs no wakeup: the response to a pending request resumes it.
-        let (own, limit) = (
-            conn.pending.len() as u64,
-            self.config.requests_outstanding_max,
-        );
+        let own = conn.pending.len() as u64;
+        let limit = self.config.requests_outstanding_max;
         if limit > 0
             && own > 0
             && own + self.conns.usage().outstanding + self.outstanding_elsewhere >= limit
@@ -375,7 +375,9 @@ impl ShardContext {
         }
         self.scheduler
             .charge(conn, body.len() as u64 * cost::BYTE_DECODED);
-        let (out, zxid, code) = (&mut conn.output, self.applied, Code::BAD_ARGUMENTS);
+        let out = &mut conn.output;
+        let zxid = self.applied;
+        let code = Code::BAD_ARGUMENTS;
         match Request::decode_within(op, body, self.keeper.rules.multi_ops_max) {
             Ok(Request::Multi(ops)) if ops.count > 0 => {
                 response::multi_refused(
@@ -391,7 +393,8 @@ impl ShardContext {
             }
             _ => response::reply(out, xid, zxid, code),
         }
-        let (len, limit) = (frame.len(), self.config.bounds.frame_bytes_max);
+        let len = frame.len();
+        let limit = self.config.bounds.frame_bytes_max;
         self.metrics.on_limit(ClientLimit::Frame, conn.peer, || {
             format!("multi rejected: {len} bytes exceed jute.maxbuffer ({limit})")
         });

@@ -85,7 +85,9 @@ impl CompletionQueue {
             ArchivedOp::MultiError { codes } => {
                 let codes = codes.iter().map(|c| c.to_native());
                 response::multi_refused(out, xid, zxid, codes.clone());
-                codes.for_each(|code| ctx.metrics.stats.counters.count_failed_write(code));
+                for code in codes {
+                    ctx.metrics.stats.counters.count_failed_write(code);
+                }
             }
             ArchivedOp::Multi(changes) => {
                 let mark = response::begin_reply(out, xid, zxid, Code::OK);

@@ -109,7 +109,8 @@ pub struct RequestSampler {
 
 impl Default for RequestSampler {
     fn default() -> RequestSampler {
-        let (reads, writes) = (SlowestRequests::default(), SlowestRequests::default());
+        let reads = SlowestRequests::default();
+        let writes = SlowestRequests::default();
         RequestSampler {
             interval: INTERVAL_MIN,
             left: 0,
@@ -207,8 +208,9 @@ impl RequestSampler {
                 .requests
                 .iter_mut()
                 .chain(&mut self.writes.requests);
-            kept.filter(|request| request.left_us == 0)
-                .for_each(|request| request.left_us = now_us);
+            for request in kept.filter(|request| request.left_us == 0) {
+                request.left_us = now_us;
+            }
         }
     }
 
@@ -225,7 +227,9 @@ impl RequestSampler {
             .into_iter()
             .flatten()
             .partition(|request| request.left_us > 0);
-        open.into_iter().for_each(|request| self.keep(request));
+        for request in open {
+            self.keep(request);
+        }
         self.update_threshold();
         (std::mem::take(&mut self.samples), done)
     }
@@ -283,7 +287,9 @@ mod tests {
             if !sampler.skips(work)
                 && let Some(weight) = sampler.weigh(work)
             {
-                let (address, identity, path) = (ADDRESS, String::new(), String::new());
+                let address = ADDRESS;
+                let identity = String::new();
+                let path = String::new();
                 sampler.take(RequestSample {
                     weight,
                     address,
@@ -355,7 +361,8 @@ mod tests {
     }
 
     fn slow(operation: Operation, turn_us: u64, work: u64) -> SlowRequest {
-        let (address, path) = (ADDRESS, String::new());
+        let address = ADDRESS;
+        let path = String::new();
         SlowRequest {
             came_us: 50,
             batch: None,

@@ -92,7 +92,8 @@ impl Scheduler {
     }
 
     pub(super) fn begin_round(&mut self) {
-        (self.round, self.round_work) = (self.round + 1, 0);
+        self.round += 1;
+        self.round_work = 0;
     }
 
     pub(super) fn round_work(&self) -> u64 {
@@ -105,7 +106,8 @@ impl Scheduler {
 
     /// Charges completed work to the connection.
     pub(super) fn charge(&mut self, conn: &mut ClientConn, work: u64) {
-        (conn.turn_work, conn.round) = (self.round_work_of(conn) + work, self.round);
+        conn.turn_work = self.round_work_of(conn) + work;
+        conn.round = self.round;
         self.charge_shard(work);
     }
 

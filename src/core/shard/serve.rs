@@ -114,10 +114,8 @@ impl LocalReads<'_> {
         if !conn.pending.is_empty() {
             return Err(WaitReason::Iteration);
         }
-        let (ids, mut denied) = (
-            conn.ids.clone(),
-            DeniedReads::new(self.ctx.audit.is_enabled()),
-        );
+        let ids = conn.ids.clone();
+        let mut denied = DeniedReads::new(self.ctx.audit.is_enabled());
         let mut reads = self
             .ctx
             .read_context(self.delivery.watches_mut(), conn, &ids);
@@ -202,10 +200,8 @@ impl LocalReads<'_> {
                 at_us,
             );
         }
-        let (before, mut denied) = (
-            conn.output.len(),
-            DeniedReads::new(self.ctx.audit.is_enabled()),
-        );
+        let before = conn.output.len();
+        let mut denied = DeniedReads::new(self.ctx.audit.is_enabled());
         let (mut reads, keeper) =
             self.ctx
                 .read_context_and_profile(self.delivery.watches_mut(), conn, ids);
@@ -247,7 +243,8 @@ impl LocalReads<'_> {
         } else if !self.delivery.try_catch_up(self.ctx, conn) {
             return;
         }
-        let (limit, mut frame) = (self.ctx.config.bounds.output_bytes_max, Vec::new());
+        let limit = self.ctx.config.bounds.output_bytes_max;
+        let mut frame = Vec::new();
         loop {
             if (conn.unsent() >= limit || conn.backlog.has_placeholder()) && conn.ordered_work == 0
             {

@@ -52,7 +52,8 @@ impl SessionTable {
     /// Counts the session that the connection has requested, until [`SessionTable::end_create`].
     /// Returns false instead if its address has `address_max` sessions, unless that is 0.
     pub(super) fn begin_create(&mut self, conn: &ClientConn, address_max: usize) -> bool {
-        let (address, mut sessions) = (conn.peer.ip().to_canonical(), self.shared.sessions());
+        let address = conn.peer.ip().to_canonical();
+        let mut sessions = self.shared.sessions();
         if address_max > 0 && sessions.count(address) >= address_max {
             return false;
         }
@@ -89,12 +90,12 @@ impl SessionTable {
     /// Forgets the addresses of this shard's sessions, because the tree was replaced.
     pub(super) fn clear_addresses(&mut self) {
         let mut sessions = self.shared.sessions();
-        std::mem::take(&mut self.attached)
-            .into_keys()
-            .for_each(|session| sessions.remove(session));
-        std::mem::take(&mut self.creating)
-            .into_values()
-            .for_each(|address| sessions.decrement(address));
+        for session in std::mem::take(&mut self.attached).into_keys() {
+            sessions.remove(session);
+        }
+        for address in std::mem::take(&mut self.creating).into_values() {
+            sessions.decrement(address);
+        }
     }
 
     /// Records that the connection's client is alive.

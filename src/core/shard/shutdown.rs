@@ -35,7 +35,8 @@ impl ShardShutdown {
         is_standalone: bool,
         now_ms: u64,
     ) -> Range<usize> {
-        let (from, all) = (self.slots, conns.slot_count());
+        let from = self.slots;
+        let all = conns.slot_count();
         let due = DRAINED_AT_ONCE
             + (now_ms - self.since_ms) as usize * all.div_ceil(DRAIN_ALL_MS).max(DRAINED_PER_MS);
         self.slots = if is_standalone || conns.count() <= DRAINED_AT_ONCE {

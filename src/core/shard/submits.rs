@@ -277,7 +277,9 @@ mod tests {
     fn a_large_write_is_copied_in_steps_and_keeps_its_place() {
         let conn =
             |slot| ClientConn::new(ConnId::new(slot, 0), ([127, 0, 0, 1], 1).into(), [0; 16], 0);
-        let (mut queue, mut writer, closed) = (SubmitQueue::default(), conn(0), conn(1));
+        let mut queue = SubmitQueue::default();
+        let mut writer = conn(0);
+        let closed = conn(1);
         let body: Vec<u8> = (0..STAGED_BYTES_MIN + 5)
             .map(|at| (at % 251) as u8)
             .collect();

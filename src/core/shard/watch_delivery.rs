@@ -73,7 +73,9 @@ impl ChangeRange {
         notify: impl Fn(&mut T, ChangeEvent<'_>, u64) -> usize,
     ) -> usize {
         // `consumed`: a parent whose watches this transaction has already consumed.
-        let (mut notified, mut consumed, zxid) = (0, None, self.zxid);
+        let mut notified = 0;
+        let mut consumed = None;
+        let zxid = self.zxid;
         for (nth, change) in (0..).zip(&committed.step(self.step).changes[self.range]) {
             let [on_node, on_parent] = watches(owner)
                 .filter()
@@ -81,7 +83,8 @@ impl ChangeRange {
             if !on_node && !on_parent {
                 continue;
             }
-            let (changed, offset) = (committed.path(change), nth * EVENTS_PER_CHANGE);
+            let changed = committed.path(change);
+            let offset = nth * EVENTS_PER_CHANGE;
             let kind = match change.kind {
                 ChangeKind::Deleted if falconer_wire::mutant!(DeletionsUnwatched) => continue,
                 kind => kind.event(),
@@ -108,7 +111,8 @@ impl ChangeRange {
                     zxid,
                 };
                 let watchers = notify(owner, event, offset + 1);
-                (notified, consumed) = (notified + watchers, (watchers == 0).then_some(path));
+                notified += watchers;
+                consumed = (watchers == 0).then_some(path);
             }
         }
         notified
@@ -169,7 +173,8 @@ impl WatchDelivery {
     }
 
     pub(super) fn begin_iteration(&mut self) {
-        (self.work, self.watches_dropped) = (0, 0);
+        self.work = 0;
+        self.watches_dropped = 0;
         self.drop_watches();
     }
 
@@ -283,10 +288,8 @@ impl WatchDelivery {
         while limit > 0
             && let Some(mut next) = self.unmatched.pop_front()
         {
-            let (from, count) = (
-                next.changes.range.start,
-                next.changes.range.len().min(limit),
-            );
+            let from = next.changes.range.start;
+            let count = next.changes.range.len().min(limit);
             let changes = ChangeRange {
                 range: from..from + count,
                 ..next.changes
@@ -322,7 +325,8 @@ impl WatchDelivery {
             return true;
         }
         scheduler.charge(conn, cost);
-        let (since, view) = (first.changes.zxid, last.committed.view());
+        let since = first.changes.zxid;
+        let view = last.committed.view();
         let may_have_changed = |(path, scope): (&str, WatchScope)| match (scope, view.find(path)) {
             (WatchScope::Subtree, _) => true,
             (WatchScope::Node, Some(node)) => node.mzxid() >= since,
@@ -373,10 +377,8 @@ impl WatchDelivery {
         work_max: u64,
         mut send: impl FnMut(&mut ClientConn, PendingWatchEvent<'_>, &AclResultCache),
     ) -> (u64, bool) {
-        let (mut responses, acl_cache) = (
-            self.withheld.remove(&conn.id).unwrap_or_default(),
-            AclResultCache::default(),
-        );
+        let mut responses = self.withheld.remove(&conn.id).unwrap_or_default();
+        let acl_cache = AclResultCache::default();
         let search = self.watches.search_work(conn.id);
         let work = self.watches.catch_up(conn.id, work_max, |number, event| {
             while let Some((_, response)) = responses.pop_front_if(|(after, _)| *after < number) {
@@ -388,9 +390,9 @@ impl WatchDelivery {
         });
         let is_caught_up = self.watches.search_work(conn.id) == 0;
         if is_caught_up {
-            responses
-                .into_iter()
-                .for_each(|(_, response)| conn.release(&response));
+            for (_, response) in responses {
+                conn.release(&response);
+            }
         } else if !responses.is_empty() {
             self.withheld.insert(conn.id, responses);
         }

@@ -62,7 +62,8 @@ impl Inode {
         match op {
             VolatileOp::Length(len) => resize(bytes, *len as usize),
             VolatileOp::Write { offset, bytes: new } => {
-                let (start, end) = (*offset as usize, *offset as usize + new.len());
+                let start = *offset as usize;
+                let end = *offset as usize + new.len();
                 if bytes.len() < end {
                     resize(bytes, end);
                 }
@@ -491,10 +492,9 @@ impl Disk for SimDisk {
         inner.readable()?;
         let inode = &mut inner.inodes[file.0];
         inode.current = inode.durable.clone();
-        inode
-            .volatile
-            .iter()
-            .for_each(|op| Inode::apply(&mut inode.current, op));
+        for op in &inode.volatile {
+            Inode::apply(&mut inode.current, op);
+        }
         Ok(())
     }
 
@@ -549,7 +549,9 @@ mod tests {
 
     #[test]
     fn only_synced_writes_are_sure_to_survive() {
-        let (mut lost, mut kept, mut torn) = (0, 0, 0);
+        let mut lost = 0;
+        let mut kept = 0;
+        let mut torn = 0;
         for seed in 0..100 {
             let disk = SimDisk::new(seed);
             let file = disk.create("a").unwrap();

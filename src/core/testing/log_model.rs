@@ -254,7 +254,8 @@ impl<'d, D: Disk> LogTestServer<'d, D> {
         model
             .history
             .push((batch.position(), batch.bytes().to_vec()));
-        let (mut effects, mut more) = (Vec::new(), self.rng.below(12).saturating_sub(7));
+        let mut effects = Vec::new();
+        let mut more = self.rng.below(12).saturating_sub(7);
         let next = |bytes: u64| {
             more = more.checked_sub(1)?;
             let batch = batch_of(model.tail(), model.tail().zxid.next(), &[more * 2000]);

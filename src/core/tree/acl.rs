@@ -95,7 +95,8 @@ impl AclLists {
 
     fn set(&mut self, id: u32, list: Option<InternedAcl>) {
         self.ids_end = self.ids_end.max(id.saturating_add(1));
-        let (parts, part) = (Arc::make_mut(&mut self.parts), id as usize / ACLS_PER_PART);
+        let parts = Arc::make_mut(&mut self.parts);
+        let part = id as usize / ACLS_PER_PART;
         if parts.len() <= part {
             parts.resize(part + 1, None);
         }
@@ -111,7 +112,8 @@ pub(super) struct AclIdSet(Vec<u64>);
 impl AclIdSet {
     /// Adds `id` and returns whether it was new.
     pub(super) fn insert(&mut self, id: AclId) -> bool {
-        let (word, bit) = (id.0 as usize / 64, 1 << (id.0 % 64));
+        let word = id.0 as usize / 64;
+        let bit = 1 << (id.0 % 64);
         if self.0.len() <= word {
             self.0.resize(word + 1, 0);
         }
@@ -241,7 +243,8 @@ impl AclTable {
     }
 
     fn list(&mut self, lists: &mut AclLists, id: u32, list: Arc<[Acl]>, keyed_hash: u32) {
-        let (hash, bytes) = (content_hash(list.iter().map(entry), 0), list_bytes(&list));
+        let hash = content_hash(list.iter().map(entry), 0);
+        let bytes = list_bytes(&list);
         self.bytes += bytes;
         self.allowance_bytes += bytes as isize;
         lists.set(
@@ -403,12 +406,15 @@ mod tests {
     fn memory_is_counted_and_goes_a_little_at_a_time() {
         let mut lists = AclLists::default();
         let mut table = AclTable::new(&mut lists, 0);
-        let (empty, long) = (table.bytes(), "x".repeat(10_000));
+        let empty = table.bytes();
+        let long = "x".repeat(10_000);
         let ids: Vec<AclId> = (0..100)
             .map(|perms| table.intern(&mut lists, [(perms, "digest", &*long)].into_iter()))
             .collect();
         assert!(!table.free_unused(&mut lists, 0) && table.bytes() > 1_000_000);
-        ids.into_iter().for_each(|id| table.drop_ref(id));
+        for id in ids {
+            table.drop_ref(id);
+        }
         let steps = (0..)
             .take_while(|_| table.free_unused(&mut lists, 105_000))
             .count();

@@ -187,9 +187,9 @@ impl TreeState {
             zxid,
             time_ms,
         };
-        sessions
-            .into_iter()
-            .for_each(|(id, session)| step.close_session(id, session));
+        for (id, session) in sessions {
+            step.close_session(id, session);
+        }
         let list = before
             .find(path::CONFIG)
             .expect("the config node cannot be deleted");
@@ -396,9 +396,11 @@ impl<'t> TxnApplier<'_, '_, 't> {
                 (changes, paths) => self.multi(changes, paths)?,
             },
             ArchivedOp::Error { code } => self.result(|_| OpResult::Error(code.to_native())),
-            ArchivedOp::MultiError { codes } => codes
-                .iter()
-                .for_each(|code| self.result(|_| OpResult::Error(code.to_native()))),
+            ArchivedOp::MultiError { codes } => {
+                for code in codes.iter() {
+                    self.result(|_| OpResult::Error(code.to_native()));
+                }
+            }
             ArchivedOp::CreateSession {
                 timeout_ms,
                 password,
@@ -586,8 +588,10 @@ impl<'t> TxnApplier<'_, '_, 't> {
         owner: i64,
         parent_creates: u32,
     ) -> ApplyResult<NodeLocation> {
-        let (hashed @ HashedPath { path, .. }, parent_path, name, key) =
-            (target.node, target.parent.path, target.name(), target.key);
+        let hashed @ HashedPath { path, .. } = target.node;
+        let parent_path = target.parent.path;
+        let name = target.name();
+        let key = target.key;
         let (parent, mut record) = self.parent_of_new(target)?;
         let session = is_session(owner).then(|| self.session(owner)).transpose()?;
         check_parent(is_session(record.owner), record.creates, parent_creates)?;
@@ -599,15 +603,11 @@ impl<'t> TxnApplier<'_, '_, 't> {
             return Err(EXISTS);
         }
         self.state.open_parent(parent, &record, target.parent);
-        let (data_bytes, acl, parent_acl) = (
-            data.map_or(0, <[u8]>::len),
-            self.intern(acl),
-            self.state.node(record.node).acl_id(),
-        );
-        let (head, totals) = (
-            NodeHeader::of(self.zxid, self.time_ms, acl.0, parent),
-            SubtreeTotals::of_node(path, data_bytes),
-        );
+        let data_bytes = data.map_or(0, <[u8]>::len);
+        let acl = self.intern(acl);
+        let parent_acl = self.state.node(record.node).acl_id();
+        let head = NodeHeader::of(self.zxid, self.time_ms, acl.0, parent);
+        let totals = SubtreeTotals::of_node(path, data_bytes);
         let (heap, root) = self.state.parts();
         let location = NodeLocation {
             handle: root.nodes.create(
@@ -702,7 +702,8 @@ impl<'t> TxnApplier<'_, '_, 't> {
         version: i32,
     ) -> ApplyResult<NodeLocation> {
         let path = target.node.path;
-        let (hashed, mut location) = (target.node, self.find(target)?);
+        let hashed = target.node;
+        let mut location = self.find(target)?;
         self.state.before_stat_change(location.handle, hashed);
         self.state.undigest_data(location, hashed);
         let node = self.state.node(location.handle).node();
@@ -730,10 +731,8 @@ impl<'t> TxnApplier<'_, '_, 't> {
             );
         }
         if self.want.paths {
-            let (acl, parent_acl) = (
-                AclId(fields.acl),
-                self.state.numbered(fields.parent).acl_id(),
-            );
+            let acl = AclId(fields.acl);
+            let parent_acl = self.state.numbered(fields.parent).acl_id();
             self.out.changes.push(NodeChange {
                 kind: ChangeKind::DataChanged,
                 path: shown,
@@ -751,7 +750,8 @@ impl<'t> TxnApplier<'_, '_, 't> {
         acl: &ArchivedAclOption<'t>,
         aversion: i32,
     ) -> ApplyResult<NodeLocation> {
-        let (hashed, mut location) = (target.node, self.find(target)?);
+        let hashed = target.node;
+        let mut location = self.find(target)?;
         let acl = self.intern(acl);
         self.state.before_stat_change(location.handle, hashed);
         let (heap, root) = self.state.parts();
@@ -812,13 +812,11 @@ mod tests {
 
     /// Applies `op` and returns whether anything was skipped.
     fn apply(state: &mut TreeState, op: OwnedOp) -> bool {
-        let (batch, mut applied) = (
-            batch_of(state.applied().max(Zxid::begin(1)).next(), &op),
-            ApplyOutput::default(),
-        );
-        batch
-            .txns()
-            .for_each(|txn| state.apply(txn, &mut applied, ApplyOptions::default()));
+        let batch = batch_of(state.applied().max(Zxid::begin(1)).next(), &op);
+        let mut applied = ApplyOutput::default();
+        for txn in batch.txns() {
+            state.apply(txn, &mut applied, ApplyOptions::default());
+        }
         assert_eq!(state.digest(), Some(state.compute_digest()));
         applied.has_skipped
     }

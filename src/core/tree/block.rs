@@ -203,7 +203,8 @@ impl<'a> NodeBlock<'a> {
 
     #[inline]
     pub(super) fn data(self) -> Option<&'a [u8]> {
-        let (len, start) = (self.words[3] as u32, self.label_range().end);
+        let len = self.words[3] as u32;
+        let start = self.label_range().end;
         (len != NULL).then(|| &self.rest()[start..start + len as usize])
     }
 
@@ -252,7 +253,8 @@ impl<'a> NodeBlock<'a> {
         data: Option<Option<&[u8]>>,
     ) -> HeapHandle {
         let now = NodeBlock::at(heap.mem(), old);
-        let (room, label_end) = (now.words.len(), now.label_range().end);
+        let room = now.words.len();
+        let label_end = now.label_range().end;
         let data_bytes = data.map_or(now.data_bytes() as usize, |data| {
             data.map_or(0, <[u8]>::len)
         });

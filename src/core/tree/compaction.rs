@@ -91,9 +91,9 @@ mod tests {
 
     fn apply(state: &mut TreeState, op: &OwnedOp) {
         let batch = batch_of(state.applied().max(Zxid::begin(1)).next(), op);
-        batch
-            .txns()
-            .for_each(|txn| state.apply(txn, &mut ApplyOutput::default(), ApplyOptions::default()));
+        for txn in batch.txns() {
+            state.apply(txn, &mut ApplyOutput::default(), ApplyOptions::default());
+        }
     }
 
     fn path(i: u32) -> String {
@@ -105,7 +105,9 @@ mod tests {
         let mut heap = super::super::heap::Heap::new();
         let objects: Vec<_> = (0..10_000).map(|_| heap.alloc(400)).collect();
         let full_bytes = heap.resident_bytes();
-        objects.into_iter().for_each(|object| heap.retire(object));
+        for object in objects {
+            heap.retire(object);
+        }
         heap.publish();
         assert!(
             heap.resident_bytes() > full_bytes / 10 * 9,
@@ -120,7 +122,9 @@ mod tests {
             heap.resident_bytes()
         );
         heap.free_recent();
-        (0..6).for_each(|_| heap.release_spare());
+        for _ in 0..6 {
+            heap.release_spare();
+        }
         assert!(
             heap.resident_bytes() <= 128 << 10,
             "{} bytes without any object",
@@ -133,9 +137,9 @@ mod tests {
         let sparse_heap = |objects: usize| {
             let mut heap = super::super::heap::Heap::new();
             let all: Vec<_> = (0..objects).map(|_| heap.alloc(127)).collect();
-            all.into_iter()
-                .step_by(2)
-                .for_each(|object| heap.retire(object));
+            for object in all.into_iter().step_by(2) {
+                heap.retire(object);
+            }
             heap
         };
         let mut wastes_5_mib = sparse_heap(10 << 10);
@@ -192,8 +196,11 @@ mod tests {
             );
             state.publish();
         }
-        (0..50).for_each(|_| drop(state.publish()));
-        let (held, mut steps) = (state.publish(), 0);
+        for _ in 0..50 {
+            state.publish();
+        }
+        let held = state.publish();
+        let mut steps = 0;
         while state.tidy(10) {
             state.publish();
             steps += 1;
@@ -205,7 +212,9 @@ mod tests {
             (digest, Ok(()), Ok(()))
         );
         drop(held);
-        (0..50).for_each(|_| drop(state.publish()));
+        for _ in 0..50 {
+            state.publish();
+        }
         assert!(
             state.resident_bytes() < before / 3,
             "{} of {before} bytes",
@@ -220,9 +229,9 @@ mod tests {
             (0..COUNT).filter(|i| i % 150 == 0).count()
         );
         apply(&mut state, &OwnedOp::Close(0x77));
-        (0..COUNT)
-            .filter(|i| i % 50 == 0 && i % 3 != 0)
-            .for_each(|i| assert!(state.find(&path(i)).is_some()));
+        for i in (0..COUNT).filter(|i| i % 50 == 0 && i % 3 != 0) {
+            assert!(state.find(&path(i)).is_some());
+        }
         assert_eq!(state.digest(), Some(state.compute_digest()));
     }
 }

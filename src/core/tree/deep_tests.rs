@@ -39,12 +39,14 @@ fn create(state: &mut TreeState, path: &str) {
 /// Checks the totals and the encoded list of each node against a walk. Returns the totals including
 /// the node.
 fn walk(node: NodeRef<'_>) -> [usize; 3] {
-    let (mut names, mut encoded, mut sums) = (Vec::new(), Vec::new(), [0, 0, node.data_bytes()]);
+    let mut names = Vec::new();
+    let mut encoded = Vec::new();
+    let mut sums = [0, 0, node.data_bytes()];
     for child in node.child_nodes() {
         jute::write_string(&mut names, child.name());
-        sums.iter_mut()
-            .zip(walk(child))
-            .for_each(|(sum, part)| *sum += part);
+        for (sum, part) in sums.iter_mut().zip(walk(child)) {
+            *sum += part;
+        }
     }
     node.encode_children(&mut encoded, usize::MAX);
     assert_eq!(encoded, names);
@@ -67,7 +69,9 @@ fn walk(node: NodeRef<'_>) -> [usize; 3] {
 
 #[test]
 fn every_view_has_exact_totals_however_late_it_is_read() {
-    let (mut rng, mut state, mut views) = (SimRng::new(1), TreeState::new(true), Vec::new());
+    let mut rng = SimRng::new(1);
+    let mut state = TreeState::new(true);
+    let mut views = Vec::new();
     for step in 0..6000 {
         let parent = format!("/a/{}/c/{}", rng.below(3), rng.below(3));
         let path = format!(
@@ -109,12 +113,12 @@ fn every_view_has_exact_totals_however_late_it_is_read() {
 fn a_reused_number_inherits_neither_totals_nor_children() {
     let mut state = TreeState::new(true);
     create(&mut state, "/a/b/c/d");
-    ["/a/b/c/d", "/a/b/c", "/a/b"]
-        .into_iter()
-        .for_each(|path| apply(&mut state, OwnedChange::Delete { path: path.into() }));
-    ["/x/y/z", "/a/b/c/d"]
-        .into_iter()
-        .for_each(|path| create(&mut state, path));
+    for path in ["/a/b/c/d", "/a/b/c", "/a/b"] {
+        apply(&mut state, OwnedChange::Delete { path: path.into() });
+    }
+    for path in ["/x/y/z", "/a/b/c/d"] {
+        create(&mut state, path);
+    }
     assert_eq!(
         (walk(state.find("/").unwrap())[0], state.scrub()),
         (11, Ok(()))
@@ -124,8 +128,11 @@ fn a_reused_number_inherits_neither_totals_nor_children() {
 #[test]
 fn only_a_busy_parent_stores_its_path() {
     let mut state = TreeState::new(true);
-    (0..40).for_each(|number| create(&mut state, &format!("/a/b/c/{number}")));
-    let (mut records, mut loader) = (Vec::new(), SnapshotLoader::new(true));
+    for number in 0..40 {
+        create(&mut state, &format!("/a/b/c/{number}"));
+    }
+    let mut records = Vec::new();
+    let mut loader = SnapshotLoader::new(true);
     let mut encoder = SnapshotEncoder::new(state.publish());
     while encoder.write(1 << 20, &mut records) {}
     loader.push(&records);

@@ -131,7 +131,8 @@ pub(super) fn data_item(path: HashedPath<'_>, data: Option<&[u8]>) -> u128 {
 }
 
 pub(super) fn session_item(id: i64, session: &SessionRecord) -> u128 {
-    let (owner, mut fields) = (session.owner, DigestFields::<49>::new(SESSION));
+    let owner = session.owner;
+    let mut fields = DigestFields::<49>::new(SESSION);
     fields.put(&id.to_le_bytes());
     fields.put(&session.timeout_ms.to_le_bytes());
     fields.put(&session.password);

@@ -22,16 +22,12 @@ impl TreeState {
     /// Published views are not affected.
     #[doc(hidden)]
     pub fn flip_bit(&mut self, path: &str, flip: BitFlip, pick: u32) {
-        let (mut location, hashed) = (
-            self.locate_existing(path).expect("the node exists"),
-            HashedPath::of(path),
-        );
+        let mut location = self.locate_existing(path).expect("the node exists");
+        let hashed = HashedPath::of(path);
         let flip_in = |bytes: &mut [u8]| bytes[pick as usize / 8 % bytes.len()] ^= 1 << (pick % 8);
         let node = self.node(location.handle).node();
-        let (mut fields, mut data) = (
-            node.fields(),
-            node.data().expect("the node has data").to_vec(),
-        );
+        let mut fields = node.fields();
+        let mut data = node.data().expect("the node has data").to_vec();
         match flip {
             BitFlip::Data | BitFlip::Transaction => flip_in(&mut data),
             BitFlip::Stat => {
@@ -53,7 +49,8 @@ impl TreeState {
         }
         if flip == BitFlip::Name {
             let name = self.node(location.handle).node().name_bytes();
-            let (address, len) = (name.as_ptr().addr(), name.len());
+            let address = name.as_ptr().addr();
+            let len = name.len();
             let block = bytes_mut(self.heap.words_mut(location.handle));
             let start = address - block.as_ptr().addr();
             flip_in(&mut block[start..start + len]);

@@ -168,10 +168,8 @@ impl<'a> HeapRef<'a> {
     /// Returns whether the handle is at the start of a slot whose objects have the length `len` in
     /// their header.
     fn starts_slot(self, handle: HeapHandle, len: usize) -> bool {
-        let (offset, stride) = (
-            handle.0 as usize % CHUNK_WORDS,
-            if len == LARGE { LARGE_WORDS } else { len },
-        );
+        let offset = handle.0 as usize % CHUNK_WORDS;
+        let stride = if len == LARGE { LARGE_WORDS } else { len };
         let descriptor = self.header(HeapHandle(handle.0 | DESCRIPTOR as u64));
         descriptor == (len as u64) << LEN_BITS
             && offset.is_multiple_of(stride)
@@ -194,7 +192,9 @@ impl<'a> HeapRef<'a> {
     /// Prefetches the object's first `lines` cache lines.
     #[inline]
     pub(super) fn prefetch(self, handle: HeapHandle, lines: usize) {
-        (0..lines).for_each(|line| self.prefetch_word(handle, line * LINE_WORDS));
+        for line in 0..lines {
+            self.prefetch_word(handle, line * LINE_WORDS);
+        }
     }
 
     /// Prefetches the cache lines after the first `lines`. Reads the header, so it waits for the
@@ -203,8 +203,9 @@ impl<'a> HeapRef<'a> {
     pub(super) fn prefetch_rest(self, handle: HeapHandle, lines: usize) {
         let words = self.words(handle).len();
         if ((lines - 1) * LINE_WORDS..=PREFETCHED_WORDS_MAX).contains(&words) {
-            (lines..words / LINE_WORDS + 1)
-                .for_each(|line| self.prefetch_word(handle, line * LINE_WORDS));
+            for line in lines..words / LINE_WORDS + 1 {
+                self.prefetch_word(handle, line * LINE_WORDS);
+            }
             self.prefetch_word(handle, words);
         }
     }
@@ -381,7 +382,8 @@ impl Heap {
     /// Borrows two distinct objects, one for reading and one for writing.
     #[inline(always)]
     pub(super) fn pair(&mut self, from: HeapHandle, to: HeapHandle) -> (&[u64], &mut [u64]) {
-        let (from, to) = (self.mem().payload(from), self.new_payload(to));
+        let from = self.mem().payload(from);
+        let to = self.new_payload(to);
         let precedes =
             |first: *mut [u64], second: *mut [u64]| first.addr() + 8 * first.len() <= second.addr();
         assert!(
@@ -417,21 +419,21 @@ impl Heap {
                         .rev()
                         .skip(REUSED_AHEAD + 1)
                         .take(REUSED_TOGETHER);
-                    group.for_each(|slot| {
+                    for slot in group {
                         prefetch::line_for_write(
                             self.region.base.wrapping_add(slot.0 as usize).cast(),
                         )
-                    });
+                    }
                 }
                 // Five addresses that span the slot need no branch on its size.
-                (0..5).for_each(|part| {
+                for part in 0..5 {
                     prefetch::line_for_write(
                         self.region
                             .base
                             .wrapping_add(ahead.0 as usize + part * (stride / 4))
                             .cast(),
                     )
-                });
+                }
                 self.recent_words -= stride;
                 handle
             }
@@ -535,7 +537,8 @@ impl Heap {
         }
         let new = self.alloc(words);
         let (from, to) = self.pair(handle, new);
-        let (from, to) = (&bytes(from)[..used], bytes_mut(to));
+        let from = &bytes(from)[..used];
+        let to = bytes_mut(to);
         to[..gap.start].copy_from_slice(&from[..gap.start]);
         to[gap.start + len..][..used - gap.end].copy_from_slice(&from[gap.end..]);
         self.retire(handle);
@@ -605,9 +608,9 @@ impl Heap {
         if self.recent_words > 0 {
             self.recent_words = 0;
             for stride in 0..self.recent.len() {
-                std::mem::take(&mut self.recent[stride])
-                    .into_iter()
-                    .for_each(|handle| self.chunks.free(handle));
+                for handle in std::mem::take(&mut self.recent[stride]) {
+                    self.chunks.free(handle);
+                }
             }
         }
     }
@@ -636,7 +639,8 @@ impl Heap {
             &mut self.unreachable,
         );
         self.garbage_objects = self.garbage_objects + retired - self.unreachable.len();
-        let (mut unreachable, mut freed_words) = (std::mem::take(&mut self.unreachable), 0);
+        let mut unreachable = std::mem::take(&mut self.unreachable);
+        let mut freed_words = 0;
         for &handle in &unreachable {
             freed_words += self.keep_for_reuse(handle).unwrap_or_else(|| {
                 let words = mem.words(handle).len();
@@ -645,7 +649,8 @@ impl Heap {
             });
         }
         unreachable.clear();
-        (self.unreachable, self.garbage_words) = (unreachable, self.garbage_words - freed_words);
+        self.unreachable = unreachable;
+        self.garbage_words -= freed_words;
         self.chunks.release_spare(SPARE_CHUNKS);
         reader
     }
@@ -690,9 +695,11 @@ mod loom_tests {
     fn loom_versions_keep_what_is_read() {
         loom::model(|| {
             let place = loom::sync::Arc::new(Place(UnsafeCell::new(())));
-            let (mut versions, mut unreachable) = (VersionTracker::<(), u64>::new(), Vec::new());
+            let mut versions = VersionTracker::<(), u64>::new();
+            let mut unreachable = Vec::new();
             let readers = [1, 2].map(|number| {
-                let (held, place) = (versions.publish(number, ()), place.clone());
+                let held = versions.publish(number, ());
+                let place = place.clone();
                 loom::thread::spawn(move || {
                     place.0.with(|_| ());
                     drop(held);
@@ -704,9 +711,9 @@ mod loom_tests {
             if !unreachable.is_empty() {
                 place.0.with_mut(|_| ());
             }
-            readers
-                .into_iter()
-                .for_each(|reader| reader.join().expect("the reader does not panic"));
+            for reader in readers {
+                reader.join().expect("the reader does not panic");
+            }
             versions.reclaim(9, |created_in| *created_in, &mut unreachable);
             assert_eq!(unreachable, [1]);
             place.0.with_mut(|_| ());

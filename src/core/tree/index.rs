@@ -98,10 +98,8 @@ impl SlotIndex {
             self.bits = bits;
         }
         let old = std::mem::take(&mut self.parts[at].table);
-        let (mut low, mut high) = (
-            Vec::with_capacity(PART_ENTRIES_MAX),
-            Vec::with_capacity(PART_ENTRIES_MAX),
-        );
+        let mut low = Vec::with_capacity(PART_ENTRIES_MAX);
+        let mut high = Vec::with_capacity(PART_ENTRIES_MAX);
         for slot in old {
             let hash = hash_of(slot);
             let side = if hash >> (32 - bits) & 1 == 0 {

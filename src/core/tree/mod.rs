@@ -188,7 +188,8 @@ impl TreeState {
     }
 
     fn empty(with_digest: bool, seed: u64) -> TreeState {
-        let (mut heap, mut acls) = (Heap::new(), AclLists::default());
+        let mut heap = Heap::new();
+        let mut acls = AclLists::default();
         let table = AclTable::new(&mut acls, seed);
         let root = TreeRoot {
             nodes: NodeStore::new(&mut heap, seed),
@@ -251,7 +252,8 @@ impl TreeState {
     /// changes copy the blocks they modify.
     pub fn publish(&mut self) -> Arc<TreeView> {
         self.settle();
-        let (totals, reader) = (self.publish_totals(), self.heap.publish());
+        let totals = self.publish_totals();
+        let reader = self.heap.publish();
         self.view.pinned.bytes = self.heap.garbage_bytes();
         Arc::new(TreeView {
             reader,

@@ -228,7 +228,8 @@ impl TreeModel {
         &mut self,
         intent: &ModelRequest,
     ) -> Option<(OwnedChange, OpResult, Vec<ChangeNotice>)> {
-        let (zxid, now) = (self.zxid.next(), time_ms(self.zxid.next()));
+        let zxid = self.zxid.next();
+        let now = time_ms(self.zxid.next());
         match intent {
             ModelRequest::Create {
                 parent,
@@ -277,7 +278,8 @@ impl TreeModel {
                     },
                 );
                 let parent = self.nodes.get_mut(&parent_path).unwrap();
-                (parent.creates, parent.stat.pzxid) = (parent.creates + 1, zxid);
+                parent.creates += 1;
+                parent.stat.pzxid = zxid;
                 let parent_creates = parent.creates;
                 self.refresh(&path);
                 self.refresh(&parent_path);
@@ -317,7 +319,9 @@ impl TreeModel {
                     return None;
                 }
                 let removed = self.subtree(&path);
-                removed.iter().for_each(|path| self.delete(path));
+                for path in &removed {
+                    self.delete(path);
+                }
                 let changes = removed
                     .into_iter()
                     .map(|path| (ChangeKind::Deleted, path))
@@ -329,7 +333,8 @@ impl TreeModel {
                 let node = self.nodes.get_mut(&path).unwrap();
                 node.data = data.clone();
                 node.stat.version += 1;
-                (node.stat.mzxid, node.stat.mtime) = (zxid.into(), now);
+                node.stat.mzxid = zxid.into();
+                node.stat.mtime = now;
                 let version = node.stat.version;
                 self.refresh(&path);
                 let stat = self.nodes[&path].stat;
@@ -402,7 +407,9 @@ impl TreeModel {
                 let id = self.pick_session(*session)?;
                 self.sessions.remove(&id);
                 let paths = self.ephemerals(id);
-                paths.iter().for_each(|p| self.delete(p));
+                for p in &paths {
+                    self.delete(p);
+                }
                 (
                     OwnedOp::Close(id),
                     vec![],
@@ -830,7 +837,8 @@ fn snapshot_during_writes(
     intents: &[ModelRequest],
     budget: usize,
 ) -> (Vec<Vec<u8>>, TreeModel) {
-    let (cut, mut chunks) = (model.clone(), Vec::new());
+    let cut = model.clone();
+    let mut chunks = Vec::new();
     let mut walk = snapshot::SnapshotEncoder::new(state.publish());
     let mut intents = intents.iter();
     loop {

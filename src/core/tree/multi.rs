@@ -124,14 +124,12 @@ impl TreeState {
             let path = &mut paths[index];
             let (parent, handle) = check.change(change, path)?;
             // Any earlier change may move a quota's stats node.
-            (path.parent_number, path.handle) = (
-                parent,
-                if quota::is_stats(path.node.path) {
-                    HeapHandle::NONE
-                } else {
-                    handle
-                },
-            );
+            path.parent_number = parent;
+            path.handle = if quota::is_stats(path.node.path) {
+                HeapHandle::NONE
+            } else {
+                handle
+            };
         }
         Ok(())
     }
@@ -199,7 +197,8 @@ impl<'t> MultiCheck<'_, 't> {
 
     /// Returns the position that a node beyond the scanned ones has, or is about to get.
     fn indexed_position(&mut self, path: &str) -> usize {
-        let (key, len) = (self.state.root.nodes.key(path), self.nodes.len());
+        let key = self.state.root.nodes.key(path);
+        let len = self.nodes.len();
         self.index
             .entry(key, |(_, at)| self.nodes[*at].path == path, |(key, _)| *key)
             .or_insert((key, len))
@@ -234,13 +233,15 @@ impl<'t> MultiCheck<'_, 't> {
         owner: i64,
         creates: u32,
     ) -> ApplyResult<(u32, HeapHandle)> {
-        let (state, parent) = (self.state, self.parent(path)?);
+        let state = self.state;
+        let parent = self.parent(path)?;
         check_parent(parent.is_ephemeral, parent.creates, creates)?;
         if is_session(owner) && state.session(owner).is_none() {
             return Err(NO_SESSION);
         }
-        (parent.creates, parent.children, parent.handle) =
-            (creates, parent.children + 1, HeapHandle::NONE);
+        parent.creates = creates;
+        parent.children += 1;
+        parent.handle = HeapHandle::NONE;
         let parent = parent.number;
         match self.node(path, parent).replace(NodeShape::of(
             NONE,
@@ -280,7 +281,8 @@ impl<'t> MultiCheck<'_, 't> {
 
     fn clear_below(&mut self, top: &'t str) {
         // '0' follows '/'.
-        let (from, to) = (format!("{top}/"), format!("{top}0"));
+        let from = format!("{top}/");
+        let to = format!("{top}0");
         let DeletedSubtrees { roots, sorted } =
             self.deleted.get_or_insert_with(|| DeletedSubtrees {
                 sorted: self.nodes.iter().map(|node| node.path).zip(0..).collect(),
@@ -320,13 +322,11 @@ mod tests {
 
     /// Applies `op` and returns whether it was skipped.
     fn apply(state: &mut TreeState, op: &OwnedOp) -> bool {
-        let (batch, mut applied) = (
-            batch_of(state.applied().max(Zxid::begin(1)).next(), op),
-            ApplyOutput::default(),
-        );
-        batch
-            .txns()
-            .for_each(|txn| state.apply(txn, &mut applied, ApplyOptions::default()));
+        let batch = batch_of(state.applied().max(Zxid::begin(1)).next(), op);
+        let mut applied = ApplyOutput::default();
+        for txn in batch.txns() {
+            state.apply(txn, &mut applied, ApplyOptions::default());
+        }
         applied.has_skipped
     }
 
@@ -335,10 +335,8 @@ mod tests {
         let creates = path::parent(&path)
             .and_then(|parent| state.find(parent))
             .map_or(0, |parent| parent.creates());
-        let (owner, parent_creates) = (
-            *rng.pick(&[0, 0, 0, 0, 0, 7, 8]),
-            creates + if rng.chance(95) { 1 } else { 2 },
-        );
+        let owner = *rng.pick(&[0, 0, 0, 0, 0, 7, 8]);
+        let parent_creates = creates + if rng.chance(95) { 1 } else { 2 };
         match rng.below(10) {
             0..5 => OwnedChange::Create {
                 path,
@@ -396,7 +394,8 @@ mod tests {
             owner: 0,
             parent_creates,
         };
-        let (mut state, stats) = (TreeState::new(true), "/zookeeper/quota/a/zookeeper_stats");
+        let mut state = TreeState::new(true);
+        let stats = "/zookeeper/quota/a/zookeeper_stats";
         let nodes = [
             ("/a", 1),
             ("/zookeeper/quota/a", 1),
@@ -423,8 +422,9 @@ mod tests {
     /// The oracle is a second tree that applies the same changes one at a time.
     #[test]
     fn a_multi_is_skipped_whole_exactly_if_one_of_its_changes_is_inconsistent() {
-        let (mut rng, mut state, mut oracle) =
-            (SimRng::new(1), TreeState::new(true), TreeState::new(true));
+        let mut rng = SimRng::new(1);
+        let mut state = TreeState::new(true);
+        let mut oracle = TreeState::new(true);
         assert!(
             !apply(&mut state, &OwnedOp::CreateSession(7))
                 && !apply(&mut oracle, &OwnedOp::CreateSession(7))
@@ -432,7 +432,8 @@ mod tests {
         for round in 0..400 {
             // Other nodes come first, so that those of `PATHS` are on either side of the overlay's
             // scanned part.
-            let (first, mut changes) = (oracle.find("/").unwrap().creates() + 1, Vec::new());
+            let first = oracle.find("/").unwrap().creates() + 1;
+            let mut changes = Vec::new();
             for parent_creates in first..first + [0, 0, 13, 20][round % 4] {
                 let path = format!("/{parent_creates}");
                 changes.push(OwnedChange::Create {

@@ -214,7 +214,9 @@ impl NodeStore {
             }
             self.extras.prefetch(mem, &parents);
             nodes.extend(parents.iter().map(|parent| self.numbered(mem, *parent)));
-            nodes.iter().for_each(|node| mem.prefetch(*node, 2));
+            for node in &nodes {
+                mem.prefetch(*node, 2);
+            }
         }
     }
 
@@ -379,7 +381,8 @@ impl NodeStore {
     /// has an empty name and is its own parent.
     #[inline]
     pub(super) fn is_at(&self, mem: HeapRef<'_>, handle: HeapHandle, path: &str) -> bool {
-        let (mut node, mut rest) = (NodeBlock::at(mem, handle), path.as_bytes());
+        let mut node = NodeBlock::at(mem, handle);
+        let mut rest = path.as_bytes();
         loop {
             let name = node.label();
             if is_path(name) {
@@ -394,7 +397,8 @@ impl NodeStore {
             if node.parent() == ROOT {
                 return slash == 0;
             }
-            (node, rest) = (self.parent_node(mem, node), &rest[..slash]);
+            node = self.parent_node(mem, node);
+            rest = &rest[..slash];
         }
     }
 
@@ -488,9 +492,11 @@ impl NodeStore {
             NodeBlock::set_number(heap, node, number);
         }
         self.change_extra(heap, head.parent, |extra| {
-            (extra.children, extra.count, extra.pzxid) = (siblings, extra.count + 1, head.czxid);
-            (extra.creates, extra.below) =
-                (extra.creates.wrapping_add(1), extra.below.plus(totals));
+            extra.children = siblings;
+            extra.count += 1;
+            extra.pzxid = head.czxid;
+            extra.creates = extra.creates.wrapping_add(1);
+            extra.below = extra.below.plus(totals);
         });
         node
     }
@@ -501,7 +507,8 @@ impl NodeStore {
     pub(super) fn store_path(&mut self, heap: &mut Heap, old: HeapHandle, path: &str) {
         let node = NodeBlock::at(heap.mem(), old);
         if node.parent() != ROOT && !is_path(node.label()) && path.len() <= STORED_PATH_BYTES_MAX {
-            let (fields, data) = (node.fields(), node.data().map(<[u8]>::to_vec));
+            let fields = node.fields();
+            let data = node.data().map(<[u8]>::to_vec);
             let new = NodeBlock::store(heap, &fields, path, data.as_deref());
             self.replace_block(heap, &mut self.location_of(old, path), fields.number, new);
         }
@@ -591,10 +598,8 @@ impl NodeStore {
     /// chunks. Returns its number.
     fn compact_node(&mut self, heap: &mut Heap, handle: HeapHandle, read_bytes: &mut usize) -> u32 {
         let node = NodeBlock::at(heap.mem(), handle);
-        let (fields, name) = (
-            node.fields(),
-            SmallVec::<[u8; 64]>::from_slice(node.name_bytes()),
-        );
+        let fields = node.fields();
+        let name = SmallVec::<[u8; 64]>::from_slice(node.name_bytes());
         *read_bytes += name.len();
         if heap.is_closed(handle) {
             let mut path = String::new();
@@ -651,7 +656,9 @@ impl NodeStore {
         }
         self.change_extra(heap, parent, |extra| {
             extra.below = extra.below.plus(gone.negated());
-            (extra.children, extra.count, extra.pzxid) = (children, count, extra.pzxid.max(zxid));
+            extra.children = children;
+            extra.count = count;
+            extra.pzxid = extra.pzxid.max(zxid);
         });
     }
 
@@ -698,10 +705,9 @@ impl NodeStore {
         let (nodes, next) = self.index.nodes_around(mem, at);
         // Callers iterate over all parts, so prefetch the next one.
         if let Some(next) = next {
-            self.index
-                .nodes_around(mem, next)
-                .0
-                .for_each(|handle| mem.prefetch(handle, NODE_LINES));
+            for handle in self.index.nodes_around(mem, next).0 {
+                mem.prefetch(handle, NODE_LINES);
+            }
         }
         (nodes.map(move |handle| NodeBlock::at(mem, handle)), next)
     }

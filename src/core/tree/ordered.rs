@@ -124,7 +124,8 @@ struct SearchKey<'k> {
 
 /// By length, the bits of a [`SearchKey::prefix`] that belong to the key.
 static PREFIX_MASKS: [u128; 256] = {
-    let (mut masks, mut len) = ([0; 256], 1);
+    let mut masks = [0; 256];
+    let mut len = 1;
     while len < masks.len() {
         masks[len] = u128::MAX << 128usize.saturating_sub(8 * len);
         len += 1;
@@ -165,10 +166,8 @@ impl<'a> BTreeBlock<'a> {
     fn read<const VALUED: bool>(mem: HeapRef<'a>, handle: HeapHandle) -> BTreeBlock<'a> {
         let words = mem.words(handle);
         let mask = (1 << OFFSET_BITS) - 1;
-        let (level, len) = (
-            (words[0] >> (2 * OFFSET_BITS)) as u8,
-            (words[0] & mask) as usize,
-        );
+        let level = (words[0] >> (2 * OFFSET_BITS)) as u8;
+        let len = (words[0] & mask) as usize;
         let last = (words[0] >> OFFSET_BITS & mask) as usize;
         BTreeBlock {
             mem,
@@ -187,7 +186,8 @@ impl<'a> BTreeBlock<'a> {
             |at: usize| u64::from_le_bytes(rest[at..at + 8].try_into().expect("eight bytes"));
         let (key, object, end) = match rest[0] {
             LONG => {
-                let (len, object) = (word(1) as u32, HeapHandle::of(word(5)));
+                let len = word(1) as u32;
+                let object = HeapHandle::of(word(5));
                 (
                     &bytes(self.mem.words(object))[..len as usize],
                     object,
@@ -231,7 +231,8 @@ impl<'a> BTreeBlock<'a> {
     /// Returns the separator key between this block and the next. For leaves it is the shortest
     /// possible.
     fn separator(&self, next: &BTreeBlock<'a>) -> &'a [u8] {
-        let (last, first) = (self.entry(self.last).key, next.entry(0).key);
+        let last = self.entry(self.last).key;
+        let first = next.entry(0).key;
         if self.level > 0 {
             first
         } else {
@@ -250,11 +251,12 @@ impl<'a> BTreeBlock<'a> {
         {
             let len = usize::from(len);
             let prefix = u128::from_be_bytes(*head) & PREFIX_MASKS[len];
-            match () {
-                () if prefix < key.prefix => return (Less, at + 1 + len),
-                () if prefix > key.prefix => return (Greater, at + 1 + len),
-                () if len <= 16 => return (len.cmp(&key.bytes.len()), at + 1 + len),
-                () => {}
+            if prefix < key.prefix {
+                return (Less, at + 1 + len);
+            } else if prefix > key.prefix {
+                return (Greater, at + 1 + len);
+            } else if len <= 16 {
+                return (len.cmp(&key.bytes.len()), at + 1 + len);
             }
         }
         let own = self.entry(at).key;
@@ -396,7 +398,8 @@ impl<const VALUED: bool> HeapBTree<VALUED> {
             self.top = make_single(heap, 0, key, value);
             return true;
         }
-        let (wanted, mut path) = (SearchKey::of(key), BTreePath::new());
+        let wanted = SearchKey::of(key);
+        let mut path = BTreePath::new();
         let (handle, leaf) = self.leaf(heap.mem(), wanted, |step| path.push(step));
         let Err(at) = leaf.seek(wanted) else {
             return false;
@@ -438,25 +441,20 @@ impl<const VALUED: bool> HeapBTree<VALUED> {
         let is_rightmost = path.iter().all(|step| {
             step.entry.start == BTreeBlock::read::<VALUED>(heap.mem(), step.block).last
         });
-        let (level, len, cut) = (
-            block.level,
-            block.entries.len(),
-            block.split_offset(at, is_rightmost),
-        );
+        let level = block.level;
+        let len = block.entries.len();
+        let cut = block.split_offset(at, is_rightmost);
         let (left, right) = if cut == len {
             (handle, make_single(heap, level, key, value))
         } else {
-            let (upper, last) = (
-                SmallVec::<[u8; 512]>::from_slice(&block.entries[cut..]),
-                block.last - cut,
-            );
-            let (left, right) = (
-                cut_out::<VALUED>(heap, handle, cut..len),
-                make(heap, level, &upper, last),
-            );
-            match at <= cut {
-                true => (place::<VALUED>(heap, left, at, key, value), right),
-                false => (left, place::<VALUED>(heap, right, at - cut, key, value)),
+            let upper = SmallVec::<[u8; 512]>::from_slice(&block.entries[cut..]);
+            let last = block.last - cut;
+            let left = cut_out::<VALUED>(heap, handle, cut..len);
+            let right = make(heap, level, &upper, last);
+            if at <= cut {
+                (place::<VALUED>(heap, left, at, key, value), right)
+            } else {
+                (left, place::<VALUED>(heap, right, at - cut, key, value))
             }
         };
         let [before, after] =
@@ -525,7 +523,8 @@ impl<const VALUED: bool> HeapBTree<VALUED> {
     pub(super) fn remove(&mut self, heap: &mut Heap, keys: impl IntoIterator<Item: AsRef<[u8]>>) {
         let mut keys = keys.into_iter().peekable();
         while let Some(key) = keys.next() {
-            let (key, mut path) = (SearchKey::of(key.as_ref()), BTreePath::new());
+            let key = SearchKey::of(key.as_ref());
+            let mut path = BTreePath::new();
             let (handle, leaf) = self.leaf(heap.mem(), key, |step| path.push(step));
             let at = leaf.seek(key).expect("cannot remove a missing key");
             let mut end = at + entry_bytes(key.bytes, VALUED);
@@ -549,7 +548,8 @@ impl<const VALUED: bool> HeapBTree<VALUED> {
         entries: Range<usize>,
     ) {
         let block = BTreeBlock::read::<VALUED>(heap.mem(), handle);
-        let (level, is_all) = (block.level, entries.len() == block.entries.len());
+        let level = block.level;
+        let is_all = entries.len() == block.entries.len();
         if block.entries[entries.start] == LONG {
             heap.retire(block.entry(entries.start).object);
         }
@@ -589,9 +589,9 @@ impl<const VALUED: bool> HeapBTree<VALUED> {
                 .starts()
                 .map(|at| HeapHandle::of(block.entry(at).value))
                 .collect();
-            children
-                .into_iter()
-                .for_each(|top| HeapBTree::<VALUED> { top }.clear(heap));
+            for top in children {
+                HeapBTree::<VALUED> { top }.clear(heap);
+            }
         }
         retire_block::<VALUED>(heap, top);
     }
@@ -627,9 +627,9 @@ impl HeapBTree<false> {
     /// Prefetches the blocks on the path to a key in each of several non-empty sets, in lockstep so
     /// that the cache misses overlap.
     pub(super) fn prefetch(mem: HeapRef<'_>, mut searches: &mut [(HeapBTree<false>, &[u8])]) {
-        searches
-            .iter()
-            .for_each(|(set, _)| mem.prefetch(set.top, BLOCK_LINES + 1));
+        for (set, _) in searches.iter() {
+            mem.prefetch(set.top, BLOCK_LINES + 1);
+        }
         while !searches.is_empty() {
             let mut left = 0;
             for at in 0..searches.len() {
@@ -638,9 +638,10 @@ impl HeapBTree<false> {
                 if block.level > 0 {
                     let top = block.child(block.below(SearchKey::of(key)).end);
                     // Leaves with long names exceed the usual size.
-                    match key.len() * SPLIT_ENTRIES_MIN > BLOCK_BYTES {
-                        true => mem.prefetch(top, BLOCK_LINES + 2),
-                        false => mem.prefetch(top, BLOCK_LINES),
+                    if key.len() * SPLIT_ENTRIES_MIN > BLOCK_BYTES {
+                        mem.prefetch(top, BLOCK_LINES + 2)
+                    } else {
+                        mem.prefetch(top, BLOCK_LINES)
                     }
                     searches[left] = (HeapBTree { top }, key);
                     left += usize::from(block.level > 1);
@@ -664,12 +665,15 @@ impl HeapBTree<false> {
                         top: block.child(end),
                     })
             };
-            children().for_each(|child| mem.prefetch(child.top, BLOCK_LINES));
+            for child in children() {
+                mem.prefetch(child.top, BLOCK_LINES);
+            }
             return children().all(|child| child.encode_keys(mem, out, len_max));
         }
         // Short keys are copied with a fixed length, which needs no call. A key's length byte
         // becomes the last byte of its jute length.
-        let (mut rest, start) = (block.entries, out.len());
+        let mut rest = block.entries;
+        let start = out.len();
         out.resize(start + rest.len() * 3 / 2, 0);
         let mut room = &mut out[start..];
         while let (Some(entry @ &[len @ ..24, ..]), Some(string)) =
@@ -677,12 +681,11 @@ impl HeapBTree<false> {
         {
             string[..4].fill(0);
             string[3..].copy_from_slice(entry);
-            (rest, room) = (
-                &rest[1 + usize::from(len)..],
-                &mut room[4 + usize::from(len)..],
-            );
+            rest = &rest[1 + usize::from(len)..];
+            room = &mut room[4 + usize::from(len)..];
         }
-        let (mut at, unused) = (block.entries.len() - rest.len(), room.len());
+        let mut at = block.entries.len() - rest.len();
+        let unused = room.len();
         out.truncate(out.len() - unused);
         while at < block.entries.len() && out.len() <= len_max {
             let BTreeEntry { key, next, .. } = block.entry(at);
@@ -697,7 +700,8 @@ impl HeapBTree<false> {
         heap: &mut Heap,
         keys: impl Iterator<Item = &'k [u8]>,
     ) -> HeapBTree<false> {
-        let (mut blocks, mut level) = (fill_level(heap, 0, keys.map(|key| (key, None))), 0);
+        let mut blocks = fill_level(heap, 0, keys.map(|key| (key, None)));
+        let mut level = 0;
         while blocks.len() > 1 {
             level += 1;
             blocks = fill_level(
@@ -721,23 +725,26 @@ fn fill_level<'k>(
     entries: impl Iterator<Item = (&'k [u8], Option<u64>)>,
 ) -> SmallVec<[(&'k [u8], HeapHandle); 1]> {
     let mut packed = SmallVec::<[u8; 256]>::new();
-    let (mut blocks, mut count, mut last, mut separator, mut previous) =
-        (SmallVec::new(), 0, 0, &[][..], &[][..]);
+    let mut blocks = SmallVec::new();
+    let mut count = 0;
+    let mut last = 0;
+    let mut separator = &[][..];
+    let mut previous = &[][..];
     for (key, value) in entries {
         let size = entry_bytes(key, value.is_some());
         if packed.len() + size > BLOCK_BYTES && count >= SPLIT_ENTRIES_MIN {
             blocks.push((separator, make(heap, level, &packed, last)));
             packed.clear();
-            (count, separator) = (
-                0,
-                if level > 0 {
-                    key
-                } else {
-                    shortest_separator(previous, key)
-                },
-            );
+            count = 0;
+            separator = if level > 0 {
+                key
+            } else {
+                shortest_separator(previous, key)
+            };
         }
-        (count, last, previous) = (count + 1, packed.len(), key);
+        count += 1;
+        last = packed.len();
+        previous = key;
         packed.resize(last + size, 0);
         put(&mut packed[last..], key, store_if_long(heap, key), value);
     }
@@ -800,7 +807,8 @@ fn make(heap: &mut Heap, level: u8, entries: &[u8], last: usize) -> HeapHandle {
 /// Allocates a block with one entry.
 fn make_single(heap: &mut Heap, level: u8, key: &[u8], value: Option<u64>) -> HeapHandle {
     let len = entry_bytes(key, value.is_some());
-    let (handle, object) = (heap.alloc(block_words(len)), store_if_long(heap, key));
+    let handle = heap.alloc(block_words(len));
+    let object = store_if_long(heap, key);
     let words = heap.words_mut(handle);
     words[0] = head(level, 0, len);
     put(bytes_mut(&mut words[1..]), key, object, value);
@@ -815,7 +823,9 @@ fn retire_block<const VALUED: bool>(heap: &mut Heap, handle: HeapHandle) {
         .filter(|at| block.entries[*at] == LONG)
         .map(|at| block.entry(at).object)
         .collect();
-    keys.into_iter().for_each(|object| heap.retire(object));
+    for object in keys {
+        heap.retire(object);
+    }
     heap.retire(handle);
 }
 
@@ -838,26 +848,22 @@ fn place<const VALUED: bool>(
     value: Option<u64>,
 ) -> HeapHandle {
     let block = BTreeBlock::read::<VALUED>(heap.mem(), handle);
-    let (len, size, start) = (
-        block.entries.len(),
-        entry_bytes(key, value.is_some()),
-        HEAD_BYTES + at,
-    );
+    let len = block.entries.len();
+    let size = entry_bytes(key, value.is_some());
+    let start = HEAD_BYTES + at;
     let head = head(
         block.level,
         if at == len { at } else { block.last + size },
         len + size,
     );
-    let (handle, object) = (
-        heap.splice(
-            handle,
-            HEAD_BYTES + len,
-            start..start,
-            size,
-            block_words(len + size),
-        ),
-        store_if_long(heap, key),
+    let handle = heap.splice(
+        handle,
+        HEAD_BYTES + len,
+        start..start,
+        size,
+        block_words(len + size),
     );
+    let object = store_if_long(heap, key);
     let words = heap.words_mut(handle);
     words[0] = head;
     put(&mut bytes_mut(words)[start..], key, object, value);
@@ -872,7 +878,8 @@ fn cut_out<const VALUED: bool>(
     gap: Range<usize>,
 ) -> HeapHandle {
     let block = BTreeBlock::read::<VALUED>(heap.mem(), handle);
-    let (len, kept) = (block.entries.len(), block.entries.len() - gap.len());
+    let len = block.entries.len();
+    let kept = block.entries.len() - gap.len();
     let last = if gap.end == len {
         block
             .starts()
@@ -966,10 +973,9 @@ mod tests {
                     .enumerate()
                     .all(|(at, key)| set.get(heap.mem(), key).is_some() == (at % 2 == 0))
             );
-            keys.iter()
-                .skip(1)
-                .step_by(2)
-                .for_each(|key| set.insert(&mut heap, key, 0));
+            for key in keys.iter().skip(1).step_by(2) {
+                set.insert(&mut heap, key, 0);
+            }
             assert!(set.iter(heap.mem()).map(|(key, _)| key).eq(&keys));
             set.remove(&mut heap, &keys);
             assert_eq!(heap.used_bytes(), 0);
@@ -983,7 +989,8 @@ mod tests {
             .into_iter()
             .flat_map(|bytes| [1, KEYS - 1, 777].map(|stride| (bytes, stride)))
         {
-            let (mut heap, mut names) = (Heap::new(), HeapBTree::<false>::default());
+            let mut heap = Heap::new();
+            let mut names = HeapBTree::<false>::default();
             let keys = (0..KEYS).map(|i| format!("{:0bytes$}", i * stride % KEYS));
             for key in keys.clone() {
                 names.insert(&mut heap, key.as_bytes(), 0);
@@ -1004,7 +1011,8 @@ mod tests {
 
     #[test]
     fn ascending_keys_fill_their_blocks() {
-        let (mut heap, mut names) = (Heap::new(), HeapBTree::<false>::default());
+        let mut heap = Heap::new();
+        let mut names = HeapBTree::<false>::default();
         for i in 0..100_000 {
             names.insert(&mut heap, format!("n-{i:010}").as_bytes(), 0);
         }

@@ -134,7 +134,8 @@ pub(crate) fn sequential(prefix: &str, creates: u32) -> String {
 fn sequence_digits(mut creates: u32) -> [u8; 10] {
     let mut digits = [b'0'; 10];
     for digit in digits.iter_mut().rev() {
-        (*digit, creates) = (b'0' + (creates % 10) as u8, creates / 10);
+        *digit = b'0' + (creates % 10) as u8;
+        creates /= 10;
     }
     digits
 }

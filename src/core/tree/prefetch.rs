@@ -44,16 +44,17 @@ impl TreeView {
         items: impl Iterator<Item = T>,
         path: impl Fn(&T) -> &str,
     ) -> impl Iterator<Item = T> {
-        let (mut items, mut group, mut next) = (items.fuse(), [const { None }; TOGETHER], TOGETHER);
+        let mut items = items.fuse();
+        let mut group = [const { None }; TOGETHER];
+        let mut next = TOGETHER;
         std::iter::from_fn(move || {
             if next == TOGETHER {
                 let Some(mut prefetch) = self.prefetch() else {
                     return items.next();
                 };
-                group
-                    .iter_mut()
-                    .zip(&mut items)
-                    .for_each(|(slot, item)| prefetch.add(path(slot.insert(item)).as_bytes()));
+                for (slot, item) in group.iter_mut().zip(&mut items) {
+                    prefetch.add(path(slot.insert(item)).as_bytes());
+                }
                 next = 0;
             }
             next += 1;
@@ -127,7 +128,8 @@ impl PathPrefetcher<'_> {
     fn flush(&mut self) {
         // A single lookup has no other cache misses to overlap with.
         if let keys @ [_, _, ..] = &self.keys[..std::mem::take(&mut self.len)] {
-            let (nodes, mem) = (&self.view.root.nodes, self.view.reader.mem());
+            let nodes = &self.view.root.nodes;
+            let mem = self.view.reader.mem();
             let found = nodes.prefetch(mem, keys);
             if std::mem::take(&mut self.parents) > 1 {
                 nodes.prefetch_records_of(mem, &found);
@@ -212,13 +214,13 @@ impl TreeState {
         if paths.len() < 2 || self.node_count() < NODES_MIN {
             return;
         }
-        let (nodes, mem) = (&self.root.nodes, self.heap.mem());
-        let (mut keys, mut numbers, mut searches) = (
-            [0; TOGETHER],
-            [NONE; TOGETHER],
-            [(HeapBTree::default(), &[][..]); TOGETHER],
-        );
-        let (mut parents, mut last_parent) = (0, 0);
+        let nodes = &self.root.nodes;
+        let mem = self.heap.mem();
+        let mut keys = [0; TOGETHER];
+        let mut numbers = [NONE; TOGETHER];
+        let mut searches = [(HeapBTree::default(), &[][..]); TOGETHER];
+        let mut parents = 0;
+        let mut last_parent = 0;
         for (path, key) in paths.iter().zip(&mut keys) {
             *key = path.key;
             if path.has_parent()
@@ -275,9 +277,9 @@ impl<'p, I: Iterator<Item = Option<&'p str>>> ChangePrefetcher<I> {
         if self.position.is_multiple_of(TOGETHER) {
             let mut prefetch = state.prefetch();
             for path in self.upcoming.by_ref().take(TOGETHER).flatten() {
-                prefetch
-                    .iter_mut()
-                    .for_each(|prefetch| prefetch.add(path.as_bytes()));
+                if let Some(prefetch) = &mut prefetch {
+                    prefetch.add(path.as_bytes());
+                }
             }
         }
         self.position += 1;
@@ -301,13 +303,11 @@ mod tests {
         };
         let changes = (1..=NODES_MIN as u32 / 2)
             .flat_map(|n| [create(format!("/{n}"), n), create(format!("/{n}/a"), 1)]);
-        let (mut state, batch) = (
-            TreeState::new(false),
-            batch_of(Zxid::new(1, 1), &OwnedOp::Multi(changes.collect())),
-        );
-        batch
-            .txns()
-            .for_each(|txn| state.apply(txn, &mut Default::default(), Default::default()));
+        let mut state = TreeState::new(false);
+        let batch = batch_of(Zxid::new(1, 1), &OwnedOp::Multi(changes.collect()));
+        for txn in batch.txns() {
+            state.apply(txn, &mut Default::default(), Default::default());
+        }
         assert!(state.prefetch().is_some());
         for count in [0, 1, TOGETHER, TOGETHER + 1, 3 * TOGETHER - 1] {
             let paths = (0..count).map(|n| format!("/{n}/a"));

@@ -73,7 +73,8 @@ impl QuotaValues {
             .filter(|pair| !pair.is_empty())
         {
             let mut parts = pair.split('=');
-            let (name, value) = (parts.next()?, parts.next().unwrap_or(""));
+            let name = parts.next()?;
+            let value = parts.next().unwrap_or("");
             let value = if value.is_empty() {
                 -1
             } else {
@@ -323,7 +324,8 @@ impl TreeState {
             self.count_now(uncounted);
             uncounted.stats = Some(stats);
         }
-        (uncounted.nodes, uncounted.bytes) = (uncounted.nodes + nodes, uncounted.bytes + bytes);
+        uncounted.nodes += nodes;
+        uncounted.bytes += bytes;
     }
 
     /// Writes the accumulated changes to the stats node, which moves its block.

@@ -59,7 +59,8 @@ impl QuotaModel {
             .max_by_key(|top| top.len())
             .copied();
         if let Some((count, sum)) = innermost.and_then(|top| self.sums.get_mut(top)) {
-            (*count, *sum) = (*count + nodes, *sum + bytes);
+            *count += nodes;
+            *sum += bytes;
         }
     }
 
@@ -149,7 +150,8 @@ impl QuotaModel {
             );
         }
         assert_eq!(state.digest(), Some(state.compute_digest()));
-        let (mut bytes, mut next) = (0, Some(0));
+        let mut bytes = 0;
+        let mut next = Some(0);
         while let Some(at) = next {
             let (nodes, beyond) = state.part(at);
             bytes += nodes
@@ -179,7 +181,7 @@ fn apply(state: &mut TreeState, zxid: Zxid, op: Op<'_>) {
         AlignedBuf::with_capacity(BATCH_BYTES_POOLED),
     );
     let mut applied = ApplyOutput::default();
-    batch.txns().for_each(|txn| {
+    for txn in batch.txns() {
         state.apply(
             txn,
             &mut applied,
@@ -188,7 +190,7 @@ fn apply(state: &mut TreeState, zxid: Zxid, op: Op<'_>) {
                 paths: true,
             },
         )
-    });
+    }
     // Updating a stats node produces no watch notification.
     assert!(applied.changes.len() <= 1);
 }
@@ -243,7 +245,7 @@ proptest! {
         prop_assert_eq!(loaded.digest(), digest);
         cut.assert_equals(&loaded);
         rest.for_each(|intent| naive.apply_change(intent, &mut state));
-        meanwhile.iter().for_each(|intent| cut.apply_change(intent, &mut loaded));
+        for intent in &meanwhile { cut.apply_change(intent, &mut loaded); }
         cut.assert_equals(&loaded);
         naive.assert_equals(&state);
         prop_assert_eq!(loaded.digest(), state.digest());
@@ -280,7 +282,8 @@ fn texts_are_read_as_zookeeper_writes_them() {
 
 #[test]
 fn only_the_innermost_quota_counts() {
-    let (mut naive, mut state) = (QuotaModel::new(), TreeState::new(true));
+    let mut naive = QuotaModel::new();
+    let mut state = TreeState::new(true);
     for path in [
         "/a",
         "/a/b",

@@ -103,7 +103,8 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
                 gone = gone.plus(self.remove_node(target.path, location));
                 continue;
             }
-            let (from, parent) = (self.pending.len(), node.node().number());
+            let from = self.pending.len();
+            let parent = node.node().number();
             let child = |name| PendingDelete {
                 path: [&target.path, "/", name].concat(),
                 parent,
@@ -137,12 +138,14 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
         });
         // The paths mostly arrive in long sorted runs, which the stable sort exploits.
         self.pending.sort_by(|one, other| other.path.cmp(&one.path));
-        let (mut siblings, mut gone) = (0, SubtreeTotals::default());
+        let mut siblings = 0;
+        let mut gone = SubtreeTotals::default();
         while let Some((PendingDelete { path, parent, .. }, location)) = self.next() {
             let above = path::parent(&path)
                 .filter(|_| self.pending.last().is_none_or(|next| next.parent != parent))
                 .map(str::to_owned);
-            (siblings, gone) = (siblings + 1, gone.plus(self.remove_node(path, location)));
+            siblings += 1;
+            gone = gone.plus(self.remove_node(path, location));
             if let Some(above) = above {
                 self.unlink_siblings(
                     parent,
@@ -170,7 +173,8 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
         if self.pending.last()?.progress == DeleteProgress::Named {
             self.prefetch();
         }
-        let (target, state) = (self.pending.pop()?, &mut *self.step.state);
+        let target = self.pending.pop()?;
+        let state = &mut *self.step.state;
         if quota::is_stats(&target.path) {
             state.count_now(&mut self.uncounted);
         }
@@ -185,7 +189,8 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
     }
 
     fn prefetch(&mut self) {
-        let (nodes, mem) = (self.step.state.view.root.nodes, self.step.state.heap.mem());
+        let nodes = self.step.state.view.root.nodes;
+        let mem = self.step.state.heap.mem();
         let mut keys = SmallVec::<[u64; TOGETHER]>::new();
         for target in self
             .pending
@@ -222,15 +227,12 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
         extra: Option<&NodeExtra>,
     ) -> SubtreeTotals {
         let state = &mut *self.step.state;
-        let (hashed, node) = (
-            HashedPath { path: &path, hash },
-            state.node(location.handle),
-        );
-        let (acl, parent_acl) = (node.acl_id(), node.parent().acl_id());
-        let (number, gone) = (
-            node.node().number(),
-            SubtreeTotals::of_node(&path, node.data_bytes()),
-        );
+        let hashed = HashedPath { path: &path, hash };
+        let node = state.node(location.handle);
+        let acl = node.acl_id();
+        let parent_acl = node.parent().acl_id();
+        let number = node.node().number();
+        let gone = SubtreeTotals::of_node(&path, node.data_bytes());
         if let Some(NodeOwner::Session(session)) = extra.map(|extra| NodeOwner::of(extra.owner)) {
             state.view.root.ephemeral_count -= 1;
             if !self.ends_session {

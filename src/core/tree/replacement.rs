@@ -53,8 +53,10 @@ impl TreeView {
     /// Estimates the memory of the tree that `session` has staged, erring on the high side. Reads
     /// only the start of each record.
     pub(crate) fn replacement_bytes(&self, session: i64) -> usize {
-        let (mut head, mut skipped, mut total, mut data) =
-            (Vec::with_capacity(DATA_LENGTH_END), 0, 0, 0);
+        let mut head = Vec::with_capacity(DATA_LENGTH_END);
+        let mut skipped = 0;
+        let mut total = 0;
+        let mut data = 0;
         for mut part in self.staged_parts(session) {
             total += part.len();
             while !part.is_empty() {

@@ -173,11 +173,9 @@ mod tests {
 
     /// Replays the transactions, and checks the result against applying them one by one.
     fn replay(ops: &[OwnedOp]) -> TreeState {
-        let (mut replayer, mut expected, mut zxid) = (
-            LogReplayer::new(TreeState::new(true)),
-            TreeState::new(true),
-            Zxid::begin(1),
-        );
+        let mut replayer = LogReplayer::new(TreeState::new(true));
+        let mut expected = TreeState::new(true);
+        let mut zxid = Zxid::begin(1);
         for op in ops {
             zxid = zxid.next();
             let batch = batch_of(zxid, op);

@@ -121,11 +121,9 @@ impl TreeState {
     /// parent.
     #[inline(always)]
     pub(super) fn recent_parent(&self, parent: HashedPath<'_>) -> Option<(u32, NodeExtra)> {
-        let (number, nodes, mem) = (
-            self.parent_numbers.guess(parent),
-            &self.root.nodes,
-            self.heap.mem(),
-        );
+        let number = self.parent_numbers.guess(parent);
+        let nodes = &self.root.nodes;
+        let mem = self.heap.mem();
         let record = nodes.record(mem, number);
         // A free record has no creates. Nor has a new node with a reused number, which a log replay
         // may not have indexed yet.

@@ -38,7 +38,8 @@ impl TreeScrub {
         path: &str,
         node: NodeRef<'_>,
     ) -> Result<(), TreeDamage> {
-        let (path, acl) = (HashedPath::of(path), node.acl_id());
+        let path = HashedPath::of(path);
+        let acl = node.acl_id();
         if !view.acls.contains(acl) || self.verified_acls.insert(acl) && !view.acls.is_intact(acl) {
             return Err(TreeDamage::Acl);
         }
@@ -59,15 +60,14 @@ impl TreeScrub {
             )
         };
         let (sessions, digest) = view.sessions().fold((0, self.digest), add);
-        match () {
-            () if mutant!(ScrubsNothing) => Ok(()),
-            () if (self.nodes, sessions) != (view.node_count(), view.session_count()) => {
-                Err(TreeDamage::Count)
-            }
-            () if view.digest().is_some_and(|expected| expected != digest) => {
-                Err(TreeDamage::Digest)
-            }
-            () => Ok(()),
+        if mutant!(ScrubsNothing) {
+            Ok(())
+        } else if (self.nodes, sessions) != (view.node_count(), view.session_count()) {
+            Err(TreeDamage::Count)
+        } else if view.digest().is_some_and(|expected| expected != digest) {
+            Err(TreeDamage::Digest)
+        } else {
+            Ok(())
         }
     }
 }
@@ -83,12 +83,13 @@ mod tests {
 
     /// Returns a tree with a session, several ACLs, a quota, long names and a deep branch.
     fn tree() -> TreeState {
-        let (mut state, long) = (TreeState::new(true), format!("/a/{}", "n".repeat(300)));
+        let mut state = TreeState::new(true);
+        let long = format!("/a/{}", "n".repeat(300));
         let mut apply = |op: &dyn Fn(&TreeState) -> OwnedOp| {
             let batch = batch_of(state.applied().max(Zxid::begin(1)).next(), &op(&state));
-            batch.txns().for_each(|txn| {
+            for txn in batch.txns() {
                 state.apply(txn, &mut ApplyOutput::default(), ApplyOptions::default())
-            });
+            }
         };
         apply(&|_| OwnedOp::CreateSession(7));
         let quota = [
@@ -112,10 +113,8 @@ mod tests {
                     .unwrap()
                     .creates()
                     + 1;
-                let (data, owner) = (
-                    Some(b"count=9,bytes=-1".to_vec()),
-                    if path == "/a/b/e" { 7 } else { 0 },
-                );
+                let data = Some(b"count=9,bytes=-1".to_vec());
+                let owner = if path == "/a/b/e" { 7 } else { 0 };
                 OwnedOp::One(OwnedChange::Create {
                     path: path.into(),
                     data,
@@ -155,7 +154,8 @@ mod tests {
     #[test]
     fn an_intact_tree_passes() {
         assert_eq!(TreeState::new(true).scrub(), Ok(()));
-        let (view, mut loader) = (tree().publish(), SnapshotLoader::new(true));
+        let view = tree().publish();
+        let mut loader = SnapshotLoader::new(true);
         assert_eq!(view.scrub(), Ok(()));
         loader.push(&verified_snapshot(view).unwrap());
         assert_eq!(loader.finish().unwrap().scrub(), Ok(()));
@@ -164,7 +164,8 @@ mod tests {
     #[test]
     fn a_flipped_bit_of_a_node_is_found_or_has_no_effect() {
         let paths = ["/a/b/c", "/a/b/c/d/leaf", "/a/b/e"];
-        let (mut state, mut found) = (tree(), 0);
+        let mut state = tree();
+        let mut found = 0;
         let intact = visible(&state, &paths);
         for path in paths {
             let handle = state.locate_existing(path).unwrap().handle;
@@ -215,7 +216,8 @@ mod tests {
                 (Err(damage), Err(damage)),
                 "{flip:?}"
             );
-            let (mut records, mut loader) = (Vec::new(), SnapshotLoader::new(true));
+            let mut records = Vec::new();
+            let mut loader = SnapshotLoader::new(true);
             assert!(!SnapshotEncoder::new(state.publish()).write(usize::MAX, &mut records));
             loader.push(&records);
             assert!(loader.finish().is_err(), "{flip:?}");
@@ -225,11 +227,9 @@ mod tests {
     #[test]
     fn a_snapshot_is_the_same_wherever_its_chunks_end() {
         let view = tree().publish();
-        let (mut encoder, mut scrub, mut records) = (
-            SnapshotEncoder::new(view.clone()),
-            TreeScrub::default(),
-            Vec::new(),
-        );
+        let mut encoder = SnapshotEncoder::new(view.clone());
+        let mut scrub = TreeScrub::default();
+        let mut records = Vec::new();
         while encoder
             .write_verified(records.len() + 1, &mut records, &mut scrub)
             .unwrap()

@@ -36,7 +36,9 @@ impl TreeView {
         } else {
             format!("{path}/")
         };
-        let (mut paths, mut total, mut next) = (BTreeSet::new(), 0, Some(0));
+        let mut paths = BTreeSet::new();
+        let mut total = 0;
+        let mut next = Some(0);
         while let Some(at) = next {
             let (nodes, beyond) = self.part(at);
             for node in nodes.filter(|node| wanted.is_match(node.name())) {
@@ -68,7 +70,8 @@ impl TreeView {
 impl NodeRef<'_> {
     /// Returns the total data size of all descendants.
     pub fn bytes_below(&self) -> u64 {
-        let (mut bytes, mut levels) = (0, vec![self.child_nodes()]);
+        let mut bytes = 0;
+        let mut levels = vec![self.child_nodes()];
         while let Some(level) = levels.last_mut() {
             match level.next() {
                 Some(node) => {
@@ -112,9 +115,9 @@ mod tests {
                 parent_creates,
             };
             let batch = batch_of(Zxid::new(1, at as u32 + 1), &OwnedOp::One(create));
-            batch.txns().for_each(|txn| {
+            for txn in batch.txns() {
                 state.apply(txn, &mut ApplyOutput::default(), ApplyOptions::default())
-            });
+            }
         }
         let search = |path, text, most| {
             let found = state.search(path, text, most, |parent| parent.name() != "b");

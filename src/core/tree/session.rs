@@ -48,11 +48,13 @@ impl SessionRecord {
     }
 
     fn read(words: &[u64]) -> SessionRecord {
-        let (low, high) = (words[1].to_le_bytes(), words[2].to_le_bytes());
+        let low = words[1].to_le_bytes();
+        let high = words[2].to_le_bytes();
         let mut password = [0; 16];
         password[..8].copy_from_slice(&low);
         password[8..].copy_from_slice(&high);
-        let (sequence, boot) = (words[4] as u32, (words[4] >> 32) as u32);
+        let sequence = words[4] as u32;
+        let boot = (words[4] >> 32) as u32;
         let owner = Origin {
             conn: words[3],
             sequence,

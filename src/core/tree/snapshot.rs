@@ -192,7 +192,8 @@ impl NodeRecord<'_> {
 
 #[inline]
 fn node_record<'a>(slot: u32, node: &NodeRef<'a>) -> NodeRecord<'a> {
-    let (fields, extra) = (node.node().fields(), node.extra().unwrap_or_default());
+    let fields = node.node().fields();
+    let extra = node.extra().unwrap_or_default();
     NodeRecord {
         slot,
         parent: fields.parent,

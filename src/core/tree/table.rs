@@ -36,7 +36,8 @@ impl RecordTable {
 
     #[inline]
     pub(super) fn get(self, mem: HeapRef<'_>, number: u32) -> &[u64] {
-        let (mut at, mut shift) = (self.root, LEAF_BITS + self.height * WAY_BITS);
+        let mut at = self.root;
+        let mut shift = LEAF_BITS + self.height * WAY_BITS;
         while shift > LEAF_BITS {
             shift -= WAY_BITS;
             at = HeapHandle::of(mem.page(at)[child_index(number, shift)]);
@@ -47,7 +48,8 @@ impl RecordTable {
     /// Prefetches the leaves of up to [`TOGETHER`] records. All paths descend in lockstep, so their
     /// cache misses overlap.
     pub(super) fn prefetch(self, mem: HeapRef<'_>, numbers: &[u32]) {
-        let (mut blocks, mut shift) = ([self.root; TOGETHER], LEAF_BITS + self.height * WAY_BITS);
+        let mut blocks = [self.root; TOGETHER];
+        let mut shift = LEAF_BITS + self.height * WAY_BITS;
         while shift > LEAF_BITS {
             shift -= WAY_BITS;
             for (block, number) in blocks.iter_mut().zip(numbers) {
@@ -66,7 +68,8 @@ impl RecordTable {
         number: u32,
         is: impl Fn(HeapHandle) -> bool,
     ) -> bool {
-        let (mut at, mut shift) = (self.root, LEAF_BITS + self.height * WAY_BITS);
+        let mut at = self.root;
+        let mut shift = LEAF_BITS + self.height * WAY_BITS;
         while !is(at) {
             if shift == LEAF_BITS {
                 return false;
@@ -80,13 +83,15 @@ impl RecordTable {
     /// Returns the record for writing, copying the published blocks on its path.
     pub(super) fn get_mut<'h>(&mut self, heap: &'h mut Heap, number: u32) -> &'h mut [u64] {
         self.root = heap.make_mut(self.root);
-        let (mut at, mut shift) = (self.root, LEAF_BITS + self.height * WAY_BITS);
+        let mut at = self.root;
+        let mut shift = LEAF_BITS + self.height * WAY_BITS;
         while shift > LEAF_BITS {
             shift -= WAY_BITS;
             let old = HeapHandle::of(heap.mem().page(at)[child_index(number, shift)]);
-            let child = match old.is_none() {
-                true => heap.alloc_zeroed(PAGE_WORDS),
-                false => heap.make_mut(old),
+            let child = if old.is_none() {
+                heap.alloc_zeroed(PAGE_WORDS)
+            } else {
+                heap.make_mut(old)
             };
             if child != old {
                 heap.page_mut(at)[child_index(number, shift)] = child.bits();
@@ -110,7 +115,8 @@ impl RecordTable {
         while u64::from(number) >> (LEAF_BITS + self.height * WAY_BITS) != 0 {
             let root = heap.alloc_zeroed(PAGE_WORDS);
             heap.page_mut(root)[0] = self.root.bits();
-            (self.root, self.height) = (root, self.height + 1);
+            self.root = root;
+            self.height += 1;
         }
         self.get_mut(heap, number).copy_from_slice(&record);
         number
@@ -151,7 +157,8 @@ mod tests {
         for i in 0..10_000 {
             assert_eq!(table.insert(&mut heap, [u64::from(i); RECORD_WORDS]), i);
         }
-        let (old, then) = (heap.publish(), table);
+        let old = heap.publish();
+        let then = table;
         table.get_mut(&mut heap, 77)[3] = 5;
         table.remove(&mut heap, 8000);
         table.remove(&mut heap, 3);

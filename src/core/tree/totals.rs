@@ -148,10 +148,9 @@ impl TreeView {
     }
 
     fn sum_deferred_totals(&self) -> IdMap<u32, SubtreeTotals> {
-        self.totals
-            .published
-            .iter()
-            .for_each(|version| version.is_read.store(true, Ordering::Relaxed));
+        if let Some(version) = &self.totals.published {
+            version.is_read.store(true, Ordering::Relaxed);
+        }
         let mut sums = IdMap::<u32, SubtreeTotals>::default();
         propagate(self.totals.merged(), |number, change| {
             let sum = sums.entry(number).or_default();
@@ -167,7 +166,8 @@ impl TreeState {
     /// further ancestors.
     #[inline]
     pub(super) fn add_to_totals(&mut self, number: u32, change: SubtreeTotals, path: &str) {
-        let (writer, deferred) = (&mut self.totals_writer, &mut self.view.totals);
+        let writer = &mut self.totals_writer;
+        let deferred = &mut self.view.totals;
         let (word, bit) = writer.bit_of(number);
         let is_first = std::mem::replace(word, *word | bit) & bit == 0;
         writer.path_bytes += if is_first || path.len() > SHORT_PATH_BYTES_MAX {
@@ -206,7 +206,8 @@ impl TreeState {
         propagate(view.totals.merged(), |number, change| {
             let mut parent = ROOT;
             view.root.nodes.change_extra(heap, number, |record| {
-                (record.below, parent) = (record.below.plus(change), record.parent)
+                record.below = record.below.plus(change);
+                parent = record.parent;
             });
             parent
         });
@@ -228,14 +229,12 @@ impl TreeState {
         if writer.versions >= VERSIONS_MAX || writer.is_read.load(Ordering::Relaxed) {
             self.write_totals();
         }
-        let (
-            writer,
-            DeferredTotals {
-                published,
-                unpublished,
-                ..
-            },
-        ) = (&mut self.totals_writer, &mut self.view.totals);
+        let writer = &mut self.totals_writer;
+        let DeferredTotals {
+            published,
+            unpublished,
+            ..
+        } = &mut self.view.totals;
         if !unpublished.is_empty() {
             writer.changes += unpublished.len();
             let changes = unpublished.drain(..).collect();

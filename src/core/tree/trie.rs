@@ -176,7 +176,8 @@ impl Trie {
 
     #[inline]
     fn bucket(self, mem: HeapRef<'_>, hash: u64) -> HeapHandle {
-        let (mut inner, mut taken) = (self.root, 0);
+        let mut inner = self.root;
+        let mut taken = 0;
         loop {
             let link = mem.page(inner)[child_index(hash, taken)];
             if link & BUCKET != 0 {
@@ -184,7 +185,8 @@ impl Trie {
                 mem.prefetch(HeapHandle::of(link ^ BUCKET), BUCKET_LINES);
                 return HeapHandle::of(link ^ BUCKET);
             }
-            (inner, taken) = (HeapHandle::of(link), taken + BITS);
+            inner = HeapHandle::of(link);
+            taken += BITS;
         }
     }
 
@@ -207,13 +209,14 @@ impl Trie {
         mem: HeapRef<'_>,
         hashes: &[u64],
     ) -> [HeapHandle; TOGETHER] {
-        let (mut links, hashes) = ([0; TOGETHER], &hashes[..hashes.len().min(TOGETHER)]);
+        let mut links = [0; TOGETHER];
+        let hashes = &hashes[..hashes.len().min(TOGETHER)];
         // The first two levels stay in the cache.
-        links
-            .iter_mut()
-            .zip(hashes)
-            .for_each(|(link, hash)| *link = mem.page(self.root)[child_index(*hash, 0)]);
-        let (mut taken, mut common) = (BITS, 0);
+        for (link, hash) in links.iter_mut().zip(hashes) {
+            *link = mem.page(self.root)[child_index(*hash, 0)];
+        }
+        let mut taken = BITS;
+        let mut common = 0;
         while common & BUCKET == 0 {
             common = BUCKET;
             for (link, hash) in links
@@ -224,10 +227,10 @@ impl Trie {
                 *link = mem.page(HeapHandle::of(*link))[child_index(*hash, taken)];
                 common &= *link;
                 // A change copies the whole block.
-                match CHANGES || *link & BUCKET != 0 {
-                    true => mem.prefetch(HeapHandle::of(*link & !BUCKET), BUCKET_LINES),
-                    false => mem
-                        .prefetch_word(HeapHandle::of(*link), 1 + child_index(*hash, taken + BITS)),
+                if CHANGES || *link & BUCKET != 0 {
+                    mem.prefetch(HeapHandle::of(*link & !BUCKET), BUCKET_LINES)
+                } else {
+                    mem.prefetch_word(HeapHandle::of(*link), 1 + child_index(*hash, taken + BITS))
                 }
             }
             taken += BITS;
@@ -239,10 +242,9 @@ impl Trie {
                 *found = node;
             }
         }
-        nodes[..hashes.len()]
-            .iter()
-            .filter(|node| !node.is_none())
-            .for_each(|node| mem.prefetch_rest(*node, NODE_LINES));
+        for node in nodes[..hashes.len()].iter().filter(|node| !node.is_none()) {
+            mem.prefetch_rest(*node, NODE_LINES);
+        }
         nodes
     }
 
@@ -265,12 +267,11 @@ impl Trie {
     #[inline(always)]
     fn make_path_mut(&mut self, heap: &mut Heap, hash: u64) -> BucketLocation {
         self.root = heap.make_mut(self.root);
-        let (mut inner, mut taken) = (self.root, 0);
+        let mut inner = self.root;
+        let mut taken = 0;
         loop {
-            let (at, link) = (
-                child_index(hash, taken),
-                heap.mem().page(inner)[child_index(hash, taken)],
-            );
+            let at = child_index(hash, taken);
+            let link = heap.mem().page(inner)[child_index(hash, taken)];
             taken += BITS;
             if link & BUCKET != 0 {
                 return BucketLocation {
@@ -289,7 +290,8 @@ impl Trie {
 
     /// Moves the bucket for `hash` and the blocks on its path out of closed chunks.
     pub(super) fn compact_path(&mut self, heap: &mut Heap, hash: u64) {
-        let (mut at, mut taken) = (self.root, 0);
+        let mut at = self.root;
+        let mut taken = 0;
         while !heap.is_closed(at) {
             let link = heap.mem().page(at)[child_index(hash, taken)];
             at = HeapHandle::of(link & !BUCKET);
@@ -322,10 +324,8 @@ impl Trie {
     #[inline(always)]
     fn make_bucket_mut(&mut self, heap: &mut Heap, hash: u64) -> HeapHandle {
         let place = self.make_path_mut(heap, hash);
-        let (bits, bucket) = (
-            bits(heap.mem().words(place.bucket)),
-            heap.make_mut(place.bucket),
-        );
+        let bits = bits(heap.mem().words(place.bucket));
+        let bucket = heap.make_mut(place.bucket);
         Trie::link_bucket(heap, place, hash, bits, bucket);
         bucket
     }
@@ -353,7 +353,9 @@ impl Trie {
     pub(super) fn insert(&mut self, heap: &mut Heap, hash: u64, node: HeapHandle) {
         let place = self.make_path_mut(heap, hash);
         let words = heap.mem().words(place.bucket);
-        let (at, len, bits) = (rank(words, hash) + 1, entries(words).len() + 1, bits(words));
+        let at = rank(words, hash) + 1;
+        let len = entries(words).len() + 1;
+        let bits = bits(words);
         if !fits(len, bits, place) {
             Trie::split(heap, place, hash, bits);
             return self.insert(heap, hash, node);
@@ -370,9 +372,9 @@ impl Trie {
             if group.len() > 1 {
                 self.prefetch::<true>(heap.mem(), group);
             }
-            group
-                .iter()
-                .for_each(|entry| self.insert(heap, *entry, node(*entry)));
+            for entry in group {
+                self.insert(heap, *entry, node(*entry));
+            }
         }
     }
 
@@ -388,11 +390,9 @@ impl Trie {
     pub(super) fn remove(&mut self, heap: &mut Heap, hash: u64, node: HeapHandle) {
         let place = self.make_path_mut(heap, hash);
         let words = heap.mem().words(place.bucket);
-        let (at, len, bits) = (
-            position(words, hash, node),
-            entries(words).len(),
-            bits(words),
-        );
+        let at = position(words, hash, node);
+        let len = entries(words).len();
+        let bits = bits(words);
         let bucket = heap.splice(
             place.bucket,
             8 * (len + 1),
@@ -407,7 +407,8 @@ impl Trie {
 
 #[inline]
 fn position(bucket: &[u64], hash: u64, node: HeapHandle) -> usize {
-    let (wanted, first) = (entry(hash, node), rank(bucket, hash));
+    let wanted = entry(hash, node);
+    let first = rank(bucket, hash);
     let further = entries(bucket)[first..]
         .iter()
         .position(|entry| *entry == wanted);
@@ -423,7 +424,8 @@ mod tests {
     }
 
     fn all(trie: Trie, mem: HeapRef<'_>) -> Vec<u64> {
-        let (mut found, mut next) = (Vec::new(), Some(0));
+        let mut found = Vec::new();
+        let mut next = Some(0);
         while let Some(at) = next {
             let (nodes, beyond) = trie.nodes_around(mem, at);
             found.extend(nodes.map(HeapHandle::bits));
@@ -440,7 +442,8 @@ mod tests {
         for i in 1..=50_000 {
             trie.insert(&mut heap, hash(i), HeapHandle::of(i));
         }
-        let (old, then) = (heap.publish(), trie);
+        let old = heap.publish();
+        let then = trie;
         for i in (1..=50_000).step_by(3) {
             trie.remove(&mut heap, hash(i), HeapHandle::of(i));
         }

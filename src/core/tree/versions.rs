@@ -144,7 +144,8 @@ impl<V, T> VersionTracker<V, T> {
         created_in: impl Fn(&T) -> u64,
         unreachable: &mut Vec<T>,
     ) {
-        let (mut at, mut reclaimed) = (0, 0);
+        let mut at = 0;
+        let mut reclaimed = 0;
         while most > 0
             && at + 1 < self.published.len()
             && at < HELD_SKIPPED_MAX
@@ -157,19 +158,20 @@ impl<V, T> VersionTracker<V, T> {
                 continue;
             }
             let mut older = self.published.range_mut(..=at).rev();
-            let (gone, before) = (older.next().expect("the range includes `at`"), older.next());
+            let gone = older.next().expect("the range includes `at`");
+            let before = older.next();
             let part = gone.retired.take(most);
             most -= part.len();
             match before {
                 None => unreachable.extend(part),
                 Some(before) => {
-                    part.for_each(|what| {
+                    for what in part {
                         if created_in(&what) <= before.number {
                             before.retired.push(what)
                         } else {
                             unreachable.push(what)
                         }
-                    });
+                    }
                 }
             }
             if gone.retired.len() == 0 {
@@ -186,8 +188,8 @@ mod tests {
 
     #[test]
     fn objects_are_freed_with_the_last_version_that_reaches_them() {
-        let (mut versions, mut unreachable) =
-            (VersionTracker::<(), (u64, char)>::new(), Vec::new());
+        let mut versions = VersionTracker::<(), (u64, char)>::new();
+        let mut unreachable = Vec::new();
         let first = versions.publish(1, ());
         versions.retire((1, 'a'));
         let second = versions.publish(2, ());
@@ -204,9 +206,12 @@ mod tests {
 
     #[test]
     fn garbage_of_a_version_is_freed_incrementally() {
-        let (mut versions, mut unreachable) = (VersionTracker::<(), u64>::new(), Vec::new());
+        let mut versions = VersionTracker::<(), u64>::new();
+        let mut unreachable = Vec::new();
         versions.publish(1, ());
-        (0..9000).for_each(|what| versions.retire(what));
+        for what in 0..9000 {
+            versions.retire(what);
+        }
         versions.publish(2, ());
         for count in [5000, 9000] {
             versions.reclaim(5000, |_| 1, &mut unreachable);

@@ -162,17 +162,22 @@ impl TreeView {
             .iter(self.reader.mem())
             .map(|(key, _)| number(key))
             .collect();
-        let (nodes, mem) = (&self.root.nodes, self.reader.mem());
+        let nodes = &self.root.nodes;
+        let mem = self.reader.mem();
         let prefetch = |some: &&[u32]| {
             nodes.prefetch_records(mem, some);
             let found: SmallVec<[HeapHandle; TOGETHER]> = some
                 .iter()
                 .map(|number| nodes.numbered(mem, *number))
                 .collect();
-            found.iter().for_each(|node| mem.prefetch(*node, 2));
+            for node in &found {
+                mem.prefetch(*node, 2);
+            }
             nodes.prefetch_lineages(mem, &found);
         };
-        let (mut path, mut parent, mut name_at) = (String::new(), NONE, 0);
+        let mut path = String::new();
+        let mut parent = NONE;
+        let mut name_at = 0;
         for node in numbers
             .chunks(TOGETHER)
             .inspect(prefetch)
@@ -241,7 +246,9 @@ impl TreeView {
 
     /// Computes the digest from scratch by walking the whole tree.
     pub fn compute_digest(&self) -> u128 {
-        let (mut sum, mut path, mut next) = (0u128, String::new(), Some(0));
+        let mut sum = 0u128;
+        let mut path = String::new();
+        let mut next = Some(0);
         while let Some(at) = next {
             let (nodes, beyond) = self.part(at);
             for node in nodes {
@@ -316,13 +323,11 @@ impl<'a> NodeRef<'a> {
     /// Returns the stat with ZooKeeper's cversion, [`NodeRef::creates`] and [`NodeRef::owner`].
     #[inline(always)]
     pub(crate) fn stat_with_internals(&self) -> (Stat, u32, i64) {
-        let (node, extra) = (
-            self.node.fields(),
-            self.extra().unwrap_or_else(|| NodeExtra {
-                pzxid: self.czxid(),
-                ..NodeExtra::default()
-            }),
-        );
+        let node = self.node.fields();
+        let extra = self.extra().unwrap_or_else(|| NodeExtra {
+            pzxid: self.czxid(),
+            ..NodeExtra::default()
+        });
         let children = extra.count as i32;
         let stat = Stat {
             czxid: node.czxid.into(),
@@ -457,14 +462,12 @@ impl<'a> NodeRef<'a> {
 
     /// The children, ordered by their names.
     pub fn child_nodes(&self) -> impl Iterator<Item = NodeRef<'a>> + use<'a> {
-        let (view, path) = (
-            self.view,
-            if self.num_children() > 0 {
-                self.path()
-            } else {
-                String::new()
-            },
-        );
+        let view = self.view;
+        let path = if self.num_children() > 0 {
+            self.path()
+        } else {
+            String::new()
+        };
         view.root
             .nodes
             .child_locations(view.reader.mem(), self.node.number(), path)
@@ -584,9 +587,9 @@ mod tests {
             &OwnedOp::Multi(changes),
         );
         let mut applied = ApplyOutput::default();
-        batch
-            .txns()
-            .for_each(|txn| state.apply(txn, &mut applied, ApplyOptions::default()));
+        for txn in batch.txns() {
+            state.apply(txn, &mut applied, ApplyOptions::default());
+        }
     }
 
     fn assert_whole(view: &TreeView) {
@@ -628,10 +631,12 @@ mod tests {
                 .map(|i| create(format!("/d/same-{i}"), vec![0; 4], i + 1))
                 .collect(),
         );
-        let (newest, done) = (Mutex::new(state.publish()), AtomicBool::new(false));
+        let newest = Mutex::new(state.publish());
+        let done = AtomicBool::new(false);
         std::thread::scope(|scope| {
             for reader in 0..3 {
-                let (newest, done) = (&newest, &done);
+                let newest = &newest;
+                let done = &done;
                 scope.spawn(move || {
                     let mut held = newest.lock().unwrap().clone();
                     for turn in 0.. {
@@ -682,19 +687,19 @@ mod tests {
         let look = |view: &TreeView| {
             std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| assert_whole(view)))
         };
-        (1..10).for_each(|version| {
+        for version in 1..10 {
             next(&mut state, version);
             state.publish();
-        });
+        }
         assert!(
             look(&held).is_ok() && look(&not_held).is_ok(),
             "one holder keeps the version intact for both views"
         );
         drop(held);
-        (10..20).for_each(|version| {
+        for version in 10..20 {
             next(&mut state, version);
             state.publish();
-        });
+        }
         assert!(look(&not_held).is_err());
     }
 }

@@ -74,9 +74,11 @@ impl TreeWalk {
         {
             return Ok(ControlFlow::Break(()));
         }
-        let (nodes, mem) = (&view.root.nodes, view.reader.mem());
-        let (mut listed, mut prefix, after) =
-            (ListedChildren::default(), Vec::new(), self.after.take());
+        let nodes = &view.root.nodes;
+        let mem = view.reader.mem();
+        let mut listed = ListedChildren::default();
+        let mut prefix = Vec::new();
+        let after = self.after.take();
         for (parent, after) in (self.parent..nodes.numbers())
             .zip(std::iter::once(after.as_deref()).chain(std::iter::repeat(None)))
         {
@@ -88,10 +90,8 @@ impl TreeWalk {
             if names.peek().is_none() {
                 continue;
             }
-            let (prefix, mut previous) = (
-                prefix_of_children(view, parent, &mut prefix).ok_or(TreeDamage::Node)?,
-                after.unwrap_or(""),
-            );
+            let prefix = prefix_of_children(view, parent, &mut prefix).ok_or(TreeDamage::Node)?;
+            let mut previous = after.unwrap_or("");
             for (name, _) in names {
                 previous = text::of(name)
                     .filter(|name| *name > previous)
@@ -115,7 +115,8 @@ impl TreeWalk {
         listed: &mut ListedChildren,
         visit: &mut impl FnMut(&str, NodeRef<'_>) -> WalkStep,
     ) -> WalkStep {
-        let (nodes, mem) = (&view.root.nodes, view.reader.mem());
+        let nodes = &view.root.nodes;
+        let mem = view.reader.mem();
         for ((child, key), likely) in listed
             .children
             .iter()
@@ -135,7 +136,8 @@ impl TreeWalk {
                 .or_else(|| nodes.find_by(mem, *key, is_it));
             let node = checked(view, found.ok_or(TreeDamage::Index)?, path)?;
             if visit(path, node)?.is_break() {
-                (self.parent, self.after) = (child.parent, Some(name.into()));
+                self.parent = child.parent;
+                self.after = Some(name.into());
                 return Ok(ControlFlow::Break(()));
             }
         }
@@ -161,7 +163,8 @@ impl ListedChildren {
 }
 
 fn root(view: &TreeView) -> Result<NodeRef<'_>, TreeDamage> {
-    let (nodes, mem) = (&view.root.nodes, view.reader.mem());
+    let nodes = &view.root.nodes;
+    let mem = view.reader.mem();
     numbered(view, ROOT)
         .filter(|root| root.label().is_empty() && root.parent() == ROOT)
         .ok_or(TreeDamage::Node)?;
@@ -179,7 +182,8 @@ fn checked<'v>(
     handle: HeapHandle,
     path: &str,
 ) -> Result<NodeRef<'v>, TreeDamage> {
-    let (nodes, mem) = (&view.root.nodes, view.reader.mem());
+    let nodes = &view.root.nodes;
+    let mem = view.reader.mem();
     let block = NodeBlock::at(mem, handle);
     let has_own_number = block.number() == NONE
         || block.number() < nodes.numbers() && nodes.numbered(mem, block.number()) == handle;
@@ -194,7 +198,8 @@ fn checked<'v>(
 /// Returns the node with this number, or `None` if the number does not lead to a well-formed node
 /// that has it.
 fn numbered(view: &TreeView, number: u32) -> Option<NodeBlock<'_>> {
-    let (nodes, mem) = (&view.root.nodes, view.reader.mem());
+    let nodes = &view.root.nodes;
+    let mem = view.reader.mem();
     let handle = (number < nodes.numbers())
         .then(|| nodes.numbered(mem, number))
         .filter(|handle| !handle.is_none())?;

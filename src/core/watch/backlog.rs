@@ -196,8 +196,8 @@ impl EventBacklog {
                     block: first,
                     slots: slot,
                 });
-                (block.users, self.bytes) =
-                    (block.users + 1, self.bytes + size_of::<EventBlockRef>());
+                block.users += 1;
+                self.bytes += size_of::<EventBlockRef>();
             }
         }
     }
@@ -239,7 +239,8 @@ impl EventBacklog {
                     0
                 };
         }
-        (pending.round_until, pending.next_conn) = (None, 0);
+        pending.round_until = None;
+        pending.next_conn = 0;
         if pending.events.is_empty() {
             self.paths.remove(&at);
         }
@@ -302,7 +303,8 @@ impl Watches {
             return (None, STEP_WORK);
         };
         *next_path = at + 1;
-        let (until, mut steps) = (*pending.round_until.get_or_insert(*last), 4);
+        let until = *pending.round_until.get_or_insert(*last);
+        let mut steps = 4;
         match self.paths.get(at).watchers.first_from(pending.next_conn) {
             Some(conn) if self.conns[&conn].caught_up_to < until => {
                 return (Some(ConnId(conn)), steps * STEP_WORK);
@@ -348,12 +350,11 @@ impl Watches {
         work_max: u64,
         mut deliver: impl FnMut(u64, PendingWatchEvent<'_>) -> u64,
     ) -> u64 {
-        let (mut work, mut position) = (
-            0,
-            self.conns
-                .get(&conn)
-                .map_or(self.backlog.last, |watching| watching.caught_up_to),
-        );
+        let mut work = 0;
+        let mut position = self
+            .conns
+            .get(&conn)
+            .map_or(self.backlog.last, |watching| watching.caught_up_to);
         while work <= work_max {
             let Some((number, event)) = self.backlog.after(position) else {
                 position = self.backlog.last;
@@ -368,10 +369,8 @@ impl Watches {
             } else {
                 (false, 0)
             };
-            (position, work) = (
-                number,
-                work + (3 + lookups) * STEP_WORK + u64::from(event.path_bytes),
-            );
+            position = number;
+            work = work + (3 + lookups) * STEP_WORK + u64::from(event.path_bytes);
             if own.is_some() || above {
                 work += deliver(number, event);
             }
@@ -397,7 +396,10 @@ impl Watches {
             .enumerate()
             .filter_map(|(index, source)| source.key(index))
             .collect();
-        let (mut work, mut seen, mut delivered, mut consumed) = (0, 0, 0, Vec::new());
+        let mut work = 0;
+        let mut seen = 0;
+        let mut delivered = 0;
+        let mut consumed = Vec::new();
         // An event may match several paths. Never stop between its occurrences.
         while merged
             .peek()
@@ -411,24 +413,22 @@ impl Watches {
             let mut delivers = fired != 0 && delivered != number;
             if delivers && fired == ANCHOR {
                 let (found, lookups) = self.watches_above(event().path(), conn);
-                (delivers, work) = (
-                    found,
-                    work + lookups * STEP_WORK + u64::from(event().path_bytes),
-                );
+                delivers = found;
+                work = work + lookups * STEP_WORK + u64::from(event().path_bytes);
             }
             if delivers {
-                (delivered, work) = (number, work + deliver(number, event()));
+                delivered = number;
+                work += deliver(number, event());
             }
             if fired & ONE_SHOT != 0 {
                 source.modes &= !(fired & ONE_SHOT);
                 consumed.push((source.at, source.modes));
                 work += 20 * STEP_WORK;
             }
-            (source.next, source.caught_up_to) = (
-                source.next + usize::from(number == block_ref.last()),
-                number,
-            );
-            (seen, work) = (number, work + STEP_WORK);
+            source.next += usize::from(number == block_ref.last());
+            source.caught_up_to = number;
+            seen = number;
+            work += STEP_WORK;
             merged.extend(source.key(index));
         }
         work += sources.len() as u64 * 4 * STEP_WORK;
@@ -440,9 +440,9 @@ impl Watches {
                 seen
             },
         );
-        consumed
-            .into_iter()
-            .for_each(|(at, modes)| self.set(at, conn, modes));
+        for (at, modes) in consumed {
+            self.set(at, conn, modes);
+        }
         work
     }
 

@@ -147,7 +147,8 @@ impl FilterCounts {
     /// Records that a connection's modes on a path have changed.
     pub(super) fn update(&mut self, path: &str, old: u8, new: u8) {
         let words = self.filter.words.get_or_init(|| {
-            (self.by_slot, self.by_level) = (vec![0; SLOTS], vec![0; LAST_LEVEL + 1]);
+            self.by_slot = vec![0; SLOTS];
+            self.by_level = vec![0; LAST_LEVEL + 1];
             (0..SLOTS / 64).map(|_| AtomicU64::new(0)).collect()
         });
         for (slot, class) in (usize::from(first_slot(path::hash(path)))..)

@@ -220,7 +220,11 @@ impl Watchers {
         };
         match self {
             Watchers::One(conn, have) => add(*conn, *have),
-            Watchers::Many(many) => many.iter().for_each(|(conn, have)| add(*conn, *have)),
+            Watchers::Many(many) => {
+                for (conn, have) in many {
+                    add(*conn, *have);
+                }
+            }
         }
         all
     }
@@ -402,9 +406,9 @@ impl Watches {
             let from = fired.len();
             let consumed = self.paths.get(at).watchers.collect(modes, fired) & modes & ONE_SHOT;
             if consumed != 0 && !falconer_wire::mutant!(OneShotWatchesStay) {
-                fired[from..]
-                    .iter()
-                    .for_each(|conn| self.set(at, *conn, self.modes(at, *conn) & !consumed));
+                for conn in &fired[from..] {
+                    self.set(at, *conn, self.modes(at, *conn) & !consumed);
+                }
             }
         }
         if audience.paths.len() > 1 {
@@ -465,10 +469,8 @@ impl Watches {
     fn set(&mut self, at: u32, conn: u64, modes: u8) {
         self.last_search.invalidate();
         let watched = self.paths.get_mut(at);
-        let (old, bytes) = (
-            watched.watchers.set(conn, modes),
-            watch_bytes(watched.path.len()),
-        );
+        let old = watched.watchers.set(conn, modes);
+        let bytes = watch_bytes(watched.path.len());
         self.summary.update(&watched.path, old, modes);
         self.count(at, conn, old, modes);
         let watching = self
@@ -476,9 +478,11 @@ impl Watches {
             .get_mut(&conn)
             .expect("`count` inserted the connection");
         if modes == 0 && watching.paths.remove(&at) {
-            (watching.bytes, self.bytes) = (watching.bytes - bytes, self.bytes - bytes);
+            watching.bytes -= bytes;
+            self.bytes -= bytes;
         } else if modes != 0 && watching.paths.insert(at) {
-            (watching.bytes, self.bytes) = (watching.bytes + bytes, self.bytes + bytes);
+            watching.bytes += bytes;
+            self.bytes += bytes;
         }
         if watching.paths.is_empty() {
             self.conns.remove(&conn);
@@ -507,11 +511,13 @@ impl Watches {
                 self.data.watches += 1;
                 self.data.paths += usize::from(watched.data == 0);
                 self.data.conns += usize::from(watching.data == 0);
-                (watched.data, watching.data) = (watched.data + 1, watching.data + 1);
+                watched.data += 1;
+                watching.data += 1;
             }
             (true, false) => {
                 self.data.watches -= 1;
-                (watched.data, watching.data) = (watched.data - 1, watching.data - 1);
+                watched.data -= 1;
+                watching.data -= 1;
                 self.data.paths -= usize::from(watched.data == 0);
                 self.data.conns -= usize::from(watching.data == 0);
             }

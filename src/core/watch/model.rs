@@ -47,9 +47,9 @@ impl ModelWatchTable {
     }
 
     fn remove_empty(&mut self) {
-        self.0
-            .values_mut()
-            .for_each(|conns| conns.retain(|_, modes| !modes.is_empty()));
+        for conns in self.0.values_mut() {
+            conns.retain(|_, modes| !modes.is_empty());
+        }
         self.0.retain(|_, conns| !conns.is_empty());
     }
 
@@ -100,7 +100,8 @@ impl WatchModel {
     }
 
     fn remove(&mut self, path: &str, conn: u64, kind: WatcherType) -> bool {
-        let (data, child) = (&mut self.data, &mut self.child);
+        let data = &mut self.data;
+        let child = &mut self.child;
         match kind {
             WatcherType::Children => child.remove(path, conn, Some(ModelWatchMode::Standard)),
             WatcherType::Data => data.remove(path, conn, Some(ModelWatchMode::Standard)),
@@ -129,10 +130,9 @@ impl WatchModel {
 
     fn drop_conn(&mut self, conn: u64) {
         for table in [&mut self.data, &mut self.child] {
-            table
-                .0
-                .values_mut()
-                .for_each(|conns| drop(conns.remove(&conn)));
+            for conns in table.0.values_mut() {
+                conns.remove(&conn);
+            }
             table.remove_empty();
         }
     }
@@ -229,10 +229,8 @@ fn events(path: &str, change: usize) -> impl Iterator<Item = (i32, &str)> {
 
 fn fire(watches: &mut Watches, path: &str, change: usize) -> Vec<Fired> {
     let watchers = |(kind, path)| {
-        let (audience, mut fired) = (
-            watches.audience(kind, path, WatchSearch::Complete),
-            Vec::new(),
-        );
+        let audience = watches.audience(kind, path, WatchSearch::Complete);
+        let mut fired = Vec::new();
         let change = [
             ChangeKind::Created,
             ChangeKind::Deleted,
@@ -306,7 +304,8 @@ impl ExpectedEvents {
 }
 
 fn compare(watches: &Watches, model: &WatchModel) {
-    let (data, child) = (&model.data.0, &model.child.0);
+    let data = &model.data.0;
+    let child = &model.child.0;
     let conns =
         |tables: &[&BTreeMap<String, BTreeMap<u64, BTreeSet<ModelWatchMode>>>]| -> BTreeSet<u64> {
             tables
@@ -409,13 +408,13 @@ proptest! {
 #[test]
 fn a_bounded_search_leaves_deep_watches_to_their_connections() {
     let mut watches = Watches::new([0; 16]);
-    (1..=500).for_each(|level| {
+    for level in 1..=500 {
         watches.add(
             &"/d".repeat(level),
             ConnId(level as u64),
             WatchKind::PersistentRecursive,
         )
-    });
+    }
     let path = "/d".repeat(300) + "/x";
     assert_eq!(
         watches

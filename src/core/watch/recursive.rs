@@ -50,8 +50,9 @@ impl Watches {
     /// Yields one item for each level above the node that has recursive watches: the ancestor on
     /// that level, if it is watched in any mode.
     pub(super) fn ancestors(&self, path: &[u8]) -> impl Iterator<Item = Option<u32>> {
-        let (mut hasher, mut hashed, mut ends) =
-            (self.keyed.clone(), 0, ancestor_ends(path).enumerate());
+        let mut hasher = self.keyed.clone();
+        let mut hashed = 0;
+        let mut ends = ancestor_ends(path).enumerate();
         self.recursive.keys().map_while(move |level| {
             let (_, len) = ends.find(|(of, _)| of == level)?;
             hasher.write(&path[hashed..len]);
@@ -71,16 +72,17 @@ impl Watches {
         let mut audience = WatchAudience::default();
         for found in self.ancestors(path.as_bytes()) {
             audience.lookups += 1;
-            found
-                .into_iter()
-                .for_each(|at| audience.add(at, self.paths.get(at), RECURSIVE));
+            if let Some(at) = found {
+                audience.add(at, self.paths.get(at), RECURSIVE);
+            }
         }
         audience
     }
 
     /// Like `audience_above`, but stops at the node's anchor if that takes fewer lookups.
     pub(super) fn bounded_audience_above(&mut self, path: &str) -> WatchAudience {
-        let (own_level, last) = (level(path), &self.last_search);
+        let own_level = level(path);
+        let last = &self.last_search;
         if last.level == Some(own_level) && path.starts_with(&last.prefix) {
             return WatchAudience {
                 lookups: 0,
@@ -102,7 +104,8 @@ impl Watches {
             .nth(deepest)
             .expect("the level is an ancestor's or the root's");
         path[..=slash].clone_into(&mut self.last_search.prefix);
-        (self.last_search.level, self.last_search.audience) = (Some(own_level), audience.clone());
+        self.last_search.level = Some(own_level);
+        self.last_search.audience = audience.clone();
         audience
     }
 

@@ -117,8 +117,12 @@ impl ZabStartState {
             version: version::OLDEST,
         };
         let positions = Positions::new([LogPosition::default()]);
-        let (pending, incarnation) = (Vec::new(), cluster);
-        let (after_damage, founds, hole, seen) = (false, false, None, Vec::new());
+        let pending = Vec::new();
+        let incarnation = cluster;
+        let after_damage = false;
+        let founds = false;
+        let hole = None;
+        let seen = Vec::new();
         ZabStartState {
             promise,
             positions,

@@ -293,7 +293,8 @@ impl ZabRole {
             EpochKind::Vote => is_same_cluster && is_admitted && votes(),
         };
         if !granted {
-            let (incarnation, table) = (cx.disk.id(), cx.log.positions().epochs());
+            let incarnation = cx.disk.id();
+            let table = cx.log.positions().epochs();
             return cx.outbox.send(
                 peer,
                 &PeerMessage::AckEpoch {
@@ -505,10 +506,8 @@ impl ZabContext {
             member,
             ..
         } = self.disk.promise();
-        let (member, bootstraps) = (
-            member || mutant!(ReplacedDiskVotes),
-            self.may_bootstrap_by_majority(),
-        );
+        let member = member || mutant!(ReplacedDiskVotes);
+        let bootstraps = self.may_bootstrap_by_majority();
         PreVoteResponse {
             granted: true,
             member,
@@ -544,7 +543,8 @@ impl ZabContext {
         if self.voters.is_voter(peer) {
             self.timeouts.on_pre_vote_sent(peer, round, self.now_ms);
         }
-        let (members, ended) = (self.advertised_membership(), self.ended);
+        let members = self.advertised_membership();
+        let ended = self.ended;
         self.outbox.send(
             peer,
             &PeerMessage::PreVote {
@@ -558,11 +558,9 @@ impl ZabContext {
 
     /// Sends a vote request or an invitation.
     pub(super) fn send_new_epoch(&mut self, peer: u16, epoch: u32, term: EpochKind) {
-        let (cluster, last, members) = (
-            self.disk.promise().cluster,
-            self.log.durable(),
-            self.voters.version(),
-        );
+        let cluster = self.disk.promise().cluster;
+        let last = self.log.durable();
+        let members = self.voters.version();
         self.outbox.send(
             peer,
             &PeerMessage::NewEpoch {

@@ -98,10 +98,11 @@ impl ExploredZab {
             (ZabRole::Candidate(candidate), Timeout::Heartbeat) => candidate.next_ms = NOW_MS,
             (ZabRole::Candidate(candidate), Timeout::Election) => candidate.until_ms = NOW_MS,
             (ZabRole::Leader(leader), Timeout::Heartbeat) => leader.next_beat_ms = NOW_MS,
-            (ZabRole::Leader(leader), Timeout::Election) => leader
-                .learners
-                .iter_mut()
-                .for_each(|(_, learner)| learner.received_ms = 0),
+            (ZabRole::Leader(leader), Timeout::Election) => {
+                for (_, learner) in leader.learners.iter_mut() {
+                    learner.received_ms = 0;
+                }
+            }
             (ZabRole::Follower(follower), Timeout::Lease) => {
                 follower.received_ms = follower.received_ms.min(NOW_MS - election_ms + 1)
             }
@@ -124,7 +125,8 @@ impl ExploredZab {
         let rename = |number: &mut u64, name| {
             (*number >= NAMES_MAX).then(|| std::mem::replace(number, name))
         };
-        let (mut drawn, mut timeouts) = (Drawn::default(), Timeouts::new(&cx.config));
+        let mut drawn = Drawn::default();
+        let mut timeouts = Timeouts::new(&cx.config);
         match role {
             ZabRole::Looking(looking) => {
                 for peer in cx
@@ -150,14 +152,18 @@ impl ExploredZab {
                     .as_mut()
                     .and_then(|poll| rename(&mut poll.round, CURRENT_ROUND));
                 drawn.attempt = rename(&mut follower.attempt, attempt);
-                (follower.round, follower.observers.round) = (0, 0);
-                (follower.received_ms, follower.progress_ms) =
-                    (follower.received_ms.min(NOW_MS), NOW_MS);
+                follower.round = 0;
+                follower.observers.round = 0;
+                follower.received_ms = follower.received_ms.min(NOW_MS);
+                follower.progress_ms = NOW_MS;
             }
             ZabRole::Candidate(_) | ZabRole::Repairing(_) => {}
         }
-        (cx.timeouts, cx.transitions, cx.abandoned) = (timeouts, Transitions::default(), None);
-        (cx.rng, cx.last_read_token) = (cx.config.seed, 0);
+        cx.timeouts = timeouts;
+        cx.transitions = Transitions::default();
+        cx.abandoned = None;
+        cx.rng = cx.config.seed;
+        cx.last_read_token = 0;
         drawn
     }
 }

@@ -96,7 +96,8 @@ impl FollowerState {
     /// itself, even if this server later uses a relay, because the candidate's membership may list
     /// it as a voter.
     pub(super) fn start(cx: &mut ZabContext, leader: u16, call: EpochCall) -> FollowerState {
-        let (epoch, joined_late) = (call.epoch, call.term == EpochKind::Established);
+        let epoch = call.epoch;
+        let joined_late = call.term == EpochKind::Established;
         cx.back_off_if_rejoining(leader, epoch);
         cx.log.clear_queue();
         cx.restart.end_grace_period();
@@ -333,10 +334,8 @@ impl FollowerState {
     // ---- synchronisation
 
     fn promise_epoch(&mut self, cx: &mut ZabContext, call: EpochCall) {
-        let (member, version) = (
-            cx.disk.is_member() || call.term.is_first(),
-            call.version.max(cx.version()),
-        );
+        let member = cx.disk.is_member() || call.term.is_first();
+        let version = call.version.max(cx.version());
         let promise = EpochPromise {
             epoch: self.epoch,
             to: u64::from(self.leader),
@@ -370,12 +369,11 @@ impl FollowerState {
             return;
         }
         self.stage = FollowerStage::Joined;
-        (self.progress_ms, self.requested_ms, self.received_ms) =
-            (cx.now_ms, cx.now_ms, self.received_ms.max(cx.now_ms));
-        let (member, incarnation) = (
-            cx.disk.is_member() || mutant!(ReplacedDiskVotes),
-            cx.disk.id(),
-        );
+        self.progress_ms = cx.now_ms;
+        self.requested_ms = cx.now_ms;
+        self.received_ms = self.received_ms.max(cx.now_ms);
+        let member = cx.disk.is_member() || mutant!(ReplacedDiskVotes);
+        let incarnation = cx.disk.id();
         let table = cx.log.positions().epochs();
         cx.outbox.send(
             source,
@@ -574,7 +572,8 @@ impl FollowerState {
 
     pub(super) fn on_snapshot_installed(&mut self, cx: &mut ZabContext, pointer: SnapshotPointer) {
         if self.stage == FollowerStage::Snapshot(pointer) {
-            (self.stage, self.progress_ms) = (FollowerStage::Active, cx.now_ms);
+            self.stage = FollowerStage::Active;
+            self.progress_ms = cx.now_ms;
             self.request_ack();
         }
         self.advance_commit(cx);
@@ -596,7 +595,8 @@ impl FollowerState {
         // A batch that was overtaken by a heartbeat carries an older round.
         let is_new_heartbeat = batch.is_none() && round != self.round;
         if round > self.round || is_new_heartbeat {
-            (self.round, self.observers.round) = (round, round);
+            self.round = round;
+            self.observers.round = round;
             self.request_ack();
         }
         // A batch that arrives before the logs agree belongs to an earlier sync attempt.

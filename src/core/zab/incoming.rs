@@ -77,14 +77,16 @@ impl SnapshotFetch {
         let Some(new) = known.map(|known| &bytes[known as usize..]) else {
             return Ok(None);
         };
-        let (start, end) = (transfer.received, transfer.received + new.len() as u64);
+        let start = transfer.received;
+        let end = transfer.received + new.len() as u64;
         if end > transfer.pointer.bytes {
             return Err("snapshot is longer than announced");
         }
         if end - transfer.stored > UNSTORED_BYTES_MAX {
             return Err("snapshot chunks exceed the window");
         }
-        (transfer.received, self.is_finishing) = (end, end == transfer.pointer.bytes);
+        transfer.received = end;
+        self.is_finishing = end == transfer.pointer.bytes;
         self.writes += 1;
         Ok(Some((start, new)))
     }
@@ -161,7 +163,8 @@ mod tests {
 
     #[test]
     fn a_sender_that_ignores_the_size_or_the_window_is_refused() {
-        let (mut fetch, chunk) = (SnapshotFetch::default(), vec![0; SNAPSHOT_CHUNK_BYTES]);
+        let mut fetch = SnapshotFetch::default();
+        let chunk = vec![0; SNAPSHOT_CHUNK_BYTES];
         fetch.start(pointer(2));
         assert!(fetch.on_chunk(0, b"abc").is_err());
         fetch.start(pointer(1 << 40));

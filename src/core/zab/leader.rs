@@ -107,9 +107,9 @@ impl LeaderState {
             .record(leader.status(), epoch, Cause::VotesGranted);
         cx.outbox
             .push(ZabEffect::Change(RoleChange::Lead { epoch }));
-        votes
-            .iter()
-            .for_each(|(peer, vote)| leader.learners.start_sync(cx, *peer, vote));
+        for (peer, vote) in votes {
+            leader.learners.start_sync(cx, *peer, vote);
+        }
         leader
     }
 
@@ -415,12 +415,12 @@ impl LeaderState {
     }
 
     pub(super) fn has_caught_up(&self, cx: &ZabContext, server: u16) -> bool {
-        let has_joined = match Self::is_counting_leader(cx, server) {
+        let has_joined = if Self::is_counting_leader(cx, server) {
             // Our own disk may be the slow one.
-            true => cx.log.durable().zxid >= Zxid::begin(self.epoch),
-            false => self
-                .counting(server)
-                .is_some_and(|learner| learner.has_joined(self.epoch)),
+            cx.log.durable().zxid >= Zxid::begin(self.epoch)
+        } else {
+            self.counting(server)
+                .is_some_and(|learner| learner.has_joined(self.epoch))
         };
         has_joined || mutant!(VotesBeforeCaughtUp)
     }
@@ -462,9 +462,9 @@ impl LeaderState {
     }
 
     pub(super) fn on_own_stall(&mut self, stall: OwnStall) {
-        self.learners
-            .iter_mut()
-            .for_each(|(_, learner)| stall.discount(&mut learner.received_ms));
+        for (_, learner) in self.learners.iter_mut() {
+            stall.discount(&mut learner.received_ms);
+        }
     }
 
     /// Whether `peer` is a learner and has sent something within its timeout.
@@ -562,7 +562,8 @@ impl LeaderState {
             .renew_to
             .filter(|_| cx.is_disk_idle() && !cx.disk.is_writing_promise())?;
         falconer_wire::mark!("leader renews its epoch");
-        let (cluster, supporters) = (cx.disk.promise().cluster, self.learners.ids().collect());
+        let cluster = cx.disk.promise().cluster;
+        let supporters = self.learners.ids().collect();
         Some(NextRole::Candidate(Campaign {
             epoch,
             term: EpochKind::Vote,

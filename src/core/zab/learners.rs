@@ -215,8 +215,9 @@ impl Learners {
     /// Disconnects learners whose acknowledgements have stalled. Exempts those with a full disk,
     /// which reconnecting would not help, and those fetching a snapshot.
     pub(super) fn drop_stuck_learners(&mut self, cx: &mut ZabContext) {
-        let (now_ms, join_ms, ack_ms) =
-            (cx.now_ms, cx.config.join_stall_ms, cx.config.ack_stall_ms);
+        let now_ms = cx.now_ms;
+        let join_ms = cx.config.join_stall_ms;
+        let ack_ms = cx.config.ack_stall_ms;
         let first = Zxid::begin(self.epoch);
         for (peer, learner) in &mut self.by_id {
             // Reconnecting discards a partly received batch, so a large one would never arrive over
@@ -501,7 +502,9 @@ impl Learners {
     /// Sends the commit zxid to learners that have not received it with a batch, or to all of them
     /// if `beat` is set.
     pub(super) fn send_commits(&mut self, cx: &mut ZabContext, beat: bool) {
-        let (epoch, round, committed) = (self.epoch, self.round, cx.log.committed());
+        let epoch = self.epoch;
+        let round = self.round;
+        let committed = cx.log.committed();
         let mut concerned = BTreeSet::new();
         for (peer, learner) in self
             .by_id
@@ -570,16 +573,19 @@ impl Learners {
         let Some(learner) = self.by_id.get_mut(&peer) else {
             return false;
         };
-        (learner.received_ms, learner.round, learner.full) =
-            (cx.now_ms, learner.round.max(round), full);
+        learner.received_ms = cx.now_ms;
+        learner.round = learner.round.max(round);
+        learner.full = full;
         if upto.zxid == Zxid::ZERO {
             self.replicate_to(cx, peer);
             return false;
         }
-        let (known, appended) = (cx.log.positions().has(upto), cx.log.appended().zxid);
+        let known = cx.log.positions().has(upto);
+        let appended = cx.log.appended().zxid;
         match learner.stage {
             LearnerStage::Snapshot(send) if send.pointer.position == upto => {
-                (learner.stage, learner.cursor) = (LearnerStage::Live, upto)
+                learner.stage = LearnerStage::Live;
+                learner.cursor = upto;
             }
             LearnerStage::Snapshot(_) => return false,
             LearnerStage::Live

@@ -32,12 +32,10 @@ pub(super) struct LogState {
 impl LogState {
     /// Starts from a durable log. `pending` holds its batches after `committed`.
     pub(super) fn new(positions: Positions, committed: Zxid, pending: Vec<Arc<Batch>>) -> LogState {
-        let (durable, recent, queue, unsynced) = (
-            positions.last(),
-            pending.into(),
-            VecDeque::new(),
-            VecDeque::new(),
-        );
+        let durable = positions.last();
+        let recent = pending.into();
+        let queue = VecDeque::new();
+        let unsynced = VecDeque::new();
         LogState {
             positions,
             durable,

@@ -500,7 +500,9 @@ impl<'a> PeerMessage<'a> {
                 w.u128(*incarnation);
                 w.u32(*promised);
                 w.u32(table.len() as u32);
-                table.iter().for_each(|p| w.position(*p));
+                for p in table {
+                    w.position(*p);
+                }
             }
             PeerMessage::SyncStart {
                 epoch,
@@ -571,7 +573,9 @@ impl<'a> PeerMessage<'a> {
                 w.u32(*epoch);
                 w.u64(*round);
                 w.u32(sessions.len() as u32);
-                sessions.iter().for_each(|id| w.u64(*id as u64));
+                for id in sessions {
+                    w.u64(*id as u64);
+                }
             }
             PeerMessage::Forward {
                 epoch,
@@ -754,7 +758,9 @@ fn decode_fields<'a>(r: &mut PeerMessageReader<'a>) -> Result<PeerMessage<'a>, P
             last: r.position()?,
         },
         FrameKind::NewEpoch => {
-            let (epoch, (term, version), cluster) = (r.u32()?, decode_term(r)?, r.u128()?);
+            let epoch = r.u32()?;
+            let (term, version) = decode_term(r)?;
+            let cluster = r.u128()?;
             PeerMessage::NewEpoch {
                 epoch,
                 term,
@@ -798,7 +804,9 @@ fn decode_fields<'a>(r: &mut PeerMessageReader<'a>) -> Result<PeerMessage<'a>, P
             full: r.flag()?,
         },
         FrameKind::Touch => {
-            let (epoch, round, count) = (r.u32()?, r.u64()?, r.count(8)?);
+            let epoch = r.u32()?;
+            let round = r.u64()?;
+            let count = r.count(8)?;
             let sessions = (0..count)
                 .map(|_| Ok(r.u64()? as i64))
                 .collect::<Result<_, PeerDecodeError>>()?;
@@ -815,8 +823,12 @@ fn decode_fields<'a>(r: &mut PeerMessageReader<'a>) -> Result<PeerMessage<'a>, P
             submit: r.rest(),
         },
         FrameKind::Answer => {
-            let (epoch, boot, shard, conn) = (r.u32()?, r.u32()?, r.u16()?, r.u64()?);
-            let (sequence, after) = (r.u32()?, r.zxid()?);
+            let epoch = r.u32()?;
+            let boot = r.u32()?;
+            let shard = r.u16()?;
+            let conn = r.u64()?;
+            let sequence = r.u32()?;
+            let after = r.zxid()?;
             let code = match (r.u8()?, r.u32()? as i32) {
                 (0, code) => ForwardResponseCode::Refused(Code(code)),
                 (1, 0) => ForwardResponseCode::Drop,
@@ -895,7 +907,10 @@ fn decode_table(r: &mut PeerMessageReader<'_>) -> Result<Vec<LogPosition>, PeerD
 }
 
 fn decode_chunk<'a>(r: &mut PeerMessageReader<'a>) -> Result<PeerMessage<'a>, PeerDecodeError> {
-    let (epoch, zxid, offset, bytes) = (r.u32()?, r.zxid()?, r.u64()?, r.rest());
+    let epoch = r.u32()?;
+    let zxid = r.zxid()?;
+    let offset = r.u64()?;
+    let bytes = r.rest();
     if bytes.is_empty() || bytes.len() > SNAPSHOT_CHUNK_BYTES {
         return Err(PeerDecodeError::Shape);
     }

@@ -439,7 +439,8 @@ impl MessageFields {
                     ForwardResponseCode::Drop,
                     ForwardResponseCode::Synced,
                 ][usize::from(self.choice % 3)];
-                let (conn, after) = (chain as u64, Zxid(cluster as u64));
+                let conn = chain as u64;
+                let after = Zxid(cluster as u64);
                 PeerMessage::Answer {
                     epoch,
                     boot: b as u32,
@@ -558,7 +559,7 @@ proptest! {
         damages in prop::collection::vec(corruption(), 1..4),
     ) {
         let mut fields = draw.frame().split_off(4);
-        damages.iter().for_each(|damage| damage.apply_to(&mut fields));
+        for damage in &damages { damage.apply_to(&mut fields); }
         refused_or_canonical(&fields);
     }
 

@@ -307,7 +307,8 @@ impl Zab {
         message: PeerMessage<'a>,
         now_ms: u64,
     ) -> Option<PeerMessage<'a>> {
-        let (role, cx) = (&mut self.role, self.cx.at(now_ms));
+        let role = &mut self.role;
+        let cx = self.cx.at(now_ms);
         if cx.has_left || cx.conflict.is_some() {
             return None;
         }

@@ -272,9 +272,9 @@ mod tests {
         let mut wait_s_after = |lead_ms| {
             priorities.on_leader(2, now_ms);
             now_ms += lead_ms;
-            [2, 1]
-                .into_iter()
-                .for_each(|leader| priorities.on_leader(leader, now_ms));
+            for leader in [2, 1] {
+                priorities.on_leader(leader, now_ms);
+            }
             priorities.wait_ms(2) / 1000
         };
         assert_eq!(

@@ -36,7 +36,8 @@ impl CatchUpProgress {
     ) {
         if acked >= self.goal {
             self.was_in_time = acked >= committed || now_ms <= self.since_ms + timeout_ms;
-            (self.goal, self.since_ms) = (committed, now_ms);
+            self.goal = committed;
+            self.since_ms = now_ms;
         }
     }
 }
@@ -50,10 +51,8 @@ mod tests {
     fn keeps_up_at(behind: u32, rate: u32, lag_ms: u32) -> Option<u32> {
         let mut pace = CatchUpProgress::new(Zxid::new(1, behind), 0);
         (lag_ms..20_000).find(|ms| {
-            let (committed, acked) = (
-                behind + ms,
-                (rate * (ms - lag_ms)).min(behind + ms - lag_ms),
-            );
+            let committed = behind + ms;
+            let acked = (rate * (ms - lag_ms)).min(behind + ms - lag_ms);
             pace.acknowledged(
                 Zxid::new(1, acked),
                 Zxid::new(1, committed),

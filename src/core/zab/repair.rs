@@ -41,7 +41,8 @@ pub(super) struct LogRepair {
 
 impl LogRepair {
     pub(super) fn new(range: CorruptRange, now_ms: u64) -> LogRepair {
-        let (without, refused) = (BTreeSet::new(), BTreeSet::new());
+        let without = BTreeSet::new();
+        let refused = BTreeSet::new();
         LogRepair {
             range,
             batches: Vec::new(),
@@ -89,7 +90,8 @@ impl LogRepair {
 
     /// Sends a repair request to the next peer, unless one is in flight.
     pub(super) fn send_repair_request(&mut self, cx: &mut ZabContext) {
-        let (now_ms, timeout_ms) = (cx.now_ms, cx.timeouts.response_ms(cx.now_ms));
+        let now_ms = cx.now_ms;
+        let timeout_ms = cx.timeouts.response_ms(cx.now_ms);
         let awaits_response = self.waits && cx.outbox.is_up(self.last_peer);
         if self.next_ms == u64::MAX || awaits_response {
             return;
@@ -97,7 +99,8 @@ impl LogRepair {
         let Some(missing) = self.missing() else {
             return self.finish_repair(cx);
         };
-        let (last_peer, without) = (self.last_peer, &self.without);
+        let last_peer = self.last_peer;
+        let without = &self.without;
         let others = || cx.outbox.peers().filter(|peer| !without.contains(peer));
         let next = others()
             .find(|peer| *peer > last_peer)

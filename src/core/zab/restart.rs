@@ -70,7 +70,8 @@ impl RestartGuard {
             self.reports.insert(peer, last);
         }
         if is_leader && !self.is_complete {
-            (self.reports, self.is_complete) = (BTreeMap::from([(peer, last)]), true);
+            self.reports = BTreeMap::from([(peer, last)]);
+            self.is_complete = true;
         }
     }
 
@@ -109,9 +110,9 @@ mod tests {
             ensemble: Ensemble::majority(1..=voters, []),
         });
         let mut guard = RestartGuard::new(true);
-        peers
-            .iter()
-            .for_each(|peer| guard.on_report(*peer, Zxid(u64::from(*peer)), false));
+        for peer in peers {
+            guard.on_report(*peer, Zxid(u64::from(*peer)), false);
+        }
         guard.check_overlap(&voters, 1);
         guard
     }

@@ -272,10 +272,8 @@ impl ZabRole {
         delay: PreVoteDelay,
         cause: Cause,
     ) {
-        let (timeout_ms, successor) = (
-            cx.timeouts.response_ms(cx.now_ms),
-            self.leader().and_then(|leader| leader.best_successor(cx)),
-        );
+        let timeout_ms = cx.timeouts.response_ms(cx.now_ms);
+        let successor = self.leader().and_then(|leader| leader.best_successor(cx));
         let delay_ms = match (delay, successor) {
             (PreVoteDelay::Successor(first), _) if first == cx.me() => 0,
             (PreVoteDelay::Successor(first), _) | (PreVoteDelay::Ranked, Some(first)) => {

@@ -77,7 +77,9 @@ impl ZabTestNet {
                 starts(id),
                 0,
             );
-            let (writing, published, changes) = (VecDeque::new(), Vec::new(), Vec::new());
+            let writing = VecDeque::new();
+            let published = Vec::new();
+            let changes = Vec::new();
             let server = ZabTestServer {
                 zab,
                 writing,
@@ -100,13 +102,13 @@ impl ZabTestNet {
         };
         let ids: Vec<u16> = net.servers.keys().copied().collect();
         for a in &ids {
-            ids.iter().filter(|b| a != *b).for_each(|b| {
+            for b in ids.iter().filter(|b| a != *b) {
                 net.servers
                     .get_mut(a)
                     .unwrap()
                     .zab
                     .peer_up(*b, version::NEWEST, 0)
-            });
+            }
         }
         net
     }
@@ -120,7 +122,9 @@ impl ZabTestNet {
         for _ in 0..ms / 10 {
             self.now_ms += 10;
             let now_ms = self.now_ms;
-            self.servers.values_mut().for_each(|s| s.zab.tick(now_ms));
+            for s in self.servers.values_mut() {
+                s.zab.tick(now_ms);
+            }
             self.settle();
         }
     }
@@ -134,11 +138,9 @@ impl ZabTestNet {
     }
 
     fn turn(&mut self, id: u16) {
-        let (now_ms, stuck, stalled) = (
-            self.now_ms,
-            self.stuck.contains(&id),
-            self.stalled.contains(&id),
-        );
+        let now_ms = self.now_ms;
+        let stuck = self.stuck.contains(&id);
+        let stalled = self.stalled.contains(&id);
         let server = self.servers.get_mut(&id).unwrap();
         while !stalled && let Some(batch) = server.zab.next_batch() {
             let batch = Arc::new(batch);
@@ -880,7 +882,8 @@ fn a_batch_that_does_not_continue_the_log_is_refused() {
     let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
     net.wait(500);
     let (leader, epoch) = net.leader().unwrap();
-    let (follower, first) = (1 + leader % 3, Zxid::begin(epoch));
+    let follower = 1 + leader % 3;
+    let first = Zxid::begin(epoch);
     let stray = batch(first.next(), 12345, Zxid::ZERO);
     let append = PeerMessage::Append {
         epoch,

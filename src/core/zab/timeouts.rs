@@ -345,10 +345,14 @@ mod tests {
     #[test]
     fn late_replies_measure_the_round_trip_and_an_outage_leaves_no_trace() {
         let mut timeouts = defaults();
-        (0..10).for_each(|round| timeouts.on_pre_vote_sent(2, round, 200 * round));
+        for round in 0..10 {
+            timeouts.on_pre_vote_sent(2, round, 200 * round);
+        }
         timeouts.on_pre_vote_reply(2, 0, 1810);
         assert_eq!(timeouts.response_ms(1810), 50 + 3 * 1810);
-        (1..10).for_each(|round| timeouts.on_pre_vote_reply(2, round, 1810));
+        for round in 1..10 {
+            timeouts.on_pre_vote_reply(2, round, 1810);
+        }
         assert_eq!(timeouts.response_ms(1810), 300);
     }
 

@@ -167,7 +167,8 @@ impl AckWatermarks {
                 incarnation,
             } = &txn.op
             {
-                let (server, incarnation) = (server.to_native(), u128::from_le_bytes(*incarnation));
+                let server = server.to_native();
+                let incarnation = u128::from_le_bytes(*incarnation);
                 self.proposed.push_back(AckWatermark {
                     server,
                     incarnation,
@@ -199,7 +200,9 @@ impl AckWatermarks {
         admissions: impl Iterator<Item = AckWatermark>,
         now_ms: u64,
     ) {
-        admissions.for_each(|admission| self.admit(admission));
+        for admission in admissions {
+            self.admit(admission);
+        }
         if self.is_dirty {
             self.next_ms = now_ms;
         }
@@ -309,7 +312,8 @@ impl ZabContext {
     /// Persists the watermarks if they have changed. A sole server persists only its own, by which
     /// startup detects an old copy of the log.
     pub(super) fn persist_watermarks(&mut self, leads: bool) {
-        let (me, is_sole) = (self.me(), self.voters.is_alone() && leads);
+        let me = self.me();
+        let is_sole = self.voters.is_alone() && leads;
         if is_sole {
             self.watermarks.raise(AckWatermark {
                 server: me,
@@ -383,7 +387,9 @@ impl ZabContext {
     /// Raises watermarks, and persists them at once if they name a new disk.
     pub(super) fn raise_watermarks(&mut self, disks: &[AckWatermark], leads: bool) {
         let names_new_disk = !disks.iter().all(|seen| self.watermarks.is_current(seen));
-        disks.iter().for_each(|seen| self.watermarks.raise(*seen));
+        for seen in disks {
+            self.watermarks.raise(*seen);
+        }
         if names_new_disk {
             self.persist_watermarks(leads);
         }
@@ -437,10 +443,9 @@ impl ZabContext {
         if is_leader {
             self.raise_watermarks(disks, false);
         } else {
-            disks
-                .iter()
-                .filter(|seen| seen.server == peer)
-                .for_each(|seen| self.watermarks.raise(*seen));
+            for seen in disks.iter().filter(|seen| seen.server == peer) {
+                self.watermarks.raise(*seen);
+            }
         }
     }
 
@@ -498,9 +503,9 @@ mod tests {
     #[test]
     fn a_watermark_only_rises() {
         let mut watermarks = AckWatermarks::new(&[AckWatermark::default()], 0);
-        [seen(7, 5), seen(7, 9), seen(7, 6), seen(6, 2)]
-            .into_iter()
-            .for_each(|seen| watermarks.raise(seen));
+        for seen in [seen(7, 5), seen(7, 9), seen(7, 6), seen(6, 2)] {
+            watermarks.raise(seen);
+        }
         assert_eq!(
             [8, 9].map(|last| watermarks.missed(1, Zxid(last))),
             [Some(seen(7, 9)), None]
@@ -530,9 +535,9 @@ mod tests {
     #[test]
     fn only_the_first_admission_of_a_disk_raises_the_watermark() {
         let mut watermarks = AckWatermarks::new(&[seen(7, 9)], 0);
-        [seen(8, 12), seen(8, 15), seen(7, 3)]
-            .into_iter()
-            .for_each(|admission| watermarks.admit(admission));
+        for admission in [seen(8, 12), seen(8, 15), seen(7, 3)] {
+            watermarks.admit(admission);
+        }
         assert_eq!(
             [11, 12].map(|last| watermarks.missed(1, Zxid(last))),
             [Some(seen(8, 12)), None]

@@ -72,7 +72,8 @@ impl<R: Read> SnappyReader<R> {
             }
             self.begun = true;
         }
-        (self.at, self.block) = (0, Vec::new());
+        self.at = 0;
+        self.block = Vec::new();
         let mut len = [0; 4];
         if self.source.read(&mut len[..1])? == 0 {
             return Ok(());

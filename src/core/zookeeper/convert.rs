@@ -109,7 +109,8 @@ fn change<'t>(op: &'t ZkTxnOp<'_>, before: &ZkTree) -> Option<Change<'t>> {
                 )
             };
             let parent_creates = parent_creates.or_else(incremented).unwrap_or_default() as u32;
-            let (path_hash, acl) = (path::hash(path), entries(acl));
+            let path_hash = path::hash(path);
+            let acl = entries(acl);
             Change::Create {
                 path,
                 path_hash,

@@ -130,7 +130,8 @@ mod tests {
         let mut servers = vec![CutoverState::Bound(ATTEMPT); voters];
         let mut coordinators: [TestCoordinator; 3] = Default::default();
         while coordinators.iter().any(|one| one.queried.len() < voters) {
-            let (index, server) = (rng.below(3), rng.below(voters));
+            let index = rng.below(3);
+            let server = rng.below(voters);
             if rng.chance(5) && matches!(servers[server], CutoverState::Bound(_)) {
                 servers[server] = CutoverState::Free;
             }
@@ -155,15 +156,15 @@ mod tests {
 
     #[test]
     fn the_ensembles_never_both_serve() {
-        let (mut old, mut new) = (0, 0);
+        let mut old = 0;
+        let mut new = 0;
         for seed in 0..20_000 {
             let outcomes = race(&mut SimRng::new(seed), 1 + seed as usize % 5);
-            let (any_old, any_new) = (
-                outcomes[1..].contains(&ServingEnsemble::Old),
-                outcomes[0] == ServingEnsemble::New,
-            );
+            let any_old = outcomes[1..].contains(&ServingEnsemble::Old);
+            let any_new = outcomes[0] == ServingEnsemble::New;
             assert!(!(any_old && any_new), "seed {seed}: {outcomes:?}");
-            (old, new) = (old + u32::from(any_old), new + u32::from(any_new));
+            old += u32::from(any_old);
+            new += u32::from(any_new);
         }
         assert!(old > 1000 && new > 1000, "{old} aborted, {new} done");
     }

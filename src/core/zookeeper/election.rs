@@ -76,7 +76,8 @@ impl ElectionGreeting {
 }
 
 fn read_text<R: Read>(input: &mut ZkInput<R>) -> Result<Vec<u8>, ZkReadError> {
-    let (len, mut text) = (input.i32()?, Vec::new());
+    let len = input.i32()?;
+    let mut text = Vec::new();
     match usize::try_from(len) {
         Ok(len) if len <= TEXT_BYTES_MAX => input.bytes(len, &mut text)?,
         _ => return Err(input.damage("invalid length")),

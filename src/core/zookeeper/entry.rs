@@ -122,7 +122,8 @@ impl ZkTxnRecord {
     }
 
     fn close_session<'d>(deleted: &mut impl Iterator<Item = &'d str>) -> ZkTxnRecord {
-        let (mut record, mut count) = (vec![0; 4], 0i32);
+        let mut record = vec![0; 4];
+        let mut count = 0i32;
         for path in deleted {
             jute::write_string(&mut record, path);
             count += 1;
@@ -163,10 +164,8 @@ impl ZkTxnRecord {
                 jute::write_string(&mut record, path);
                 jute::write_buffer(&mut record, data.as_ref().map(|data| &**data));
                 write_acl(acl, &mut record);
-                let (owner, parent_creates) = (
-                    NodeOwner::of(owner.to_native()),
-                    parent_creates.to_native() as i32,
-                );
+                let owner = NodeOwner::of(owner.to_native());
+                let parent_creates = parent_creates.to_native() as i32;
                 match owner {
                     NodeOwner::None | NodeOwner::Session(_) => {
                         jute::write_bool(&mut record, owner != NodeOwner::None)
@@ -240,8 +239,9 @@ fn write_acl(acl: &ArchivedOption<ArchivedVec<ArchivedAclRef<'_>>>, out: &mut Ve
         return write_entry(out, PERMS_ALL, "world", "anyone");
     };
     jute::write_i32(out, list.len() as i32);
-    list.iter()
-        .for_each(|acl| write_entry(out, acl.perms.to_native() as i32, &acl.scheme, &acl.id));
+    for acl in list.iter() {
+        write_entry(out, acl.perms.to_native() as i32, &acl.scheme, &acl.id);
+    }
 }
 
 fn write_entry(out: &mut Vec<u8>, perms: i32, scheme: &str, id: &str) {

@@ -109,7 +109,8 @@ impl TakeoverMarker {
 }
 
 fn marker_request(cxid: i32, attempt: i64) -> Vec<u8> {
-    let (mut record, mut out) = (Vec::new(), Vec::new());
+    let mut record = Vec::new();
+    let mut out = Vec::new();
     jute::write_string(&mut record, "/zookeeper/takeover");
     jute::write_i32(&mut record, -1);
     packet::request(attempt, cxid, DELETE, &record, &mut out);
@@ -119,13 +120,11 @@ fn marker_request(cxid: i32, attempt: i64) -> Vec<u8> {
 /// Returns the attempt if `entry` is the transaction of a marker with this cxid.
 fn marker_attempt(entry: &[u8], cxid: i32) -> Result<Option<i64>, Malformed> {
     let mut reader = JuteReader::new(entry);
-    let (session, found, _zxid, _time_ms, kind) = (
-        reader.i64()?,
-        reader.i32()?,
-        reader.i64()?,
-        reader.i64()?,
-        reader.i32()?,
-    );
+    let session = reader.i64()?;
+    let found = reader.i32()?;
+    let _zxid = reader.i64()?;
+    let _time_ms = reader.i64()?;
+    let kind = reader.i32()?;
     Ok((found == cxid && kind == kind::ERROR).then_some(session))
 }
 
@@ -251,7 +250,8 @@ impl ZkFollower {
     /// Returns the number of transactions of this epoch that the leader has announced but that are
     /// not known to be committed.
     pub fn behind(&self) -> u64 {
-        let (committed, proposed) = (self.committed(), self.proposed);
+        let committed = self.committed();
+        let proposed = self.proposed;
         if committed.epoch() == proposed.epoch() {
             proposed.since(committed).unwrap_or(0)
         } else {
@@ -298,14 +298,17 @@ impl ZkFollower {
     pub fn hang_up(&mut self) {
         self.proposals.clear();
         self.checkpoint = None;
-        (self.phase, self.acknowledges, self.proof, self.barrier) =
-            (ZkLinkPhase::Apart, false, None, None);
+        self.phase = ZkLinkPhase::Apart;
+        self.acknowledges = false;
+        self.proof = None;
+        self.barrier = None;
     }
 
     /// Ends the current attempt and invalidates its checkpoint and proof. If its barrier has
     /// arrived, the caller must reconnect.
     pub fn end_attempt(&mut self) {
-        (self.proof, self.checkpoint) = (None, None);
+        self.proof = None;
+        self.checkpoint = None;
         if self.barrier.is_some() {
             self.hang_up();
         }
@@ -330,7 +333,8 @@ impl ZkFollower {
             (ZkLinkPhase::CatchingUp, ZkLeaderPacket::Trunc) => return Err(ZkLinkError::Fork),
             (ZkLinkPhase::CatchingUp, ZkLeaderPacket::Snap { zxid }) => return Ok(Some(zxid)),
             (ZkLinkPhase::CatchingUp, ZkLeaderPacket::NewLeader { zxid, members }) => {
-                (self.acknowledges, self.members) = (true, members);
+                self.acknowledges = true;
+                self.members = members;
                 packet::ack(zxid, &mut self.outgoing);
             }
             (ZkLinkPhase::CatchingUp, ZkLeaderPacket::UpToDate) => {

@@ -321,7 +321,8 @@ impl ZkReplay {
     /// ZooKeeper records a digest after changing the tree, so a snapshot can be one transaction
     /// ahead of its digest. The next transaction resolves that mismatch.
     fn compare(&mut self, file: &str, logged: Option<u64>) {
-        let (zxid, found) = (self.last, self.tree.digest());
+        let zxid = self.last;
+        let found = self.tree.digest();
         let sealed = self
             .consistent_at
             .filter(|(whole, _)| *whole == zxid)

@@ -90,13 +90,17 @@ struct RawQuorumPacket {
 
 impl RawQuorumPacket {
     fn read<R: Read>(input: &mut ZkInput<R>) -> Result<RawQuorumPacket, ZkReadError> {
-        let (kind, zxid, mut data) = (input.i32()?, Zxid::from(input.i64()?), Vec::new());
+        let kind = input.i32()?;
+        let zxid = Zxid::from(input.i64()?);
+        let mut data = Vec::new();
         let len = input.i32()?.max(0) as usize;
         if len > DATA_BYTES_MAX {
             return Err(input.damage("packet is too large"));
         }
         input.bytes(len, &mut data)?;
-        let (count, mut text, mut identities) = (input.count()?, Vec::new(), Vec::new());
+        let count = input.count()?;
+        let mut text = Vec::new();
+        let mut identities = Vec::new();
         if count > IDENTITIES_MAX {
             return Err(input.damage("packet has too many identities"));
         }
@@ -246,7 +250,9 @@ impl ZkLearnerPacket {
                 ZkLearnerPacket::Pong { sessions }
             }
             kind::REQUEST => {
-                let (session, cxid, opcode) = (reader.i64()?, reader.i32()?, reader.i32()?);
+                let session = reader.i64()?;
+                let cxid = reader.i32()?;
+                let opcode = reader.i32()?;
                 ZkLearnerPacket::Request {
                     session,
                     cxid,

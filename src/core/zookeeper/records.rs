@@ -54,7 +54,8 @@ impl ZkTreeRecords<'_> {
         child_sets: &BTreeMap<Box<str>, u32>,
         mut take: impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<TreeSummary, E> {
-        let (mut out, mut contents) = (Vec::new(), TreeSummary::default());
+        let mut out = Vec::new();
+        let mut contents = TreeSummary::default();
         let mut slots: HashMap<&str, u32, BuildHasherDefault<DefaultHasher>> = HashMap::default();
         let mut acls = BTreeMap::from([(ZkAclId::OPEN, 0)]);
         encode_head_with(&mut out, self.zxid, !child_sets.is_empty());

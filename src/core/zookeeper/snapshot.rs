@@ -76,7 +76,8 @@ pub fn read_streamed<R: Read>(input: &mut ZkInput<R>) -> Result<ZkTree, ZkReadEr
 fn read_contents<R: Read>(input: &mut ZkInput<R>) -> Result<ZkTree, ZkReadError> {
     let mut tree = ZkTree::default();
     for _ in 0..input.count()? {
-        let (id, timeout_ms) = (input.i64()?, input.i32()?);
+        let id = input.i64()?;
+        let timeout_ms = input.i32()?;
         tree.add_session(id, timeout_ms);
     }
     let acls = read_acls(input, &mut tree)?;
@@ -85,7 +86,8 @@ fn read_contents<R: Read>(input: &mut ZkInput<R>) -> Result<ZkTree, ZkReadError>
 }
 
 fn read_acls<R: Read>(input: &mut ZkInput<R>, tree: &mut ZkTree) -> Result<AclIds, ZkReadError> {
-    let (mut ids, mut text) = (AclIds::default(), Vec::new());
+    let mut ids = AclIds::default();
+    let mut text = Vec::new();
     for _ in 0..input.count()? {
         let number = input.i64()?;
         let mut list = Vec::new();

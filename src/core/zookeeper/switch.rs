@@ -104,7 +104,8 @@ mod tests {
         for voters in 2..=9u16 {
             let majority = voters / 2 + 1;
             let followers: Vec<u16> = (2..=voters).collect();
-            let (mut alive, mut steps) = (voters, Vec::new());
+            let mut alive = voters;
+            let mut steps = Vec::new();
             let mut switch = CutoverPlan::new(1, &followers, &[100]);
             while let Some(step) = switch.next() {
                 match step {

@@ -201,19 +201,22 @@ fn replaying_the_log_onto_any_fuzzy_snapshot_gives_the_same_state() {
     let entries = disk.entries("log.1");
     let start = || snapshot::read(&disk.0["snapshot.0"][..]).unwrap().tree;
     let replay = |tree: &mut ZkTree, entries: &[Vec<u8>]| {
-        entries
-            .iter()
-            .for_each(|entry| tree.apply(&ZkTxn::decode(entry).unwrap()))
+        for entry in entries {
+            tree.apply(&ZkTxn::decode(entry).unwrap());
+        }
     };
-    let (mut last, zxid) = (start(), Zxid(entries.len() as u64));
+    let mut last = start();
+    let zxid = Zxid(entries.len() as u64);
     replay(&mut last, &entries);
     for begin in (0..entries.len()).step_by(11) {
         for pace in [1, 3, 10] {
             let mut now = start();
             replay(&mut now, &entries[..begin]);
-            let (mut mixed, mut at) = (ZkTree::default(), begin);
-            now.sessions()
-                .for_each(|(id, timeout_ms)| mixed.add_session(id, timeout_ms));
+            let mut mixed = ZkTree::default();
+            let mut at = begin;
+            for (id, timeout_ms) in now.sessions() {
+                mixed.add_session(id, timeout_ms);
+            }
             let mut next = Some("/".to_string());
             while let Some(path) = next {
                 if let Some(ZkNode { data, acl, stat }) = now.node(&path) {
@@ -265,19 +268,17 @@ fn a_checkpoint_and_the_converted_log_give_the_imported_state() {
         let usage = |state: &TreeState| state.quota("/all").map(|quota| quota.used);
         for checkpoint in (1..entries.len()).step_by(37) {
             let mut tree = snapshot::read(&disk.0["snapshot.0"][..]).unwrap().tree;
-            entries[..checkpoint]
-                .iter()
-                .for_each(|entry| tree.apply(&ZkTxn::decode(entry).unwrap()));
+            for entry in &entries[..checkpoint] {
+                tree.apply(&ZkTxn::decode(entry).unwrap());
+            }
             tree.add_config_node();
             tree.recount_quotas();
             let position = LogPosition {
                 zxid: Zxid(checkpoint as u64),
                 chain: 1,
             };
-            let (mut state, mut converter) = (
-                state_of_tree(&tree, position.zxid),
-                ZkTxnConverter::new(7, position),
-            );
+            let mut state = state_of_tree(&tree, position.zxid);
+            let mut converter = ZkTxnConverter::new(7, position);
             for txn in entries[checkpoint..]
                 .iter()
                 .map(|entry| ZkTxn::decode(entry).unwrap())
@@ -286,10 +287,9 @@ fn a_checkpoint_and_the_converted_log_give_the_imported_state() {
                 tree.apply(&txn);
             }
             converter.close_batch();
-            converter
-                .take_batches()
-                .iter()
-                .for_each(|batch| pipeline::replay(&mut state, batch));
+            for batch in &converter.take_batches() {
+                pipeline::replay(&mut state, batch);
+            }
             let found = (
                 state.skipped_changes(),
                 state.applied(),
@@ -337,9 +337,9 @@ fn a_snapshot_may_be_one_transaction_ahead_of_its_digest() {
     let mut noticed = 0;
     for sealed in 1..entries.len() {
         let mut tree = snapshot::read(&disk.0["snapshot.0"][..]).unwrap().tree;
-        entries[..sealed]
-            .iter()
-            .for_each(|entry| tree.apply(&ZkTxn::decode(entry).unwrap()));
+        for entry in &entries[..sealed] {
+            tree.apply(&ZkTxn::decode(entry).unwrap());
+        }
         let digest = tree.digest();
         tree.apply(&ZkTxn::decode(&entries[sealed]).unwrap());
         let differs = tree.digest() != digest;
@@ -365,10 +365,9 @@ fn a_snapshot_may_be_one_transaction_ahead_of_its_digest() {
             noticed += usize::from(differs);
             continue;
         }
-        entries[sealed..]
-            .iter()
-            .zip(sealed as u64 + 1..)
-            .for_each(|(entry, zxid)| replay.entry("log.1", Zxid(zxid), entry).unwrap());
+        for (entry, zxid) in entries[sealed..].iter().zip(sealed as u64 + 1..) {
+            replay.entry("log.1", Zxid(zxid), entry).unwrap();
+        }
         let history = replay.finish(None).unwrap();
         assert_eq!(
             (history.doubts.as_slice(), history.proven),
@@ -483,10 +482,8 @@ fn missing_transactions_are_reported() {
 fn logs_without_a_snapshot_give_the_same_state() {
     let no_digest = files!("no-digest": "snapshot.0" "log.1" "log.31" "log.6d");
     for (disk, proven) in [(one_log(), true), (no_digest, false)] {
-        let (with, without) = (
-            disk.load().unwrap(),
-            disk.without("snapshot.0").load().unwrap(),
-        );
+        let with = disk.load().unwrap();
+        let without = disk.without("snapshot.0").load().unwrap();
         assert_eq!(
             (without.doubts.as_slice(), without.proven, without.txns),
             (&[][..], proven, with.txns)

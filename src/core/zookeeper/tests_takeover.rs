@@ -52,10 +52,8 @@ fn creation(zxid: Zxid, write: u32) -> ModelZkTxn {
 /// Builds the error transaction that a leader proposes for a marker request, with the request's
 /// session and cxid.
 fn refusal(zxid: Zxid, request: &[u8]) -> ModelZkTxn {
-    let (session, cxid) = (
-        i64::from_be_bytes(request[16..24].try_into().unwrap()),
-        i32::from_be_bytes(request[24..28].try_into().unwrap()),
-    );
+    let session = i64::from_be_bytes(request[16..24].try_into().unwrap());
+    let cxid = i32::from_be_bytes(request[24..28].try_into().unwrap());
     let mut bytes = header(zxid, session, cxid, -1);
     jute::write_i32(&mut bytes, -112);
     ModelZkTxn {
@@ -143,9 +141,17 @@ impl TakeoverWorld {
             1 => self.hang_or_wake(),
             2 => self.step_down(),
             3..6 => self.write(),
-            6..10 => (0..4).for_each(|_| self.deliver()),
+            6..10 => {
+                for _ in 0..4 {
+                    self.deliver();
+                }
+            }
             10..14 => self.collect(),
-            _ => (0..6).for_each(|_| self.follow()),
+            _ => {
+                for _ in 0..6 {
+                    self.follow();
+                }
+            }
         }
     }
 
@@ -189,11 +195,13 @@ impl TakeoverWorld {
             .unwrap();
         let log = self.old[server].log.clone();
         for leader in &mut self.leaders {
-            leader
+            for learner in leader
                 .learners
                 .iter_mut()
                 .filter(|learner| taking_part.contains(&learner.server))
-                .for_each(|learner| learner.listens = false);
+            {
+                learner.listens = false;
+            }
         }
         self.leaders
             .retain(|leader| !taking_part.contains(&leader.server));
@@ -208,9 +216,9 @@ impl TakeoverWorld {
             .filter(|other| **other != server)
             .map(|other| learner(*other))
             .collect();
-        taking_part
-            .iter()
-            .for_each(|server| self.old[*server].log = log.clone());
+        for server in &taking_part {
+            self.old[*server].log = log.clone();
+        }
         self.committed
             .extend(log.iter().filter_map(|entry| entry.write));
         self.epoch += 1;
@@ -301,10 +309,9 @@ impl TakeoverWorld {
 
     /// Sends a packet to the new servers that follow the leader of `epoch`.
     fn send_to_new_servers(&mut self, epoch: u32, packet: &ZkLeaderPacket) {
-        self.new
-            .iter_mut()
-            .filter(|new| new.link == Some(epoch))
-            .for_each(|new| new.packets.push_back(packet.clone()));
+        for new in self.new.iter_mut().filter(|new| new.link == Some(epoch)) {
+            new.packets.push_back(packet.clone());
+        }
     }
 
     /// Delivers the next proposal to a working follower. Delivery continues while the leader hangs,
@@ -342,11 +349,11 @@ impl TakeoverWorld {
         }
         let majority = self.majority();
         let leader = &mut self.leaders[place];
-        leader
-            .learners
-            .iter_mut()
-            .for_each(|learner| learner.acknowledged = learner.sent);
-        let (epoch, mut commits) = (leader.epoch, Vec::new());
+        for learner in &mut leader.learners {
+            learner.acknowledged = learner.sent;
+        }
+        let epoch = leader.epoch;
+        let mut commits = Vec::new();
         while leader
             .learners
             .iter()
@@ -360,9 +367,9 @@ impl TakeoverWorld {
             self.committed.extend(entry.write);
             commits.push(ZkLeaderPacket::Commit { zxid: entry.zxid });
         }
-        commits
-            .iter()
-            .for_each(|commit| self.send_to_new_servers(epoch, commit));
+        for commit in &commits {
+            self.send_to_new_servers(epoch, commit);
+        }
     }
 
     // ---- the new servers
@@ -396,7 +403,8 @@ impl TakeoverWorld {
     }
 
     fn dial(&mut self, place: usize) {
-        let (new, leaders) = (&mut self.new[place], &self.leaders);
+        let new = &mut self.new[place];
+        let leaders = &self.leaders;
         new.packets.clear();
         new.follower.dial(1000);
         new.naive = (1..=self.writes)
@@ -554,7 +562,8 @@ fn switch(seed: u64, proves: bool) -> Option<Vec<u32>> {
 
 #[test]
 fn no_committed_write_is_lost() {
-    let (mut done, mut undone) = (0, 0);
+    let mut done = 0;
+    let mut undone = 0;
     for seed in 0..3000 {
         match switch(seed, true) {
             None => undone += 1,
@@ -610,16 +619,17 @@ fn commit(follower: &mut ZkFollower, txn: ModelZkTxn) {
 
 #[test]
 fn the_log_holds_everything_between_the_first_checkpoint_marker_and_the_barrier() {
-    let (mut follower, zxid) = (following(), |counter| Zxid::new(1, counter));
+    let mut follower = following();
+    let zxid = |counter| Zxid::new(1, counter);
     follower.expect_checkpoint(ATTEMPT).unwrap();
     commit(&mut follower, creation(zxid(1), 1));
     assert!(follower.checkpoint_tree(ATTEMPT).unwrap().is_none());
-    (2..4).for_each(|counter| {
+    for counter in 2..4 {
         commit(
             &mut follower,
             refusal(zxid(counter), &ZkFollower::checkpoint_request(ATTEMPT)),
         )
-    });
+    }
     commit(&mut follower, creation(zxid(4), 2));
     let lease = follower.checkpoint_tree(ATTEMPT).unwrap().unwrap();
     assert_eq!(

@@ -288,11 +288,17 @@ impl ZkTree {
         match &txn.op {
             ZkTxnOp::CreateSession { timeout_ms } => self.add_session(txn.session, *timeout_ms),
             ZkTxnOp::CloseSession { paths } => {
-                paths.iter().for_each(|path| self.delete(path, txn.zxid));
+                for path in paths {
+                    self.delete(path, txn.zxid);
+                }
                 self.sessions.remove(&txn.session);
                 self.delete_ephemerals(txn.session, txn.zxid);
             }
-            ZkTxnOp::Multi(ops) => ops.iter().for_each(|op| self.operation(txn, op)),
+            ZkTxnOp::Multi(ops) => {
+                for op in ops {
+                    self.operation(txn, op);
+                }
+            }
             op => self.operation(txn, op),
         }
     }
@@ -300,7 +306,9 @@ impl ZkTree {
     /// Deletes the session's ephemeral nodes and returns their number.
     fn delete_ephemerals(&mut self, session: i64, zxid: Zxid) -> usize {
         let owned = self.ephemerals.remove(&session).unwrap_or_default();
-        owned.iter().for_each(|path| self.delete(path, zxid));
+        for path in &owned {
+            self.delete(path, zxid);
+        }
         owned.len()
     }
 
@@ -327,7 +335,9 @@ impl ZkTree {
                 owner,
                 parent_creates,
             } => {
-                let (acl, zxid, time_ms) = (self.intern(acl), txn.zxid, txn.time_ms);
+                let acl = self.intern(acl);
+                let zxid = txn.zxid;
+                let time_ms = txn.time_ms;
                 let there = path::parent(path).is_some_and(|parent| {
                     self.change(parent, |node| count_create(node, *parent_creates, zxid))
                 });
@@ -363,8 +373,9 @@ impl ZkTree {
             } => {
                 self.change(path, |node| {
                     node.data = data.map(Box::from);
-                    (node.stat.mzxid, node.stat.mtime_ms, node.stat.version) =
-                        (txn.zxid, txn.time_ms, *version);
+                    node.stat.mzxid = txn.zxid;
+                    node.stat.mtime_ms = txn.time_ms;
+                    node.stat.version = *version;
                 });
             }
             ZkTxnOp::SetAcl {
@@ -374,7 +385,8 @@ impl ZkTree {
             } => {
                 let acl = self.intern(acl);
                 self.change(path, |node| {
-                    (node.acl, node.stat.aversion) = (acl, *aversion)
+                    node.acl = acl;
+                    node.stat.aversion = *aversion;
                 });
             }
             ZkTxnOp::Nothing
@@ -409,7 +421,8 @@ impl ZkTree {
                 .nodes
                 .range::<str, _>((Bound::Included(top), Bound::Unbounded))
                 .take_while(|(path, _)| path.starts_with(top));
-            let (mut count, mut bytes) = (0, 0);
+            let mut count = 0;
+            let mut bytes = 0;
             for (_, node) in from.filter(|(path, _)| path::is_within(path, top)) {
                 count += 1;
                 bytes += node.data.as_ref().map_or(0, |data| data.len());
@@ -431,7 +444,8 @@ pub(super) fn is_open(list: &[Acl]) -> bool {
 fn count_create(parent: &mut ZkNode, creates: Option<i32>, zxid: Zxid) {
     let creates = creates.unwrap_or(parent.stat.creates.wrapping_add(1));
     if creates > parent.stat.creates {
-        (parent.stat.creates, parent.stat.pzxid) = (creates, zxid);
+        parent.stat.creates = creates;
+        parent.stat.pzxid = zxid;
     }
 }
 

@@ -86,20 +86,19 @@ pub struct ZkTxn<'a> {
 /// Returns the zxid of an entry without decoding the rest.
 pub(super) fn zxid_of(entry: &[u8]) -> Result<Zxid, Malformed> {
     let mut reader = JuteReader::new(entry);
-    let (_session, _cxid) = (reader.i64()?, reader.i32()?);
+    let _session = reader.i64()?;
+    let _cxid = reader.i32()?;
     Ok(reader.i64()?.into())
 }
 
 impl<'a> ZkTxn<'a> {
     pub fn decode(entry: &'a [u8]) -> Result<ZkTxn<'a>, Malformed> {
         let mut reader = JuteReader::new(entry);
-        let (session, _cxid, zxid, time_ms, kind) = (
-            reader.i64()?,
-            reader.i32()?,
-            reader.i64()?,
-            reader.i64()?,
-            reader.i32()?,
-        );
+        let session = reader.i64()?;
+        let _cxid = reader.i32()?;
+        let zxid = reader.i64()?;
+        let time_ms = reader.i64()?;
+        let kind = reader.i32()?;
         let op = match kind {
             kind::CLOSE_SESSION => close_session(&mut reader),
             _ => operation(kind, session, &mut reader)?,
@@ -153,7 +152,8 @@ fn operation<'a>(
         }
         kind::CREATE_TTL => {
             let (path, data, acl) = node(reader)?;
-            let (parent_creates, ttl_ms) = (counted(reader.i32()?), reader.i64()?);
+            let parent_creates = counted(reader.i32()?);
+            let ttl_ms = reader.i64()?;
             if !(1..=TTL_MS_MAX).contains(&ttl_ms) {
                 return Err(Malformed);
             }
@@ -182,7 +182,8 @@ fn operation<'a>(
             timeout_ms: reader.i32()?,
         },
         kind::CHECK => {
-            let (_path, _version) = (reader.required()?, reader.i32()?);
+            let _path = reader.required()?;
+            let _version = reader.i32()?;
             ZkTxnOp::Nothing
         }
         kind::ERROR => {
@@ -196,7 +197,8 @@ fn operation<'a>(
 
 fn multi<'a>(session: i64, reader: &mut JuteReader<'a>) -> Result<ZkTxnOp<'a>, Malformed> {
     let count = reader.vector(8)?.unwrap_or(0);
-    let (mut ops, mut failed) = (Vec::new(), false);
+    let mut ops = Vec::new();
+    let mut failed = false;
     for _ in 0..count {
         let kind = reader.i32()?;
         let mut record = JuteReader::new(reader.buffer()?.unwrap_or_default());

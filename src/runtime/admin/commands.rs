@@ -484,7 +484,8 @@ fn sizes(sizes: SizeStats) -> Value {
 }
 
 fn server(stats: &ServerStats) -> Value {
-    let (syncs, responses) = (&stats.totals.log.syncs, sizes(stats.response_sizes));
+    let syncs = &stats.totals.log.syncs;
+    let responses = sizes(stats.response_sizes);
     let [fast_syncs] = syncs.counts_up_to([SYNC_WARNING_US]);
     let mut fields = json!({
         "version": VERSION,
@@ -526,7 +527,8 @@ fn stats(stats: &ServerStats) -> CommandResult {
 }
 
 fn watch_summary(stats: &ServerStats) -> CommandResult {
-    let (connections, paths) = (stats.watching_connections, stats.watched_paths);
+    let connections = stats.watching_connections;
+    let paths = stats.watched_paths;
     Ok(
         json!({ "num_connections": connections, "num_paths": paths, "num_total_watches": stats.data_watches }),
     )
@@ -577,7 +579,8 @@ mod tests {
             last_latency_ms: 0,
             latency: Latency::default(),
         };
-        let (peer, session) = (([127, 0, 0, 1], 9).into(), Some(session));
+        let peer = ([127, 0, 0, 1], 9).into();
+        let session = Some(session);
         let client = ConnectionStats {
             peer,
             is_secure: false,
@@ -633,7 +636,11 @@ mod tests {
                     );
                 }
             }
-            Value::Array(values) => values.iter().for_each(|value| fields(value, name, found)),
+            Value::Array(values) => {
+                for value in values {
+                    fields(value, name, found);
+                }
+            }
             _ => drop(found.insert(name.to_owned())),
         }
     }

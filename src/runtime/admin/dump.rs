@@ -32,7 +32,9 @@ fn groups(pairs: impl Iterator<Item = (String, String)>) -> Lines {
     let mut out = Lines::default();
     for (name, members) in sets {
         out.line(name);
-        members.iter().for_each(|member| out.indented(member));
+        for member in &members {
+            out.indented(member);
+        }
     }
     out.line("");
     out
@@ -55,7 +57,9 @@ pub(super) fn sessions(stats: &ServerStats) -> Lines {
     ));
     for (id, paths) in &lists.ephemerals {
         out.line(format_args!("0x{id:x}:"));
-        paths.iter().for_each(|path| out.indented(path));
+        for path in paths {
+            out.indented(path);
+        }
     }
     out.line("Connections dump:");
     let text = |peer: &std::net::SocketAddr, session: i64| {
@@ -85,7 +89,8 @@ pub(super) fn sessions(stats: &ServerStats) -> Lines {
 
 /// Lists entries grouped into expiry buckets of `step_ms`.
 fn expiries(out: &mut Lines, what: &str, ends: impl Iterator<Item = (i64, String)>, step_ms: i64) {
-    let (mut sets, mut all) = (BTreeMap::<i64, Vec<String>>::new(), 0);
+    let mut sets = BTreeMap::<i64, Vec<String>>::new();
+    let mut all = 0;
     let step_ms = step_ms.max(1);
     for (at_ms, name) in ends {
         sets.entry((at_ms.div_euclid(step_ms) + 1) * step_ms)
@@ -97,6 +102,8 @@ fn expiries(out: &mut Lines, what: &str, ends: impl Iterator<Item = (i64, String
     for (at_ms, mut names) in sets {
         names.sort_unstable();
         out.line(format_args!("{} expire at {}:", names.len(), date(at_ms)));
-        names.iter().for_each(|name| out.indented(name));
+        for name in &names {
+            out.indented(name);
+        }
     }
 }

@@ -77,10 +77,8 @@ impl FeedEvents {
             }
             FeedMessage::Changes { position, groups } => {
                 for group in &groups {
-                    let (zxid, changes) = (
-                        group.position.zxid.to_string(),
-                        changes_json(&group.changes),
-                    );
+                    let zxid = group.position.zxid.to_string();
+                    let changes = changes_json(&group.changes);
                     self.event(
                         "changes",
                         Some(group.position),

@@ -217,22 +217,24 @@ pub fn health(seen: &SurveyedServer, learner: Option<&LearnerStatus>) -> String 
     if let Some(percent) = status.loaded_percent {
         return format!("loading its data, {percent} %");
     }
-    match () {
-        () if status.data_loss.is_some() => "data loss".into(),
-        () if status.integrity.corruption.is_some() => "corrupt".into(),
-        () if !status.integrity.differs_from.is_empty() => "data differs".into(),
-        () if !status.serving && learner.is_none() => "looking for a leader".into(),
-        () if learner
-            .is_some_and(|learner| learner.synced && learner.is_voter && !learner.counts) =>
-        {
-            "no vote yet: it has a new disk".into()
-        }
-        () if learner.is_some_and(|learner| !learner.synced) || !status.serving => {
-            "catching up".into()
-        }
-        () if low => "its disk is nearly full".into(),
-        () if has_slow_disk(status) => "its disk is slow".into(),
-        () => "well".into(),
+    if status.data_loss.is_some() {
+        "data loss".into()
+    } else if status.integrity.corruption.is_some() {
+        "corrupt".into()
+    } else if !status.integrity.differs_from.is_empty() {
+        "data differs".into()
+    } else if !status.serving && learner.is_none() {
+        "looking for a leader".into()
+    } else if learner.is_some_and(|learner| learner.synced && learner.is_voter && !learner.counts) {
+        "no vote yet: it has a new disk".into()
+    } else if learner.is_some_and(|learner| !learner.synced) || !status.serving {
+        "catching up".into()
+    } else if low {
+        "its disk is nearly full".into()
+    } else if has_slow_disk(status) {
+        "its disk is slow".into()
+    } else {
+        "well".into()
     }
 }
 
@@ -324,12 +326,13 @@ impl FindingList {
 
     /// Reports a server that did not respond. `alone` is true if it is the only known server.
     fn unresponsive(&mut self, name: &str, why: &str, alone: bool) {
-        let (severity, rest) = match alone {
-            true => (Severity::Broken, ""),
-            false => (
+        let (severity, rest) = if alone {
+            (Severity::Broken, "")
+        } else {
+            (
                 Severity::Warning,
                 " Until it is back, the ensemble tolerates one failure fewer.",
-            ),
+            )
         };
         if let Some(progress) = why.strip_prefix("loading data") {
             let advice =
@@ -383,9 +386,10 @@ impl FindingList {
             } else {
                 &status.state
             };
-            let what = match status.serving {
-                true => format!("{name} is serving only read-only clients."),
-                false => format!("{name} is not serving clients: {state}."),
+            let what = if status.serving {
+                format!("{name} is serving only read-only clients.")
+            } else {
+                format!("{name} is not serving clients: {state}.")
             };
             let advice = match &*status.obstacle {
                 "" => "If this persists, check its log for unreachable peers.".into(),
@@ -719,17 +723,19 @@ mod tests {
                 .what
                 .starts_with("Found 2 separate ensembles")
         );
-        two.iter_mut()
-            .for_each(|seen| status(seen).cluster_id = Some("1".into()));
+        for seen in &mut two {
+            status(seen).cluster_id = Some("1".into());
+        }
         assert_eq!(findings(&two, &[]), []);
     }
 
     #[test]
     fn unresponsive_and_loading_servers_are_reported() {
         let (mut servers, _) = three();
-        servers
-            .iter_mut()
-            .for_each(|seen| (seen.status, seen.error) = (None, Some("no answer in time".into())));
+        for seen in &mut servers {
+            seen.status = None;
+            seen.error = Some("no answer in time".into());
+        }
         let found = findings(&servers, &[]);
         assert_eq!(
             (verdict(&servers, &found).as_str(), found.len()),
@@ -866,7 +872,8 @@ mod tests {
         assert_eq!(health(&one, None), "its disk is nearly full");
         status(&mut one).serving = false;
         assert_eq!(health(&one, None), "looking for a leader");
-        (one.status, one.error) = (None, Some("nothing listens there".into()));
+        one.status = None;
+        one.error = Some("nothing listens there".into());
         assert_eq!(health(&one, None), "nothing listens there");
     }
 

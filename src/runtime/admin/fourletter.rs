@@ -138,11 +138,11 @@ pub(crate) fn answer_with(
         b"wchc" => out = dump::watches_by_session(&stats.lists.watches),
         b"wchp" => out = dump::watches_by_path(&stats.lists.watches),
         b"dump" => out = dump::sessions(stats),
-        b"hash" => stats
-            .lists
-            .digest
-            .iter()
-            .for_each(|digest| out.line(format_args!("{:x}: {}", stats.zxid, *digest as i64))),
+        b"hash" => {
+            if let Some(digest) = &stats.lists.digest {
+                out.line(format_args!("{:x}: {}", stats.zxid, *digest as i64));
+            }
+        }
         b"crst" => out.line("Connection stats reset."),
         b"srst" => out.line("Server stats reset."),
         _ => unreachable!("every allowed command has a response"),
@@ -210,7 +210,8 @@ fn brief(connection: &ConnectionStats) -> String {
         sent,
         ..
     } = connection;
-    let (address, port) = (java_address(peer.ip()), peer.port());
+    let address = java_address(peer.ip());
+    let port = peer.port();
     format!(
         " /{address}:{port}[{}](queued={queued},recved={received},sent={sent}",
         u8::from(*reading)
@@ -245,7 +246,8 @@ fn session_details(session: &SessionStats) -> String {
         write!(out, ",lcxid={last_cxid:#x}").expect("writing to a String cannot fail");
     }
     let average_ms = latency.sum_ms.checked_div(latency.count).unwrap_or(0);
-    let (min_ms, max_ms) = (latency.min_ms, latency.max_ms);
+    let min_ms = latency.min_ms;
+    let max_ms = latency.max_ms;
     out + &format!(
         ",lzxid={last_zxid:#x},lresp={last_response_ms},llat={last_latency_ms},minlat={min_ms},avglat={average_ms},maxlat={max_ms}"
     )
@@ -291,10 +293,9 @@ fn settings(stats: &ServerStats) -> String {
         line(&mut out, "quorumPort=", ensemble.peer_port);
         line(&mut out, "peerType=", u8::from(ensemble.is_observer));
         line(&mut out, "membership: ", "");
-        ensemble
-            .membership
-            .split('\n')
-            .for_each(|member| out.line(member));
+        for member in ensemble.membership.split('\n') {
+            out.line(member);
+        }
     }
     let mut text = String::from(out);
     if settings.ensemble.is_some() {
@@ -310,9 +311,9 @@ fn metrics(out: &mut Lines, stats: &ServerStats) {
     if let Some(replication) = &stats.replication {
         out.metric("peer_state", replication.state);
     }
-    metrics::plain(stats)
-        .iter()
-        .for_each(|(name, value)| out.metric(name, value));
+    for (name, value) in &metrics::plain(stats) {
+        out.metric(name, value);
+    }
     for (number, waits) in (1..).zip(&stats.rate_waits) {
         out.metric(&format!("falconer_rate_{number}_waits"), waits);
     }
@@ -513,7 +514,8 @@ mod tests {
         );
         assert_eq!(ask("gtmk", &stats()), captured!("gtmk"));
         let mut masked = stats();
-        (masked.trace_mask, masked.serving) = (10, false);
+        masked.trace_mask = 10;
+        masked.serving = false;
         assert_eq!(ask("stmk", &masked), captured!("stmk"));
         assert_eq!(ask("hash", &stats()), captured!("hash"));
         // Falconer reports its backlog; ZooKeeper leaves it to the JDK and reports -1.
@@ -527,7 +529,8 @@ mod tests {
 
     #[test]
     fn watch_and_session_listings_match_those_captured_from_zookeeper() {
-        let (first, second) = (0x100003a5b150000, 0x100003a5b150001);
+        let first = 0x100003a5b150000;
+        let second = 0x100003a5b150001;
         let mut stats = stats();
         stats.lists.watches = vec![(second, "/a/e1".into()), (second, "/a".into())];
         assert_eq!(
@@ -543,7 +546,8 @@ mod tests {
         // ZooKeeper expires connections separately from sessions; Falconer expires them together.
         let captured = captured!("dump").replace("19:29:58", "19:29:54");
         assert_eq!(ask("dump", &stats), captured);
-        (stats.lists.digest, stats.zxid) = (Some(u128::MAX), Zxid(0x1a));
+        stats.lists.digest = Some(u128::MAX);
+        stats.zxid = Zxid(0x1a);
         assert_eq!(ask("hash", &stats), "1a: -1\n");
     }
 
@@ -557,7 +561,8 @@ mod tests {
         ]
         .map(|(port, reading, packets)| connection(port, reading, packets, None))
         .into();
-        (stats.packets_received, stats.packets_sent) = (14, 13);
+        stats.packets_received = 14;
+        stats.packets_sent = 13;
         assert_eq!(ask("stat", &stats), captured!("stat"));
     }
 
@@ -577,7 +582,8 @@ mod tests {
     #[test]
     fn metrics_without_the_falconer_prefix_match_zookeepers() {
         let mut stats = stats();
-        (stats.packets_received, stats.packets_sent) = (18, 17);
+        stats.packets_received = 18;
+        stats.packets_sent = 17;
         let captured = captured!("mntr");
         let theirs: Vec<&str> = captured.lines().collect();
         let ours = ask("mntr", &stats);
@@ -613,11 +619,9 @@ mod tests {
                 .collect()
         };
         let mut other = stats();
-        (other.mode, other.settings, other.host) = (
-            ServerMode::Leader,
-            ReportedSettings::default(),
-            HostInfo::default(),
-        );
+        other.mode = ServerMode::Leader;
+        other.settings = ReportedSettings::default();
+        other.host = HostInfo::default();
         other.counters = ShardCounters::default();
         other.latency = Latency::default();
         other.watch_count = 0;

@@ -52,10 +52,8 @@ impl IntegrityStatus {
             confirmed_zxid,
             ..
         } = *stats;
-        let (differs_from, corruption) = (
-            stats.differs_from.clone(),
-            stats.corruption.as_ref().map(ToString::to_string),
-        );
+        let differs_from = stats.differs_from.clone();
+        let corruption = stats.corruption.as_ref().map(ToString::to_string);
         IntegrityStatus {
             scrubs_passed,
             scrub_ms,

@@ -9,10 +9,9 @@ use falconer_core::keeper::KeeperProfile;
 /// Formats the response to `ftfl`.
 pub(crate) fn feature_flags(profile: &KeeperProfile) -> Lines {
     let mut out = Lines::default();
-    profile
-        .features()
-        .into_iter()
-        .for_each(|(name, on)| out.fields([name, if on { "1" } else { "0" }]));
+    for (name, on) in profile.features() {
+        out.fields([name, if on { "1" } else { "0" }]);
+    }
     out
 }
 
@@ -33,10 +32,12 @@ pub(super) fn log_positions(stats: &ServerStats) -> Lines {
         ),
     ];
     let mut out = Lines::default();
-    positions
+    for fields in positions
         .into_iter()
         .filter_map(|(name, value)| Some([name.into(), value?.to_string()]))
-        .for_each(|fields| out.fields(fields));
+    {
+        out.fields(fields);
+    }
     out
 }
 

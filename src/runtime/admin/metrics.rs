@@ -65,9 +65,12 @@ pub fn plain(stats: &ServerStats) -> Vec<(String, String)> {
         let label = metric
             .label
             .as_ref()
-            .map_or(String::new(), |(name, value)| match metric.is_ours {
-                true => format!("{name}_{value}_"),
-                false => format!("{value}_"),
+            .map_or(String::new(), |(name, value)| {
+                if metric.is_ours {
+                    format!("{name}_{value}_")
+                } else {
+                    format!("{value}_")
+                }
             });
         let mut line = |part: &str, value: String| {
             lines.push((format!("{prefix}{part}{label}{}", metric.name), value))
@@ -75,19 +78,23 @@ pub fn plain(stats: &ServerStats) -> Vec<(String, String)> {
         match metric.value {
             MetricValue::Gauge(value) | MetricValue::Counter(value) => line("", value.to_string()),
             MetricValue::Average(value) => line("", java_double(value)),
-            MetricValue::Summary(latency) => sums(&latency)
-                .into_iter()
-                .for_each(|(part, value)| line(part, value)),
-            MetricValue::Median(times) => sums(&times.latency())
-                .into_iter()
-                .for_each(|(part, value)| line(part, value)),
+            MetricValue::Summary(latency) => {
+                for (part, value) in sums(&latency) {
+                    line(part, value);
+                }
+            }
+            MetricValue::Median(times) => {
+                for (part, value) in sums(&times.latency()) {
+                    line(part, value);
+                }
+            }
             MetricValue::Quantiles(times) => {
-                sums(&times.latency())
-                    .into_iter()
-                    .for_each(|(part, value)| line(part, value));
-                QUANTILES.iter().for_each(|(quantile, part)| {
+                for (part, value) in sums(&times.latency()) {
+                    line(part, value);
+                }
+                for (quantile, part) in &QUANTILES {
                     line(part, (times.quantile_us(*quantile) / 1000).to_string())
-                });
+                }
             }
             // Histograms would add hundreds of lines; the window metrics summarize them.
             MetricValue::Histogram(_) => {}
@@ -254,9 +261,9 @@ mod tests {
 
     fn leader() -> ServerStats {
         let mut elections = LatencyHistogram::default();
-        [100_000, 200_000]
-            .into_iter()
-            .for_each(|us| elections.record(us));
+        for us in [100_000, 200_000] {
+            elections.record(us);
+        }
         let replication = ReplicationStats {
             data_loss: None,
             list_change: None,
@@ -314,7 +321,8 @@ mod tests {
             );
         }
         let replication = stats.replication.as_mut().unwrap();
-        (replication.mode, replication.learners) = (ServerMode::Follower, Vec::new());
+        replication.mode = ServerMode::Follower;
+        replication.learners = Vec::new();
         let names: Vec<String> = plain(&stats).into_iter().map(|(name, _)| name).collect();
         assert!(
             names.contains(&"cnt_election_time".into())

@@ -75,9 +75,11 @@ impl NodeHistory {
         self.since_ms = self.since_ms.or(txn.known_time_ms());
         match &txn.op {
             ArchivedOp::Change(change) => self.scan_change(txn, change),
-            ArchivedOp::Multi(changes) => changes
-                .iter()
-                .for_each(|change| self.scan_change(txn, change)),
+            ArchivedOp::Multi(changes) => {
+                for change in changes.iter() {
+                    self.scan_change(txn, change);
+                }
+            }
             ArchivedOp::Identify { address, user } => drop(
                 self.clients
                     .insert(session, (address.to_string(), user.to_string())),
@@ -104,7 +106,8 @@ impl NodeHistory {
             ArchivedChange::Create {
                 path, data, owner, ..
             } if **path == *self.path => {
-                (self.owner, self.is_deleted) = (Some(owner.to_native()), false);
+                self.owner = Some(owner.to_native());
+                self.is_deleted = false;
                 self.record(
                     txn,
                     NodeChange::new("create", data.as_ref().map(|data| &**data)),
@@ -153,16 +156,15 @@ impl NodeHistory {
     }
 
     fn record_deletion(&mut self, txn: &ArchivedTxn<'_>, change: &'static str) {
-        (self.owner, self.is_deleted) = (None, true);
+        self.owner = None;
+        self.is_deleted = true;
         self.record(txn, NodeChange::new(change, None));
     }
 
     fn record(&mut self, txn: &ArchivedTxn<'_>, change: NodeChange) {
-        let (zxid, time_ms, session) = (
-            txn.zxid.to_native().to_string(),
-            txn.time_ms.to_native(),
-            txn.session.to_native(),
-        );
+        let zxid = txn.zxid.to_native().to_string();
+        let time_ms = txn.time_ms.to_native();
+        let session = txn.session.to_native();
         let (address, user) = self.clients.get(&session).cloned().unzip();
         self.total += 1;
         self.changes.push_front(NodeChange {

@@ -169,13 +169,11 @@ impl EnsembleSessions {
         views: Option<(&TreeView, &TreeView)>,
         has_learners: bool,
     ) -> EnsembleSessions {
-        let (
-            MemberSessions {
-                list,
-                unlisted_owners,
-            },
-            silent,
-        ) = (members.answer, members.silent);
+        let MemberSessions {
+            list,
+            unlisted_owners,
+        } = members.answer;
+        let silent = members.silent;
         let Some((before, after)) = views else {
             return EnsembleSessions {
                 connected: list,

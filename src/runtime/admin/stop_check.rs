@@ -161,7 +161,8 @@ mod tests {
             } else {
                 ("follower", Vec::new())
             };
-            let (mode, membership) = (mode.into(), membership.clone());
+            let mode = mode.into();
+            let membership = membership.clone();
             let status = ServerStatus {
                 id,
                 serving: true,
@@ -250,7 +251,8 @@ mod tests {
 
     #[test]
     fn a_full_disk_a_missing_link_and_an_unknown_id_are_named() {
-        let (mut servers, unknown) = (ensemble(""), Links::default());
+        let mut servers = ensemble("");
+        let unknown = Links::default();
         let error = |servers: &[SurveyedServer], links: &Links, id| {
             check_stop(servers, links, id, 0).unwrap_err()
         };

@@ -85,7 +85,8 @@ type TopGroups = [Vec<TopEntry>; 5];
 fn grouped(all: impl Iterator<Item = LoadSample>) -> TopGroups {
     let mut groups = TopGroups::default();
     for one in all {
-        let (path, session) = (prefix(&one.path).to_owned(), format!("0x{:x}", one.session));
+        let path = prefix(&one.path).to_owned();
+        let session = format!("0x{:x}", one.session);
         let names = [
             one.address,
             one.identity,
@@ -128,10 +129,13 @@ fn heaviest(entries: impl Iterator<Item = TopEntry>, most: usize) -> Vec<TopEntr
                 .total_cmp(&measure(a))
                 .then_with(|| a.name.cmp(&b.name))
         });
-        all.iter_mut()
+        for (_, is_heavy) in all
+            .iter_mut()
             .take(most)
             .filter(|(entry, _)| measure(entry) > 0.0)
-            .for_each(|(_, is_heavy)| *is_heavy = true);
+        {
+            *is_heavy = true;
+        }
     }
     all.into_iter()
         .filter_map(|(entry, is_heavy)| is_heavy.then_some(entry))
@@ -339,7 +343,8 @@ mod tests {
     use super::*;
 
     fn sample(path: &str, address: &str, requests: f64) -> LoadSample {
-        let (address, path) = (address.into(), path.into());
+        let address = address.into();
+        let path = path.into();
         LoadSample {
             address,
             session: 1,

@@ -434,7 +434,8 @@ mod tests {
             state: "looking - election",
             ..ReplicationStats::default()
         };
-        (stats.loading, stats.replication) = (None, Some(replication));
+        stats.loading = None;
+        stats.replication = Some(replication);
         assert_eq!(
             ask("/readyz", &stats),
             HttpResponse::text(503, "no leader: looking - election\n")

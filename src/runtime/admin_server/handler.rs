@@ -168,9 +168,9 @@ fn start_peer_status(server: Arc<ServerShared>) -> std::io::Result<mpsc::Sender<
                         PEER_STATUS_WAIT
                     ))
                 );
-                waiting.into_iter().for_each(|(core, conn)| {
+                for (core, conn) in waiting {
                     server.cores[core].post(CoreMessage::Answer(conn, text.clone()))
-                });
+                }
             }
         })?;
     Ok(sender)
@@ -324,7 +324,8 @@ impl AdminHandler {
             counters.merge(&stats.counters);
             response_sizes.merge(stats.response_sizes);
         }
-        let (now, totals) = (self.server.now(), totals(reports, &pipeline));
+        let now = self.server.now();
+        let totals = totals(reports, &pipeline);
         let (loading, loading_text) = self.server.progress.report().unzip();
         let reads_only =
             self.reads_without_leader && !self.server.is_serving() && loading.is_none();
@@ -550,7 +551,9 @@ impl AdminHandler {
             return Vec::new();
         }
         let (to, answers) = mpsc::channel();
-        cores.iter().for_each(|core| core.post(message(to.clone())));
+        for core in cores {
+            core.post(message(to.clone()));
+        }
         drop(to);
         let responses: Vec<T> = cores
             .iter()
@@ -588,19 +591,15 @@ fn watcher(client: shard::NodeWatcher) -> Watcher {
 }
 
 fn totals(reports: &[CoreReport], pipeline: &CoreReport) -> LatencyTotals {
-    let (mut operations, mut stages) = (
-        vec![LatencyHistogram::default(); Operation::ALL.len()],
-        vec![LatencyHistogram::default(); WriteStage::ALL.len()],
-    );
+    let mut operations = vec![LatencyHistogram::default(); Operation::ALL.len()];
+    let mut stages = vec![LatencyHistogram::default(); WriteStage::ALL.len()];
     for report in reports {
-        operations
-            .iter_mut()
-            .zip(&report.times)
-            .for_each(|(all, times)| all.merge(times));
-        stages
-            .iter_mut()
-            .zip(&report.stages)
-            .for_each(|(all, times)| all.merge(times));
+        for (all, times) in operations.iter_mut().zip(&report.times) {
+            all.merge(times);
+        }
+        for (all, times) in stages.iter_mut().zip(&report.stages) {
+            all.merge(times);
+        }
     }
     LatencyTotals {
         operations,
@@ -642,7 +641,8 @@ fn watch_usage(watch: &WatchSample) -> LoadSample {
         identity,
         path,
     } = watch.clone();
-    let (address, watches) = (address.to_canonical().to_string(), stands_for as u64);
+    let address = address.to_canonical().to_string();
+    let watches = stands_for as u64;
     LoadSample {
         address,
         session,
@@ -665,10 +665,8 @@ fn slow(request: &SlowRequest, to_wall: i64) -> Slow {
     let stages = match request.batch {
         Some(batch) => {
             let (log, quorum) = batch.log_and_quorum_us();
-            let (queue, apply) = (
-                batch.ordered_us.saturating_sub(came_us),
-                turn_us.saturating_sub(batch.committed_us),
-            );
+            let queue = batch.ordered_us.saturating_sub(came_us);
+            let apply = turn_us.saturating_sub(batch.committed_us);
             Some(StageLatencies {
                 queue,
                 log,
@@ -766,7 +764,8 @@ pub(crate) fn query_peers<T: DeserializeOwned>(
     command: &[u8],
     timeout: Duration,
 ) -> BTreeMap<u16, PeerResponse<T>> {
-    let ((to, responses), deadline) = (mpsc::channel(), Instant::now() + timeout);
+    let (to, responses) = mpsc::channel();
+    let deadline = Instant::now() + timeout;
     server.post_pipeline(PipelineMessage::PeerQuery(PeerQueryMessage(
         QueryAction::Ask {
             command: command.to_vec(),

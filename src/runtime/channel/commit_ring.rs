@@ -244,7 +244,9 @@ mod tests {
                 producer.reclaim(&mut count);
             }
         }
-        threads.into_iter().for_each(|t| t.join().unwrap());
+        for t in threads {
+            t.join().unwrap();
+        }
         producer.reclaim(&mut count);
         assert_eq!(back, COUNT);
     }
@@ -276,7 +278,9 @@ mod tests {
             if producer.publish(Arc::new(1)).is_err() {
                 assert_eq!(producer.held(), 1);
             }
-            threads.into_iter().for_each(|t| t.join().unwrap());
+            for t in threads {
+                t.join().unwrap();
+            }
         });
     }
 
@@ -287,12 +291,11 @@ mod tests {
     fn loom_a_watch_set_during_a_commit_is_not_slept_through() {
         loom::model(|| {
             let (mut producer, readers) = commit_ring::<u64>(1, 1);
-            let (sleep, filter) = (
-                Arc::new(crate::channel::mesh::SleepFlag::default()),
-                Arc::new(AtomicU64::new(0)),
-            );
+            let sleep = Arc::new(crate::channel::mesh::SleepFlag::default());
+            let filter = Arc::new(AtomicU64::new(0));
             let shard = loom::thread::spawn({
-                let (sleep, filter) = (sleep.clone(), filter.clone());
+                let sleep = sleep.clone();
+                let filter = filter.clone();
                 move || {
                     filter.store(1, Ordering::Relaxed);
                     sleep.announce();

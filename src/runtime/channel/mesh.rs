@@ -199,7 +199,8 @@ impl ByteProducer {
     /// them together. Each record is prefixed with its length as a little-endian u32. Returns the
     /// number moved; the rest stay in `records`.
     pub fn push_all(&mut self, records: &mut Vec<u8>) -> usize {
-        let (mut used, mut count) = (0, 0);
+        let mut used = 0;
+        let mut count = 0;
         self.wrap_early(records.len());
         while used < records.len() {
             let (len, rest) = records[used..]
@@ -235,10 +236,8 @@ impl ByteProducer {
     /// of records need. A lightly used ring thus stays in cache, and most of its pages are never
     /// touched.
     fn wrap_early(&mut self, bytes: usize) {
-        let (capacity, at) = (
-            self.ring.capacity,
-            self.written as usize & (self.ring.capacity - 1),
-        );
+        let capacity = self.ring.capacity;
+        let at = self.written as usize & (self.ring.capacity - 1);
         if at < WARM_BYTES {
             return;
         }
@@ -328,7 +327,8 @@ impl ByteConsumer {
     pub fn drain(&mut self, max: usize, mut f: impl FnMut(&[u8]) -> bool) -> usize {
         let written = self.ring.written.0.load(Ordering::Acquire);
         let start = self.read;
-        let (mut count, mut go) = (0, true);
+        let mut count = 0;
+        let mut go = true;
         while go && count < max && self.read != written {
             if let Some(more) = self.read_one(&mut f) {
                 count += 1;
@@ -343,7 +343,8 @@ impl ByteConsumer {
 
     /// Passes up to `max` upcoming records to `see` without consuming them. Skips large records.
     pub fn peek(&self, max: usize, mut see: impl FnMut(&[u8])) {
-        let (mut position, written) = (self.read, self.ring.written.0.load(Ordering::Acquire));
+        let mut position = self.read;
+        let written = self.ring.written.0.load(Ordering::Acquire);
         // Each record's length leads to the next, so without this their cache misses would not
         // overlap.
         for ahead in

@@ -69,7 +69,8 @@ mod plain {
         const COUNT: u32 = 1_000_000;
         let (mut producer, mut consumer) = byte_ring(4096);
         let writer = thread::spawn(move || {
-            let (mut records, mut next) = (Vec::new(), 0);
+            let mut records = Vec::new();
+            let mut next = 0;
             while next < COUNT || !records.is_empty() {
                 while next < COUNT && records.len() < 2000 {
                     let mut payload = vec![next as u8; (next % 61) as usize + 4];
@@ -196,7 +197,8 @@ mod model {
             let sleep = loom::sync::Arc::new(SleepFlag::default());
             let waker =
                 loom::sync::Arc::new((loom::sync::Mutex::new(false), loom::sync::Condvar::new()));
-            let (writers_sleep, writer_waker) = (sleep.clone(), waker.clone());
+            let writers_sleep = sleep.clone();
+            let writer_waker = waker.clone();
             let writer = thread::spawn(move || {
                 for value in 0..2 {
                     producer.push(value).unwrap();

@@ -239,8 +239,9 @@ impl CoreLoop {
                 idle = Some((idle.map_or(now, |(since, _)| since), now));
             }
             if has_work || idle.is_some_and(|(_, now)| now >= end) {
-                idle.into_iter()
-                    .for_each(|(since, until)| self.poll_time.add(until - since));
+                if let Some((since, until)) = idle {
+                    self.poll_time.add(until - since);
+                }
                 return has_work;
             }
             std::hint::spin_loop();

@@ -18,7 +18,8 @@ pub(super) fn of(
     word: [u8; 4],
     now: ClockReading,
 ) -> CoreReport {
-    let (state, watches) = (shard.state(), shard.watches());
+    let state = shard.state();
+    let watches = shard.watches();
     let data = watches.data_watches();
     let lists_connections = matches!(&word, b"stat" | b"cons" | b"dump") || word == SESSIONS;
     let mut lists = StatsListings {

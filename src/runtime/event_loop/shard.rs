@@ -154,10 +154,8 @@ impl ShardDriver {
         let Some(shared) = &mut self.outstanding_shared else {
             return;
         };
-        let (ours, all) = (
-            self.machine.report().outstanding,
-            &self.channels.server.outstanding,
-        );
+        let ours = self.machine.report().outstanding;
+        let all = &self.channels.server.outstanding;
         // A decrease wraps around, which still yields the correct sum.
         let total = match ours.wrapping_sub(*shared) {
             0 => all.load(Ordering::Relaxed),
@@ -397,10 +395,9 @@ impl ShardDriver {
 
     fn stop_accepting(&mut self, ring: &mut IoRing) {
         self.closed = true;
-        self.listeners
-            .iter()
-            .filter(|acceptor| acceptor.accepting)
-            .for_each(|acceptor| ring.cancel_accept(acceptor.listener));
+        for acceptor in self.listeners.iter().filter(|acceptor| acceptor.accepting) {
+            ring.cancel_accept(acceptor.listener);
+        }
     }
 
     // ---- requests and responses
@@ -461,9 +458,9 @@ impl ShardDriver {
             if closed.is_empty() {
                 break;
             }
-            closed
-                .into_iter()
-                .for_each(|closed| self.on_socket_closed(closed));
+            for closed in closed {
+                self.on_socket_closed(closed);
+            }
         }
         if let Some(read) = self.machine.next_long_read() {
             self.channels

@@ -142,7 +142,8 @@ impl ClientSockets {
     /// Handles received bytes. Returns their connection, or `None` if they must be discarded.
     pub(super) fn received(&mut self, of: SocketToken, more: bool) -> Option<ConnId> {
         let socket = self.of(of);
-        (socket.armed, socket.sends_since_input) = (more, 0);
+        socket.armed = more;
+        socket.sends_since_input = 0;
         let conn = socket.conn;
         let open = socket.phase == SocketPhase::Open;
         if !more {
@@ -308,9 +309,9 @@ impl ClientSockets {
             }
             self.release_if_idle(conn);
         }
-        self.gone
-            .iter()
-            .for_each(|closed| ring.unregister_socket(token(closed.conn)));
+        for closed in &self.gone {
+            ring.unregister_socket(token(closed.conn));
+        }
     }
 
     /// Aborts connections that have missed their close deadline.

@@ -123,7 +123,9 @@ fn a_client_that_has_asked_may_close_its_side_first(host: IoBackend) {
     client.write_all(b"srvr").unwrap();
     client.shutdown(Shutdown::Write).unwrap();
     rig.until(|rig| !rig.received.is_empty());
-    (0..5).for_each(|_| rig.run_iteration());
+    for _ in 0..5 {
+        rig.run_iteration();
+    }
     assert!(!rig.is_gone());
     rig.sockets.close(CONN, 0);
     rig.sockets.send(&mut rig.ring, CONN, b"fine".to_vec());

@@ -28,14 +28,13 @@ pub(crate) struct LogOutput {
 impl LogOutput {
     fn drop_notice(self, lines: u64) -> String {
         // The last line may have been cut short.
-        match self.is_json {
-            true => {
-                format!(
-                    "\n{}\n",
-                    serde_json::json!({ "level": "WARN", "message": "the log's reader stalled", "dropped_lines": lines })
-                )
-            }
-            false => format!("\nfalconer: the log's reader stalled; dropped {lines} lines\n"),
+        if self.is_json {
+            format!(
+                "\n{}\n",
+                serde_json::json!({ "level": "WARN", "message": "the log's reader stalled", "dropped_lines": lines })
+            )
+        } else {
+            format!("\nfalconer: the log's reader stalled; dropped {lines} lines\n")
         }
     }
 }

@@ -189,7 +189,8 @@ impl FileDisk {
             check_placement(&data_dir, &log_dir)?;
         }
         let direct = probe_direct(&log_dir)?;
-        let (shortages, free_bytes) = (AtomicU64::new(0), AtomicU64::new(u64::MAX));
+        let shortages = AtomicU64::new(0);
+        let free_bytes = AtomicU64::new(u64::MAX);
         Ok(FileDisk {
             data_dir,
             log_dir,
@@ -676,7 +677,8 @@ mod tests {
 
     /// Runs a server several times on real files, with separate log and data directories.
     fn run_repeatedly(root: &Path) {
-        let (data, log) = (root.join("data"), root.join("log"));
+        let data = root.join("data");
+        let log = root.join("log");
         let mut model = LogModel::default();
         for run in 1..4 {
             let disk = FileDisk::open(&data, &log).unwrap();
@@ -731,7 +733,8 @@ mod tests {
     #[test]
     fn an_interrupted_quarantine_is_completed() {
         let root = tempfile::tempdir().unwrap();
-        let (data, log) = (root.path().join("data"), root.path().join("log"));
+        let data = root.path().join("data");
+        let log = root.path().join("log");
         for number in 1..3 {
             LogTestServer::run(
                 &FileDisk::open(&data, &log).unwrap(),
@@ -837,14 +840,12 @@ mod tests {
 
     #[test]
     fn symlinks_in_the_directory_are_not_followed() {
-        let (dir, elsewhere) = (
-            tempfile::tempdir().unwrap(),
-            tempfile::NamedTempFile::new().unwrap(),
-        );
+        let dir = tempfile::tempdir().unwrap();
+        let elsewhere = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&elsewhere, "precious").unwrap();
-        [PROBE, LOCK].iter().for_each(|name| {
+        for name in &[PROBE, LOCK] {
             std::os::unix::fs::symlink(&elsewhere, dir.path().join(name)).unwrap()
-        });
+        }
         assert!(FileDisk::open(dir.path(), dir.path()).is_err());
         std::fs::remove_file(dir.path().join(LOCK)).unwrap();
         FileDisk::open(dir.path(), dir.path()).unwrap();
@@ -891,7 +892,8 @@ mod tests {
         .unwrap();
         let found = recovery::open(&disk).unwrap();
         let mut journal = Journal::new(&found, LogConfig::default(), 1);
-        let (mut effects, mut after) = (Vec::new(), found.tail);
+        let mut effects = Vec::new();
+        let mut after = found.tail;
         journal.tick(0, &mut effects);
         for epoch in 1..=BATCHES as u32 {
             let batch = log_model::batch_of(after, Zxid::begin(epoch), &[64; TXNS as usize]);

@@ -177,7 +177,8 @@ struct ConnectionTotals {
 impl ConnectionRegistry {
     /// `cores` is the number of cores that serve clients.
     pub(crate) fn new(cores: usize) -> ConnectionRegistry {
-        let (per_core, loads) = (vec![0; cores], vec![0.0; cores]);
+        let per_core = vec![0; cores];
+        let loads = vec![0.0; cores];
         ConnectionRegistry(Mutex::new(ConnectionTotals {
             per_core,
             loads,
@@ -318,7 +319,8 @@ mod tests {
 
     #[test]
     fn new_connections_avoid_a_busy_core_until_a_burst_evens_the_load() {
-        let (registry, address) = (ConnectionRegistry::new(3), IpAddr::from([10, 0, 0, 1]));
+        let registry = ConnectionRegistry::new(3);
+        let address = IpAddr::from([10, 0, 0, 1]);
         for _ in 0..9 {
             registry.place(0);
             registry.enter(address);

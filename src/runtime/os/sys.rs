@@ -93,7 +93,8 @@ static PREFERRED_NODE: OnceLock<usize> = OnceLock::new();
 /// policy.
 pub(crate) fn prefer_node(node: usize) -> io::Result<bool> {
     let wanted: NodeMask = std::array::from_fn(|word| u64::from(word == node / 64) << (node % 64));
-    let (mut mode, mut nodes) = (libc::MPOL_DEFAULT, NodeMask::default());
+    let mut mode = libc::MPOL_DEFAULT;
+    let mut nodes = NodeMask::default();
     // SAFETY: the kernel writes one integer and one mask. After a failure, the next call fails too.
     unsafe {
         libc::syscall(

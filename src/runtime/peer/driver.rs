@@ -221,9 +221,9 @@ impl PeerLinkDriver {
                 .into_iter()
                 .collect(),
         };
-        messages
-            .into_iter()
-            .for_each(|(peer, message)| self.enqueue(peer, |queue| queue.push_urgent(message)));
+        for (peer, message) in messages {
+            self.enqueue(peer, |queue| queue.push_urgent(message));
+        }
     }
 
     /// Returns the peers that have a link.
@@ -411,9 +411,9 @@ impl PeerLinkDriver {
                 ring.link_receive(conn.socket.as_raw_fd(), conn.token, room);
             }
         }
-        silent
-            .into_iter()
-            .for_each(|index| self.close(index, "timed out waiting for data"));
+        for index in silent {
+            self.close(index, "timed out waiting for data");
+        }
         if now_ms >= self.next_certificate_check_ms {
             self.next_certificate_check_ms = now_ms + CERTIFICATE_CHECK_INTERVAL_MS;
             if self.links.have_changed(&mut self.verified_with) {
@@ -543,7 +543,8 @@ impl PeerLinkDriver {
         let conn = &mut self.conns[index];
         tracing::warn!(peer = conn.peer, error = %why, "peer link down");
         conn.open = false;
-        (conn.queue, conn.fragments) = (SendQueue::new(0), Reassembly::default());
+        conn.queue = SendQueue::new(0);
+        conn.fragments = Reassembly::default();
         // This fails only if the connection is already closed, which also ends the operations.
         let _ = SockRef::from(&conn.socket).shutdown(Shutdown::Both);
         self.events.push_back(PeerEvent::Down {
@@ -626,7 +627,9 @@ impl PeerConn {
     /// Frames queued messages and adds their MACs. Small parts are coalesced; batches are not
     /// copied.
     fn gather(&mut self, now_ms: u64) -> Vec<SendBuffer> {
-        let (mut pieces, mut run, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut pieces = Vec::new();
+        let mut run = Vec::new();
+        let mut bytes = 0;
         for message in self.queue.take(SEND_MESSAGES_MAX, now_ms) {
             let (before, mac) = frame_around(&mut self.mac, &message.head, message.batch_bytes());
             bytes += message.bytes();

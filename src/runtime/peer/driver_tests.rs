@@ -98,9 +98,9 @@ impl PeerTestCore {
             self.ring.enter(Some(Duration::from_millis(10))).unwrap();
             self.ring.reap(&mut events).unwrap();
         }
-        events
-            .into_iter()
-            .for_each(|event| self.peers.handle(event));
+        for event in events {
+            self.peers.handle(event);
+        }
     }
 
     fn until(&mut self, done: impl Fn(&PeerTestCore) -> bool) {
@@ -149,8 +149,10 @@ fn keys() -> (SessionKeys, SessionKeys) {
         uses: 1,
         reads: 1,
     };
-    let (mut first, mut second, mut third, mut fourth) =
-        (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let mut first = Vec::new();
+    let mut second = Vec::new();
+    let mut third = Vec::new();
+    let mut fourth = Vec::new();
     let mut dials = PeerHandshake::dial(us(2), 1, PeerSecretKey::none(), [1; 32], &mut first);
     let mut listens = PeerHandshake::listen(us(1), vec![2], PeerSecretKey::none(), [2; 32]);
     let none = |step: Option<HandshakeOutcome>| assert!(step.is_none());
@@ -234,7 +236,8 @@ fn sealed(keys: &mut SessionKeys, message: &EncodedPeerMessage) -> Vec<u8> {
 /// Returns both ends of a TLS session, established over blocking sockets.
 fn channels(near: &TcpStream, far: &TcpStream) -> [Option<Box<PeerTlsSession>>; 2] {
     let tls = PeerTlsConfig::without_certificates();
-    let (mut one, mut other) = (tls.dial(), tls.listen());
+    let mut one = tls.dial();
+    let mut other = tls.listen();
     std::thread::scope(|scope| {
         scope.spawn(|| one.complete_handshake(&mut { near }).unwrap());
         other.complete_handshake(&mut { far }).unwrap();
@@ -265,7 +268,8 @@ fn batches_cross(
     SockRef::from(&near).set_send_buffer_size(16 << 10).unwrap();
     SockRef::from(&far).set_recv_buffer_size(16 << 10).unwrap();
     let (at_two, at_one) = keys();
-    let (mut two, mut one) = (core(host, 2), core(host, 1));
+    let mut two = core(host, 2);
+    let mut one = core(host, 1);
     two.peers.add(PeerLink {
         tls: tls_at_two,
         ..link(1, near, at_two)
@@ -296,8 +300,9 @@ fn batches_cross(
             bytes: &chunk[..bytes.min(256 << 10)],
         }));
     }
-    sent.iter()
-        .for_each(|message| two.peers.send(1, message.clone()));
+    for message in &sent {
+        two.peers.send(1, message.clone());
+    }
     let deadline = Instant::now() + Duration::from_secs(20);
     while one.frames().len() < sent.len() {
         assert!(
@@ -408,11 +413,13 @@ fn a_broken_seal_and_a_stream_that_ends_take_the_link_down(host: IoBackend) {
 fn an_idle_link_lives_and_a_silent_one_does_not(host: IoBackend) {
     let (near, far) = sockets();
     let (at_two, at_one) = keys();
-    let (mut two, mut one) = (core(host, 2), core(host, 1));
+    let mut two = core(host, 2);
+    let mut one = core(host, 1);
     two.peers.add(link(1, near, at_two));
     one.peers.add(link(2, far, at_one));
     for ms in (0..10 * SILENCE_MS).step_by(20) {
-        (two.now_ms, one.now_ms) = (ms, ms);
+        two.now_ms = ms;
+        one.now_ms = ms;
         two.run_iteration();
         one.run_iteration();
         assert!(two.peers.deadline_ms() <= ms + SILENCE_MS);
@@ -448,7 +455,9 @@ fn a_new_link_takes_the_place_of_the_old_one(host: IoBackend) {
         EncodedPeerMessage::append(1, Zxid(5), 2, batch(Zxid::begin(1), 8 << 20)),
     );
     core.run_iteration();
-    let ((near, mut new_far), (at_two, _), (mut same, _)) = (sockets(), keys(), keys());
+    let (near, mut new_far) = sockets();
+    let (at_two, _) = keys();
+    let (mut same, _) = keys();
     core.peers.add(link(1, near, at_two));
     core.peers.send(1, small(7));
     core.run_iteration();

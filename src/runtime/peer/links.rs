@@ -554,9 +554,9 @@ impl Drop for PeerConnector {
             .lock()
             .expect("lock is not poisoned")
             .clear();
-        self.listeners
-            .iter()
-            .for_each(|listener| listener.interrupt());
+        for listener in &self.listeners {
+            listener.interrupt();
+        }
         for listening in self.listening.drain(..) {
             // The thread returns no result.
             let _ = listening.join();

@@ -190,10 +190,8 @@ mod tests {
 
     #[test]
     fn a_query_times_out_until_its_response_arrives() {
-        let (mut at_one, mut at_two) = (
-            LinkQueries::new(2, LINK_EXTENSIONS),
-            LinkQueries::new(1, LINK_EXTENSIONS),
-        );
+        let mut at_one = LinkQueries::new(2, LINK_EXTENSIONS);
+        let mut at_two = LinkQueries::new(1, LINK_EXTENSIONS);
         let (to, responses) = mpsc::channel();
         let request = at_one.ask(7, b"stts", &to).unwrap();
         assert!(LinkQueries::new(3, NEWEST).ask(8, b"stts", &to).is_none());

@@ -221,11 +221,9 @@ impl Epoll {
         fd: RawFd,
         token: SocketToken,
     ) -> Result<&mut EpollSocket, Errno> {
-        let (sockets, slot, token) = (
-            &mut self.sockets[kind as usize],
-            token.slot as usize,
-            SocketToken::of(token.data(kind)),
-        );
+        let sockets = &mut self.sockets[kind as usize];
+        let slot = token.slot as usize;
+        let token = SocketToken::of(token.data(kind));
         if sockets.get(slot).is_none_or(|socket| socket.token != token) {
             let flags = epoll::EventFlags::IN
                 | epoll::EventFlags::OUT
@@ -406,9 +404,9 @@ impl Epoll {
             Err(errno) => return Err(errno.into()),
         }
         let mut ready = std::mem::take(&mut self.ready_events);
-        ready
-            .drain(..)
-            .for_each(|event| self.on_readiness(event.data.u64(), event.flags));
+        for event in ready.drain(..) {
+            self.on_readiness(event.data.u64(), event.flags);
+        }
         self.ready_events = ready;
         Ok(())
     }

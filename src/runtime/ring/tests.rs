@@ -136,7 +136,9 @@ fn echoes_many_connections_with_few_buffers(host: IoBackend) {
     let mut ring = ring(host, 4, 1024);
     echo(&mut ring, &listener, 20);
     assert_eq!(on!(&ring, host => host.lent()), 0);
-    clients.into_iter().for_each(|c| c.join().unwrap());
+    for c in clients {
+        c.join().unwrap();
+    }
 }
 
 fn a_cancelled_receive_leaves_the_bytes_in_the_socket(host: IoBackend) {
@@ -170,7 +172,8 @@ fn a_shutdown_ends_receive_and_send(host: IoBackend) {
     ring.send(server.as_raw_fd(), token(0), vec![0; 64 << 20]);
     ring.enter(None).unwrap();
     server.shutdown(Shutdown::Both).unwrap();
-    let (mut received, mut sent) = (None, None);
+    let mut received = None;
+    let mut sent = None;
     until(&mut ring, |_, event| {
         match event {
             IoEvent::ReceiveEnded { errno, .. } => received = Some(errno),
@@ -242,10 +245,12 @@ fn log_writes_end_once_all_bytes_are_written(host: IoBackend) {
 
 fn a_log_worker_does_not_inherit_the_pinning_of_its_ring(host: IoBackend) {
     let cpus = sys::allowed_cpus();
-    let (own, other) = (cpus[0], cpus[cpus.len() - 1]);
+    let own = cpus[0];
+    let other = cpus[cpus.len() - 1];
     let write = move || {
         sys::stay_on(&[own]).unwrap();
-        let (mut ring, file) = (ring(host, 4, 1024), tempfile::tempfile().unwrap());
+        let mut ring = ring(host, 4, 1024);
+        let file = tempfile::tempfile().unwrap();
         ring.set_worker_cpus(&[other]).unwrap();
         let target = WriteTarget {
             file: file.as_raw_fd(),

@@ -180,9 +180,10 @@ impl Uring {
         let sending = self.sends[slot].as_ref().expect("a send in flight");
         let rest = &sending.buffer[sending.sent..];
         // The buffer is kept in `sends` until the completion; a Vec's bytes don't move with it.
-        let send = match self.registered.contains(sending.token) {
-            true => opcode::Send::new(Fixed(sending.token.slot), rest.as_ptr(), rest.len() as u32),
-            false => opcode::Send::new(Fd(sending.socket), rest.as_ptr(), rest.len() as u32),
+        let send = if self.registered.contains(sending.token) {
+            opcode::Send::new(Fixed(sending.token.slot), rest.as_ptr(), rest.len() as u32)
+        } else {
+            opcode::Send::new(Fd(sending.socket), rest.as_ptr(), rest.len() as u32)
         };
         self.push(
             &send
@@ -398,7 +399,8 @@ impl Uring {
     }
 
     fn translate(&mut self, entry: &cqueue::Entry) -> Option<IoEvent> {
-        let (data, result) = (entry.user_data(), entry.result());
+        let data = entry.user_data();
+        let result = entry.result();
         match data >> 60 {
             RECEIVE => Some(self.on_received(SocketToken::of(data), entry)),
             SEND => self.on_sent(data as u32, result),
@@ -432,7 +434,8 @@ impl Uring {
     }
 
     fn on_received(&mut self, token: SocketToken, entry: &cqueue::Entry) -> IoEvent {
-        let (result, more) = (entry.result(), cqueue::more(entry.flags()));
+        let result = entry.result();
+        let more = cqueue::more(entry.flags());
         match cqueue::buffer_select(entry.flags()) {
             Some(buffer) if result > 0 => IoEvent::Received {
                 token,

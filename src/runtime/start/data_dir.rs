@@ -76,10 +76,8 @@ pub(super) fn recover(
     check_zookeeper_is_older(&config.data, &found)?;
     // With peers, replication makes this check and fetches the missing writes.
     if !lists_peers && let Some(acknowledged) = found.lost_writes(disk) {
-        let (directory, log_dir) = (
-            config.data.dir.display().to_string(),
-            config.data.log_dir.display().to_string(),
-        );
+        let directory = config.data.dir.display().to_string();
+        let log_dir = config.data.log_dir.display().to_string();
         return Err(StartError::StaleLog {
             directory,
             log_dir,

@@ -90,9 +90,12 @@ impl ZkLearnerSender {
     ) -> io::Result<ZkLearnerSender> {
         stream.set_nodelay(true)?;
         stream.set_write_timeout(Some(WRITE_TIMEOUT))?;
-        let (stream, queued_bytes) = (Arc::new(stream), Arc::new(AtomicUsize::new(0)));
-        let ((queue, pieces), (ends, sent)) = (mpsc::channel(), mpsc::channel());
-        let (to, left) = (stream.clone(), queued_bytes.clone());
+        let stream = Arc::new(stream);
+        let queued_bytes = Arc::new(AtomicUsize::new(0));
+        let (queue, pieces) = mpsc::channel();
+        let (ends, sent) = mpsc::channel();
+        let to = stream.clone();
+        let left = queued_bytes.clone();
         let write = move || {
             let _ends: mpsc::Sender<()> = ends;
             // The reader thread reports the failure.
@@ -175,7 +178,8 @@ struct ViewWriter<'a> {
 
 impl Write for ViewWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let (started, mut must_release) = (Instant::now(), self.view.is_revoked());
+        let started = Instant::now();
+        let mut must_release = self.view.is_revoked();
         while !must_release {
             match self.to.write(bytes) {
                 Err(error)
@@ -200,7 +204,8 @@ impl Write for ViewWriter<'_> {
 
 /// Forwards packets until the connection ends, and returns the reason.
 fn receive(from: &TcpStream, link: ConnId, mailbox: &ZkLearnerMailbox) -> String {
-    let (mut input, mut has_copy) = (ZkInput::new(from), false);
+    let mut input = ZkInput::new(from);
+    let mut has_copy = false;
     loop {
         match ZkLearnerPacket::read(&mut input) {
             // Only the first ack, for the snapshot, matters: a learner's acks do not count towards

@@ -53,7 +53,8 @@ impl ZkLearnerListeners {
             return Ok(None);
         }
         let bind = |port| TcpListenSocket::bind(SocketAddr::new(config.address, port));
-        let (quorum, election) = (bind(config.quorum_port)?, bind(config.election_port)?);
+        let quorum = bind(config.quorum_port)?;
+        let election = bind(config.election_port)?;
         Ok(Some(ZkLearnerListeners {
             quorum,
             election,
@@ -175,7 +176,8 @@ impl ZkLearnerDriver {
             greeting_ms: config.ticks_ms(config.replication.init_limit_ticks),
             silence_ms: config.ticks_ms(config.replication.sync_limit_ticks),
         };
-        let (listeners, (to, incoming)) = (Arc::new(listeners), mpsc::sync_channel(EVENTS_MAX));
+        let listeners = Arc::new(listeners);
+        let (to, incoming) = mpsc::sync_channel(EVENTS_MAX);
         listeners.quorum.listen(BACKLOG)?;
         listeners.election.listen(BACKLOG)?;
         let mailbox = ZkLearnerMailbox {

@@ -91,7 +91,8 @@ impl ClientChecker {
     }
 
     pub(super) fn check_consumer_txn(&mut self, txn: &ArchivedTxn<'_>, now_ms: u64) {
-        let (zxid, session) = (txn.zxid.to_native(), txn.session.to_native());
+        let zxid = txn.zxid.to_native();
+        let session = txn.session.to_native();
         let timeout_ms = match &txn.op {
             ArchivedOp::CreateSession {
                 timeout_ms,
@@ -468,7 +469,8 @@ impl ClientChecker {
                 ),
             );
         }
-        (progress.received, progress.next) = (progress.received.max(number + 1), Some(number + 1));
+        progress.received = progress.received.max(number + 1);
+        progress.next = Some(number + 1);
     }
 
     /// Asserts that the watcher has every event up to `zxid`.

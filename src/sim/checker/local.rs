@@ -58,7 +58,9 @@ impl ClientChecker {
         now_ms: u64,
     ) -> [u8; 16] {
         let conn = self.conns.get_mut(&link).expect("a live connection");
-        let (hello, home, session) = (conn.hello, conn.home, response.session);
+        let hello = conn.hello;
+        let home = conn.home;
+        let session = response.session;
         match self.locals.get(&session) {
             None if hello.session == 0 && self.model.session(session).is_none() => {}
             Some(local)
@@ -99,8 +101,11 @@ impl ClientChecker {
         );
         // The handshake produces no transaction.
         conn.submits.pop_front();
-        (conn.first_sequence, conn.next_commit) = (1, 1);
-        (conn.session, conn.attached, conn.local_password) = (session, true, Some(password));
+        conn.first_sequence = 1;
+        conn.next_commit = 1;
+        conn.session = session;
+        conn.attached = true;
+        conn.local_password = Some(password);
         password
     }
 
@@ -131,7 +136,8 @@ impl ClientChecker {
         let Some(local) = self.locals.get_mut(&conn.session) else {
             return false;
         };
-        let (session, outcome) = (conn.session, &conn.forget_until(sequence).outcome);
+        let session = conn.session;
+        let outcome = &conn.forget_until(sequence).outcome;
         if *outcome != SubmitOutcome::Sent || header.err != Code::OK || !record.is_empty() {
             violated(
                 "G7",

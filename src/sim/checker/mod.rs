@@ -302,7 +302,8 @@ impl ClientChecker {
             id: settings.peer.clone(),
         }]);
         let mut model = Model::new();
-        (model.in_ensemble, model.reconfigures) = (settings.in_ensemble, settings.reconfigures);
+        model.in_ensemble = settings.in_ensemble;
+        model.reconfigures = settings.reconfigures;
         ClientChecker {
             settings,
             model,

@@ -23,11 +23,14 @@ const FORGET_EVERY: u64 = 1024;
 impl ClientChecker {
     /// Checks the next committed batch. Call once, when the first server publishes it.
     pub fn observe(&mut self, batch: &Batch, now_ms: u64) {
-        batch.txns().for_each(|txn| self.observe_txn(txn, now_ms));
+        for txn in batch.txns() {
+            self.observe_txn(txn, now_ms);
+        }
     }
 
     fn observe_txn(&mut self, txn: &ArchivedTxn<'_>, now_ms: u64) {
-        let (zxid, last) = (txn.zxid.to_native(), self.model.zxid());
+        let zxid = txn.zxid.to_native();
+        let last = self.model.zxid();
         let next_epoch = zxid.epoch() > last.epoch() && zxid.counter() == 0;
         if zxid != last.next() && !next_epoch {
             violated("A7", format_args!("{zxid} comes after {last}"));
@@ -62,7 +65,8 @@ impl ClientChecker {
     /// Checks a transaction without a client request, such as a new epoch, an expiry or a reaped
     /// node.
     fn check_server_txn(&mut self, txn: &ArchivedTxn<'_>, now_ms: u64) {
-        let (zxid, session) = (txn.zxid.to_native(), txn.session.to_native());
+        let zxid = txn.zxid.to_native();
+        let session = txn.session.to_native();
         match &txn.op {
             ArchivedOp::NewEpoch { leader } if zxid.counter() == 0 => {
                 self.epoch_ms = now_ms;
@@ -124,7 +128,8 @@ impl ClientChecker {
 
     /// Checks a transaction that is a prerequisite of a request.
     fn check_prerequisite_txn(&mut self, txn: &ArchivedTxn<'_>, origin: ConnKey) {
-        let (zxid, session) = (txn.zxid.to_native(), txn.session.to_native());
+        let zxid = txn.zxid.to_native();
+        let session = txn.session.to_native();
         match (&txn.op, self.keys.get(&origin)) {
             (
                 ArchivedOp::CreateSession {
@@ -143,7 +148,8 @@ impl ClientChecker {
     }
 
     fn by_a_client(&mut self, txn: &ArchivedTxn<'_>, origin: ConnKey, now_ms: u64) {
-        let (zxid, session) = (txn.zxid.to_native(), txn.session.to_native());
+        let zxid = txn.zxid.to_native();
+        let session = txn.session.to_native();
         let Some(&link) = self.keys.get(&origin) else {
             violated(
                 "E8",
@@ -307,7 +313,8 @@ impl ClientChecker {
         hello: SimHandshake,
         now_ms: u64,
     ) {
-        let (zxid, session) = (txn.zxid.to_native(), txn.session.to_native());
+        let zxid = txn.zxid.to_native();
+        let session = txn.session.to_native();
         let wanted_ms = hello.timeout_ms.clamp(
             self.settings.session_timeout_ms_min,
             self.settings.session_timeout_ms_max,
@@ -417,34 +424,32 @@ impl ClientChecker {
     ) -> ModelOutcome {
         let zxid = txn.zxid.to_native();
         let open = self.model.is_open(session) || self.is_local(session);
-        let outcome = match open {
-            true => {
-                self.sequential(request, &txn.op);
-                match (request, &txn.op) {
-                    (SimRequest::Reconfig(intent), ArchivedOp::Error { code }) => {
-                        self.model.reconfigured(
-                            ClientChecker::requester(session, ids),
-                            intent,
-                            Some(code.to_native()),
-                        )
-                    }
-                    (SimRequest::Reconfig(intent), _) => self.model.reconfigured(
+        let outcome = if open {
+            self.sequential(request, &txn.op);
+            match (request, &txn.op) {
+                (SimRequest::Reconfig(intent), ArchivedOp::Error { code }) => {
+                    self.model.reconfigured(
                         ClientChecker::requester(session, ids),
                         intent,
-                        None,
-                    ),
-                    // Not every server supports the operation yet.
-                    (SimRequest::Replace, ArchivedOp::Error { code })
-                        if code.to_native() == Code::UNIMPLEMENTED =>
-                    {
-                        ModelOutcome::Error(Code::UNIMPLEMENTED)
-                    }
-                    _ => self
-                        .model
-                        .execute(ClientChecker::requester(session, ids), request),
+                        Some(code.to_native()),
+                    )
                 }
+                (SimRequest::Reconfig(intent), _) => {
+                    self.model
+                        .reconfigured(ClientChecker::requester(session, ids), intent, None)
+                }
+                // Not every server supports the operation yet.
+                (SimRequest::Replace, ArchivedOp::Error { code })
+                    if code.to_native() == Code::UNIMPLEMENTED =>
+                {
+                    ModelOutcome::Error(Code::UNIMPLEMENTED)
+                }
+                _ => self
+                    .model
+                    .execute(ClientChecker::requester(session, ids), request),
             }
-            false => ModelOutcome::Error(Code::SESSION_EXPIRED),
+        } else {
+            ModelOutcome::Error(Code::SESSION_EXPIRED)
         };
         self.judged.errors += u64::from(matches!(
             outcome,
@@ -474,10 +479,9 @@ impl ClientChecker {
         match (request, op) {
             (request, ArchivedOp::Change(change)) => self.sequential_one(request, change),
             (SimRequest::Multi(requests), ArchivedOp::Multi(changes)) => {
-                requests
-                    .iter()
-                    .zip(changes.iter())
-                    .for_each(|(request, change)| self.sequential_one(request, change));
+                for (request, change) in requests.iter().zip(changes.iter()) {
+                    self.sequential_one(request, change);
+                }
             }
             _ => {}
         }

@@ -17,7 +17,8 @@ impl ClientChecker {
         let ClientChecker {
             registers, judged, ..
         } = std::mem::replace(self, fresh);
-        (self.registers, self.judged) = (registers, judged);
+        self.registers = registers;
+        self.judged = judged;
         self.model.restart_from(tree, survivor);
         for (id, session) in tree.sessions() {
             self.clocks.insert(

@@ -54,7 +54,8 @@ impl ClientChecker {
             violated("G5", format_args!("a handshake answered with {frame:?}"))
         };
         let conn = self.conns.get_mut(&link).expect("a live connection");
-        let (hello, session) = (conn.hello, response.session);
+        let hello = conn.hello;
+        let session = response.session;
         if response.read_only != hello.read_only_field.then_some(false) {
             violated(
                 "G5",
@@ -398,7 +399,8 @@ impl ClientChecker {
             && zxid < waiting.after
             && !matches!(*waiting.request, SimRequest::Ping)
         {
-            let (request, after) = (&waiting.request, waiting.after);
+            let request = &waiting.request;
+            let after = waiting.after;
             violated(
                 "E5",
                 format_args!(

@@ -68,7 +68,8 @@ impl ClientChecker {
             .conns
             .get_mut(&link)
             .expect("the connection is registered");
-        (conn.session, conn.attached) = (session, true);
+        conn.session = session;
+        conn.attached = true;
         conn.zxid = conn.zxid.max(zxid);
     }
 
@@ -133,7 +134,8 @@ impl ClientChecker {
             .silent_until_ms
             .is_some_and(|until| now_ms <= until + self.settings.expiry_slack_ms);
         if !silent && !was_silent {
-            let (received_ms, timeout_ms) = (clock.received_ms, clock.timeout_ms);
+            let received_ms = clock.received_ms;
+            let timeout_ms = clock.timeout_ms;
             violated(
                 "G3",
                 format_args!(

@@ -307,13 +307,11 @@ fn the_whole_state_is_compared_with_the_model() {
     case.make("/a", 1);
     let state_with = |path: &str| {
         let mut state = TreeState::new(false);
-        let (session, made) = (
-            Op::CreateSession {
-                timeout_ms: 4000,
-                password: PASSWORD,
-            },
-            Op::Change(made(path, 0, 1)),
-        );
+        let session = Op::CreateSession {
+            timeout_ms: 4000,
+            password: PASSWORD,
+        };
+        let made = Op::Change(made(path, 0, 1));
         for (zxid, op) in (1..).map(Zxid).zip([session, made]) {
             let txn = Txn {
                 zxid,
@@ -322,9 +320,9 @@ fn the_whole_state_is_compared_with_the_model() {
                 origin: Origin::default(),
                 op,
             };
-            batch(&txn)
-                .txns()
-                .for_each(|txn| state.apply(txn, &mut Default::default(), Default::default()));
+            for txn in batch(&txn).txns() {
+                state.apply(txn, &mut Default::default(), Default::default());
+            }
         }
         state
     };
@@ -678,7 +676,8 @@ fn persistent_watch_events_are_checked() {
             },
         );
         case.reply(0, xid, zxid, Code::OK, &[0; 4]);
-        let (first, second) = (case.change("/a", 1).1, case.change("/a", 2).1);
+        let first = case.change("/a", 1).1;
+        let second = case.change("/a", 2).1;
         (case, first, second)
     };
     let (mut case, first, second) = watched(1);

@@ -309,8 +309,9 @@ impl ExpectedWatches {
                 ),
             );
         }
-        arm.into_iter()
-            .for_each(|(path, mode)| self.register(model, path, mode));
+        for (path, mode) in arm {
+            self.register(model, path, mode);
+        }
         notified.len()
     }
 }

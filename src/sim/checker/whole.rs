@@ -18,10 +18,8 @@ impl ClientChecker {
                 violated("B5", format_args!("{zxid}: {path} is missing"))
             };
             let list: &[Acl] = state.acl(node.acl_id());
-            let (held, holds) = (
-                (node.data(), node.stat(), list, node.owner()),
-                (data, *stat, acl, owner),
-            );
+            let held = (node.data(), node.stat(), list, node.owner());
+            let holds = (data, *stat, acl, owner);
             if held != holds {
                 violated(
                     "B5",

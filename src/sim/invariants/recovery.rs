@@ -23,9 +23,11 @@ impl InvariantChecker {
             kept, last,
             "R5: the ensemble recovered from server {survivor} does not continue from the end of its log"
         );
-        (self.committed, self.called) = (vec![start], start.zxid);
-        (self.ensemble, self.voters, self.leaving) =
-            (Ensemble::alone(survivor), [survivor].into(), None);
+        self.committed = vec![start];
+        self.called = start.zxid;
+        self.ensemble = Ensemble::alone(survivor);
+        self.voters = [survivor].into();
+        self.leaving = None;
         self.lists.clear();
         self.proposed.clear();
         self.non_members.clear();

@@ -131,9 +131,10 @@ pub fn authenticated(ids: &[AuthId], credentials: &[u8]) -> Vec<AuthId> {
 
 /// Returns an entry's id as getACL shows it, which depends on the reader's admin permission.
 pub fn shown(entry: &Acl, administers: bool) -> String {
-    match entry.scheme == "digest" && !administers {
-        true => format!("{}:x", entry.id.split(':').next().unwrap_or("")),
-        false => entry.id.clone(),
+    if entry.scheme == "digest" && !administers {
+        format!("{}:x", entry.id.split(':').next().unwrap_or(""))
+    } else {
+        entry.id.clone()
     }
 }
 

@@ -81,13 +81,11 @@ impl Model {
             .unwrap_or(node)
             .acl
             .clone();
-        let (zxid, time_ms, data, stat, acl) = (
-            self.zxid,
-            self.time_ms,
-            node.data.clone(),
-            node.stat,
-            node.acl.clone(),
-        );
+        let zxid = self.zxid;
+        let time_ms = self.time_ms;
+        let data = node.data.clone();
+        let stat = node.stat;
+        let acl = node.acl.clone();
         let index = self.changes.len();
         self.changes.push(ModelFeedChange {
             zxid,

@@ -216,7 +216,8 @@ impl Model {
 
     /// Begins the next transaction. All changes until the next call have this zxid and time.
     pub fn begin(&mut self, zxid: Zxid, time_ms: i64) {
-        (self.zxid, self.time_ms) = (zxid, time_ms);
+        self.zxid = zxid;
+        self.time_ms = time_ms;
         self.commit_txn();
     }
 
@@ -386,13 +387,12 @@ impl Model {
         let (above, _) = self.nodes.get_key_value(above).expect("just seen");
         let above = above.clone();
         self.put(&above, Some(version));
-        let (node, name) = (
-            self.nodes.get_mut(&above).expect("just seen"),
-            Rc::<str>::from(name(path)),
-        );
-        match came {
-            true => node.children.insert(name.clone()),
-            false => node.children.remove(&name),
+        let node = self.nodes.get_mut(&above).expect("just seen");
+        let name = Rc::<str>::from(name(path));
+        if came {
+            node.children.insert(name.clone())
+        } else {
+            node.children.remove(&name)
         };
         node.child_log.push_back((self.zxid, name, came));
     }
@@ -415,9 +415,10 @@ impl Model {
         let Some(session) = self.sessions.get_mut(&owner) else {
             return;
         };
-        match came {
-            true => session.ephemerals.insert(path.clone()),
-            false => session.ephemerals.remove(path),
+        if came {
+            session.ephemerals.insert(path.clone())
+        } else {
+            session.ephemerals.remove(path)
         };
         session.log.push_back((self.zxid, path.clone(), came));
         self.touched.push(TouchedEntry::Session(owner));
@@ -558,9 +559,10 @@ fn undo(
     which: impl Fn(Zxid) -> bool,
 ) {
     while let Some((_, name, came)) = log.pop_back_if(|(zxid, ..)| which(*zxid)) {
-        match came {
-            true => set.remove(&name),
-            false => set.insert(name),
+        if came {
+            set.remove(&name)
+        } else {
+            set.insert(name)
         };
     }
 }
@@ -573,9 +575,10 @@ fn set_at(
 ) -> BTreeSet<Rc<str>> {
     let mut set = set.clone();
     for (_, name, came) in log.iter().rev().take_while(|(at, ..)| *at > zxid) {
-        match came {
-            true => set.remove(name),
-            false => set.insert(name.clone()),
+        if *came {
+            set.remove(name)
+        } else {
+            set.insert(name.clone())
         };
     }
     set

@@ -113,7 +113,8 @@ impl Model {
             self.name_child(path, false);
         }
         for node in NODES.into_iter().filter(|node| node.0 != EPHEMERAL) {
-            let (path, version) = (Rc::from(node.0), self.restored(node, &servers));
+            let path = Rc::from(node.0);
+            let version = self.restored(node, &servers);
             self.put(&path, Some(version));
             self.name_child(&path, true);
         }
@@ -160,10 +161,12 @@ impl Model {
             stat,
         };
         if path == CONFIG {
-            (node.acl, node.data) = (AclList::from(read_only()), servers.data.clone());
-            (node.stat.mzxid, node.stat.mtime) = (self.zxid.into(), self.time_ms);
-            (node.stat.version, node.stat.data_length) =
-                (servers.stat.version, servers.stat.data_length);
+            node.acl = AclList::from(read_only());
+            node.data = servers.data.clone();
+            node.stat.mzxid = self.zxid.into();
+            node.stat.mtime = self.time_ms;
+            node.stat.version = servers.stat.version;
+            node.stat.data_length = servers.stat.data_length;
         }
         node
     }

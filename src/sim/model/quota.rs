@@ -34,10 +34,8 @@ fn create(path: &str, data: String) -> SimRequest {
 
 /// Returns a write that keeps the subtree close to its limits.
 pub(crate) fn write(rng: &mut SimRng) -> SimRequest {
-    let (path, data) = (
-        *rng.pick(&[TOP, "/a/w", "/a/x", "/a/y", "/a/z"]),
-        "q".repeat(rng.below(BYTES_MAX as usize / 2)),
-    );
+    let path = *rng.pick(&[TOP, "/a/w", "/a/x", "/a/y", "/a/z"]);
+    let data = "q".repeat(rng.below(BYTES_MAX as usize / 2));
     match rng.below(5) {
         0 => SimRequest::SetData {
             path: path.into(),

@@ -114,7 +114,9 @@ impl Model {
         let node = self.nodes.get(rooted(path)).expect("checked by the caller");
         let write = |names: &BTreeSet<Rc<str>>, out: &mut Vec<u8>| {
             write_i32(out, names.len() as i32);
-            names.iter().for_each(|name| write_string(out, name));
+            for name in names {
+                write_string(out, name);
+            }
         };
         match node.child_log.back() {
             Some((last, ..)) if *last > zxid => {
@@ -159,7 +161,9 @@ impl Model {
             .filter(|path| path.starts_with(prefix))
             .collect();
         write_i32(out, named.len() as i32);
-        named.iter().for_each(|path| write_string(out, path));
+        for path in &named {
+            write_string(out, path);
+        }
     }
 
     /// Returns the number of descendants of `path`.

@@ -29,7 +29,8 @@ impl Model {
         let mut unvisited = Vec::from_iter(tree.find("/"));
         while let Some(node) = unvisited.pop() {
             let path = Rc::<str>::from(node.path());
-            let (data, acl) = (node.data().map(Rc::from), Rc::from(tree.acl(node.acl_id())));
+            let data = node.data().map(Rc::from);
+            let acl = Rc::from(tree.acl(node.acl_id()));
             let version = ModelNodeVersion {
                 data,
                 acl,
@@ -40,10 +41,8 @@ impl Model {
             if let Some(session) = self.sessions.get_mut(&node.owner()) {
                 session.ephemerals.insert(path.clone());
             }
-            let (versions, children) = (
-                [(Zxid::ZERO, Some(version))].into(),
-                node.children().map(Rc::from).collect(),
-            );
+            let versions = [(Zxid::ZERO, Some(version))].into();
+            let children = node.children().map(Rc::from).collect();
             self.nodes.insert(
                 path,
                 ModelNodeHistory {

@@ -272,8 +272,10 @@ impl Model {
             .expect("a system node always exists")
             .clone();
         node.data = Some(text.as_bytes().into());
-        (node.stat.version, node.stat.data_length) = (-1, text.len() as i32);
-        (node.stat.mzxid, node.stat.mtime) = (self.zxid.into(), self.time_ms);
+        node.stat.version = -1;
+        node.stat.data_length = text.len() as i32;
+        node.stat.mzxid = self.zxid.into();
+        node.stat.mtime = self.time_ms;
         self.put(&CONFIG.into(), Some(node));
         self.count_set(CONFIG);
         self.notice(WatchTriggerKind::Changed, &CONFIG.into());
@@ -372,7 +374,8 @@ impl Model {
                 node.stat.version = next(node.stat.version, *version)?;
                 node.data = data.as_deref().map(Rc::from);
                 node.stat.data_length = data.as_ref().map_or(0, Vec::len) as i32;
-                (node.stat.mzxid, node.stat.mtime) = (self.zxid.into(), self.time_ms);
+                node.stat.mzxid = self.zxid.into();
+                node.stat.mtime = self.time_ms;
                 let path = Rc::<str>::from(path.as_str());
                 let data = node.data.clone();
                 self.put(&path, Some(node));
@@ -389,7 +392,8 @@ impl Model {
                 let mut node = self.existing(requester, path, access::ADMIN)?;
                 node.stat.aversion = next(node.stat.aversion, *version)?;
                 let previous_acl = std::mem::replace(&mut node.acl, acl.clone());
-                let (path, stat) = (Rc::<str>::from(path.as_str()), node.stat);
+                let path = Rc::<str>::from(path.as_str());
+                let stat = node.stat;
                 self.put(&path, Some(node));
                 self.record_change(FeedChangeKind::AclChanged, &path, Some(previous_acl));
                 Ok(ModelChange::SetAcl { path, acl, stat })
@@ -461,9 +465,10 @@ impl Model {
         if !permits(&parent.acl, requester.ids, access::CREATE) {
             return Err(Code::NO_AUTH);
         }
-        let path: Rc<str> = match mode.is_sequential() {
-            true => format!("{path}{:010}", parent.creates as i32).into(),
-            false => path.as_str().into(),
+        let path: Rc<str> = if mode.is_sequential() {
+            format!("{path}{:010}", parent.creates as i32).into()
+        } else {
+            path.as_str().into()
         };
         if !valid(&path) {
             return Err(Code::BAD_ARGUMENTS);
@@ -587,15 +592,18 @@ impl Model {
         {
             return Err(Code::NO_AUTH);
         }
-        removed.iter().for_each(|path| self.remove(path));
+        for path in &removed {
+            self.remove(path);
+        }
         Ok(ModelChange::DeleteTree { path: path.into() })
     }
 
     /// Collects a subtree, children first and sorted by name. Recursion is safe because the
     /// simulator's trees are shallow.
     fn gather(&self, path: &str, out: &mut Vec<Rc<str>>) {
-        self.children(path)
-            .for_each(|name| self.gather(&format!("{path}/{name}"), out));
+        for name in self.children(path) {
+            self.gather(&format!("{path}/{name}"), out);
+        }
         out.push(path.into());
     }
 }

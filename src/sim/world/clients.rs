@@ -37,7 +37,8 @@ impl ClientSlot {
             client.behave();
         }
         client.swarm.servers = plan.servers();
-        (client.must_write, client.tests_quota) = (plan.read_only, plan.quota);
+        client.must_write = plan.read_only;
+        client.tests_quota = plan.quota;
         client.never_confirms = !plan.reconfigures;
         if plan.reconfigures && id == 0 {
             client.operate();
@@ -85,7 +86,8 @@ impl World {
         if self.plan.read_only {
             self.visit_read_only();
         }
-        let (now_ms, awaits_quota) = (self.now_ms(), self.awaits_quota());
+        let now_ms = self.now_ms();
+        let awaits_quota = self.awaits_quota();
         let slot = &mut self.clients[client];
         if slot.client.gives_up(now_ms) {
             return self.cut_client(client);
@@ -120,7 +122,8 @@ impl World {
         if machine.paused_until_us > self.now_us {
             return;
         }
-        let (run, is_standalone) = (machine.run, machine.list.is_none());
+        let run = machine.run;
+        let is_standalone = machine.list.is_none();
         let Some(process) = &mut machine.process else {
             return;
         };
@@ -175,7 +178,8 @@ impl World {
 
     pub(super) fn server_receives(&mut self, client: usize, generation: u64) {
         let cut = self.rng.chance(5);
-        let (now_ms, quiet) = (self.now_ms(), self.quiet);
+        let now_ms = self.now_ms();
+        let quiet = self.quiet;
         let slot = &mut self.clients[client];
         let Some(link) = slot.link.as_mut().filter(|l| l.generation == generation) else {
             return;
@@ -186,8 +190,10 @@ impl World {
             link.to_server.len()
         };
         let bytes: Vec<u8> = link.to_server.drain(..len).collect();
-        let (server, incarnation, shard, conn) =
-            (link.server, link.incarnation, link.shard, link.conn);
+        let server = link.server;
+        let incarnation = link.incarnation;
+        let shard = link.shard;
+        let conn = link.conn;
         let more = !link.to_server.is_empty();
         let name = slot.client.link().expect("the client is connected");
         if more {
@@ -250,7 +256,8 @@ impl World {
             return;
         };
         let bytes = std::mem::take(&mut link.to_client);
-        let (closing, server) = (link.closing, link.server);
+        let closing = link.closing;
+        let server = link.server;
         for byte in &bytes {
             self.report.trace = self
                 .report
@@ -266,8 +273,9 @@ impl World {
                 .as_ref()
                 .is_some_and(|process| process.stops);
             let name = self.clients[client].client.link().filter(|_| leaves);
-            name.into_iter()
-                .for_each(|name| self.checker.left_behind(name));
+            if let Some(name) = name {
+                self.checker.left_behind(name);
+            }
             self.hang_up(client);
         }
     }
@@ -286,8 +294,10 @@ impl World {
         let Some(link) = &self.clients[client].link else {
             return;
         };
-        let (server, incarnation, shard, conn) =
-            (link.server, link.incarnation, link.shard, link.conn);
+        let server = link.server;
+        let incarnation = link.incarnation;
+        let shard = link.shard;
+        let conn = link.conn;
         if let Some(process) = self
             .machines
             .get_mut(&server)

@@ -36,17 +36,16 @@ impl World {
     }
 
     pub(super) fn consumer_turn(&mut self, index: usize) {
-        let (now_ms, mut next_us) = (self.now_ms(), 2000 + self.rng.below(8000) as u64);
+        let now_ms = self.now_ms();
+        let mut next_us = 2000 + self.rng.below(8000) as u64;
         let slot = &mut self.consumers[index];
         slot.consumer.behaves = self.faults_over;
         slot.consumer.act(&self.checker, now_ms);
         match slot.link.as_ref().map(|link| link.place) {
             None => self.dial_consumer(index),
             Some((server, incarnation, shard, conn)) => {
-                let (bytes, mut is_gone) = (
-                    std::mem::take(&mut slot.consumer.outgoing),
-                    slot.consumer.is_gone,
-                );
+                let bytes = std::mem::take(&mut slot.consumer.outgoing);
+                let mut is_gone = slot.consumer.is_gone;
                 match self
                     .machines
                     .get_mut(&server)
@@ -77,10 +76,8 @@ impl World {
     }
 
     fn dial_consumer(&mut self, index: usize) {
-        let (server, now_ms) = (
-            1 + self.rng.below(usize::from(self.plan.servers())) as u16,
-            self.now_ms(),
-        );
+        let server = 1 + self.rng.below(usize::from(self.plan.servers())) as u16;
+        let now_ms = self.now_ms();
         let slot = &mut self.consumers[index];
         let shard = if slot.consumer.is_watcher() {
             self.plan.shards
@@ -100,10 +97,8 @@ impl World {
         else {
             return;
         };
-        let (peer, entropy) = (
-            "127.0.0.1:1000".parse().expect("an address"),
-            u128::from(self.rng.roll()).to_be_bytes(),
-        );
+        let peer = "127.0.0.1:1000".parse().expect("an address");
+        let entropy = u128::from(self.rng.roll()).to_be_bytes();
         let Some(conn) =
             process.shards[shard]
                 .replica
@@ -111,10 +106,8 @@ impl World {
         else {
             return;
         };
-        let (place, replays_failed) = (
-            (server, process.incarnation, shard, conn),
-            process.feed.stats().replays_failed,
-        );
+        let place = (server, process.incarnation, shard, conn);
+        let replays_failed = process.feed.stats().replays_failed;
         slot.link = Some(ConsumerLink {
             place,
             replays_failed,

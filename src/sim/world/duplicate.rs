@@ -72,14 +72,12 @@ fn handshake(id: u16, listener: u16, holders: &IdHolders, is_probe: bool) -> Opt
         uses: 1,
         reads: 1,
     };
-    let (mut in_flight, dial) = (
-        Vec::new(),
-        if is_probe {
-            PeerHandshake::probe
-        } else {
-            PeerHandshake::dial
-        },
-    );
+    let mut in_flight = Vec::new();
+    let dial = if is_probe {
+        PeerHandshake::probe
+    } else {
+        PeerHandshake::dial
+    };
     let mut ends = [
         PeerHandshake::listen(hello(listener), vec![id], PeerSecretKey::none(), [1; 32]),
         dial(

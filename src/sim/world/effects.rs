@@ -25,10 +25,9 @@ impl World {
         for out in outs {
             match out {
                 ProcessEffect::Send { peer, message } => {
-                    message
-                        .batch
-                        .iter()
-                        .for_each(|batch| self.invariants.spreads(server, batch));
+                    if let Some(batch) = &message.batch {
+                        self.invariants.spreads(server, batch);
+                    }
                     self.send(server, peer, message);
                 }
                 ProcessEffect::Disconnect { peer, why } => {
@@ -46,9 +45,9 @@ impl World {
                     let before = falconer_core::zab::voters::members_in(&batch)
                         .map(|_| self.invariants.ensemble().clone());
                     if self.invariants.published(server, &batch) {
-                        before
-                            .iter()
-                            .for_each(|before| self.check_votes_kept(before));
+                        if let Some(before) = &before {
+                            self.check_votes_kept(before);
+                        }
                         self.checker.observe(&batch, self.now_ms());
                     }
                 }
@@ -133,7 +132,8 @@ impl World {
     /// Reports changes of a server's durable state to the invariant checker.
     pub(super) fn report_durable_state(&mut self, server: u16, process: &mut SimProcess) {
         let journal = process.pipeline.journal();
-        let (durable, promised) = (journal.durable(), journal.superblock().promise().epoch);
+        let durable = journal.durable();
+        let promised = journal.superblock().promise().epoch;
         let (before, promised_before) = std::mem::replace(&mut process.medium, (durable, promised));
         if promised != promised_before {
             self.invariants.promised(server, promised);

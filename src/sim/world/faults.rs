@@ -75,8 +75,9 @@ impl World {
                 Some("power cut")
             }
             SimFault::Blackout { down_ms } => {
-                (1..=self.plan.servers())
-                    .for_each(|server| self.crash(server, true, down_ms * 1000));
+                for server in 1..=self.plan.servers() {
+                    self.crash(server, true, down_ms * 1000);
+                }
                 Some("blackout")
             }
             SimFault::Pause { server, for_ms } => {
@@ -117,12 +118,14 @@ impl World {
     fn inject_network_fault(&mut self, fault: SimFault) -> Option<&'static str> {
         match fault {
             SimFault::Reset { a, b } => {
-                let (a, b) = (self.fault_target(a)?, self.fault_target(b)?);
+                let a = self.fault_target(a)?;
+                let b = self.fault_target(b)?;
                 self.break_link(a, b);
                 Some("reset")
             }
             SimFault::Cut { from, to, for_ms } => {
-                let (from, to) = (self.fault_target(from)?, self.fault_target(to)?);
+                let from = self.fault_target(from)?;
+                let to = self.fault_target(to)?;
                 self.net.cut(from, to, self.now_us + for_ms * 1000);
                 Some("one-way cut")
             }
@@ -162,7 +165,8 @@ impl World {
             } => {
                 let server = self.fault_target(server)?;
                 let machine = self.machine(server);
-                (machine.slow_factor, machine.slow_until_us) = (factor, now_us + for_ms * 1000);
+                machine.slow_factor = factor;
+                machine.slow_until_us = now_us + for_ms * 1000;
                 Some("slow disk")
             }
             SimFault::DiskError { server, job } => {
@@ -251,8 +255,9 @@ impl World {
                 if !self.is_rollback_detectable(server, &copy) {
                     return None;
                 }
-                (1..=self.plan.servers())
-                    .for_each(|server| self.crash(server, true, down_ms * 1000));
+                for server in 1..=self.plan.servers() {
+                    self.crash(server, true, down_ms * 1000);
+                }
                 self.put_back(server, copy);
                 Some("old disk after a stop")
             }
@@ -262,7 +267,8 @@ impl World {
 
     pub(super) fn put_back(&mut self, server: u16, copy: SimDisk) {
         let machine = self.machine(server);
-        (machine.disk, machine.put_back) = (Rc::new(copy), true);
+        machine.disk = Rc::new(copy);
+        machine.put_back = true;
         machine.salt += 1;
         self.invariants.put_back(server);
     }
@@ -312,7 +318,8 @@ impl World {
     /// Quarantines a server's disk, asserting that it was rolled back, retired or under repair
     /// (A8).
     pub(super) fn quarantine(&mut self, server: u16) {
-        let (is_repairing, machine) = (self.is_repairing(server), self.machine(server));
+        let is_repairing = self.is_repairing(server);
+        let machine = self.machine(server);
         let has_lost = is_repairing || std::mem::take(&mut machine.put_back);
         // A faulty observer may have had a made-up disk admitted in place of its own.
         assert!(
@@ -543,7 +550,9 @@ impl World {
         };
         let incarnation = process.incarnation;
         process.stop(now);
-        (0..process.shards.len()).for_each(|shard| self.wake_shard(&mut process, server, shard, 5));
+        for shard in 0..process.shards.len() {
+            self.wake_shard(&mut process, server, shard, 5);
+        }
         self.wake_pipeline(&mut process, server, 5);
         self.machine(server).process = Some(process);
         let until_us = self.now_us + (ANSWERS_MS + 700) * 1000;
@@ -619,7 +628,9 @@ impl World {
         if power {
             disk.power_on(roll);
         }
-        (1..=self.plan.servers()).for_each(|peer| self.break_link(server, peer));
+        for peer in 1..=self.plan.servers() {
+            self.break_link(server, peer);
+        }
         self.hang_up_all(server);
         self.after(down_us, SimEvent::Restart { server });
     }
@@ -633,7 +644,8 @@ impl World {
     pub(super) fn put_in_empty_disk(&mut self, server: u16, after_damage: bool) {
         let seed = self.rng.roll();
         let machine = self.machine(server);
-        (machine.disk, machine.damaged) = (Rc::new(SimDisk::new(seed)), false);
+        machine.disk = Rc::new(SimDisk::new(seed));
+        machine.damaged = false;
         self.invariants.wiped(server);
         self.format(server, after_damage);
     }
@@ -693,9 +705,9 @@ impl World {
         };
         let machine = self.machine(server);
         let fails = machine.fail_read.take();
-        fails
-            .into_iter()
-            .for_each(|read| machine.disk.strike_read(read));
+        if let Some(read) = fails {
+            machine.disk.strike_read(read);
+        }
         let incarnation = machine.next_incarnation;
         // A plan counts the reads of a plain start to select the one that fails.
         let mut preload = None;
@@ -772,11 +784,9 @@ impl World {
             let machine = self.machine(server);
             machine.paused_until_us = machine.paused_until_us.min(now_us);
             machine.slow_until_us = 0;
-            (
-                machine.fail_next_write,
-                machine.fail_next_job,
-                machine.fail_read,
-            ) = (false, false, None);
+            machine.fail_next_write = false;
+            machine.fail_next_job = false;
+            machine.fail_read = None;
             machine.full_until_us = 0;
             machine.disk.set_full(false);
             if machine.process.is_none() {

@@ -26,7 +26,8 @@ impl World {
         let Some(progress) = &mut self.majority_progress else {
             return;
         };
-        let (sequencer, tree) = (pipeline.sequencer(), pipeline.tree());
+        let sequencer = pipeline.sequencer();
+        let tree = pipeline.tree();
         // A member's limit applies to the current version of the tree, until that member is
         // removed.
         let is_member = |limited| {

@@ -50,11 +50,9 @@ impl World {
                     self.crash(server, true, down_ms * 1000);
                 }
                 for server in (1..=self.plan.servers()).filter(|server| *server != newest) {
-                    self.machine(server)
-                        .copy
-                        .take()
-                        .into_iter()
-                        .for_each(|copy| self.put_back(server, copy));
+                    if let Some(copy) = self.machine(server).copy.take() {
+                        self.put_back(server, copy);
+                    }
                 }
                 Some("volume snapshots")
             }
@@ -133,11 +131,13 @@ impl World {
             .voters()
             .filter(|voter| !self.plan.reconfigures && !self.invariants.ensemble().is_voter(*voter))
         {
-            let takes_vote =
-                |(server, machine): &(&u16, &SimMachine)| match machine.has_stale_config {
-                    true => **server != voter,
-                    false => machine.list.is_some_and(|list| voter > list.voters),
-                };
+            let takes_vote = |(server, machine): &(&u16, &SimMachine)| {
+                if machine.has_stale_config {
+                    **server != voter
+                } else {
+                    machine.list.is_some_and(|list| voter > list.voters)
+                }
+            };
             assert!(
                 self.machines.iter().filter(takes_vote).count() > 1,
                 "M1: one file takes the vote of server {voter}"

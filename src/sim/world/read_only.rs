@@ -27,7 +27,8 @@ impl World {
         else {
             return;
         };
-        let (incarnation, shard) = (process.incarnation, &mut process.shards[0].replica);
+        let incarnation = process.incarnation;
+        let shard = &mut process.shards[0].replica;
         // The previous visitor has stayed connected.
         if let Some((_, conn)) = self
             .visitors

@@ -25,7 +25,9 @@ impl World {
         old_server: Option<u16>,
         down_us: u64,
     ) -> Option<&'static str> {
-        (1..=self.plan.servers()).for_each(|server| self.crash(server, true, down_us));
+        for server in 1..=self.plan.servers() {
+            self.crash(server, true, down_us);
+        }
         let found = self.inspect_stopped(server);
         let survivor = Survivor::load(&self.machines[&server].disk, &found, 0)
             .expect("B2: an intact disk loads");
@@ -38,17 +40,16 @@ impl World {
         self.digests.clear();
         self.child_sets.clear();
 
-        let (kept, wall_ms) = (survivor.state().applied(), self.clock(server).wall_ms);
+        let kept = survivor.state().applied();
+        let wall_ms = self.clock(server).wall_ms;
         let [cluster, chain, incarnation] = [(); 3].map(|()| u128::from(self.rng.roll()));
         let (identity, mut state) = survivor.into_new_ensemble(server, cluster, chain, wall_ms);
-        let (disk, local) = (
-            SimDisk::new(self.rng.roll()),
-            LocalOptions {
-                incarnation,
-                segment_bytes: SEGMENT_BYTES,
-                hash_seed: 0,
-            },
-        );
+        let disk = SimDisk::new(self.rng.roll());
+        let local = LocalOptions {
+            incarnation,
+            segment_bytes: SEGMENT_BYTES,
+            hash_seed: 0,
+        };
         recovery::prepare(&disk, SEGMENT_BYTES).expect("an empty disk can be prepared");
         identity
             .store_state(&disk, local, &mut state)
@@ -128,10 +129,8 @@ impl World {
                 .expect("the server is running")
                 .pipeline
                 .journal();
-            let (cluster, has_history) = (
-                journal.superblock().cluster,
-                journal.durable().zxid > Zxid::ZERO,
-            );
+            let cluster = journal.superblock().cluster;
+            let has_history = journal.durable().zxid > Zxid::ZERO;
             PeerHello {
                 server,
                 cluster,

@@ -12,9 +12,9 @@ impl World {
     pub(super) fn settle(&mut self) {
         self.faults_over = true;
         self.heal();
-        self.clients
-            .iter_mut()
-            .for_each(|slot| slot.client.behave());
+        for slot in &mut self.clients {
+            slot.client.behave();
+        }
         let mut end_us = self.now_us + SETTLE_MS * 1000;
         let last_transfer_us =
             end_us + PROBATION_TIMEOUTS_MAX * self.plan.election_timeout_ms * 1000;
@@ -185,9 +185,9 @@ impl World {
             .values()
             .filter_map(|m| m.process.as_ref())
             .flat_map(|p| &p.shards);
-        shards
-            .filter(|s| s.replica.applied() == last)
-            .for_each(|s| self.checker.same_state(s.replica.state()));
+        for s in shards.filter(|s| s.replica.applied() == last) {
+            self.checker.same_state(s.replica.state());
+        }
         if self.plan.seed.is_multiple_of(LEAVING_SEEDS) {
             self.close_all_sessions();
         }
@@ -204,7 +204,9 @@ impl World {
 
     /// Disconnects all clients and asserts that every session expires in time (G4).
     fn close_all_sessions(&mut self) {
-        (0..self.clients.len()).for_each(|client| self.cut_client(client));
+        for client in 0..self.clients.len() {
+            self.cut_client(client);
+        }
         let longest_ms = CheckerSettings::default().session_timeout_ms_max as u64 * 21 / 20;
         let end_us = self.now_us + (longest_ms + 4 * ENDING_MS) * 1000;
         while let Some(Reverse((at_us, _, event))) = self.queue.pop_if_before(end_us) {
@@ -274,19 +276,13 @@ impl World {
                     .iter()
                     .map(|s| s.replica.applied().to_string())
                     .collect();
-                let (standing, serves) = (
-                    p.pipeline.sequencer().role_status(),
-                    p.pipeline.sequencer().serves(),
-                );
-                let (promise, tail) = (
-                    p.pipeline.journal().superblock().promise(),
-                    p.pipeline.journal().durable().zxid,
-                );
-                let (ready, low, writing) = (
-                    p.pipeline.journal().ready(),
-                    p.pipeline.journal().space_low(),
-                    p.writing,
-                );
+                let standing = p.pipeline.sequencer().role_status();
+                let serves = p.pipeline.sequencer().serves();
+                let promise = p.pipeline.journal().superblock().promise();
+                let tail = p.pipeline.journal().durable().zxid;
+                let ready = p.pipeline.journal().ready();
+                let low = p.pipeline.journal().space_low();
+                let writing = p.writing;
                 let tasks: Vec<usize> = p
                     .threads
                     .values()

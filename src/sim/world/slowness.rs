@@ -70,11 +70,11 @@ impl World {
                     .filter(|client| self.clients[*client].server() == Some(server))
                     .collect();
                 self.wipe(server, 50_000);
-                clients.into_iter().for_each(|client| {
+                for client in clients {
                     self.clients[client]
                         .client
                         .forget_session(&mut self.checker)
-                });
+                }
                 Some("server lost with its clients")
             }
             _ => None,
@@ -105,7 +105,7 @@ impl World {
         let Some(sent) = self.net.transmit(from, to, self.now_us) else {
             return;
         };
-        sent.arrivals_us.into_iter().for_each(|at_us| {
+        for at_us in sent.arrivals_us {
             self.at(
                 at_us,
                 SimEvent::Arrive {
@@ -114,7 +114,7 @@ impl World {
                     generation,
                 },
             )
-        });
+        }
         self.at(
             sent.done_us,
             SimEvent::Transmit {
@@ -125,10 +125,8 @@ impl World {
         );
         // Messages that start or end a role are not overtaken, so judge only runs without a crash.
         if self.plan.has_sustained_slowness() && self.crashes_planned() == 0 && !self.faults_over {
-            let (waited_us, limit_us) = (
-                sent.heartbeat_waited_us,
-                self.net.transfer_us(HEARTBEAT_WAIT_BYTES, self.now_us),
-            );
+            let waited_us = sent.heartbeat_waited_us;
+            let limit_us = self.net.transfer_us(HEARTBEAT_WAIT_BYTES, self.now_us);
             assert!(
                 waited_us <= limit_us,
                 "L8: a heartbeat of server {from} waits {waited_us} µs behind data for server {to}"
@@ -180,7 +178,8 @@ impl World {
     /// Asserts that a slow ensemble keeps committing, changes its leader only after a crash or for
     /// a faster disk (L7), and expires sessions in time (G4).
     pub(super) fn check_slow_progress(&mut self) {
-        let (now_ms, committed) = (self.now_ms(), self.invariants.last_committed());
+        let now_ms = self.now_ms();
+        let committed = self.invariants.last_committed();
         if !self.plan.has_sustained_slowness() || now_ms < self.slow_progress.next_check_ms {
             return;
         }
@@ -199,9 +198,11 @@ impl World {
                 let is_renewal = is_same && committed.epoch() > progress.committed.epoch() + 1;
                 progress.epochs += usize::from(!is_faster && !is_renewal);
             }
-            (progress.committed, progress.committed_ms) = (committed, now_ms);
+            progress.committed = committed;
+            progress.committed_ms = now_ms;
         }
-        let (epochs, idle_ms) = (progress.epochs, now_ms - progress.committed_ms);
+        let epochs = progress.epochs;
+        let idle_ms = now_ms - progress.committed_ms;
         assert!(
             epochs <= 1 + self.crashes_planned(),
             "L7: a slow ensemble replaces a live leader at {now_ms} ms: {}",

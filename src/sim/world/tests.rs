@@ -86,12 +86,15 @@ fn many_seeds_hold_every_invariant_and_cover_rare_paths() {
         // Each thread counts its own marks.
         (tallies, falconer_wire::marks::take_hits())
     };
-    let (mut total, mut hits) = (SimClientStats::default(), std::collections::BTreeMap::new());
+    let mut total = SimClientStats::default();
+    let mut hits = std::collections::BTreeMap::new();
     for thread in
         [160..180, 180..200, 200..220].map(|seeds| std::thread::spawn(move || run_seeds(seeds)))
     {
         let (tallies, own_hits) = thread.join().expect("every seed passes");
-        tallies.iter().for_each(|tally| total.add(tally));
+        for tally in &tallies {
+            total.add(tally);
+        }
         hits.extend(own_hits);
     }
     assert!(
@@ -197,7 +200,8 @@ fn clients_of_a_deposed_leader_keep_their_connections() {
 /// D21: the followers' disks commit batches that the leader's disk is late with.
 #[test]
 fn a_leaders_slow_disk_does_not_stop_the_ensemble() {
-    let (mut usual, mut slow) = (0, 0);
+    let mut usual = 0;
+    let mut slow = 0;
     for seed in 5..15 {
         let before = slow_leader(seed, 1, 800, 1000).batches;
         usual += slow_leader(seed, 1, 800, 1800).batches - before;
@@ -212,17 +216,14 @@ fn a_leaders_slow_disk_does_not_stop_the_ensemble() {
 /// A leader whose disk stays slow steps down, and the ensemble continues after one election.
 #[test]
 fn a_leader_whose_disk_lags_hands_over() {
-    let (mut batches_before, mut batches_after) = (0, 0);
+    let mut batches_before = 0;
+    let mut batches_after = 0;
     for seed in 5..9 {
-        let (before, after) = (
-            slow_leader(seed, 1, 1, 1000),
-            slow_leader(seed, 20_000, 4000, 4500),
-        );
+        let before = slow_leader(seed, 1, 1, 1000);
+        let after = slow_leader(seed, 20_000, 4000, 4500);
         assert!(after.epochs > before.epochs, "{before:?} {after:?}");
-        (batches_before, batches_after) = (
-            batches_before + before.batches,
-            batches_after + after.batches,
-        );
+        batches_before += before.batches;
+        batches_after += after.batches;
     }
     assert!(
         batches_after > 2 * batches_before,
@@ -320,7 +321,8 @@ fn a_learner_that_is_slower_than_the_snapshot_interval_needs_one_snapshot() {
                 for_ms: 400,
             },
         ));
-        let (mut installed, mut overtaken) = (BTreeSet::new(), false);
+        let mut installed = BTreeSet::new();
+        let mut overtaken = false;
         run_observed(World::new(plan), |world| {
             if pipeline_of(world, 3).is_some_and(|pipeline| pipeline.is_installing())
                 && world.now_ms() > 1000
@@ -351,10 +353,9 @@ fn a_stopped_voter_does_not_fill_the_small_disks_of_the_others() {
                 },
                 3500,
             ));
-            world
-                .machines
-                .values()
-                .for_each(|machine| machine.disk.set_capacity(capacity_bytes));
+            for machine in world.machines.values() {
+                machine.disk.set_capacity(capacity_bytes);
+            }
             let mut free_bytes = capacity_bytes;
             run_observed(world, |world| {
                 free_bytes = free_bytes.min(

@@ -38,7 +38,8 @@ impl<'a> Block<'a> {
             return Ok(None);
         };
         let size = |index: usize| u32::from_le_bytes(sizes.as_chunks().0[index]) as usize;
-        let (block_bytes, plain_bytes) = (CHECKSUM_BYTES + size(0), size(1));
+        let block_bytes = CHECKSUM_BYTES + size(0);
+        let plain_bytes = size(1);
         if method != LZ4 {
             return Err(BlockError::Method(method));
         }

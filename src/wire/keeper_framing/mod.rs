@@ -80,7 +80,8 @@ impl Header {
 /// Takes up to `left` bytes, and counts them off.
 fn take<'a>(input: &mut &'a [u8], left: &mut usize) -> &'a [u8] {
     let (taken, rest) = input.split_at(input.len().min(*left));
-    (*input, *left) = (rest, *left - taken.len());
+    *input = rest;
+    *left -= taken.len();
     taken
 }
 
@@ -247,8 +248,8 @@ impl Framing {
             [compression] => (true, compression != 0),
             [wide_xids, compression, ..] => (wide_xids != 0, compression != 0),
         };
-        (self.wide_xids, self.is_compressed) =
-            (has_wide_xids.then(WideXids::default), is_compressed);
+        self.wide_xids = has_wide_xids.then(WideXids::default);
+        self.is_compressed = is_compressed;
         write_i32(out, 4 + fields.len() as i32);
         write_i32(out, 0);
         out.extend_from_slice(fields);
@@ -261,17 +262,15 @@ impl Framing {
     /// would not notice a second one in the block.
     pub fn encode(&mut self, mut frames: &[u8]) -> Vec<u8> {
         // The shortest frame has 20 bytes, and gains 4 with a wide xid.
-        let (mut out, mut block) = (
-            Vec::with_capacity(frames.len() + frames.len() / 5),
-            Vec::new(),
-        );
+        let mut out = Vec::with_capacity(frames.len() + frames.len() / 5);
+        let mut block = Vec::new();
         while !frames.is_empty() {
             if self.is_compressed && !matches!(self.response, ResponsePart::Handshake) {
                 block.clear();
                 self.encode_frame(&mut frames, &mut block);
-                block
-                    .chunks(2 * CHUNK_BYTES)
-                    .for_each(|plain| compress(plain, &mut out));
+                for plain in block.chunks(2 * CHUNK_BYTES) {
+                    compress(plain, &mut out);
+                }
             } else {
                 self.encode_frame(&mut frames, &mut out);
             }
@@ -334,8 +333,9 @@ mod tests {
 
     /// Decodes a stream that arrives `step` bytes at a time.
     fn decode(stream: &[u8], step: usize) -> Result<(Framing, Vec<u8>), FramingError> {
-        let (mut framing, mut input, mut out) =
-            (Framing::detect(stream).unwrap(), Vec::new(), Vec::new());
+        let mut framing = Framing::detect(stream).unwrap();
+        let mut input = Vec::new();
+        let mut out = Vec::new();
         for bytes in stream.chunks(step) {
             input.extend(bytes);
             while framing.next_step_bytes(&input).is_some() {
@@ -385,7 +385,7 @@ mod tests {
             let contexts = [&b"\0"[..], b"\x01id\n7\n\n1\n"].into_iter().cycle();
             let plain: Vec<u8> = frames.iter().zip(contexts).flat_map(|(frame, context)| [frame, context].concat()).collect();
             let mut stream = handshake(&[1, is_compressed.into()]);
-            plain.chunks(step).for_each(|part| if is_compressed { blocks::compress(part, &mut stream) } else { stream.extend(part) });
+            plain.chunks(step).for_each(|part| if is_compressed { compress(part, &mut stream) } else { stream.extend(part) });
 
             let (mut framing, decoded) = decode(&stream, step).unwrap();
             let (connect, requests) = decoded.split_at(49);

@@ -361,7 +361,8 @@ mod tests {
     #[test]
     fn records_round_trip_and_truncated_ones_are_rejected() {
         for extension in all() {
-            let (mut body, op) = (Vec::new(), extension.opcode());
+            let mut body = Vec::new();
+            let op = extension.opcode();
             extension.encode(&mut body);
             let again = Request::decode(op, &body).unwrap();
             assert_eq!(format!("{again:?}"), format!("Extension({extension:?})"));

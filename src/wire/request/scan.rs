@@ -75,7 +75,8 @@ pub(super) fn skip_read_in_multi(r: &mut JuteReader<'_>) -> Option<i32> {
     let (op, false, _err) = (after.i32().ok()?, after.bool().ok()?, after.i32().ok()?) else {
         return None;
     };
-    let (_path, _watch) = (after.buffer().ok()??, after.bool().ok()?);
+    let _path = after.buffer().ok()??;
+    let _watch = after.bool().ok()?;
     matches!(op, opcode::GET_DATA | opcode::GET_CHILDREN | opcode::EXISTS)
         .then_some(op)
         .inspect(|_| *r = after)

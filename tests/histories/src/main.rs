@@ -55,18 +55,14 @@ impl Model for Register {
 }
 
 fn check_registers(text: &str) -> Tally {
-    let (mut invoked, mut by_key) = (
-        BTreeMap::new(),
-        BTreeMap::<u64, Vec<Operation<Register>>>::new(),
-    );
+    let mut invoked = BTreeMap::new();
+    let mut by_key = BTreeMap::<u64, Vec<Operation<Register>>>::new();
     for (line, index) in text.lines().zip(0..) {
         let event: Value = serde_json::from_str(line).expect("an event is JSON");
         let number = |value: &Value| value.as_u64().expect("a number");
-        let (process, key, value) = (
-            number(&event["process"]),
-            number(&event["value"][0]),
-            &event["value"][1],
-        );
+        let process = number(&event["process"]);
+        let key = number(&event["value"][0]);
+        let value = &event["value"][1];
         let return_time = match event["type"].as_str() {
             Some("invoke") => {
                 invoked.insert(process, index);
@@ -84,7 +80,8 @@ fn check_registers(text: &str) -> Tally {
             Some("cas") => Call::CompareAndSet(value[0].as_u64(), number(&value[1])),
             _ => panic!("unknown function: {line}"),
         };
-        let (call_time, op) = (invoked[&process], (call, event["version"].as_u64()));
+        let call_time = invoked[&process];
+        let op = (call, event["version"].as_u64());
         by_key.entry(key).or_default().push(Operation {
             client_id: None,
             call_time,

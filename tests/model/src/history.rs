@@ -38,7 +38,8 @@ impl History {
         durable: [Log; 3],
         shared: &Shared,
     ) -> Result<(), &'static str> {
-        let (logs, committed) = (&shared.logs, self.committed);
+        let logs = &shared.logs;
+        let committed = self.committed;
         let require = |holds: bool, violation| if holds { Ok(()) } else { Err(violation) };
         match output {
             Output::Leads(epoch, log) => {

@@ -28,7 +28,8 @@ use std::time::Instant;
 fn explore(bounds: Bounds, mutant: Option<&'static str>) -> Option<String> {
     let started = Instant::now();
     let checker = Search::new(bounds, mutant).checker().spawn_bfs().join();
-    let (search, path) = (checker.model(), checker.discoveries().into_values().next());
+    let search = checker.model();
+    let path = checker.discoveries().into_values().next();
     let violation = path
         .as_ref()
         .and_then(|path| search.violation(path.last_state()));
@@ -84,10 +85,9 @@ fn main() -> ExitCode {
     };
     // A server's panic is reported as a violation, with the steps that lead to it.
     std::panic::set_hook(Box::new(|panic| {
-        panic
-            .location()
-            .into_iter()
-            .for_each(|at| eprintln!("panic at {at}"))
+        for at in panic.location() {
+            eprintln!("panic at {at}");
+        }
     }));
     if names == ["mutants"] {
         let survives = |(mutant, name): &&(&'static str, &str)| {

@@ -187,7 +187,8 @@ impl State {
     }
 
     fn inject(&mut self, id: u16, fault: DiskFault, bounds: &Bounds, servers: &mut Servers) {
-        let (index, copies) = (usize::from(id - 1), std::mem::take(&mut self.copies));
+        let index = usize::from(id - 1);
+        let copies = std::mem::take(&mut self.copies);
         self.disk_faults += 1;
         self.world.history.has_forgotten_vote = fault == DiskFault::Rollback;
         if fault != DiskFault::Loss {
@@ -219,7 +220,9 @@ impl Model for Search {
         let mut world = World::new(servers);
         if self.bounds.starts_serving {
             world.recover(servers);
-            (0..2).for_each(|_| world.send_heartbeats(servers));
+            for _ in 0..2 {
+                world.send_heartbeats(servers);
+            }
         }
         let rolls_back = matches!(
             self.bounds.disk_faults,
@@ -268,7 +271,8 @@ impl Model for Search {
     }
 
     fn next_state(&self, before: &State, action: Action) -> Option<State> {
-        let (mut state, servers) = (before.clone(), &mut *self.servers());
+        let mut state = before.clone();
+        let servers = &mut *self.servers();
         let State {
             world, left, held, ..
         } = &mut state;
@@ -299,13 +303,16 @@ impl Model for Search {
                 world.input(id, Input::Write, servers);
             }
             Action::Reconfigure(id, voters) => {
-                (left.changes, world.change) = (left.changes - 1, Some(voters));
+                left.changes -= 1;
+                world.change = Some(voters);
                 world.input(id, Input::Reconfigure(voters), servers);
             }
             Action::Crash(id) => world.restart(id, Input::Restart, servers),
-            Action::CrashAll => SERVERS
-                .into_iter()
-                .for_each(|id| world.restart(id, Input::Restart, servers)),
+            Action::CrashAll => {
+                for id in SERVERS {
+                    world.restart(id, Input::Restart, servers);
+                }
+            }
             Action::BreakLink(a, b) => world.break_link(a, b),
             Action::Disk(id, fault) => state.inject(id, fault, &self.bounds, servers),
         }

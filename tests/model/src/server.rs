@@ -201,7 +201,8 @@ impl Server {
     /// Handles `input` and finishes the loop iteration. Panics at a violation.
     pub fn step(&mut self, input: Input, shared: &mut Shared) -> Vec<Output> {
         self.apply(input, shared);
-        let (mut outputs, mut sent) = (Vec::new(), Vec::new());
+        let mut outputs = Vec::new();
+        let mut sent = Vec::new();
         loop {
             self.zab.0.tick(NOW_MS);
             self.perform_effects(shared, &mut outputs, &mut sent);
@@ -243,10 +244,8 @@ impl Server {
         let zab = &mut self.zab.0;
         match input {
             Input::Receive(peer, message) => {
-                let (message, before) = (
-                    shared.messages.get(message),
-                    (zab.role_status(), zab.epoch()),
-                );
+                let message = shared.messages.get(message);
+                let before = (zab.role_status(), zab.epoch());
                 let call = if let PeerMessage::NewEpoch { epoch, term, .. } = message {
                     Some((epoch, term))
                 } else {
@@ -419,7 +418,8 @@ impl Server {
                         from: self.appended,
                         to,
                     });
-                    (self.appended, self.durable) = (to, to);
+                    self.appended = to;
+                    self.durable = to;
                 }
                 ZabEffect::Commit(batch) => outputs.push(Output::Commits(
                     shared.logs.with_chain(batch.position().chain),

@@ -48,9 +48,9 @@ impl World {
             change: None,
             violation: None,
         };
-        SERVERS
-            .into_iter()
-            .for_each(|id| world.restart(id, Input::Restart, servers));
+        for id in SERVERS {
+            world.restart(id, Input::Restart, servers);
+        }
         world
     }
 
@@ -138,12 +138,11 @@ impl World {
     /// Returns a line for each server.
     pub fn describe(&self, servers: &Servers) -> String {
         let line = |state| {
-            let (zab, disk) = (&servers[state].zab.0, &servers[state].disk);
-            let (role, last, reason) = (
-                zab.role_status(),
-                zab.appended().zxid,
-                zab.no_leader_reason().unwrap_or_default(),
-            );
+            let zab = &servers[state].zab.0;
+            let disk = &servers[state].disk;
+            let role = zab.role_status();
+            let last = zab.appended().zxid;
+            let reason = zab.no_leader_reason().unwrap_or_default();
             format!(
                 "    {}: {role:?}, disk {}, log up to {last}, {:?} {reason}\n",
                 zab.server(),
@@ -254,7 +253,8 @@ impl World {
     /// Whether the admitted, current disks are a quorum of every membership that may be needed, or
     /// no server has data yet.
     pub fn has_intact_quorum(&self, servers: &Servers) -> bool {
-        let (shared, committed) = (&servers.shared, self.history.committed);
+        let shared = &servers.shared;
+        let committed = self.history.committed;
         let is_intact = |id: u16| {
             servers[self.state(id)].disk.promise.member && !self.is_stale[usize::from(id - 1)]
         };
@@ -329,9 +329,9 @@ impl World {
     }
 
     pub fn send_heartbeats(&mut self, servers: &mut Servers) {
-        SERVERS
-            .into_iter()
-            .for_each(|id| self.input(id, Input::Timeout(Timeout::Heartbeat), servers));
+        for id in SERVERS {
+            self.input(id, Input::Timeout(Timeout::Heartbeat), servers);
+        }
         self.settle(servers);
     }
 

@@ -66,8 +66,12 @@ fn measure(options: &Options, log: &LogFile) -> io::Result<AppendReport> {
     let bytes = block.len() as u64;
     let mut latencies =
         Histogram::<u64>::new_with_bounds(1000, 60_000_000_000, 3).expect("constant bounds");
-    let (mut started, mut offset, mut next, mut events) = ([None; WRITES_MAX], 0, 0, Vec::new());
-    let (begin, cpu_before) = (Instant::now(), cpu_time());
+    let mut started = [None; WRITES_MAX];
+    let mut offset = 0;
+    let mut next = 0;
+    let mut events = Vec::new();
+    let begin = Instant::now();
+    let cpu_before = cpu_time();
     while begin.elapsed().as_secs_f64() < options.seconds {
         while let Some(slot) = started[..usize::from(options.in_flight)]
             .iter()
@@ -83,10 +87,8 @@ fn measure(options: &Options, log: &LogFile) -> io::Result<AppendReport> {
                 },
                 LogWriteBuffer::Block(block.clone()),
             );
-            (next, offset) = (
-                next + 1,
-                (offset + bytes) % (FILE_BYTES - FILE_BYTES % bytes),
-            );
+            next += 1;
+            offset = (offset + bytes) % (FILE_BYTES - FILE_BYTES % bytes);
         }
         ring.enter(Some(Duration::from_secs(1)))?;
         ring.reap(&mut events)?;
@@ -103,7 +105,8 @@ fn measure(options: &Options, log: &LogFile) -> io::Result<AppendReport> {
             latencies.saturating_record(since.elapsed().as_nanos() as u64);
         }
     }
-    let (elapsed, cpu) = (begin.elapsed(), cpu_time() - cpu_before);
+    let elapsed = begin.elapsed();
+    let cpu = cpu_time() - cpu_before;
     let us = |quantile| latencies.value_at_quantile(quantile) as f64 / 1000.0;
     Ok(AppendReport {
         bytes: options.bytes,

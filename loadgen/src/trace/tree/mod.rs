@@ -104,7 +104,8 @@ impl TreeModel {
         }
         // The paths that earlier operations of a multi have created or deleted, and the versions
         // that they have left.
-        let (mut replaced, mut versions) = (HashSet::new(), HashMap::new());
+        let mut replaced = HashSet::new();
+        let mut versions = HashMap::new();
         for seen in &mut observed {
             if !replaced.contains(&seen.op.path) {
                 self.reconcile(seen, &replaced);
@@ -134,22 +135,25 @@ impl TreeModel {
             }
         }
         if observed.iter().all(|seen| seen.op.is_ok()) {
-            observed
-                .iter()
-                .for_each(|seen| self.apply(&seen.op, lane, seen.version));
+            for seen in &observed {
+                self.apply(&seen.op, lane, seen.version);
+            }
         } else {
             // The sets of a failed multi return no version.
-            observed
+            for seen in observed
                 .iter_mut()
                 .filter(|seen| seen.op.kind == OpKind::Set)
-                .for_each(|seen| seen.op.version = None);
+            {
+                seen.op.version = None;
+            }
         }
         observed.into_iter().map(|seen| seen.op).collect()
     }
 
     /// Makes the tree one on which the operation has its recorded result.
     fn reconcile(&mut self, seen: &ObservedOp, replaced: &HashSet<String>) {
-        let (op, path) = (&seen.op, seen.op.path.as_str());
+        let op = &seen.op;
+        let path = seen.op.path.as_str();
         let parent = split_path(path).map_or("/", |(parent, _)| parent);
         match (op.kind, Code(op.code)) {
             _ if replaced.contains(parent) => {}
@@ -252,10 +256,9 @@ impl TreeModel {
             .iter()
             .map(|name| child_path(path, name))
             .collect();
-        children
-            .iter()
-            .filter(|child| !may_stay(child))
-            .for_each(|child| self.ensure_absent(child));
+        for child in children.iter().filter(|child| !may_stay(child)) {
+            self.ensure_absent(child);
+        }
         self.ensure_present(path, 0).knows_all_children = true;
     }
 
@@ -263,9 +266,10 @@ impl TreeModel {
         let known = &self.ensure_present(path, 0).children;
         let differing: Vec<String> = known.symmetric_difference(names).cloned().collect();
         for name in differing {
-            match names.contains(&name) {
-                true => drop(self.ensure_present(&child_path(path, &name), 0)),
-                false => self.ensure_absent(&child_path(path, &name)),
+            if names.contains(&name) {
+                self.ensure_present(&child_path(path, &name), 0);
+            } else {
+                self.ensure_absent(&child_path(path, &name))
             }
         }
         self.ensure_present(path, 0).knows_all_children = true;
@@ -322,8 +326,9 @@ impl TreeModel {
             }
             (OpKind::Set, _) => {
                 if let Some(node) = self.nodes.get_mut(path) {
-                    (node.version, node.recorded_version, node.size) =
-                        (node.version + 1, recorded_version, Some(op.size));
+                    node.version += 1;
+                    node.recorded_version = recorded_version;
+                    node.size = Some(op.size);
                 }
             }
             _ => {}

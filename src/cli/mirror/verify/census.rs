@@ -129,8 +129,9 @@ impl TreeReader {
                 .filter_map(|(path, reply)| (!is_missing(&reply)).then_some(path))
                 .collect();
         }
-        let (mut nodes, mut waiting, mut progress) =
-            (BTreeMap::new(), roots.clone(), ProgressTimer::new());
+        let mut nodes = BTreeMap::new();
+        let mut waiting = roots.clone();
+        let mut progress = ProgressTimer::new();
         while !waiting.is_empty() {
             let paths = waiting.split_off(waiting.len().saturating_sub(WINDOW / REQUESTS_PER_NODE));
             for (path, (node, names)) in paths.iter().zip(self.read_nodes(&paths)?) {
@@ -196,7 +197,8 @@ impl TreeReader {
         path: &str,
         replies: Vec<OwnedReply>,
     ) -> Result<(CensusNode, Vec<String>), CliError> {
-        let (mut node, mut names) = (CensusNode::default(), Vec::new());
+        let mut node = CensusNode::default();
+        let mut names = Vec::new();
         // The comparison excludes the membership, so it need not be readable.
         if path == CONFIG {
             return Ok((node, names));
@@ -216,8 +218,8 @@ impl TreeReader {
             match reply?.response()? {
                 Response::Data(data, _) => node.data = data.map(xxh3_128),
                 Response::Stat(stat) => {
-                    (node.typed_owner, node.typed_counter) =
-                        (Some(stat.ephemeral_owner), Some(counter(&stat)))
+                    node.typed_owner = Some(stat.ephemeral_owner);
+                    node.typed_counter = Some(counter(&stat));
                 }
                 Response::Acl(list, _)
                     if list

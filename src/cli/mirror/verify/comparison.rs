@@ -28,7 +28,8 @@ pub(super) struct Comparison {
 
 impl Comparison {
     pub(super) fn of(source: &Census, target: &Census, reaped: &ReapedNodes) -> Comparison {
-        let (mut result, mut other_cversions) = (Comparison::default(), 0);
+        let mut result = Comparison::default();
+        let mut other_cversions = 0;
         let mut other_usage = Vec::new();
         for (path, node) in &source.nodes {
             match (target.nodes.get(path), source.why_not_copied(path, node)) {
@@ -69,13 +70,14 @@ impl Comparison {
                         )
                     }
                     ["data"] if let Some(top) = quota_of_usage(path) => {
-                        match is_recounted(top, copy, source, target) {
-                            true => result.exclude(
+                        if is_recounted(top, copy, source, target) {
+                            result.exclude(
                                 path,
                                 "the quota's usage was recounted without ephemeral nodes",
-                            ),
-                            false => other_usage
-                                .push((path.to_string(), "differs in the quota's usage".into())),
+                            )
+                        } else {
+                            other_usage
+                                .push((path.to_string(), "differs in the quota's usage".into()))
                         }
                     }
                     ref fields => result.differences.push((
@@ -163,7 +165,8 @@ fn has_same_own_zxids(node: &CensusNode, copy: &CensusNode) -> bool {
 }
 
 fn differing_fields(node: &CensusNode, copy: &CensusNode, is_keeper: bool) -> Vec<&'static str> {
-    let (ours, theirs) = (node.stat, copy.stat);
+    let ours = node.stat;
+    let theirs = copy.stat;
     // A server may report -1 for a node that no transaction has touched.
     let zxids = |node: &CensusNode| {
         [node.stat.czxid, node.stat.mzxid, node.stat.pzxid].map(|zxid| zxid.max(0))

@@ -111,7 +111,8 @@ pub(super) fn identify(
     source: &MirrorEndpoint,
     target: &MirrorEndpoint,
 ) -> Result<[String; 2], CliError> {
-    let (old, new) = (Ensemble::survey(source)?, Ensemble::survey(target)?);
+    let old = Ensemble::survey(source)?;
+    let new = Ensemble::survey(target)?;
     if source.name == target.name || old.statuses().any(|server| new.contains(server)) {
         return Err(CliError::Usage(format!(
             "{} and {} are the same ensemble",

@@ -26,7 +26,10 @@ pub fn read(
     let mut end = [0; END_BYTES];
     read_exact(&mut source, &mut end)?;
     describe(end.as_slice())?;
-    let (mut hash, mut chunks, mut payload_bytes, mut payload) = (Xxh3::new(), 0, 0, Vec::new());
+    let mut hash = Xxh3::new();
+    let mut chunks = 0;
+    let mut payload_bytes = 0;
+    let mut payload = Vec::new();
     hash.update(&end);
     loop {
         let (header, rest) = end.split_at_mut(CHUNK_HEADER_BYTES);

@@ -12,7 +12,8 @@ use falconer_wire::limits::BLOCK_BYTES;
 
 /// Builds a history that ends cleanly: every batch is acknowledged and a durability mark follows.
 fn settled_log(seed: u64, steps: u32) -> (SimDisk, LogModel) {
-    let (disk, mut model) = (SimDisk::new(seed), LogModel::default());
+    let disk = SimDisk::new(seed);
+    let mut model = LogModel::default();
     let mut server = LogTestServer::run(&disk, &mut model, seed, steps).unwrap();
     server.tick(&mut model, 1000).unwrap();
     assert_eq!(model.acked, model.history.len());
@@ -113,10 +114,8 @@ fn a_mark_that_overwrites_its_batch_is_detected() {
     let (disk, model) = settled_log(2, 3);
     let found = inspect(&disk).unwrap();
     assert_eq!(found.vouched, found.tail);
-    let (slot, mark) = (
-        found.segments.last().unwrap().header.slot,
-        found.end - BLOCK_BYTES as u64,
-    );
+    let slot = found.segments.last().unwrap().header.slot;
+    let mark = found.end - BLOCK_BYTES as u64;
     let copy = misdirected(&disk, (slot, mark), (slot, mark - BLOCK_BYTES as u64)).unwrap();
     assert!(fails_or_is_complete(
         &copy,
@@ -129,10 +128,8 @@ fn a_mark_that_overwrites_its_batch_is_detected() {
 fn a_discarded_header_that_overwrites_the_last_one_is_detected() {
     let (disk, model) = settled_log(2, 30);
     let found = inspect(&disk).unwrap();
-    let (first, last) = (
-        found.segments[0].header,
-        found.segments.last().unwrap().header,
-    );
+    let first = found.segments[0].header;
+    let last = found.segments.last().unwrap().header;
     Superblock {
         log_floor: first.generation,
         ..found.superblock.successor()
@@ -180,14 +177,17 @@ fn the_header_of_a_new_segment_in_the_previous_one_is_detected() {
 
 #[test]
 fn no_single_misdirected_write_loses_more_than_a_last_batch_without_a_mark() {
-    let (mut refused, mut lost) = (0, 0);
+    let mut refused = 0;
+    let mut lost = 0;
     for seed in 1..5 {
-        let (disk, mut model) = (SimDisk::new(seed), LogModel::default());
+        let disk = SimDisk::new(seed);
+        let mut model = LogModel::default();
         let mut server = LogTestServer::run(&disk, &mut model, seed, 14).unwrap();
         if seed.is_multiple_of(2) {
             server.tick(&mut model, 1000).unwrap();
         }
-        let (before, blocks) = (inspect(&disk).unwrap(), used_blocks(&disk));
+        let before = inspect(&disk).unwrap();
+        let blocks = used_blocks(&disk);
         for (from, to) in blocks
             .iter()
             .flat_map(|from| blocks.iter().map(move |to| (*from, *to)))
@@ -262,7 +262,8 @@ fn detected_corruption_reports_the_data_loss() {
 
 #[test]
 fn corruption_in_an_unconfirmed_tail_is_truncated() {
-    let (disk, mut model) = (SimDisk::new(7), LogModel::default());
+    let disk = SimDisk::new(7);
+    let mut model = LogModel::default();
     let mut server = LogTestServer::run(&disk, &mut model, 7, 0).unwrap();
     for _ in 0..3 {
         server.append_random(&mut model).unwrap();
@@ -285,7 +286,8 @@ fn corruption_in_an_unconfirmed_tail_is_truncated() {
 
 #[test]
 fn a_truncated_frame_never_reappears() {
-    let (disk, mut model) = (SimDisk::new(7), LogModel::default());
+    let disk = SimDisk::new(7);
+    let mut model = LogModel::default();
     let mut server = LogTestServer::run(&disk, &mut model, 7, 0).unwrap();
     let before = inspect(&disk).unwrap();
     let batch = batch_of(model.tail(), model.tail().zxid.next(), &[3000]);
@@ -303,7 +305,8 @@ fn a_truncated_frame_never_reappears() {
 
 #[test]
 fn a_corrupt_snapshot_is_replaced_by_an_older_one_if_the_log_allows() {
-    let (mut fell_back, mut refused) = (0, 0);
+    let mut fell_back = 0;
+    let mut refused = 0;
     for seed in 1..12 {
         let (disk, mut model) = settled_log(seed, 80);
         let Some(pointer) = inspect(&disk).unwrap().snapshot else {
@@ -359,7 +362,8 @@ fn a_snapshot_is_trusted_only_if_its_reader_confirms_it() {
 #[test]
 fn files_of_another_server_and_renamed_files_are_refused() {
     let (disk, _) = settled_log(2, 30);
-    let (first, second) = (disk.contents("log.0000"), disk.contents("log.0001"));
+    let first = disk.contents("log.0000");
+    let second = disk.contents("log.0001");
     let replace = |bytes: &[u8]| {
         let copy = disk.fork();
         let file = copy.open("log.0000").unwrap().unwrap();

@@ -51,7 +51,9 @@ fn run_scenario(seed: u64, at: u64, fault: DiskFault, subset: u64) {
 fn power_cut_at_every_operation() {
     for seed in SEEDS {
         for at in 1..=ops(seed) {
-            (0..4).for_each(|subset| run_scenario(seed, at, DiskFault::PowerCut, subset));
+            for subset in 0..4 {
+                run_scenario(seed, at, DiskFault::PowerCut, subset);
+            }
         }
     }
 }
@@ -60,7 +62,9 @@ fn power_cut_at_every_operation() {
 fn state_recovered_after_a_kill_survives_a_power_cut() {
     for seed in SEEDS {
         for at in 1..=ops(seed) {
-            (0..2).for_each(|subset| run_scenario(seed, at, DiskFault::Kill, subset));
+            for subset in 0..2 {
+                run_scenario(seed, at, DiskFault::Kill, subset);
+            }
         }
     }
 }
@@ -69,7 +73,9 @@ fn state_recovered_after_a_kill_survives_a_power_cut() {
 fn an_io_error_at_every_operation_ends_the_process_and_loses_nothing() {
     for seed in SEEDS {
         for at in 1..=ops(seed) {
-            (0..2).for_each(|subset| run_scenario(seed, at, DiskFault::Error(Errno::EIO), subset));
+            for subset in 0..2 {
+                run_scenario(seed, at, DiskFault::Error(Errno::EIO), subset);
+            }
         }
     }
 }
@@ -77,7 +83,8 @@ fn an_io_error_at_every_operation_ends_the_process_and_loses_nothing() {
 #[test]
 fn the_crash_scenario_covers_snapshots_and_segment_reuse() {
     for seed in SEEDS {
-        let (disk, mut model) = (SimDisk::new(seed), LogModel::default());
+        let disk = SimDisk::new(seed);
+        let mut model = LogModel::default();
         let server = LogTestServer::run(&disk, &mut model, seed, STEPS).unwrap();
         let superblock = server.journal.superblock();
         assert!(superblock.snapshot.is_some(), "a snapshot was switched in");

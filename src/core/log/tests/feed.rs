@@ -68,12 +68,12 @@ fn positions_that_are_not_in_the_log_are_gone() {
             "{after:?}"
         )
     };
-    ends.iter().for_each(|end| {
+    for end in &ends {
         gone(LogPosition {
             chain: end.chain ^ 1,
             ..*end
         })
-    });
+    }
     gone(LogPosition {
         zxid: Zxid(5),
         ..ends[3]
@@ -208,7 +208,8 @@ fn corruption_is_distinguished_from_a_reused_slot() {
 
 #[test]
 fn corruption_in_segments_kept_for_peers_affects_only_peers() {
-    let (disk, mut model) = (SimDisk::new(3), FollowerLogModel::default());
+    let disk = SimDisk::new(3);
+    let mut model = FollowerLogModel::default();
     let mut seed = 0;
     // Find a run that still has segments older than the snapshot.
     let found = loop {
@@ -289,7 +290,9 @@ fn the_log_reaches_back_to_the_snapshot_before_the_newest() {
             ..CONFIG
         };
         let (mut journal, mut ends) = log(&disk, log_model::SEGMENT_BYTES, config, 5, 5000);
-        let (mut newest, mut tries, mut starts): (Option<String>, u32, u32) = (None, 0, 0);
+        let mut newest: Option<String> = None;
+        let mut tries: u32 = 0;
+        let mut starts: u32 = 0;
         for zxid in 6..800 {
             let batch = batch_of(ends[ends.len() - 1], Zxid::new(1, zxid), &[5000]);
             ends.push(batch.position());
@@ -328,13 +331,11 @@ fn the_log_reaches_back_to_the_snapshot_before_the_newest() {
 
 #[test]
 fn a_start_scans_few_segments_before_the_snapshot_and_keeps_the_others() {
-    let (disk, config) = (
-        SimDisk::new(1),
-        LogConfig {
-            slots: 12,
-            ..CONFIG
-        },
-    );
+    let disk = SimDisk::new(1);
+    let config = LogConfig {
+        slots: 12,
+        ..CONFIG
+    };
     let (mut journal, ends) = log(&disk, log_model::SEGMENT_BYTES, config, 70, 5000);
     journal.snapshot_started();
     let pointer = log_model::write_snapshot(&disk, ends[70]).unwrap();

@@ -86,7 +86,9 @@ impl Default for FollowerLogModel {
             member: FORMAT.member,
             version: 1,
         };
-        let (now, former, requested) = (ExpectedHistory::default(), Vec::new(), Vec::new());
+        let now = ExpectedHistory::default();
+        let former = Vec::new();
+        let requested = Vec::new();
         FollowerLogModel {
             now,
             former,
@@ -465,7 +467,8 @@ impl<'d> TestFollower<'d> {
         let Some(job) = self.job.take() else {
             return Ok(());
         };
-        let (result, now_ms) = (job.run(self.disk), self.now_ms);
+        let result = job.run(self.disk);
+        let now_ms = self.now_ms;
         self.call(model, |journal, out| {
             journal.background_done(result, now_ms, out)
         })
@@ -667,7 +670,8 @@ fn receive(
     pointer: SnapshotPointer,
 ) -> Result<(), SnapshotFileError> {
     let mut incoming = IncomingSnapshot::create(disk, CLUSTER, pointer)?;
-    let (mut outgoing, mut buf) = (OutgoingSnapshots::default(), [0; BLOCK_BYTES]);
+    let mut outgoing = OutgoingSnapshots::default();
+    let mut buf = [0; BLOCK_BYTES];
     while incoming.received() < pointer.bytes {
         let len = outgoing.read(leader, CLUSTER, 1, &pointer, incoming.received(), &mut buf)?;
         match incoming.write(incoming.received(), &buf[..len]) {

@@ -19,16 +19,15 @@ fn append(disk: &SimDisk, sizes: &[usize], durable: &mut Vec<LogPosition>) -> Re
             .all(|position| found.positions().contains(position)),
         "a durable batch is lost"
     );
-    let (mut journal, mut effects) = (
-        Journal::new(&found, LogConfig::default(), u128::from(disk.ops())),
-        Vec::new(),
-    );
+    let mut journal = Journal::new(&found, LogConfig::default(), u128::from(disk.ops()));
+    let mut effects = Vec::new();
     for (step, size) in sizes
         .iter()
         .flat_map(|size| [None, Some(*size), None])
         .enumerate()
     {
-        let (tail, now_ms) = (journal.appended(), 1000 * step as u64);
+        let tail = journal.appended();
+        let now_ms = 1000 * step as u64;
         match size {
             Some(size) => drop(journal.append(
                 batch_of(tail, tail.zxid.next(), &[size]),
@@ -67,7 +66,8 @@ fn oversized_batches_survive_a_power_cut_at_every_operation() {
     recovery::format(&formatted, &FORMAT).unwrap();
     for at in 1.. {
         let outcomes = [0, 1, 2].map(|subset| {
-            let (disk, mut durable) = (formatted.fork(), Vec::new());
+            let disk = formatted.fork();
+            let mut durable = Vec::new();
             disk.strike(disk.ops() + at, DiskFault::PowerCut);
             if append(&disk, &[10, OVERSIZED, OVERSIZED], &mut durable).is_ok() {
                 return durable.len() == 3;

@@ -10,7 +10,8 @@ use falconer_wire::batch::Batch;
 use falconer_wire::limits::BLOCK_BYTES;
 
 fn settled_log(seed: u64, steps: u32) -> (SimDisk, LogModel) {
-    let (disk, mut model) = (SimDisk::new(seed), LogModel::default());
+    let disk = SimDisk::new(seed);
+    let mut model = LogModel::default();
     LogTestServer::run(&disk, &mut model, seed, steps)
         .unwrap()
         .tick(&mut model, 1000)
@@ -31,7 +32,8 @@ fn repair_all(corrupt: &SimDisk, other: &SimDisk) -> bool {
             return false;
         };
         let Some(hole) = found.hole else { return true };
-        let (mut batches, mut missing) = (Vec::new(), hole.last);
+        let mut batches = Vec::new();
+        let mut missing = hole.last;
         while missing.chain != hole.after.chain {
             let Some(batch) = fetch_batch(other, &peer_log, missing) else {
                 return false;
@@ -46,7 +48,8 @@ fn repair_all(corrupt: &SimDisk, other: &SimDisk) -> bool {
 
 #[test]
 fn corruption_anywhere_in_the_log_is_repaired() {
-    let (mut repaired, mut lost) = (0, 0);
+    let mut repaired = 0;
+    let mut lost = 0;
     for seed in 2..6 {
         let (disk, model) = settled_log(seed, 70);
         for slot in 0..inspect(&disk).unwrap().superblock.slots {

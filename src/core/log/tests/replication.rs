@@ -82,7 +82,8 @@ fn io_error_at_every_operation() {
 #[test]
 fn disk_full_at_every_operation() {
     for at in 1..500 {
-        let (disk, mut model) = (SimDisk::new(at), FollowerLogModel::default());
+        let disk = SimDisk::new(at);
+        let mut model = FollowerLogModel::default();
         disk.strike(at, DiskFault::Full);
         let Ok(mut follower) = TestFollower::run(&disk, &mut model, 1, 150) else {
             assert!(
@@ -115,7 +116,8 @@ fn disk_full_at_every_operation() {
 fn many_restarts() {
     let mut total = super::follower::ScenarioCounts::default();
     for seed in 0..30 {
-        let (disk, mut model) = (SimDisk::new(seed), FollowerLogModel::default());
+        let disk = SimDisk::new(seed);
+        let mut model = FollowerLogModel::default();
         for run in 0..6 {
             TestFollower::run(&disk, &mut model, seed * 100 + run, 250).unwrap();
             disk.power_on(seed + run);

@@ -95,10 +95,8 @@ impl SmallDisk {
 
     fn write(&mut self, batches: u32) {
         for _ in 0..batches {
-            let (batch, mut effects) = (
-                batch_of(self.tail(), self.tail().zxid.next(), &[5000]),
-                Vec::new(),
-            );
+            let batch = batch_of(self.tail(), self.tail().zxid.next(), &[5000]);
+            let mut effects = Vec::new();
             let now_ms = 1000 * self.ends.len() as u64;
             self.journal.observe(SNAPSHOT_BYTES, now_ms);
             self.journal.set_disk_room(DiskRoom {
@@ -111,7 +109,8 @@ impl SmallDisk {
             self.settle(effects, now_ms);
             if self.journal.wants_snapshot() {
                 self.journal.snapshot_started();
-                let (fits, mut effects) = (self.free_bytes() >= SNAPSHOT_BYTES, Vec::new());
+                let fits = self.free_bytes() >= SNAPSHOT_BYTES;
+                let mut effects = Vec::new();
                 self.refusals += u32::from(!fits);
                 let written = if fits {
                     log_model::write_snapshot(&self.disk, self.tail())
@@ -152,10 +151,8 @@ fn a_log_that_fills_the_disk_releases_segments_and_takes_them_back() {
     for restarts in [false, true] {
         let mut server = SmallDisk::new(99);
         server.write(100);
-        let (slots, old_map) = (
-            server.journal.superblock().slots,
-            server.journal.reader_map(),
-        );
+        let slots = server.journal.superblock().slots;
+        let old_map = server.journal.reader_map();
         server.segments_max = 12;
         server.write(100);
         assert!(

@@ -68,10 +68,8 @@ fn the_batches_applied_during_the_scan_and_after_it_are_the_committed_log() {
             applied: &mut applied,
         };
         let found = sync_and_inspect_beside(&disk, || Some(reader)).unwrap();
-        let (early, after) = (
-            applied.len(),
-            applied.last().unwrap_or(&pointer.position).zxid,
-        );
+        let early = applied.len();
+        let after = applied.last().unwrap_or(&pointer.position).zxid;
         found
             .replay_after(
                 &disk,
@@ -88,7 +86,9 @@ fn the_batches_applied_during_the_scan_and_after_it_are_the_committed_log() {
         (load(ends[3], Zxid::MAX), load(ends[3], Zxid::ZERO)),
         (18, 0)
     );
-    (5..24).for_each(|last| assert_eq!(load(ends[3], ends[last].zxid), last - 5));
+    for last in 5..24 {
+        assert_eq!(load(ends[3], ends[last].zxid), last - 5);
+    }
     assert_eq!(
         load(
             LogPosition {

@@ -12,7 +12,8 @@ use falconer_wire::zxid::Zxid;
 #[test]
 fn disk_full_at_every_operation() {
     for at in 1..400 {
-        let (disk, mut model) = (SimDisk::new(at), LogModel::default());
+        let disk = SimDisk::new(at);
+        let mut model = LogModel::default();
         disk.strike(at, DiskFault::Full);
         let Ok(mut server) = LogTestServer::run(&disk, &mut model, 1, 90) else {
             assert!(
@@ -46,7 +47,8 @@ fn disk_full_at_every_operation() {
 
 #[test]
 fn low_space_is_reported_before_the_disk_is_full() {
-    let (disk, mut model) = (SimDisk::new(1), LogModel::default());
+    let disk = SimDisk::new(1);
+    let mut model = LogModel::default();
     let mut server = LogTestServer::run(&disk, &mut model, 1, 0).unwrap();
     disk.strike(disk.ops() + 1, DiskFault::Full);
     server.tick(&mut model, 0).unwrap();

@@ -113,7 +113,9 @@ fn successive_promises_are_reported_in_order() {
         },
     );
     let mut out = Vec::new();
-    let (first, second, third) = (promise(1, 1), promise(2, 1), promise(2, 2));
+    let first = promise(1, 1);
+    let second = promise(2, 1);
+    let third = promise(2, 2);
     journal.promise(first, &mut out);
     let write = job(&mut out);
     journal.promise(second, &mut out);

@@ -93,7 +93,9 @@ fn twice_with_or_without_appends_between() {
             run(&disk, &mut journal, |journal, out| journal.tick(0, out));
             let mut now = ends.clone();
             truncate(&disk, &mut journal, &mut now, first);
-            (0..between).for_each(|i| append(&disk, &mut journal, &mut now, Zxid::new(2, i)));
+            for i in 0..between {
+                append(&disk, &mut journal, &mut now, Zxid::new(2, i));
+            }
             let before = if between == 0 {
                 ends.clone()
             } else {
@@ -116,7 +118,9 @@ fn truncated_segments_are_reused() {
     for epoch in 2..60 {
         let count = ends.len() - 15;
         truncate(&disk, &mut journal, &mut ends, count);
-        (0..14).for_each(|i| append(&disk, &mut journal, &mut ends, Zxid::new(epoch, i)));
+        for i in 0..14 {
+            append(&disk, &mut journal, &mut ends, Zxid::new(epoch, i));
+        }
         assert_recovered(&disk, &ends);
     }
     let slots = journal.superblock().slots;
@@ -166,7 +170,8 @@ fn truncation_before_the_snapshot_is_rejected() {
 /// Runs truncations, promises and snapshot installations, and ends with every batch acknowledged
 /// and marked as durable.
 fn settled_log(seed: u64) -> (SimDisk, follower::FollowerLogModel) {
-    let (disk, mut model) = (SimDisk::new(seed), follower::FollowerLogModel::default());
+    let disk = SimDisk::new(seed);
+    let mut model = follower::FollowerLogModel::default();
     let mut follower = TestFollower::run(&disk, &mut model, seed, 400).unwrap();
     follower.settle(&mut model).unwrap();
     for _ in 0..4 {
@@ -198,7 +203,9 @@ fn fails_or_is_complete(disk: &SimDisk, model: &follower::FollowerLogModel, what
 
 #[test]
 fn corruption_does_not_resurrect_truncated_batches() {
-    let (mut refused, mut cuts, seeds) = (0, 0, super::histories(8) as u32);
+    let mut refused = 0;
+    let mut cuts = 0;
+    let seeds = super::histories(8) as u32;
     for seed in 1..=u64::from(seeds) {
         let (disk, model) = settled_log(seed);
         cuts += model.tally.cuts;

@@ -16,13 +16,12 @@ fn results(server: &mut SoloServer, client: SoloClient, ops: &[Request<'_>]) -> 
         &Request::Multi(MultiOps::from_encoded(&raw).unwrap()),
     );
     assert_eq!(header.err, Code::OK);
-    let (mut reader, mut found) = (JuteReader::new(&body), Vec::new());
+    let mut reader = JuteReader::new(&body);
+    let mut found = Vec::new();
     loop {
-        let (kind, done, err) = (
-            reader.i32().unwrap(),
-            reader.bool().unwrap(),
-            reader.i32().unwrap(),
-        );
+        let kind = reader.i32().unwrap();
+        let done = reader.bool().unwrap();
+        let err = reader.i32().unwrap();
         if done {
             assert!(reader.rest().is_empty());
             return found;
@@ -68,7 +67,8 @@ fn in_a_multi_only_container_and_ttl_flags_change_the_opcode() {
         .iter()
         .map(|result| result.0)
         .collect();
-    let (create, create2) = (opcode::CREATE, opcode::CREATE2);
+    let create = opcode::CREATE;
+    let create2 = opcode::CREATE2;
     assert_eq!(
         kinds,
         [
@@ -149,7 +149,8 @@ fn a_prefix_of_javas_white_space_names_all_ephemerals() {
 #[test]
 fn a_recursive_watch_of_the_empty_path_never_fires() {
     let mut server = SoloServer::new();
-    let (writer, watcher) = (server.session(0), server.session(1));
+    let writer = server.session(0);
+    let watcher = server.session(1);
     for path in ["", "/"] {
         assert_eq!(
             server.err(
@@ -209,7 +210,9 @@ fn a_negative_length_is_null_only_if_it_is_minus_one() {
         let mut frame = Vec::new();
         frame.extend_from_slice(&[0, 0, 0, 0, 0, 0, 0, 1]);
         frame.extend_from_slice(&op.to_be_bytes());
-        record.iter().for_each(|part| frame.extend_from_slice(part));
+        for part in record {
+            frame.extend_from_slice(part);
+        }
         let len = (frame.len() as i32 - 4).to_be_bytes();
         frame[..4].copy_from_slice(&len);
         server.shards[one.shard].receive(one.conn, &frame);
@@ -227,10 +230,8 @@ fn a_negative_length_is_null_only_if_it_is_minus_one() {
         );
         assert_eq!(err(op, &[BELOW, NULL, NULL]), Code::MARSHALLING_ERROR);
     }
-    let (begin, end): (&[u8], &[u8]) = (
-        b"\0\0\0\x05\0\xff\xff\xff\xff",
-        b"\xff\xff\xff\xff\x01\xff\xff\xff\xff",
-    );
+    let begin: &[u8] = b"\0\0\0\x05\0\xff\xff\xff\xff";
+    let end: &[u8] = b"\xff\xff\xff\xff\x01\xff\xff\xff\xff";
     assert_eq!(
         err(opcode::MULTI, &[begin, ROOT, NULL, NULL, end]),
         Code::OK

@@ -127,10 +127,8 @@ fn long_identities_are_logged_once_and_then_truncated() {
             },
         );
     };
-    let (user, raw) = (
-        "é".repeat(30_000),
-        MultiOps::encode_ops(&vec![set("/a", -1); 2000]),
-    );
+    let user = "é".repeat(30_000);
+    let raw = MultiOps::encode_ops(&vec![set("/a", -1); 2000]);
     let line = |users: &str, rest: &str| {
         format!("user={users} ip=127.0.0.1 operation={rest} result=success")
     };
@@ -155,7 +153,9 @@ fn long_identities_are_logged_once_and_then_truncated() {
     );
 
     log_in(&mut server, "alice");
-    (0..2).for_each(|_| drop(server.call(client, &set("/a", -1))));
+    for _ in 0..2 {
+        server.call(client, &set("/a", -1));
+    }
     assert_eq!(
         lines(&mut server, 0),
         [line("alice", "identities"), set_line(507), set_line(507)]

@@ -30,7 +30,8 @@ fn grow(server: &mut SoloServer, client: SoloClient, children: u64, mode: Create
 #[test]
 fn reads_continue_while_a_long_multi_is_validated() {
     let mut server = SoloServer::new();
-    let (one, other) = (server.session(0), server.session(0));
+    let one = server.session(0);
+    let other = server.session(0);
     // The last operation fails, so there is nothing to apply.
     let ops: Vec<_> = (0..LARGE_STEP_NODES as i32)
         .chain([0])
@@ -60,7 +61,9 @@ fn reads_continue_while_many_nodes_are_removed() {
     });
     for request in [removal, Request::CloseSession] {
         let mut server = SoloServer::new();
-        let (one, reader, writer) = (server.session(0), server.session(0), server.session(0));
+        let one = server.session(0);
+        let reader = server.session(0);
+        let writer = server.session(0);
         grow(&mut server, one, LARGE_STEP_NODES, CreateMode::Ephemeral);
         server.without_background(|server| {
             server.send(one, 1, &request);
@@ -91,14 +94,14 @@ fn nodes_with_long_or_deep_paths_count_as_many() {
         (1000, "f", "", 1408),
     ] {
         let mut server = SoloServer::new();
-        let (client, folder) = (
-            server.session(0),
-            format!("{}/{folder}", "/d".repeat(levels)),
-        );
-        (1..=levels)
+        let client = server.session(0);
+        let folder = format!("{}/{folder}", "/d".repeat(levels));
+        for path in (1..=levels)
             .map(|level| "/d".repeat(level))
             .chain([folder.clone()])
-            .for_each(|path| drop(server.call(client, &create(&path))));
+        {
+            server.call(client, &create(&path));
+        }
         let path = |n| format!("{folder}/{name}{n}");
         let mut creates =
             (0..2000).map(|n| server.err(client, &create_as(&path(n), CreateMode::Ephemeral)));
@@ -133,7 +136,8 @@ fn with_long_list() -> (SoloServer, SoloClient, SoloClient) {
         },
         ..ScenarioSetup::default()
     });
-    let (one, other) = (server.session(0), server.session(0));
+    let one = server.session(0);
+    let other = server.session(0);
     grow(&mut server, one, 100, CreateMode::Persistent);
     (server, one, other)
 }
@@ -179,9 +183,9 @@ fn long_lists_between_writes_see_those_before_them_and_are_answered_before_the_e
         list(false),
         Request::CloseSession,
     ];
-    (1..)
-        .zip(&requests)
-        .for_each(|(xid, request)| server.send(one, xid, request));
+    for (xid, request) in (1..).zip(&requests) {
+        server.send(one, xid, request);
+    }
     server.without_background(SoloServer::settle);
     let frames = server.frames(one);
     assert_eq!(
@@ -196,14 +200,14 @@ fn long_lists_between_writes_see_those_before_them_and_are_answered_before_the_e
 #[test]
 fn a_disconnect_during_a_long_list_leaks_nothing() {
     let (mut server, one, other) = with_long_list();
-    [one, other]
-        .into_iter()
-        .for_each(|client| server.send(client, 1, &list(true)));
+    for client in [one, other] {
+        server.send(client, 1, &list(true));
+    }
     let in_flight = server.shards[0].next_long_read().unwrap();
     assert!(server.shards[0].next_long_read().is_none(), "one at a time");
-    [one, other]
-        .into_iter()
-        .for_each(|client| server.hang_up(client));
+    for client in [one, other] {
+        server.hang_up(client);
+    }
     let shard = &mut server.shards[0];
     shard.long_reply(in_flight.answer());
     assert!(
@@ -217,13 +221,11 @@ fn a_disconnect_during_a_long_list_leaks_nothing() {
 /// and submits the changes to `/a`.
 fn before_many_events(changes: usize) -> (SoloServer, Vec<SoloClient>, SoloClient) {
     let mut server = SoloServer::new();
-    let (many_clients, other): (Vec<SoloClient>, _) = (
-        (0..30).map(|_| server.session(0)).collect(),
-        server.session(0),
-    );
+    let many_clients: Vec<SoloClient> = (0..30).map(|_| server.session(0)).collect();
+    let other = server.session(0);
     server.call(other, &create("/a"));
     server.call(other, &get("/zookeeper", true));
-    many_clients.iter().for_each(|client| {
+    for client in &many_clients {
         drop(server.call(
             *client,
             &Request::AddWatch {
@@ -231,7 +233,7 @@ fn before_many_events(changes: usize) -> (SoloServer, Vec<SoloClient>, SoloClien
                 mode: 1,
             },
         ))
-    });
+    }
     let raw = MultiOps::encode_ops(&vec![set("/a", -1); changes]);
     server.send(
         other,
@@ -245,15 +247,14 @@ fn before_many_events(changes: usize) -> (SoloServer, Vec<SoloClient>, SoloClien
 #[test]
 fn many_events_span_iterations_and_delay_only_their_watchers() {
     let (mut server, many_clients, other) = before_many_events(10_000);
-    many_clients[..20]
-        .iter()
-        .for_each(|client| server.send(*client, 7, &set("/a", -1)));
+    for client in &many_clients[..20] {
+        server.send(*client, 7, &set("/a", -1));
+    }
     server.prepare();
     server.commit();
-    many_clients
-        .iter()
-        .chain([&other])
-        .for_each(|client| server.send(*client, 8, &get("/a", false)));
+    for client in many_clients.iter().chain([&other]) {
+        server.send(*client, 8, &get("/a", false));
+    }
     server.act();
     assert_eq!(xids(&server.frames(other)), [1, 8]);
     assert!(
@@ -275,13 +276,14 @@ fn many_events_span_iterations_and_delay_only_their_watchers() {
 fn a_client_reading_between_writes_gets_all_events_first_or_is_closed() {
     let (mut server, many_clients, other) = before_many_events(20_000);
     for client in many_clients.iter().chain([&other]) {
-        (1..)
-            .zip([delete("/none"), get("/a", false), delete("/none")])
-            .for_each(|(xid, request)| server.send(*client, xid, &request));
+        for (xid, request) in (1..).zip([delete("/none"), get("/a", false), delete("/none")]) {
+            server.send(*client, xid, &request);
+        }
     }
     server.settle();
     server.wait(1000);
-    let (first, last) = (many_clients[0], many_clients[29]);
+    let first = many_clients[0];
+    let last = many_clients[29];
     assert!(xids(&server.frames(first)) == [vec![-1; 20_000], vec![1, 2, 3]].concat());
     assert!(server.is_closed(last) && xids(&server.frames(last)).iter().all(|xid| *xid == -1));
     assert_eq!(xids(&server.frames(other)), [1, 1, 2, 3]);
@@ -315,9 +317,9 @@ fn reads_continue_while_a_large_transaction_is_matched_against_watches() {
         create_as("/d/", CreateMode::PersistentSequential);
         10_000
     ]);
-    (0..4).for_each(|_| {
+    for _ in 0..4 {
         drop(server.large_step(one, &Request::Multi(MultiOps::from_encoded(&raw).unwrap())))
-    });
+    }
     server.call(concerned, &get("/d", true));
     server.call(other, &get("/zookeeper", true));
     server.send(
@@ -331,7 +333,7 @@ fn reads_continue_while_a_large_transaction_is_matched_against_watches() {
     server.prepare();
     server.commit();
     let readers = [concerned, other, late];
-    readers.iter().for_each(|client| {
+    for client in &readers {
         server.send(
             *client,
             2,
@@ -340,7 +342,7 @@ fn reads_continue_while_a_large_transaction_is_matched_against_watches() {
                 watch: true,
             },
         )
-    });
+    }
     server.act();
     let codes = readers.map(|client| server.frames(client).pop().map(|reply| reply.0.err));
     assert_eq!(codes, [None, Some(Code::NO_NODE), Some(Code::NO_NODE)]);

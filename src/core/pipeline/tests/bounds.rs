@@ -22,7 +22,8 @@ fn stop_reading(server: &mut SoloServer, client: SoloClient) {
 #[test]
 fn a_watcher_that_does_not_read_is_closed() {
     let mut server = SoloServer::new();
-    let (writer, slow_reader) = (server.session(0), server.session(1));
+    let writer = server.session(0);
+    let slow_reader = server.session(1);
     server.call(
         slow_reader,
         &Request::AddWatch {
@@ -86,9 +87,9 @@ fn a_multi_above_the_transaction_size_is_rejected() {
     let mut acl = vec![0, 0, 0, 10];
     for perms in 1..=10u8 {
         acl.extend_from_slice(&[0, 0, 0, perms]);
-        ["auth", ""]
-            .iter()
-            .for_each(|text| write_string(&mut acl, text));
+        for text in &["auth", ""] {
+            write_string(&mut acl, text);
+        }
     }
     let acl = AclList::from_encoded(&acl).unwrap();
     let paths: Vec<String> = (0..40).map(|n| format!("/n{n}")).collect();
@@ -227,7 +228,9 @@ fn a_request_that_began_while_others_waited_is_received_to_its_end() {
         ..ShardLimits::default()
     });
     let one = server.session(0);
-    (0..3).for_each(|n| server.send(one, n, &create(&format!("/n{n}"))));
+    for n in 0..3 {
+        server.send(one, n, &create(&format!("/n{n}")));
+    }
     let large = vec![b'x'; 900_000];
     let mut frame = Vec::new();
     Request::SetData {
@@ -276,7 +279,9 @@ fn unread_output_shares_a_budget() {
     let slow_reader = [server.session(0), server.session(0)];
     for client in slow_reader {
         stop_reading(&mut server, client);
-        (0..10).for_each(|n| server.send(client, n, &get("/large", false)));
+        for n in 0..10 {
+            server.send(client, n, &get("/large", false));
+        }
     }
     let queued = |server: &SoloServer| server.shards[0].stats().queued_bytes;
     // The first client gets responses until the total limit is reached; the second is limited to
@@ -329,7 +334,8 @@ fn total_sessions_are_limited() {
         sessions_max: 2,
         ..ShardLimits::default()
     });
-    let (one, _) = (server.session(0), server.session(1));
+    let one = server.session(0);
+    let _ = server.session(1);
     let late = server.open(0);
     let mut frame = Vec::new();
     ConnectRequest {
@@ -431,9 +437,9 @@ fn acl_length_follows_the_setting() {
         let mut raw = vec![0, 0, 0, entries];
         for perms in 1..=entries {
             raw.extend_from_slice(&[0, 0, 0, perms]);
-            ["world", "anyone"]
-                .iter()
-                .for_each(|text| write_string(&mut raw, text));
+            for text in &["world", "anyone"] {
+                write_string(&mut raw, text);
+            }
         }
         let acl = AclList::from_encoded(&raw).unwrap();
         let request = Request::Create(CreateRequest {
@@ -550,7 +556,9 @@ fn a_tree_that_takes_too_much_memory_only_shrinks() {
         );
     }
     assert_eq!(server.err(other, &get(&path(0), false)), Code::OK);
-    (0..5).for_each(|n| assert_eq!(server.err(other, &delete(&path(n))), Code::OK));
+    for n in 0..5 {
+        assert_eq!(server.err(other, &delete(&path(n))), Code::OK);
+    }
     assert_eq!(grow(&mut server, 0), Code::OK);
     backup.snapshot(|chunk| {
         assert!(

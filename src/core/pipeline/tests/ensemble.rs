@@ -97,9 +97,9 @@ impl TestEnsemble {
             cut: 0,
         };
         for (id, member) in &mut ensemble.members {
-            (1..=3)
-                .filter(|peer| peer != id)
-                .for_each(|peer| member.node.peer_up(peer, version::NEWEST, 0));
+            for peer in (1..=3).filter(|peer| peer != id) {
+                member.node.peer_up(peer, version::NEWEST, 0);
+            }
         }
         ensemble.wait_for_leader(3);
         ensemble
@@ -134,7 +134,9 @@ impl TestEnsemble {
 
     fn settle(&mut self) {
         for _ in 0..100 {
-            (1..=3).for_each(|id| self.turn(id));
+            for id in 1..=3 {
+                self.turn(id);
+            }
         }
     }
 
@@ -216,7 +218,8 @@ impl TestEnsemble {
     ) {
         let ids = identity.map(encoded);
         let member = self.members.get_mut(&requester.server).unwrap();
-        let (sequence, route) = (requester.requests, member.route);
+        let sequence = requester.requests;
+        let route = member.route;
         let submit = SubmitRequest {
             conn: requester.conn,
             sequence,
@@ -335,7 +338,8 @@ fn create_own(path: &str) -> Request<'_> {
 fn a_moved_session_uses_the_identities_of_its_new_connection() {
     for (here, next) in [(1, 2), (2, 2)] {
         let mut ensemble = TestEnsemble::new();
-        let (mut old, mut new) = (requester(here, 1), requester(here, 0));
+        let mut old = requester(here, 1);
+        let mut new = requester(here, 0);
         let session = ensemble.create_session(&mut old);
         ensemble.attach(&mut new, session);
         ensemble.write(&mut new, session, Some("bob"), &create_own("/mine"));
@@ -360,7 +364,8 @@ fn a_moved_session_uses_the_identities_of_its_new_connection() {
 #[test]
 fn a_new_leader_does_not_use_stale_identities() {
     let mut ensemble = TestEnsemble::new();
-    let (mut old, mut new) = (requester(2, 0), requester(1, 0));
+    let mut old = requester(2, 0);
+    let mut new = requester(1, 0);
     let session = ensemble.create_session(&mut old);
     ensemble.write(&mut old, session, Some("eve"), &create_own("/mine"));
     ensemble.attach(&mut new, session);
@@ -432,11 +437,9 @@ fn a_late_request_does_not_recreate_a_session() {
     );
     ensemble.write(&mut client, session, None, &Request::CloseSession);
     assert_eq!(sessions(&ensemble), [0; 3]);
-    let (mut body, ids, late) = (
-        Vec::new(),
-        encoded("bob"),
-        create_as("/late", CreateMode::Ephemeral),
-    );
+    let mut body = Vec::new();
+    let ids = encoded("bob");
+    let late = create_as("/late", CreateMode::Ephemeral);
     late.encode(&mut body);
     let say = |ensemble: &mut TestEnsemble, as_of: Zxid| {
         let local = Some(LocalSessionInfo { terms, as_of });
@@ -528,7 +531,8 @@ fn a_local_session_moves_during_its_upgrade() {
         upgrading: true,
         sessions_max: 0,
     });
-    let (mut old, new) = (requester(3, 0), requester(1, 0));
+    let mut old = requester(3, 0);
+    let new = requester(1, 0);
     let terms = SessionParams {
         timeout_ms: 5000,
         password: [7; 16],
@@ -538,11 +542,9 @@ fn a_local_session_moves_during_its_upgrade() {
     let SequencerResponse::Attached { session, .. } = ensemble.members[&3].answers[0].1 else {
         panic!("{:?}", ensemble.members[&3].answers)
     };
-    let (mut body, ids, ephemeral) = (
-        Vec::new(),
-        encoded("bob"),
-        create_as("/e", CreateMode::Ephemeral),
-    );
+    let mut body = Vec::new();
+    let ids = encoded("bob");
+    let ephemeral = create_as("/e", CreateMode::Ephemeral);
     ephemeral.encode(&mut body);
     let TestMember {
         node, state, route, ..
@@ -604,9 +606,11 @@ fn a_local_session_moves_during_its_upgrade() {
 /// Each server's client has a large subtree, and all delete theirs at once. Only the first is
 /// deleted so far.
 fn three_large_removals() -> (TestEnsemble, Vec<(TestClient, i64)>) {
-    let (mut ensemble, mut clients) = (TestEnsemble::new(), Vec::new());
+    let mut ensemble = TestEnsemble::new();
+    let mut clients = Vec::new();
     for server in 1..=3 {
-        let (mut client, child) = (requester(server, 0), format!("/{server}/"));
+        let mut client = requester(server, 0);
+        let child = format!("/{server}/");
         let session = ensemble.create_session(&mut client);
         ensemble.write(&mut client, session, Some("bob"), &create(&child[..2]));
         let ops = MultiOps::encode_ops(&vec![
@@ -640,9 +644,9 @@ fn subtrees_left(ensemble: &TestEnsemble) -> [bool; 3] {
 #[test]
 fn large_transactions_are_paced_and_other_sessions_overtake_them() {
     let (mut ensemble, mut clients) = three_large_removals();
-    clients
-        .iter_mut()
-        .for_each(|(client, session)| ensemble.write(client, *session, None, &set("/", -1)));
+    for (client, session) in &mut clients {
+        ensemble.write(client, *session, None, &set("/", -1));
+    }
     assert_eq!(
         (subtrees_left(&ensemble), ensemble.version(1, "/")),
         ([false, true, true], 1)

@@ -81,11 +81,9 @@ fn multi(server: &mut SoloServer, client: SoloClient, ops: &[Request<'_>]) -> Ve
     let mut reader = JuteReader::new(&body);
     let mut results = Vec::new();
     loop {
-        let (kind, done, err) = (
-            reader.i32().unwrap(),
-            reader.bool().unwrap(),
-            Code(reader.i32().unwrap()),
-        );
+        let kind = reader.i32().unwrap();
+        let done = reader.bool().unwrap();
+        let err = Code(reader.i32().unwrap());
         match kind {
             -1 if done => break,
             -1 => assert_eq!(reader.i32(), Ok(err.0)),
@@ -245,7 +243,8 @@ fn lists_return_the_requested_fields() {
 #[test]
 fn a_list_leaves_a_child_watch() {
     let mut server = SoloServer::new();
-    let (one, two) = (server.session(0), server.session(1));
+    let one = server.session(0);
+    let two = server.session(1);
     server.call(one, &create("/l"));
     let page = ChildrenPageRequest {
         path: "/l".into(),
@@ -300,7 +299,8 @@ fn create_with<'a>(path: &'a str, acl: &'a [u8]) -> Request<'a> {
 fn unreadable_nodes_are_not_returned() {
     let mut server = SoloServer::new();
     let one = server.session(0);
-    let (all_but_read, no_delete) = (anyone(30), anyone(31 - 8));
+    let all_but_read = anyone(30);
+    let no_delete = anyone(31 - 8);
     server.call(one, &create("/l"));
     server.call(one, &create("/l/a"));
     server.call(one, &create_with("/l/b", &all_but_read));
@@ -359,13 +359,14 @@ fn a_recursive_delete_is_atomic_and_deletes_children_first() {
         state: || TreeState::new(true),
         ..ScenarioSetup::default()
     });
-    let (one, two) = (server.session(0), server.session(1));
-    ["/t", "/t/b", "/t/b-", "/tt"]
-        .iter()
-        .for_each(|path| drop(server.call(one, &create(path))));
-    ["/t/b/x", "/t/a"]
-        .iter()
-        .for_each(|path| drop(server.call(one, &create_as(path, CreateMode::Ephemeral))));
+    let one = server.session(0);
+    let two = server.session(1);
+    for path in &["/t", "/t/b", "/t/b-", "/tt"] {
+        server.call(one, &create(path));
+    }
+    for path in &["/t/b/x", "/t/a"] {
+        server.call(one, &create_as(path, CreateMode::Ephemeral));
+    }
     server.call(
         two,
         &Request::AddWatch {
@@ -400,11 +401,13 @@ fn a_recursive_delete_is_atomic_and_deletes_children_first() {
         .iter()
         .map(|f| {
             let mut reader = JuteReader::new(&f.1);
-            let (kind, _) = (reader.i32().unwrap(), reader.i32().unwrap());
+            let kind = reader.i32().unwrap();
+            let _ = reader.i32().unwrap();
             (kind, reader.utf8().unwrap().to_string())
         })
         .collect();
-    let (gone, children) = (event::NODE_DELETED, event::NODE_CHILDREN_CHANGED);
+    let gone = event::NODE_DELETED;
+    let children = event::NODE_CHILDREN_CHANGED;
     let expected = [
         (gone, "/t/a"),
         (gone, "/t/b/x"),
@@ -443,7 +446,8 @@ fn a_recursive_delete_is_atomic_and_deletes_children_first() {
 #[test]
 fn a_removal_sees_writes_in_flight() {
     let mut server = SoloServer::new();
-    let (one, two) = (server.session(0), server.session(0));
+    let one = server.session(0);
+    let two = server.session(0);
     for path in ["/t", "/t/old", "/t/old/x"] {
         server.call(one, &create(path));
     }
@@ -467,7 +471,8 @@ fn a_removal_sees_writes_in_flight() {
     server.send(two, 6, &Request::CloseSession);
     server.settle();
     let errs: Vec<Code> = server.frames(one).iter().map(|f| f.0.err).collect();
-    let (ok, no_node) = (Code::OK, Code::NO_NODE);
+    let ok = Code::OK;
+    let no_node = Code::NO_NODE;
     assert_eq!(
         errs,
         [
@@ -608,9 +613,9 @@ fn check_stat_sees_writes_in_flight() {
         create("/s/y"),
         delete("/s/x"),
     ];
-    requests
-        .iter()
-        .for_each(|request| server.send(one, 5, request));
+    for request in &requests {
+        server.send(one, 5, request);
+    }
     let time_ms = server.now.wall_ms;
     let will = Stat {
         czxid: z + 1,
@@ -685,12 +690,12 @@ fn check_stat_sees_writes_in_flight() {
         "the applied Stat equals the proposed one"
     );
     assert_eq!(server.err(one, &check_stat("/s", 1, will)), Code::OK);
-    wrong.iter().for_each(|stat| {
+    for stat in &wrong {
         assert_eq!(
             server.err(one, &check_stat("/s", -1, *stat)),
             Code::BAD_VERSION
         )
-    });
+    }
 }
 
 /// Returns the names on a page, and whether there are more.
@@ -741,7 +746,8 @@ fn pages_show_every_child_once_and_in_order() {
         (500, 0, 500),
         (499, 4000, 499),
     ] {
-        let (mut seen, mut pages): (Vec<String>, usize) = (Vec::new(), 0);
+        let mut seen: Vec<String> = Vec::new();
+        let mut pages: usize = 0;
         loop {
             let after = seen.last().cloned().unwrap_or_default();
             let (names, more) = page(&mut server, one, &after, names_max, bytes_max);

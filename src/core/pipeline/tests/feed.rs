@@ -49,9 +49,9 @@ fn decode(record: &[u8]) -> FeedMessage<'_> {
 fn wait(server: &mut SoloServer, clients: [SoloClient; 2], ms: u64) -> Vec<Vec<u8>> {
     let mut messages = Vec::new();
     for _ in 0..ms / 250 {
-        clients
-            .into_iter()
-            .for_each(|client| server.send(client, -2, &Request::Ping));
+        for client in clients {
+            server.send(client, -2, &Request::Ping);
+        }
         server.wait(250);
         messages.extend(
             server
@@ -133,9 +133,9 @@ fn a_stalled_snapshot_ends() {
 fn a_trickling_snapshot_ends() {
     let mut server = SoloServer::new();
     let clients @ [consumer, writer] = [server.session(0), server.session(1)];
-    ["/a", "/b", "/c"]
-        .into_iter()
-        .for_each(|path| drop(server.call(writer, &create(path))));
+    for path in ["/a", "/b", "/c"] {
+        server.call(writer, &create(path));
+    }
     request(&mut server, consumer, start("/", FeedStart::Snapshot, 1));
     wait(&mut server, clients, 40_000);
     assert_eq!(
@@ -234,7 +234,7 @@ fn every_set_acl_is_delivered_with_the_data_of_its_time() {
     }
     request(&mut server, consumer, start("/", FeedStart::Now, 0));
     let paths = ["/a", "/b", "/c", "/a", "/c"];
-    paths.into_iter().for_each(|path| {
+    for path in paths {
         server.send(
             writer,
             1,
@@ -244,7 +244,7 @@ fn every_set_acl_is_delivered_with_the_data_of_its_time() {
                 version: -1,
             },
         )
-    });
+    }
     server.send(writer, 2, &set("/a", -1));
     server.settle();
     let expected = paths.map(|path| (FeedChangeKind::AclChanged, path.to_owned(), 1000));
@@ -322,15 +322,15 @@ fn deletions_beyond_the_index_of_acls_end_no_feed_and_reveal_nothing() {
 fn a_path_below_another_is_followed_even_if_a_node_between_them_is_unreadable() {
     let mut server = SoloServer::new();
     let [consumer, writer] = [server.session(0), server.session(1)];
-    [
+    for path in [
         "/app",
         "/app/open",
         "/app/teams",
         "/app/teams/ann",
         "/app/teams/bob",
-    ]
-    .into_iter()
-    .for_each(|path| drop(server.call(writer, &create(path))));
+    ] {
+        server.call(writer, &create(path));
+    }
     let unreadable =
         AclList::from_encoded(b"\0\0\0\x01\0\0\0\x1e\0\0\0\x05world\0\0\0\x06anyone").unwrap();
     server.call(
@@ -365,9 +365,9 @@ fn a_path_below_another_is_followed_even_if_a_node_between_them_is_unreadable() 
         nodes.iter().map(|node| node.path).collect::<Vec<_>>(),
         ["/app", "/app/open", "/app/teams/bob"]
     );
-    ["/app/open", "/app/teams/ann", "/app/teams/bob"]
-        .into_iter()
-        .for_each(|path| drop(server.call(writer, &set(path, -1))));
+    for path in ["/app/open", "/app/teams/ann", "/app/teams/bob"] {
+        server.call(writer, &set(path, -1));
+    }
     assert_eq!(
         changes(&mut server, consumer),
         ["/app/open", "/app/teams/bob"].map(|path| (FeedChangeKind::DataChanged, path.into(), 3))

@@ -110,12 +110,12 @@ fn damage_that_a_reload_reproduces_causes_no_restart_loop() {
 
 #[test]
 fn a_snapshot_of_a_corrupt_tree_is_neither_kept_nor_accepted() {
-    let (mut server, own, peer) = (server_with_node(false), SimDisk::new(1), SimDisk::new(2));
+    let mut server = server_with_node(false);
+    let own = SimDisk::new(1);
+    let peer = SimDisk::new(2);
     flip(&mut server);
-    let (view, position) = (
-        server.pipeline.tree().view().clone(),
-        server.pipeline.tree().position(),
-    );
+    let view = server.pipeline.tree().view().clone();
+    let position = server.pipeline.tree().position();
     let source = SnapshotSource {
         view: view.clone(),
         position,
@@ -129,10 +129,8 @@ fn a_snapshot_of_a_corrupt_tree_is_neither_kept_nor_accepted() {
     assert!(own.list().unwrap().is_empty());
 
     // Release 0.1.0 writes such a file with valid checksums.
-    let (mut file, mut records) = (
-        SnapshotFile::create(&peer, 1, position).unwrap(),
-        Vec::new(),
-    );
+    let mut file = SnapshotFile::create(&peer, 1, position).unwrap();
+    let mut records = Vec::new();
     SnapshotEncoder::new(view).write(usize::MAX, &mut records);
     file.push(&records).unwrap();
     let pointer = file.finish().unwrap();

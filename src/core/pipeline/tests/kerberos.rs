@@ -10,10 +10,8 @@ use falconer_wire::response;
 
 fn server() -> SoloServer {
     let mut setup = ScenarioSetup::default();
-    (
-        setup.shard_config.auth.schemes.sasl,
-        setup.shard_config.auth.schemes.kerberos,
-    ) = (true, true);
+    setup.shard_config.auth.schemes.sasl = true;
+    setup.shard_config.auth.schemes.kerberos = true;
     setup.shard_config.connections_per_address_max = 0;
     SoloServer::with(setup)
 }
@@ -40,7 +38,8 @@ impl SoloServer {
 #[test]
 fn requests_after_a_token_use_its_principal() {
     let mut server = server();
-    let (client, other) = (server.session(0), server.session(0));
+    let client = server.session(0);
+    let other = server.session(0);
     server.send_token(client, 1, &[FIRST_BYTE, 7]);
     server.send(client, 2, &Request::WhoAmI);
     server.settle();
@@ -79,7 +78,8 @@ fn requests_after_a_token_use_its_principal() {
 #[test]
 fn a_failed_login_closes_and_a_closed_connection_is_forgotten() {
     let mut server = server();
-    let (client, gone) = (server.session(0), server.session(0));
+    let client = server.session(0);
+    let gone = server.session(0);
     server.send_token(client, 1, &[FIRST_BYTE]);
     server.send_token(gone, 1, &[FIRST_BYTE]);
     server.settle();

@@ -17,10 +17,9 @@ fn strict() -> SoloServer {
 
 fn turn(server: &mut SoloServer) {
     let now_us = server.now.us;
-    server
-        .shards
-        .iter_mut()
-        .for_each(|shard| shard.begin_iteration(now_us));
+    for shard in &mut server.shards {
+        shard.begin_iteration(now_us);
+    }
 }
 
 #[test]
@@ -276,7 +275,8 @@ fn a_lost_quorum_gives_new_and_waiting_clients_a_read_only_session() {
         ..ScenarioSetup::default()
     });
     let connect = |server: &mut SoloServer, read_only| {
-        let (client, mut frame) = (server.open(0), Vec::new());
+        let client = server.open(0);
+        let mut frame = Vec::new();
         ConnectRequest {
             protocol_version: 0,
             last_zxid_seen: 0,
@@ -289,11 +289,9 @@ fn a_lost_quorum_gives_new_and_waiting_clients_a_read_only_session() {
         server.receive(client, &frame);
         client
     };
-    let (established, waiting, writer) = (
-        server.session(0),
-        connect(&mut server, Some(true)),
-        connect(&mut server, Some(false)),
-    );
+    let established = server.session(0);
+    let waiting = connect(&mut server, Some(true));
+    let writer = connect(&mut server, Some(false));
     server.shards[0].on_sequencer_message(FromSequencer::Quorum { is_lost: true });
     let new = connect(&mut server, Some(true));
     server.act();

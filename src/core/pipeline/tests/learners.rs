@@ -72,7 +72,8 @@ fn random_request<'r>(rng: &mut StdRng, path: &'r str) -> Request<'r> {
         OPEN_ACL
     };
     let data = [None, Some(&b""[..]), Some(&b"data"[..])][rng.random_range(0..3)];
-    let (path, version) = (path.into(), rng.random_range(-1..2));
+    let path = path.into();
+    let version = rng.random_range(-1..2);
     let create = |mode| CreateRequest {
         path: std::borrow::Cow::clone(&path),
         data,
@@ -143,9 +144,9 @@ fn run(seed: u64) {
         loop {
             server.prepare();
             let published = server.publish();
-            server
-                .published(0)
-                .for_each(|committed| follow(&mut tree, committed));
+            for committed in server.published(0) {
+                follow(&mut tree, committed);
+            }
             if !(published | server.apply(0) | server.apply(1) | server.act()) {
                 break;
             }
@@ -253,21 +254,17 @@ impl SimulatedZkLearner {
         let mut rest = bytes;
         while !rest.is_empty() {
             let mut reader = JuteReader::new(rest);
-            let (kind, _zxid, data) = (
-                reader.i32().unwrap(),
-                reader.i64().unwrap(),
-                reader.buffer().unwrap().unwrap_or_default(),
-            );
+            let kind = reader.i32().unwrap();
+            let _zxid = reader.i64().unwrap();
+            let data = reader.buffer().unwrap().unwrap_or_default();
             let mut fields = JuteReader::new(data);
             match kind {
                 2 => {
-                    let (session, cxid, _, _, kind) = (
-                        fields.i64().unwrap(),
-                        fields.i32().unwrap(),
-                        fields.i64(),
-                        fields.i64(),
-                        fields.i32().unwrap(),
-                    );
+                    let session = fields.i64().unwrap();
+                    let cxid = fields.i32().unwrap();
+                    let _ = fields.i64();
+                    let _ = fields.i64();
+                    let kind = fields.i32().unwrap();
                     if cxid != 0 || kind == CREATE_SESSION {
                         self.packets.push((
                             session,
@@ -573,19 +570,15 @@ fn arbitrary_learner_packets_do_not_affect_local_clients() {
         1, 2, 5, 7, 9, 13, 14, 15, 16, 19, 20, 21, 501, 503, -10, -11, -12, -13, -14, -15, 0,
     ];
     for round in 0..3000 {
-        let (session, cxid) = (
-            sessions[rng.random_range(0..sessions.len())],
-            rng.random_range(0..9),
-        );
+        let session = sessions[rng.random_range(0..sessions.len())];
+        let cxid = rng.random_range(0..9);
         let paths: Vec<String> = (0..2)
             .map(|_| format!("/{}", rng.random_range(0..3)))
             .collect();
         match rng.random_range(0..10) {
             0..=4 => {
-                let (request, other) = (
-                    random_request(rng, &paths[0]),
-                    random_request(rng, &paths[1]),
-                );
+                let request = random_request(rng, &paths[0]);
+                let other = random_request(rng, &paths[1]);
                 let raw = as_multi(vec![request.clone(), other]);
                 let multi = Request::Multi(MultiOps::from_encoded(&raw).unwrap());
                 stock.submit(

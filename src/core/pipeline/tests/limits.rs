@@ -14,7 +14,8 @@ fn the_outstanding_limit_pauses_connections_with_pending_requests() {
         shard_config,
         ..ScenarioSetup::default()
     });
-    let (one, two) = (server.session(0), server.session(0));
+    let one = server.session(0);
+    let two = server.session(0);
     for i in 0..10 {
         server.send(one, i, &create(&format!("/a{i}")));
     }
@@ -123,7 +124,9 @@ fn a_client_that_does_not_read_holds_up_no_other_large_write() {
     server.send(stalled, 2, &large);
     server.send(other, 1, &large);
     let version_after = |server: &mut SoloServer| {
-        (0..30).for_each(|_| server.wait(10));
+        for _ in 0..30 {
+            server.wait(10);
+        }
         server.shards[0].state().find("/a").unwrap().version()
     };
     assert_eq!(version_after(&mut server), 2);

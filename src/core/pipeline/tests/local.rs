@@ -20,12 +20,12 @@ fn server(upgrading: bool) -> SoloServer {
         ..ScenarioSetup::default()
     });
     // The sequencer is the leader but has not notified the shards.
-    server.shards.iter_mut().for_each(|shard| {
+    for shard in &mut server.shards {
         shard.on_sequencer_message(FromSequencer::Route {
             number: 0,
             open: true,
         })
-    });
+    }
     server
 }
 
@@ -58,9 +58,9 @@ fn an_ephemeral_create_upgrades_the_session_in_order() {
         create_as("/f", CreateMode::Ephemeral),
         get("/f", false),
     ];
-    (10..)
-        .zip(&asked)
-        .for_each(|(xid, request)| server.send(one, xid, request));
+    for (xid, request) in (10..).zip(&asked) {
+        server.send(one, xid, request);
+    }
     server.settle();
     let answers: Vec<_> = server
         .frames(one)
@@ -184,7 +184,8 @@ fn a_local_session_moves_between_connections_of_its_server() {
 #[test]
 fn an_idle_local_session_expires() {
     let mut server = server(true);
-    let (silent, alive) = (server.session(0), server.session(1));
+    let silent = server.session(0);
+    let alive = server.session(1);
     let before = server.batches().len();
     for _ in 0..10 {
         server.wait(600);

@@ -16,7 +16,8 @@ fn after_unseen(
     ephemerals: u64,
 ) -> (Code, Vec<u8>, u128) {
     let mut server = SoloServer::new();
-    let (other, client) = (server.session(1 - shard), server.session(shard));
+    let other = server.session(1 - shard);
+    let client = server.session(shard);
     for path in ["/a", "/a/b", "/empty", "/many"] {
         assert_eq!(server.err(client, &create(path)), Code::OK);
     }
@@ -120,10 +121,11 @@ fn a_large_session_close_invalidates_lookups() {
 )]
 fn a_lookup_is_used_if_only_other_nodes_have_changed() {
     let mut server = SoloServer::new();
-    let (other, client) = (server.session(0), server.session(1));
-    ["/a", "/b"]
-        .iter()
-        .for_each(|path| assert_eq!(server.err(client, &create(path)), Code::OK));
+    let other = server.session(0);
+    let client = server.session(1);
+    for path in &["/a", "/b"] {
+        assert_eq!(server.err(client, &create(path)), Code::OK);
+    }
     let ops = MultiOps::encode_ops(&[
         create_as("/a/n-", CreateMode::PersistentSequential),
         set("/a/x", 0),

@@ -107,7 +107,8 @@ fn the_first_leader_logs_the_membership() {
 #[test]
 fn reconfigs_are_validated_in_order_and_published() {
     let mut server = ensemble(Some(ONE), true);
-    let (anyone_else, operator) = (server.session(1), server.operator());
+    let anyone_else = server.session(1);
+    let operator = server.operator();
     let moved = "server.1=b:1:2:participant;0.0.0.0:9";
     assert_eq!(server.err(operator, &wanted(moved, 7)), Code::BAD_VERSION);
     assert_eq!(

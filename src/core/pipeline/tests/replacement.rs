@@ -30,10 +30,8 @@ fn become_super(server: &mut SoloServer, client: SoloClient) {
 
 /// Returns the current tree in snapshot format.
 fn snapshot(server: &SoloServer) -> Vec<u8> {
-    let (mut walk, mut records) = (
-        SnapshotEncoder::new(server.pipeline.tree().view().clone()),
-        Vec::new(),
-    );
+    let mut walk = SnapshotEncoder::new(server.pipeline.tree().view().clone());
+    let mut records = Vec::new();
     while walk.write(records.len() + 1, &mut records) {}
     records
 }
@@ -55,24 +53,26 @@ fn upload(server: &mut SoloServer, client: SoloClient, records: &[u8], part_byte
 #[test]
 fn a_replacement_restores_the_tree_and_ends_all_sessions() {
     let mut server = guarded();
-    let (writer, operator) = (server.session(0), server.session(1));
-    [
+    let writer = server.session(0);
+    let operator = server.session(1);
+    for request in &[
         create("/a"),
         create("/a/b"),
         create_as("/held", CreateMode::Ephemeral),
-    ]
-    .iter()
-    .for_each(|request| assert_eq!(server.err(writer, request), Code::OK));
-    let (records, before) = (snapshot(&server), server.pipeline.tree().view().clone());
-    [
+    ] {
+        assert_eq!(server.err(writer, request), Code::OK);
+    }
+    let records = snapshot(&server);
+    let before = server.pipeline.tree().view().clone();
+    for request in &[
         create("/later"),
         Request::Delete {
             path: "/a/b".into(),
             version: -1,
         },
-    ]
-    .iter()
-    .for_each(|request| assert_eq!(server.err(writer, request), Code::OK));
+    ] {
+        assert_eq!(server.err(writer, request), Code::OK);
+    }
     become_super(&mut server, operator);
     upload(&mut server, operator, &records, 37);
     let (header, _) = server.call(operator, &REPLACE);
@@ -110,7 +110,8 @@ fn a_replacement_restores_the_tree_and_ends_all_sessions() {
 #[test]
 fn a_malformed_snapshot_changes_nothing() {
     let mut server = guarded();
-    let (stranger, operator) = (server.session(0), server.session(1));
+    let stranger = server.session(0);
+    let operator = server.session(1);
     assert_eq!(server.err(stranger, &REPLACE), Code::NO_AUTH);
     become_super(&mut server, operator);
     assert_eq!(server.err(operator, &REPLACE), Code::BAD_ARGUMENTS);
@@ -144,7 +145,8 @@ fn a_disabled_restore_is_denied_even_to_the_super_user() {
 
 #[test]
 fn the_estimate_covers_the_new_tree_and_an_unaffordable_one_is_rejected() {
-    let (long, large) = ("n".repeat(300), vec![1; 3000]);
+    let long = "n".repeat(300);
+    let large = vec![1; 3000];
     type Shape<'a> = (&'a dyn Fn(usize) -> String, &'a [u8]);
     let shapes: [Shape<'_>; 4] = [
         (&|n| format!("/{n}"), b""),

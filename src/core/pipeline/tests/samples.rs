@@ -87,8 +87,9 @@ fn every_write_goes_through_every_stage() {
 #[test]
 fn watches_are_reported_with_their_clients() {
     let mut server = SoloServer::new();
-    let (one, two) = (server.session(0), server.session(0));
-    (0..5000).for_each(|n| {
+    let one = server.session(0);
+    let two = server.session(0);
+    for n in 0..5000 {
         server.send(
             one,
             n,
@@ -97,7 +98,7 @@ fn watches_are_reported_with_their_clients() {
                 watch: true,
             },
         )
-    });
+    }
     server.call(
         two,
         &Request::Exists {

@@ -34,9 +34,9 @@ fn set_large(path: &'static str, data: &'static [u8]) -> Request<'static> {
 /// Sends all requests at once, without reading any response.
 fn send_all(server: &mut SoloServer, client: SoloClient, requests: &[Request<'_>]) {
     let mut frames = Vec::new();
-    (1..)
-        .zip(requests)
-        .for_each(|(xid, request)| request.encode_frame(xid, &mut frames));
+    for (xid, request) in (1..).zip(requests) {
+        request.encode_frame(xid, &mut frames);
+    }
     server.shards[client.shard].receive(client.conn, &frames);
 }
 
@@ -79,7 +79,8 @@ fn reads_behind_a_write_are_charged_for_its_data() {
 fn reads_enlarged_by_other_writes_wait_or_are_closed() {
     for (is_followed, closed) in [(false, false), (true, true)] {
         let mut server = SoloServer::new();
-        let (one, other) = (server.session(0), server.session(1));
+        let one = server.session(0);
+        let other = server.session(1);
         server.call(one, &create("/a"));
         server.call(one, &create("/b"));
         server.send(other, 1, &set_large("/a", &LARGE));
@@ -112,9 +113,9 @@ fn a_client_over_its_budget_waits_for_the_next_iteration() {
     create_large(&mut server, one, "/large", 1_000_000);
     let greedy: Vec<SoloClient> = (0..10).map(|_| server.session(0)).collect();
     server.shards[0].begin_iteration(1000);
-    greedy
-        .iter()
-        .for_each(|client| send_all(&mut server, *client, &[get("/large", false)]));
+    for client in &greedy {
+        send_all(&mut server, *client, &[get("/large", false)]);
+    }
     let served = TURN_WORK_MAX as usize / 1_000_000;
     assert_eq!(
         server.shards[0].stats().queued_bytes as usize / 1_000_000,
@@ -166,7 +167,9 @@ fn expensive_writes_delay_only_each_other() {
     assert_eq!(server.shards[0].stats().outstanding, 1, "the others wait");
     send_all(&mut server, one, &[create("/small")]);
     assert_eq!(server.shards[0].stats().outstanding, 2);
-    (0..3).for_each(|_| server.wait(100));
+    for _ in 0..3 {
+        server.wait(100);
+    }
     assert!(
         clients
             .iter()
@@ -181,9 +184,9 @@ fn a_removal_that_is_too_large_is_refused_at_once() {
     let one = server.session(0);
     server.call(one, &create("/t"));
     let paths: Vec<String> = (0..100).map(|n| format!("/t/{n}")).collect();
-    paths
-        .iter()
-        .for_each(|path| drop(server.call(one, &create(path))));
+    for path in &paths {
+        server.call(one, &create(path));
+    }
     let remove = |nodes_max| {
         Request::Extension(ExtensionRequest::RemoveRecursive {
             path: "/t".into(),
@@ -205,7 +208,8 @@ fn passwords_of_the_super_user_are_tried_once_per_second() {
         shard_config,
         ..ScenarioSetup::default()
     });
-    let (one, two) = (server.session(0), server.session(0));
+    let one = server.session(0);
+    let two = server.session(0);
     let auth = |credentials: &'static [u8]| Request::Auth {
         scheme: "digest".into(),
         credentials: Some(credentials),
@@ -251,7 +255,9 @@ fn many_auth_packets_take_several_iterations() {
     server.shards[0].begin_iteration(1000);
     send_all(&mut server, one, &requests);
     assert!(server.shards[0].is_stalled());
-    (0..200).for_each(|_| server.settle());
+    for _ in 0..200 {
+        server.settle();
+    }
     assert_eq!(server.frames(one).len(), 1200);
 }
 
@@ -333,7 +339,9 @@ fn sessions_in_flight_count_for_their_address_even_after_a_disconnect() {
 fn set_watches_frame(paths: &[String], seen: i64) -> Vec<u8> {
     let mut body = seen.to_be_bytes().to_vec();
     body.extend_from_slice(&(paths.len() as i32).to_be_bytes());
-    paths.iter().for_each(|path| write_string(&mut body, path));
+    for path in paths {
+        write_string(&mut body, path);
+    }
     body.extend_from_slice(&[0; 8]);
     body
 }
@@ -341,7 +349,8 @@ fn set_watches_frame(paths: &[String], seen: i64) -> Vec<u8> {
 #[test]
 fn many_watches_are_restored_in_chunks() {
     let mut server = SoloServer::new();
-    let (one, two) = (server.session(0), server.session(0));
+    let one = server.session(0);
+    let two = server.session(0);
     server.call(one, &create("/a"));
     let mut paths = vec!["/a".to_owned(); 20_000];
     paths.extend((0..10_000).map(|n| format!("/gone/{n}")));
@@ -360,7 +369,9 @@ fn many_watches_are_restored_in_chunks() {
         !server.shards[0].take_output(two.conn).is_empty(),
         "other clients are served between chunks"
     );
-    (0..12).for_each(|_| server.settle());
+    for _ in 0..12 {
+        server.settle();
+    }
     let frames = server.frames(one);
     assert_eq!(
         (frames.len(), frames[10_000].0.xid, frames[10_001].0.xid),
@@ -401,7 +412,8 @@ fn watches_of_a_closed_connection_are_dropped_in_chunks() {
 #[test]
 fn set_watches_sends_no_event_for_an_unreadable_node() {
     let mut server = SoloServer::new();
-    let (one, two) = (server.session(0), server.session(0));
+    let one = server.session(0);
+    let two = server.session(0);
     server.call(
         one,
         &Request::Auth {
@@ -434,7 +446,8 @@ fn set_watches_sends_no_event_for_an_unreadable_node() {
 #[test]
 fn a_keeper_client_gets_keepers_error_encoding() {
     let mut server = SoloServer::new();
-    let (stock, keeper) = (server.session(0), server.session(0));
+    let stock = server.session(0);
+    let keeper = server.session(0);
     server.call(stock, &create("/a"));
     server.call(keeper, &get("/keeper/feature_flags", false));
     let multi_read = |ops: &[Request<'_>]| MultiOps::encode_ops(ops);
@@ -473,7 +486,8 @@ fn a_keeper_client_gets_keepers_error_encoding() {
 #[test]
 fn no_write_does_more_than_it_was_charged_for() {
     let mut server = SoloServer::new();
-    let (one, other) = (server.session(0), server.session(1));
+    let one = server.session(0);
+    let other = server.session(1);
     let remove = |path: &'static str, nodes_max| {
         Request::Extension(ExtensionRequest::RemoveRecursive {
             path: path.into(),
@@ -524,7 +538,8 @@ fn no_write_does_more_than_it_was_charged_for() {
 #[test]
 fn ephemerals_per_session_are_limited_to_one_transaction() {
     let mut server = SoloServer::new();
-    let (one, other) = (server.session(0), server.session(0));
+    let one = server.session(0);
+    let other = server.session(0);
     server.call(one, &create("/e"));
     let ops = MultiOps::encode_ops(&vec![
         create_as("/e/", CreateMode::EphemeralSequential);
@@ -574,10 +589,11 @@ fn other_writes_run_between_large_session_closes() {
         );
     }
     // Both sessions are last active at the same time.
-    owners
-        .into_iter()
-        .for_each(|owner| drop(server.call(owner, &get("/", false))));
-    let (other, mut between) = (server.session(1), 0);
+    for owner in owners {
+        server.call(owner, &get("/", false));
+    }
+    let other = server.session(1);
+    let mut between = 0;
     while server.shards[1].state().ephemeral_count() > 0 {
         server.pass(1);
         assert_eq!(server.err(other, &set("/", -1)), Code::OK);
@@ -589,10 +605,8 @@ fn other_writes_run_between_large_session_closes() {
 #[test]
 fn the_writes_of_all_shards_have_one_budget() {
     let mut server = SoloServer::new();
-    let (clients, small) = (
-        [0, 0, 1, 1].map(|shard| server.session(shard)),
-        server.session(1),
-    );
+    let clients = [0, 0, 1, 1].map(|shard| server.session(shard));
+    let small = server.session(1);
     let raw = MultiOps::encode_ops(&vec![set("/", -1); 4000]);
     for client in clients {
         server.pass(0);
@@ -609,15 +623,16 @@ fn the_writes_of_all_shards_have_one_budget() {
 #[test]
 fn shards_take_turns_with_expensive_writes() {
     let mut server = SoloServer::new();
-    let (expensive, small) = ([server.session(0), server.session(1)], server.session(1));
+    let expensive = [server.session(0), server.session(1)];
+    let small = server.session(1);
     let raw = MultiOps::encode_ops(&vec![set("/", -1); 6000]);
-    expensive.iter().for_each(|client| {
+    for client in &expensive {
         server.send(
             *client,
             1,
             &Request::Multi(MultiOps::from_encoded(&raw).unwrap()),
         )
-    });
+    }
     assert_eq!(server.err(small, &set("/", 6000)), Code::OK);
     server.wait(40);
     assert_eq!(server.err(small, &get("/", false)), Code::OK);
@@ -627,9 +642,12 @@ fn shards_take_turns_with_expensive_writes() {
 #[test]
 fn an_overestimated_write_of_a_closed_connection_does_not_block_large_writes() {
     let mut server = SoloServer::new();
-    let (one, other) = (server.session(0), server.session(0));
+    let one = server.session(0);
+    let other = server.session(0);
     server.call(one, &create("/t"));
-    (0..500).for_each(|n| drop(server.call(one, &create(&format!("/t/{n}")))));
+    for n in 0..500 {
+        server.call(one, &create(&format!("/t/{n}")));
+    }
     let raw = MultiOps::encode_ops(&vec![
         Request::Extension(ExtensionRequest::RemoveRecursive {
             path: "/t".into(),
@@ -654,9 +672,9 @@ fn deleting_large_nodes_frees_memory_without_another_write() {
         ..ScenarioSetup::default()
     });
     let one = server.session(0);
-    ["/a", "/b"]
-        .into_iter()
-        .for_each(|path| create_large(&mut server, one, path, 1_000_000));
+    for path in ["/a", "/b"] {
+        create_large(&mut server, one, path, 1_000_000);
+    }
     assert_eq!(
         (
             server.err(one, &create("/c")),

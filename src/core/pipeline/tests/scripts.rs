@@ -130,7 +130,8 @@ impl ScriptStep {
 /// Returns the expected results of a multi: its steps run in order until one fails and rolls all
 /// back.
 fn play_multi(steps: &[ScriptStep], tree: &mut ScriptModel) -> Vec<Code> {
-    let (mut wanted, before) = (Vec::new(), tree.clone());
+    let mut wanted = Vec::new();
+    let before = tree.clone();
     for step in steps {
         let failed = wanted.last().is_some_and(|&c| c != Code::OK);
         wanted.push(if failed {
@@ -167,7 +168,8 @@ fn run(seed: u64) {
         state: || TreeState::new(true),
         ..ScenarioSetup::default()
     });
-    let (client, mut tree) = (server.session(0), ScriptModel::new());
+    let client = server.session(0);
+    let mut tree = ScriptModel::new();
     for _ in 0..40 {
         let mut asked = Vec::new();
         for _ in 0..rng.random_range(1..30) {

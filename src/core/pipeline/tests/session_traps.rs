@@ -76,7 +76,8 @@ fn an_auth_response_overtakes_pending_requests() {
 #[test]
 fn an_identity_applies_from_the_next_request() {
     let mut server = SoloServer::new();
-    let (one, two) = (server.session(0), server.session(1));
+    let one = server.session(0);
+    let two = server.session(1);
     server.call(
         one,
         &Request::Auth {
@@ -193,7 +194,8 @@ fn no_xid_is_reserved() {
 #[test]
 fn sync_is_answered_behind_everything_proposed_before_it() {
     let mut server = SoloServer::new();
-    let (one, two) = (server.session(0), server.session(1));
+    let one = server.session(0);
+    let two = server.session(1);
     server.send(one, 1, &create("/a"));
     server.prepare();
     server.send(two, 2, &Request::Sync { path: "/a".into() });
@@ -278,7 +280,8 @@ fn session_ids_are_positive_and_never_look_like_a_ttl() {
 
 /// Requests a session without waiting for the response.
 fn start_handshake(server: &mut SoloServer, session: i64) -> SoloClient {
-    let (client, password) = (server.open(0), [1; 16]);
+    let client = server.open(0);
+    let password = [1; 16];
     let mut frame = Vec::new();
     ConnectRequest {
         protocol_version: 0,

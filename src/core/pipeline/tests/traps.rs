@@ -13,7 +13,8 @@ use std::sync::Arc;
 fn events(frames: &[DecodedReply]) -> Vec<(i32, String)> {
     let event = |body: &[u8]| {
         let mut reader = JuteReader::new(body);
-        let (kind, _state) = (reader.i32().unwrap(), reader.i32().unwrap());
+        let kind = reader.i32().unwrap();
+        let _state = reader.i32().unwrap();
         (kind, reader.utf8().unwrap().to_string())
     };
     frames
@@ -30,7 +31,8 @@ fn event_of(kind: i32, path: &str) -> (i32, String) {
 #[test]
 fn persistent_watches_stay_and_recursive_ones_cover_the_subtree() {
     let mut server = SoloServer::new();
-    let (writer, watcher) = (server.session(0), server.session(1));
+    let writer = server.session(0);
+    let watcher = server.session(1);
     server.call(writer, &create("/w"));
     for mode in [0, 1] {
         let (header, body) = server.call(
@@ -55,12 +57,10 @@ fn persistent_watches_stay_and_recursive_ones_cover_the_subtree() {
     for request in [create("/w/x"), set("/w/x", 0), set("/w", 0), delete("/w/x")] {
         assert_eq!(server.err(writer, &request), Code::OK);
     }
-    let (created, deleted, changed, children) = (
-        event::NODE_CREATED,
-        event::NODE_DELETED,
-        event::NODE_DATA_CHANGED,
-        event::NODE_CHILDREN_CHANGED,
-    );
+    let created = event::NODE_CREATED;
+    let deleted = event::NODE_DELETED;
+    let changed = event::NODE_DATA_CHANGED;
+    let children = event::NODE_CHILDREN_CHANGED;
     // The recursive watch reports the child. The parent's children-changed event comes only from
     // the other watch.
     let expected = [
@@ -208,7 +208,8 @@ fn loaded(records: &[u8]) -> TreeState {
 /// Returns the initial state, as if 2^31 children of the root had already been created.
 fn root_near_counter_limit() -> TreeState {
     let mut records = snapshot(TreeState::new(false).publish());
-    let (node, creates_at) = (3, 4 + 1 + 64);
+    let node = 3;
+    let creates_at = 4 + 1 + 64;
     let mut at = 0;
     while records[at + 4] != node || records[at + 5..at + 9] != [0; 4] {
         at += 4 + u32::from_le_bytes(records[at..at + 4].try_into().unwrap()) as usize;
@@ -236,11 +237,9 @@ fn results(body: &[u8]) -> Vec<i32> {
     let mut reader = JuteReader::new(body);
     let mut kinds = Vec::new();
     loop {
-        let (kind, done, _err) = (
-            reader.i32().unwrap(),
-            reader.bool().unwrap(),
-            reader.i32().unwrap(),
-        );
+        let kind = reader.i32().unwrap();
+        let done = reader.bool().unwrap();
+        let _err = reader.i32().unwrap();
         if done {
             assert!(reader.rest().is_empty());
             return kinds;
@@ -341,7 +340,8 @@ fn empty_values_are_not_encoded_as_null() {
 #[test]
 fn set_acl_changes_no_zxid_and_fires_no_watch() {
     let mut server = SoloServer::new();
-    let (one, two) = (server.session(0), server.session(1));
+    let one = server.session(0);
+    let two = server.session(1);
     server.call(one, &create("/acl"));
     server.call(two, &get("/acl", true));
     server.call(
@@ -566,7 +566,8 @@ fn the_super_user_has_two_identities() {
         shard_config,
         ..ScenarioSetup::default()
     });
-    let (one, two) = (server.session(0), server.session(0));
+    let one = server.session(0);
+    let two = server.session(0);
     for (client, credentials) in [
         (one, &b"super:secret"[..]),
         (two, "j\u{1f600}:pw".as_bytes()),
@@ -621,7 +622,10 @@ fn watches_are_removed_by_their_kind() {
         },
     );
     server.call(one, &get("/p", true));
-    let (children, data, persistent, recursive) = (1, 2, 4, 5);
+    let children = 1;
+    let data = 2;
+    let persistent = 4;
+    let recursive = 5;
     let check = |kind| Request::CheckWatches {
         path: "/p".into(),
         kind,
@@ -651,20 +655,22 @@ fn watches_are_removed_by_their_kind() {
 #[test]
 fn restored_persistent_watches_report_no_missed_events() {
     let mut server = SoloServer::new();
-    let (one, two) = (server.session(0), server.session(1));
+    let one = server.session(0);
+    let two = server.session(1);
     server.call(one, &create("/p"));
     let list = |paths: &[&str]| {
         let mut raw = (paths.len() as i32).to_be_bytes().to_vec();
-        paths
-            .iter()
-            .for_each(|path| falconer_wire::jute::write_string(&mut raw, path));
+        for path in paths {
+            falconer_wire::jute::write_string(&mut raw, path);
+        }
         raw
     };
-    let (both, none) = (list(&["/p", "/none"]), list(&[]));
+    let both = list(&["/p", "/none"]);
+    let none = list(&[]);
     let mut body = 0i64.to_be_bytes().to_vec();
-    [&none, &none, &none, &both, &both]
-        .iter()
-        .for_each(|raw| body.extend_from_slice(raw));
+    for raw in &[&none, &none, &none, &both, &both] {
+        body.extend_from_slice(raw);
+    }
     let request = Request::decode(falconer_wire::request::opcode::SET_WATCHES2, &body).unwrap();
     server.send(two, -8, &request);
     server.settle();
@@ -699,7 +705,8 @@ fn set_to<'a>(path: &'a str, data: &'a [u8]) -> Request<'a> {
 #[test]
 fn a_read_between_two_writes_of_one_batch_sees_the_first_only() {
     let mut server = SoloServer::new();
-    let (one, two) = (server.session(0), server.session(1));
+    let one = server.session(0);
+    let two = server.session(1);
     server.call(one, &create("/a"));
     for round in 0..3 {
         server.send(one, round * 10, &set_to("/a", b"first"));
@@ -726,7 +733,8 @@ fn a_read_between_two_writes_of_one_batch_sees_the_first_only() {
             )
         };
         // Shard 0 is read first, so the other client's write is the last of the three.
-        let ((first, before), (last, behind)) = (data(round * 10 + 1), data(round * 10 + 3));
+        let (first, before) = data(round * 10 + 1);
+        let (last, behind) = data(round * 10 + 3);
         assert_eq!((&before[..], &behind[..]), (&b"first"[..], &b"second"[..]));
         assert_eq!(
             events(&frames),
@@ -749,7 +757,8 @@ fn a_sync_behind_a_read_waits_for_it() {
     let mut server = SoloServer::new();
     let one = server.session(0);
     server.call(one, &create("/a"));
-    let (read, sync) = (|| get("/a", false), Request::Sync { path: "/a".into() });
+    let read = || get("/a", false);
+    let sync = Request::Sync { path: "/a".into() };
     let requests = [
         set_to("/a", b"first"),
         read(),
@@ -789,7 +798,8 @@ fn a_sync_behind_a_read_waits_for_it() {
 #[test]
 fn a_watch_set_before_its_shard_applies_a_batch_fires() {
     let mut server = SoloServer::new();
-    let (one, two) = (server.session(0), server.session(1));
+    let one = server.session(0);
+    let two = server.session(1);
     for request in [
         create("/w"),
         create("/t"),
@@ -834,12 +844,13 @@ fn a_watch_set_before_its_shard_applies_a_batch_fires() {
 #[test]
 fn a_cached_child_list_is_never_stale() {
     let mut server = SoloServer::new();
-    let (one, two) = (server.session(0), server.session(0));
+    let one = server.session(0);
+    let two = server.session(0);
     server.call(one, &create("/s"));
     let names: Vec<String> = (0..100).map(|n| format!("/s/instance-{n:05}")).collect();
-    names
-        .iter()
-        .for_each(|name| drop(server.call(one, &create(name))));
+    for name in &names {
+        server.call(one, &create(name));
+    }
     let list = |server: &mut SoloServer, client| {
         let (_, body) = server.call(
             client,

@@ -111,10 +111,8 @@ mod tests {
             read_only_mode: true,
             ..ShardConfig::default()
         };
-        let (mut shard, mut bytes) = (
-            Shard::new(config, TreeState::new(false).publish()),
-            Vec::new(),
-        );
+        let mut shard = Shard::new(config, TreeState::new(false).publish());
+        let mut bytes = Vec::new();
         let id = shard
             .accept(
                 "127.0.0.1:9".parse().unwrap(),
@@ -131,10 +129,12 @@ mod tests {
             read_only: Some(true),
         }
         .encode(&mut bytes);
-        bytes.drain(..).for_each(|byte| shard.receive(id, &[byte]));
-        plain
-            .chunks(1 << 20)
-            .for_each(|part| compress(part, &mut bytes));
+        for byte in bytes.drain(..) {
+            shard.receive(id, &[byte]);
+        }
+        for part in plain.chunks(1 << 20) {
+            compress(part, &mut bytes);
+        }
         shard.receive(id, &bytes);
         assert!(
             shard.ctx.conns.get(id).unwrap().unparsed() < 2 << 20,

@@ -43,13 +43,15 @@ impl ReadContext<'_> {
         out: &mut Vec<u8>,
         denied: &mut DeniedReads,
     ) -> AfterRead {
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         for (index, op) in ReadOp::decode_all(body).enumerate() {
             let Some(op) = op.ok().filter(|_| index < keeper.rules.multi_ops_max) else {
                 return self.respond(xid, out, |_, _| Err(Code::MARSHALLING_ERROR));
             };
             let (more, more_bytes) = watches_of(&op);
-            (count, bytes) = (count + more, bytes + more_bytes);
+            count += more;
+            bytes += more_bytes;
         }
         let per_request = WatchLimit {
             most: MULTI_READ_WATCHES_MAX,
@@ -63,10 +65,9 @@ impl ReadContext<'_> {
             return AfterRead::TooManyWatches(limit);
         }
         let ops = || ReadOp::decode_all(body).flatten();
-        ops()
-            .filter(|op| watches_of(op).0 > 0)
-            .take(count)
-            .for_each(|op| self.set_watch_of(keeper, &op));
+        for op in ops().filter(|op| watches_of(op).0 > 0).take(count) {
+            self.set_watch_of(keeper, &op);
+        }
         let after = self.respond(xid, out, |reads, out| {
             reads.multi_read(keeper, ops(), out, denied)
         });
@@ -115,7 +116,9 @@ impl ReadContext<'_> {
         let top = self.readable(&list.path)?;
         // Every path repeats its ancestors' names, so a small tree can make a list that is too
         // large to build.
-        let (mut listed, mut bytes, mut next) = (Vec::new(), 4, 0);
+        let mut listed = Vec::new();
+        let mut bytes = 4;
+        let mut next = 0;
         let mut parent = Some((top, list.path.trim_end_matches('/').len()));
         while let Some((node, path_bytes)) =
             parent.filter(|_| listed.len() < list.paths_max as usize)

@@ -72,11 +72,9 @@ impl ChunkAllocator {
             closed: false,
             large: false,
         };
-        let (available, spare, released) = (
-            vec![Vec::new(); SMALL_WORDS + 1],
-            VecDeque::new(),
-            Vec::new(),
-        );
+        let available = vec![Vec::new(); SMALL_WORDS + 1];
+        let spare = VecDeque::new();
+        let released = Vec::new();
         ChunkAllocator {
             region,
             chunks: vec![none],
@@ -230,7 +228,8 @@ impl ChunkAllocator {
     #[inline(never)]
     pub(super) fn free(&mut self, handle: HeapHandle) {
         let at = handle.0 as usize >> CHUNK_BITS;
-        let (place, chunk) = (self.at(handle), &mut self.chunks[at]);
+        let place = self.at(handle);
+        let chunk = &mut self.chunks[at];
         let stride = chunk.stride as usize;
         let offset = handle.0 as usize % CHUNK_WORDS;
         assert!(
@@ -259,7 +258,9 @@ impl ChunkAllocator {
             *place = EMPTY;
             *place.add(1) = u64::from(chunk.free);
             if cfg!(debug_assertions) {
-                (2..stride).for_each(|i| *place.add(i) = 0xdddd_dddd_dddd_dddd);
+                for i in 2..stride {
+                    *place.add(i) = 0xdddd_dddd_dddd_dddd;
+                }
             }
         }
         chunk.free = offset as u16;
@@ -287,7 +288,9 @@ impl ChunkAllocator {
     /// Makes an empty chunk available to any size class.
     fn recycle_chunk(&mut self, at: u32) {
         let chunk = &mut self.chunks[at as usize];
-        (chunk.stride, chunk.listed, chunk.closed) = (0, false, false);
+        chunk.stride = 0;
+        chunk.listed = false;
+        chunk.closed = false;
         self.describe(at, 0);
         self.spare.push_back(at);
     }
@@ -347,9 +350,9 @@ impl ChunkAllocator {
         if !is_wasteful || self.awaits_idle {
             return false;
         }
-        sparse
-            .into_iter()
-            .for_each(|at| self.chunks[at].closed = true);
+        for at in sparse {
+            self.chunks[at].closed = true;
+        }
         true
     }
 }

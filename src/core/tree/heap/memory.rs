@@ -117,7 +117,8 @@ impl HeapRegion {
     /// Under `ulimit -v` unused addresses count too, so this maps only the start of a range that
     /// nothing else uses.
     fn unreserved() -> HeapRegion {
-        let (words, first_words) = (1 << HeapHandle::BITS, STEP_CHUNKS * CHUNK_WORDS);
+        let words = 1 << HeapHandle::BITS;
+        let first_words = STEP_CHUNKS * CHUNK_WORDS;
         let mut starts = UNRESERVED_ADDRESSES
             .step_by(words * 8)
             .map(std::ptr::with_exposed_provenance_mut::<u64>);

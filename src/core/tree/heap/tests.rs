@@ -18,7 +18,9 @@ fn stale_handles(heap: &mut Heap) -> Vec<HeapHandle> {
         heap.words_mut(*object).fill(FORGED[0]);
     }
     objects.truncate(2 * (DESCRIPTOR / 400));
-    objects.iter().for_each(|object| heap.retire(*object));
+    for object in &objects {
+        heap.retire(*object);
+    }
     heap.free_recent();
     objects
 }

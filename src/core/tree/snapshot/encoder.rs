@@ -146,7 +146,8 @@ impl SnapshotEncoder {
             if let Some(scrub) = &mut scrub {
                 scrub.node(view, path, node)?;
             }
-            let (acl, slot) = (node.acl_id(), node.number().unwrap_or(*next_slot));
+            let acl = node.acl_id();
+            let slot = node.number().unwrap_or(*next_slot);
             if acl != AclId::OPEN && acls.insert(acl) {
                 encode_acl(out, acl, view.acl(acl));
             }

@@ -127,10 +127,8 @@ impl UnlinkedNodes {
             .iter()
             .filter(|family| family.count >= BUSY_PARENT_CHANGES as usize)
         {
-            let (node, path) = (
-                record(state, family.parent).node,
-                state.numbered(family.parent).path(),
-            );
+            let node = record(state, family.parent).node;
+            let path = state.numbered(family.parent).path();
             state
                 .view
                 .root
@@ -175,10 +173,11 @@ impl UnlinkedNodes {
     fn group_by_parent(self, state: &mut TreeState) -> (Vec<Family>, Vec<u64>) {
         let (heap, root) = state.parts();
         let mut places = vec![0u32; root.nodes.numbers() as usize];
-        self.nodes
-            .iter()
-            .for_each(|node| places[node.parent as usize] += 1);
-        let (mut families, mut start) = (Vec::new(), 0);
+        for node in &self.nodes {
+            places[node.parent as usize] += 1;
+        }
+        let mut families = Vec::new();
+        let mut start = 0;
         for (parent, place) in (0..).zip(&mut places).filter(|(_, count)| **count > 0) {
             let count = std::mem::replace(place, start);
             root.nodes
@@ -213,7 +212,8 @@ fn record(state: &TreeState, number: u32) -> NodeExtra {
 /// Sorts the entries of the path index. Their top bits are a hash, so splitting by them gives parts
 /// of about equal size.
 fn sort_entries(entries: &mut [u64], run_all: &mut dyn FnMut(Vec<LoadJob<'_>>)) {
-    let (mut parts, mut bit) = (vec![entries], 1u64 << 63);
+    let mut parts = vec![entries];
+    let mut bit = 1u64 << 63;
     while parts.len() < SORTED_PARTS_MAX && parts[0].len() > SORTED_PART_ENTRIES {
         parts = parts
             .into_iter()
@@ -244,10 +244,9 @@ fn split_by_bit(entries: &mut [u64], bit: u64) -> [&mut [u64]; 2] {
 fn order_bottom_up(state: &TreeState, families: &[Family]) -> LoadResult<Vec<u32>> {
     let above = |number: u32| (number != ROOT).then(|| record(state, number).parent);
     let mut waiting = vec![0u32; state.view.root.nodes.numbers() as usize];
-    families
-        .iter()
-        .filter_map(|family| above(family.parent))
-        .for_each(|parent| waiting[parent as usize] += 1);
+    for parent in families.iter().filter_map(|family| above(family.parent)) {
+        waiting[parent as usize] += 1;
+    }
     let mut order: Vec<u32> = families
         .iter()
         .map(|family| family.parent)
@@ -279,7 +278,8 @@ fn add_summary(state: &mut TreeState, summary: SiblingSummary) -> LoadResult<()>
     for (parent, below) in summary.children {
         let children = HeapBTree::of_sorted(heap, names.by_ref().take(below.nodes as usize));
         root.nodes.change_extra(heap, parent, |extra| {
-            (extra.children, extra.below) = (children, below)
+            extra.children = children;
+            extra.below = below;
         });
     }
     let mut path = String::new();
@@ -299,7 +299,9 @@ fn add_summary(state: &mut TreeState, summary: SiblingSummary) -> LoadResult<()>
 /// stat to the digest.
 fn register(state: &mut TreeState, handle: HeapHandle, path: &str) -> LoadResult<()> {
     let node = state.node(handle);
-    let (owner, number, children) = (node.owner(), node.node().number(), node.num_children());
+    let owner = node.owner();
+    let number = node.node().number();
+    let children = node.num_children();
     if let NodeOwner::Session(id) = NodeOwner::of(owner) {
         if children > 0 {
             return Err("an ephemeral node has children");
@@ -333,11 +335,19 @@ mod tests {
             (1, 0, "zookeeper", 0, 0),
             (0, 0, "", 0, 0),
         ];
-        let (mut records, zxid) = (Vec::new(), Zxid::ZERO);
+        let mut records = Vec::new();
+        let zxid = Zxid::ZERO;
         encode_head(&mut records, zxid);
         for &(slot, parent, name, creates, aversion) in nodes.iter().chain(&system) {
-            let (czxid, mzxid, pzxid, ctime_ms, mtime_ms, owner, version, acl, data) =
-                (zxid, zxid, zxid, 0, 0, 0, 0, 0, Some(&b"data"[..]));
+            let czxid = zxid;
+            let mzxid = zxid;
+            let pzxid = zxid;
+            let ctime_ms = 0;
+            let mtime_ms = 0;
+            let owner = 0;
+            let version = 0;
+            let acl = 0;
+            let data = Some(&b"data"[..]);
             NodeRecord {
                 slot,
                 parent,
@@ -360,7 +370,11 @@ mod tests {
         let mut loader = SnapshotLoader::new(true);
         loader.push(&records);
         let state = loader
-            .finish_with(|jobs| jobs.into_iter().rev().for_each(|job| job()))
+            .finish_with(|jobs| {
+                for job in jobs.into_iter().rev() {
+                    job();
+                }
+            })
             .map_err(|error| error.what)?;
         assert_eq!(state.scrub(), Ok(()));
         Ok(state)

@@ -111,10 +111,8 @@ impl SnapshotLoader {
     /// Like [`SnapshotLoader::new`], with a hash seed as in [`TreeState::with_seed`].
     pub fn with_seed(with_digest: bool, seed: u64) -> SnapshotLoader {
         let mut state = TreeState::empty(with_digest, seed);
-        let (acl_ids, nodes) = (
-            IdMap::from_iter([(AclId::OPEN.0, AclId::OPEN)]),
-            UnlinkedNodes::new(&mut state),
-        );
+        let acl_ids = IdMap::from_iter([(AclId::OPEN.0, AclId::OPEN)]);
+        let nodes = UnlinkedNodes::new(&mut state);
         SnapshotLoader {
             state,
             offset: 0,
@@ -187,13 +185,16 @@ impl SnapshotLoader {
     }
 
     fn acl(&mut self, fields: &mut RecordFields<'_>) -> LoadResult<()> {
-        let (id, count) = (fields.u32()?, fields.u32()?);
+        let id = fields.u32()?;
+        let count = fields.u32()?;
         if id >= SLOTS_MAX || count as usize > fields.0.len() / 12 {
             return Err("ACL id or entry count is out of range");
         }
         let mut list = Vec::with_capacity(count as usize);
         for _ in 0..count {
-            let (perms, scheme_len, id_len) = (fields.u32()? as i32, fields.u32()?, fields.u32()?);
+            let perms = fields.u32()? as i32;
+            let scheme_len = fields.u32()?;
+            let id_len = fields.u32()?;
             list.push(Acl {
                 perms,
                 scheme: fields.text(scheme_len)?.into(),
@@ -210,16 +211,20 @@ impl SnapshotLoader {
     }
 
     fn node(&mut self, fields: &mut RecordFields<'_>, zxid: Zxid) -> LoadResult<()> {
-        let (slot, parent) = (fields.u32()?, fields.u32()?);
-        let (czxid, mzxid, pzxid) = (fields.zxid()?, fields.zxid()?, fields.zxid()?);
-        let (ctime_ms, mtime_ms, owner) = (
-            fields.u64()? as i64,
-            fields.u64()? as i64,
-            fields.u64()? as i64,
-        );
-        let (version, aversion) = (fields.u32()? as i32, fields.u32()? as i32);
-        let (creates, acl) = (fields.u32()?, fields.u32()?);
-        let (data_len, name_len) = (fields.u32()?, fields.u32()?);
+        let slot = fields.u32()?;
+        let parent = fields.u32()?;
+        let czxid = fields.zxid()?;
+        let mzxid = fields.zxid()?;
+        let pzxid = fields.zxid()?;
+        let ctime_ms = fields.u64()? as i64;
+        let mtime_ms = fields.u64()? as i64;
+        let owner = fields.u64()? as i64;
+        let version = fields.u32()? as i32;
+        let aversion = fields.u32()? as i32;
+        let creates = fields.u32()?;
+        let acl = fields.u32()?;
+        let data_len = fields.u32()?;
+        let name_len = fields.u32()?;
         let name = fields.text(name_len)?;
         let data = if data_len == NULL {
             None
@@ -261,8 +266,12 @@ impl SnapshotLoader {
         let node = NodeBlock::store(heap, &stored, name, data);
         if stored.number != NONE {
             root.nodes.change_extra(heap, stored.number, |extra| {
-                (extra.node, extra.parent, extra.pzxid) = (node, parent, pzxid);
-                (extra.owner, extra.creates, extra.aversion) = (owner, creates, aversion);
+                extra.node = node;
+                extra.parent = parent;
+                extra.pzxid = pzxid;
+                extra.owner = owner;
+                extra.creates = creates;
+                extra.aversion = aversion;
             });
         }
         self.nodes.push(slot, parent, node);
@@ -282,9 +291,12 @@ impl SnapshotLoader {
     }
 
     fn session(&mut self, fields: &mut RecordFields<'_>) -> LoadResult<()> {
-        let (id, timeout_ms) = (fields.u64()? as i64, fields.u32()? as i32);
+        let id = fields.u64()? as i64;
+        let timeout_ms = fields.u32()? as i32;
         let password = fields.array()?;
-        let (conn, sequence, boot) = (fields.u64()?, fields.u32()?, fields.u32()?);
+        let conn = fields.u64()?;
+        let sequence = fields.u32()?;
+        let boot = fields.u32()?;
         let owner = Origin {
             conn,
             sequence,
@@ -302,7 +314,9 @@ impl SnapshotLoader {
     }
 
     fn read_end(&mut self, fields: &mut RecordFields<'_>) -> LoadResult<()> {
-        let (nodes, sessions, [has_digest]) = (fields.u64()?, fields.u64()?, fields.array()?);
+        let nodes = fields.u64()?;
+        let sessions = fields.u64()?;
+        let [has_digest] = fields.array()?;
         let digest = u128::from_le_bytes(fields.array()?);
         self.end = Some(EndRecord {
             nodes,
@@ -393,7 +407,8 @@ mod tests {
 
     /// Loads the system nodes. The ACL of the nth node has the nth id, and n as its permissions.
     fn load(acl_ids: [u32; 4]) -> LoadResult<TreeState> {
-        let (mut records, zxid) = (Vec::new(), Zxid::ZERO);
+        let mut records = Vec::new();
+        let zxid = Zxid::ZERO;
         encode_head(&mut records, zxid);
         for (slot, ((parent, name), acl)) in (0..).zip(
             [(0, ""), (0, "zookeeper"), (1, "quota"), (1, "config")]
@@ -409,8 +424,16 @@ mod tests {
                     id: "anyone".into(),
                 }],
             );
-            let (czxid, mzxid, pzxid, ctime_ms, mtime_ms, owner, version, aversion, creates, data) =
-                (zxid, zxid, zxid, 0, 0, 0, 0, 0, 0, None);
+            let czxid = zxid;
+            let mzxid = zxid;
+            let pzxid = zxid;
+            let ctime_ms = 0;
+            let mtime_ms = 0;
+            let owner = 0;
+            let version = 0;
+            let aversion = 0;
+            let creates = 0;
+            let data = None;
             NodeRecord {
                 slot,
                 parent,

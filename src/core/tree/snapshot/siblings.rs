@@ -27,7 +27,9 @@ pub type LoadJob<'a> = Box<dyn FnOnce() + Send + 'a>;
 pub type JobRunner = fn(Vec<LoadJob<'_>>);
 
 pub(crate) fn run_in_order(jobs: Vec<LoadJob<'_>>) {
-    jobs.into_iter().for_each(|job| job());
+    for job in jobs {
+        job();
+    }
 }
 
 /// The number of a parent, and how many children it has.
@@ -95,9 +97,11 @@ pub(super) fn summarize_root(tree: &TreeView) -> (u64, SiblingSummary) {
 
 impl SiblingSummary {
     fn of(tree: &TreeView, families: &[Family], mut entries: &mut [u64]) -> Option<SiblingSummary> {
-        let (mem, nodes) = (tree.reader.mem(), tree.root.nodes);
-        let (mut summary, mut sorted, mut path) =
-            (SiblingSummary::default(), Vec::new(), String::new());
+        let mem = tree.reader.mem();
+        let nodes = tree.root.nodes;
+        let mut summary = SiblingSummary::default();
+        let mut sorted = Vec::new();
+        let mut path = String::new();
         for &Family { parent, count } in families {
             let siblings = entries.split_off_mut(..count)?;
             if !sort_by_name(mem, siblings, &mut sorted) {
@@ -112,7 +116,8 @@ impl SiblingSummary {
                 );
             }
             path.push('/');
-            let (name_start, mut totals) = (path.len(), SubtreeTotals::default());
+            let name_start = path.len();
+            let mut totals = SubtreeTotals::default();
             for (entry, handle) in
                 siblings
                     .iter_mut()
@@ -138,12 +143,11 @@ impl SiblingSummary {
 
     /// Adds a node and returns its entry for the path index.
     fn add(&mut self, tree: &TreeView, handle: HeapHandle, path: &str) -> u64 {
-        let (node, key, hashed) = (
-            tree.node(handle),
-            tree.root.nodes.key(path),
-            HashedPath::of(path),
-        );
-        let (extra, has_digest) = (node.extra(), tree.digest().is_some());
+        let node = tree.node(handle);
+        let key = tree.root.nodes.key(path);
+        let hashed = HashedPath::of(path);
+        let extra = node.extra();
+        let has_digest = tree.digest().is_some();
         self.bytes += (path.len() + node.data_bytes()) as u64;
         if extra.is_some_and(|extra| extra.owner != 0) || quota::is_limits(path) {
             self.registered.push(handle);
@@ -202,10 +206,9 @@ fn prefetched<T>(
     lines: usize,
     node: impl Fn(&T) -> HeapHandle,
 ) -> impl Iterator<Item = HeapHandle> {
-    items
-        .iter()
-        .take(AHEAD)
-        .for_each(|item| mem.prefetch(node(item), lines));
+    for item in items.iter().take(AHEAD) {
+        mem.prefetch(node(item), lines);
+    }
     items.iter().enumerate().map(move |(at, item)| {
         if let Some(ahead) = items.get(at + AHEAD) {
             mem.prefetch(node(ahead), lines);

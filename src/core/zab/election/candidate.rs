@@ -41,16 +41,14 @@ impl CandidateState {
     /// Votes for this server. Vote requests are sent once that promise is durable.
     pub(crate) fn start(cx: &mut ZabContext, campaign: Campaign) -> CandidateState {
         falconer_wire::mark!("election started");
-        let (
-            Campaign {
-                epoch,
-                term,
-                renews,
-                cluster,
-                ..
-            },
-            started_ms,
-        ) = (&campaign, cx.now_ms);
+        let Campaign {
+            epoch,
+            term,
+            renews,
+            cluster,
+            ..
+        } = &campaign;
+        let started_ms = cx.now_ms;
         // Until the promise is durable. The followers of a renewing leader wait meanwhile, so its
         // disk must not stall.
         let until_ms = started_ms
@@ -70,10 +68,8 @@ impl CandidateState {
         if term.is_first() {
             cx.begin_history(true);
         }
-        let (member, version) = (
-            cx.disk.is_member() || term.is_first(),
-            cx.next_version(term.is_first()),
-        );
+        let member = cx.disk.is_member() || term.is_first();
+        let version = cx.next_version(term.is_first());
         cx.start_promise(EpochPromise {
             epoch: *epoch,
             to: u64::from(cx.me()),

@@ -80,17 +80,22 @@ pub(super) fn tally(cx: &ZabContext, responses: &Responses) -> Result<Mandate, O
         .voters
         .is_quorum(|server| is_intact(cx, responses, server))
         || cx.voters.is_unanimous(is_admitted);
-    Err(match () {
-        () if cx.is_empty() && cx.bootstrap.is_history_elsewhere() => Obstacle::HistoryElsewhere,
-        () if !cx.is_voter() => Obstacle::NotVoter,
-        () if !cx.voters.is_quorum(responds) => Obstacle::TooFewResponses,
-        () if are_all_empty && cx.disk.replaces_corrupt_disk() => Obstacle::Quarantined,
-        () if are_all_empty => Obstacle::BootstrapIncomplete,
-        () if cx.has_unreplicated_history() && !cx.voters.is_unanimous(responds) => {
-            Obstacle::NewServersMissing
-        }
-        () if !can_elect => Obstacle::NoIntactQuorum,
-        () => own_log.err().unwrap_or(Obstacle::NotChosen),
+    Err(if cx.is_empty() && cx.bootstrap.is_history_elsewhere() {
+        Obstacle::HistoryElsewhere
+    } else if !cx.is_voter() {
+        Obstacle::NotVoter
+    } else if !cx.voters.is_quorum(responds) {
+        Obstacle::TooFewResponses
+    } else if are_all_empty && cx.disk.replaces_corrupt_disk() {
+        Obstacle::Quarantined
+    } else if are_all_empty {
+        Obstacle::BootstrapIncomplete
+    } else if cx.has_unreplicated_history() && !cx.voters.is_unanimous(responds) {
+        Obstacle::NewServersMissing
+    } else if !can_elect {
+        Obstacle::NoIntactQuorum
+    } else {
+        own_log.err().unwrap_or(Obstacle::NotChosen)
     })
 }
 

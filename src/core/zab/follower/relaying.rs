@@ -81,20 +81,27 @@ impl FollowerState {
 
     /// Switches replication to `source` without affecting clients.
     fn switch_source(&mut self, cx: &mut ZabContext, source: u16) {
-        let (now_ms, attempt) = (cx.now_ms, cx.random_below(u64::MAX));
+        let now_ms = cx.now_ms;
+        let attempt = cx.random_below(u64::MAX);
         // The new source resends batches that were not appended yet.
         cx.log.clear_queue();
-        let (leader, epoch, before) = (self.leader, self.epoch, self.source);
-        (self.source, self.attempt, self.stage) = (source, attempt, FollowerStage::Promising);
-        (self.received_ms, self.progress_ms, self.requested_ms) =
-            (self.received_ms.max(now_ms), now_ms, now_ms);
+        let leader = self.leader;
+        let epoch = self.epoch;
+        let before = self.source;
+        self.source = source;
+        self.attempt = attempt;
+        self.stage = FollowerStage::Promising;
+        self.received_ms = self.received_ms.max(now_ms);
+        self.progress_ms = now_ms;
+        self.requested_ms = now_ms;
         self.poll = None;
         if source != leader {
             falconer_wire::mark!("observer replicates from a relay");
         }
         if before != NO_SERVER && before != leader {
             falconer_wire::mark!("observer leaves its relay");
-            let (member, incarnation) = (cx.disk.is_member(), cx.disk.id());
+            let member = cx.disk.is_member();
+            let incarnation = cx.disk.id();
             cx.outbox.send(
                 before,
                 &PeerMessage::FedBy {
@@ -113,10 +120,8 @@ impl FollowerState {
             && self.stage == FollowerStage::Active
             && cx.now_ms >= self.relay.next_report_ms
         {
-            (self.relay.next_report_ms, self.relay.reported_round) = (
-                cx.now_ms + REPORT_BEATS * cx.config.heartbeat_ms,
-                self.round,
-            );
+            self.relay.next_report_ms = cx.now_ms + REPORT_BEATS * cx.config.heartbeat_ms;
+            self.relay.reported_round = self.round;
             cx.outbox.send(
                 self.leader,
                 &PeerMessage::Ack {
@@ -174,11 +179,9 @@ impl FollowerState {
 
     /// Starts or stops relaying, depending on whether this server keeps up with the leader.
     fn update_relay_offer(&mut self, cx: &mut ZabContext) {
-        let (now_ms, committed, timeout_ms) = (
-            cx.now_ms,
-            cx.log.committed(),
-            cx.timeouts.write_ms(cx.now_ms),
-        );
+        let now_ms = cx.now_ms;
+        let committed = cx.log.committed();
+        let timeout_ms = cx.timeouts.write_ms(cx.now_ms);
         let is_understood = cx.version() >= version::RELAYS;
         let relay = &mut self.relay;
         relay.behind_since_ms = if self.leader_commit > committed {

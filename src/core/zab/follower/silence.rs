@@ -44,7 +44,8 @@ impl FollowerState {
                 cx.now_ms.saturating_sub(self.received_ms),
                 cx.now_ms,
             );
-            (self.received_ms, self.poll) = (self.received_ms.max(cx.now_ms), None);
+            self.received_ms = self.received_ms.max(cx.now_ms);
+            self.poll = None;
             // The heartbeats that would prompt an acknowledgement may be stuck in the network
             // behind this data.
             self.ack_due |= cx.now_ms > self.acked_ms + cx.config.heartbeat_ms;
@@ -135,9 +136,9 @@ impl FollowerState {
             .peers()
             .filter(|peer| *peer != self.leader && cx.voters.is_voter(*peer))
             .collect();
-        voters
-            .into_iter()
-            .for_each(|peer| cx.request_pre_vote(peer, round, cx.log.durable()));
+        for peer in voters {
+            cx.request_pre_vote(peer, round, cx.log.durable());
+        }
         self.on_poll_granted(cx, cx.me(), round)
     }
 

@@ -111,7 +111,8 @@ impl LeaderState {
         if !self.can_lead(server, Zxid::begin(self.epoch)) {
             return TransferOutcome::Unable;
         }
-        (self.transfer_since_ms, self.successor) = (Some(cx.now_ms), Some(server));
+        self.transfer_since_ms = Some(cx.now_ms);
+        self.successor = Some(server);
         TransferOutcome::Begun
     }
 
@@ -133,7 +134,8 @@ impl LeaderState {
     /// a quorum of the others has space (otherwise the next leader could not accept writes either).
     /// Abandons a transfer that has timed out, unless this server was removed.
     pub(super) fn consider_leadership_transfer(&mut self, cx: &ZabContext) {
-        let (now_ms, timeout_ms) = (cx.now_ms, cx.timeouts.write_ms(cx.now_ms));
+        let now_ms = cx.now_ms;
+        let timeout_ms = cx.timeouts.write_ms(cx.now_ms);
         let may = cx.full && self.others_can_lead(cx, Zxid::begin(self.epoch));
         match self.transfer_since_ms {
             None if !cx.is_voter() => {

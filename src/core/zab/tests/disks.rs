@@ -32,7 +32,8 @@ fn leadership_is_not_passed_around_among_full_disks() {
     let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
     net.wait(KEPT_MS);
     let (old, epoch) = net.leader().unwrap();
-    let (one, two) = (1 + old % 3, 1 + (old + 1) % 3);
+    let one = 1 + old % 3;
+    let two = 1 + (old + 1) % 3;
     net.zab(one).set_full(true);
     net.wait(100);
     assert!(
@@ -51,9 +52,9 @@ fn leadership_is_not_passed_around_among_full_disks() {
     net.wait(500);
     let (new, _) = net.leader().unwrap();
     assert!(new == one || new == two);
-    [one, two]
-        .iter()
-        .for_each(|server| net.zab(*server).set_full(true));
+    for server in &[one, two] {
+        net.zab(*server).set_full(true);
+    }
     net.wait(2 * KEPT_MS);
     assert_eq!(net.leader().unwrap().0, new, "all disks are full");
     net.zab(old).set_full(false);
@@ -70,7 +71,8 @@ fn growth_is_rejected_without_a_quorum_of_disks_with_space() {
     let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
     net.wait(500);
     let (leader, _) = net.leader().unwrap();
-    let (one, two) = (1 + leader % 3, 1 + (leader + 1) % 3);
+    let one = 1 + leader % 3;
+    let two = 1 + (leader + 1) % 3;
     net.zab(one).set_full(true);
     net.wait(100);
     net.zab(leader).peer_down(two, 600);
@@ -126,9 +128,9 @@ fn a_server_with_a_replaced_disk_follows_but_is_excluded_from_quorums() {
         }
         start(&history, 1)
     });
-    [2, 3].iter().for_each(|id| {
+    for id in &[2, 3] {
         net.servers.get_mut(id).unwrap().log = vec![Arc::new(batch(Zxid::begin(1), 0, Zxid::ZERO))]
-    });
+    }
     net.cut = BTreeSet::from([2]);
     net.wait(2000);
     assert_eq!(
@@ -171,9 +173,9 @@ fn a_server_with_a_replaced_disk_joins_quorums_after_admission() {
         }
         start(&history, 1)
     });
-    [2, 3].iter().for_each(|id| {
+    for id in &[2, 3] {
         net.servers.get_mut(id).unwrap().log = vec![Arc::new(batch(Zxid::begin(1), 0, Zxid::ZERO))]
-    });
+    }
     net.wait(1000);
     let (leader, epoch) = net.leader().unwrap();
     assert_eq!(net.zab(leader).next_admission(), Some((1, 5)));

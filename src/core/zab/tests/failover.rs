@@ -30,16 +30,17 @@ fn a_dead_leader_is_replaced_within_two_heartbeats_in_any_detection_order() {
 #[test]
 fn survivors_that_connect_late_do_not_split_the_vote() {
     let (mut net, old, epoch, others) = led(500);
-    let (a, b) = (others[0], others[1]);
+    let a = others[0];
+    let b = others[1];
     net.cut = BTreeSet::from([old]);
-    [(a, b), (b, a), (a, old), (b, old)]
-        .into_iter()
-        .for_each(|(one, other)| miss(&mut net, one, other));
+    for (one, other) in [(a, b), (b, a), (a, old), (b, old)] {
+        miss(&mut net, one, other);
+    }
     net.wait(110);
     let now_ms = net.now_ms;
-    [(a, b), (b, a)]
-        .into_iter()
-        .for_each(|(one, other)| net.zab(one).peer_up(other, version::NEWEST, now_ms));
+    for (one, other) in [(a, b), (b, a)] {
+        net.zab(one).peer_up(other, version::NEWEST, now_ms);
+    }
     net.settle();
     assert_eq!(
         net.zab(b).role_status(),
@@ -57,7 +58,9 @@ fn a_pre_vote_starts_as_soon_as_the_pending_write_is_durable() {
     net.propose(old, Zxid::new(epoch, 1));
     net.settle();
     net.cut = BTreeSet::from([old]);
-    others.iter().for_each(|id| miss(&mut net, *id, old));
+    for id in &others {
+        miss(&mut net, *id, old);
+    }
     net.wait(60);
     let leads = |net: &ZabTestNet| {
         others.iter().any(|id| {
@@ -99,7 +102,8 @@ fn a_follower_grants_a_pre_vote_once_it_suspects_the_leader() {
     let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
     net.wait(1000);
     let (leader, _) = net.leader().unwrap();
-    let (one, two) = (1 + leader % 3, 1 + (leader + 1) % 3);
+    let one = 1 + leader % 3;
+    let two = 1 + (leader + 1) % 3;
     let last = net.zab(one).appended();
     let heard_ms = net.now_ms;
     let mut ask = |at_ms| {

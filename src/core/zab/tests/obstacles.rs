@@ -20,7 +20,8 @@ fn restart(voters: u16, new: &[u16], down: &[u16]) -> ZabTestNet {
         };
         if new.contains(&id) {
             start.positions.push(extra.position());
-            (start.promise.member, start.pending) = (false, vec![extra.clone()]);
+            start.promise.member = false;
+            start.pending = vec![extra.clone()];
         }
         start
     };

@@ -12,9 +12,9 @@ fn relaying(voters: u16, observers: u16, seats: usize) -> (ZabTestNet, u16, u32)
     let mut net = ZabTestNet::with(voters, observers, |_| ZabStartState::fresh(7), configured);
     net.wait(1000);
     let (leader, epoch) = net.leader().unwrap();
-    net.servers
-        .values_mut()
-        .for_each(|server| server.changes.clear());
+    for server in net.servers.values_mut() {
+        server.changes.clear();
+    }
     (net, leader, epoch)
 }
 
@@ -192,7 +192,8 @@ fn an_observer_that_is_ahead_waits() {
     }
     net.wait(50);
     assert_eq!(net.sources()[&6], next);
-    let (late, ahead) = (net.zab(next).appended().zxid, net.zab(6).appended().zxid);
+    let late = net.zab(next).appended().zxid;
+    let ahead = net.zab(6).appended().zxid;
     assert!(late < ahead);
     net.stalled.clear();
     net.writes_reach_all(leader, Zxid::new(epoch, 2));
@@ -219,7 +220,9 @@ fn observers_that_keep_up_are_served_from_memory() {
                 .sum::<usize>()
         };
         let before = fed(&net);
-        (1..=20).for_each(|counter| net.writes_reach_all(leader, Zxid::new(epoch, counter)));
+        for counter in 1..=20 {
+            net.writes_reach_all(leader, Zxid::new(epoch, counter));
+        }
         assert_eq!(fed(&net), before);
     }
 }

@@ -65,7 +65,9 @@ fn a_follower_that_left_a_live_leader_backs_off_for_a_while() {
 fn a_local_stall_does_not_time_out_peers() {
     let (mut net, leader, epoch, others) = led(500);
     for now_ms in (0..=500).step_by(50).chain([5000]) {
-        (1..=3).for_each(|server| net.zab(server).begin_iteration(now_ms));
+        for server in 1..=3 {
+            net.zab(server).begin_iteration(now_ms);
+        }
     }
     net.now_ms = 5000;
     net.wait(10);
@@ -95,10 +97,9 @@ fn a_large_request_temporarily_extends_the_leader_timeout() {
         net.wait(100);
         net.leader() == Some((leader, epoch))
     };
-    others
-        .iter()
-        .chain([&leader])
-        .for_each(|server| net.zab(*server).on_large_request(500));
+    for server in others.iter().chain([&leader]) {
+        net.zab(*server).on_large_request(500);
+    }
     assert!(keeps_leader_for(&mut net, 4000));
     net.wait(35_000);
     assert!(!keeps_leader_for(&mut net, 500));

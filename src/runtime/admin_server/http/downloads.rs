@@ -255,7 +255,8 @@ impl Downloads {
     /// snapshot is serialized twice. The format has no digest that would reveal a corrupt tree
     /// later, so the tree is verified here.
     async fn size(&self, source: &BackupSource) -> Result<u64, HttpResponse> {
-        let (view, (to, size)) = (source.view.clone(), oneshot::channel());
+        let view = source.view.clone();
+        let (to, size) = oneshot::channel();
         spawn(move || {
             let count = |()| {
                 let mut counted = ByteCounter(0);
@@ -287,13 +288,11 @@ pub(super) async fn download(call: Call, what: AdminDownload) -> Outcome<Respons
         None
     };
     let (to, mut more) = mpsc::channel(CHUNKS_MAX);
-    let (sender, disk) = (
-        ChunkSender {
-            to,
-            runtime: Handle::current(),
-        },
-        downloads.disk.clone(),
-    );
+    let sender = ChunkSender {
+        to,
+        runtime: Handle::current(),
+    };
+    let disk = downloads.disk.clone();
     spawn(move || produce(what, source, &disk, &sender))?;
     // An error before the first chunk can still be reported with a status code.
     let first = match more.recv().await {
@@ -361,9 +360,12 @@ pub(super) async fn node_history(call: Call) -> Outcome {
         },
         permit,
     ) = call.state.downloads.begin().await?;
-    let (disk, (to, scanned)) = (call.state.downloads.disk.clone(), oneshot::channel());
+    let disk = call.state.downloads.disk.clone();
+    let (to, scanned) = oneshot::channel();
     spawn(move || {
-        let (_permit, mut history, mut after) = (permit, NodeHistory::new(path), log_base);
+        let _permit = permit;
+        let mut history = NodeHistory::new(path);
+        let mut after = log_base;
         while after.zxid < end.zxid && !to.is_closed() {
             let batches = match feed::read(&*disk, &log, after, FEED_BYTES) {
                 Ok(batches) => batches,
@@ -373,9 +375,9 @@ pub(super) async fn node_history(call: Call) -> Outcome {
             let committed = batches
                 .iter()
                 .filter(|batch| batch.position().zxid <= end.zxid);
-            committed
-                .flat_map(|batch| batch.txns())
-                .for_each(|txn| history.scan(txn));
+            for txn in committed.flat_map(|batch| batch.txns()) {
+                history.scan(txn);
+            }
             after = batches.last().map_or(end, |batch| batch.position());
         }
         // The client may have disconnected.
@@ -499,7 +501,8 @@ fn send_oldest_snapshot(
         let file = disk
             .open(&name)?
             .ok_or(falconer_core::log::disk::Errno::EIO)?;
-        let (mut offset, bytes) = (0, disk.len(&file)?);
+        let mut offset = 0;
+        let bytes = disk.len(&file)?;
         while offset < bytes {
             let mut piece = vec![0; CHUNK_BYTES.min((bytes - offset) as usize)];
             disk.read_at(&file, offset, &mut piece)?;

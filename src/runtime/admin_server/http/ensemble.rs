@@ -46,15 +46,17 @@ pub(super) async fn can_stop(call: Call) -> Outcome {
 /// Returns this server's id and the status of all members.
 async fn survey_ensemble(state: &HttpState) -> Outcome<(u16, EnsembleReport)> {
     let stats = state.stats(*b"srvr", Box::default()).await;
-    let (id, port) = (stats.settings.server_id, state.client_address.port());
+    let id = stats.settings.server_id;
+    let port = state.client_address.port();
     let listed = stats
         .settings
         .ensemble
         .as_ref()
         .and_then(|ensemble| survey::listed_address(&ensemble.membership, id, port));
-    let address = match state.client_address.ip().is_unspecified() {
-        true => format!("{}:{port}", stats.host.name),
-        false => state.client_address.to_string(),
+    let address = if state.client_address.ip().is_unspecified() {
+        format!("{}:{port}", stats.host.name)
+    } else {
+        state.client_address.to_string()
     };
     let own = SurveyedServer {
         id,
@@ -62,7 +64,8 @@ async fn survey_ensemble(state: &HttpState) -> Outcome<(u16, EnsembleReport)> {
         status: Some(ServerStatus::of(&stats, false)),
         error: None,
     };
-    let (server, options) = (state.server.clone(), state.survey_options());
+    let server = state.server.clone();
+    let options = state.survey_options();
     let found = unblock(move || {
         survey::complete_with(vec![own], &options, |_| {
             Some(query_peers(&server, &STATUS, MEMBER_TIMEOUT))
@@ -93,12 +96,10 @@ pub(super) async fn top(call: Call) -> Outcome {
         .query_members(TOP, Box::default(), |stats| LoadReport::of(&stats))
         .await?;
     let mut merged = MergedResponse::of(responses, LoadReport::merge);
-    let (
-        mask,
-        Top {
-            prefixes, slowest, ..
-        },
-    ) = (call.path_mask().await, &mut merged.answer.top);
+    let mask = call.path_mask().await;
+    let Top {
+        prefixes, slowest, ..
+    } = &mut merged.answer.top;
     prefixes
         .iter_mut()
         .map(|entry| &mut entry.name)
@@ -118,11 +119,9 @@ impl HttpState {
     ) -> Outcome<ServerResponses<T>> {
         let request = [&word[..], &argument].concat();
         let stats = self.stats(word, argument).await;
-        let (id, port, options) = (
-            stats.settings.server_id,
-            self.client_address.port(),
-            self.survey_options(),
-        );
+        let id = stats.settings.server_id;
+        let port = self.client_address.port();
+        let options = self.survey_options();
         let server = self.server.clone();
         unblock(move || {
             let members = stats

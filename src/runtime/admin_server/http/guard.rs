@@ -65,8 +65,8 @@ impl Call {
             }
             return Err(call.refuse(refusal));
         }
-        let (is_enforced, has_credentials) =
-            (call.state.enforces_authentication, credentials.is_some());
+        let is_enforced = call.state.enforces_authentication;
+        let has_credentials = credentials.is_some();
         let needs_https = call.state.enforces_encryption && connection.is_exposed();
         let needs_login = match right {
             Right::Probe | Right::Status | Right::Reset => false,
@@ -212,7 +212,8 @@ impl Call {
     /// Returns a function that replaces a path unless the caller could find it by listing its
     /// ancestors.
     pub(super) async fn path_mask(&self) -> impl Fn(&mut String) + Send + use<> {
-        let (state, is_operator) = (self.state.clone(), !self.ids.is_empty());
+        let state = self.state.clone();
+        let is_operator = !self.ids.is_empty();
         let view = if is_operator {
             None
         } else {
@@ -250,10 +251,8 @@ impl Call {
         let Some(audit) = &self.state.server.audit else {
             return;
         };
-        let (ip, route) = (
-            self.peer.ip().to_string(),
-            format!("{} {}", self.head.method, self.head.uri.path()),
-        );
+        let ip = self.peer.ip().to_string();
+        let route = format!("{} {}", self.head.method, self.head.uri.path());
         let znode = self.parameter("path");
         let mut fields = vec![
             ("session", "0x0"),

@@ -30,7 +30,8 @@ pub(super) struct InternalResponse {
 
 /// Returns a blocking connection to a shard, before the handshake.
 pub(super) fn connect(call: &Call) -> io::Result<Pair> {
-    let (server, (ours, theirs)) = (&call.state.server, Pair::pair()?);
+    let server = &call.state.server;
+    let (ours, theirs) = Pair::pair()?;
     let core = server.admission.place(server.shards - 1);
     server.cores[core].post(CoreMessage::Admit {
         socket: theirs.into(),

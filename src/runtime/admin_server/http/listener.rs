@@ -204,7 +204,8 @@ async fn serve(
     router: Router,
     plaintext: Router,
 ) {
-    let (mut first, idle) = ([0], state.idle_timeout());
+    let mut first = [0];
+    let idle = state.idle_timeout();
     let Ok(Ok(1)) = timeout(idle, socket.peek(&mut first)).await else {
         return;
     };

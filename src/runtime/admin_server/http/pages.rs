@@ -95,7 +95,8 @@ pub(super) async fn shed(call: Call) -> Outcome {
         &[("percentage", &percentage.to_string())],
         true,
     );
-    let (server, mut closed) = (&call.state.server, 0);
+    let server = &call.state.server;
+    let mut closed = 0;
     for core in &server.cores[..server.shards] {
         let (to, count) = oneshot::channel();
         core.post(CoreMessage::Shed { percentage, to });

@@ -89,7 +89,8 @@ impl OperatorAuth {
         let ids = self.verify(header, address, root);
         if ids.is_none() {
             tracing::warn!(%address, "admin login failed");
-            let (mut throttle, now_ms) = (self.throttle(), self.now_ms());
+            let mut throttle = self.throttle();
+            let now_ms = self.now_ms();
             throttle.tidy(now_ms);
             throttle.wrong(address, now_ms);
         }

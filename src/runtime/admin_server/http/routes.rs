@@ -131,7 +131,8 @@ fn command_routes() -> Vec<Route> {
     ];
     for command in &commands::COMMANDS {
         for name in command.names {
-            let (path, right) = (&format!("/{name}"), command.right);
+            let path = &format!("/{name}");
+            let right = command.right;
             let respond = move |call| pages::command(call, name);
             // A GET request for a command that needs a body is answered with its usage.
             routes.extend(
@@ -229,11 +230,9 @@ pub(super) fn router(state: &Arc<HttpState>, is_admin: bool) -> Router {
             routes
                 .into_iter()
                 .fold(Router::new().without_v07_checks(), |router, route| {
-                    let (path, methods, state) = (
-                        format!("{base}{}", route.path),
-                        route.methods,
-                        state.clone(),
-                    );
+                    let path = format!("{base}{}", route.path);
+                    let methods = route.methods;
+                    let state = state.clone();
                     router.route(
                         &path,
                         on(methods, move |request: Request| route.serve(state, request)),

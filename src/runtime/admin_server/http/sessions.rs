@@ -25,10 +25,8 @@ pub(super) async fn list(call: Call) -> Outcome {
         .state
         .query_members(SESSIONS, Box::default(), |stats| MemberSessions::of(&stats))
         .await?;
-    let (views, mask) = (
-        before.zip(call.state.view().await.ok()),
-        call.path_mask().await,
-    );
+    let views = before.zip(call.state.view().await.ok());
+    let mask = call.path_mask().await;
     let has_learners = call.state.server.expects_learners;
     unblock(move || {
         let merged = MergedResponse::of(responses, MemberSessions::merge);

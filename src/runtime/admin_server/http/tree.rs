@@ -69,11 +69,9 @@ fn audit_denial<T>(call: &Call, operation: &str, outcome: Outcome<T>) -> Outcome
 }
 
 pub(super) async fn search(call: Call) -> Outcome {
-    let (path, text, limit) = (
-        call.parameter("path"),
-        call.parameter("text"),
-        web::search_limit(call.query()),
-    );
+    let path = call.parameter("path");
+    let text = call.parameter("text");
+    let limit = web::search_limit(call.query());
     if text.is_empty() {
         return Err(HttpResponse::refusal(
             400,
@@ -123,11 +121,9 @@ async fn traverse(
         .acquire_owned()
         .await
         .expect("the semaphore is never closed");
-    let (state, view, ids) = (
-        call.state.clone(),
-        call.state.view().await?,
-        Identities::new(call.ids.clone()),
-    );
+    let state = call.state.clone();
+    let view = call.state.view().await?;
+    let ids = Identities::new(call.ids.clone());
     let found = unblock(move || {
         // The thread owns the permit, because it continues if the caller disconnects.
         let _permit = permit;

@@ -352,10 +352,8 @@ impl PipelineDriver {
     fn drive_links(&mut self, ring: &mut IoRing, now: ClockReading) {
         let Some(peers) = &mut self.peers else { return };
         let journal = self.pipeline.journal();
-        let (promise, has_history) = (
-            journal.superblock().promise(),
-            journal.durable().zxid > Zxid::ZERO,
-        );
+        let promise = journal.superblock().promise();
+        let has_history = journal.durable().zxid > Zxid::ZERO;
         self.introduction.set(DurableClusterState {
             cluster: promise.cluster,
             has_history,
@@ -364,10 +362,9 @@ impl PipelineDriver {
         peers.enforce_admission(&self.pipeline.sequencer().replication_view(has_history));
         peers.set_link_timeout(self.pipeline.sequencer().link_timeout_ms());
         peers.tick(ring, now.ms);
-        peers
-            .take_queries()
-            .into_iter()
-            .for_each(|query| self.serve_query(query));
+        for query in peers.take_queries() {
+            self.serve_query(query);
+        }
     }
 
     /// Passes a peer's four-letter command to the admin thread, which posts the response back.
@@ -470,7 +467,9 @@ impl PipelineDriver {
             }
             PipelineMessage::Links(links) => {
                 let mut peers = PeerLinkDriver::new(links);
-                self.early_links.drain(..).for_each(|link| peers.add(link));
+                for link in self.early_links.drain(..) {
+                    peers.add(link);
+                }
                 self.peers = Some(peers);
                 if let Some(members) = self.members.take() {
                     self.on_membership_change(members);

@@ -97,9 +97,9 @@ impl PipelineDriver {
             && self.role_tracker.last_logged == Some(standing)
         {
             self.role_tracker.explain_ms = now.ms + EXPLAIN_EVERY_MS;
-            self.obstacle()
-                .iter()
-                .for_each(|reason| tracing::warn!(%reason, "still no leader"));
+            if let Some(reason) = &self.obstacle() {
+                tracing::warn!(%reason, "still no leader");
+            }
         }
         if self.role_tracker.last_logged == Some(standing) {
             return;
@@ -157,9 +157,9 @@ impl PipelineDriver {
         tracker.list_check_ms = now.ms + LIST_CHECK_EVERY_MS;
         let change = self.pipeline.sequencer().pending_list_change();
         if change != tracker.list_change.as_ref() {
-            change.iter().for_each(
-                |change| tracing::warn!(list = %change.members.in_one_line(), "{change}"),
-            );
+            if let Some(change) = &change {
+                tracing::warn!(list = %change.members.in_one_line(), "{change}");
+            }
             tracker.list_change = change.cloned();
         }
     }

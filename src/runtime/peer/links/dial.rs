@@ -54,7 +54,8 @@ fn is_lost(words: &Receiver<DiallerEvent>) -> bool {
 }
 
 fn dial(shared: &ConnectorState, peer: &PeerAddress, words: &Receiver<DiallerEvent>) {
-    let (mut pause, mut places) = (PAUSE_MIN, peer.places.iter().cycle());
+    let mut pause = PAUSE_MIN;
+    let mut places = peer.places.iter().cycle();
     let mut place = places.next().expect("a peer has at least one address");
     // The failed attempts since the peer showed that it is running.
     let mut failures: Option<usize> = None;
@@ -115,7 +116,8 @@ fn dial(shared: &ConnectorState, peer: &PeerAddress, words: &Receiver<DiallerEve
             match event {
                 DiallerEvent::There => failures = failures.or(Some(0)),
                 DiallerEvent::Linked | DiallerEvent::Lost => {
-                    (is_linked, failures) = (event == DiallerEvent::Linked, None)
+                    is_linked = event == DiallerEvent::Linked;
+                    failures = None;
                 }
             }
         }
@@ -154,11 +156,9 @@ fn attempt(
     place: &(String, u16),
     is_probe: bool,
 ) -> Result<(TcpStream, HandshakeOutcome, Option<PeerTlsSession>), LinkFailure> {
-    let (stream, credentials, mut first) = (
-        connect(shared, place)?,
-        shared.credentials.get(),
-        Vec::new(),
-    );
+    let stream = connect(shared, place)?;
+    let credentials = shared.credentials.get();
+    let mut first = Vec::new();
     let begin = if is_probe {
         PeerHandshake::probe
     } else {

@@ -99,12 +99,12 @@ mod tests {
 
     #[test]
     fn a_failure_is_logged_once_a_minute_and_again_after_a_reset() {
-        let (mut complaints, now) = (LinkFailureThrottle::default(), Instant::now());
-        let (one, two) = (LinkFailureSource::Server(1), LinkFailureSource::Server(2));
-        let (refused, late) = (
-            LinkFailureKind::Io(ErrorKind::ConnectionRefused),
-            LinkFailureKind::Failed(discriminant(&LinkFailure::Late)),
-        );
+        let mut complaints = LinkFailureThrottle::default();
+        let now = Instant::now();
+        let one = LinkFailureSource::Server(1);
+        let two = LinkFailureSource::Server(2);
+        let refused = LinkFailureKind::Io(ErrorKind::ConnectionRefused);
+        let late = LinkFailureKind::Failed(discriminant(&LinkFailure::Late));
         assert!(complaints.is_due(one, refused, now));
         assert!(!complaints.is_due(one, refused, now + AGAIN / 2));
         assert!(complaints.is_due(one, late, now + AGAIN / 2));
@@ -117,7 +117,8 @@ mod tests {
 
     #[test]
     fn incoming_failures_are_capped_and_do_not_suppress_other_sources() {
-        let (mut complaints, now) = (LinkFailureThrottle::default(), Instant::now());
+        let mut complaints = LinkFailureThrottle::default();
+        let now = Instant::now();
         let unknown = |number| {
             LinkFailureKind::from(&LinkFailure::Refused(HandshakeRefusal::Unknown(number)))
         };

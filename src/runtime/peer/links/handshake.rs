@@ -98,10 +98,9 @@ pub(super) fn run_handshake<'a>(
         None => exchange_messages(&mut socket, handshake, first),
         Some(channel) => {
             channel.complete_handshake(&mut socket).map_err(io)?;
-            credentials
-                .within(channel, peers)
-                .into_iter()
-                .for_each(|session| handshake.within(session));
+            if let Some(session) = credentials.within(channel, peers) {
+                handshake.within(session);
+            }
             exchange_messages(&mut channel.over(&mut socket), handshake, first)
         }
     };

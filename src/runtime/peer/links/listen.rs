@@ -38,9 +38,9 @@ impl PendingHandshakes {
     fn enter(&self, visitor: PendingHandshake) -> Option<PendingHandshake> {
         let mut visitors = self.0.lock().expect("lock is not poisoned");
         let mut counts: HashMap<IpAddr, usize> = HashMap::new();
-        visitors
-            .iter()
-            .for_each(|visitor| *counts.entry(visitor.address).or_default() += 1);
+        for visitor in visitors.iter() {
+            *counts.entry(visitor.address).or_default() += 1;
+        }
         let here = counts.get(&visitor.address).copied().unwrap_or(0);
         let crowded = if here >= PEER_HANDSHAKES_PER_ADDRESS_MAX {
             Some(visitor.address)
@@ -148,7 +148,9 @@ fn on_connection(
         // This fails only if the connection is already closed.
         let _ = evicted.stream.shutdown(Shutdown::Both);
     }
-    let (shared, guests, guest) = (shared.clone(), visitors.clone(), stream.clone());
+    let shared = shared.clone();
+    let guests = visitors.clone();
+    let guest = stream.clone();
     let spawned = thread::Builder::new()
         .name("handshake".into())
         .stack_size(STACK_BYTES)
@@ -189,11 +191,9 @@ fn accept_handshake(
     if shared.conflicts().standby.is_active() {
         return None;
     }
-    let (credentials, peers, me) = (
-        shared.credentials.get(),
-        shared.peers(),
-        shared.introduction(),
-    );
+    let credentials = shared.credentials.get();
+    let peers = shared.peers();
+    let me = shared.introduction();
     let known: Vec<u16> = peers.iter().map(|peer| peer.server).collect();
     // The `admission` module explains this rule. An empty server whose stale file lists no peer
     // must hear from its ensemble.
@@ -280,7 +280,8 @@ mod tests {
             address: address.ip(),
             stream: Arc::new(stream.try_clone().unwrap()),
         };
-        let (pending, oldest) = (PendingHandshakes::default(), handshake());
+        let pending = PendingHandshakes::default();
+        let oldest = handshake();
         assert!(pending.enter(oldest.clone()).is_none());
         for _ in 1..PEER_HANDSHAKES_PER_ADDRESS_MAX {
             assert!(pending.enter(handshake()).is_none());

@@ -89,7 +89,8 @@ fn belong_together(a: &mut PeerLink, b: &mut PeerLink) -> bool {
         TcpStream::from(b.socket.try_clone().unwrap()),
     );
     from.write_all(&sent).unwrap();
-    let (mut heard, mut text) = (vec![0; sent.len()], Vec::new());
+    let mut heard = vec![0; sent.len()];
+    let mut text = Vec::new();
     to.read_exact(&mut heard).unwrap();
     match &mut b.tls {
         None => b
@@ -154,7 +155,8 @@ fn peers_connect_and_reconnect_after_a_lost_link() {
         let one = start(config(1, &[(2, 1)], shared.clone()));
         let two = start(config(2, &[(1, one.port())], shared));
         for _ in 0..2 {
-            let (mut at_one, mut at_two) = (one.link(), two.link());
+            let mut at_one = one.link();
+            let mut at_two = two.link();
             assert_eq!(
                 (at_one.peer, at_one.incarnation, at_one.cluster),
                 (2, 1002, CLUSTER)
@@ -281,10 +283,8 @@ fn the_secret_can_be_rotated_one_server_at_a_time() {
         &[(1, one.port())],
         Some(PeerSecretKey::new(old, None)),
     ));
-    let (both, new) = (
-        PeerSecretKey::new(new, Some(old)),
-        PeerSecretKey::new(new, None),
-    );
+    let both = PeerSecretKey::new(new, Some(old));
+    let new = PeerSecretKey::new(new, None);
     for (server, secret) in [(&one, &both), (&two, &both), (&one, &new), (&two, &new)] {
         assert!(belong_together(&mut one.link(), &mut two.link()));
         server
@@ -363,8 +363,9 @@ fn stalled_handshakes_time_out_and_do_not_block_peers() {
             thread::sleep(Duration::from_millis(50));
         }
     });
-    slow.into_iter()
-        .for_each(|stream| assert!(rest(stream).is_empty()));
+    for stream in slow {
+        assert!(rest(stream).is_empty());
+    }
     assert!(rest(drip).is_empty());
     dripper.join().unwrap();
 }

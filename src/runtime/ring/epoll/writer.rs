@@ -59,7 +59,8 @@ impl LogWriterThread {
 
     fn start(&self) -> io::Result<(mpsc::Sender<LogWriteJob>, JoinHandle<()>)> {
         let (jobs, waiting) = mpsc::channel::<LogWriteJob>();
-        let (ends, waker) = (self.completions.clone(), self.waker.clone());
+        let ends = self.completions.clone();
+        let waker = self.waker.clone();
         let run = move || {
             // Undo the inherited pinning, so that this thread does not compete with the pipeline
             // core.

@@ -192,13 +192,12 @@ impl RunTotals {
         self.simulated_ms += report.simulated_ms;
         self.batches += report.batches;
         self.epochs += report.epochs;
-        report
-            .faults
-            .into_iter()
-            .for_each(|(kind, n)| *self.faults.entry(kind).or_default() += n);
-        marks::take_hits()
-            .into_iter()
-            .for_each(|(name, n)| *self.marks.entry(name).or_default() += n);
+        for (kind, n) in report.faults {
+            *self.faults.entry(kind).or_default() += n;
+        }
+        for (name, n) in marks::take_hits() {
+            *self.marks.entry(name).or_default() += n;
+        }
     }
 
     fn add(&mut self, other: RunTotals) {
@@ -207,14 +206,12 @@ impl RunTotals {
         self.simulated_ms += other.simulated_ms;
         self.batches += other.batches;
         self.epochs += other.epochs;
-        other
-            .faults
-            .into_iter()
-            .for_each(|(kind, n)| *self.faults.entry(kind).or_default() += n);
-        other
-            .marks
-            .into_iter()
-            .for_each(|(name, n)| *self.marks.entry(name).or_default() += n);
+        for (kind, n) in other.faults {
+            *self.faults.entry(kind).or_default() += n;
+        }
+        for (name, n) in other.marks {
+            *self.marks.entry(name).or_default() += n;
+        }
     }
 }
 

@@ -63,13 +63,11 @@ mod tests {
     #[test]
     fn a_spill_file_keeps_the_order_and_leaves_space_free() {
         let dir = tempfile::tempdir().unwrap();
-        let (mut spill, bytes) = (
-            SpillFile::create(dir.path(), 0).unwrap(),
-            b"abc".repeat(CHUNK_BYTES / 2),
-        );
-        bytes
-            .chunks(100_000)
-            .for_each(|part| spill.push(part).unwrap());
+        let mut spill = SpillFile::create(dir.path(), 0).unwrap();
+        let bytes = b"abc".repeat(CHUNK_BYTES / 2);
+        for part in bytes.chunks(100_000) {
+            spill.push(part).unwrap();
+        }
         assert_eq!(
             std::iter::from_fn(|| spill.pop().unwrap())
                 .collect::<Vec<_>>()
