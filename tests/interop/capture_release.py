@@ -58,6 +58,8 @@ SETTING_CONTEXTS = [
     "learners.election_port=3889\nsession.zookeeper_passwords=true\n",
     "replication.local_sessions=true\n",
 ]
+# Metrics that are named after a node appear only once the server has sampled its traffic.
+SAMPLED = re.compile(r"_(app|new|zookeeper)_(read|write)_per_namespace")
 
 
 def accepts(*arguments):
@@ -137,7 +139,8 @@ def capture_settings(page):
 def capture_facts(observe):
     """Keeps only what three runs agree on."""
     runs = [observe() for _ in range(3)]
-    return {subject: sorted(set.intersection(*(run[subject] for run in runs))) for subject in runs[0]}
+    agreed = {subject: set.intersection(*(run[subject] for run in runs)) for subject in runs[0]}
+    return {subject: sorted(fact for fact in facts if not SAMPLED.search(fact)) for subject, facts in agreed.items()}
 
 
 def set_quota(server):
