@@ -85,7 +85,7 @@ fn main() -> ExitCode {
     };
     // A server's panic is reported as a violation, with the steps that lead to it.
     std::panic::set_hook(Box::new(|panic| {
-        for at in panic.location() {
+        if let Some(at) = panic.location() {
             eprintln!("panic at {at}");
         }
     }));
