@@ -372,10 +372,10 @@ fn compare(options: &args::CompareArgs, interrupted: &AtomicBool) -> ExitCode {
                 )));
             }
             let all = || sides.iter().flat_map(|side| &side.reports);
-            if !options.json {
-                if let Some(why) = &compare::generator_warning(&sides) {
-                    print_line(format_args!("\n{why}"));
-                }
+            if !options.json
+                && let Some(why) = compare::generator_warning(&sides)
+            {
+                print_line(format_args!("\n{why}"));
             }
             ExitCode::from(u8::from(!all().all(Report::is_clean)))
         }
