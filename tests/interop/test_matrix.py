@@ -36,6 +36,8 @@ ATTEMPTS = 3
 DEVIATIONS = ["test_create_large_value", "testBigAsyncMulti"]
 # These expect a client to have no identity but the one that it adds. SASL and a certificate give it another, on ZooKeeper too.
 NEED_ANONYMITY = ["plain_access", "testAuth", "test_create_makepath_incompatible_acls"]
+# This expects ZCONNECTIONLOSS while no server runs. With TLS the C client reports ZSSLCONNECTIONERROR.
+NEED_PLAIN_TEXT = ["testRemoveWatchers"]
 # A suite that has fewer has ended early.
 TESTS_MIN = {"kazoo": 200, "c": 30, "java": 25}
 
@@ -76,8 +78,13 @@ def test_the_plain_run_passes(suite):
 def test_a_configuration_changes_nothing(suite, configuration):
     plain, output = plain_run(suite)
     assert plain, output
-    has_identity = {"sasl", "certificates"} & set(configuration.split())
-    names = [name for name in plain if not (has_identity and is_among(name, NEED_ANONYMITY))]
+    options = set(configuration.split())
+    left_out = []
+    if options & {"sasl", "certificates"}:
+        left_out += NEED_ANONYMITY
+    if options & {"tls", "certificates"}:
+        left_out += NEED_PLAIN_TEXT
+    names = [name for name in plain if not is_among(name, left_out)]
     for _ in range(ATTEMPTS):
         tests = "|".join(f"^{re.escape(name)}$" for name in names)
         results, output = matrix_suites.run(suite, configuration.split(), tests)

@@ -25,11 +25,15 @@ public final class Checks {
         void run() throws Exception;
     }
 
-    public static void main(String[] arguments) {
+    public static void main(String[] arguments) throws Exception {
         Map<String, Check> checks = new LinkedHashMap<>();
         PlainClient.list(checks, arguments[0]);
         CuratorRecipes.list(checks, arguments[0]);
         CuratorNodes.list(checks, arguments[0]);
+        if (arguments.length > 1) {
+            // Loading the classes for TLS takes seconds, which must not count towards the first check's duration.
+            CuratorRecipes.connect(arguments[0]).close();
+        }
         checks.forEach((name, check) -> {
             if (arguments.length == 1) {
                 report(name, check);
