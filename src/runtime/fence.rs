@@ -1,7 +1,7 @@
 //! Stops a server for good once `falconer recover --supersede` has replaced its ensemble.
 //!
 //! The server learns of that from an authenticated peer. It records its own cluster id in the file
-//! `superseded` and exits. It then refuses to start while its data has that id, so a quarantine
+//! `superseded` and exits. It then exits at startup while its data has that id, so a quarantine
 //! lifts the fence, and so does deleting the file.
 
 use crate::lifecycle::EXIT_CORRUPT;

@@ -76,7 +76,7 @@ pub(super) fn split_history(servers: &[SurveyedServer]) -> Option<Finding> {
             ),
         )
     };
-    // A minority with the old history serves nobody.
+    // A minority with the old history serves no client.
     let is_new_side_surveyed = statuses
         .iter()
         .any(|status| sides.rebuilt.contains(&status.id));

@@ -1,4 +1,4 @@
-//! Tells whoever started the server that it is ready: a service manager (systemd with
+//! Tells the parent process that the server is ready: a service manager (systemd with
 //! `Type=notify`) as described in sd_notify(3), and a container's start script through standard
 //! output. Does nothing unless they ask for it in the environment.
 
@@ -36,7 +36,7 @@ pub(crate) fn print_ready_text() {
     static PRINTED: Once = Once::new();
     PRINTED.call_once(|| {
         if let Ok(text) = std::env::var(TEXT_VARIABLE) {
-            // Nobody waits for the text if standard output is closed.
+            // No process waits for the text if standard output is closed.
             let _ = writeln!(io::stdout(), "{text}");
         }
     });
