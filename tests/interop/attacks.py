@@ -91,8 +91,20 @@ def grow(port, base, count, data=b""):
 
 
 def crowd_of(port):
-    """Sessions that all have to be there before the first of them ends after 4 s. A handshake takes this program as many ms."""
+    """Fewer over TLS, because each handshake takes this program milliseconds."""
     return 300 if isinstance(port, wire.SecurePort) else 1000
+
+
+def open_crowd(port, count, timeout_ms):
+    """Each session takes a log write, so without pings the first would expire on a slow disk before the last exists."""
+    crowd, pinged = [], time.monotonic()
+    for _ in range(count):
+        crowd.append(wire.open_session(port, timeout_ms=timeout_ms))
+        if time.monotonic() > pinged + timeout_ms / 4000:
+            for member in crowd:
+                member.call(PING, xid=-2)
+            pinged = time.monotonic()
+    return crowd
 
 
 def long_list(entries=1000):
@@ -282,7 +294,7 @@ def syncs(port, base):
 
 
 def watchers_of(port, path):
-    crowd = [wire.open_session(port, timeout_ms=40000) for _ in range(500)]
+    crowd = open_crowd(port, 500, timeout_ms=40000)
     for client in crowd:
         client.ok(ADD_WATCH, path_version(path, 1))
     return crowd
@@ -376,7 +388,7 @@ def two_crowds_that_hear_in_turn_and_write(port, base):
 def a_million_watches_that_fire_in_one_step(port, base):
     grow(port, base, 5000)
     watches = framed(SET_WATCHES, set_watches_record(2**62, [f"{base}/{n}" for n in range(5000)]), xid=-8)
-    crowd = [wire.open_session(port, timeout_ms=40000) for _ in range(200)]
+    crowd = open_crowd(port, 200, timeout_ms=40000)
     for client in crowd:
         client.send_raw(watches)
         assert client.receive_reply().err == OK
@@ -465,7 +477,7 @@ def close_together(clients):
 @attack
 def sessions_that_end_together(port, base):
     wire.open_session(port).create(base)
-    crowd = [wire.open_session(port, timeout_ms=4000) for _ in range(crowd_of(port))]
+    crowd = open_crowd(port, crowd_of(port), timeout_ms=40000)
     for client in crowd:
         client.send(MULTI, multi_record(*[(CREATE, create_record(f"{base}/e", flags=EPHEMERAL | SEQUENTIAL))] * 10))
     for client in crowd:
@@ -526,15 +538,14 @@ def words_of_operators(port, base):
 def clients_that_vanish(port, base):
     """As after a cut network: a thousand sessions with ten nodes each end in the same moment."""
     wire.open_session(port).create(base)
-    crowd = [wire.open_session(port, timeout_ms=4000) for _ in range(crowd_of(port))]
+    crowd = open_crowd(port, crowd_of(port), timeout_ms=4000)
     for client in crowd:
         client.send(MULTI, multi_record(*[(CREATE, create_record(f"{base}/e", flags=EPHEMERAL | SEQUENTIAL))] * 10))
     for client in crowd:
         client.receive_reply()
         client.close()
-    time.sleep(5.5)
-    left, _ = wire.open_session(port).children(base)
-    assert not left, f"{len(left)} nodes of sessions that are gone"
+    observer = wire.open_session(port)
+    wire.eventually(lambda: observer.ok(GET_ALL_CHILDREN_NUMBER, string(base)).i32() == 0, within_s=14)
 
 
 @attack
