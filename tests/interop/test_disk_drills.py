@@ -10,6 +10,7 @@ import test_scrub
 import wire
 from directories import log_dir, read, remove, wait_for_service, wait_for_voters, write
 from drills import assert_exits, status, wait_a_minute, wait_for_status
+from kazoo.exceptions import ConnectionLoss
 from test_recovery_mistakes import rebuild
 from test_recovery_procedures import assert_tolerates_a_failure, commands, install_empty_disk, refusal, run_on, shell
 
@@ -35,7 +36,8 @@ def test_a_disk_replacement_with_a_mistake(make_ensemble, mistake):
     ensemble = make_ensemble(separate_log=True)
     first, second, third = ensemble.servers
     nodes = write(third, "before")
-    shell(CAN_STOP, third)
+    # The write needed only one of the other two servers.
+    wire.eventually(lambda: run_on(CAN_STOP, third).returncode == 0, every_s=0.5)
     third.terminate()
     if mistake == "only the data disk":
         remove(third.data_dir)
@@ -136,6 +138,14 @@ def restart(server):
     server.spawn()
 
 
+def has_correct_value(server):
+    try:
+        return test_scrub.read(server) == VALUE
+    except ConnectionLoss:
+        # A server that finds itself corrupt closes its connections, and a leader change can close the others'.
+        return False
+
+
 @pytest.mark.parametrize("mistake", [None, "a wait", "the restarts first", "the quarantine first", "a quarantine on the wrong host"])
 def test_a_difference_is_resolved(tie, mistake):
     ensemble, corrupt, healthy, stopped = tie
@@ -152,7 +162,7 @@ def test_a_difference_is_resolved(tie, mistake):
         restart(emptied)
         wire.eventually(lambda: (emptied.data_dir / "damaged-1" / "superblock").exists())
     stopped.spawn()
-    wire.eventually(lambda: all(test_scrub.read(server) == VALUE for server in ensemble.servers), within_s=90, every_s=0.5)
+    wire.eventually(lambda: all(has_correct_value(server) for server in ensemble.servers), within_s=90, every_s=0.5)
     wait_for_voters(ensemble)
     wire.eventually(lambda: "different data" not in status(corrupt), every_s=0.5)
 

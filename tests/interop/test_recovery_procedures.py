@@ -40,6 +40,8 @@ def run_on(command, server, **environment):
     """Runs a command as on the machine of `server`."""
     paths = {"/var/lib/falconer": server.data_dir, "/var/lib/falconer-log": log_dir(server)}
     command = re.sub("/var/lib/falconer(-log)?", lambda match: str(paths[match[0]]), command)
+    # On a busy machine, a healthy server can take longer to respond than the default timeout.
+    command = command.replace("falconer status", "falconer status --timeout 5s")
     script = f'falconer() {{ "{servers.BINARY}" "$@"; }}\n{command}'
     environment = {**os.environ, "FALCONER_SERVER": server.hosts, **environment}
     done = subprocess.run(["sh", "-ec", script], env=environment, capture_output=True, text=True, timeout=60)
