@@ -544,8 +544,9 @@ def clients_that_vanish(port, base):
     for client in crowd:
         client.receive_reply()
         client.close()
-    observer = wire.open_session(port)
-    wire.eventually(lambda: observer.ok(GET_ALL_CHILDREN_NUMBER, string(base)).i32() == 0, within_s=14)
+    time.sleep(5.5)
+    left, _ = wire.open_session(port).children(base)
+    assert not left, f"{len(left)} nodes of sessions that are gone"
 
 
 @attack
