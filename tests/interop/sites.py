@@ -43,9 +43,9 @@ class SiteProxy(Proxy):
 class Sites:
     """`kind` is "list", "reconfig" or "keeper". The servers are indexed by id."""
 
-    def __init__(self, kind, voters=MAIN, priorities=None, ids=MAIN + STANDBY):
+    def __init__(self, kind, voters=MAIN, priorities=None, ids=MAIN + STANDBY, flags=()):
         self.kind, self.is_cut, self.priorities = kind, False, priorities or {}
-        self.servers = {number: servers.Server(flags=["--shards", "1", "-Dadmin.serverPort=0"]) for number in ids}
+        self.servers = {number: servers.Server(flags=["--shards", "1", "-Dadmin.serverPort=0", *flags]) for number in ids}
         self.peer_ports = {number: servers.free_port() for number in ids}
         self.election_ports = {number: servers.free_port() for number in ids}
         self.proxies = {number: SiteProxy(port, number, self) for number, port in self.peer_ports.items()}

@@ -116,7 +116,9 @@ def test_an_unplanned_switch_and_the_return(kind):
 @pytest.mark.sample(kind="keeper")
 @pytest.mark.parametrize("kind", ["list", "keeper"])
 def test_the_leadership_follows_the_priorities(kind):
-    with Sites(kind, voters=(1, 2, 4), priorities={1: 10, 4: 0}, ids=(1, 2, 4)) as sites:
+    # The peer links pass through this process. If it stalls for the default 300 ms, the leader steps down and may close the writer.
+    flags = ["-Dreplication.election_timeout_ms=2000"]
+    with Sites(kind, voters=(1, 2, 4), priorities={1: 10, 4: 0}, ids=(1, 2, 4), flags=flags) as sites:
         assert priorities(sites[2]) == {1: 10, 2: 1, 4: 0}
         with Writer(sites[4]) as writer:
             sites.until(lambda: sites.leader() == 1)
@@ -130,7 +132,8 @@ def test_the_leadership_follows_the_priorities(kind):
             sites.until(lambda: sites.leader() == 1)
         assert writer.states == [], "an election that is followed by a transfer closes no connection"
 
-        time.sleep(1)
+        # A leader refuses a transfer during its first election timeout.
+        time.sleep(3)
         assert servers.four_letters(sites[4].port, b"rqld") == "Failed to send leadership request to leader."
         assert servers.four_letters(sites[2].port, b"rqld") == "Sent leadership request to leader."
         sites.until(lambda: sites.leader() == 2 and "an operator has chosen the current leader" in status(sites[2]))
