@@ -336,6 +336,8 @@ pub struct ResourceStats {
     pub connections_max: u64,
     pub sessions_max: u64,
     pub is_disk_reserve_in_use: bool,
+    /// Also set if the reserve is complete but the log cannot get another segment.
+    pub is_disk_full: bool,
     pub is_tree_full: bool,
     pub io_shortages: u64,
 }

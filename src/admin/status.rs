@@ -70,7 +70,7 @@ pub struct ServerStatus {
     pub integrity: IntegrityStatus,
     /// The tree has reached the memory limit of this server or another member.
     pub is_tree_full: bool,
-    /// The disk is full, and the server uses its reserve.
+    /// The server lacks the disk space for writes that grow the tree.
     pub is_disk_full: bool,
     /// The peers that the server has links to. Standalone servers and releases before 0.4.0 report
     /// neither this field nor those that follow.
@@ -173,7 +173,7 @@ impl ServerStatus {
             list_change: replication.list_change,
             integrity: stats.integrity.clone(),
             is_tree_full: stats.resources.is_tree_full,
-            is_disk_full: stats.resources.is_disk_reserve_in_use,
+            is_disk_full: stats.resources.is_disk_full,
             links: replication.links,
             priority: replication.priority,
             preferred_leader: replication.preferred_leader,

@@ -191,6 +191,7 @@ pub(crate) struct CoreReport {
     pub tree_bytes: u64,
     pub waits: Option<SequencerQueueStats>,
     pub is_tree_full: bool,
+    pub is_disk_full: bool,
     pub quota_refusals: BTreeMap<String, u64>,
     /// Addresses of the connected peers.
     pub linked: Vec<IpAddr>,

@@ -25,7 +25,7 @@ import wire
 from kazoo.client import KazooClient
 from kazoo.exceptions import SystemZookeeperError
 from sessions import end
-from test_disk import take_all_room
+from test_disk import small_disk, take_all_room  # noqa: F401
 
 pytestmark = pytest.mark.falconer_only("ZooKeeper has no resource plan")
 slow = pytest.mark.skipif(os.environ.get("RESOURCES") != "all", reason="part of .ci/long resources")
@@ -354,12 +354,14 @@ def test_a_large_node_in_a_nearly_full_tree_is_read_and_rewritten_beside_a_write
 
 @slow
 @needs_root
+@pytest.mark.time_limit(180)
 def test_one_address_gets_half_of_the_planned_sessions(memory_limit, make_server):
-    server = make_server(SETTINGS, flags=["--shards", "1"], prefix=memory_limit(64)).start()
+    # No session may expire before the last one is opened.
+    server = make_server({**SETTINGS, "maxSessionTimeout": 180_000}, flags=["--shards", "1"], prefix=memory_limit(64)).start()
     limit, opened = metric(server, "sessions_limit"), 0
     with contextlib.suppress(wire.Closed, OSError):
         while opened < limit:
-            wire.open_session(server.port, timeout_ms=40_000).close()
+            wire.open_session(server.port, timeout_ms=180_000).close()
             opened += 1
     assert opened == limit // 2 and metric(server, "sessions_refused") == 1
 
@@ -523,18 +525,48 @@ def volume(request):
         pytest.skip(f"cannot mount: {mounted.stderr.strip()}")
 
 
+def reports_full_disk(server: servers.Server) -> bool:
+    return admin_client.get_json(server, "/statusz")["is_disk_full"]
+
+
+@needs_root
+def test_a_disk_without_room_for_a_snapshot_is_reported_as_full(small_disk, make_server):  # noqa: F811
+    server = make_server(with_admin_port() | {"snapSizeLimitInKb": 8192}, data_dir=small_disk / "data").start()
+    with session(server) as client:
+        wire.eventually(lambda: any(path.stat().st_size >= 64 * MIB for path in small_disk.glob("data/log.0003")))
+        assert not reports_full_disk(server)
+        take_all_room(small_disk)
+        fill(client, 1000)
+    assert reports_full_disk(server) and metric(server, "disk_reserve_in_use") == 1
+
+
+@needs_root
+def test_a_disk_without_room_for_a_log_segment_is_reported_as_full(small_disk, make_server):  # noqa: F811
+    # The reserve and two segments fit. The log needs three.
+    ballast = take_all_room(small_disk)
+    os.truncate(ballast, ballast.stat().st_size - 200 * MIB)
+    server = make_server(with_admin_port(), data_dir=small_disk / "data").start()
+    with session(server) as client:
+        wire.eventually(lambda: "cannot allocate a log segment" in server.log())
+        assert not accepts(client, "/early") and metric(server, "disk_reserve_in_use") == 0
+        assert reports_full_disk(server)
+        ballast.unlink()
+        wire.eventually(lambda: accepts(client, "/late"), every_s=0.2)
+    assert not reports_full_disk(server)
+
+
 @slow
 @needs_root
 @pytest.mark.time_limit(180)
 def test_an_operator_connects_and_deletes_on_a_full_disk(volume, make_server):
-    server = make_server(SETTINGS, data_dir=volume / "data").start()
+    server = make_server(with_admin_port(), data_dir=volume / "data").start()
     with session(server) as client:
         for number in range(20):
             client.create(f"/old{number}", VALUE)
         wire.eventually(lambda: any(path.stat().st_size >= 64 * MIB for path in volume.glob("data/log.0003")))
         ballast = take_all_room(volume)
         count = fill(client, 1000)
-    assert metric(server, "disk_reserve_in_use") == 1
+    assert reports_full_disk(server)
     with session(server) as operator:
         operator.delete("/old0")
         several = operator.transaction()

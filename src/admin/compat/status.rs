@@ -73,7 +73,7 @@ pub struct ServerStatus {
     pub integrity: IntegrityStatus,
     /// The tree has reached the memory limit of this server or another member.
     pub is_tree_full: bool,
-    /// The disk is full, and the server uses its reserve.
+    /// The server lacks the disk space for writes that grow the tree.
     pub is_disk_full: bool,
 }
 

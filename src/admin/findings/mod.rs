@@ -20,7 +20,7 @@ use crate::membership::ListedServer;
 use crate::stats::ServerMode;
 use crate::status::{LearnerStatus, ServerStatus};
 use list::FindingList;
-use server::{DISK_LOW_PERCENT, has_slow_disk};
+use server::{has_slow_disk, nearly_full_disk};
 
 /// Returns all findings, most severe first.
 pub fn findings(servers: &[SurveyedServer], listed: &[ListedServer]) -> Vec<Finding> {
@@ -141,9 +141,6 @@ pub fn health(seen: &SurveyedServer, learner: Option<&LearnerStatus>) -> String 
     let Some(status) = &seen.status else {
         return seen.error.clone().unwrap_or_else(|| "no answer".into());
     };
-    let low = status
-        .fullest_disk()
-        .is_some_and(|disk| disk.total_bytes > 0 && disk.free_percent() < DISK_LOW_PERCENT);
     if let Some(percent) = status.loaded_percent {
         return format!("loading its data, {percent} %");
     }
@@ -159,7 +156,9 @@ pub fn health(seen: &SurveyedServer, learner: Option<&LearnerStatus>) -> String 
         "no vote yet: it has a new disk".into()
     } else if learner.is_some_and(|learner| !learner.synced) || !status.serving {
         "catching up".into()
-    } else if low {
+    } else if status.is_disk_full {
+        "its disk is full".into()
+    } else if nearly_full_disk(status).is_some() {
         "its disk is nearly full".into()
     } else if has_slow_disk(status) {
         "its disk is slow".into()

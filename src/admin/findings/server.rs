@@ -8,7 +8,7 @@ use crate::windows::MINUTE_MS;
 
 /// Free disk space that triggers a warning, and free space at which the log may soon be unable to
 /// grow.
-pub(super) const DISK_LOW_PERCENT: u64 = 10;
+const DISK_LOW_PERCENT: u64 = 10;
 const DISK_OUT_PERCENT: u64 = 3;
 /// p99 fsync latency above which a disk is reported as slow.
 const SYNC_SLOW_US: u64 = 50_000;
@@ -113,19 +113,14 @@ impl FindingList {
                 advice,
             );
         }
-        match status.fullest_disk() {
-            Some(disk) if disk.total_bytes > 0 && disk.free_percent() < DISK_LOW_PERCENT => {
-                self.low_disk(name, disk)
-            }
-            _ if status.is_disk_full => {
-                let advice = "Free up disk space, inodes or quota. Until then, writes that need space are rejected.";
-                self.add(
-                    Severity::Broken,
-                    format!("The disk of {name} is full."),
-                    advice,
-                );
-            }
-            _ => {}
+        if status.is_disk_full {
+            self.add(
+                Severity::Broken,
+                format!("The disk of {name} is full."),
+                "Free up disk space, inodes or quota. Until then, writes that need space are rejected.",
+            );
+        } else if let Some(disk) = nearly_full_disk(status) {
+            self.low_disk(name, disk);
         }
         if has_slow_disk(status) {
             let ms = status.recent.sync_p99_us / 1000;
@@ -213,6 +208,12 @@ impl FindingList {
             "Free up disk space. Once the disk is full, writes that need space are rejected.",
         );
     }
+}
+
+pub(super) fn nearly_full_disk(status: &ServerStatus) -> Option<&DiskUsage> {
+    status
+        .fullest_disk()
+        .filter(|disk| disk.total_bytes > 0 && disk.free_percent() < DISK_LOW_PERCENT)
 }
 
 /// Returns `part` as a percentage of `whole`, or 0 if `whole` is 0.

@@ -225,6 +225,19 @@ fn health_reports_the_most_severe_problem() {
 }
 
 #[test]
+fn a_full_disk_is_broken_whatever_its_free_space() {
+    for free_bytes in [0, 5 << 30, 50 << 30] {
+        let (mut servers, listed) = three();
+        status(&mut servers[0]).is_disk_full = true;
+        status(&mut servers[0]).disks[0].free_bytes = free_bytes;
+        let found = findings(&servers, &listed);
+        assert_eq!(found[0].what, "The disk of server 1 (zk1:2181) is full.");
+        assert_eq!(found[0].severity, Severity::Broken);
+        assert_eq!(health(&servers[0], None), "its disk is full");
+    }
+}
+
+#[test]
 fn each_finding_names_its_server() {
     let (mut servers, listed) = three();
     let learner = |id, counts, behind_txns| LearnerStatus {

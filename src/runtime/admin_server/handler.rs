@@ -439,6 +439,7 @@ impl AdminHandler {
         resources.connections_max = plan.connections;
         resources.sessions_max = plan.sessions;
         resources.is_disk_reserve_in_use = self.disk.is_reserve_in_use();
+        resources.is_disk_full = pipeline.is_disk_full || resources.is_disk_reserve_in_use;
         resources.is_tree_full = pipeline.is_tree_full;
         resources.io_shortages = self.disk.shortage_count();
         resources

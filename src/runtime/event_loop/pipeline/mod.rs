@@ -461,6 +461,7 @@ impl PipelineDriver {
         };
         report.tree_bytes = self.pipeline.tree().memory_bytes() as u64;
         report.is_tree_full = self.pipeline.sequencer().is_tree_full();
+        report.is_disk_full = self.pipeline.journal().space_low();
         report.local_sessions = self.pipeline.sequencer().local_sessions() as u64;
         report.integrity = self.pipeline.integrity_stats();
         report.waits = Some(self.pipeline.sequencer().waits());
