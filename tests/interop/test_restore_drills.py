@@ -119,7 +119,8 @@ def test_one_server_is_not_restored_like_the_others(backed_up, tmp_path, mistake
     assert_tolerates_a_failure(ensemble.start(), first, nodes)
 
 
-def test_a_second_restore_that_skips_a_server(backed_up):
+@pytest.mark.parametrize("starts_late", [False, True])
+def test_a_second_restore_that_skips_a_server(backed_up, starts_late):
     """The skipped server has the cluster id of the restored ones, and a longer log."""
     ensemble, backup, nodes = backed_up
     first, second, skipped = ensemble.servers
@@ -131,11 +132,18 @@ def test_a_second_restore_that_skips_a_server(backed_up):
     kill_all(ensemble)
     for server in (first, second):
         restore(backup, server)
-    for server in ensemble.servers:
+    for server in (first, second):
         server.spawn()
+    if starts_late:
+        wire.eventually(lambda: first.serves() and second.serves())
+    skipped.spawn()
     # The outcome depends on which servers meet first.
-    outcome = wire.eventually(lambda: re.search("new disks|(All|Healthy:) 3 servers", status(skipped)), every_s=0.2)[0]
-    assert outcome == "new disks" or "- /again-0" in differences(backup, first)
+    outcomes = "reports data loss" if starts_late else "reports data loss|new disks|(All|Healthy:) 3 servers"
+    outcome = wire.eventually(lambda: re.search(outcomes, status(skipped)), every_s=0.2)[0]
+    if outcome == "reports data loss":
+        assert not skipped.serves() and "already matches the backup" in differences(backup, first)
+    elif outcome != "new disks":
+        assert "- /again-0" in differences(backup, first)
     kill_all(ensemble)
     for server in ensemble.servers:
         restore(backup, server, aside="again")
