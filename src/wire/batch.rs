@@ -263,9 +263,43 @@ impl BatchBuilder {
         prev_chain: u128,
         buffer: AlignedBuf,
     ) -> Batch {
+        let buf = std::mem::replace(&mut self.buf, buffer);
+        self.seal(cluster, committed, prev_chain, buf)
+    }
+
+    /// Returns the length that [`Batch::frame`] will have.
+    #[doc(hidden)]
+    pub fn frame_bytes(&self) -> usize {
+        (self.end + self.offsets.len() * 8).next_multiple_of(BLOCK_BYTES)
+    }
+
+    /// Closes the batch in `buffer`, which must hold [`BatchBuilder::frame_bytes`]. The builder
+    /// keeps its own buffer, unless that has grown for a transaction that was then discarded.
+    #[doc(hidden)]
+    pub fn close_into(
+        &mut self,
+        cluster: u128,
+        committed: Zxid,
+        prev_chain: u128,
+        mut buffer: AlignedBuf,
+    ) -> Batch {
+        buffer[..self.end].copy_from_slice(&self.buf[..self.end]);
+        if self.buf.len() > BATCH_BYTES_POOLED {
+            self.buf = AlignedBuf::with_capacity(BATCH_BYTES_POOLED);
+        }
+        self.seal(cluster, committed, prev_chain, buffer)
+    }
+
+    /// Adds the offset table, the padding and the header to the transactions in `buf`.
+    fn seal(
+        &mut self,
+        cluster: u128,
+        committed: Zxid,
+        prev_chain: u128,
+        mut buf: AlignedBuf,
+    ) -> Batch {
         assert!(!self.is_empty(), "an empty batch is never closed");
         let table = self.end;
-        let mut buf = std::mem::replace(&mut self.buf, buffer);
         let mut at = table;
         for (start, end) in self.offsets.drain(..) {
             buf[at..at + 4].copy_from_slice(&start.to_le_bytes());
@@ -496,6 +530,33 @@ mod tests {
                 .all(|(txn, counter)| txn.zxid.to_native() == Zxid::new(1, counter))
         );
         assert!(builder.is_empty());
+    }
+
+    #[test]
+    fn closing_into_a_used_buffer_gives_the_same_frame() {
+        for bytes in (0..16).chain(BLOCK_BYTES - 400..BLOCK_BYTES) {
+            let [mut moved, mut copied] = [(); 2].map(|()| BatchBuilder::default());
+            let data = vec![7; bytes];
+            moved.push(&txn(Zxid::new(1, 1), &data)).unwrap();
+            copied.push(&txn(Zxid::new(1, 1), &data)).unwrap();
+            let mut used = AlignedBuf::with_capacity(copied.frame_bytes());
+            used.fill(0xff);
+            let batch = copied.close_into(9, Zxid::ZERO, 77, used);
+            assert_eq!(&batch.into_buffer()[..], close(&mut moved).frame());
+            assert!(copied.is_empty());
+        }
+    }
+
+    #[test]
+    fn a_discarded_large_transaction_does_not_enlarge_later_batches() {
+        let mut builder = BatchBuilder::default();
+        let large = vec![7; BATCH_BYTES_POOLED];
+        builder.push(&txn(Zxid::new(1, 1), &large)).unwrap();
+        builder.clear();
+        builder.push(&txn(Zxid::new(2, 0), b"small")).unwrap();
+        builder.close_into(9, Zxid::ZERO, 77, AlignedBuf::with_capacity(BLOCK_BYTES));
+        builder.push(&txn(Zxid::new(2, 1), b"small")).unwrap();
+        assert_eq!(builder.push(&txn(Zxid::new(2, 2), &large)), Err(BatchFull));
     }
 
     #[test]

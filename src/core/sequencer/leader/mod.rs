@@ -8,4 +8,5 @@ pub(super) mod pinned;
 pub(super) mod proposals;
 pub(super) mod replacement;
 pub(super) mod responses;
+mod spares;
 pub(super) mod validation;

@@ -4,17 +4,14 @@
 //! Invariants: zxids and chain hashes continue from batch to batch, and `unpublished_bytes` is the
 //! size of the batches in `unpublished`.
 
+use super::spares::Spares;
 use crate::zab::Zab;
-use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::batch::{Batch, BatchBuilder, BatchFull, LogPosition};
 use falconer_wire::limits::{BATCH_BYTES_POOLED, SMALL_BATCH_BYTES_MAX};
 use falconer_wire::txn::Txn;
 use falconer_wire::zxid::Zxid;
 use std::collections::VecDeque;
 use std::sync::Arc;
-
-/// Number of batch buffers kept for reuse.
-const SPARES_MAX: usize = 16;
 
 pub(crate) struct Proposals {
     open: BatchBuilder,
@@ -29,7 +26,7 @@ pub(crate) struct Proposals {
     unpublished_bytes: usize,
     last: Zxid,
     chain: u128,
-    spares: Vec<AlignedBuf>,
+    spares: Spares,
 }
 
 impl Proposals {
@@ -44,7 +41,7 @@ impl Proposals {
             unpublished_bytes: 0,
             last: tail.zxid,
             chain: tail.chain,
-            spares: Vec::new(),
+            spares: Spares::default(),
         }
     }
 
@@ -146,29 +143,21 @@ impl Proposals {
         if self.open.is_empty() {
             return;
         }
-        let spare = self
-            .spares
-            .pop()
-            .unwrap_or_else(|| AlignedBuf::with_capacity(BATCH_BYTES_POOLED));
-        let batch = self
-            .open
-            .close(zab.cluster(), zab.committed(), self.chain, spare);
-        let batch = self.shrink(batch);
+        let bytes = self.open.frame_bytes();
+        let batch = if bytes <= SMALL_BATCH_BYTES_MAX {
+            let small = self.spares.take(bytes);
+            self.open
+                .close_into(zab.cluster(), zab.committed(), self.chain, small)
+        } else {
+            let next = self.spares.take(BATCH_BYTES_POOLED);
+            self.open
+                .close(zab.cluster(), zab.committed(), self.chain, next)
+        };
         self.chain = batch.header().chain;
         self.unpublished_bytes += batch.frame().len();
         self.unpublished
             .push_back((batch.position().zxid, batch.frame().len()));
         self.closed.push_back(batch);
-    }
-
-    /// Moves a small batch into a buffer of its own size.
-    fn shrink(&mut self, batch: Batch) -> Batch {
-        if batch.frame().len() > SMALL_BATCH_BYTES_MAX {
-            return batch;
-        }
-        let small = batch.copy(AlignedBuf::with_capacity(batch.frame().len()));
-        self.recycle(batch);
-        small
     }
 
     /// Takes the next batch, closing the open one if there is no other and it is not held.
@@ -189,13 +178,7 @@ impl Proposals {
     /// Takes a copy of [`Proposals::first_ahead`] for the log.
     pub(crate) fn pop_ahead(&mut self) -> Option<Batch> {
         let batch = self.ahead.pop_front()?;
-        let bytes = batch.frame().len();
-        let spare = if bytes > SMALL_BATCH_BYTES_MAX {
-            self.spares.pop()
-        } else {
-            None
-        };
-        Some(batch.copy(spare.unwrap_or_else(|| AlignedBuf::with_capacity(bytes))))
+        Some(batch.copy(self.spares.take(batch.frame().len())))
     }
 
     pub(crate) fn on_published(&mut self, zxid: Zxid) {
@@ -225,13 +208,10 @@ impl Proposals {
     }
 
     pub(crate) fn recycle(&mut self, batch: Batch) {
-        let buffer = batch.into_buffer();
-        if buffer.len() == BATCH_BYTES_POOLED && self.spares.len() < SPARES_MAX {
-            self.spares.push(buffer);
-        }
+        self.spares.put(batch.into_buffer());
     }
 
     pub(crate) fn drop_spares(&mut self) {
-        self.spares.clear();
+        self.spares = Spares::default();
     }
 }
