@@ -55,17 +55,28 @@ struct MutantDetection {
     printed: String,
 }
 
-/// Searches for every mutant and exits, with code 0 if all were detected every time.
+/// Searches for every mutant and exits, with code 0 if all were detected every time. A mutant that
+/// has saved plans must be detected by one of them.
 pub(crate) fn hunt(args: &SimArgs, seconds: f64) -> ! {
     let mut survivors = Vec::new();
+    let mut has_stale_plans = false;
     let selected = args
         .mutant
         .as_deref()
         .map_or(MUTANTS, |name| std::slice::from_ref(find(name)));
     for (name, what) in selected {
-        if let Some(file) = detecting_plan(name).filter(|_| args.collect.is_none()) {
+        let plans = match args.collect {
+            None => saved_plans(name),
+            Some(_) => Vec::new(),
+        };
+        if let Some(file) = plans.iter().find(|file| plan_detects(file, name)) {
             println!("{name} detected by the plan {file}: {what}");
             continue;
+        }
+        if !plans.is_empty() {
+            let plans = plans.join(", ");
+            println!("{name} is NOT DETECTED by {plans}; save a new plan with --collect");
+            has_stale_plans = true;
         }
         let started = Instant::now();
         let caught: Vec<_> = first_seeds(name, args.repeats)
@@ -99,30 +110,27 @@ pub(crate) fn hunt(args: &SimArgs, seconds: f64) -> ! {
         "{detected} of {} mutants detected; survivors: {survivors:?}",
         selected.len()
     );
-    std::process::exit(i32::from(!survivors.is_empty()));
+    std::process::exit(i32::from(has_stale_plans || !survivors.is_empty()));
 }
 
-/// Returns the name of a regression plan that was saved for the mutant and still fails with it.
-fn detecting_plan(name: &str) -> Option<String> {
-    let directory = Path::new(regressions::DIRECTORY);
+/// Returns the names of the regression plans that were saved for the mutant.
+fn saved_plans(name: &str) -> Vec<String> {
     // Outside the repository there are no plans, and the search uses seeds alone.
-    let mut plans = regressions::all(directory)
-        .ok()?
+    regressions::all(Path::new(regressions::DIRECTORY))
+        .unwrap_or_default()
         .into_iter()
-        .filter(|(_, saved)| saved.mutant.as_deref() == Some(name));
-    let fails = |file: &str| {
-        let mut command = Command::new(std::env::current_exe().expect("the executable has a path"));
-        command
-            .args(["--no-shrink", "--mutant", name, "--plan"])
-            .arg(directory.join(file));
-        command
-            .output()
-            .expect("the simulator can be started")
-            .status
-            .code()
-            == Some(1)
-    };
-    plans.find(|(file, _)| fails(file)).map(|(file, _)| file)
+        .filter(|(_, saved)| saved.mutant.as_deref() == Some(name))
+        .map(|(file, _)| file)
+        .collect()
+}
+
+fn plan_detects(file: &str, name: &str) -> bool {
+    let output = Command::new(std::env::current_exe().expect("the executable has a path"))
+        .args(["--no-shrink", "--mutant", name, "--plan"])
+        .arg(Path::new(regressions::DIRECTORY).join(file))
+        .output()
+        .expect("the simulator can be started");
+    output.status.code() == Some(1)
 }
 
 fn hunt_one(args: &SimArgs, seconds: f64, name: &str, first: u64) -> Option<MutantDetection> {
