@@ -119,21 +119,28 @@ def test_one_server_is_not_restored_like_the_others(backed_up, tmp_path, mistake
     assert_tolerates_a_failure(ensemble.start(), first, nodes)
 
 
+def restore_twice(ensemble, backup):
+    """The second restore skips the last server, which stays down. Returns the nodes that only this server has."""
+    *restored, skipped = ensemble.servers
+    kill_all(ensemble)
+    for server in ensemble.servers:
+        restore(backup, server, aside="first")
+    ensemble.start()
+    lost = write(skipped, "again")
+    kill_all(ensemble)
+    for server in restored:
+        restore(backup, server)
+    for server in restored:
+        server.spawn()
+    return lost
+
+
 @pytest.mark.parametrize("starts_late", [False, True])
 def test_a_second_restore_that_skips_a_server(backed_up, starts_late):
     """The skipped server has the cluster id of the restored ones, and a longer log."""
     ensemble, backup, nodes = backed_up
     first, second, skipped = ensemble.servers
-    kill_all(ensemble)
-    for server in ensemble.servers:
-        restore(backup, server, aside="first")
-    ensemble.start()
-    write(skipped, "again")
-    kill_all(ensemble)
-    for server in (first, second):
-        restore(backup, server)
-    for server in (first, second):
-        server.spawn()
+    restore_twice(ensemble, backup)
     if starts_late:
         wire.eventually(lambda: first.serves() and second.serves())
     skipped.spawn()
@@ -148,6 +155,25 @@ def test_a_second_restore_that_skips_a_server(backed_up, starts_late):
     for server in ensemble.servers:
         restore(backup, server, aside="again")
     assert "already matches the backup" in differences(backup, ensemble.start().servers[0])
+    assert_tolerates_a_failure(ensemble, first, nodes)
+
+
+@pytest.mark.sample(writes=3)
+@pytest.mark.parametrize("writes", [1, 2, 3, 4, 30])
+def test_clients_write_before_the_skipped_server_starts(backed_up, writes):
+    """Both histories use the same zxids. The ensemble's ends before, within or after the writes of the skipped server."""
+    _, list_writes, discard = commands("recover-from-disaster", "Resolve a conflicting history")
+    ensemble, backup, nodes = backed_up
+    first, _, skipped = ensemble.servers
+    lost = restore_twice(ensemble, backup)
+    nodes |= write(wait_for_service(first), "new", writes)
+    report = wait_for_status(skipped.spawn(), "reports data loss")
+    assert not skipped.serves()
+    skipped.terminate()
+    listed = shell(list_writes.replace("ZXID", re.search(r"after zxid (0x\w+)", report)[1]), skipped)
+    assert set(re.findall(r" /(\S+)  created\n", listed)) == lost, listed
+    shell(discard, skipped)
+    skipped.spawn()
     assert_tolerates_a_failure(ensemble, first, nodes)
 
 

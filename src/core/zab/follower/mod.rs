@@ -2,6 +2,7 @@
 //! the leader directs, then append batches in order. An observer may receive them from a relay
 //! (`relay`). A follower acknowledges only durable batches and never truncates committed ones.
 
+mod conflict;
 mod relaying;
 mod silence;
 
@@ -23,12 +24,16 @@ use falconer_wire::zxid::Zxid;
 use relaying::RelayState;
 use silence::LeaderPoll;
 
+pub use conflict::HistoryConflict;
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum FollowerStage {
     /// Waiting for the promise and earlier appends to become durable.
     Promising,
     /// The source has been sent our log positions.
     Joined,
+    /// Our log lacks the position of a truncation, so the source has been asked for a snapshot.
+    NeedsSnapshot,
     /// Fetching a snapshot.
     Snapshot(SnapshotPointer),
     /// Accepting batches.
@@ -67,29 +72,6 @@ pub(super) struct FollowerState {
     /// Observers that this server relays to.
     pub observers: Learners,
     relay: RelayState,
-}
-
-/// This server has committed the writes after `shared`, up to `committed`, and the leader does not
-/// have them.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct HistoryConflict {
-    pub shared: Zxid,
-    pub committed: Zxid,
-}
-
-impl HistoryConflict {
-    pub(super) const DISCONNECT_REASON: &str = "peer asked to truncate committed transactions";
-}
-
-impl std::fmt::Display for HistoryConflict {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(
-            f,
-            "data loss: the ensemble continued without the committed writes after zxid {}, up to {}, which only this server's log holds. \
-             To list them and rejoin, see docs/operating/recover-from-disaster.md#resolve-a-conflicting-history",
-            self.shared, self.committed
-        )
-    }
 }
 
 impl FollowerState {
@@ -443,6 +425,13 @@ impl FollowerState {
                 self.stage = FollowerStage::Active
             }
             (SyncMode::Snap(pointer), _) if pointer.position.zxid.epoch() <= self.epoch => {
+                let is_leaders_plan =
+                    self.stage == FollowerStage::Joined && self.source == self.leader;
+                if is_leaders_plan
+                    && let Some(conflict) = HistoryConflict::in_snapshot(cx, pointer.position)
+                {
+                    return Some(self.stop_for(conflict));
+                }
                 self.fetch_snapshot(cx, pointer)
             }
             _ => cx.disconnect(self.source, "unexpected sync instruction"),
@@ -452,25 +441,13 @@ impl FollowerState {
 
     #[must_use]
     fn truncate(&mut self, cx: &mut ZabContext, to: LogPosition) -> Option<NextRole> {
-        let committed = cx.log.committed().max(cx.watermarks.own_commits(
-            cx.me(),
-            cx.disk.id(),
-            cx.log.durable().zxid,
-        ));
-        if to.zxid < committed && self.source == self.leader {
-            let conflict = HistoryConflict {
-                shared: to.zxid,
-                committed,
-            };
-            tracing::error!("{conflict}");
-            return Some(NextRole::Stopped {
-                leader: self.leader,
-                conflict,
-            });
-        }
-        if to.zxid < committed {
+        if let Some(conflict) = HistoryConflict::in_truncation(cx, to) {
+            if self.source == self.leader {
+                return Some(self.stop_for(conflict));
+            }
             cx.disconnect(self.source, HistoryConflict::DISCONNECT_REASON);
         } else if !cx.log.positions().has(to) {
+            self.stage = FollowerStage::NeedsSnapshot;
             cx.outbox.send(
                 self.source,
                 &PeerMessage::NeedSnapshot { epoch: self.epoch },
@@ -485,6 +462,14 @@ impl FollowerState {
             self.stage = FollowerStage::Active;
         }
         None
+    }
+
+    fn stop_for(&self, conflict: HistoryConflict) -> NextRole {
+        tracing::error!("{conflict}");
+        NextRole::Stopped {
+            leader: self.leader,
+            conflict,
+        }
     }
 
     // ---- the source's snapshot

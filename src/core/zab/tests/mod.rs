@@ -15,6 +15,7 @@ use falconer_wire::version;
 use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+mod conflicts;
 mod disks;
 mod failover;
 mod obstacles;
