@@ -19,6 +19,7 @@ pytestmark = pytest.mark.falconer_only("these are its certificates and settings"
 C_CLIENT = servers.ROOT / "target" / "c-client" / "cli"
 # Codes of the C client's own.
 CONNECTION_LOSS, CLOSING = -4, -116
+INVALID_STATE = -9
 WRONG = ["expired", "revoked", "foreign"]
 needs_java = pytest.mark.skipif(not shutil.which("java"), reason="there is no Java")
 needs_c = pytest.mark.skipif(not C_CLIENT.exists(), reason="not compiled: .ci/install c-client")
@@ -105,7 +106,7 @@ def c_client(port, path, *options, environment=None, ends=None):
             if ends:
                 wire.eventually(ends)
                 child.stdin.close()
-            return next(int(line.rsplit("rc = ", 1)[1]) for line in child.stdout if "rc = " in line)
+            return next(int(code[1]) for line in child.stdout if (code := re.search(r"(?:rc =|^Error) (-?\d+)", line)))
         finally:
             child.kill()
 
@@ -132,4 +133,5 @@ def test_c_client_with_passwords(server):
     options = ["--mechlist", "DIGEST-MD5", "--server-fqdn", "zk-sasl-md5", "--user", "bob", "--password-file"]
     assert c_client(server.port, "/bob", *options, right) == 0
     before = failures(server)
-    assert c_client(server.port, "/bob", *options, wrong, ends=lambda: failures(server) > before) == CLOSING
+    # The client rejects the read itself if the authentication has already failed.
+    assert c_client(server.port, "/bob", *options, wrong, ends=lambda: failures(server) > before) in (CLOSING, INVALID_STATE)
