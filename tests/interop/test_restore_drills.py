@@ -4,6 +4,7 @@ import re
 
 import drills
 import pytest
+import servers
 import test_recovery_procedures
 import wire
 from copies import falconer
@@ -119,20 +120,25 @@ def test_one_server_is_not_restored_like_the_others(backed_up, tmp_path, mistake
     assert_tolerates_a_failure(ensemble.start(), first, nodes)
 
 
+def epoch(server):
+    return int(re.search(r"Zxid: (0x\w+)", servers.four_letters(server.port, b"srvr"))[1], 16) >> 32
+
+
 def restore_twice(ensemble, backup):
-    """The second restore skips the last server, which stays down. Returns the nodes that only this server has."""
+    """The second restore skips the last server, which stays down. Returns the nodes that only this server has, and its epoch."""
     *restored, skipped = ensemble.servers
     kill_all(ensemble)
     for server in ensemble.servers:
         restore(backup, server, aside="first")
     ensemble.start()
     lost = write(skipped, "again")
+    last_epoch = epoch(skipped)
     kill_all(ensemble)
     for server in restored:
         restore(backup, server)
     for server in restored:
         server.spawn()
-    return lost
+    return lost, last_epoch
 
 
 @pytest.mark.parametrize("starts_late", [False, True])
@@ -158,15 +164,21 @@ def test_a_second_restore_that_skips_a_server(backed_up, starts_late):
     assert_tolerates_a_failure(ensemble, first, nodes)
 
 
-@pytest.mark.sample(writes=3)
 @pytest.mark.parametrize("writes", [1, 2, 3, 4, 30])
 def test_clients_write_before_the_skipped_server_starts(backed_up, writes):
     """Both histories use the same zxids. The ensemble's ends before, within or after the writes of the skipped server."""
     _, list_writes, discard = commands("recover-from-disaster", "Resolve a conflicting history")
     ensemble, backup, nodes = backed_up
-    first, _, skipped = ensemble.servers
-    lost = restore_twice(ensemble, backup)
+    first, second, skipped = ensemble.servers
+    lost, last_epoch = restore_twice(ensemble, backup)
     nodes |= write(wait_for_service(first), "new", writes)
+    # While the skipped server has the longer log, either history can prevail.
+    while epoch(first) <= last_epoch:
+        for server in (first, second):
+            server.kill()
+        for server in (first, second):
+            server.spawn()
+        assert read(wait_for_service(first)) == nodes
     report = wait_for_status(skipped.spawn(), "reports data loss")
     assert not skipped.serves()
     skipped.terminate()
