@@ -2,6 +2,7 @@
 for each test. Refuses to leave a process or a folder behind.
 """
 
+import contextlib
 import itertools
 import resource
 import signal
@@ -87,7 +88,14 @@ def server(quick_server):
 
 
 @pytest.fixture
-def make_server():
+def after_servers():
+    """An exit stack that unwinds after `make_server` has stopped its servers, whatever the order of a test's fixtures."""
+    with contextlib.ExitStack() as stack:
+        yield stack
+
+
+@pytest.fixture
+def make_server(after_servers):
     """A function that makes servers of this test's own; not started."""
     made = []
 

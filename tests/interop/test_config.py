@@ -202,7 +202,7 @@ def test_a_directory_in_use_names_the_process(make_server):
 
 
 @pytest.fixture
-def as_nobody():
+def as_nobody(after_servers):
     """The words before a command that make it run as nobody, and a folder of nobody's."""
     if os.geteuid() != 0 or not shutil.which("setpriv"):
         pytest.skip("needs root and setpriv to run the server as somebody else")
@@ -211,8 +211,8 @@ def as_nobody():
         pytest.skip(f"nobody may not run {servers.BINARY}")
     home = Path(tempfile.mkdtemp(prefix="falconer-nobody-"))
     os.chown(home, 65534, 65534)
-    yield prefix, home
-    shutil.rmtree(home)
+    after_servers.callback(shutil.rmtree, home)
+    return prefix, home
 
 
 @ordinary_wording

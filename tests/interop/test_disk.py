@@ -23,18 +23,17 @@ NODES_MAX = 2 * DISK_MIB
 
 
 @pytest.fixture
-def small_disk():
+def small_disk(after_servers):
     """A file system of its own, of DISK_MIB."""
     if os.geteuid() != 0:
         pytest.skip("needs root to mount a small file system")
     point = Path(tempfile.mkdtemp(prefix="falconer-small-disk-"))
+    after_servers.callback(point.rmdir)
     mounted = subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={DISK_MIB}m", "tmpfs", point], capture_output=True, text=True)
     if mounted.returncode != 0:
-        point.rmdir()
         pytest.skip(f"cannot mount a small file system here: {mounted.stderr.strip()}")
-    yield point
-    subprocess.run(["umount", "-l", point], check=True)
-    point.rmdir()
+    after_servers.callback(subprocess.run, ["umount", "-l", point], check=True)
+    return point
 
 
 def take_all_room(disk):

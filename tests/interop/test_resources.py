@@ -506,23 +506,22 @@ def test_a_restore_that_does_not_fit_is_rejected_before_it_is_committed(memory_l
 
 
 @pytest.fixture(params=["btrfs", pytest.param("ext4", marks=slow)])
-def volume(request):
+def volume(request, after_servers):
     """A file system of 1 GiB on a loop device."""
     if os.geteuid() != 0 or not shutil.which(f"mkfs.{request.param}"):
         pytest.skip(f"needs root and mkfs.{request.param}")
     home = servers.fresh_dir()
+    after_servers.callback(shutil.rmtree, home)
     image, point = home / "image", home / "mount"
     point.mkdir()
     with image.open("wb") as file:
         file.truncate(1024 * MIB)
     subprocess.run([f"mkfs.{request.param}", "-q", *(["-m", "0"] if request.param == "ext4" else []), image], check=True)
     mounted = subprocess.run(["mount", "-o", "loop", image, point], capture_output=True, text=True, check=False)
-    if mounted.returncode == 0:
-        yield point
-        subprocess.run(["umount", "-l", point], check=True)
-    shutil.rmtree(home)
     if mounted.returncode != 0:
         pytest.skip(f"cannot mount: {mounted.stderr.strip()}")
+    after_servers.callback(subprocess.run, ["umount", "-l", point], check=True)
+    return point
 
 
 def reports_full_disk(server: servers.Server) -> bool:
