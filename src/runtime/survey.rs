@@ -9,7 +9,7 @@ use crate::admin::fourletter::PEER_STATUS;
 use crate::admin::membership::{self, ListedServer};
 use crate::admin::report::EnsembleReport;
 use crate::admin::status::ServerStatus;
-use crate::peer::queries::PeerResponse;
+use crate::peer::queries::{PEER_STATUS_WAIT, PeerResponse};
 use falconer_auth::tls::meaning;
 use falconer_client::blocking::four_letters::query;
 use rustls::ClientConfig;
@@ -51,17 +51,27 @@ pub fn complete(servers: Vec<SurveyedServer>, options: &SurveyOptions) -> Ensemb
     complete_with(servers, options, |reporter| ask_peers(reporter, options))
 }
 
+/// The reporter waits only [`PEER_STATUS_WAIT`] for its peers, so a longer timeout repeats the query.
+///
+/// A slow peer is not queried at its client port. There, a server that has just been partitioned
+/// from the others would still look healthy.
 fn ask_peers(reporter: &SurveyedServer, options: &SurveyOptions) -> Option<PeerStatuses> {
-    serde_json::from_str(
-        &four_letters(
-            &reporter.address,
-            &PEER_STATUS,
-            Instant::now() + options.patience,
-            options,
-        )
-        .ok()?,
-    )
-    .ok()
+    let deadline = Instant::now() + options.patience;
+    let ask_once = || -> Option<PeerStatuses> {
+        let response = four_letters(&reporter.address, &PEER_STATUS, deadline, options).ok()?;
+        serde_json::from_str(&response).ok()
+    };
+    let mut peers = ask_once()?;
+    while peers.values().any(PeerResponse::has_timed_out)
+        && Instant::now() + PEER_STATUS_WAIT < deadline
+        && let Some(repeated) = ask_once()
+    {
+        peers.retain(|_, response| !response.has_timed_out());
+        for (id, response) in repeated {
+            peers.entry(id).or_insert(response);
+        }
+    }
+    Some(peers)
 }
 
 /// Adds the members that are missing from `responses`. `ask_peers` returns the status of the peers

@@ -183,7 +183,7 @@ def test_status_finds_the_others_and_says_who_is_missing(make_server):
         done = subprocess.run([servers.BINARY, "status", *arguments], capture_output=True, text=True, timeout=20)
         return done.returncode, done.stdout
 
-    code, text = status("--server", server.hosts, "--json")
+    code, text = status("--server", server.hosts, "--json", "--timeout=5s")
     answer = json.loads(text)
     assert [seen["status"]["mode"] for seen in answer["servers"]] == ["standalone"]
     assert (code == 0) == (answer["findings"] == [])

@@ -34,7 +34,7 @@ def test_a_backup_follows_a_renewal_and_a_change_of_the_ca(make_server, tmp_path
     server = with_admin_port(make_server, {"secureClientPort": port, "admin.forceHttps": "true", **stores}).start()
     secure = ["--server", f"127.0.0.1:{port}"]
     for options, cause in (([], "requires TLS"), (["--tls-ca", certs / "ca.pem"], "--tls-cert")):
-        page = falconer("status", *secure, *options, code=1).stdout.decode()
+        page = falconer("status", "--timeout=5s", *secure, *options, code=1).stdout.decode()
         assert cause in page and "tls check" in page and "Start it" not in page and "\\" not in page
     with Follower(tmp_path / "backup", *secure, "--tls-ca", certs / "ca.pem", "--tls-cert", certs / "backup.pem") as follower:
         follower.wait_until_current()

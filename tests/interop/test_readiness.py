@@ -2,6 +2,8 @@
 
 import http.server
 import itertools
+import json
+import os
 import shutil
 import signal
 import socket
@@ -88,11 +90,11 @@ def test_systemd_does_not_wait_for_a_quorum(site):
         messages = iter(lambda: manager.recv(1000).decode(), None)
         before = list(itertools.takewhile(lambda message: message != "READY=1", messages))
         assert before[-1].startswith("STATUS=Not ready: no leader")
-        check = falconer(site.servers[1], "status", "--ready")
+        check = falconer(site.servers[1], "status", "--ready", "--timeout=5s")
         assert check.returncode == 1 and "is not ready" in check.stdout
         site.roll((2, 3), 3)
         assert "STATUS=Ready" in messages
-        assert falconer(site.servers[1], "status", "--ready").returncode == 0
+        assert falconer(site.servers[1], "status", "--ready", "--timeout=5s").returncode == 0
         site.kill(2, 3)
         assert any(message.startswith("STATUS=Not ready") for message in messages)
 
@@ -114,6 +116,26 @@ def test_the_status_gives_the_progress_that_the_admin_port_of_the_host_reports(h
         status = subprocess.run(command, env={"FALCONER_HTTP": f"127.0.0.1:{admin.server_port}"}, capture_output=True, text=True)
         admin.shutdown()
     assert (status.returncode, progress in status.stdout, "Start it" in status.stdout) == (1, is_reported, not is_reported), status
+
+
+def test_the_timeout_of_the_status_applies_to_the_other_members(site):
+    # The peer links outlast the pause.
+    site.settings |= {"replication.election_timeout_ms": 5000, "replication.leaderless_ms": 30000, "syncLimit": 40}
+    site.start(3)
+    until("all is well", lambda: site.status(1)["state"] == "healthy")
+    leader = site.leader()
+    follower = 2 if leader == 1 else 1
+    paused = site.servers[follower].child
+
+    def unresponsive(timeout):
+        report = json.loads(falconer(site.servers[leader], "status", "--json", "--timeout", timeout).stdout)
+        return [server["id"] for server in report["servers"] if "status" not in server]
+
+    paused.send_signal(signal.SIGSTOP)
+    os.waitpid(paused.pid, os.WUNTRACED)
+    assert unresponsive("3s") == [follower]
+    threading.Timer(1, paused.send_signal, [signal.SIGCONT]).start()
+    assert unresponsive("30s") == []
 
 
 def advice(site, number):

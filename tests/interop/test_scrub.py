@@ -197,7 +197,7 @@ def test_a_corrupt_replica_quarantines_its_files_and_resynchronises(make_ensembl
     assert record["quarantined"] and "failed its scrub" in record["cause"]
     assert [read(server) for server in ensemble.servers] == [VALUE] * 3
     assert [metric(server, "tree_repairs") for server in ensemble.servers if server is not victim] == [0, 0]
-    command = [servers.BINARY, "status", "--server", ensemble.leader().hosts]
+    command = [servers.BINARY, "status", "--timeout=5s", "--server", ensemble.leader().hosts]
     status = subprocess.run(command, capture_output=True, text=True, timeout=30)
     print(status.stdout)
     assert status.returncode == 1 and "quarantined its files" in status.stdout

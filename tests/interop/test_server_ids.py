@@ -65,7 +65,7 @@ def test_every_id_leads_and_follows(make_ensemble):
 
     members[0].kill()
     wait_until(lambda: falconer(members[255], "create", "-s", "/after-").returncode == 0)
-    status = falconer(members[255], "status", "--server", f"{members[0].hosts},{members[255].hosts}").stdout
+    status = falconer(members[255], "status", "--timeout=5s", "--server", f"{members[0].hosts},{members[255].hosts}").stdout
     assert [row.split()[:2] for row in status.splitlines() if "no answer" in row] == [["0", members[0].hosts]], status
     start([members[0]])
     assert "after-" in falconer(members[0], "ls", "/").stdout

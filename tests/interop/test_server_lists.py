@@ -106,7 +106,7 @@ class Site:
         return found[0]
 
     def status(self, number):
-        command = [servers.BINARY, "status", "--json", "--server", self.servers[number].hosts]
+        command = [servers.BINARY, "status", "--json", "--timeout=5s", "--server", self.servers[number].hosts]
         return host_disk.without_its_findings(json.loads(subprocess.run(command, capture_output=True, text=True, timeout=30).stdout))
 
     def says(self, number, text):

@@ -68,7 +68,7 @@ def test_a_wide_table_is_divided_only_on_a_terminal(ensemble, command, first):
 
 
 def test_findings_keep_their_words(ensemble):
-    words = ("status", "--server", ensemble.leader().hosts)
+    words = ("status", "--timeout=5s", "--server", ensemble.leader().hosts)
 
     def missing_server(lines):
         return next(part for part in "\n".join(lines).split("\n\n") if "is not responding" in part and part.startswith("!"))

@@ -22,7 +22,7 @@ use crate::control::{
 use crate::os::files::FileDisk;
 use crate::os::{memory, sys};
 use crate::peer::links::SharedClusterState;
-use crate::peer::queries::{PeerQueryMessage, PeerResponse, QueryAction};
+use crate::peer::queries::{PEER_STATUS_WAIT, PeerQueryMessage, PeerResponse, QueryAction};
 use crate::repair::last_repair;
 use falconer_core::conn_id::ConnId;
 use falconer_core::keeper::KeeperProfile;
@@ -50,9 +50,6 @@ const REPORT_WAIT: Duration = Duration::from_secs(1);
 
 /// Maximum wait for a core's part of a list, for which nothing can stand in.
 const LIST_WAIT: Duration = Duration::from_secs(20);
-
-/// Maximum wait for the status of peers. Shorter than the timeout of `falconer status`.
-const PEER_STATUS_WAIT: Duration = Duration::from_millis(300);
 
 /// Starts the admin thread.
 pub(crate) fn start(

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, mpsc};
+use std::time::Duration;
 
 const REQUEST: u8 = FrameKind::StatusQuery as u8;
 const RESPONSE: u8 = FrameKind::StatusResponse as u8;
@@ -24,6 +25,10 @@ const DUPLICATE: &[u8; 4] = b"dupl";
 const HEADER_BYTES: usize = 9;
 /// Limit on the unanswered queries of one link, in each direction.
 const IN_FLIGHT_MAX: usize = 64;
+/// Maximum wait for the status of peers. Shorter than the default timeout of `falconer status`.
+pub(crate) const PEER_STATUS_WAIT: Duration = Duration::from_millis(300);
+/// The error of an unanswered query. Clients match this text in the response to `stps`.
+const TIMED_OUT: &str = "timed out";
 
 /// The response of a connected peer.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -33,6 +38,12 @@ pub(crate) enum PeerResponse<T> {
     Failed(String),
     /// The peer's release takes no queries on its link.
     Unsupported,
+}
+
+impl<T> PeerResponse<T> {
+    pub(crate) fn has_timed_out(&self) -> bool {
+        matches!(self, PeerResponse::Failed(error) if error == TIMED_OUT)
+    }
 }
 
 /// Receives the responses to one query. A later response of a peer replaces an earlier one.
@@ -94,7 +105,7 @@ impl LinkQueries {
         to: &ResponseSender,
     ) -> Option<EncodedPeerMessage> {
         let until_answered = if self.is_supported {
-            PeerResponse::Failed("timed out".into())
+            PeerResponse::Failed(TIMED_OUT.into())
         } else {
             PeerResponse::Unsupported
         };
