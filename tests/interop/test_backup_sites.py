@@ -111,11 +111,15 @@ def test_an_interrupted_upload_leaves_a_restorable_copy(make_server, s3, tmp_pat
     writer = threading.Thread(target=write)
     with Follower(tmp_path / "backup", "--server", server.hosts, "--every", "3s", "--keep", "15s") as follower:
         follower.wait_until_current()
+        # The first upload must include a file of changes.
+        session.set_data("/node", b"")
+        follower.wait_until_current()
         writer.start()
         try:
             begin = time.monotonic()
             subprocess.run(upload, env=s3, check=True)
             took_s = time.monotonic() - begin
+            directory, _ = download_and_verify("first")
             for number in range(10):
                 time.sleep(1)
                 with subprocess.Popen(upload, env=s3, process_group=0) as child:
@@ -123,6 +127,13 @@ def test_an_interrupted_upload_leaves_a_restorable_copy(make_server, s3, tmp_pat
                         child.wait(random.uniform(0, 1.5 * took_s))
                     if child.poll() is None:
                         os.killpg(child.pid, signal.SIGKILL)
+                # Once retention has passed the end of the copy, only a complete upload leaves no gap. test_upload.py covers that gap.
+                newest = max(directory.glob("*.changes"))
+                if not (tmp_path / "backup" / newest.name).exists():
+                    # An upload fails if retention deletes a file that it is comparing.
+                    follower.child.send_signal(signal.SIGSTOP)
+                    subprocess.run(upload, env=s3, check=True)
+                    follower.child.send_signal(signal.SIGCONT)
                 directory, done = download_and_verify(f"copy-{number}")
                 assert done.returncode == 0, done.stderr
                 ranges = [line for line in map(json.loads, done.stdout.splitlines()) if "to_zxid" in line]

@@ -107,6 +107,21 @@ def test_the_copy_follows_retention_even_if_no_file_remains(uploaded):
     assert contents(remote) == contents(backup)
 
 
+def test_an_interrupted_upload_after_a_long_outage_leaves_a_reported_gap(uploaded, make_server):
+    server, backup, remote = uploaded
+    for node in ("/second", "/third"):
+        back_up(server, backup, node, "--every", "1s", "--keep", "0s")
+    # The state of an upload that was interrupted before its first deletion.
+    for name, data in contents(backup).items():
+        (remote / name).write_bytes(data)
+    assert b"Still restorable" in falconer("verify", remote, code=3).stderr
+    restored = make_server()
+    falconer("restore", remote, "--data-dir", restored.data_dir)
+    assert falconer("ls", "/", "--server", restored.start().hosts).stdout.split() == [b"precious", b"second", b"third", b"zookeeper"]
+    assert upload(backup, remote) == ""
+    falconer("verify", remote)
+
+
 def test_a_remote_that_cannot_be_listed_fails_the_upload(uploaded):
     _, backup, _ = uploaded
     assert "unconfigured" in upload(backup, "unconfigured:bucket", code=1)
