@@ -239,7 +239,7 @@ impl ContinuousBackup<'_> {
     fn poll(&mut self) -> Result<(), CliError> {
         let (local_ms, time_ms) = self.source.download(self.changes.end, |server, status| {
             let local_ms = now_ms();
-let is_confirmed = confirm_current(server);
+            let is_confirmed = confirm_current(server);
             // A server without a quorum still has committed batches to offer.
             self.changes.append_from(server)?;
             if !is_confirmed? && !std::mem::replace(&mut self.has_warned, true) {
