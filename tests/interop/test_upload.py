@@ -1,6 +1,7 @@
 """`upload.sh` changes only an earlier copy of its directory, and keeps every other backup. The remote is a local directory."""
 
 import os
+import re
 import shutil
 import subprocess
 
@@ -16,8 +17,8 @@ pytestmark = [
 ]
 
 
-def upload(directory, remote, code=0):
-    environment = {"PATH": f"{TOOLS}:{os.environ['PATH']}", "HOME": str(directory.parent), "RCLONE_CONFIG": os.devnull}
+def upload(directory, remote, code=0, **variables):
+    environment = {"PATH": f"{TOOLS}:{os.environ['PATH']}", "HOME": str(directory.parent), "RCLONE_CONFIG": os.devnull, **variables}
     done = subprocess.run(["sh", UPLOAD, directory, remote], env=environment, capture_output=True, text=True, check=False)
     assert done.returncode == code, done.stderr
     return done.stderr
@@ -105,6 +106,17 @@ def test_the_copy_follows_retention_even_if_no_file_remains(uploaded):
     assert contents(remote).keys() & contents(backup).keys() == {"coverage.json"}
     assert upload(backup, remote) == ""
     assert contents(remote) == contents(backup)
+
+
+def test_bases_are_deleted_before_the_changes_that_they_need(uploaded):
+    server, backup, remote = uploaded
+    back_up(server, backup, "/second", "--every", "1s")
+    upload(backup, remote)
+    for node in ("/third", "/fourth"):
+        back_up(server, backup, node, "--every", "1s", "--keep", "0s")
+    deleted = re.findall(r"\.(base|changes): Deleted", upload(backup, remote, RCLONE_LOG_LEVEL="INFO"))
+    assert deleted.count("base") > 1 and "changes" in deleted
+    assert deleted == sorted(deleted)
 
 
 def test_an_interrupted_upload_after_a_long_outage_leaves_a_reported_gap(uploaded, make_server):

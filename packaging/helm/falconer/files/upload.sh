@@ -116,6 +116,8 @@ if [ "$copy" != "$remote" ]; then
 fi
 rclone copy "$directory" "$copy" --include "$files" --check-first --order-by name --transfers 1 --local-no-check-updated
 rclone copyto "$work/coverage.json" "${copy}coverage.json" --ignore-times
+# Bases go first, because the transactions after a base can be in a file with an earlier name.
+sort -t . -k 2,2 -k 1,1 -o "$work/dropped" "$work/dropped"
 while read -r name <&3; do
     rclone deletefile "$copy$name"
 done 3<"$work/dropped"
