@@ -405,6 +405,21 @@ def test_snapshots_and_a_stalled_backup_fail_no_write(memory_limit, ensemble, li
         assert server.alive() and list(server.data_dir.glob("snapshot.*")), server.log()
 
 
+@needs_root
+@pytest.mark.parametrize(("limit_mib", "nice"), [(128, 10), (2048, 19)])
+def test_a_backup_has_the_lowest_priority_unless_writes_may_wait_for_it(memory_limit, make_server, limit_mib, nice):
+    server = make_server(with_admin_port())
+    server.prefix = memory_limit(limit_mib)
+    server.start()
+    with session(server) as client:
+        for number in range(60):
+            client.create(f"/n{number}", VALUE)
+    url = f"http://127.0.0.1:{server.settings['admin.serverPort']}/backup"
+    with urllib.request.urlopen(urllib.request.Request(url, headers=admin_client.token(server)), timeout=60):
+        threads = subprocess.check_output(["ps", "-L", "-o", "comm=,nice=", str(server.child.pid)], text=True)
+    assert [int(line.split()[1]) for line in threads.splitlines() if line.startswith("backup")] == [nice]
+
+
 @pytest.fixture
 def ensemble():
     three = servers.Ensemble(3, {**SETTINGS, "initLimit": 10, "syncLimit": 5})

@@ -1,4 +1,4 @@
-//! Streams backups over HTTP. Each download has a low-priority thread that produces chunks as the
+//! Streams backups over HTTP. Each download has its own thread that produces chunks as the
 //! client consumes them, so it needs a few hundred KiB of memory and does not involve the shards.
 //!
 //! An error after the response has started aborts the connection, so that a partial backup never
@@ -9,6 +9,7 @@
 //! backup is spilled to disk.
 
 mod spill;
+mod threads;
 
 use super::Outcome;
 use super::guard::Call;
@@ -17,7 +18,6 @@ use crate::admin::node_history::NodeHistory;
 use crate::admin::web::{self, AdminDownload, HttpResponse};
 use crate::control::{PipelineMessage, ServerShared};
 use crate::os::files::FileDisk;
-use crate::os::sys;
 use axum::response::Response;
 use falconer_client::SessionTicket;
 use falconer_core::log::disk::Disk;
@@ -38,8 +38,8 @@ use std::path::Path;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
-use std::thread;
 use std::time::{Duration, Instant};
+use threads::{ThreadPriority, spawn};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
@@ -146,11 +146,9 @@ impl ViewSender<'_> {
             } else if let Some(view) = self.view.upgrade().filter(|view| view.is_recalled()) {
                 tracing::info!(zxid = %view.applied(), "spilling the rest of a backup to disk, to free the memory that it pins");
                 // The next snapshot and the log must still fit.
-                let snapshot_bytes =
-                    view.data_bytes() + view.node_count() as u64 * SNAPSHOT_BYTES_PER_NODE;
                 self.spill = Some(SpillFile::create(
                     self.spill_dir,
-                    snapshot_bytes + 2 * SEGMENT_BYTES as u64,
+                    estimate_snapshot_bytes(&view) + 2 * SEGMENT_BYTES as u64,
                 )?);
             } else if let Ok(Ok(permit)) =
                 runtime.block_on(async { timeout(RECALL_CHECK_EVERY, to.reserve()).await })
@@ -251,13 +249,17 @@ impl Downloads {
         timeout(SOURCE_TIMEOUT, source).await.ok()?.ok().flatten()
     }
 
+    fn priority_for(&self, view: &TreeView) -> ThreadPriority {
+        ThreadPriority::for_view(estimate_snapshot_bytes(view), self.server.plan.tree_bytes)
+    }
+
     /// Returns the size of the snapshot in ZooKeeper's format. A header announces it, so the
     /// snapshot is serialized twice. The format has no digest that would reveal a corrupt tree
     /// later, so the tree is verified here.
     async fn size(&self, source: &BackupSource) -> Result<u64, HttpResponse> {
         let view = source.view.clone();
         let (to, size) = oneshot::channel();
-        spawn(move || {
+        spawn(self.priority_for(&view), move || {
             let count = |()| {
                 let mut counted = ByteCounter(0);
                 write_snapshot(&view, &mut counted).expect("counting does not fail");
@@ -293,7 +295,12 @@ pub(super) async fn download(call: Call, what: AdminDownload) -> Outcome<Respons
         runtime: Handle::current(),
     };
     let disk = downloads.disk.clone();
-    spawn(move || produce(what, source, &disk, &sender))?;
+    let priority = match what {
+        AdminDownload::Snapshot | AdminDownload::ZooKeeper => downloads.priority_for(&source.view),
+        // These read files, and drop the view at once.
+        AdminDownload::Past | AdminDownload::Changes { .. } => ThreadPriority::Lowest,
+    };
+    spawn(priority, move || produce(what, source, &disk, &sender))?;
     // An error before the first chunk can still be reported with a status code.
     let first = match more.recv().await {
         Some(Err(DownloadError(why))) => {
@@ -362,7 +369,7 @@ pub(super) async fn node_history(call: Call) -> Outcome {
     ) = call.state.downloads.begin().await?;
     let disk = call.state.downloads.disk.clone();
     let (to, scanned) = oneshot::channel();
-    spawn(move || {
+    spawn(ThreadPriority::Lowest, move || {
         let _permit = permit;
         let mut history = NodeHistory::new(path);
         let mut after = log_base;
@@ -408,16 +415,8 @@ impl Write for ByteCounter {
 
 const GONE: &str = "the log no longer contains this position; start with a new full backup";
 
-fn spawn(work: impl FnOnce() + Send + 'static) -> Result<(), HttpResponse> {
-    let work = || {
-        // Keep the backup from slowing down clients on a busy machine.
-        sys::set_lowest_priority();
-        work();
-    };
-    let spawned = thread::Builder::new().name("backup".into()).spawn(work);
-    spawned.map(drop).map_err(|error| {
-        HttpResponse::text(500, format!("cannot start the backup thread: {error}\n"))
-    })
+fn estimate_snapshot_bytes(view: &TreeView) -> u64 {
+    view.data_bytes() + view.node_count() as u64 * SNAPSHOT_BYTES_PER_NODE
 }
 
 /// Produces a download. Runs on the download's thread.
