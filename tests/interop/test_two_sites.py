@@ -22,7 +22,7 @@ KINDS = ["list", "reconfig", "keeper"]
 
 
 def status(server):
-    return falconer("status", "--server", server.hosts, code=None).stdout.decode()
+    return falconer("status", "--timeout=5s", "--server", server.hosts, code=None).stdout.decode()
 
 
 def priorities(server):
@@ -93,7 +93,7 @@ def test_an_unplanned_switch_and_the_return(kind):
         sites.start(MAIN)
         assert read(sites[4]) == nodes != read(sites[1])
         for number in (1, 4):
-            page = falconer("status", "--server", f"{sites[number].hosts},{sites.hosts}", code=1).stdout.decode()
+            page = falconer("status", "--timeout=5s", "--server", f"{sites[number].hosts},{sites.hosts}", code=1).stdout.decode()
             assert page.splitlines()[0].endswith("keep servers 4, 5, 6.") and page.count("keep servers") == 2 and "to keep" not in page, (
                 page
             )
@@ -119,7 +119,8 @@ def test_the_leadership_follows_the_priorities(kind):
     # The peer links pass through this process. If it stalls for the default 300 ms, the leader steps down and may close the writer.
     flags = ["-Dreplication.election_timeout_ms=2000"]
     with Sites(kind, voters=(1, 2, 4), priorities={1: 10, 4: 0}, ids=(1, 2, 4), flags=flags) as sites:
-        assert priorities(sites[2]) == {1: 10, 2: 1, 4: 0}
+        # `members` shows no priority for a server that is slow to respond.
+        sites.until(lambda: priorities(sites[2]) == {1: 10, 2: 1, 4: 0})
         with Writer(sites[4]) as writer:
             sites.until(lambda: sites.leader() == 1)
             # If server 4 missed this leader, it could see server 2 lead twice in a row, which leaves a write's outcome unknown.
