@@ -52,6 +52,7 @@ def leave_free(directory, free_bytes):
 
 @pytest.mark.time_limit(180)
 @pytest.mark.may_skip("needs the privilege to mount")
+@pytest.mark.long_only
 def test_a_stopped_follower_does_not_fill_the_small_disks_of_the_others(stack):
     ensemble = servers.Ensemble(3, servers.QUICK | {"syncLimit": 40})
     stack.callback(ensemble.remove)
