@@ -4,6 +4,7 @@ no file. All directories come from real runs."""
 import os
 import shutil
 import subprocess
+import time
 from dataclasses import dataclass
 
 import pytest
@@ -414,6 +415,8 @@ def stop_and_copy(ensemble, copies, name):
     if server.alive():
         ensemble.nodes |= write(server, f"before{len(ensemble.nodes)}", 1)
         wait_for_snapshot_commit(server)
+        # An old log is detected by its watermark, which the leader records only with a heartbeat.
+        time.sleep(1)
         server.terminate()
         copies.take(name, server)
 
