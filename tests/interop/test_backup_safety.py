@@ -15,6 +15,7 @@ import pytest
 import servers
 import wire
 from copies import SETTINGS, Follower, admin_request, describe, falconer, now, responds, start, with_admin_port
+from directories import until
 
 pytestmark = pytest.mark.falconer_only("these are Falconer's own commands")
 # The log keeps only what the last snapshots need, and snapshots are frequent.
@@ -110,7 +111,7 @@ def test_a_hung_server_delays_the_backup_by_seconds(tmp_path):
             assert "switched from" in follower.log()
             other.kill()
             idle = [socket.create_connection(("127.0.0.1", follower.port)) for _ in range(100)]
-            wire.eventually(lambda: follower.metric("lag_seconds") > 2)
+            until(lambda: f"{follower.log()}\n{ensemble.logs()}", lambda: follower.metric("lag_seconds") > 2)
             follower.stop()
             assert len(idle) == 100
     finally:
