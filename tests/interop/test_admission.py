@@ -6,6 +6,7 @@ import time
 
 import pytest
 import servers
+import wire
 from kazoo.exceptions import ConnectionLoss, NewConfigNoQuorumError, NoAuthError
 from sessions import end, kazoo_client
 
@@ -58,7 +59,7 @@ class Cluster:
         self.wait_until_serving(*numbers)
 
     def wait_until_serving(self, *numbers):
-        until(lambda: all(servers.mode(self.servers[number]) for number in numbers))
+        wire.eventually(lambda: all(servers.mode(self.servers[number]) for number in numbers))
 
     def spec(self, number):
         return f"server.{number}={self.lines[number]}"
@@ -68,7 +69,7 @@ class Cluster:
 
     def assert_rejected(self, number, by, reason):
         """Server `by` logs the reason, and server `number` does not come to serve."""
-        until(lambda: reason in self.servers[by].log() or servers.mode(self.servers[number]))
+        wire.eventually(lambda: reason in self.servers[by].log() or servers.mode(self.servers[number]))
         time.sleep(1)
         assert self.servers[number].alive() and servers.mode(self.servers[number]) == ""
 
@@ -89,13 +90,6 @@ def cluster():
     shutil.rmtree(made.home)
 
 
-def until(done):
-    deadline = time.monotonic() + 30
-    while not done():
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
-
-
 def reconfig(server, joining):
     """Retries as the super user until the new voters have caught up."""
     client = kazoo_client(server, timeout_s=8)
@@ -107,7 +101,7 @@ def reconfig(server, joining):
         except (NewConfigNoQuorumError, ConnectionLoss):
             return False
 
-    until(succeeds)
+    wire.eventually(succeeds)
     end(client)
 
 
@@ -149,10 +143,10 @@ def test_one_server_becomes_three(cluster, tool):
         reconfig(cluster.servers[2], f"{cluster.spec(1)},{cluster.spec(3)}")
     else:
         cluster.members("add", cluster.spec(1), cluster.spec(3), at=2)
-    until(lambda: sorted(servers.mode(cluster.servers[number]) for number in (1, 2, 3)) == ["follower", "follower", "leader"])
-    until(lambda: all("readmitted to the quorum" in cluster.servers[number].log() for number in (1, 3)))
+    wire.eventually(lambda: sorted(servers.mode(cluster.servers[number]) for number in (1, 2, 3)) == ["follower", "follower", "leader"])
+    wire.eventually(lambda: all("readmitted to the quorum" in cluster.servers[number].log() for number in (1, 3)))
     cluster.servers[2].kill()
-    until(lambda: "leader" in [servers.mode(cluster.servers[number]) for number in (1, 3)])
+    wire.eventually(lambda: "leader" in [servers.mode(cluster.servers[number]) for number in (1, 3)])
 
 
 def test_an_admitted_id_needs_a_certificate_for_its_address(cluster):
@@ -166,7 +160,7 @@ def test_a_removed_server_cannot_reconnect(cluster):
     cluster.start(1, 2, 3)
     cluster.servers[3].kill()
     cluster.wait_until_serving(1, 2)
-    until(lambda: "leader" in [servers.mode(cluster.servers[number]) for number in (1, 2)])
+    wire.eventually(lambda: "leader" in [servers.mode(cluster.servers[number]) for number in (1, 2)])
     cluster.members("remove", "3", at=1)
     cluster.spawn(3, [1, 2, 3])
     cluster.assert_rejected(3, by=1, reason="is not in the membership")
@@ -192,5 +186,5 @@ def test_the_peer_secret_admits_a_server_until_its_address_is_known(cluster):
     cluster.spawn(2, [1, 2], "elsewhere", **UNCHECKED)
     cluster.wait_until_serving(2)
     cluster.members("add", cluster.spec(2).replace(";", ":observer;"), at=1)
-    until(lambda: "does not match its host" in cluster.servers[1].log())
-    until(lambda: not servers.mode(cluster.servers[2]))
+    wire.eventually(lambda: "does not match its host" in cluster.servers[1].log())
+    wire.eventually(lambda: not servers.mode(cluster.servers[2]))

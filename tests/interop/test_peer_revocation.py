@@ -6,8 +6,9 @@ import subprocess
 import pytest
 import servers
 import test_admission
+import wire
 from sessions import end, kazoo_client
-from test_admission import falconer, until
+from test_admission import falconer
 from test_revocation_lists import CONFIG
 
 pytestmark = pytest.mark.falconer_only("ZooKeeper has no ssl.quorum.crlFile")
@@ -30,11 +31,11 @@ def test_a_revoked_peer_is_disconnected_and_rejected(cluster):
     checked = {"ssl.quorum.crlFile": publish(cluster, "peers.crl")}
     intact = [cluster.spawn(number, [1, 2, 3], **checked) for number in (1, 2)]
     revoked = cluster.spawn(3, [1, 2, 3], "stolen")
-    until(lambda: all(server.serves() for server in (*intact, revoked)))
+    wire.eventually(lambda: all(server.serves() for server in (*intact, revoked)))
     publish(cluster, "peers.crl", "stolen")
     for server in intact:
         server.child.send_signal(signal.SIGHUP)
-    until(lambda: not servers.mode(revoked))
+    wire.eventually(lambda: not servers.mode(revoked))
     client = kazoo_client(intact[0])
     client.retry(client.ensure_path, "/after-revocation")
     end(client)
