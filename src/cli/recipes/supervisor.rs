@@ -7,7 +7,7 @@
 use super::process_tree::{ProcessTree, was_killed};
 use falconer_runtime::die_with_parent;
 use falconer_runtime::logging::stderr_line;
-use rustix::process::{Signal, set_parent_process_death_signal, setpgid};
+use rustix::process::{Signal, set_parent_process_death_signal, setpgid, setsid};
 use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use std::ffi::{OsStr, OsString};
@@ -91,7 +91,14 @@ fn supervise(parent: u32, program: &[OsString], own_group: bool) -> io::Result<u
     set_parent_process_death_signal(Some(Signal::CHILD))?;
     let (mut tree, _) = ProcessTree::spawn(&mut direct_command(program, own_group))?;
     // Leaves the parent's process group, which may be killed as a whole.
-    setpgid(None, None)?;
+    if own_group {
+        setpgid(None, None)?;
+    } else {
+        // The kernel takes a parent in another group of the same session for a job-control shell.
+        // The caller's group would stop on Ctrl-Z although no shell can resume it, and could get
+        // SIGHUP and SIGCONT when the program exits.
+        setsid()?;
+    }
     let has_parent = || parent_id() == parent;
     let mut is_stopping = false;
     while has_parent() {
