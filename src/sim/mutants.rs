@@ -16,6 +16,10 @@ pub const MUTANTS: &[(&str, &str)] = &[
         "votes for a candidate with a shorter log",
     ),
     (
+        "RemovedVoterComparesZxids",
+        "a removed voter votes for a shorter log that passes the zxid of its removal but lacks it",
+    ),
+    (
         "SendsWithHole",
         "skips batches when replicating to a follower",
     ),

@@ -369,26 +369,17 @@ impl ZabContext {
         let is_leader = matches!(*message, PeerMessage::NewEpoch { term: EpochKind::Established, epoch, members, .. }
             if epoch >= self.disk.promise().epoch && self.may_lead(peer, members));
         if is_leader || self.voters.is_voter(peer) {
-            // A voter whose log holds its own removal never leads, so no candidate could catch up
-            // with the end of that log.
-            let known = self.voters.version();
-            let was_removed = known > Zxid::ZERO
-                && matches!(
-                    message,
-                    PeerMessage::PreVote {
-                        members: Zxid::ZERO,
-                        ..
-                    }
-                );
-            self.restart.on_report(
-                peer,
-                if was_removed {
-                    last.zxid.min(known)
-                } else {
-                    last.zxid
-                },
-                is_leader,
+            self.restart.on_report(peer, last.zxid, is_leader);
+            let wants_no_vote = matches!(
+                message,
+                PeerMessage::PreVote {
+                    members: Zxid::ZERO,
+                    ..
+                }
             );
+            if wants_no_vote && self.voters.version() > Zxid::ZERO {
+                self.restart.on_removed(peer, self.voters.earliest_change());
+            }
             self.restart.check_overlap(&self.voters, self.config.server);
         }
     }
@@ -423,14 +414,18 @@ impl ZabContext {
         self.voters.is_voter(peer) || members > self.voters.version() || is_leaving
     }
 
-    /// Checks that a log that ends at `last` can hold every committed write, as far as this server
-    /// knows.
-    fn check_log(&self, last: Zxid) -> Result<(), Rejection> {
+    fn check_own_log(&self) -> Result<(), Rejection> {
+        self.check_log(self.log.durable().zxid, self.voters.version())
+    }
+
+    /// Checks that a log that ends at `last`, with the membership version `members`, can hold every
+    /// committed write, as far as this server knows.
+    fn check_log(&self, last: Zxid, members: Zxid) -> Result<(), Rejection> {
         if last < self.watermarks.highest() {
             return Err(Rejection::BelowWatermark);
         }
         self.restart
-            .check(last)
+            .check(last, members)
             .map_err(Rejection::RollbackProtection)
     }
 
@@ -452,18 +447,18 @@ impl ZabContext {
         if has_diverged {
             return Err(Rejection::DivergedLog);
         }
-        let is_shorter = last.zxid < self.last_zxid_for_votes();
+        let is_shorter = last.zxid < self.last_zxid_for_votes(members);
         if is_shorter && !mutant!(VotesForShorterHistory) {
             return Err(Rejection::ShorterLog);
         }
         if self.ignores_history(last.zxid, members) {
             return Err(Rejection::IgnoresHistory);
         }
-        self.check_log(last.zxid)
+        self.check_log(last.zxid, members)
     }
 
-    /// Returns the zxid that a candidate's log must reach.
-    fn last_zxid_for_votes(&self) -> Zxid {
+    /// Returns the zxid that a candidate's log must reach, given its membership version.
+    fn last_zxid_for_votes(&self, members: Zxid) -> Zxid {
         if mutant!(VotesByApplied) {
             return self.log.published();
         }
@@ -471,10 +466,16 @@ impl ZabContext {
         if self.is_voter() {
             return durable;
         }
-        // Only a peer that missed this server's removal asks for its vote. Commits after the
-        // removal were made by quorums without this server, so its log counts only up to that
-        // point.
-        durable.min(self.voters.settled_since())
+        // A candidate that has logged this server's removal also needs a quorum of the new voters,
+        // which holds every later commit. The end of its log does not prove that it has: an epoch
+        // that lacks the removal can have higher zxids.
+        let removal = self.voters.settled_since();
+        let has_logged_removal = members >= removal || mutant!(RemovedVoterComparesZxids);
+        if has_logged_removal {
+            durable.min(removal)
+        } else {
+            durable
+        }
     }
 
     /// Whether a candidate with this log and membership would start anew although a history exists.

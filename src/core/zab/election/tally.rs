@@ -68,9 +68,7 @@ pub(super) fn tally(cx: &ZabContext, responses: &Responses) -> Result<Mandate, O
     if !cx.unlisted_first_voters().is_empty() {
         return Err(Obstacle::FirstVotersUnlisted);
     }
-    let own_log = cx
-        .check_log(cx.log.durable().zxid)
-        .map_err(Obstacle::OwnLog);
+    let own_log = cx.check_own_log().map_err(Obstacle::OwnLog);
     if let Some(mandate) = mandate(cx, responses) {
         return own_log.map(|()| mandate);
     }
@@ -225,10 +223,7 @@ fn explain_lost_disks(cx: &ZabContext, responses: &Responses, silent: Option<Str
         .iter()
         .max_by_key(|(_, r)| r.last.zxid)
         .expect("a quorum has responded");
-    let is_protected = matches!(
-        cx.check_log(cx.log.durable().zxid),
-        Err(Rejection::RollbackProtection(_))
-    );
+    let is_protected = matches!(cx.check_own_log(), Err(Rejection::RollbackProtection(_)));
     let sentences = [
         lost(false).map(|servers| format!("servers with new disks cannot vote yet: {servers}. ")),
         lost(true).map(|servers| format!("servers lack writes that they have acknowledged: {servers}. ")),

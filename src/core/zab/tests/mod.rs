@@ -21,6 +21,7 @@ mod failover;
 mod obstacles;
 mod priorities;
 mod relays;
+mod removals;
 mod slowness;
 
 struct ZabTestServer {

@@ -17,6 +17,9 @@ pub(crate) struct RestartGuard {
     grace: Grace,
     /// Where the log of each peer ended when it was first heard.
     reports: BTreeMap<u16, Zxid>,
+    /// The peers in `reports` that are no longer voters, with the lowest zxid that their removal
+    /// can have.
+    removals: BTreeMap<u16, Zxid>,
     /// `reports` covers every write that this server can have acknowledged before it started.
     is_complete: bool,
 }
@@ -41,6 +44,7 @@ impl RestartGuard {
         RestartGuard {
             grace: Grace::NotStarted,
             reports: BTreeMap::new(),
+            removals: BTreeMap::new(),
             is_complete: !protects || mutant!(RestartedServerVotesAtOnce),
         }
     }
@@ -71,7 +75,17 @@ impl RestartGuard {
         }
         if is_leader && !self.is_complete {
             self.reports = BTreeMap::from([(peer, last)]);
+            self.removals.clear();
             self.is_complete = true;
+        }
+    }
+
+    /// Notes that a membership at or after `earliest` has removed `peer`. That peer never leads, so
+    /// no candidate could catch up with the end of its log. A candidate that has logged the removal
+    /// does not have to.
+    pub(crate) fn on_removed(&mut self, peer: u16, earliest: Zxid) {
+        if self.reports.contains_key(&peer) {
+            self.removals.entry(peer).or_insert(earliest);
         }
     }
 
@@ -82,11 +96,17 @@ impl RestartGuard {
     }
 
     /// Checks whether this server may vote for a log that ends at `last`, its own included.
-    pub(crate) fn check(&self, last: Zxid) -> Result<(), RestartBlock> {
+    /// `members` is the membership version of that log.
+    pub(crate) fn check(&self, last: Zxid, members: Zxid) -> Result<(), RestartBlock> {
+        let has_logged_removal = |peer: &u16| {
+            self.removals
+                .get(peer)
+                .is_some_and(|removal| members >= *removal)
+        };
         match self
             .reports
             .iter()
-            .filter(|(_, reported)| **reported > last)
+            .filter(|(peer, reported)| **reported > last && !has_logged_removal(peer))
             .max_by_key(|(_, reported)| **reported)
         {
             _ if !self.is_complete => Err(RestartBlock::TooFewReports),
@@ -129,7 +149,9 @@ mod tests {
         ];
         for (voters, peers, votes) in cases {
             assert_eq!(
-                after_hearing(voters, peers).check(Zxid(9)).is_ok(),
+                after_hearing(voters, peers)
+                    .check(Zxid(9), Zxid::ZERO)
+                    .is_ok(),
                 votes,
                 "{peers:?} of {voters}"
             );
@@ -141,11 +163,15 @@ mod tests {
         let mut guard = after_hearing(3, &[2, 3]);
         guard.on_report(2, Zxid(8), false);
         assert_eq!(
-            [3, 2].map(|last| guard.check(Zxid(last))),
+            [3, 2].map(|last| guard.check(Zxid(last), Zxid::ZERO)),
             [Ok(()), Err(RestartBlock::LongerLog(3))]
         );
         guard.on_report(3, Zxid::ZERO, false);
-        assert_eq!(guard.check(Zxid(2)), Ok(()), "server 3 has lost its disk");
+        assert_eq!(
+            guard.check(Zxid(2), Zxid::ZERO),
+            Ok(()),
+            "server 3 has lost its disk"
+        );
     }
 
     #[test]
@@ -153,7 +179,7 @@ mod tests {
         let mut guard = after_hearing(5, &[]);
         guard.on_report(2, Zxid(7), true);
         assert_eq!(
-            [7, 6].map(|last| guard.check(Zxid(last))),
+            [7, 6].map(|last| guard.check(Zxid(last), Zxid::ZERO)),
             [Ok(()), Err(RestartBlock::LongerLog(2))]
         );
     }

@@ -127,6 +127,13 @@ impl VoterConfig {
         self.settled.since
     }
 
+    /// Returns the lowest zxid that the membership after the committed one can have.
+    pub(crate) fn earliest_change(&self) -> Zxid {
+        self.proposed
+            .as_ref()
+            .map_or(self.settled.since.next(), |list| list.since)
+    }
+
     fn lists(&self) -> impl Iterator<Item = &Ensemble> {
         let only_new = mutant!(NewListAloneCounts) && self.proposed.is_some();
         [
