@@ -14,8 +14,8 @@ fn position(zxid: Zxid) -> LogPosition {
     LogPosition { zxid, chain: 1 }
 }
 
-/// Whether `voter` votes for server 2, given the end of its log and its membership version.
-fn grants_vote(voter: &mut Zab, last: Zxid, members: Zxid) -> bool {
+/// Whether `voter` votes for `candidate`, given the end of its log and its membership version.
+fn grants_vote(voter: &mut Zab, candidate: u16, last: Zxid, members: Zxid) -> bool {
     let request = PeerMessage::NewEpoch {
         epoch: 4,
         term: EpochKind::Vote,
@@ -24,20 +24,55 @@ fn grants_vote(voter: &mut Zab, last: Zxid, members: Zxid) -> bool {
         members,
         version: 1,
     };
-    voter.receive(2, request, 0);
+    voter.receive(candidate, request, 0);
     std::iter::from_fn(|| voter.next_effect()).any(|effect| matches!(effect, ZabEffect::Promise(_)))
+}
+
+/// Starts servers that have committed the removal.
+fn after_removal(log: &[LogPosition]) -> ZabTestNet {
+    let configure = |config| ZabConfig {
+        ensemble_since: REMOVAL,
+        ..config
+    };
+    ZabTestNet::with(2, 1, |_| start(log, 3), configure)
+}
+
+/// Starts servers that lack the removal, with rollback protection. Server 1 has the removed voter's
+/// report.
+fn protected_before_removal() -> ZabTestNet {
+    let configure = |config| ZabConfig {
+        ensemble_since: BEFORE,
+        rollback_protection: true,
+        ..config
+    };
+    let mut net = ZabTestNet::with(3, 0, |_| start(&[position(BEFORE)], 1), configure);
+    let report = PeerMessage::PreVote {
+        round: 1,
+        last: position(REMOVED_VOTERS_END),
+        members: Zxid::ZERO,
+        ended: 0,
+    };
+    net.zab(1).receive(3, report, 0);
+    net
+}
+
+#[test]
+fn a_voter_that_has_not_seen_its_removal_commit_gets_votes() {
+    let votes_for = |members| {
+        let mut net = after_removal(&[position(REMOVAL)]);
+        grants_vote(net.zab(1), 3, REMOVAL, members)
+    };
+    assert_eq!(
+        [Zxid::ZERO, BEFORE, REMOVAL].map(votes_for),
+        [false, false, true]
+    );
 }
 
 #[test]
 fn a_removed_voter_rejects_a_shorter_log_that_lacks_its_removal() {
     let votes_for = |last, members| {
-        let log = [REMOVAL, REMOVED_VOTERS_END].map(position);
-        let configure = |config| ZabConfig {
-            ensemble_since: REMOVAL,
-            ..config
-        };
-        let mut net = ZabTestNet::with(2, 1, |_| start(&log, 3), configure);
-        grants_vote(net.zab(3), last, members)
+        let mut net = after_removal(&[REMOVAL, REMOVED_VOTERS_END].map(position));
+        grants_vote(net.zab(3), 2, last, members)
     };
     assert!(votes_for(REMOVAL, REMOVAL));
     assert!(!votes_for(BEFORE, BEFORE));
@@ -47,20 +82,8 @@ fn a_removed_voter_rejects_a_shorter_log_that_lacks_its_removal() {
 #[test]
 fn rollback_protection_rejects_a_shorter_log_that_lacks_a_removal() {
     let votes_for = |last, members| {
-        let configure = |config| ZabConfig {
-            ensemble_since: BEFORE,
-            rollback_protection: true,
-            ..config
-        };
-        let mut net = ZabTestNet::with(3, 0, |_| start(&[position(BEFORE)], 1), configure);
-        let report = PeerMessage::PreVote {
-            round: 1,
-            last: position(REMOVED_VOTERS_END),
-            members: Zxid::ZERO,
-            ended: 0,
-        };
-        net.zab(1).receive(3, report, 0);
-        grants_vote(net.zab(1), last, members)
+        let mut net = protected_before_removal();
+        grants_vote(net.zab(1), 2, last, members)
     };
     assert!(votes_for(REMOVAL, REMOVAL));
     assert!(!votes_for(BEFORE, BEFORE));

@@ -1,0 +1,210 @@
+//! Tests of votes, bootstrap and epochs.
+
+use super::*;
+
+#[test]
+fn the_longer_log_leads_and_the_other_is_truncated() {
+    let zero = LogPosition::default();
+    let first = batch(Zxid::begin(1), 0, Zxid::ZERO);
+    let second = batch(Zxid::new(1, 1), first.position().chain, Zxid::ZERO);
+    let garbage = batch(Zxid::begin(2), first.position().chain, Zxid::ZERO).position();
+    let mut net = ZabTestNet::new(3, 0, |id| match id {
+        1 => start(&[zero, first.position(), second.position()], 2),
+        2 => start(&[zero, first.position()], 2),
+        _ => start(&[zero, first.position(), garbage], 2),
+    });
+    net.servers.get_mut(&1).unwrap().log = vec![Arc::new(copy(&first)), Arc::new(copy(&second))];
+    net.cut = BTreeSet::from([3]);
+    net.wait(2000);
+    assert_eq!(
+        net.leader().unwrap().0,
+        1,
+        "the server with the longer log leads"
+    );
+    assert!(
+        net.servers[&1].log_reads > 0,
+        "batches that are not in memory are read from the log"
+    );
+    net.cut.clear();
+    net.wait(2000);
+    let (leader, _) = net.leader().unwrap();
+    assert_ne!(
+        leader, 3,
+        "an epoch that no other server has must not win the election"
+    );
+    assert_eq!(net.servers[&3].truncated, [first.position()]);
+    assert_eq!(net.zab(3).committed(), net.zab(leader).committed());
+}
+
+#[test]
+fn a_leader_without_a_quorum_steps_down_and_its_successor_starts_a_new_epoch() {
+    let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
+    net.wait(500);
+    let (old, _) = net.leader().unwrap();
+    net.cut = BTreeSet::from([old]);
+    net.wait(2000);
+    let (new, epoch) = net.leader().unwrap();
+    assert!(new != old && epoch > 1);
+    assert_eq!(net.servers[&old].changes.last(), Some(&RoleChange::Lost));
+    net.cut.clear();
+    net.wait(1000);
+    assert_eq!(
+        net.leader(),
+        Some((new, epoch)),
+        "a returning server does not disrupt the leader"
+    );
+    assert_eq!(
+        net.servers[&old].changes.last(),
+        Some(&RoleChange::Follow { epoch, leader: new })
+    );
+}
+
+/// A follower does not retry forwarded requests during a renewal, because it has not lost its
+/// leader.
+#[test]
+fn a_leader_answers_while_it_renews_its_epoch() {
+    let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
+    net.wait(500);
+    let (leader, epoch) = net.leader().unwrap();
+    let now_ms = net.now_ms;
+    let zab = net.zab(leader);
+    zab.renew_soon();
+    zab.renew(now_ms);
+    assert_eq!(zab.role_status(), RoleStatus::Looking);
+    let requester = Origin {
+        server: leader % 3 + 1,
+        ..Origin::default()
+    };
+    assert!(
+        zab.answer(&requester, Zxid::begin(epoch), ForwardResponseCode::Synced)
+            .is_some()
+    );
+    net.wait(500);
+    assert_eq!(net.leader(), Some((leader, epoch + 1)));
+}
+
+/// This also holds for a non-voter: a candidate that was removed from the voters has promised a
+/// later epoch and could otherwise never follow.
+#[test]
+fn a_leader_renews_its_epoch_above_a_higher_promised_epoch() {
+    let mut net = ZabTestNet::new(3, 1, |_| ZabStartState::fresh(7));
+    net.wait(500);
+    let (leader, epoch) = net.leader().unwrap();
+    let now_ms = net.now_ms;
+    let mut refuse = |promised| {
+        let table = vec![LogPosition::default()];
+        let refusal = PeerMessage::AckEpoch {
+            epoch,
+            attempt: 0,
+            granted: false,
+            member: true,
+            incarnation: 1,
+            promised,
+            table,
+        };
+        net.zab(leader).receive(4, refusal, now_ms);
+        net.zab(leader).wants_renewal()
+    };
+    assert!(
+        !refuse(epoch + 1000),
+        "a non-voter's promise far ahead of the epoch is ignored"
+    );
+    assert!(refuse(epoch + 1));
+    net.zab(leader).renew(now_ms);
+    net.wait(500);
+    assert_eq!(net.leader(), Some((leader, epoch + 2)));
+}
+
+/// A majority bootstraps only if an operator has told each of its servers that the ensemble is new.
+#[test]
+fn a_majority_bootstraps_an_ensemble_declared_new() {
+    let new = |founds| {
+        let fresh = ZabStartState::fresh(7);
+        ZabStartState {
+            promise: EpochPromise {
+                member: false,
+                ..fresh.promise
+            },
+            founds,
+            ..fresh
+        }
+    };
+    for sent_to in 0..=3 {
+        let mut net = ZabTestNet::new(3, 0, |id| new(id <= sent_to));
+        net.cut = BTreeSet::from([3]);
+        net.wait(2000);
+        assert_eq!(
+            net.leader().is_some(),
+            sent_to >= 2,
+            "{sent_to} of three servers were told to bootstrap"
+        );
+        net.cut.clear();
+        net.wait(2000);
+        assert!(
+            net.leader().is_some()
+                && net
+                    .servers
+                    .values()
+                    .all(|server| server.published.last() >= Some(&Zxid::begin(1)))
+        );
+    }
+}
+
+#[test]
+fn a_silent_leader_is_replaced_soon_after_the_election_timeout() {
+    for phase in 0..20 {
+        let mut net = ZabTestNet::new(if phase % 2 == 0 { 3 } else { 5 }, 0, |_| {
+            ZabStartState::fresh(7)
+        });
+        net.wait(1000 + 10 * phase);
+        let (old, epoch) = net.leader().unwrap();
+        net.cut = BTreeSet::from([old]);
+        let ZabConfig {
+            election_timeout_ms,
+            heartbeat_ms,
+            ..
+        } = ZabConfig::new(1, Ensemble::alone(1));
+        net.wait(election_timeout_ms + 2 * heartbeat_ms);
+        let successor = net.servers.iter().find(|(id, s)| {
+            **id != old && matches!(s.zab.role_status(), RoleStatus::Leading { .. })
+        });
+        let (_, successor) = successor.expect("the election takes only one timeout");
+        assert_eq!(successor.zab.epoch(), epoch + 1, "at the first attempt");
+    }
+}
+
+#[test]
+fn a_vote_is_persisted_before_it_is_sent_and_granted_once_per_epoch() {
+    let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
+    let call = |epoch| PeerMessage::NewEpoch {
+        epoch,
+        term: EpochKind::Vote,
+        cluster: 7,
+        last: LogPosition::default(),
+        members: Zxid::ZERO,
+        version: 1,
+    };
+    let now_ms = 0;
+    net.zab(1).receive(2, call(5), now_ms);
+    let Some(ZabEffect::Promise(promise)) = net.zab(1).next_effect() else {
+        panic!("a promise comes first")
+    };
+    assert_eq!((promise.epoch, promise.to), (5, 2));
+    assert!(
+        net.zab(1).next_effect().is_none(),
+        "no vote is sent before the promise is durable"
+    );
+    net.zab(1).promised_durably(promise, now_ms);
+    let granted = |effect| match effect {
+        Some(ZabEffect::Send { message, peer }) => {
+            match PeerMessage::decode(&message.head[4..]).unwrap() {
+                PeerMessage::AckEpoch { granted, .. } => Some((peer, granted)),
+                _ => None,
+            }
+        }
+        _ => None,
+    };
+    assert_eq!(granted(net.zab(1).next_effect()), Some((2, true)));
+    net.zab(1).receive(3, call(5), now_ms);
+    assert_eq!(granted(net.zab(1).next_effect()), Some((3, false)));
+}

@@ -1,0 +1,93 @@
+//! Tests of a leader that hands over to another voter.
+
+use super::*;
+
+#[test]
+fn a_leader_that_is_voted_out_hands_over_and_follows() {
+    let (mut net, old, epoch, others) = led(500);
+    net.propose_voters(old, Zxid::new(epoch, 1), &others);
+    net.wait(1000);
+    let (new, epoch) = net.leader().unwrap();
+    assert!(others.contains(&new) && !net.zab(old).is_voter());
+    assert_eq!(
+        net.zab(old).role_status(),
+        RoleStatus::Following {
+            leader: new,
+            serving: true
+        }
+    );
+    assert_eq!(net.zab(old).epoch(), epoch);
+}
+
+#[test]
+fn a_leader_that_is_voted_out_hands_over_to_full_disks() {
+    let (mut net, old, epoch, others) = led(500);
+    net.zab(others[0]).set_full(true);
+    net.propose_voters(old, Zxid::new(epoch, 1), &others);
+    net.wait(2000);
+    assert_eq!(net.leader().map(|(new, _)| new), Some(others[1]));
+}
+
+#[test]
+fn a_stopping_leader_is_replaced_before_the_election_timeout() {
+    let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
+    net.wait(500);
+    let (old, epoch) = net.leader().unwrap();
+    let now_ms = net.now_ms;
+    net.zab(old).leave(now_ms);
+    net.wait(20);
+    let (new, later) = net.leader().expect("a successor is elected at once");
+    assert!(new != old && later > epoch);
+    net.wait(1000);
+    assert_eq!(net.leader(), Some((new, later)));
+    assert_eq!(
+        net.servers[&old].changes.last(),
+        Some(&RoleChange::Lost),
+        "a stopping server does not follow"
+    );
+    let learners = net.zab(new).learners();
+    assert!(
+        learners.len() == 1
+            && learners[0].synced
+            && learners[0].counts
+            && learners[0].behind_txns == 0
+    );
+}
+
+#[test]
+fn an_operator_transfers_leadership() {
+    let mut net = ZabTestNet::new(5, 1, |_| ZabStartState::fresh(7));
+    net.wait(500);
+    for server in [2, 4, 1] {
+        let (old, epoch) = net.leader().unwrap();
+        assert_eq!(
+            [6, 9].map(|who| net.zab(old).hand_over(who)),
+            [TransferOutcome::Unable; 2],
+            "an observer and an unknown server cannot lead"
+        );
+        assert_eq!(net.zab(old).hand_over(server), TransferOutcome::Begun);
+        assert!(net.zab(old).is_yielding());
+        net.wait(20);
+        assert_eq!(net.leader(), Some((server, epoch + 1)));
+        assert_eq!(net.zab(server).hand_over(old), TransferOutcome::TooSoon);
+        net.wait(500);
+    }
+}
+
+#[test]
+fn a_transfer_is_abandoned_if_the_successor_does_not_catch_up() {
+    let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
+    net.wait(500);
+    let (old, epoch) = net.leader().unwrap();
+    let successor = if old == 1 { 2 } else { 1 };
+    net.stuck.insert(successor);
+    net.propose(old, Zxid::new(epoch, 1));
+    assert_eq!(net.zab(old).hand_over(successor), TransferOutcome::Begun);
+    net.wait(200);
+    assert!(net.zab(old).is_yielding());
+    net.wait(200);
+    assert_eq!(
+        (net.leader(), net.zab(old).is_yielding()),
+        (Some((old, epoch)), false)
+    );
+}
