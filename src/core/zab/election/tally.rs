@@ -258,6 +258,9 @@ fn explain_protection(
                 "only server {peer}, which has the longest log, may lead. See the status of that server"
             ),
         },
+        RestartBlock::MissingRemoval(peer) => format!(
+            "this server's log lacks the removal of server {peer}, so a voter that has logged it must lead. Start all current voters"
+        ),
     };
     Some(format!(
         "replication.rollback_protection is on, and {cause}. If no disk is an old copy, you can restart with the setting off"

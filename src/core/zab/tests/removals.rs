@@ -89,3 +89,12 @@ fn rollback_protection_rejects_a_shorter_log_that_lacks_a_removal() {
     assert!(!votes_for(BEFORE, BEFORE));
     assert!(!votes_for(DIVERGED_END, BEFORE));
 }
+
+#[test]
+fn rollback_protection_names_the_missing_removal() {
+    let mut net = protected_before_removal();
+    net.cut = BTreeSet::from([3]);
+    net.wait(2000);
+    let reason = net.zab(1).no_leader_reason().unwrap();
+    assert!(reason.contains("lacks the removal of server 3"), "{reason}");
+}

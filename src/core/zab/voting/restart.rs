@@ -30,6 +30,8 @@ pub(crate) enum RestartBlock {
     TooFewReports,
     /// This peer has reported the longest log.
     LongerLog(u16),
+    /// This peer has reported the longest log, but cannot lead. The rejected log lacks its removal.
+    MissingRemoval(u16),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -110,6 +112,9 @@ impl RestartGuard {
             .max_by_key(|(_, reported)| **reported)
         {
             _ if !self.is_complete => Err(RestartBlock::TooFewReports),
+            Some((peer, _)) if self.removals.contains_key(peer) => {
+                Err(RestartBlock::MissingRemoval(*peer))
+            }
             Some((peer, _)) => Err(RestartBlock::LongerLog(*peer)),
             None => Ok(()),
         }
