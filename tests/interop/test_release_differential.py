@@ -31,6 +31,8 @@ RELEASES = dict(entry.split("=") for entry in os.environ.get("FALCONER_RELEASES"
 pytestmark = [pytest.mark.may_skip("belongs to .ci/long"), pytest.mark.falconer_only("compares releases of Falconer")]
 
 MB = 1_000_000
+# Less than a log segment.
+BURST_MB = 50
 FEED_SELECT, REMOVE_RECURSIVE = 2023, 503
 # The steps whose result was wrong up to a release, and the words of the changelog about it.
 CORRECTED = {
@@ -81,6 +83,12 @@ def content(changes):
     return [(change.kind, change.path, hash(change.data), change.stat and change.stat.version) for change in changes]
 
 
+def is_filled(segment):
+    with segment.open("rb") as file:
+        size = file.seek(0, os.SEEK_END)
+        return size > 0 and os.lseek(file.fileno(), 0, os.SEEK_HOLE) == size
+
+
 class Run:
     """The steps. Each returns its result, or raises if it fails."""
 
@@ -98,12 +106,20 @@ class Run:
         results = []
         for name, *arguments in steps:
             self.count += 1
+            self.wait_for_segments()
             try:
                 results.append((True, digest(getattr(self, name)(*arguments))))
             except (wire.Refused, wire.Closed, FeedEndedError, subprocess.CalledProcessError, LookupError) as error:
                 results.append((False, repr(error)))
             self.client.set_data("/app", str(self.count).encode())
         return results
+
+    def wait_for_segments(self):
+        """Waits until the new log segments are zero-filled.
+
+        A server that has none ready reuses its oldest segment, so the speed of the disk would decide how far back a feed can start.
+        """
+        wire.eventually(lambda: all(map(is_filled, self.server.data_dir.glob("log.*"))), within_s=120)
 
     def restart(self, how):
         getattr(self.server, how)()
@@ -129,7 +145,12 @@ class Run:
         return sorted(self.client.children(parent)[0])
 
     def overwrite(self, count):
-        return [self.client.set_data("/bulk/large", bytes(MB)).version for _ in range(count)]
+        versions = []
+        for number in range(count):
+            if number % BURST_MB == 0:
+                self.wait_for_segments()
+            versions.append(self.client.set_data("/bulk/large", bytes(MB)).version)
+        return versions
 
     def grow_tree(self, count):
         return [self.client.create(f"/bulk/{self.count}-{number}", bytes(MB)) for number in range(count)]
