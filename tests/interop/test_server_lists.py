@@ -21,7 +21,7 @@ from kazoo.client import KazooClient
 from kazoo.exceptions import KazooException, NoAuthError
 from kazoo.handlers.threading import KazooTimeoutError
 from sessions import end, kazoo_client
-from test_members import SUPER, operator, until
+from test_members import SUPER, operator, reconfig, until
 
 pytestmark = pytest.mark.time_limit(180)
 falconer_only = pytest.mark.falconer_only("ZooKeeper can lose data here, or has no equivalent")
@@ -402,6 +402,30 @@ def test_rollback_protection_waits_for_the_server_that_has_the_writes(site):
     site.restart(1, 3)
     site.wait_for(1, 2, 3)
     assert all(acknowledged <= nodes(site.servers[number]) for number in (1, 2, 3))
+
+
+@falconer_only
+def test_rollback_protection_waits_for_a_voter_that_has_logged_a_removal(site):
+    site.settings |= {"reconfigEnabled": "true", "DigestAuthenticationProvider.superDigest": SUPER}
+    site.settings["replication.rollback_protection"] = "true"
+    site.start(4)
+    site.wait_for_membership(4)
+    for number in (1, 2):
+        copy_volume(site.servers[number])
+    client = operator(site.servers[3])
+    reconfig(client, joining=f"server.4={site.addresses[4]}:observer;{site.servers[4].port}")
+    end(client)
+    with site.load() as acknowledged:
+        pass
+    site.kill(1, 2, 3, 4)
+    for number in (1, 2):
+        restore_volume(site.servers[number])
+    for number in (4, 1, 2):
+        site.restart(number, 4)
+    site.says(1, "lacks the removal of server 4")
+    site.restart(3, 4)
+    site.wait_for(1, 2, 3)
+    assert all(set(acknowledged) <= nodes(site.servers[number]) for number in (1, 2, 3))
 
 
 @falconer_only
