@@ -4,9 +4,7 @@ use super::*;
 
 #[test]
 fn a_batch_durable_on_a_quorum_is_committed() {
-    let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
-    net.wait(500);
-    let (leader, epoch) = net.leader().unwrap();
+    let (mut net, leader, epoch, _) = led(500);
     let first = Zxid::begin(epoch);
     net.stuck = (1..=3).filter(|id| *id != leader).collect();
     net.propose(leader, first.next());
@@ -80,9 +78,7 @@ fn a_newer_version_is_used_once_all_servers_support_it() {
 #[test]
 fn a_follower_that_stops_acknowledging_is_disconnected() {
     for full in [false, true] {
-        let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
-        net.wait(1000);
-        let (leader, epoch) = net.leader().unwrap();
+        let (mut net, leader, epoch, _) = led(1000);
         let follower = 1 + leader % 3;
         net.zab(follower).set_full(full);
         net.stalled = BTreeSet::from([follower]);
@@ -180,9 +176,7 @@ fn observers_receive_only_committed_batches() {
 
 #[test]
 fn a_batch_that_does_not_continue_the_log_is_refused() {
-    let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
-    net.wait(500);
-    let (leader, epoch) = net.leader().unwrap();
+    let (mut net, leader, epoch, _) = led(500);
     let follower = 1 + leader % 3;
     let first = Zxid::begin(epoch);
     let stray = batch(first.next(), 12345, Zxid::ZERO);

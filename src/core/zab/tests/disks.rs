@@ -68,9 +68,7 @@ fn leadership_is_not_passed_around_among_full_disks() {
 
 #[test]
 fn growth_is_rejected_without_a_quorum_of_disks_with_space() {
-    let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
-    net.wait(500);
-    let (leader, _) = net.leader().unwrap();
+    let (mut net, leader, _, _) = led(500);
     let one = 1 + leader % 3;
     let two = 1 + (leader + 1) % 3;
     net.zab(one).set_full(true);
@@ -90,9 +88,7 @@ fn growth_is_rejected_without_a_quorum_of_disks_with_space() {
 
 #[test]
 fn a_stalled_log_is_detected() {
-    let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
-    net.wait(500);
-    let (leader, epoch) = net.leader().unwrap();
+    let (mut net, leader, epoch, _) = led(500);
     let follower = 1 + leader % 3;
     net.wait(500);
     assert_eq!(

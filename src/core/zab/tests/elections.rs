@@ -38,9 +38,7 @@ fn the_longer_log_leads_and_the_other_is_truncated() {
 
 #[test]
 fn a_leader_without_a_quorum_steps_down_and_its_successor_starts_a_new_epoch() {
-    let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
-    net.wait(500);
-    let (old, _) = net.leader().unwrap();
+    let (mut net, old, _, _) = led(500);
     net.cut = BTreeSet::from([old]);
     net.wait(2000);
     let (new, epoch) = net.leader().unwrap();
@@ -63,9 +61,7 @@ fn a_leader_without_a_quorum_steps_down_and_its_successor_starts_a_new_epoch() {
 /// leader.
 #[test]
 fn a_leader_answers_while_it_renews_its_epoch() {
-    let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
-    net.wait(500);
-    let (leader, epoch) = net.leader().unwrap();
+    let (mut net, leader, epoch, _) = led(500);
     let now_ms = net.now_ms;
     let zab = net.zab(leader);
     zab.renew_soon();

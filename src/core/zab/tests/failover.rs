@@ -99,9 +99,7 @@ fn a_peer_that_connects_during_a_round_gets_a_pre_vote() {
 
 #[test]
 fn a_follower_grants_a_pre_vote_once_it_suspects_the_leader() {
-    let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
-    net.wait(1000);
-    let (leader, _) = net.leader().unwrap();
+    let (mut net, leader, _, _) = led(1000);
     let one = 1 + leader % 3;
     let two = 1 + (leader + 1) % 3;
     let last = net.zab(one).appended();

@@ -4,9 +4,7 @@ use super::*;
 
 #[test]
 fn a_change_of_voters_needs_quorums_of_both_memberships() {
-    let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
-    net.wait(500);
-    let (leader, epoch) = net.leader().unwrap();
+    let (mut net, leader, epoch, _) = led(500);
     let first = Zxid::begin(epoch);
     let others: BTreeSet<u16> = (1..=3).filter(|id| *id != leader).collect();
     net.stuck = others.clone();

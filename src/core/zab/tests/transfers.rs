@@ -30,9 +30,7 @@ fn a_leader_that_is_voted_out_hands_over_to_full_disks() {
 
 #[test]
 fn a_stopping_leader_is_replaced_before_the_election_timeout() {
-    let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
-    net.wait(500);
-    let (old, epoch) = net.leader().unwrap();
+    let (mut net, old, epoch, _) = led(500);
     let now_ms = net.now_ms;
     net.zab(old).leave(now_ms);
     net.wait(20);
@@ -76,9 +74,7 @@ fn an_operator_transfers_leadership() {
 
 #[test]
 fn a_transfer_is_abandoned_if_the_successor_does_not_catch_up() {
-    let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
-    net.wait(500);
-    let (old, epoch) = net.leader().unwrap();
+    let (mut net, old, epoch, _) = led(500);
     let successor = if old == 1 { 2 } else { 1 };
     net.stuck.insert(successor);
     net.propose(old, Zxid::new(epoch, 1));
