@@ -13,6 +13,7 @@ import ssl
 import subprocess
 import time
 
+import timing
 import wire
 from wire import *  # noqa: F403
 
@@ -568,7 +569,9 @@ def eight_thousand_clients_that_fall_silent(port, base):
     assert client.ok(GET_ALL_CHILDREN_NUMBER, string(base)).i32() == 10 * len(crowd)
     for member in crowd:
         member.send(PING)
-    wire.eventually(lambda: client.ok(GET_ALL_CHILDREN_NUMBER, string(base)).i32() == 0, within_s=14)
+    silent_since = time.monotonic()
+    wire.eventually(lambda: client.ok(GET_ALL_CHILDREN_NUMBER, string(base)).i32() == 0)
+    timing.record("expiry of all sessions", time.monotonic() - silent_since)
 
 
 @attack

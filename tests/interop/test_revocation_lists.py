@@ -3,10 +3,10 @@
 import os
 import signal
 import subprocess
-import time
 
 import pytest
 import servers
+import wire
 from test_trust_stores import responds
 
 pytestmark = pytest.mark.falconer_only("ZooKeeper has no ssl.crlFile")
@@ -87,10 +87,7 @@ def test_an_unusable_file_is_rejected_on_reload(make_server, pki):
         (server.home / "next").write_bytes((pki / file).read_bytes())
         (server.home / "next").rename(server.settings["ssl.crlFile"])
         os.kill(server.pid, signal.SIGHUP)
-        deadline = time.monotonic() + 5
-        while server.log().count("keeping the previous ones") < count:
-            assert time.monotonic() < deadline, server.log()
-            time.sleep(0.01)
+        wire.eventually(lambda count=count: server.log().count("keeping the previous ones") >= count)
         assert admitted(server, pki) == ["alice", "carol"]
 
 
