@@ -6,6 +6,7 @@ import subprocess
 
 import servers
 import wire
+from old_leader import held_leader
 
 OLD = {"tickTime": 1000, "initLimit": 10, "syncLimit": 5, "maxClientCnxns": 0, "extendedTypesEnabled": "true", "4lw.commands.whitelist": "*"}
 NEW = {"tickTime": 1000, "maxClientCnxns": 0, "extendedTypesEnabled": "true", "zookeeperPasswords": "true", "admin.enableServer": "false"}
@@ -68,6 +69,11 @@ class Takeover:
         command = [str(servers.BINARY), "takeover", step, str(config), *map(str, arguments)]
         done = subprocess.run(command, capture_output=True, text=True, timeout=timeout_s)
         return done.returncode, done.stdout, done.stderr
+
+    def switch(self, *arguments, timeout_s=60):
+        """Like `command`, for a switch that must reach its barrier."""
+        with held_leader(self.old):
+            return self.command("switch", *arguments, timeout_s=timeout_s)
 
     def wait_until_ready(self, within_s=30):
         """Until `status` has nothing to complain about."""

@@ -320,7 +320,7 @@ def test_there_and_back_without_copying():
         everybody.takeover.start()
         counters = [Counter(server, f"of-{number}") for number, server in enumerate(everybody.old)]
         [counter.goes_on() for counter in counters]
-        code, out, complaints = everybody.takeover.command("switch", "--stop", everybody.takeover.kill_command())
+        code, out, complaints = everybody.takeover.switch("--stop", everybody.takeover.kill_command())
         assert code == 0, out + complaints
         everybody.old_servers_follow()
         [counter.goes_on() for counter in counters]

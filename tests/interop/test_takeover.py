@@ -16,6 +16,7 @@ import servers
 import timing
 import wire
 from kazoo.exceptions import KazooException
+from old_leader import held_leader
 from pages import same_text, shown_below
 from sessions import end, kazoo_client
 from takeover import OLD, Takeover, export_tree
@@ -156,7 +157,7 @@ def test_a_switch_while_clients_work():
             takeover.wait_until_ready()
             assert same_text(takeover.command("check")[1]) == shown("check")
             load.waits_s.clear()
-            code, out, complaints = takeover.command("switch", "--stop", takeover.kill_command())
+            code, out, complaints = takeover.switch("--stop", takeover.kill_command())
             assert code == 0, out + complaints + "".join(server.log()[-2000:] for server in takeover.new.servers)
             # The switch waits only for a majority, so one new server may miss the barrier and join later.
             assert len(set(re.findall(r" s  new server (\d+) ", out))) <= 1, out
@@ -216,7 +217,7 @@ def test_an_abort_in_time_a_reader_who_leaves_and_an_abort_that_comes_too_late(t
     # Behind the last old server's end the new ones would write.
     config, stops = takeover.new.servers[0].home / "zoo.cfg", takeover.old.home / "stops"
     abort = f"echo >> {stops}; [ $(wc -l < {stops}) -lt 3 ] || {servers.BINARY} takeover abort {config}"
-    code, out, complaints = takeover.command("switch", "--stop", f"{takeover.kill_command()}; {abort}")
+    code, out, complaints = takeover.switch("--stop", f"{takeover.kill_command()}; {abort}")
     assert "the new servers are following the old ensemble again" in out and "this switch was aborted" in out, out + complaints
     assert code == 1 and "no data was lost. RESTART: server " in complaints, out + complaints
     bring_back(takeover)
@@ -226,7 +227,7 @@ def test_an_abort_in_time_a_reader_who_leaves_and_an_abort_that_comes_too_late(t
     takeover.wait_until_ready()
     # Nobody reads what the switch says.
     command = [servers.BINARY, "takeover", "switch", config, "--stop", takeover.kill_command()]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as switch:
+    with held_leader(takeover.old), subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as switch:
         switch.stdout.close()
     assert switch.returncode == 0
     # It is done, and stays done.
@@ -262,7 +263,7 @@ def by_hand(takeover, revived=False):
     config = takeover.new.servers[1].home / "zoo.cfg"
     command = [str(servers.BINARY), "takeover", "switch", str(config)]
     stopped, out = [], ""
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as switch:
+    with held_leader(takeover.old), subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as switch:
         for line in switch.stdout:
             out += line
             if "NOW STOP server" in line:

@@ -8,6 +8,7 @@ import pytest
 import servers
 import wire
 from copies import falconer
+from old_leader import held_leader
 from takeover import Shadow
 from test_takeover_faults import SLOW, crash_everything_before, ensembles, intercepted_control, serve, slow, switch
 
@@ -98,7 +99,7 @@ def crash_after_seals(takeover, count):
     passes = threading.Semaphore(count)
     with intercepted_control(takeover, b'"chain"', lambda: not passes.acquire(blocking=False) and (time.sleep(60) or True)) as config:
         arguments = [servers.BINARY, "takeover", "switch", config, "--stop", takeover.kill_command(), "--accept-doubts"]
-        with subprocess.Popen(arguments) as command:
+        with held_leader(takeover.old), subprocess.Popen(arguments) as command:
             wire.eventually(lambda: sum("superblock" in listing(server) for server in takeover.new.servers) == count, 60, 0.05)
             time.sleep(0.5)
             command.kill()

@@ -20,6 +20,7 @@ import pytest
 import servers
 import timing
 import wire
+from old_leader import held_leader
 from sessions import end, kazoo_client
 from takeover import NEW, OLD, QUICK_JVM, Takeover, export_tree
 from test_scrub import VALUE, create_victim, flip, read, wait_for_repair
@@ -76,7 +77,7 @@ def apache_stop_command(takeover):
 
 def switch(takeover, *arguments, timeout_s=60):
     """Runs a switch that must succeed, and returns its output."""
-    code, out, errors = takeover.command("switch", *arguments, timeout_s=timeout_s)
+    code, out, errors = takeover.switch(*arguments, timeout_s=timeout_s)
     assert code == 0, out + errors + takeover.new.logs()
     return out
 
@@ -99,7 +100,10 @@ def test_curator_survives_apaches_stop_script_and_a_hung_new_server():
         # The Java client divides its session timeout among the hosts that it starts with. With one, the hung server would use all of it.
         with curator(",".join([takeover.new.servers[1].hosts] * 6)) as session:
             before = session()
-            stop = f"kill -STOP {hung.pid}; {apache_stop_command(takeover)}"
+            # The follower's stop command outlasts the leader's, so the switch must move on as soon as the ports have closed.
+            leader_pid_file = takeover.old.leader().data_dir / "zookeeper_server.pid"
+            wait_for_leader = f"while [ -e {leader_pid_file} ]; do sleep 0.01; done"
+            stop = f"kill -STOP {hung.pid}; {apache_stop_command(takeover)} && {wait_for_leader}"
             out = switch(takeover, "--stop", stop)
             timing.record("pause", paused_ms(out) / 1000)
             assert session() == before
@@ -209,7 +213,8 @@ def crash_everything_before(takeover, request):
     """Runs a switch, and kills it and all shadows when it sends `request`."""
     reached = threading.Event()
     with intercepted_control(takeover, request, lambda: reached.set() or time.sleep(60)) as config:
-        with subprocess.Popen([servers.BINARY, "takeover", "switch", config, "--stop", takeover.kill_command()]) as command:
+        arguments = [servers.BINARY, "takeover", "switch", config, "--stop", takeover.kill_command()]
+        with held_leader(takeover.old), subprocess.Popen(arguments) as command:
             assert reached.wait(60)
             command.kill()
         for server in takeover.new.servers:
@@ -256,6 +261,7 @@ def test_writes_after_the_checkpoint_are_served_and_recovered():
                     for version in range(150):
                         holders[0].set_data("/all/large", bytes([version]) * 900_000)
                     expected = everything.picture(takeover.old.leader())
+                    stack.enter_context(held_leader(takeover.old))
                 takeover.old.servers[number - 1].kill()
             assert command.wait() == 0
         for _ in range(2):
@@ -278,6 +284,40 @@ def test_a_rollback_says_whether_the_old_ensemble_is_down():
         takeover.wait_until_ready()
         code, out, errors = takeover.command("switch", "--stop", f"{takeover.kill_command()}; sleep 0.5; exit 1")
         assert code == 1 and "RESTART: server" in errors and "THE OLD ENSEMBLE IS DOWN" in errors, out + errors
+
+
+@slow
+@pytest.mark.time_limit(240)
+def test_a_switch_is_rolled_back_if_the_old_leader_steps_down_before_the_barrier():
+    with ensembles(voters=2) as takeover:
+        leader = takeover.start().old.leader()
+        client = kazoo_client(takeover.old)
+        client.create("/acknowledged")
+        end(client)
+
+        (follower,) = (server for server in takeover.old.servers if server is not leader)
+        with ExitStack() as stack:
+            arguments = [servers.BINARY, "takeover", "switch", takeover.new.servers[0].home / "zoo.cfg"]
+            command = stack.enter_context(subprocess.Popen(arguments, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True))
+            stack.callback(command.kill)
+            assert any("NOW STOP" in line for line in command.stdout)
+            command.send_signal(signal.SIGSTOP)
+            os.waitpid(command.pid, os.WUNTRACED)
+            follower.kill()
+            wire.eventually(lambda: all("connection to the ZooKeeper leader ended" in server.log() for server in takeover.new.servers))
+            command.send_signal(signal.SIGCONT)
+            out = command.stdout.read()
+            assert command.wait() == 1, out
+        assert "the connection to the old leader has ended" in out
+        assert "the old leader stopped leading" in out
+        assert "no data was lost. RESTART: server" in out
+
+        follower.spawn()
+        takeover.wait_until_ready(within_s=60)
+        switch(takeover, "--stop", takeover.kill_command())
+        client = kazoo_client(takeover.new)
+        assert client.exists("/acknowledged")
+        end(client)
 
 
 @slow
