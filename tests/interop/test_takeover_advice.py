@@ -26,7 +26,8 @@ def shadow(server):
 
 
 def listing(server):
-    return {path.name: path.stat().st_size for path in server.data_dir.iterdir()}
+    """The size of each file except the lock file, which holds the id of the last process that opened the directory."""
+    return {path.name: path.stat().st_size for path in server.data_dir.iterdir() if path.name != "lock"}
 
 
 def check_refused(takeover, server):
