@@ -4,6 +4,7 @@ import contextlib
 import json
 import os
 import random
+import re
 import shutil
 import signal
 import subprocess
@@ -18,6 +19,7 @@ from copies import Follower, falconer, start, with_admin_port
 pytestmark = [pytest.mark.falconer_only("ZooKeeper has no continuous backup"), pytest.mark.time_limit(240)]
 UPLOAD = servers.ROOT / "packaging/helm/falconer/files/upload.sh"
 TOOLS = os.environ.get("OBJECT_STORE_TOOLS", str(servers.ROOT / "target/object-store/bin"))
+MINIO = servers.ROOT / "target/minio/bin/minio"
 
 
 def issue(directory):
@@ -78,22 +80,28 @@ def test_history_hides_the_upload_of_a_restore_and_verify_checks_the_coverage(ma
 
 @pytest.fixture
 def s3(tmp_path):
-    """Starts an S3 server on loopback, and returns the whole environment of an rclone whose remote `s3` leads there."""
-    port, keys = servers.free_port(), "test-key,test-secret"
+    """Starts MinIO on loopback, and returns the whole environment of an rclone whose remote `s3` leads there.
+
+    `rclone serve s3` cannot stand in for S3: it deletes an object if the upload that replaces it is interrupted.
+    """
+    if not MINIO.exists() or not shutil.which("rclone", path=TOOLS):
+        pytest.skip("needs .ci/install rclone minio")
+    address = f"127.0.0.1:{servers.free_port()}"
     environment = {"PATH": f"{TOOLS}:{os.environ['PATH']}", "HOME": str(tmp_path)}
-    (tmp_path / "store/my-bucket").mkdir(parents=True)
-    command = ["rclone", "serve", "s3", tmp_path / "store", "--addr", f"127.0.0.1:{port}", "--auth-key", keys, "--quiet"]
-    remote = {"TYPE": "s3", "PROVIDER": "Rclone", "ENDPOINT": f"http://127.0.0.1:{port}", "ENV_AUTH": "false", "REGION": "local"}
-    remote |= dict(zip(("ACCESS_KEY_ID", "SECRET_ACCESS_KEY"), keys.split(","), strict=True))
-    with subprocess.Popen(command, env=environment) as store:
-        environment |= {f"RCLONE_CONFIG_S3_{key}": value for key, value in remote.items()}
-        subprocess.run(["rclone", "lsf", "s3:my-bucket", "--quiet"], env=environment, check=True)
-        yield environment
-        store.terminate()
+    settings = {"MINIO_ROOT_USER": "test-key", "MINIO_ROOT_PASSWORD": "test-secret", "MINIO_UPDATE": "off", "MINIO_BROWSER": "off"}
+    remote = {"TYPE": "s3", "PROVIDER": "Minio", "ENDPOINT": f"http://{address}", "ENV_AUTH": "false"}
+    remote |= {"ACCESS_KEY_ID": "test-key", "SECRET_ACCESS_KEY": "test-secret"}
+    command = [MINIO, "server", tmp_path / "store", "--address", address, "--quiet"]
+    with subprocess.Popen(command, env=environment | settings) as store:
+        try:
+            environment |= {f"RCLONE_CONFIG_S3_{key}": value for key, value in remote.items()}
+            subprocess.run(["rclone", "mkdir", "s3:my-bucket", "--quiet"], env=environment, check=True)
+            yield environment
+        finally:
+            store.kill()
 
 
 @pytest.mark.may_skip
-@pytest.mark.skipif(not shutil.which("rclone", path=TOOLS), reason="needs .ci/install rclone")
 def test_an_interrupted_upload_leaves_a_restorable_copy(make_server, s3, tmp_path):
     server, stop = start(with_admin_port(make_server)), threading.Event()
     session, remote = wire.open_session(server.port), "s3:my-bucket/falconer"
@@ -151,3 +159,30 @@ def test_an_interrupted_upload_leaves_a_restorable_copy(make_server, s3, tmp_pat
     assert done.returncode == 0 and {file.name for file in directory.iterdir()} == {
         file.name for file in (tmp_path / "backup").iterdir()
     } - {"lock"}
+
+
+@pytest.mark.may_skip
+def test_an_upload_killed_within_a_file_keeps_the_previous_version(make_server, s3, tmp_path):
+    server = start(with_admin_port(make_server))
+    remote = "s3:my-bucket/falconer"
+    upload = ["sh", UPLOAD, tmp_path / "backup", remote]
+    with Follower(tmp_path / "backup", "--server", server.hosts) as follower:
+        follower.wait_until_current()
+        falconer("create", "/uploaded", "--server", server.hosts)
+        follower.wait_until_current()
+        subprocess.run(upload, env=s3, check=True)
+        for number in range(5):
+            falconer("create", f"/later-{number}", random.randbytes(50_000).hex(), "--server", server.hosts)
+        follower.wait_until_current()
+        follower.stop()
+
+    throttled = {**s3, "RCLONE_BWLIMIT": "16k", "RCLONE_STATS": "100ms", "RCLONE_STATS_LOG_LEVEL": "NOTICE"}
+    with subprocess.Popen(upload, env=throttled, process_group=0, stderr=subprocess.PIPE, text=True) as child:
+        assert any(re.search(r"\.changes: *[2-8]\d% */ *[\d.]+ ?Ki", line) for line in child.stderr)
+        os.killpg(child.pid, signal.SIGKILL)
+
+    subprocess.run(["rclone", "copy", remote, tmp_path / "copy", "--quiet"], env=s3, check=True)
+    falconer("verify", tmp_path / "copy")
+    history = falconer("history", "--from", tmp_path / "copy").stdout
+    assert b"/uploaded" in history
+    assert b"/later" not in history
