@@ -2,6 +2,14 @@
 groups:
   - name: falconer
     rules:
+      # `absent` also holds when service discovery has dropped every target.
+      - alert: FalconerOutage
+        expr: absent(falconer_serving{job="falconer"} == 1)
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "No server is serving clients, or Prometheus reaches none that is"
+          description: "Run `falconer status`, and start the servers that are down. See docs/operating/troubleshooting.md#there-is-no-leader."
       - alert: FalconerDown
         expr: up{job="falconer"} == 0
         for: 2m

@@ -40,6 +40,7 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 25m
         exp_samples:
+          - { labels: '{alertname="FalconerOutage"}', value: 1 }
           - { labels: '{alertname="FalconerDown"}', value: 1 }
           - { labels: '{alertname="FalconerNotServing"}', value: 1 }
           - { labels: '{alertname="FalconerNoLeader"}', value: 1 }
@@ -61,3 +62,12 @@ tests:
           - { labels: '{alertname="FalconerBackupDown"}', value: 1 }
           - { labels: '{alertname="FalconerBackupLags"}', value: 1 }
           - { labels: '{alertname="FalconerBackupGap"}', value: 1 }
+  - name: a total outage pages within two minutes, and still does when the targets disappear
+    interval: 1m
+    input_series:
+      - { series: 'up{job="falconer",instance="a"}', values: "1x4 0x4 stale" }
+      - { series: 'falconer_serving{job="falconer",instance="a"}', values: "1x4 stale" }
+    promql_expr_test:
+      - { expr: &pages 'count(ALERTS{alertstate="firing",severity="critical"})', eval_time: 4m, exp_samples: [] }
+      - { expr: *pages, eval_time: 6m, exp_samples: [{ labels: "{}", value: 1 }] }
+      - { expr: *pages, eval_time: 20m, exp_samples: [{ labels: "{}", value: 1 }] }
