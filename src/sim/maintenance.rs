@@ -1,14 +1,14 @@
 //! The scenario in which an operator stops a server while links are cut or disks are full.
 //! `world::maintenance` checks the outcome.
 
-use crate::plan::{SimFault, SimPlan};
-use crate::scenario::{Scenario, plain_ensemble};
+use crate::plan::{Fault, RunPlan};
+use crate::scenario::{Story, plain_ensemble};
 use falconer_core::testing::random::SimRng;
 
 /// The faults outlast the run.
 const FOR_MS: u64 = 10_000;
 
-pub(crate) fn maintenance(plan: &mut SimPlan, rng: &mut SimRng) {
+pub(crate) fn maintenance(plan: &mut RunPlan, rng: &mut SimRng) {
     plain_ensemble(plan, *rng.pick(&[3, 3, 5]));
     plan.election_timeout_ms = 120;
     plan.duration_ms = 3500;
@@ -18,16 +18,16 @@ pub(crate) fn maintenance(plan: &mut SimPlan, rng: &mut SimRng) {
         if a == b {
             plan.schedule_fault(
                 1500 + rng.below(290) as u64,
-                SimFault::DiskFull {
+                Fault::DiskFull {
                     server: a,
                     for_ms: FOR_MS,
                 },
             );
         } else {
-            plan.schedule_fault(600, SimFault::Reset { a, b });
+            plan.schedule_fault(600, Fault::Reset { a, b });
             plan.schedule_fault(
                 600,
-                SimFault::Cut {
+                Fault::Cut {
                     from: a,
                     to: b,
                     for_ms: FOR_MS,
@@ -42,7 +42,7 @@ pub(crate) fn maintenance(plan: &mut SimPlan, rng: &mut SimRng) {
     };
     plan.schedule_fault(
         1800,
-        SimFault::Stop {
+        Fault::Stop {
             server,
             down_ms: FOR_MS,
         },
@@ -50,9 +50,9 @@ pub(crate) fn maintenance(plan: &mut SimPlan, rng: &mut SimRng) {
 }
 
 /// Whether `plan` is this scenario, without the faults that other features add.
-pub(crate) fn is_maintenance(plan: &SimPlan) -> bool {
-    let belongs = |(_, fault): &(u64, SimFault)| {
-        use SimFault::{Cut, DiskFull, Reset, Stop};
+pub(crate) fn is_maintenance(plan: &RunPlan) -> bool {
+    let belongs = |(_, fault): &(u64, Fault)| {
+        use Fault::{Cut, DiskFull, Reset, Stop};
         matches!(
             fault,
             Reset { .. }
@@ -65,14 +65,14 @@ pub(crate) fn is_maintenance(plan: &SimPlan) -> bool {
         )
     };
     // A link that is cut without a reset looks intact until it times out.
-    let is_noticed = |(_, fault): &(u64, SimFault)| match *fault {
-        SimFault::Cut { from: a, to: b, .. } => plan
+    let is_noticed = |(_, fault): &(u64, Fault)| match *fault {
+        Fault::Cut { from: a, to: b, .. } => plan
             .faults
             .iter()
-            .any(|(_, fault)| *fault == SimFault::Reset { a, b }),
+            .any(|(_, fault)| *fault == Fault::Reset { a, b }),
         _ => true,
     };
-    plan.story == Some(Scenario::Flapping)
+    plan.story == Some(Story::Flapping)
         && plan
             .faults
             .iter()

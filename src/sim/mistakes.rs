@@ -1,12 +1,12 @@
 //! Scenarios in which an operator makes one mistake on one machine. The other servers must keep
 //! their votes and their data, and keep committing (M1 to M3).
 
-use crate::plan::{SimFault, SimPlan};
-use crate::scenario::{Scenario, plain_ensemble};
+use crate::plan::{Fault, RunPlan};
+use crate::scenario::{Story, plain_ensemble};
 use crate::server_list::SimServerList;
 use falconer_core::testing::random::SimRng;
 
-pub(crate) fn one_mistake(plan: &mut SimPlan, rng: &mut SimRng) {
+pub(crate) fn one_mistake(plan: &mut RunPlan, rng: &mut SimRng) {
     plain_ensemble(plan, 3);
     plan.election_timeout_ms = *rng.pick(&[60, 120]);
     let at_ms = 600 + rng.below(300) as u64;
@@ -25,17 +25,15 @@ pub(crate) fn one_mistake(plan: &mut SimPlan, rng: &mut SimRng) {
 }
 
 /// Whether `plan` is one of these scenarios, on a fast network.
-pub(crate) fn has_one_mistake(plan: &SimPlan) -> bool {
-    let is_mistake = |(_, fault): &(u64, SimFault)| match *fault {
-        SimFault::StaleConfig { .. }
-        | SimFault::Replace { .. }
-        | SimFault::Shortage { for_ms: 0, .. } => true,
-        SimFault::EditList { server, list, .. } => plan.is_duplicate(server, list),
+pub(crate) fn has_one_mistake(plan: &RunPlan) -> bool {
+    let is_mistake = |(_, fault): &(u64, Fault)| match *fault {
+        Fault::StaleConfig { .. } | Fault::Replace { .. } => true,
+        Fault::EditList { server, list, .. } => plan.is_duplicate(server, list),
         _ => false,
     };
-    let is_slow = |(_, fault): &(u64, SimFault)| matches!(fault, SimFault::SlowNetwork { .. });
-    plan.story == Some(Scenario::EditedList)
-        && plan.faults.iter().any(is_mistake)
+    let is_slow = |(_, fault): &(u64, Fault)| matches!(fault, Fault::SlowNetwork { .. });
+    plan.story == Some(Story::EditedList)
+        && (plan.limited_server.is_some() || plan.faults.iter().any(is_mistake))
         && !plan.faults.iter().any(is_slow)
 }
 
@@ -49,19 +47,19 @@ fn voters(count: u16) -> SimServerList {
 
 /// A voter restarts with its data and a list of only itself. Like the other mistakes, this returns
 /// the time of its last fault.
-fn wrong_file(plan: &mut SimPlan, rng: &mut SimRng, at_ms: u64) -> u64 {
+fn wrong_file(plan: &mut RunPlan, rng: &mut SimRng, at_ms: u64) -> u64 {
     let server = 1 + rng.below(3) as u16;
-    plan.schedule_fault(at_ms, SimFault::StaleConfig { server });
+    plan.schedule_fault(at_ms, Fault::StaleConfig { server });
     plan.schedule_fault(
         at_ms,
-        SimFault::Kill {
+        Fault::Kill {
             server,
             down_ms: *rng.pick(&[1, 200]),
         },
     );
     plan.schedule_fault(
         at_ms + 400,
-        SimFault::Kill {
+        Fault::Kill {
             server: 0,
             down_ms: 100,
         },
@@ -70,13 +68,13 @@ fn wrong_file(plan: &mut SimPlan, rng: &mut SimRng, at_ms: u64) -> u64 {
 }
 
 /// The ensemble grows to five while server 3, which tends to be elected, has a wrong file.
-fn wrong_file_during_growth(plan: &mut SimPlan, rng: &mut SimRng, at_ms: u64) -> u64 {
+fn wrong_file_during_growth(plan: &mut RunPlan, rng: &mut SimRng, at_ms: u64) -> u64 {
     plan.spares = 2;
-    plan.schedule_fault(at_ms, SimFault::StaleConfig { server: 3 });
+    plan.schedule_fault(at_ms, Fault::StaleConfig { server: 3 });
     for (server, step) in [3, 1, 2, 4, 5].into_iter().zip(0..) {
         plan.schedule_fault(
             at_ms + 300 * step,
-            SimFault::EditList {
+            Fault::EditList {
                 server,
                 list: voters(5),
                 down_ms: *rng.pick(&[1, 50]),
@@ -88,13 +86,13 @@ fn wrong_file_during_growth(plan: &mut SimPlan, rng: &mut SimRng, at_ms: u64) ->
 
 /// One voter and two observers become three voters. Then the first loses its disk and the edit to
 /// its file.
-fn original_file_on_empty_disk(plan: &mut SimPlan, rng: &mut SimRng, at_ms: u64) -> u64 {
+fn original_file_on_empty_disk(plan: &mut RunPlan, rng: &mut SimRng, at_ms: u64) -> u64 {
     plan.voters = 1;
     plan.observers = 2;
     for server in 1..=3 {
         plan.schedule_fault(
             at_ms,
-            SimFault::EditList {
+            Fault::EditList {
                 server,
                 list: voters(3),
                 down_ms: *rng.pick(&[1, 50]),
@@ -109,14 +107,14 @@ fn original_file_on_empty_disk(plan: &mut SimPlan, rng: &mut SimRng, at_ms: u64)
     let lost_ms = at_ms + 1000;
     plan.schedule_fault(
         lost_ms,
-        SimFault::Replace {
+        Fault::Replace {
             server: 1,
             down_ms: 20,
         },
     );
     plan.schedule_fault(
         lost_ms,
-        SimFault::EditList {
+        Fault::EditList {
             server: 1,
             list,
             down_ms: 20,
@@ -127,11 +125,11 @@ fn original_file_on_empty_disk(plan: &mut SimPlan, rng: &mut SimRng, at_ms: u64)
 
 /// A fourth machine starts with the id of server 3. Once it has been rejected, servers restart and
 /// links break.
-fn duplicate_id(plan: &mut SimPlan, rng: &mut SimRng, at_ms: u64) -> u64 {
+fn duplicate_id(plan: &mut RunPlan, rng: &mut SimRng, at_ms: u64) -> u64 {
     plan.spares = 1;
     plan.schedule_fault(
         at_ms,
-        SimFault::EditList {
+        Fault::EditList {
             server: 4,
             list: voters(3),
             down_ms: 1,
@@ -141,8 +139,8 @@ fn duplicate_id(plan: &mut SimPlan, rng: &mut SimRng, at_ms: u64) -> u64 {
         let server = 1 + rng.below(3) as u16;
         let down_ms = 1 + rng.below(300) as u64;
         let faults = [
-            SimFault::Kill { server, down_ms },
-            SimFault::Reset {
+            Fault::Kill { server, down_ms },
+            Fault::Reset {
                 a: 3,
                 b: 1 + server % 2,
             },
@@ -154,21 +152,15 @@ fn duplicate_id(plan: &mut SimPlan, rng: &mut SimRng, at_ms: u64) -> u64 {
 
 /// A fourth server has too little memory for the tree and for its own snapshots. An operator keeps
 /// removing and adding servers.
-fn low_limit(plan: &mut SimPlan, rng: &mut SimRng, at_ms: u64) -> u64 {
+fn low_limit(plan: &mut RunPlan, rng: &mut SimRng, at_ms: u64) -> u64 {
     plan.observers = 1;
     plan.reconfigures = true;
     plan.tight = true;
     plan.snapshot_txns = 15;
+    plan.limited_server = Some(4);
     plan.schedule_fault(
         at_ms,
-        SimFault::Shortage {
-            server: 4,
-            for_ms: 0,
-        },
-    );
-    plan.schedule_fault(
-        at_ms,
-        SimFault::SlowDisk {
+        Fault::SlowDisk {
             server: 4,
             factor: *rng.pick(&[30, 100]),
             for_ms: 600,
@@ -176,7 +168,7 @@ fn low_limit(plan: &mut SimPlan, rng: &mut SimRng, at_ms: u64) -> u64 {
     );
     plan.schedule_fault(
         at_ms + 600,
-        SimFault::Kill {
+        Fault::Kill {
             server: 4,
             down_ms: 300,
         },

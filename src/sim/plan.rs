@@ -2,24 +2,26 @@
 //! plan is derived from a seed and runs deterministically, so a failing one can be shrunk and
 //! saved. A standalone server's disk is never corrupted or replaced.
 
-use crate::scenario::Scenario;
+use crate::scenario::Story;
 use crate::server_list::SimServerList;
 use falconer_core::testing::random::SimRng;
 use falconer_wire::version;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
+pub use crate::compat::plan::{SimFault, SimPlan};
+
 /// An injected fault. Servers are numbered from 1; 0 means the current leader. Times are in ms.
+#[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum SimFault {
+pub enum Fault {
     /// The process is killed. Writes that were not synced survive in the page cache.
     Kill { server: u16, down_ms: u64 },
     /// SIGTERM: the process responds to requests in flight, closes its client connections and
     /// exits.
     Stop { server: u16, down_ms: u64 },
     /// Stops the server and restarts it as the newest release. Until then it supports only the
-    /// oldest version. With a time of 0, the newest release instead stands in for Keeper for the
-    /// whole run.
+    /// oldest version.
     Upgrade { server: u16, down_ms: u64 },
     /// The machine loses power. Writes that were not synced may be lost in whole or in part.
     PowerCut { server: u16, down_ms: u64 },
@@ -68,8 +70,7 @@ pub enum SimFault {
     /// The disk is full.
     DiskFull { server: u16, for_ms: u64 },
     /// Writes, including overwrites, fail for lack of descriptors, memory or disk space. The
-    /// process must not exit. With a duration of 0, the server instead has a low limit on its tree
-    /// for the whole run.
+    /// process must not exit.
     Shortage { server: u16, for_ms: u64 },
     /// Bits flip on the disk; `pick` chooses which.
     Rot { server: u16, pick: u32 },
@@ -116,7 +117,6 @@ pub enum SimFault {
     /// The machine loses power and one of its log files.
     LoseLog { server: u16, pick: u32 },
     /// The wall clock jumps. Only `Stat` times and behaviour that depends on them may change.
-    /// With a step of 0, the servers instead have leader priorities for the whole run.
     ClockStep { server: u16, by_ms: i64 },
     /// An observer sends faulty messages to all servers, in addition to its real ones.
     Lie { server: u16, for_ms: u64 },
@@ -157,19 +157,21 @@ pub enum WorkloadFocus {
     LargeTree,
 }
 
-/// The parameters and faults of one run.
+/// The parameters and faults of one run. A new option must be off by default, so that saved plans
+/// keep their runs.
+#[doc(hidden)]
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct SimPlan {
+pub struct RunPlan {
     pub seed: u64,
     /// The scenario that generated the faults, if any.
-    pub story: Option<Scenario>,
+    pub story: Option<Story>,
     pub voters: u16,
     pub observers: u16,
     pub shards: usize,
     pub clients: usize,
     /// Readers of past changes: one watcher that relies on replay, and consumers of the change
     /// feed.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub consumers: usize,
     pub focus: WorkloadFocus,
     /// Duration of faults and load. Afterwards all faults heal and the ensemble must converge.
@@ -187,85 +189,134 @@ pub struct SimPlan {
     /// Uses very small queue limits.
     pub tight: bool,
     /// The log writes one batch at a time, so that batches queue up.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub small_writes: bool,
     /// Lowers thresholds so that small removals and short lists run on background threads and all
     /// watch events go through the backlog.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub offloads: bool,
     /// Every read waits for a leadership check.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub linearizable_reads: bool,
     /// New sessions are local until they create an ephemeral node.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub local_sessions: bool,
     /// Followers and observers relay to observers.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub relays: bool,
     /// An operator repeatedly reconfigures the ensemble.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub reconfigures: bool,
     /// An operator has declared the ensemble new, and one voter starts later than the others.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub founded: bool,
     /// All servers start on the previous release and are upgraded one by one.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub upgrades: bool,
     /// Machines beyond the first server list, which an edited list may start.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub spares: u16,
     /// Each server's own line has the host `0.0.0.0`.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub wildcards: bool,
     /// `replication.rollback_protection`.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub rollback_protection: bool,
     /// Servers scrub their trees and compare digests.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub scrubs: bool,
     /// One subtree has a hard quota.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub quota: bool,
     /// `replication.read_only_mode`.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub read_only: bool,
     /// Some servers use the apply stage or a group-commit window.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub tunes: bool,
+    /// The newest release stands in for ClickHouse Keeper.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub keeper_mode: bool,
+    /// The servers have leader priorities.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub priorities: bool,
+    /// The server whose tree has a low limit.
+    pub limited_server: Option<u16>,
+    /// Logs grow for lagging peers, as they do in every run with a rollback.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub retains_logs: bool,
     /// The faults with their injection times in ms, in order.
-    pub faults: Vec<(u64, SimFault)>,
+    pub faults: Vec<(u64, Fault)>,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 /// Number of fault kinds that are drawn independently.
 const KINDS: usize = 21;
 /// The seeds with this remainder by 16 have leader priorities.
 const PRIORITY_SEEDS: u64 = 11;
-/// The seeds with this remainder by 9 run in Keeper's mode, from [`FIRST_KEEPER_SEED`] on.
+/// The seeds with this remainder by 9 run in Keeper's mode.
 const KEEPER_SEEDS: u64 = 5;
-/// Tests and the searches for known bugs rely on the runs of lower seeds.
-const FIRST_KEEPER_SEED: u64 = 300;
-/// The entry among a plan's faults that selects Keeper's mode.
-pub(crate) const KEEPER_MODE: SimFault = SimFault::Upgrade {
-    server: 0,
-    down_ms: 0,
-};
 
-impl SimPlan {
+impl RunPlan {
+    /// Three voters and five clients, without options or faults.
+    pub(crate) fn plain(seed: u64) -> RunPlan {
+        RunPlan {
+            seed,
+            story: None,
+            voters: 3,
+            observers: 0,
+            shards: 1,
+            clients: 5,
+            consumers: 0,
+            quota: false,
+            read_only: false,
+            tunes: false,
+            focus: WorkloadFocus::Everything,
+            duration_ms: 2000,
+            events_max: 200_000,
+            election_timeout_ms: 300,
+            counter_max: u32::MAX >> 1,
+            snapshot_txns: 100_000,
+            drift_ppm: 0,
+            tight: false,
+            small_writes: false,
+            offloads: false,
+            linearizable_reads: false,
+            local_sessions: false,
+            relays: false,
+            reconfigures: false,
+            founded: false,
+            upgrades: false,
+            spares: 0,
+            wildcards: false,
+            rollback_protection: false,
+            scrubs: false,
+            keeper_mode: false,
+            priorities: false,
+            limited_server: None,
+            retains_logs: false,
+            faults: Vec::new(),
+        }
+    }
+
     /// Derives the plan of a seed. Favours small ensembles and dense faults, which find the most
     /// bugs.
-    pub fn of_seed(seed: u64) -> SimPlan {
+    pub fn of_seed(seed: u64) -> RunPlan {
         let mut rng = SimRng::new(seed ^ 0xfa17);
         let voters = *rng.pick(&[1, 3, 3, 3, 3, 3, 5]);
         let observers = if voters > 1 && rng.chance(25) { 1 } else { 0 };
         let duration_ms = 1500 + rng.below(5000) as u64;
-        let mut plan = SimPlan {
+        let mut plan = RunPlan {
             seed,
-            story: Scenario::roll(seed, &mut rng).filter(|_| voters > 1),
+            story: Story::roll(seed, &mut rng).filter(|_| voters > 1),
             voters,
             observers,
             shards: 1 + rng.below(2),
             clients: 1 + rng.below(5),
-            consumers: if seed % 10 == 7 && seed > 10 { 4 } else { 0 },
+            consumers: if seed % 10 == 7 { 4 } else { 0 },
             focus: match rng.below(100) {
                 0..15 => WorkloadFocus::Recipes,
                 15..25 => WorkloadFocus::Permissions,
@@ -283,23 +334,14 @@ impl SimPlan {
             snapshot_txns: *rng.pick(&[15, 60, 100_000]),
             drift_ppm: *rng.pick(&[0, 200, 1000, 20_000]),
             tight: rng.chance(25),
-            small_writes: false,
             offloads: SimRng::new(seed ^ 0x0ff1).chance(15),
-            linearizable_reads: false,
-            local_sessions: false,
-            relays: false,
             reconfigures: voters > 1 && rng.chance(30),
             founded: voters > 1 && rng.chance(20),
-            upgrades: false,
-            spares: 0,
-            wildcards: false,
-            rollback_protection: false,
-            scrubs: false,
-            quota: false,
-            read_only: false,
             tunes: true,
-            faults: Vec::new(),
+            keeper_mode: seed % 9 == KEEPER_SEEDS,
+            ..RunPlan::plain(seed)
         };
+
         if plan.reconfigures {
             plan.observers += rng.below(3) as u16;
         }
@@ -308,52 +350,53 @@ impl SimPlan {
             plan.relays = true;
             plan.observers = plan.observers.max(1 + relay_rng.below(3) as u16);
         }
+
         match plan.story {
             Some(story) => story.apply_to(&mut plan, &mut rng),
             None => plan.roll_faults(&mut rng),
         }
         plan.faults.sort_by_key(|(at_ms, _)| *at_ms);
+
         // A faulty observer must not be promoted to a voter.
         plan.reconfigures &= !plan
             .faults
             .iter()
-            .any(|(_, fault)| matches!(fault, SimFault::Lie { .. }));
+            .any(|(_, fault)| matches!(fault, Fault::Lie { .. }));
         // With a full disk, a rejected request cannot be distinguished from a waiting one.
-        let refuses = plan.faults.iter().any(|(_, fault)| {
-            matches!(fault, SimFault::DiskFull { .. } | SimFault::Shortage { .. })
-        });
-        plan.linearizable_reads = rng.chance(20) && !refuses;
-        // A separate generator keeps the seeds that detect known bugs valid.
+        plan.linearizable_reads = rng.chance(20) && !plan.may_refuse_writes();
         plan.stop_in_order(&mut SimRng::new(seed ^ 0x5709));
         // Observers trust their relay, so a faulty observer must not be one.
         plan.relays &= !plan
             .faults
             .iter()
-            .any(|(_, fault)| matches!(fault, SimFault::Lie { .. }));
-        // Also a separate generator. Not with restores, which end local sessions without a
-        // transaction that the checker could see.
+            .any(|(_, fault)| matches!(fault, Fault::Lie { .. }));
+        // A restore ends local sessions without a transaction that the checker could see.
         plan.local_sessions = SimRng::new(seed ^ 0x11ac).chance(20)
             && plan.servers() > 1
             && plan.focus != WorkloadFocus::Restores;
         plan.roll_slow_network(&mut SimRng::new(seed ^ 0x510e));
+
         // The previous release finds no flipped bit.
         if plan.edited_list().is_none()
             && !plan.has_sustained_slowness()
-            && plan.story != Some(Scenario::FlippedBits)
+            && plan.story != Some(Story::FlippedBits)
         {
             plan.roll_upgrades(&mut SimRng::new(seed ^ 0x0b5e));
         }
         plan.local_sessions &= plan.voters > 1;
+
         // A server whose log is under repair reports no position, so the others might wait for it
         // forever.
         plan.rollback_protection |= SimRng::new(seed ^ 0x9a7a).chance(10)
             && !plan.faults.iter().any(|(_, fault)| fault.damages());
         plan.roll_shortages(&mut SimRng::new(seed ^ 0x5407));
+
         let mut scrub_rng = SimRng::new(seed ^ 0x5c2b);
         plan.scrubs |= scrub_rng.chance(30);
         if plan.scrubs && plan.focus == WorkloadFocus::Everything && scrub_rng.chance(30) {
             plan.focus = WorkloadFocus::LargeTree;
         }
+
         // Consumers would see the quota's usage, which changes without a transaction.
         let is_plain = plan.focus == WorkloadFocus::Everything
             && plan.consumers == 0
@@ -361,35 +404,21 @@ impl SimPlan {
         plan.quota = is_plain && SimRng::new(seed ^ 0x9074).chance(12);
         // The visitor compares with the commits, which do not include the state that `recover`
         // writes.
-        let is_replicated = plan.voters > 1 && plan.story != Some(Scenario::LostMajority);
+        let is_replicated = plan.voters > 1 && plan.story != Some(Story::LostMajority);
         plan.read_only = is_plain && is_replicated && SimRng::new(seed ^ 0x4ead).chance(12);
+
         // These scenarios forbid or time a change of leader.
-        if seed % 16 == PRIORITY_SEEDS
+        plan.priorities = seed % 16 == PRIORITY_SEEDS
             && plan.voters > 1
             && !plan.has_sustained_slowness()
-            && plan.story != Some(Scenario::Flapping)
-        {
-            plan.faults.insert(
-                0,
-                (
-                    0,
-                    SimFault::ClockStep {
-                        server: 1,
-                        by_ms: 0,
-                    },
-                ),
-            );
-        }
-        if seed % 9 == KEEPER_SEEDS && seed >= FIRST_KEEPER_SEED {
-            plan.faults.insert(0, (0, KEEPER_MODE));
-        }
+            && plan.story != Some(Story::Flapping);
+
         plan
     }
 
     /// Returns the protocol version that the ensemble reaches once every server is upgraded.
     pub(crate) fn newest_version(&self) -> u16 {
-        let is_keeper = self.faults.iter().any(|(_, fault)| *fault == KEEPER_MODE);
-        if is_keeper {
+        if self.keeper_mode {
             version::KEEPER_CVERSION
         } else {
             version::NEWEST
@@ -403,7 +432,7 @@ impl SimPlan {
     /// Returns the server list that an operator rolls out during the run.
     pub(crate) fn edited_list(&self) -> Option<SimServerList> {
         self.faults.iter().find_map(|(_, fault)| {
-            if let SimFault::EditList { list, .. } = fault {
+            if let Fault::EditList { list, .. } = fault {
                 Some(*list)
             } else {
                 None
@@ -417,24 +446,17 @@ impl SimPlan {
         server > self.voters + self.observers && !list.has(server)
     }
 
-    /// Returns the server whose tree has a low limit.
-    pub(crate) fn limited_server(&self) -> Option<u16> {
-        self.faults.iter().find_map(|(_, fault)| {
-            if let SimFault::Shortage { server, for_ms: 0 } = fault {
-                Some(*server)
-            } else {
-                None
-            }
-        })
+    /// Whether a server may lack the disk space or memory for a write.
+    pub(crate) fn may_refuse_writes(&self) -> bool {
+        let is_shortage = |(_, fault): &(u64, Fault)| {
+            matches!(fault, Fault::DiskFull { .. } | Fault::Shortage { .. })
+        };
+        self.limited_server.is_some() || self.faults.iter().any(is_shortage)
     }
 
     /// Returns the leader priority of `server`, if the run has priorities.
     pub(crate) fn priority(&self, server: u16) -> Option<u32> {
-        let has_priorities = self
-            .faults
-            .iter()
-            .any(|(_, fault)| matches!(fault, SimFault::ClockStep { by_ms: 0, .. }));
-        has_priorities
+        self.priorities
             .then(|| SimRng::new(self.seed ^ 0x9410 ^ u64::from(server) << 32).below(4) as u32)
     }
 
@@ -455,10 +477,10 @@ impl SimPlan {
     /// Turns some kills into graceful stops.
     fn stop_in_order(&mut self, rng: &mut SimRng) {
         for (_, fault) in &mut self.faults {
-            if let SimFault::Kill { server, down_ms } = *fault
+            if let Fault::Kill { server, down_ms } = *fault
                 && rng.chance(30)
             {
-                *fault = SimFault::Stop { server, down_ms };
+                *fault = Fault::Stop { server, down_ms };
             }
         }
     }
@@ -466,10 +488,10 @@ impl SimPlan {
     /// Turns some full disks into shortages, under which overwrites fail too.
     fn roll_shortages(&mut self, rng: &mut SimRng) {
         for (_, fault) in &mut self.faults {
-            if let SimFault::DiskFull { server, for_ms } = *fault
+            if let Fault::DiskFull { server, for_ms } = *fault
                 && rng.chance(40)
             {
-                *fault = SimFault::Shortage { server, for_ms };
+                *fault = Fault::Shortage { server, for_ms };
             }
         }
     }
@@ -482,7 +504,7 @@ impl SimPlan {
                 let at_ms = rng.below(self.duration_ms as usize) as u64;
                 let down_ms = *rng.pick(&[1, 50, 400]);
                 self.faults
-                    .push((at_ms, SimFault::Upgrade { server, down_ms }));
+                    .push((at_ms, Fault::Upgrade { server, down_ms }));
             }
             self.faults.sort_by_key(|(at_ms, _)| *at_ms);
         }
@@ -497,7 +519,7 @@ impl SimPlan {
         }
     }
 
-    fn roll_fault(&self, kind: usize, rng: &mut SimRng) -> SimFault {
+    fn roll_fault(&self, kind: usize, rng: &mut SimRng) -> Fault {
         let server = self.roll_server(rng);
         let other = self.roll_server(rng);
         let voter = 1 + rng.below(usize::from(self.voters)) as u16;
@@ -505,77 +527,77 @@ impl SimPlan {
         let for_ms = *rng.pick(&[10, 60, 150, 400, 1200]);
         let pick = rng.roll() as u32;
         match kind {
-            0 => SimFault::Kill { server, down_ms },
-            1 => SimFault::PowerCut { server, down_ms },
-            2 => SimFault::Blackout { down_ms },
-            3 => SimFault::Pause { server, for_ms },
-            4 => SimFault::Reset {
+            0 => Fault::Kill { server, down_ms },
+            1 => Fault::PowerCut { server, down_ms },
+            2 => Fault::Blackout { down_ms },
+            3 => Fault::Pause { server, for_ms },
+            4 => Fault::Reset {
                 a: server,
                 b: other,
             },
-            5 => SimFault::Cut {
+            5 => Fault::Cut {
                 from: server,
                 to: other,
                 for_ms,
             },
-            6 => SimFault::Isolate { server, for_ms },
-            7 => SimFault::SlowDisk {
+            6 => Fault::Isolate { server, for_ms },
+            7 => Fault::SlowDisk {
                 server,
                 factor: *rng.pick(&[10, 100, 1000]),
                 for_ms,
             },
-            8 => SimFault::DiskError {
+            8 => Fault::DiskError {
                 server,
                 job: rng.chance(30),
             },
-            9 if rng.chance(60) => SimFault::Replace {
+            9 if rng.chance(60) => Fault::Replace {
                 server: voter,
                 down_ms,
             },
-            9 if rng.chance(20) => SimFault::Wipe {
+            9 if rng.chance(20) => Fault::Wipe {
                 server: voter,
                 down_ms,
             },
-            10 => SimFault::Mute { server, for_ms },
-            11 => SimFault::Deafen { server, for_ms },
-            12 if rng.chance(30) => SimFault::Usurp { for_ms: 3 * for_ms },
-            13 if rng.chance(60) => SimFault::DiskFull {
+            10 => Fault::Mute { server, for_ms },
+            11 => Fault::Deafen { server, for_ms },
+            12 if rng.chance(30) => Fault::Usurp { for_ms: 3 * for_ms },
+            13 if rng.chance(60) => Fault::DiskFull {
                 server,
                 for_ms: 2 * for_ms,
             },
-            14 if rng.chance(20) => SimFault::Rot {
+            14 if rng.chance(20) => Fault::Rot {
                 server: voter,
                 pick,
             },
-            15 if rng.chance(20) => SimFault::Misdirect {
+            15 if rng.chance(20) => Fault::Misdirect {
                 server: voter,
                 pick,
             },
-            16 => SimFault::Interrupt { for_ms: 2 * for_ms },
-            17 => SimFault::ClockStep {
+            16 => Fault::Interrupt { for_ms: 2 * for_ms },
+            17 => Fault::ClockStep {
                 server,
                 by_ms: *rng.pick(&[-3_600_000, -500, -3, 3, 500, 3_600_000]),
             },
-            18 => SimFault::BadStart {
+            18 => Fault::BadStart {
                 server,
                 down_ms,
                 read: rng.below(60) as u64,
             },
-            19 if self.observers > 0 => SimFault::Lie {
+            19 if self.observers > 0 => Fault::Lie {
                 server: self.servers(),
                 for_ms: 2 * for_ms,
             },
-            _ => SimFault::Client {
+            _ => Fault::Client {
                 client: rng.below(self.clients),
             },
         }
     }
 }
 
-impl SimFault {
+impl Fault {
     /// Whether this fault permanently corrupts or replaces a disk.
     pub fn damages(&self) -> bool {
-        use SimFault::{
+        use Fault::{
             LoseLog, Misdirect, PutBack, Replace, RestoreVolumes, RollBack, Rot, RotSnapshot, Wipe,
         };
         let rots = matches!(
@@ -589,48 +611,15 @@ impl SimFault {
     }
 }
 
-impl fmt::Display for SimPlan {
+impl fmt::Display for RunPlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let SimPlan {
-            seed,
-            voters,
-            observers,
-            shards,
-            clients,
-            consumers,
-            focus,
-            duration_ms,
-            ..
-        } = self;
-        let SimPlan {
-            counter_max,
-            snapshot_txns,
-            election_timeout_ms,
-            drift_ppm,
-            tight,
-            linearizable_reads,
-            local_sessions,
-            relays,
-            reconfigures,
-            founded,
-            upgrades,
-            spares,
-            wildcards,
-            rollback_protection,
-            scrubs,
-            quota,
-            read_only,
-            story,
-            ..
-        } = self;
-        writeln!(
-            f,
-            "seed {seed}: {voters} voters, {observers} observers, {shards} shards, {clients} clients ({focus:?}), {consumers} consumers, {duration_ms} ms"
-        )?;
-        writeln!(
-            f,
-            "election after {election_timeout_ms} ms, epochs of {counter_max} transactions, a snapshot every {snapshot_txns}, clocks {drift_ppm} ppm off, tight {tight}, linearizable reads {linearizable_reads}, local sessions {local_sessions}, observers fed by others {relays}, changes of servers {reconfigures}, founded {founded}, upgrades {upgrades}, spares {spares}, wildcards {wildcards}, rollback protection {rollback_protection}, scrubs {scrubs}, quota {quota}, read-only mode {read_only}, story {story:?}"
-        )?;
+        let text = toml::to_string(self).map_err(|_| fmt::Error)?;
+        let options: Vec<&str> = text
+            .lines()
+            .take_while(|line| !line.starts_with("faults"))
+            .collect();
+        writeln!(f, "{}", options.join(", "))?;
+
         self.faults
             .iter()
             .enumerate()
@@ -644,9 +633,9 @@ mod tests {
 
     #[test]
     fn a_seed_always_generates_the_same_plan() {
-        assert_eq!(SimPlan::of_seed(7), SimPlan::of_seed(7));
-        let damaged = |plan: &SimPlan| plan.faults.iter().filter(|(_, f)| f.damages()).count();
-        let plans: Vec<SimPlan> = (0..300).map(SimPlan::of_seed).collect();
+        assert_eq!(RunPlan::of_seed(7), RunPlan::of_seed(7));
+        let damaged = |plan: &RunPlan| plan.faults.iter().filter(|(_, f)| f.damages()).count();
+        let plans: Vec<RunPlan> = (0..300).map(RunPlan::of_seed).collect();
         assert!(
             plans
                 .iter()
@@ -663,14 +652,14 @@ mod tests {
 
     #[test]
     fn keepers_mode_meets_upgrades_restores_and_replaced_disks() {
-        let plans: Vec<SimPlan> = (0..2000)
-            .map(SimPlan::of_seed)
-            .filter(|plan| plan.newest_version() == version::KEEPER_CVERSION)
+        let plans: Vec<RunPlan> = (0..2000)
+            .map(RunPlan::of_seed)
+            .filter(|plan| plan.keeper_mode)
             .collect();
-        let replaces_a_disk = |plan: &SimPlan| {
+        let replaces_a_disk = |plan: &RunPlan| {
             plan.faults
                 .iter()
-                .any(|(_, fault)| matches!(fault, SimFault::Replace { .. }))
+                .any(|(_, fault)| matches!(fault, Fault::Replace { .. }))
         };
         assert!(plans.iter().any(|plan| plan.upgrades));
         assert!(
@@ -683,9 +672,9 @@ mod tests {
 
     #[test]
     fn a_plan_round_trips_through_toml() {
-        for plan in (0..50).map(SimPlan::of_seed) {
+        for plan in (0..50).chain([u64::MAX]).map(RunPlan::of_seed) {
             let text = toml::to_string(&plan).unwrap();
-            assert_eq!(toml::from_str::<SimPlan>(&text).unwrap(), plan);
+            assert_eq!(toml::from_str::<RunPlan>(&text).unwrap(), plan);
         }
     }
 }

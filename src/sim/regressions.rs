@@ -1,24 +1,26 @@
 //! Regression plans, replayed by the tests. Each reproduces a fixed bug or detects a mutant. The
-//! whole plan is stored, because code changes can alter what a seed generates. Unknown fields are
-//! rejected.
+//! whole plan is stored, because code changes can alter what a seed generates.
 
-use crate::plan::SimPlan;
+use crate::plan::RunPlan;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
+
+pub use crate::compat::plan::{Regression, all};
 
 /// The plans' directory, relative to the repository root.
 pub const DIRECTORY: &str = "src/sim/regressions";
 
 /// The contents of a regression file.
+#[doc(hidden)]
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Regression {
+pub struct SavedPlan {
     /// Description of the bug.
     pub what: String,
     /// The mutant that the plan detects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mutant: Option<String>,
-    pub plan: SimPlan,
+    pub plan: RunPlan,
 }
 
 /// An error in reading or writing a regression file.
@@ -33,32 +35,49 @@ pub enum RegressionFileError {
     Text { path: PathBuf, why: String },
 }
 
-impl Regression {
-    pub fn read(path: &Path) -> Result<Regression, RegressionFileError> {
-        let text = std::fs::read_to_string(path).map_err(|error| RegressionFileError::Io {
-            path: path.into(),
-            error,
-        })?;
-        toml::from_str(&text).map_err(|error| RegressionFileError::Text {
-            path: path.into(),
-            why: error.to_string(),
-        })
+impl SavedPlan {
+    pub fn read(path: &Path) -> Result<SavedPlan, RegressionFileError> {
+        let mut saved = read_toml(path)?;
+        saved.plan.decode_released_options();
+        Ok(saved)
+    }
+
+    /// Reads all files in `directory`, sorted by name.
+    pub fn read_all(directory: &Path) -> Result<Vec<(String, SavedPlan)>, RegressionFileError> {
+        read_each(directory, SavedPlan::read)
     }
 
     pub fn write(&self, path: &Path) -> Result<(), RegressionFileError> {
-        let text = toml::to_string(self).map_err(|error| RegressionFileError::Text {
-            path: path.into(),
-            why: error.to_string(),
-        })?;
-        std::fs::write(path, text).map_err(|error| RegressionFileError::Io {
-            path: path.into(),
-            error,
-        })
+        write_toml(path, self)
     }
 }
 
-/// Reads all regression files in `directory`, sorted by name.
-pub fn all(directory: &Path) -> Result<Vec<(String, Regression)>, RegressionFileError> {
+pub(crate) fn read_toml(path: &Path) -> Result<SavedPlan, RegressionFileError> {
+    let text = std::fs::read_to_string(path).map_err(|error| RegressionFileError::Io {
+        path: path.into(),
+        error,
+    })?;
+    toml::from_str(&text).map_err(|error| RegressionFileError::Text {
+        path: path.into(),
+        why: error.to_string(),
+    })
+}
+
+pub(crate) fn write_toml(path: &Path, saved: &impl Serialize) -> Result<(), RegressionFileError> {
+    let text = toml::to_string(saved).map_err(|error| RegressionFileError::Text {
+        path: path.into(),
+        why: error.to_string(),
+    })?;
+    std::fs::write(path, text).map_err(|error| RegressionFileError::Io {
+        path: path.into(),
+        error,
+    })
+}
+
+pub(crate) fn read_each<T>(
+    directory: &Path,
+    read: fn(&Path) -> Result<T, RegressionFileError>,
+) -> Result<Vec<(String, T)>, RegressionFileError> {
     let bad = |error| RegressionFileError::Io {
         path: directory.into(),
         error,
@@ -76,22 +95,6 @@ pub fn all(directory: &Path) -> Result<Vec<(String, Regression)>, RegressionFile
     };
     paths
         .iter()
-        .map(|path| Ok((name(path), Regression::read(path)?)))
+        .map(|path| Ok((name(path), read(path)?)))
         .collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::world;
-
-    #[test]
-    fn regression_plans_pass() {
-        let kept = all(&Path::new(env!("CARGO_MANIFEST_DIR")).join("regressions")).unwrap();
-        assert!(!kept.is_empty());
-        for (name, Regression { plan, .. }) in kept {
-            println!("{name}");
-            world::run(plan);
-        }
-    }
 }

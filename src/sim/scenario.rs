@@ -1,14 +1,17 @@
 //! Scenarios: timed sequences of faults for bugs that independent random faults rarely trigger.
 //! Most seeds use one. Timings are randomised, so each scenario has many variants.
 
-use crate::plan::{FlipSite, SimFault, SimPlan, WorkloadFocus};
+use crate::plan::{Fault, FlipSite, RunPlan, WorkloadFocus};
 use crate::server_list::SimServerList;
 use falconer_core::testing::random::SimRng;
 use serde::{Deserialize, Serialize};
 
+pub use crate::compat::plan::{STORIES, Scenario};
+
 /// A fault scenario.
+#[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Scenario {
+pub enum Story {
     PingPong,
     ReplacedDisk,
     DiskByDisk,
@@ -28,30 +31,30 @@ pub enum Scenario {
     FlippedBits,
 }
 
-pub const STORIES: [Scenario; 17] = [
-    Scenario::PingPong,
-    Scenario::ReplacedDisk,
-    Scenario::DiskByDisk,
-    Scenario::RotEverywhere,
-    Scenario::DeposedLeader,
-    Scenario::LeftBehind,
-    Scenario::Flapping,
-    Scenario::SlowLeader,
-    Scenario::SlowFollower,
-    Scenario::LastingSlowness,
-    Scenario::OldCopy,
-    Scenario::EditedList,
-    Scenario::UnwitnessedRollback,
-    Scenario::VolumeSnapshots,
-    Scenario::PoisonedRequest,
-    Scenario::LostMajority,
-    Scenario::FlippedBits,
-];
+impl Story {
+    pub const ALL: &[Story] = &[
+        Story::PingPong,
+        Story::ReplacedDisk,
+        Story::DiskByDisk,
+        Story::RotEverywhere,
+        Story::DeposedLeader,
+        Story::LeftBehind,
+        Story::Flapping,
+        Story::SlowLeader,
+        Story::SlowFollower,
+        Story::LastingSlowness,
+        Story::OldCopy,
+        Story::EditedList,
+        Story::UnwitnessedRollback,
+        Story::VolumeSnapshots,
+        Story::PoisonedRequest,
+        Story::LostMajority,
+        Story::FlippedBits,
+    ];
 
-impl Scenario {
     /// Picks a scenario, or `None` for independent random faults.
-    pub(crate) fn roll(seed: u64, rng: &mut SimRng) -> Option<Scenario> {
-        use Scenario::*;
+    pub(crate) fn roll(seed: u64, rng: &mut SimRng) -> Option<Story> {
+        use Story::*;
         // Scenarios with a narrower timing window are picked more often.
         let often = [
             PingPong,
@@ -80,7 +83,7 @@ impl Scenario {
                 *rng.pick(&others)
             }
         });
-        // A separate generator leaves the plans of the other seeds unchanged.
+
         let mut operator = SimRng::new(seed ^ 0x09e7);
         let procedures = [
             EditedList,
@@ -105,38 +108,36 @@ impl Scenario {
     }
 
     /// Adds the scenario's faults to `plan` and adjusts its parameters.
-    pub(crate) fn apply_to(self, plan: &mut SimPlan, rng: &mut SimRng) {
-        // A separate generator, so that a new variant leaves the plans of the other seeds
-        // unchanged.
+    pub(crate) fn apply_to(self, plan: &mut RunPlan, rng: &mut SimRng) {
         let mut variant = SimRng::new(plan.seed ^ 0x7e71);
         match self {
-            Scenario::PingPong => ping_pong(plan, rng),
-            Scenario::ReplacedDisk => match variant.below(10) {
+            Story::PingPong => ping_pong(plan, rng),
+            Story::ReplacedDisk => match variant.below(10) {
                 0..3 => retired_disk(plan, rng),
                 3 => stale_config(plan, rng),
                 _ => replaced_disk(plan, rng),
             },
-            Scenario::DiskByDisk => disk_by_disk(plan, rng),
-            Scenario::RotEverywhere => rot_everywhere(plan, rng),
-            Scenario::DeposedLeader => deposed_leader(plan, rng),
-            Scenario::LeftBehind => left_behind(plan, rng),
-            Scenario::Flapping if variant.chance(40) => {
+            Story::DiskByDisk => disk_by_disk(plan, rng),
+            Story::RotEverywhere => rot_everywhere(plan, rng),
+            Story::DeposedLeader => deposed_leader(plan, rng),
+            Story::LeftBehind => left_behind(plan, rng),
+            Story::Flapping if variant.chance(40) => {
                 crate::maintenance::maintenance(plan, &mut variant)
             }
-            Scenario::Flapping => flapping(plan, rng),
-            Scenario::SlowLeader => slow_leader(plan, rng),
-            Scenario::SlowFollower => slow_follower(plan, rng),
-            Scenario::LastingSlowness => crate::slowness::lasting_slowness(plan, rng),
-            Scenario::OldCopy => old_copy(plan, rng),
-            Scenario::EditedList if variant.chance(40) => {
+            Story::Flapping => flapping(plan, rng),
+            Story::SlowLeader => slow_leader(plan, rng),
+            Story::SlowFollower => slow_follower(plan, rng),
+            Story::LastingSlowness => crate::slowness::lasting_slowness(plan, rng),
+            Story::OldCopy => old_copy(plan, rng),
+            Story::EditedList if variant.chance(40) => {
                 crate::mistakes::one_mistake(plan, &mut variant)
             }
-            Scenario::EditedList => edited_list(plan, rng, variant.chance(50)),
-            Scenario::UnwitnessedRollback => unwitnessed_rollback(plan, rng),
-            Scenario::VolumeSnapshots => volume_snapshots(plan, rng),
-            Scenario::PoisonedRequest => poisoned_request(plan, rng),
-            Scenario::LostMajority => lost_majority(plan, rng),
-            Scenario::FlippedBits => flipped_bits(plan, rng),
+            Story::EditedList => edited_list(plan, rng, variant.chance(50)),
+            Story::UnwitnessedRollback => unwitnessed_rollback(plan, rng),
+            Story::VolumeSnapshots => volume_snapshots(plan, rng),
+            Story::PoisonedRequest => poisoned_request(plan, rng),
+            Story::LostMajority => lost_majority(plan, rng),
+            Story::FlippedBits => flipped_bits(plan, rng),
         }
     }
 }
@@ -147,33 +148,33 @@ fn about(rng: &mut SimRng, ms: u64, percent: u64) -> u64 {
     least + rng.below(least as usize + 1) as u64
 }
 
-fn voter(plan: &SimPlan, rng: &mut SimRng) -> u16 {
+fn voter(plan: &RunPlan, rng: &mut SimRng) -> u16 {
     1 + rng.below(usize::from(plan.voters)) as u16
 }
 
 /// Returns a random voter that is not in `but`.
-fn another(plan: &SimPlan, rng: &mut SimRng, but: &[u16]) -> u16 {
+fn another(plan: &RunPlan, rng: &mut SimRng, but: &[u16]) -> u16 {
     let others: Vec<u16> = (1..=plan.voters)
         .filter(|server| !but.contains(server))
         .collect();
     *rng.pick(&others)
 }
 
-impl SimPlan {
-    pub(crate) fn schedule_fault(&mut self, at_ms: u64, fault: SimFault) {
+impl RunPlan {
+    pub(crate) fn schedule_fault(&mut self, at_ms: u64, fault: Fault) {
         self.faults.push((at_ms, fault));
     }
 }
 
 /// Short-lived leaders on disks of different speeds, so that each new leader meets batches that its
 /// predecessor left on a minority.
-fn ping_pong(plan: &mut SimPlan, rng: &mut SimRng) {
+fn ping_pong(plan: &mut RunPlan, rng: &mut SimRng) {
     plan.voters = 3;
     plan.election_timeout_ms = *rng.pick(&[60, 60, 120]);
     plan.duration_ms = 3000 + rng.below(3000) as u64;
     plan.schedule_fault(
         300 + rng.below(300) as u64,
-        SimFault::Usurp {
+        Fault::Usurp {
             for_ms: plan.duration_ms,
         },
     );
@@ -183,7 +184,7 @@ fn ping_pong(plan: &mut SimPlan, rng: &mut SimRng) {
         let for_ms = 100 + rng.below(600) as u64;
         plan.schedule_fault(
             at_ms,
-            SimFault::SlowDisk {
+            Fault::SlowDisk {
                 server,
                 factor: *rng.pick(&[5, 20, 60]),
                 for_ms,
@@ -194,7 +195,7 @@ fn ping_pong(plan: &mut SimPlan, rng: &mut SimRng) {
 }
 
 /// A disk is replaced while another voter lags; then the only up-to-date voter is down for a while.
-fn replaced_disk(plan: &mut SimPlan, rng: &mut SimRng) {
+fn replaced_disk(plan: &mut RunPlan, rng: &mut SimRng) {
     plan.voters = 3;
     plan.clients = plan.clients.max(3);
     plan.election_timeout_ms = 300;
@@ -209,21 +210,21 @@ fn replaced_disk(plan: &mut SimPlan, rng: &mut SimRng) {
     let gone_ms = wiped_ms + 100 + rng.below(300) as u64;
     plan.schedule_fault(
         lags_ms,
-        SimFault::Isolate {
+        Fault::Isolate {
             server: lags,
             for_ms: gone_ms - lags_ms - 3,
         },
     );
     plan.schedule_fault(
         wiped_ms,
-        SimFault::Wipe {
+        Fault::Wipe {
             server: replaced,
             down_ms: 1,
         },
     );
     plan.schedule_fault(
         wiped_ms + 2,
-        SimFault::SlowDisk {
+        Fault::SlowDisk {
             server: replaced,
             factor: *rng.pick(&[10, 30, 80]),
             for_ms: 2500,
@@ -231,7 +232,7 @@ fn replaced_disk(plan: &mut SimPlan, rng: &mut SimRng) {
     );
     plan.schedule_fault(
         gone_ms,
-        SimFault::Isolate {
+        Fault::Isolate {
             server: knows,
             for_ms: 1500 + rng.below(1000) as u64,
         },
@@ -242,7 +243,7 @@ fn replaced_disk(plan: &mut SimPlan, rng: &mut SimRng) {
 /// A voter boots on an empty disk and is readmitted. Later its old disk returns. In most runs the
 /// only other running voter has lost power in between and missed the latest writes, and the voter
 /// that has them is unreachable.
-fn retired_disk(plan: &mut SimPlan, rng: &mut SimRng) {
+fn retired_disk(plan: &mut RunPlan, rng: &mut SimRng) {
     plan.voters = 3;
     plan.observers = 0;
     plan.reconfigures = false;
@@ -253,10 +254,10 @@ fn retired_disk(plan: &mut SimPlan, rng: &mut SimRng) {
     let lags = another(plan, rng, &[knows]);
     let retired = another(plan, rng, &[knows, lags]);
     let wiped_ms = 500 + rng.below(300) as u64;
-    plan.schedule_fault(wiped_ms, SimFault::Copy { server: retired });
+    plan.schedule_fault(wiped_ms, Fault::Copy { server: retired });
     plan.schedule_fault(
         wiped_ms,
-        SimFault::Wipe {
+        Fault::Wipe {
             server: retired,
             down_ms: 1,
         },
@@ -265,7 +266,7 @@ fn retired_disk(plan: &mut SimPlan, rng: &mut SimRng) {
     let back_ms = lags_ms + 100 + rng.below(300) as u64;
     plan.schedule_fault(
         back_ms,
-        SimFault::PutBack {
+        Fault::PutBack {
             server: retired,
             down_ms: 1,
         },
@@ -273,14 +274,14 @@ fn retired_disk(plan: &mut SimPlan, rng: &mut SimRng) {
     if rng.chance(80) {
         plan.schedule_fault(
             lags_ms,
-            SimFault::PowerCut {
+            Fault::PowerCut {
                 server: lags,
                 down_ms: back_ms - lags_ms,
             },
         );
         plan.schedule_fault(
             back_ms,
-            SimFault::Isolate {
+            Fault::Isolate {
                 server: knows,
                 for_ms: 800 + rng.below(500) as u64,
             },
@@ -291,7 +292,7 @@ fn retired_disk(plan: &mut SimPlan, rng: &mut SimRng) {
 
 /// A voter whose configuration lists only itself loses its disk. In half of the runs the other two
 /// have no leader for a while, because one of them is down.
-fn stale_config(plan: &mut SimPlan, rng: &mut SimRng) {
+fn stale_config(plan: &mut RunPlan, rng: &mut SimRng) {
     plan.voters = 3;
     plan.observers = 0;
     plan.reconfigures = false;
@@ -299,10 +300,10 @@ fn stale_config(plan: &mut SimPlan, rng: &mut SimRng) {
     plan.election_timeout_ms = *rng.pick(&[60, 120]);
     let stale = voter(plan, rng);
     let wiped_ms = 600 + rng.below(300) as u64;
-    plan.schedule_fault(wiped_ms, SimFault::StaleConfig { server: stale });
+    plan.schedule_fault(wiped_ms, Fault::StaleConfig { server: stale });
     plan.schedule_fault(
         wiped_ms,
-        SimFault::Wipe {
+        Fault::Wipe {
             server: stale,
             down_ms: *rng.pick(&[1, 200]),
         },
@@ -310,7 +311,7 @@ fn stale_config(plan: &mut SimPlan, rng: &mut SimRng) {
     if rng.chance(50) {
         plan.schedule_fault(
             wiped_ms,
-            SimFault::PowerCut {
+            Fault::PowerCut {
                 server: another(plan, rng, &[stale]),
                 down_ms: 1200,
             },
@@ -321,7 +322,7 @@ fn stale_config(plan: &mut SimPlan, rng: &mut SimRng) {
 
 /// Disks are replaced in turn, each as soon as the others form a quorum, while servers (mostly
 /// leaders) crash.
-fn disk_by_disk(plan: &mut SimPlan, rng: &mut SimRng) {
+fn disk_by_disk(plan: &mut RunPlan, rng: &mut SimRng) {
     plan.voters = *rng.pick(&[3, 3, 5]);
     plan.clients = plan.clients.max(3);
     plan.duration_ms = 5000 + rng.below(3000) as u64;
@@ -330,20 +331,20 @@ fn disk_by_disk(plan: &mut SimPlan, rng: &mut SimRng) {
     for turn in 0..2 * u64::from(plan.voters) {
         let server = 1 + (turn % u64::from(plan.voters)) as u16;
         let down_ms = *rng.pick(&[1, 20, 200]);
-        plan.schedule_fault(500 + turn * every_ms, SimFault::Replace { server, down_ms });
+        plan.schedule_fault(500 + turn * every_ms, Fault::Replace { server, down_ms });
     }
     let mut at_ms = 600;
     while at_ms < plan.duration_ms && rng.chance(95) {
         let server = *rng.pick(&[0, 0, 1, 2, 3]);
         let down_ms = 1 + rng.below(300) as u64;
         let fault = match rng.below(4) {
-            0 => SimFault::Kill { server, down_ms },
-            1 => SimFault::PowerCut { server, down_ms },
-            2 => SimFault::Isolate {
+            0 => Fault::Kill { server, down_ms },
+            1 => Fault::PowerCut { server, down_ms },
+            2 => Fault::Isolate {
                 server,
                 for_ms: down_ms,
             },
-            _ => SimFault::SlowDisk {
+            _ => Fault::SlowDisk {
                 server,
                 factor: 50,
                 for_ms: 3 * down_ms,
@@ -356,7 +357,7 @@ fn disk_by_disk(plan: &mut SimPlan, rng: &mut SimRng) {
 
 /// All disks are corrupted before any server restarts. Ranges that a peer still has are repaired;
 /// servers that lost files must not bootstrap a new ensemble.
-fn rot_everywhere(plan: &mut SimPlan, rng: &mut SimRng) {
+fn rot_everywhere(plan: &mut RunPlan, rng: &mut SimRng) {
     plan.voters = 3;
     plan.duration_ms = 2500;
     let files = rng.chance(30);
@@ -366,18 +367,18 @@ fn rot_everywhere(plan: &mut SimPlan, rng: &mut SimRng) {
         plan.schedule_fault(
             1000 + turn * 10,
             if files {
-                SimFault::LoseLog { server, pick }
+                Fault::LoseLog { server, pick }
             } else {
-                SimFault::Rot { server, pick }
+                Fault::Rot { server, pick }
             },
         );
     }
-    plan.schedule_fault(1400, SimFault::Blackout { down_ms: 50 });
+    plan.schedule_fault(1400, Fault::Blackout { down_ms: 50 });
 }
 
 /// A deposed leader keeps leading for a while because messages are delayed. Clients on both sides
 /// use the same registers.
-fn deposed_leader(plan: &mut SimPlan, rng: &mut SimRng) {
+fn deposed_leader(plan: &mut RunPlan, rng: &mut SimRng) {
     plan.focus = WorkloadFocus::Registers;
     plan.clients = 3 + rng.below(3);
     plan.election_timeout_ms = *rng.pick(&[120, 120, 300]);
@@ -389,20 +390,20 @@ fn deposed_leader(plan: &mut SimPlan, rng: &mut SimRng) {
         let for_ms = about(rng, timeout_ms, 200);
         plan.schedule_fault(
             at_ms,
-            SimFault::Deafen {
+            Fault::Deafen {
                 server: 0,
                 for_ms: late_ms,
             },
         );
-        plan.schedule_fault(muted_ms, SimFault::Mute { server: 0, for_ms });
+        plan.schedule_fault(muted_ms, Fault::Mute { server: 0, for_ms });
         plan.schedule_fault(
             at_ms + late_ms + 1 + rng.below(3) as u64,
-            SimFault::Deafen { server: 0, for_ms },
+            Fault::Deafen { server: 0, for_ms },
         );
         if rng.chance(30) {
             plan.schedule_fault(
                 muted_ms,
-                SimFault::Pause {
+                Fault::Pause {
                     server: 0,
                     for_ms: about(rng, timeout_ms, 60),
                 },
@@ -414,14 +415,14 @@ fn deposed_leader(plan: &mut SimPlan, rng: &mut SimRng) {
 
 /// A leader with uncommitted batches is partitioned until the others' logs no longer reach back to
 /// it. Its snapshot transfer is then followed by a crash, or the snapshot is corrupt at the source.
-fn left_behind(plan: &mut SimPlan, rng: &mut SimRng) {
+fn left_behind(plan: &mut RunPlan, rng: &mut SimRng) {
     plan.voters = 3;
     plan.snapshot_txns = 15;
     plan.clients = plan.clients.max(3);
     if rng.chance(60) {
         plan.schedule_fault(
             300,
-            SimFault::Interrupt {
+            Fault::Interrupt {
                 for_ms: plan.duration_ms,
             },
         );
@@ -431,13 +432,13 @@ fn left_behind(plan: &mut SimPlan, rng: &mut SimRng) {
     while at_ms < plan.duration_ms {
         let for_ms = 800 + rng.below(1000) as u64;
         let server = if rng.chance(70) { 0 } else { voter(plan, rng) };
-        plan.schedule_fault(at_ms, SimFault::Isolate { server, for_ms });
+        plan.schedule_fault(at_ms, Fault::Isolate { server, for_ms });
         at_ms += for_ms;
         if std::mem::take(&mut rots) {
             // The returning server is about to request this snapshot.
             plan.schedule_fault(
                 at_ms - rng.below(20) as u64,
-                SimFault::RotSnapshot {
+                Fault::RotSnapshot {
                     server: 0,
                     pick: rng.roll() as u32,
                 },
@@ -448,9 +449,9 @@ fn left_behind(plan: &mut SimPlan, rng: &mut SimRng) {
             let server = voter(plan, rng);
             let down_ms = 1 + rng.below(30) as u64;
             let dies = if rng.chance(50) {
-                SimFault::Kill { server, down_ms }
+                Fault::Kill { server, down_ms }
             } else {
-                SimFault::PowerCut { server, down_ms }
+                Fault::PowerCut { server, down_ms }
             };
             plan.schedule_fault(at_ms, dies);
         }
@@ -460,7 +461,7 @@ fn left_behind(plan: &mut SimPlan, rng: &mut SimRng) {
 
 /// The links between a voter and its leader flap, each direction independently, at about the
 /// election timeout.
-fn flapping(plan: &mut SimPlan, rng: &mut SimRng) {
+fn flapping(plan: &mut RunPlan, rng: &mut SimRng) {
     plan.voters = 3;
     plan.election_timeout_ms = *rng.pick(&[60, 60, 120]);
     let flaps = voter(plan, rng);
@@ -470,14 +471,14 @@ fn flapping(plan: &mut SimPlan, rng: &mut SimRng) {
         while at_ms < plan.duration_ms {
             let for_ms = about(rng, timeout_ms, *rng.clone().pick(&[60, 120, 200]));
             let (from, to) = if towards { (flaps, 0) } else { (0, flaps) };
-            plan.schedule_fault(at_ms, SimFault::Cut { from, to, for_ms });
+            plan.schedule_fault(at_ms, Fault::Cut { from, to, for_ms });
             at_ms += for_ms + *rng.pick(&[1, 2, 5, 12, 40]);
         }
     }
     if rng.chance(50) {
         plan.schedule_fault(
             800 + rng.below(1500) as u64,
-            SimFault::Isolate {
+            Fault::Isolate {
                 server: 0,
                 for_ms: about(rng, timeout_ms, 200),
             },
@@ -486,14 +487,14 @@ fn flapping(plan: &mut SimPlan, rng: &mut SimRng) {
 }
 
 /// Only the leader's disk is slow or stalls.
-fn slow_leader(plan: &mut SimPlan, rng: &mut SimRng) {
+fn slow_leader(plan: &mut RunPlan, rng: &mut SimRng) {
     plan.clients = plan.clients.max(3);
     let mut at_ms = 500 + rng.below(300) as u64;
     while at_ms < plan.duration_ms {
         let for_ms = 100 + rng.below(1500) as u64;
         plan.schedule_fault(
             at_ms,
-            SimFault::SlowDisk {
+            Fault::SlowDisk {
                 server: 0,
                 factor: *rng.pick(&[20, 100, 1000, 5000]),
                 for_ms,
@@ -505,7 +506,7 @@ fn slow_leader(plan: &mut SimPlan, rng: &mut SimRng) {
             let down_ms = 1 + rng.below(200) as u64;
             plan.schedule_fault(
                 at_ms - rng.below(300) as u64,
-                SimFault::PowerCut { server, down_ms },
+                Fault::PowerCut { server, down_ms },
             );
         }
     }
@@ -513,7 +514,7 @@ fn slow_leader(plan: &mut SimPlan, rng: &mut SimRng) {
 
 /// A voter's disk is slow until the others have recycled their logs, while many received batches
 /// still wait for it.
-fn slow_follower(plan: &mut SimPlan, rng: &mut SimRng) {
+fn slow_follower(plan: &mut RunPlan, rng: &mut SimRng) {
     plan.voters = 3;
     plan.clients = 8;
     plan.tight = true;
@@ -525,7 +526,7 @@ fn slow_follower(plan: &mut SimPlan, rng: &mut SimRng) {
     let server = voter(plan, rng);
     plan.schedule_fault(
         600,
-        SimFault::SlowDisk {
+        Fault::SlowDisk {
             server,
             factor: *rng.pick(&[40, 60, 120]),
             for_ms: plan.duration_ms,
@@ -535,7 +536,7 @@ fn slow_follower(plan: &mut SimPlan, rng: &mut SimRng) {
 
 /// A voter's disk is rolled back while another voter lags, and the leader, which alone has the
 /// acknowledged writes, is unreachable. In half of the runs all servers have lost power in between.
-fn old_copy(plan: &mut SimPlan, rng: &mut SimRng) {
+fn old_copy(plan: &mut RunPlan, rng: &mut SimRng) {
     plan.voters = 3;
     plan.observers = 0;
     plan.reconfigures = false;
@@ -545,11 +546,11 @@ fn old_copy(plan: &mut SimPlan, rng: &mut SimRng) {
     let knows = if rng.chance(80) { 3 } else { voter(plan, rng) };
     let lags = another(plan, rng, &[knows]);
     let old = another(plan, rng, &[knows, lags]);
-    plan.schedule_fault(700 + rng.below(300) as u64, SimFault::Copy { server: old });
+    plan.schedule_fault(700 + rng.below(300) as u64, Fault::Copy { server: old });
     let slow_ms = 1300 + rng.below(300) as u64;
     plan.schedule_fault(
         slow_ms,
-        SimFault::SlowDisk {
+        Fault::SlowDisk {
             server: lags,
             factor: *rng.pick(&[300, 1000]),
             for_ms: 500,
@@ -557,12 +558,12 @@ fn old_copy(plan: &mut SimPlan, rng: &mut SimRng) {
     );
     let gone_ms = slow_ms + 150 + rng.below(200) as u64;
     let back = if rng.chance(50) {
-        SimFault::PutBack {
+        Fault::PutBack {
             server: old,
             down_ms: 1,
         }
     } else {
-        SimFault::RollBack {
+        Fault::RollBack {
             server: old,
             down_ms: 1,
         }
@@ -570,7 +571,7 @@ fn old_copy(plan: &mut SimPlan, rng: &mut SimRng) {
     plan.schedule_fault(gone_ms, back);
     plan.schedule_fault(
         gone_ms,
-        SimFault::Isolate {
+        Fault::Isolate {
             server: knows,
             for_ms: 1500 + rng.below(1000) as u64,
         },
@@ -579,7 +580,7 @@ fn old_copy(plan: &mut SimPlan, rng: &mut SimRng) {
 }
 
 /// Makes the plan one of `voters` servers with a fixed membership.
-pub(crate) fn plain_ensemble(plan: &mut SimPlan, voters: u16) {
+pub(crate) fn plain_ensemble(plan: &mut RunPlan, voters: u16) {
     plan.voters = voters;
     plan.observers = 0;
     plan.reconfigures = false;
@@ -589,7 +590,7 @@ pub(crate) fn plain_ensemble(plan: &mut SimPlan, voters: u16) {
 
 /// An operator edits the server list and restarts the servers in a random order, while servers and
 /// links fail.
-fn edited_list(plan: &mut SimPlan, rng: &mut SimRng, drops_lines: bool) {
+fn edited_list(plan: &mut RunPlan, rng: &mut SimRng, drops_lines: bool) {
     let (before, voters, moved): (u16, u16, u16) = *rng.pick(&[
         (1, 3, 0),
         (3, 5, 0),
@@ -618,7 +619,7 @@ fn edited_list(plan: &mut SimPlan, rng: &mut SimRng, drops_lines: bool) {
         let server = waiting.swap_remove(rng.below(waiting.len()));
         plan.schedule_fault(
             at_ms,
-            SimFault::EditList {
+            Fault::EditList {
                 server,
                 list,
                 down_ms: *rng.pick(&[1, 50, 300]),
@@ -631,12 +632,12 @@ fn edited_list(plan: &mut SimPlan, rng: &mut SimRng, drops_lines: bool) {
         let server = rng.below(usize::from(plan.servers()) + 1) as u16;
         let for_ms = 1 + rng.below(300) as u64;
         let faults = [
-            SimFault::PowerCut {
+            Fault::PowerCut {
                 server,
                 down_ms: for_ms,
             },
-            SimFault::Isolate { server, for_ms },
-            SimFault::Usurp { for_ms },
+            Fault::Isolate { server, for_ms },
+            Fault::Usurp { for_ms },
         ];
         plan.schedule_fault(600 + rng.below(at_ms as usize) as u64, *rng.pick(&faults));
     }
@@ -644,7 +645,7 @@ fn edited_list(plan: &mut SimPlan, rng: &mut SimRng, drops_lines: bool) {
 
 /// A voter's disk is rolled back while the only other voter with the latest writes is down. Only
 /// rollback protection keeps them.
-fn unwitnessed_rollback(plan: &mut SimPlan, rng: &mut SimRng) {
+fn unwitnessed_rollback(plan: &mut RunPlan, rng: &mut SimRng) {
     plain_ensemble(plan, 3);
     plan.election_timeout_ms = *rng.pick(&[60, 120]);
     plan.rollback_protection = true;
@@ -654,22 +655,22 @@ fn unwitnessed_rollback(plan: &mut SimPlan, rng: &mut SimRng) {
     let back_ms = 1200 + rng.below(300) as u64;
     plan.schedule_fault(
         away_ms,
-        SimFault::PowerCut {
+        Fault::PowerCut {
             server: away,
             down_ms: back_ms - away_ms,
         },
     );
-    plan.schedule_fault(away_ms + 1, SimFault::Copy { server: old });
+    plan.schedule_fault(away_ms + 1, Fault::Copy { server: old });
     plan.schedule_fault(
         back_ms,
-        SimFault::PowerCut {
+        Fault::PowerCut {
             server: 6 - away - old,
             down_ms: 1000,
         },
     );
     plan.schedule_fault(
         back_ms,
-        SimFault::PutBack {
+        Fault::PutBack {
             server: old,
             down_ms: 1,
         },
@@ -679,33 +680,33 @@ fn unwitnessed_rollback(plan: &mut SimPlan, rng: &mut SimRng) {
 
 /// All servers start from volume snapshots that were taken at different times. The newest may
 /// start long after the others, which rollback protection allows for three voters.
-fn volume_snapshots(plan: &mut SimPlan, rng: &mut SimRng) {
+fn volume_snapshots(plan: &mut RunPlan, rng: &mut SimRng) {
     let down_ms = *rng.pick(&[1, 400, 1000]);
     plain_ensemble(plan, 3);
     plan.election_timeout_ms = 300;
     plan.rollback_protection = true;
     for server in 1..=plan.voters {
-        plan.schedule_fault(700 + rng.below(600) as u64, SimFault::Copy { server })
+        plan.schedule_fault(700 + rng.below(600) as u64, Fault::Copy { server })
     }
     plan.schedule_fault(
         1300 + rng.below(400) as u64,
-        SimFault::RestoreVolumes { down_ms },
+        Fault::RestoreVolumes { down_ms },
     );
     plan.duration_ms = 3500 + down_ms;
 }
 
 /// One request crashes every leader that receives it.
-fn poisoned_request(plan: &mut SimPlan, rng: &mut SimRng) {
+fn poisoned_request(plan: &mut RunPlan, rng: &mut SimRng) {
     plain_ensemble(plan, 5);
     plan.election_timeout_ms = 300;
     plan.duration_ms = 3500;
-    plan.schedule_fault(800 + rng.below(500) as u64, SimFault::Poison);
+    plan.schedule_fault(800 + rng.below(500) as u64, Fault::Poison);
 }
 
 /// A majority is lost for good, and the ensemble is recovered from one server, which has often
 /// missed writes and an election. Another server may return with its old data. Servers and links
 /// fail while the ensemble grows again.
-fn lost_majority(plan: &mut SimPlan, rng: &mut SimRng) {
+fn lost_majority(plan: &mut RunPlan, rng: &mut SimRng) {
     plain_ensemble(plan, *rng.pick(&[3, 3, 5]));
     plan.election_timeout_ms = *rng.pick(&[60, 120]);
     // Consumers and recipes cannot keep their guarantees when acknowledged writes are lost.
@@ -719,14 +720,14 @@ fn lost_majority(plan: &mut SimPlan, rng: &mut SimRng) {
     if rng.chance(60) {
         plan.schedule_fault(
             away_ms,
-            SimFault::Isolate {
+            Fault::Isolate {
                 server: survivor,
                 for_ms: lost_ms - away_ms,
             },
         );
         plan.schedule_fault(
             away_ms + 100,
-            SimFault::Kill {
+            Fault::Kill {
                 server: 0,
                 down_ms: 1,
             },
@@ -735,7 +736,7 @@ fn lost_majority(plan: &mut SimPlan, rng: &mut SimRng) {
     let old_server = rng.chance(50).then(|| another(plan, rng, &[survivor]));
     plan.schedule_fault(
         lost_ms,
-        SimFault::Recover {
+        Fault::Recover {
             server: survivor,
             old_server,
             down_ms: 1,
@@ -743,17 +744,17 @@ fn lost_majority(plan: &mut SimPlan, rng: &mut SimRng) {
     );
     plan.schedule_fault(
         lost_ms + 300 + rng.below(700) as u64,
-        SimFault::QuarantineOldData,
+        Fault::QuarantineOldData,
     );
     for _ in 0..rng.below(5) {
         let server = rng.below(usize::from(plan.voters) + 1) as u16;
         let for_ms = 1 + rng.below(300) as u64;
         let faults = [
-            SimFault::PowerCut {
+            Fault::PowerCut {
                 server,
                 down_ms: for_ms,
             },
-            SimFault::Isolate { server, for_ms },
+            Fault::Isolate { server, for_ms },
         ];
         plan.schedule_fault(lost_ms + 2 + rng.below(400) as u64, *rng.pick(&faults));
     }
@@ -761,7 +762,7 @@ fn lost_majority(plan: &mut SimPlan, rng: &mut SimRng) {
 }
 
 /// Bits flip in memory: on one server, on two at once, or while another server is down.
-fn flipped_bits(plan: &mut SimPlan, rng: &mut SimRng) {
+fn flipped_bits(plan: &mut RunPlan, rng: &mut SimRng) {
     plain_ensemble(plan, *rng.pick(&[1, 2, 3, 3, 3, 5]));
     plan.focus = WorkloadFocus::LargeTree;
     plan.scrubs = true;
@@ -772,7 +773,7 @@ fn flipped_bits(plan: &mut SimPlan, rng: &mut SimRng) {
     let at_ms = 900 + rng.below(400) as u64;
     let server = if rng.chance(40) { 0 } else { voter(plan, rng) };
     let site = *rng.pick(&[FlipSite::Data, FlipSite::Stat, FlipSite::Name]);
-    let flip = |server, site, rng: &mut SimRng| SimFault::FlipBit {
+    let flip = |server, site, rng: &mut SimRng| Fault::FlipBit {
         server,
         site,
         pick: rng.roll() as u32,
@@ -797,7 +798,7 @@ fn flipped_bits(plan: &mut SimPlan, rng: &mut SimRng) {
         ),
         3 => plan.schedule_fault(
             at_ms - 200,
-            SimFault::PowerCut {
+            Fault::PowerCut {
                 server: another(plan, rng, &[server]),
                 down_ms: 800,
             },
@@ -812,13 +813,13 @@ mod tests {
 
     #[test]
     fn every_scenario_starts_within_the_run() {
-        for story in STORIES {
+        for story in Story::ALL {
             for seed in 0..50 {
-                let mut plan = SimPlan {
+                let mut plan = RunPlan {
                     faults: Vec::new(),
                     voters: 3,
                     spares: 0,
-                    ..SimPlan::of_seed(seed)
+                    ..RunPlan::of_seed(seed)
                 };
                 story.apply_to(&mut plan, &mut SimRng::new(seed));
                 let servers = plan.servers();

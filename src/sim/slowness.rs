@@ -1,9 +1,9 @@
 //! Plans with limited bandwidth, long round trips, slow disks and large values. In
-//! [`Scenario::LastingSlowness`] they last for the whole run, and the ensemble must work meanwhile
+//! [`Story::LastingSlowness`] they last for the whole run, and the ensemble must work meanwhile
 //! (`world::slowness`).
 
-use crate::plan::{SimFault, SimPlan, WorkloadFocus};
-use crate::scenario::Scenario;
+use crate::plan::{Fault, RunPlan, WorkloadFocus};
+use crate::scenario::Story;
 use falconer_core::testing::random::SimRng;
 use falconer_wire::limits::FRAME_BYTES_MAX;
 
@@ -13,7 +13,7 @@ const HALF_SECOND_FSYNC: u64 = 2800;
 const LASTING_MS: u64 = 3_600_000;
 
 /// Makes `plan` a run with default timeouts in which one kind of slowness lasts.
-pub(crate) fn lasting_slowness(plan: &mut SimPlan, rng: &mut SimRng) {
+pub(crate) fn lasting_slowness(plan: &mut RunPlan, rng: &mut SimRng) {
     plan.voters = *rng.pick(&[3, 3, 5]);
     plan.observers = 0;
     plan.reconfigures = false;
@@ -28,7 +28,7 @@ pub(crate) fn lasting_slowness(plan: &mut SimPlan, rng: &mut SimRng) {
     plan.snapshot_txns = 100_000;
     plan.duration_ms = 30_000;
     plan.events_max = 300_000;
-    let network = |kbit_per_s, round_trip_ms| SimFault::SlowNetwork {
+    let network = |kbit_per_s, round_trip_ms| Fault::SlowNetwork {
         kbit_per_s,
         round_trip_ms,
         for_ms: LASTING_MS,
@@ -37,7 +37,7 @@ pub(crate) fn lasting_slowness(plan: &mut SimPlan, rng: &mut SimRng) {
         servers.map(move |server| {
             (
                 0,
-                SimFault::SlowDisk {
+                Fault::SlowDisk {
                     server,
                     factor,
                     for_ms: LASTING_MS,
@@ -45,13 +45,13 @@ pub(crate) fn lasting_slowness(plan: &mut SimPlan, rng: &mut SimRng) {
             )
         })
     };
-    let large_write = |client| SimFault::LargeWrite {
+    let large_write = |client| Fault::LargeWrite {
         client,
         frame_bytes: FRAME_BYTES_MAX,
     };
     let leader_crash = (
         12_000 + rng.below(2000) as u64,
-        SimFault::Kill {
+        Fault::Kill {
             server: 0,
             down_ms: 2000,
         },
@@ -91,11 +91,11 @@ pub(crate) fn lasting_slowness(plan: &mut SimPlan, rng: &mut SimRng) {
                 .extend((0..2).map(|client| (500, large_write(client))));
             plan.faults.extend([
                 (2500, network(1000, 1)),
-                (3000, SimFault::LoseServerAndClients { server: 1 }),
+                (3000, Fault::LoseServerAndClients { server: 1 }),
             ]);
             plan.faults.push((
                 1200,
-                SimFault::Kill {
+                Fault::Kill {
                     server: 0,
                     down_ms: 1,
                 },
@@ -112,9 +112,9 @@ pub(crate) fn lasting_slowness(plan: &mut SimPlan, rng: &mut SimRng) {
     }
 }
 
-impl SimPlan {
+impl RunPlan {
     pub(crate) fn has_sustained_slowness(&self) -> bool {
-        self.story == Some(Scenario::LastingSlowness)
+        self.story == Some(Story::LastingSlowness)
     }
 
     /// Adds a period of limited bandwidth to some runs with random faults, and large values to some
@@ -128,7 +128,7 @@ impl SimPlan {
         let at_ms = rng.below(self.duration_ms as usize / 2) as u64;
         self.faults.push((
             at_ms,
-            SimFault::SlowNetwork {
+            Fault::SlowNetwork {
                 kbit_per_s,
                 round_trip_ms,
                 for_ms: self.duration_ms / 2,
@@ -138,7 +138,7 @@ impl SimPlan {
             let frame_bytes = *rng.pick(&[100_000, 300_000, FRAME_BYTES_MAX]);
             self.faults.push((
                 at_ms,
-                SimFault::LargeWrite {
+                Fault::LargeWrite {
                     client: rng.below(self.clients),
                     frame_bytes,
                 },

@@ -57,11 +57,11 @@ pub struct ProcessSettings {
     pub relays: bool,
     /// Uses very small queue limits.
     pub tight: bool,
-    /// See [`crate::plan::SimPlan::small_writes`].
+    /// See [`crate::plan::RunPlan::small_writes`].
     pub small_writes: bool,
-    /// See [`crate::plan::SimPlan::offloads`].
+    /// See [`crate::plan::RunPlan::offloads`].
     pub offloads: bool,
-    /// See [`crate::plan::SimPlan::tunes`].
+    /// See [`crate::plan::RunPlan::tunes`].
     pub tunes: bool,
     /// Persists watermarks frequently and retains logs for lagging peers. Otherwise more syncs use
     /// snapshots.
@@ -70,7 +70,7 @@ pub struct ProcessSettings {
     pub rollback_protection: bool,
     /// The run has an edited server list, so links depend on each server's roster.
     pub edits_list: bool,
-    /// See [`crate::plan::SimPlan::scrubs`].
+    /// See [`crate::plan::RunPlan::scrubs`].
     pub scrubs: bool,
 }
 
@@ -133,22 +133,19 @@ pub(super) fn server_options(settings: &ProcessSettings) -> ServerOptions {
         200
     };
     let has_commit_window = settings.tunes && rng.chance(20);
-    // In half of the runs, leaders wait for a backlogged stage, and other servers may use it to catch
-    // up. Its default thresholds are too high for the batches of a run.
-    let uses_stage_fully = settings.tunes && SimRng::new(run_seed ^ 0x5fe1).chance(50);
     let mut apply_stage = ApplyStageOptions {
         has_core: has_apply_stage,
         ..ApplyStageOptions::default()
     };
-    if has_apply_stage || (uses_stage_fully && rng.chance(50)) {
+    // Without a core, the stage only serves to catch up. Its default thresholds are too high for the
+    // batches of a run.
+    if has_apply_stage || (settings.tunes && rng.chance(50)) {
         apply_stage.config = ApplyStageConfig {
             batch_bytes_min: stage_from_bytes,
             backlog_bytes_max: 4 << 10,
         };
     }
-    if !uses_stage_fully {
-        apply_stage.backlog_batches = None;
-    }
+
     let mut keeper = KeeperProfile::default();
     if settings.version >= version::KEEPER_CVERSION {
         keeper.rules = WriteRules::keeper(FRAME_BYTES_MAX);

@@ -22,28 +22,42 @@ fn an_unknown_mutant_is_an_error() {
 // Known bugs exist only with debug assertions.
 #[cfg(debug_assertions)]
 #[test]
-fn a_saved_plan_must_detect_its_mutant() {
-    use falconer_sim::regressions::{DIRECTORY, Regression};
+fn a_plan_that_misses_its_mutant_fails_until_it_is_refreshed() {
+    use falconer_sim::plan::RunPlan;
+    use falconer_sim::regressions::{DIRECTORY, SavedPlan};
     use std::path::Path;
 
     let root = Path::new(env!("CARGO_TARGET_TMPDIR")).join("stale-plan");
     std::fs::create_dir_all(root.join(DIRECTORY)).unwrap();
-    let mut saved =
-        Regression::read(Path::new("regressions/quota-with-writes-in-flight.toml")).unwrap();
-    // A bug of followers, which the first seed detects, in a plan without followers.
-    saved.mutant = Some("AcksUnconfirmed".to_owned());
-    saved.plan.voters = 1;
-    saved
-        .write(&root.join(DIRECTORY).join("stale.toml"))
+    // A bug of followers, which most seeds detect, in a plan without followers.
+    let standalone = (0..)
+        .map(RunPlan::of_seed)
+        .find(|plan| plan.servers() == 1)
         .unwrap();
+    let saved = SavedPlan {
+        what: "a description".to_owned(),
+        mutant: Some("AcksUnconfirmed".to_owned()),
+        plan: RunPlan {
+            duration_ms: 100,
+            clients: 1,
+            ..standalone
+        },
+    };
+    let file = root.join(DIRECTORY).join("stale.toml");
+    saved.write(&file).unwrap();
 
-    let output = Command::new(env!("CARGO_BIN_EXE_sim"))
-        .args(["--mutants", "300", "--mutant", "AcksUnconfirmed"])
-        .current_dir(root)
-        .output()
-        .expect("it starts");
-    let printed = String::from_utf8_lossy(&output.stdout);
-    assert!(printed.contains("NOT DETECTED by stale.toml"), "{printed}");
-    assert!(printed.contains("1 of 1 mutants detected"), "{printed}");
-    assert_eq!(output.status.code(), Some(1));
+    let expect = |mode, code, text| {
+        let output = Command::new(env!("CARGO_BIN_EXE_sim"))
+            .args([mode, "300", "--mutant", "AcksUnconfirmed"])
+            .current_dir(&root)
+            .output()
+            .expect("it starts");
+        let printed = String::from_utf8_lossy(&output.stdout);
+        assert!(printed.contains(text), "{printed}");
+        assert_eq!(output.status.code(), Some(code));
+    };
+    expect("--mutants", 1, "NOT DETECTED by stale.toml");
+    expect("--refresh", 0, "stale.toml: saved");
+    expect("--mutants", 0, "detected by the plan stale.toml");
+    assert_eq!(SavedPlan::read(&file).unwrap().what, saved.what);
 }

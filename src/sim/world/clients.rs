@@ -26,7 +26,7 @@ struct SimClientLink {
 }
 
 impl ClientSlot {
-    pub(super) fn new(id: u64, plan: &SimPlan, rng: &mut SimRng) -> ClientSlot {
+    pub(super) fn new(id: u64, plan: &RunPlan, rng: &mut SimRng) -> ClientSlot {
         let mut client = SimClient::new(id, plan.focus, plan.linearizable_reads, rng);
         if plan.has_sustained_slowness() {
             // No request transfers leadership, so every election is the servers' own decision.

@@ -178,7 +178,10 @@ mod tests {
 
     #[test]
     fn consumers_receive_exactly_the_committed_history() {
-        let reports = [17, 27, 37].map(|seed| run(SimPlan::of_seed(seed)));
+        let plans = (0..)
+            .map(RunPlan::of_seed)
+            .filter(|plan| plan.consumers > 0);
+        let reports: Vec<_> = plans.take(4).map(run_plan).collect();
         assert!(
             reports.iter().map(|report| report.consumed).sum::<u64>() > 100,
             "{reports:?}"

@@ -49,56 +49,55 @@ impl World {
 
     /// Injects a process or clock fault and returns its name; `None` for other faults or if there
     /// is no target.
-    fn inject_process_fault(&mut self, fault: SimFault) -> Option<&'static str> {
+    fn inject_process_fault(&mut self, fault: Fault) -> Option<&'static str> {
         let now_us = self.now_us;
         match fault {
-            SimFault::Stop { server, down_ms } => {
+            Fault::Stop { server, down_ms } => {
                 let server = self.fault_target(server)?;
                 self.ask_to_stop(server);
                 self.stop(server, down_ms * 1000);
                 Some("stop")
             }
-            crate::plan::KEEPER_MODE => None,
-            SimFault::Upgrade { server, down_ms } => {
+            Fault::Upgrade { server, down_ms } => {
                 self.machine(server).reads = self.plan.newest_version();
                 self.stop(server, down_ms * 1000);
                 Some("upgrade")
             }
-            SimFault::Kill { server, down_ms } => {
+            Fault::Kill { server, down_ms } => {
                 let server = self.fault_target(server)?;
                 self.crash(server, false, down_ms * 1000);
                 Some("kill")
             }
-            SimFault::PowerCut { server, down_ms } => {
+            Fault::PowerCut { server, down_ms } => {
                 let server = self.fault_target(server)?;
                 self.crash(server, true, down_ms * 1000);
                 Some("power cut")
             }
-            SimFault::Blackout { down_ms } => {
+            Fault::Blackout { down_ms } => {
                 for server in 1..=self.plan.servers() {
                     self.crash(server, true, down_ms * 1000);
                 }
                 Some("blackout")
             }
-            SimFault::Pause { server, for_ms } => {
+            Fault::Pause { server, for_ms } => {
                 let server = self.fault_target(server)?;
                 self.machine(server).paused_until_us = now_us + for_ms * 1000;
                 Some("pause")
             }
-            SimFault::Usurp { for_ms } => {
+            Fault::Usurp { for_ms } => {
                 self.claimed_until_us = now_us + for_ms * 1000;
                 Some("usurpers")
             }
-            SimFault::Interrupt { for_ms } => {
+            Fault::Interrupt { for_ms } => {
                 self.interrupted_until_us = now_us + for_ms * 1000;
                 Some("interruption")
             }
-            SimFault::ClockStep { server, by_ms } => {
+            Fault::ClockStep { server, by_ms } => {
                 let server = self.fault_target(server)?;
                 self.machine(server).clock.step(by_ms);
                 Some("clock step")
             }
-            SimFault::StaleConfig { server } => {
+            Fault::StaleConfig { server } => {
                 // An empty server that is a quorum by its file may bootstrap before the others have
                 // data.
                 recovery::inspect(&self.machine(server).disk)
@@ -107,7 +106,7 @@ impl World {
                 self.machine(server).has_stale_config = true;
                 Some("stale configuration")
             }
-            SimFault::Client { client } if client < self.clients.len() => {
+            Fault::Client { client } if client < self.clients.len() => {
                 self.cut_client(client);
                 Some("client")
             }
@@ -115,36 +114,36 @@ impl World {
         }
     }
 
-    fn inject_network_fault(&mut self, fault: SimFault) -> Option<&'static str> {
+    fn inject_network_fault(&mut self, fault: Fault) -> Option<&'static str> {
         match fault {
-            SimFault::Reset { a, b } => {
+            Fault::Reset { a, b } => {
                 let a = self.fault_target(a)?;
                 let b = self.fault_target(b)?;
                 self.break_link(a, b);
                 Some("reset")
             }
-            SimFault::Cut { from, to, for_ms } => {
+            Fault::Cut { from, to, for_ms } => {
                 let from = self.fault_target(from)?;
                 let to = self.fault_target(to)?;
                 self.net.cut(from, to, self.now_us + for_ms * 1000);
                 Some("one-way cut")
             }
-            SimFault::Isolate { server, for_ms } => {
+            Fault::Isolate { server, for_ms } => {
                 let server = self.fault_target(server)?;
                 self.cut_off(server, for_ms * 1000, true, true);
                 Some("isolation")
             }
-            SimFault::Mute { server, for_ms } => {
+            Fault::Mute { server, for_ms } => {
                 let server = self.fault_target(server)?;
                 self.cut_off(server, for_ms * 1000, true, false);
                 Some("muted")
             }
-            SimFault::Deafen { server, for_ms } => {
+            Fault::Deafen { server, for_ms } => {
                 let server = self.fault_target(server)?;
                 self.cut_off(server, for_ms * 1000, false, true);
                 Some("deafened")
             }
-            SimFault::Lie { server, for_ms }
+            Fault::Lie { server, for_ms }
                 if !self.invariants.ensemble().is_voter(server) && !self.plan.reconfigures =>
             {
                 self.faulty_peers.insert(server);
@@ -155,10 +154,10 @@ impl World {
         }
     }
 
-    fn inject_disk_fault(&mut self, fault: SimFault, index: usize) -> Option<&'static str> {
+    fn inject_disk_fault(&mut self, fault: Fault, index: usize) -> Option<&'static str> {
         let now_us = self.now_us;
         match fault {
-            SimFault::SlowDisk {
+            Fault::SlowDisk {
                 server,
                 factor,
                 for_ms,
@@ -169,14 +168,14 @@ impl World {
                 machine.slow_until_us = now_us + for_ms * 1000;
                 Some("slow disk")
             }
-            SimFault::DiskError { server, job } => {
+            Fault::DiskError { server, job } => {
                 let server = self.fault_target(server)?;
                 let machine = self.machine(server);
                 machine.fail_next_write |= !job;
                 machine.fail_next_job |= job;
                 Some("disk error")
             }
-            SimFault::BadStart {
+            Fault::BadStart {
                 server,
                 down_ms,
                 read,
@@ -186,7 +185,7 @@ impl World {
                 self.machine(server).fail_read = Some(read);
                 Some("bad start")
             }
-            SimFault::DiskFull { server, for_ms } => {
+            Fault::DiskFull { server, for_ms } => {
                 let server = self.fault_target(server)?;
                 let machine = self.machine(server);
                 machine.full_until_us = now_us + for_ms * 1000;
@@ -194,27 +193,27 @@ impl World {
                 self.after(for_ms * 1000, SimEvent::FreeSpace { server });
                 Some("full disk")
             }
-            SimFault::Shortage { server, for_ms } => {
+            Fault::Shortage { server, for_ms } => {
                 self.begin_shortage(self.fault_target(server)?, for_ms);
                 Some("shortage")
             }
-            SimFault::RotSnapshot { server, pick } => {
+            Fault::RotSnapshot { server, pick } => {
                 let server = self.fault_target(server)?;
                 self.damage(server, damage::rot_snapshot, pick)
                     .then_some("rotten snapshot")
             }
-            SimFault::Rot { server, pick } => {
+            Fault::Rot { server, pick } => {
                 self.damage(server, damage::rot, pick).then_some("bit rot")
             }
-            SimFault::Misdirect { server, pick } => self
+            Fault::Misdirect { server, pick } => self
                 .damage(server, damage::misdirect, pick)
                 .then_some("misdirected write"),
             // Wiping the last disk with any history would bootstrap a new ensemble.
-            SimFault::Wipe { server, down_ms } if self.invariants.others_have_history(server) => {
+            Fault::Wipe { server, down_ms } if self.invariants.others_have_history(server) => {
                 self.wipe(server, down_ms * 1000);
                 Some("wipe")
             }
-            SimFault::Replace { server, down_ms } => {
+            Fault::Replace { server, down_ms } => {
                 let others_do = self
                     .invariants
                     .is_quorum(|other| other != server && self.is_member(other));
@@ -229,19 +228,19 @@ impl World {
                 self.wipe(server, down_ms * 1000);
                 Some("replacement")
             }
-            SimFault::Copy { server } => {
+            Fault::Copy { server } => {
                 let machine = self.machine(server);
                 machine.copy = Some(machine.disk.fork());
                 Some("copy of a disk")
             }
-            SimFault::LoseLog { server, pick } => {
+            Fault::LoseLog { server, pick } => {
                 self.crash(server, true, 500_000);
                 self.damage(server, damage::lose_log, pick)
                     .then_some("lost file")
             }
-            SimFault::PutBack { server, down_ms } => {
+            Fault::PutBack { server, down_ms } => {
                 let copy = self.machine(server).copy.take()?;
-                if self.plan.story == Some(Scenario::OldCopy)
+                if self.plan.story == Some(Story::OldCopy)
                     && !self.do_peers_know_rollback(server, &copy)
                 {
                     return None;
@@ -250,7 +249,7 @@ impl World {
                 self.put_back(server, copy);
                 Some("old disk")
             }
-            SimFault::RollBack { server, down_ms } => {
+            Fault::RollBack { server, down_ms } => {
                 let copy = self.machine(server).copy.take()?;
                 if !self.is_rollback_detectable(server, &copy) {
                     return None;
@@ -380,7 +379,7 @@ impl World {
         }
     }
 
-    /// Schedules the deposing of a new leader during [`SimFault::Usurp`]: sometimes before its
+    /// Schedules the deposing of a new leader during [`Fault::Usurp`]: sometimes before its
     /// first batch, sometimes after it has served requests.
     pub(super) fn claim_epoch(&mut self, server: u16, epoch: u32) {
         if self.claimed_until_us > self.now_us && self.claimed_epoch < epoch && !self.faults_over {
@@ -401,7 +400,7 @@ impl World {
         }
     }
 
-    /// During [`SimFault::Usurp`], often deposes a new leader just as a follower acknowledges
+    /// During [`Fault::Usurp`], often deposes a new leader just as a follower acknowledges
     /// batches of earlier epochs but none of the new one. The other servers lose their unsynced
     /// writes.
     pub(super) fn claim_epoch_between(&mut self, server: u16, received_us: u64) {
@@ -460,7 +459,7 @@ impl World {
         }
     }
 
-    /// During [`SimFault::Interrupt`], kills a server right after it installs a snapshot, or soon
+    /// During [`Fault::Interrupt`], kills a server right after it installs a snapshot, or soon
     /// afterwards.
     pub(super) fn interrupt(&mut self, server: u16) {
         if self.interrupted_until_us > self.now_us && self.rng.chance(40) && !self.faults_over {
@@ -696,12 +695,10 @@ impl World {
             small_writes: self.plan.small_writes,
             offloads: self.plan.offloads,
             tunes: self.plan.tunes,
-            takes_notes: self.plan.faults.iter().any(|(_, fault)| {
-                matches!(
-                    fault,
-                    SimFault::RollBack { .. } | SimFault::RestoreVolumes { .. }
-                )
-            }),
+            takes_notes: self.plan.retains_logs
+                || self.plan.faults.iter().any(|(_, fault)| {
+                    matches!(fault, Fault::RollBack { .. } | Fault::RestoreVolumes { .. })
+                }),
             rollback_protection: self.plan.rollback_protection,
             scrubs: self.plan.scrubs && self.machines[&server].reads == self.plan.newest_version(),
             edits_list: self.plan.edited_list().is_some(),
@@ -748,7 +745,7 @@ impl World {
         }
         machine.run = found.run();
         machine.next_incarnation += 1;
-        if self.plan.limited_server() == Some(server) {
+        if self.plan.limited_server == Some(server) {
             process
                 .pipeline
                 .cap_tree_bytes(*majority::LOW_TREE_LIMIT, now);

@@ -7,14 +7,14 @@ use falconer_core::integrity::Repair;
 use falconer_core::tree::BitFlip;
 
 impl World {
-    /// Injects [`SimFault::FlipBit`]. Tries again later if the server has no suitable node or is
+    /// Injects [`Fault::FlipBit`]. Tries again later if the server has no suitable node or is
     /// not serving.
     pub(super) fn inject_memory_fault(
         &mut self,
-        fault: SimFault,
+        fault: Fault,
         index: usize,
     ) -> Option<&'static str> {
-        let SimFault::FlipBit { server, site, pick } = fault else {
+        let Fault::FlipBit { server, site, pick } = fault else {
             return None;
         };
         if self

@@ -9,7 +9,7 @@ use std::sync::LazyLock;
 /// Covers a restart of the leader and the election.
 const OUTAGE_US_MAX: u64 = 1_500_000;
 
-/// The limit of [`SimPlan::limited_server`], which leaves room for a few nodes.
+/// The limit of [`RunPlan::limited_server`], which leaves room for a few nodes.
 pub(super) static LOW_TREE_LIMIT: LazyLock<usize> =
     LazyLock::new(|| TreeState::new(true).memory_bytes() + 2500);
 
@@ -38,7 +38,7 @@ impl World {
                     .servers()
                     .any(|member| member == limited)
         };
-        let may_reject = self.plan.limited_server().is_some_and(is_member)
+        let may_reject = self.plan.limited_server.is_some_and(is_member)
             && tree.memory_bytes() - tree.view().pinned_bytes() > *LOW_TREE_LIMIT;
         let commits =
             sequencer.committed() > progress.committed || sequencer.waits().proposed_bytes == 0;
@@ -46,7 +46,7 @@ impl World {
         // healthy.
         let is_needed = self
             .plan
-            .limited_server()
+            .limited_server
             .is_some_and(|limited| !self.invariants.is_quorum(|other| other != limited));
         if is_needed
             || (sequencer.proposes() && commits && (may_reject || !sequencer.is_tree_full()))

@@ -8,9 +8,9 @@ use crate::client::{SimClient, SimClientStats};
 use crate::invariants::InvariantChecker;
 use crate::machine::SimMachine;
 use crate::net::SimNetwork;
-use crate::plan::{SimFault, SimPlan};
+use crate::plan::{Fault, RunPlan};
 use crate::process::{ProcessEffect, ProcessSettings, SimProcess, waiting_config};
-use crate::scenario::Scenario;
+use crate::scenario::Story;
 use crate::server_list::SimServerList;
 use falconer_core::conn_id::ConnId;
 use falconer_core::log::DiskRoom;
@@ -33,6 +33,8 @@ use falconer_wire::version;
 use falconer_wire::zxid::Zxid;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+
+pub use crate::compat::plan::run;
 
 mod clients;
 mod consumers;
@@ -183,7 +185,7 @@ enum SimEvent {
 
 /// The complete state of a simulation.
 pub struct World {
-    plan: SimPlan,
+    plan: RunPlan,
     rng: SimRng,
     now_us: u64,
     sequence: u64,
@@ -226,7 +228,8 @@ pub struct World {
 }
 
 /// Runs a plan to completion. Panics at the first violation.
-pub fn run(plan: SimPlan) -> SimReport {
+#[doc(hidden)]
+pub fn run_plan(plan: RunPlan) -> SimReport {
     let mut world = World::new(plan);
     world.run_faults();
     world.check_slow_catch_up();
@@ -235,7 +238,7 @@ pub fn run(plan: SimPlan) -> SimReport {
 }
 
 impl World {
-    fn new(plan: SimPlan) -> World {
+    fn new(plan: RunPlan) -> World {
         let ensemble = Ensemble::majority(1..=plan.voters, plan.voters + 1..=plan.servers());
         let first = SimServerList {
             voters: plan.voters,
@@ -492,7 +495,7 @@ impl World {
         f(self, &mut process);
         process.carry_out();
         // While its disk is slow, the views stay pinned, as they would by slow backups.
-        if self.plan.limited_server() == Some(server) && self.slowness(server) == 1 {
+        if self.plan.limited_server == Some(server) && self.slowness(server) == 1 {
             process.release_applied();
         }
         process.pipeline.sequencer().assert_invariants();
@@ -641,7 +644,7 @@ impl World {
             return;
         }
         // A tree with a flipped bit in a name cannot be walked.
-        let is_flip = |(_, fault): &(u64, SimFault)| matches!(fault, SimFault::FlipBit { .. });
+        let is_flip = |(_, fault): &(u64, Fault)| matches!(fault, Fault::FlipBit { .. });
         if self.plan.faults.iter().any(is_flip) {
             return;
         }
@@ -713,12 +716,9 @@ impl World {
 }
 
 /// Derives the checker's settings from a plan.
-fn checker_settings(plan: &SimPlan) -> CheckerSettings {
-    let refusals = plan
-        .faults
-        .iter()
-        .any(|(_, fault)| matches!(fault, SimFault::DiskFull { .. } | SimFault::Shortage { .. }));
-    let SimPlan {
+fn checker_settings(plan: &RunPlan) -> CheckerSettings {
+    let refusals = plan.may_refuse_writes();
+    let RunPlan {
         linearizable_reads,
         local_sessions,
         reconfigures,

@@ -8,7 +8,7 @@ use falconer_core::handoff::message::SubmitRequest;
 /// A forwarded request: its server, run, shard, connection and sequence number.
 type RequestId = (u16, u32, u16, u64, u32);
 
-/// The state of [`SimFault::Poison`].
+/// The state of [`Fault::Poison`].
 #[derive(Clone, Copy)]
 pub(super) enum Poison {
     None,
@@ -25,14 +25,14 @@ impl World {
     /// possible yet.
     pub(super) fn inject_as_operator(
         &mut self,
-        fault: SimFault,
+        fault: Fault,
         index: usize,
     ) -> Option<&'static str> {
         match fault {
-            SimFault::EditList { server, list, .. } if self.plan.is_duplicate(server, list) => {
+            Fault::EditList { server, list, .. } if self.plan.is_duplicate(server, list) => {
                 self.start_duplicate(list.voters, index)
             }
-            SimFault::EditList {
+            Fault::EditList {
                 server,
                 list,
                 down_ms,
@@ -40,7 +40,7 @@ impl World {
                 self.edit_list(server, list, down_ms * 1000);
                 Some("edited list")
             }
-            SimFault::RestoreVolumes { down_ms } => {
+            Fault::RestoreVolumes { down_ms } => {
                 let Some(newest) = self.invariants.holder_of_all_commits() else {
                     self.after(1000, SimEvent::Fault { index });
                     return None;
@@ -56,13 +56,13 @@ impl World {
                 }
                 Some("volume snapshots")
             }
-            SimFault::Recover {
+            Fault::Recover {
                 server,
                 old_server,
                 down_ms,
             } => self.recover(server, old_server, down_ms * 1000),
-            SimFault::QuarantineOldData => self.quarantine_old_data(),
-            SimFault::Poison => {
+            Fault::QuarantineOldData => self.quarantine_old_data(),
+            Fault::Poison => {
                 self.poison = Poison::Armed;
                 Some("poison")
             }

@@ -18,7 +18,7 @@ pub(super) struct OldServer {
 }
 
 impl World {
-    /// Injects [`SimFault::Recover`]. It is only a power cut if the survivor has no membership yet.
+    /// Injects [`Fault::Recover`]. It is only a power cut if the survivor has no membership yet.
     pub(super) fn recover(
         &mut self,
         server: u16,
@@ -112,7 +112,7 @@ impl World {
             .plan
             .faults
             .iter()
-            .any(|(_, fault)| matches!(fault, SimFault::Recover { .. }));
+            .any(|(_, fault)| matches!(fault, Fault::Recover { .. }));
         !is_planned || self.invariants.ensemble().voters().eq(1..=self.plan.voters)
     }
 

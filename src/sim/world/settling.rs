@@ -28,7 +28,7 @@ impl World {
                 next_look_us = self.now_us + 100_000;
                 if self.must_stop() {
                     assert!(
-                        self.plan.story != Some(Scenario::VolumeSnapshots),
+                        self.plan.story != Some(Story::VolumeSnapshots),
                         "L6: the servers quarantine a quorum of their disks"
                     );
                     return self.stay_stopped();

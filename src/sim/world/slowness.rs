@@ -28,13 +28,9 @@ pub(super) struct SlowProgress {
 impl World {
     /// Injects a fault of this module and returns its name; `None` for other faults or if it is not
     /// possible yet.
-    pub(super) fn inject_slowness(
-        &mut self,
-        fault: SimFault,
-        index: usize,
-    ) -> Option<&'static str> {
+    pub(super) fn inject_slowness(&mut self, fault: Fault, index: usize) -> Option<&'static str> {
         match fault {
-            SimFault::SlowNetwork {
+            Fault::SlowNetwork {
                 kbit_per_s,
                 round_trip_ms,
                 for_ms,
@@ -49,8 +45,8 @@ impl World {
                 Some("slow network")
             }
             // A recipe would take the response for that of its own request.
-            SimFault::LargeWrite { .. } if self.plan.focus == WorkloadFocus::Recipes => None,
-            SimFault::LargeWrite {
+            Fault::LargeWrite { .. } if self.plan.focus == WorkloadFocus::Recipes => None,
+            Fault::LargeWrite {
                 client,
                 frame_bytes,
             } => {
@@ -65,7 +61,7 @@ impl World {
                 }
                 Some("large write")
             }
-            SimFault::LoseServerAndClients { server } => {
+            Fault::LoseServerAndClients { server } => {
                 let clients: Vec<usize> = (0..self.clients.len())
                     .filter(|client| self.clients[*client].server() == Some(server))
                     .collect();
@@ -138,9 +134,7 @@ impl World {
         let is_crash = |fault| {
             matches!(
                 fault,
-                SimFault::Kill { .. }
-                    | SimFault::Stop { .. }
-                    | SimFault::LoseServerAndClients { .. }
+                Fault::Kill { .. } | Fault::Stop { .. } | Fault::LoseServerAndClients { .. }
             )
         };
         self.plan
@@ -151,11 +145,11 @@ impl World {
     }
 
     /// Returns the planned faults from the start of the slow network on.
-    fn faults_while_slow(&self) -> impl Iterator<Item = SimFault> {
+    fn faults_while_slow(&self) -> impl Iterator<Item = Fault> {
         let faults = &self.plan.faults;
         let from_ms = faults
             .iter()
-            .find(|(_, fault)| matches!(fault, SimFault::SlowNetwork { .. }))
+            .find(|(_, fault)| matches!(fault, Fault::SlowNetwork { .. }))
             .map_or(0, |(at_ms, _)| *at_ms);
         faults
             .iter()
@@ -166,7 +160,7 @@ impl World {
     /// Returns how long commits may pause for large writes, which cross two links.
     fn large_writes_ms(&self) -> u64 {
         let bytes = self.faults_while_slow().map(|fault| {
-            if let SimFault::LargeWrite { frame_bytes, .. } = fault {
+            if let Fault::LargeWrite { frame_bytes, .. } = fault {
                 frame_bytes
             } else {
                 0
@@ -217,7 +211,7 @@ impl World {
         let delays_commits = |fault| {
             matches!(
                 fault,
-                SimFault::SlowDisk { .. } | SimFault::Kill { .. } | SimFault::Stop { .. }
+                Fault::SlowDisk { .. } | Fault::Kill { .. } | Fault::Stop { .. }
             )
         };
         let commit_ms = if self.faults_while_slow().any(delays_commits) {

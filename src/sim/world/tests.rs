@@ -1,9 +1,10 @@
 //! Short simulator runs for `cargo test`.
 
 use super::*;
-use crate::plan::WorkloadFocus;
+use crate::regressions::SavedPlan;
+use std::path::Path;
 
-/// Rare code paths that the test's seeds must reach.
+/// Rare code paths that the test's plans must reach.
 const RARE: &[&str] = &[
     "apply stage returns the tree",
     "apply stage used to catch up",
@@ -41,7 +42,7 @@ const RARE: &[&str] = &[
     "sync by truncation",
     "tree replaced",
 ];
-/// Code paths that need more seeds than the test has time for.
+/// Code paths that need more runs than the test has time for.
 const RAREST: &[&str] = &[
     "log repair abandoned",
     "committed batches held during a tree replacement",
@@ -80,20 +81,35 @@ const RAREST: &[&str] = &[
 ];
 
 #[test]
-fn many_seeds_hold_every_invariant_and_cover_rare_paths() {
-    let run_seeds = |seeds: std::ops::Range<u64>| {
-        let tallies: Vec<SimClientStats> = seeds
-            .map(|seed| run(SimPlan::of_seed(seed)).tally)
-            .collect();
-        // Each thread counts its own marks.
-        (tallies, falconer_wire::marks::take_hits())
+fn saved_plans_and_seeds_hold_every_invariant_and_cover_rare_paths() {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("regressions");
+    let saved = SavedPlan::read_all(&directory).unwrap();
+    assert!(!saved.is_empty());
+    let mut plans: Vec<_> = saved
+        .into_iter()
+        .map(|(name, saved)| (name, saved.plan))
+        .collect();
+    // `.ci/run` has the seeds below these.
+    plans.extend((200..220).map(|seed| (format!("seed {seed}"), RunPlan::of_seed(seed))));
+
+    let spawn = |plans: &[(String, RunPlan)]| {
+        let plans = plans.to_vec();
+        std::thread::spawn(move || {
+            let mut tallies = Vec::new();
+            for (name, plan) in plans {
+                let report = std::panic::catch_unwind(|| run_plan(plan));
+                tallies.push(report.unwrap_or_else(|_| panic!("{name} fails")).tally);
+            }
+            // Each thread counts its own marks.
+            (tallies, falconer_wire::marks::take_hits())
+        })
     };
+    let threads: Vec<_> = plans.chunks(plans.len().div_ceil(3)).map(spawn).collect();
+
     let mut total = SimClientStats::default();
-    let mut hits = std::collections::BTreeMap::new();
-    for thread in
-        [160..180, 180..200, 200..220].map(|seeds| std::thread::spawn(move || run_seeds(seeds)))
-    {
-        let (tallies, own_hits) = thread.join().expect("every seed passes");
+    let mut hits = BTreeMap::new();
+    for thread in threads {
+        let (tallies, own_hits) = thread.join().expect("every plan passes");
         for tally in &tallies {
             total.add(tally);
         }
@@ -103,6 +119,7 @@ fn many_seeds_hold_every_invariant_and_cover_rare_paths() {
         total.events > 100 && total.reads_checked > 1000 && total.writes_acknowledged > 1000,
         "{total:?}"
     );
+
     let missed: Vec<&str> = RARE
         .iter()
         .copied()
@@ -119,50 +136,22 @@ fn many_seeds_hold_every_invariant_and_cover_rare_paths() {
 }
 
 /// Runs three voters and five clients with a single fault after one second.
-fn one_fault(seed: u64, fault: SimFault, end_ms: u64) -> SimReport {
-    run(plan_with(seed, fault, end_ms))
+fn one_fault(seed: u64, fault: Fault, end_ms: u64) -> SimReport {
+    run_plan(plan_with(seed, fault, end_ms))
 }
 
-fn plan_with(seed: u64, fault: SimFault, end_ms: u64) -> SimPlan {
-    SimPlan {
-        seed,
-        story: None,
-        voters: 3,
-        observers: 0,
-        shards: 1,
-        clients: 5,
-        consumers: 0,
-        quota: false,
-        read_only: false,
-        tunes: false,
-        focus: WorkloadFocus::Everything,
+fn plan_with(seed: u64, fault: Fault, end_ms: u64) -> RunPlan {
+    RunPlan {
         duration_ms: end_ms,
-        events_max: 200_000,
-        election_timeout_ms: 300,
-        counter_max: u32::MAX >> 1,
-        snapshot_txns: 100_000,
-        drift_ppm: 0,
-        tight: false,
-        small_writes: false,
-        offloads: false,
-        linearizable_reads: false,
-        local_sessions: false,
-        relays: false,
-        reconfigures: false,
-        founded: false,
-        upgrades: false,
-        spares: 0,
-        wildcards: false,
-        rollback_protection: false,
-        scrubs: false,
         faults: vec![(1000, fault)],
+        ..RunPlan::plain(seed)
     }
 }
 
 fn slow_leader(seed: u64, factor: u64, for_ms: u64, end_ms: u64) -> SimReport {
     one_fault(
         seed,
-        SimFault::SlowDisk {
+        Fault::SlowDisk {
             server: 0,
             factor,
             for_ms,
@@ -179,7 +168,7 @@ fn clients_of_a_deposed_leader_keep_their_connections() {
         .map(|seed| {
             one_fault(
                 seed,
-                SimFault::Isolate {
+                Fault::Isolate {
                     server: 0,
                     for_ms: 700,
                 },
@@ -236,45 +225,34 @@ fn a_leader_whose_disk_lags_hands_over() {
 /// A graceful stop of a leader or a follower leaves no committed request without a response.
 #[test]
 fn a_graceful_stop_leaves_no_request_unanswered() {
-    let unanswered = |server, fault: fn(u16, u64) -> SimFault| -> u64 {
+    let unanswered = |server, fault: fn(u16, u64) -> Fault| -> u64 {
         (0..4)
             .map(|seed| one_fault(seed, fault(server, 300), 1500).judged.unanswered)
             .sum()
     };
     for server in 0..=3 {
         assert_eq!(
-            unanswered(server, |server, down_ms| SimFault::Stop { server, down_ms }),
+            unanswered(server, |server, down_ms| Fault::Stop { server, down_ms }),
             0,
             "server {server}"
         );
     }
     assert!(
-        unanswered(0, |server, down_ms| SimFault::Kill { server, down_ms }) > 0,
+        unanswered(0, |server, down_ms| Fault::Kill { server, down_ms }) > 0,
         "clients have requests in flight"
     );
 }
 
-/// Frequent snapshots, and a log that grows for lagging peers. A rollback enables that, even if it
-/// is never due.
-fn retaining_plan(seed: u64, fault: SimFault, end_ms: u64) -> SimPlan {
-    let faults = vec![
-        (1000, fault),
-        (
-            1_000_000,
-            SimFault::RollBack {
-                server: 1,
-                down_ms: 1,
-            },
-        ),
-    ];
-    SimPlan {
+/// Frequent snapshots, and a log that grows for lagging peers.
+fn retaining_plan(seed: u64, fault: Fault, end_ms: u64) -> RunPlan {
+    RunPlan {
         snapshot_txns: 15,
-        faults,
+        retains_logs: true,
         ..plan_with(seed, fault, end_ms)
     }
 }
 
-/// Like [`run`], but calls `observe` after each event of the fault phase.
+/// Like [`run_plan`], but calls `observe` after each event of the fault phase.
 fn run_observed(mut world: World, mut observe: impl FnMut(&World)) {
     while let Some(Reverse((at_us, _, event))) =
         world.queue.pop_if_before(world.plan.duration_ms * 1000)
@@ -309,7 +287,7 @@ fn a_learner_that_is_slower_than_the_snapshot_interval_needs_one_snapshot() {
     for seed in 0..3 {
         let mut plan = retaining_plan(
             seed,
-            SimFault::Replace {
+            Fault::Replace {
                 server: 3,
                 down_ms: 300,
             },
@@ -317,7 +295,7 @@ fn a_learner_that_is_slower_than_the_snapshot_interval_needs_one_snapshot() {
         );
         plan.faults.push((
             1290,
-            SimFault::SlowDisk {
+            Fault::SlowDisk {
                 server: 3,
                 factor: 25,
                 for_ms: 400,
@@ -349,7 +327,7 @@ fn a_stopped_voter_does_not_fill_the_small_disks_of_the_others() {
         let used_bytes_max = |capacity_bytes| {
             let world = World::new(retaining_plan(
                 seed,
-                SimFault::Stop {
+                Fault::Stop {
                     server: 3,
                     down_ms: 2000,
                 },
@@ -376,5 +354,8 @@ fn a_stopped_voter_does_not_fill_the_small_disks_of_the_others() {
 
 #[test]
 fn a_seed_is_deterministic() {
-    assert_eq!(run(SimPlan::of_seed(42)), run(SimPlan::of_seed(42)));
+    assert_eq!(
+        run_plan(RunPlan::of_seed(42)),
+        run_plan(RunPlan::of_seed(42))
+    );
 }

@@ -45,26 +45,17 @@ impl Default for ApplyStageConfig {
 
 /// How a server uses the apply stage.
 #[doc(hidden)]
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct ApplyStageOptions {
     /// Without a core of its own, the stage is used only to catch up.
     pub has_core: bool,
     pub config: ApplyStageConfig,
-    /// From this many batches at the stage, a leader lets its open batch grow. A further batch would
-    /// only wait, and one large batch copies fewer parts of the tree than several small ones.
-    pub backlog_batches: Option<usize>,
 }
 
-impl Default for ApplyStageOptions {
-    fn default() -> ApplyStageOptions {
-        ApplyStageOptions {
-            has_core: false,
-            config: ApplyStageConfig::default(),
-            // One to apply, and one to go on with.
-            backlog_batches: Some(2),
-        }
-    }
-}
+/// From this many batches at the stage, one to apply and one to go on with, a leader lets its open
+/// batch grow. A further batch would only wait, and one large batch copies fewer parts of the tree
+/// than several small ones.
+const BACKLOG_BATCHES: usize = 2;
 
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 enum Phase {
@@ -95,11 +86,9 @@ impl ApplyStage {
             && self.in_flight_bytes < self.options.config.backlog_bytes_max
     }
 
-    /// See [`ApplyStageOptions::backlog_batches`].
+    /// See [`BACKLOG_BATCHES`].
     pub(super) fn is_backlogged(&self) -> bool {
-        self.options
-            .backlog_batches
-            .is_some_and(|batches| self.in_flight.len() >= batches)
+        self.in_flight.len() >= BACKLOG_BATCHES
     }
 
     pub(super) fn in_flight(&self) -> impl Iterator<Item = &Arc<Batch>> {
@@ -124,7 +113,6 @@ impl Pipeline {
         self.set_apply_stage_options(ApplyStageOptions {
             has_core: true,
             config,
-            ..ApplyStageOptions::default()
         });
     }
 

@@ -3,12 +3,14 @@
 //! with code 1. With debug assertions, `--mutants` checks that each known bug is detected.
 
 mod mutants;
+mod refresh;
 mod shrink;
+mod trial;
 
 use clap::Parser;
-use falconer_sim::plan::SimPlan;
-use falconer_sim::regressions::{self, Regression};
-use falconer_sim::scenario::{STORIES, Scenario};
+use falconer_sim::plan::RunPlan;
+use falconer_sim::regressions::{self, SavedPlan};
+use falconer_sim::scenario::Story;
 use falconer_sim::world;
 use falconer_wire::marks;
 use std::collections::BTreeMap;
@@ -39,7 +41,7 @@ struct SimArgs {
     threads: u64,
     /// Run only seeds with this scenario; see `falconer_sim::scenario`.
     #[arg(long, value_parser = story)]
-    story: Option<Scenario>,
+    story: Option<Story>,
     /// Run the plan in this file instead of seeds.
     #[arg(long, value_name = "FILE")]
     plan: Option<PathBuf>,
@@ -62,12 +64,16 @@ struct SimArgs {
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "5")]
     mutants: Option<f64>,
     /// With `--mutants`: number of searches per bug, each with different seeds. A rare bug is
-    /// detected once, by its plan or recorded seed.
+    /// detected once, by its saved plan.
     #[arg(long, default_value_t = 1)]
     repeats: u64,
     /// With `--mutants`: save the shortest plan that detects each bug in this directory.
     #[arg(long, value_name = "DIR")]
     collect: Option<PathBuf>,
+    /// Replace each saved plan that no longer detects its known bug, searching for at most this many
+    /// seconds per plan. With `--mutant`: only that bug's plans, or save its first.
+    #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "120")]
+    refresh: Option<f64>,
 }
 
 /// Statistics summed over all seeds.
@@ -85,18 +91,24 @@ struct RunTotals {
 
 fn main() {
     let args = SimArgs::parse();
-    if !marks::PRESENT && (args.mutants.is_some() || args.mutant.is_some()) {
+    if !marks::PRESENT
+        && (args.mutants.is_some() || args.mutant.is_some() || args.refresh.is_some())
+    {
         fail(&"mutants need a build with debug assertions: omit `--release`");
     }
     if let Some(seconds) = args.mutants {
         mutants::hunt(&args, seconds);
     }
+    if let Some(seconds) = args.refresh {
+        refresh::refresh(&args, seconds);
+    }
+
     let started = Instant::now();
     let mut total = RunTotals::default();
     if let Some(directory) = &args.regressions {
         replay(&args, directory, &mut total);
     } else if let Some(file) = &args.plan {
-        let Regression { plan, .. } = Regression::read(file).unwrap_or_else(|error| fail(&error));
+        let SavedPlan { plan, .. } = SavedPlan::read(file).unwrap_or_else(|error| fail(&error));
         total.run(&args, plan);
     } else {
         total = run_threads(&args, started);
@@ -122,9 +134,11 @@ fn main() {
     println!("{rate:.0} events a second per thread; faults {faults:?}");
 }
 
-fn story(name: &str) -> Result<Scenario, String> {
-    let known = STORIES.iter().find(|story| format!("{story:?}") == name);
-    known.copied().ok_or_else(|| format!("one of {STORIES:?}"))
+fn story(name: &str) -> Result<Story, String> {
+    let known = Story::ALL.iter().find(|story| format!("{story:?}") == name);
+    known
+        .copied()
+        .ok_or_else(|| format!("one of {:?}", Story::ALL))
 }
 
 fn fail(error: &dyn std::fmt::Display) -> ! {
@@ -134,8 +148,8 @@ fn fail(error: &dyn std::fmt::Display) -> ! {
 
 /// Replays every regression plan.
 fn replay(args: &SimArgs, directory: &Path, total: &mut RunTotals) {
-    let kept = regressions::all(directory).unwrap_or_else(|error| fail(&error));
-    for (name, Regression { plan, .. }) in &kept {
+    let kept = SavedPlan::read_all(directory).unwrap_or_else(|error| fail(&error));
+    for (name, SavedPlan { plan, .. }) in &kept {
         println!("{name}");
         total.run(args, plan.clone());
     }
@@ -167,7 +181,7 @@ fn run_seeds(args: &SimArgs, thread: u64, started: Instant) -> RunTotals {
         {
             break;
         }
-        let plan = SimPlan::of_seed(seed);
+        let plan = RunPlan::of_seed(seed);
         if args.story.is_none() || args.story == plan.story {
             total.run(args, plan);
         }
@@ -176,14 +190,14 @@ fn run_seeds(args: &SimArgs, thread: u64, started: Instant) -> RunTotals {
 }
 
 impl RunTotals {
-    fn run(&mut self, args: &SimArgs, mut plan: SimPlan) {
+    fn run(&mut self, args: &SimArgs, mut plan: RunPlan) {
         plan.events_max = args.events.unwrap_or(plan.events_max);
         if args.verbose {
             println!("{plan}");
         }
         mutants::activate(args.mutant.as_deref());
         report_violations(args, &plan);
-        let report = world::run(plan);
+        let report = world::run_plan(plan);
         if args.verbose {
             println!("{report:?}");
         }
@@ -216,9 +230,9 @@ impl RunTotals {
 }
 
 /// Installs a panic hook that reports the violation and how to reproduce it, then exits.
-fn report_violations(args: &SimArgs, plan: &SimPlan) {
+fn report_violations(args: &SimArgs, plan: &RunPlan) {
     thread_local! {
-        static RUNNING: std::cell::RefCell<Option<(SimArgs, SimPlan)>> = const { std::cell::RefCell::new(None) };
+        static RUNNING: std::cell::RefCell<Option<(SimArgs, RunPlan)>> = const { std::cell::RefCell::new(None) };
     }
     RUNNING.set(Some((args.clone(), plan.clone())));
     std::panic::set_hook(Box::new(|panic| {
@@ -230,7 +244,7 @@ fn report_violations(args: &SimArgs, plan: &SimPlan) {
     }));
 }
 
-fn report(args: &SimArgs, plan: SimPlan, panic: &PanicHookInfo<'_>) {
+fn report(args: &SimArgs, plan: RunPlan, panic: &PanicHookInfo<'_>) {
     eprintln!("seed {} violates an invariant\n{panic}", plan.seed);
     if args.no_shrink {
         return;
@@ -243,7 +257,7 @@ fn report(args: &SimArgs, plan: SimPlan, panic: &PanicHookInfo<'_>) {
         .to_string();
     let shorter = shrink::shrink(args, plan, &what);
     eprintln!("{shorter}");
-    match (Regression {
+    match (SavedPlan {
         what,
         mutant: args.mutant.clone(),
         plan: shorter,

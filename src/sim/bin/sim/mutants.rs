@@ -1,9 +1,9 @@
 //! Mutation testing: for each known bug, reports whether and after how many seeds it is detected. A
 //! saved plan must pass without the bug.
 
-use super::{SimArgs, fail};
-use falconer_sim::mutants::{MUTANTS, NOTICED_BY};
-use falconer_sim::regressions::{self, Regression};
+use super::{SimArgs, fail, trial};
+use falconer_sim::mutants::MUTANTS;
+use falconer_sim::regressions::{self, SavedPlan};
 use falconer_wire::marks;
 use std::path::Path;
 use std::process::Command;
@@ -12,32 +12,8 @@ use std::time::Instant;
 /// Distance between the first seeds of two searches.
 const SEEDS_APART: u64 = 100_000;
 
-/// A mutant whose recorded seed is higher is searched for only from that seed. Other seeds would
-/// take minutes to detect it.
-const REPEATED_SEED_MAX: u64 = 30;
-
-/// Returns the first seed of each search for a mutant.
-fn first_seeds(name: &str, repeats: u64) -> impl Iterator<Item = u64> {
-    let recorded = NOTICED_BY
-        .iter()
-        .find(|(known, _)| *known == name)
-        .map_or(0, |(_, seed)| *seed);
-    let searches = if recorded > REPEATED_SEED_MAX {
-        1
-    } else {
-        repeats
-    };
-    (0..searches).map(move |round| {
-        if round == 0 {
-            recorded
-        } else {
-            round * SEEDS_APART
-        }
-    })
-}
-
 /// Returns the name and description of a mutant. Exits if there is none.
-fn find(name: &str) -> &'static (&'static str, &'static str) {
+pub(crate) fn find(name: &str) -> &'static (&'static str, &'static str) {
     MUTANTS
         .iter()
         .find(|(known, _)| *known == name)
@@ -56,7 +32,7 @@ struct MutantDetection {
 }
 
 /// Searches for every mutant and exits, with code 0 if all were detected every time. A mutant that
-/// has saved plans must be detected by one of them.
+/// has saved plans must be detected by each of them.
 pub(crate) fn hunt(args: &SimArgs, seconds: f64) -> ! {
     let mut survivors = Vec::new();
     let mut has_stale_plans = false;
@@ -69,18 +45,28 @@ pub(crate) fn hunt(args: &SimArgs, seconds: f64) -> ! {
             None => saved_plans(name),
             Some(_) => Vec::new(),
         };
-        if let Some(file) = plans.iter().find(|file| plan_detects(file, name)) {
-            println!("{name} detected by the plan {file}: {what}");
+        let mut is_detected = false;
+        for (file, saved) in &plans {
+            if trial::violation(&saved.plan, Some(name)).is_some() {
+                println!("{name} detected by the plan {file}: {what}");
+                is_detected = true;
+            } else {
+                println!("{name} is NOT DETECTED by {file}; save a new plan with --refresh");
+                has_stale_plans = true;
+            }
+        }
+        if is_detected {
             continue;
         }
+        // A bug has a plan because a search takes long.
         if !plans.is_empty() {
-            let plans = plans.join(", ");
-            println!("{name} is NOT DETECTED by {plans}; save a new plan with --collect");
-            has_stale_plans = true;
+            survivors.push(*name);
+            continue;
         }
+
         let started = Instant::now();
-        let caught: Vec<_> = first_seeds(name, args.repeats)
-            .map(|first| hunt_one(args, seconds, name, first))
+        let caught: Vec<_> = (0..args.repeats)
+            .map(|round| hunt_one(args, seconds, name, round * SEEDS_APART))
             .collect();
         let after = started.elapsed().as_secs_f64() / caught.len() as f64;
         let mut seeds: Vec<u64> = caught.iter().flatten().map(|caught| caught.seeds).collect();
@@ -113,24 +99,19 @@ pub(crate) fn hunt(args: &SimArgs, seconds: f64) -> ! {
     std::process::exit(i32::from(has_stale_plans || !survivors.is_empty()));
 }
 
-/// Returns the names of the regression plans that were saved for the mutant.
-fn saved_plans(name: &str) -> Vec<String> {
+/// Returns the plans that were saved for the mutant, with their file names.
+fn saved_plans(name: &str) -> Vec<(String, SavedPlan)> {
     // Outside the repository there are no plans, and the search uses seeds alone.
-    regressions::all(Path::new(regressions::DIRECTORY))
-        .unwrap_or_default()
+    let directory = Path::new(regressions::DIRECTORY);
+    if !directory.exists() {
+        return Vec::new();
+    }
+
+    SavedPlan::read_all(directory)
+        .unwrap_or_else(|error| fail(&error))
         .into_iter()
         .filter(|(_, saved)| saved.mutant.as_deref() == Some(name))
-        .map(|(file, _)| file)
         .collect()
-}
-
-fn plan_detects(file: &str, name: &str) -> bool {
-    let output = Command::new(std::env::current_exe().expect("the executable has a path"))
-        .args(["--no-shrink", "--mutant", name, "--plan"])
-        .arg(Path::new(regressions::DIRECTORY).join(file))
-        .output()
-        .expect("the simulator can be started");
-    output.status.code() == Some(1)
 }
 
 fn hunt_one(args: &SimArgs, seconds: f64, name: &str, first: u64) -> Option<MutantDetection> {
@@ -177,15 +158,8 @@ fn hunt_one(args: &SimArgs, seconds: f64, name: &str, first: u64) -> Option<Muta
 
 /// Exits if the plan fails without the mutant, which indicates a different bug.
 fn passes_without(file: &Path) {
-    if let Err(error) = Regression::read(file) {
-        fail(&error);
-    }
-    let status = Command::new(std::env::current_exe().expect("it runs"))
-        .arg("--no-shrink")
-        .arg("--plan")
-        .arg(file)
-        .status();
-    if !status.is_ok_and(|status| status.success()) {
+    let saved = SavedPlan::read(file).unwrap_or_else(|error| fail(&error));
+    if trial::violation(&saved.plan, None).is_some() {
         fail(&format!("{} fails without any known bug", file.display()));
     }
 }
