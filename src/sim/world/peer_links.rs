@@ -77,7 +77,8 @@ impl World {
     /// Returns the version that `server` advertises in its handshake. In one plan of four,
     /// snapshots are sent as by release 0.3.0.
     pub(super) fn link_version(&self, server: u16) -> u16 {
-        let extended = if self.plan.seed.is_multiple_of(4) {
+        // That release announces no priorities.
+        let extended = if self.plan.seed.is_multiple_of(4) && !self.plan.priorities {
             version::LINK_EXTENSIONS
         } else {
             version::SNAPSHOT_WINDOW

@@ -39,7 +39,8 @@ impl World {
                     };
                     assert!(
                         self.now_us < last_transfer_us,
-                        "L10: server {server} has a higher priority than the leader: {}",
+                        "L10: server {server} has a higher priority than the leader, which says {:?}: {}",
+                        self.preferred_leader_note(),
                         self.describe()
                     );
                     end_us = self.now_us + SETTLE_MS * 1000;
@@ -56,6 +57,11 @@ impl World {
             "L1: no convergence within {SETTLE_MS} ms of the last fault: {}",
             self.describe()
         );
+    }
+
+    fn preferred_leader_note(&self) -> Option<String> {
+        let leader = self.machines[&self.fault_target(0)?].process.as_ref()?;
+        leader.pipeline.sequencer().zab().preferred_leader_note()
     }
 
     /// Returns a voter with disk space whose priority is above the leader's, unless a client has
