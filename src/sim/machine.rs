@@ -66,6 +66,7 @@ pub struct SimMachine {
     pub slow_until_us: u64,
     pub full_until_us: u64,
     pub(crate) short_until_us: u64,
+    pub(crate) uses_reserve_until_us: u64,
     pub fail_next_write: bool,
     pub fail_next_job: bool,
     /// Index of the read that fails during the next start.
@@ -106,6 +107,7 @@ impl SimMachine {
             slow_until_us: 0,
             full_until_us: 0,
             short_until_us: 0,
+            uses_reserve_until_us: 0,
             fail_next_write: false,
             fail_next_job: false,
             fail_read: None,

@@ -52,12 +52,13 @@ pub(crate) fn maintenance(plan: &mut RunPlan, rng: &mut SimRng) {
 /// Whether `plan` is this scenario, without the faults that other features add.
 pub(crate) fn is_maintenance(plan: &RunPlan) -> bool {
     let belongs = |(_, fault): &(u64, Fault)| {
-        use Fault::{Cut, DiskFull, Reset, Stop};
+        use Fault::{Cut, DiskFull, ReserveInUse, Reset, Stop};
         matches!(
             fault,
             Reset { .. }
                 | Cut { for_ms: FOR_MS, .. }
                 | DiskFull { for_ms: FOR_MS, .. }
+                | ReserveInUse { for_ms: FOR_MS, .. }
                 | Stop {
                     down_ms: FOR_MS,
                     ..

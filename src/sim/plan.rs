@@ -72,6 +72,8 @@ pub enum Fault {
     /// Writes, including overwrites, fail for lack of descriptors, memory or disk space. The
     /// process must not exit.
     Shortage { server: u16, for_ms: u64 },
+    /// The disk is full, but the log and snapshots can draw on the reserve.
+    ReserveInUse { server: u16, for_ms: u64 },
     /// Bits flip on the disk; `pick` chooses which.
     Rot { server: u16, pick: u32 },
     /// Bits flip in the newest snapshot.
@@ -242,6 +244,10 @@ pub struct RunPlan {
     pub priorities: bool,
     /// The server whose tree has a low limit.
     pub limited_server: Option<u16>,
+    /// What each server has for trees and their old versions, beyond the size of an empty tree.
+    pub tree_room_bytes: Option<usize>,
+    /// A snapshot is due after this much logged payload.
+    pub log_bytes_max: Option<u64>,
     /// Logs grow for lagging peers, as they do in every run with a rollback.
     #[serde(default, skip_serializing_if = "is_default")]
     pub retains_logs: bool,
@@ -297,6 +303,8 @@ impl RunPlan {
             keeper_mode: false,
             priorities: false,
             limited_server: None,
+            tree_room_bytes: None,
+            log_bytes_max: None,
             retains_logs: false,
             faults: Vec::new(),
         }
@@ -390,6 +398,7 @@ impl RunPlan {
         plan.rollback_protection |= SimRng::new(seed ^ 0x9a7a).chance(10)
             && !plan.faults.iter().any(|(_, fault)| fault.damages());
         plan.roll_shortages(&mut SimRng::new(seed ^ 0x5407));
+        plan.roll_limits(&mut SimRng::new(seed ^ 0x1171));
 
         let mut scrub_rng = SimRng::new(seed ^ 0x5c2b);
         plan.scrubs |= scrub_rng.chance(30);
@@ -449,7 +458,10 @@ impl RunPlan {
     /// Whether a server may lack the disk space or memory for a write.
     pub(crate) fn may_refuse_writes(&self) -> bool {
         let is_shortage = |(_, fault): &(u64, Fault)| {
-            matches!(fault, Fault::DiskFull { .. } | Fault::Shortage { .. })
+            matches!(
+                fault,
+                Fault::DiskFull { .. } | Fault::Shortage { .. } | Fault::ReserveInUse { .. }
+            )
         };
         self.limited_server.is_some() || self.faults.iter().any(is_shortage)
     }
@@ -485,15 +497,29 @@ impl RunPlan {
         }
     }
 
-    /// Turns some full disks into shortages, under which overwrites fail too.
+    /// Turns some full disks into shortages, under which overwrites fail too, and gives others a
+    /// reserve.
     fn roll_shortages(&mut self, rng: &mut SimRng) {
         for (_, fault) in &mut self.faults {
-            if let Fault::DiskFull { server, for_ms } = *fault
-                && rng.chance(40)
-            {
-                *fault = Fault::Shortage { server, for_ms };
+            if let Fault::DiskFull { server, for_ms } = *fault {
+                match rng.below(100) {
+                    0..40 => *fault = Fault::Shortage { server, for_ms },
+                    40..60 => *fault = Fault::ReserveInUse { server, for_ms },
+                    _ => {}
+                }
             }
         }
+    }
+
+    /// Limits the memory for trees, or the log between snapshots, in some runs.
+    fn roll_limits(&mut self, rng: &mut SimRng) {
+        // That scenario times the commits, which paced writes and snapshots would delay.
+        if self.has_sustained_slowness() {
+            return;
+        }
+
+        self.tree_room_bytes = rng.chance(15).then(|| *rng.pick(&[0, 16 << 10, 256 << 10]));
+        self.log_bytes_max = rng.chance(15).then(|| *rng.pick(&[4 << 10, 32 << 10]));
     }
 
     /// Adds a rolling upgrade to some runs.

@@ -258,6 +258,8 @@ pub struct CheckCounts {
 /// Checks client-visible behaviour against the reference model.
 pub struct ClientChecker {
     settings: CheckerSettings,
+    /// Servers may lack the memory for a restored tree beside the current one.
+    pub(crate) may_refuse_restores: bool,
     /// False until a standalone server has become an ensemble.
     has_membership: bool,
     model: Model,
@@ -306,6 +308,7 @@ impl ClientChecker {
         model.reconfigures = settings.reconfigures;
         ClientChecker {
             settings,
+            may_refuse_restores: false,
             model,
             conns: BTreeMap::new(),
             keys: BTreeMap::new(),

@@ -438,6 +438,12 @@ impl ClientChecker {
                     self.model
                         .reconfigured(ClientChecker::requester(session, ids), intent, None)
                 }
+                (SimRequest::Replace, ArchivedOp::Error { code })
+                    if self.may_refuse_restores && code.to_native() == Code::SYSTEM_ERROR =>
+                {
+                    falconer_wire::mark!("restore refused for lack of memory");
+                    ModelOutcome::Error(Code::SYSTEM_ERROR)
+                }
                 // Not every server supports the operation yet.
                 (SimRequest::Replace, ArchivedOp::Error { code })
                     if code.to_native() == Code::UNIMPLEMENTED =>

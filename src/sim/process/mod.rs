@@ -603,7 +603,16 @@ impl SimProcess {
                     }
                 }
                 PipelineEffect::SetAside => self.outs.push(ProcessEffect::SetAside),
-                PipelineEffect::StartAgain => self.outs.push(ProcessEffect::StartAgain),
+                PipelineEffect::StartAgain => {
+                    let snapshot = self.pipeline.journal().superblock().snapshot;
+                    if let Some(pointer) = snapshot.filter(|_| self.pipeline.is_installing()) {
+                        falconer_wire::mark!("server restarts to load a peer snapshot");
+                        self.outs.push(ProcessEffect::Installed(pointer));
+                    } else {
+                        falconer_wire::mark!("corrupt log repaired");
+                    }
+                    self.outs.push(ProcessEffect::StartAgain);
+                }
                 PipelineEffect::Fatal(failure) => self.die(&failure),
             }
         }

@@ -14,6 +14,7 @@ use falconer_core::sequencer::{
 };
 use falconer_core::shard::ShardConfig;
 use falconer_core::testing::random::SimRng;
+use falconer_core::tree::TreeState;
 use falconer_core::zab::ZabConfig;
 use falconer_core::zab::priority::DEFAULT_PRIORITY;
 use falconer_wire::limits::{
@@ -57,12 +58,15 @@ pub struct ProcessSettings {
     pub relays: bool,
     /// Uses very small queue limits.
     pub tight: bool,
-    /// See [`crate::plan::RunPlan::small_writes`].
+    /// See [`crate::plan::SimPlan::small_writes`].
     pub small_writes: bool,
-    /// See [`crate::plan::RunPlan::offloads`].
+    /// See [`crate::plan::SimPlan::offloads`].
     pub offloads: bool,
-    /// See [`crate::plan::RunPlan::tunes`].
+    /// See [`crate::plan::SimPlan::tunes`].
     pub tunes: bool,
+    /// See [`crate::plan::RunPlan::tree_room_bytes`].
+    pub(crate) tree_room_bytes: Option<usize>,
+    pub(crate) log_bytes_max: Option<u64>,
     /// Persists watermarks frequently and retains logs for lagging peers. Otherwise more syncs use
     /// snapshots.
     pub takes_notes: bool,
@@ -70,7 +74,7 @@ pub struct ProcessSettings {
     pub rollback_protection: bool,
     /// The run has an edited server list, so links depend on each server's roster.
     pub edits_list: bool,
-    /// See [`crate::plan::RunPlan::scrubs`].
+    /// See [`crate::plan::SimPlan::scrubs`].
     pub scrubs: bool,
 }
 
@@ -153,8 +157,10 @@ pub(super) fn server_options(settings: &ProcessSettings) -> ServerOptions {
     ServerOptions {
         keeper,
         leader_priority: settings.priority.unwrap_or(DEFAULT_PRIORITY),
-        peak_bytes_max: usize::MAX,
-        log_bytes_max: None,
+        peak_bytes_max: settings.tree_room_bytes.map_or(usize::MAX, |room| {
+            TreeState::new(true).memory_bytes().saturating_add(room)
+        }),
+        log_bytes_max: settings.log_bytes_max,
         commit_window_us: if has_commit_window { 1000 } else { 0 },
         apply_stage,
         restore_enabled: true,

@@ -68,10 +68,7 @@ impl World {
                     self.consumer_receives((server, incarnation, shard, conn), &bytes, close);
                 }
                 ProcessEffect::SetAside => return self.quarantine(server),
-                ProcessEffect::StartAgain => {
-                    falconer_wire::mark!("corrupt log repaired");
-                    return self.crash(server, false, 1000);
-                }
+                ProcessEffect::StartAgain => return self.crash(server, false, 1000),
                 ProcessEffect::Died => return self.crash(server, false, 100_000),
             }
         }

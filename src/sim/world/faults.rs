@@ -197,6 +197,11 @@ impl World {
                 self.begin_shortage(self.fault_target(server)?, for_ms);
                 Some("shortage")
             }
+            Fault::ReserveInUse { server, for_ms } => {
+                let server = self.fault_target(server)?;
+                self.machine(server).uses_reserve_until_us = now_us + for_ms * 1000;
+                Some("reserve in use")
+            }
             Fault::RotSnapshot { server, pick } => {
                 let server = self.fault_target(server)?;
                 self.damage(server, damage::rot_snapshot, pick)
@@ -695,6 +700,8 @@ impl World {
             small_writes: self.plan.small_writes,
             offloads: self.plan.offloads,
             tunes: self.plan.tunes,
+            tree_room_bytes: self.plan.tree_room_bytes,
+            log_bytes_max: self.plan.log_bytes_max,
             takes_notes: self.plan.retains_logs
                 || self.plan.faults.iter().any(|(_, fault)| {
                     matches!(fault, Fault::RollBack { .. } | Fault::RestoreVolumes { .. })
@@ -789,6 +796,7 @@ impl World {
             machine.fail_next_job = false;
             machine.fail_read = None;
             machine.full_until_us = 0;
+            machine.uses_reserve_until_us = 0;
             machine.disk.set_full(false);
             if machine.process.is_none() {
                 self.after(1000, SimEvent::Restart { server });

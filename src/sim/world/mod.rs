@@ -277,6 +277,8 @@ impl World {
             report: SimReport::default(),
             plan,
         };
+        world.checker.may_refuse_restores = world.plan.tree_room_bytes.is_some();
+
         for server in 1..=world.plan.servers() {
             let disk = SimDisk::new(world.plan.seed ^ u64::from(server) << 40);
             let machine = SimMachine::new(disk, world.plan.drift_ppm, &mut world.rng);
@@ -492,10 +494,16 @@ impl World {
                 holds_snapshots: true,
             });
         }
+        process
+            .pipeline
+            .set_reserve_in_use(machine.uses_reserve_until_us > self.now_us);
+
         f(self, &mut process);
         process.carry_out();
         // While its disk is slow, the views stay pinned, as they would by slow backups.
-        if self.plan.limited_server == Some(server) && self.slowness(server) == 1 {
+        let has_memory_limit =
+            self.plan.limited_server == Some(server) || self.plan.tree_room_bytes.is_some();
+        if has_memory_limit && self.slowness(server) == 1 {
             process.release_applied();
         }
         process.pipeline.sequencer().assert_invariants();

@@ -71,6 +71,8 @@ const RAREST: &[&str] = &[
     "reconfiguration blocked by lost disks",
     "requests in flight abandoned because the same server leads again",
     "requests in flight abandoned after two leader crashes",
+    "restore refused for lack of memory",
+    "server restarts to load a peer snapshot",
     "server exits after a corrupt read",
     "snapshot aborted for pinned versions",
     "writes paced for pinned versions",
