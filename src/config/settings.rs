@@ -536,7 +536,8 @@ declare_settings! {
         #[zoo = "DigestAuthenticationProvider.digestAlg"]
         algorithm: DigestAlgorithm = digest::DEFAULT, DIGEST_ALGORITHM;
         /// Digest of the super user, who passes every ACL check and has operator rights. Generate
-        /// it with `falconer digest USER`. Never printed or logged.
+        /// it with `falconer digest USER`. To change the password, list the old and the new digest,
+        /// separated by a comma. Never printed or logged.
         #[zoo = "DigestAuthenticationProvider.superDigest"]
         super_digest: Option<String> = None, DIGEST;
     }

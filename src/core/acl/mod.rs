@@ -33,7 +33,7 @@ pub mod perm {
 pub struct AuthConfig {
     /// Skip all ACL checks (`skipACL`).
     pub skip_acl: bool,
-    /// `user:base64(hash)` of the super user, if there is one.
+    /// `user:base64(hash)` of the super user, if there is one. Several are separated by commas.
     pub super_digest: Option<String>,
     /// Whether the digest scheme is enabled (`DigestAuthenticationProvider.enabled`).
     pub digest_enabled: bool,
@@ -46,6 +46,18 @@ pub struct AuthConfig {
 }
 
 impl AuthConfig {
+    /// Returns each digest of `super_digest`. A user name may contain a comma, and a hash may not.
+    fn super_digests(&self) -> impl Iterator<Item = &str> {
+        let mut rest = self.super_digest.as_deref().unwrap_or_default();
+        std::iter::from_fn(move || {
+            let hash = rest.find(':')?;
+            let end = rest[hash..].find(',').map_or(rest.len(), |at| hash + at);
+            let digest = rest[..end].trim_end();
+            rest = rest[end..].trim_start_matches([',', ' ']);
+            Some(digest)
+        })
+    }
+
     /// Returns whether an `auth` entry expands to identities of this scheme.
     fn authenticates(&self, scheme: &str) -> bool {
         matches!(scheme, "digest" if self.digest_enabled) || self.schemes.authenticates(scheme)
@@ -172,9 +184,8 @@ pub fn digest_id(algorithm: DigestAlgorithm, credentials: &[u8]) -> String {
 pub fn claims_super(config: &AuthConfig, credentials: &[u8]) -> bool {
     let user = |text: &[u8]| text.split(|byte| *byte == b':').next().map(<[u8]>::to_vec);
     config
-        .super_digest
-        .as_ref()
-        .is_some_and(|digest| user(digest.as_bytes()) == user(credentials))
+        .super_digests()
+        .any(|digest| user(digest.as_bytes()) == user(credentials))
 }
 
 /// Returns the identities that an auth packet adds, or `None` if it fails (AUTHFAILED, and the
@@ -195,9 +206,8 @@ pub fn authenticate(
             let digest = digest_id(config.digest_algorithm, credentials);
             let mut ids = Vec::with_capacity(2);
             if config
-                .super_digest
-                .as_ref()
-                .is_some_and(|known| same_secret(known.as_bytes(), digest.as_bytes()))
+                .super_digests()
+                .any(|known| same_secret(known.as_bytes(), digest.as_bytes()))
             {
                 ids.push(id("super", String::new()));
             }
@@ -383,6 +393,24 @@ mod tests {
             digest_id(longer, b"super:test"),
             "super:wjySwxg860UATFtciuZ1lpzrCHrPeov6SPu/ZD56uig="
         );
+    }
+
+    #[test]
+    fn every_listed_digest_is_a_super_user() {
+        let logins: [&[u8]; 3] = [b"doe,jo:old", b"super:new", b"root:x"];
+        let [first, second, third] = logins.map(|login| digest_id(digest::DEFAULT, login));
+        let config = AuthConfig {
+            digest_enabled: true,
+            super_digest: Some(format!("{first},{second}, {third}")),
+            ..AuthConfig::default()
+        };
+        let is_super = |login| {
+            let ids = authenticate(&config, "digest", login, [127, 0, 0, 1].into());
+            Identities::new(ids.unwrap()).is_super()
+        };
+        assert!(logins.into_iter().all(is_super));
+        assert!(!is_super(b"super:old") && !is_super(b"jo:old"));
+        assert!(claims_super(&config, b"root:wrong") && !claims_super(&config, b"jo:old"));
     }
 
     #[test]
