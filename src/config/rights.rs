@@ -20,8 +20,10 @@ pub enum Right {
     /// The node's ACL must allow everyone to read it, and authentication must not be enforced.
     /// Otherwise it needs an operator.
     Read,
-    /// A caller on the server's host that is not a browser. While authentication is enforced, it
-    /// must also be an operator.
+    /// An operator, or a caller that the client port would serve. ACLs decide what it receives.
+    Client,
+    /// A caller that is not a browser. It must be an operator, unless it is on the server's host
+    /// and authentication is not enforced.
     Local,
     /// An operator. For a four-letter command, a whitelist as for `Paths`.
     Operator,

@@ -15,6 +15,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::thread::{self, Thread};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use tokio::sync::watch;
 
 /// Polling interval.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
@@ -23,14 +24,15 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub(crate) struct HttpTls {
     /// `None` without HTTPS.
-    https: Mutex<Option<TlsAcceptor>>,
+    https: watch::Sender<Option<TlsAcceptor>>,
     /// For status requests to other servers; `None` for plain text.
     client: Mutex<Option<Arc<ClientConfig>>>,
 }
 
 impl HttpTls {
-    pub(crate) fn https(&self) -> Option<TlsAcceptor> {
-        self.https.lock().expect("lock is not poisoned").clone()
+    /// Returns the current configuration and its replacements.
+    pub(crate) fn https(&self) -> watch::Receiver<Option<TlsAcceptor>> {
+        self.https.subscribe()
     }
 
     pub(crate) fn asks(&self) -> Option<Arc<ClientConfig>> {
@@ -242,7 +244,7 @@ fn for_https(tls: TlsSettings, http: Arc<HttpTls>) -> Result<ReloadPoll, String>
     let apply = move |files: &_, load| {
         let acceptor = tls.acceptor(files).map_err(|error| error.to_string())?;
         check_fitness(acceptor.validity_problem(now_unix_s()), load)?;
-        *http.https.lock().expect("lock is not poisoned") = Some(acceptor);
+        http.https.send_replace(Some(acceptor));
         Ok(())
     };
     let mut watched = WatchedFiles::start("HTTPS certificates", read, apply)?;

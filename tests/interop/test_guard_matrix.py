@@ -110,7 +110,7 @@ def reveals(body, *more):
 def test_route_without_credentials(default, method, path, right):
     response = call(default, method, path)
     assert (response.status == 401) == (right in NEEDS_OPERATOR), response
-    assert (response.status == 403) == (right == "Read" and path != "/api/search"), response
+    assert (response.status == 403) == (right in ("Read", "Client") and path != "/api/search"), response
     assert not reveals(response.body, token(default)["Authorization"].split()[1].encode())
     assert response.headers["X-Frame-Options"] == "DENY" and "default-src 'self'" in response.headers["Content-Security-Policy"]
     if response.status in (401, 403):
@@ -120,7 +120,7 @@ def test_route_without_credentials(default, method, path, right):
 @every_route
 def test_route_with_enforced_authentication(enforced, method, path, right):
     response = call(enforced, method, path)
-    assert (response.status == 401) == (right in (*NEEDS_OPERATOR, "Paths", "Read", "Local")), response
+    assert (response.status == 401) == (right in (*NEEDS_OPERATOR, "Paths", "Read", "Client", "Local")), response
     assert not reveals(response.body, b"vault")
     if response.status == 401:
         wait_for_audit(enforced.audit, route=f"{method} {path}", result="failure")
@@ -130,7 +130,7 @@ def test_route_with_enforced_authentication(enforced, method, path, right):
 @every_route
 def test_route_for_a_user_without_operator_rights(enforced, method, path, right):
     response = call(enforced, method, path, {"Authorization": "digest ann:pw"}, source=next(sources))
-    assert (response.status == 401) == (right not in ("Probe", "Metrics", "Status", "Reset")), response
+    assert (response.status == 401) == (right not in ("Probe", "Metrics", "Status", "Reset", "Client")), response
     assert not reveals(response.body, b"vault")
 
 

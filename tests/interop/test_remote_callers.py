@@ -24,7 +24,7 @@ def test_a_server_for_tls_clients_sends_no_data_over_plain_http(make_server):
     server = wait_until_ready(make_server(with_admin_port(settings)).start())
     for method, path, right in ROUTES:
         response = request(server, method, path + QUERY, token(server), source=REMOTE)
-        is_refused = response.status == 403 and (right == "Local" or b"needs HTTPS" in response.body)
+        is_refused = response.status == 403 and b"needs HTTPS" in response.body
         assert is_refused == (right not in ("Probe", "Metrics", "Status", "Reset")), (path, response)
 
     assert request(server, "GET", "/api/node?path=/").status == 200
@@ -32,6 +32,14 @@ def test_a_server_for_tls_clients_sends_no_data_over_plain_http(make_server):
     https = http.client.HTTPSConnection("127.0.0.1", server.settings["admin.serverPort"], source_address=(REMOTE, 0), context=context)
     https.request("GET", "/backup", headers=token(server))
     assert https.getresponse().status == 200
+
+
+@isolated
+def test_only_an_operator_changes_the_log_level_from_another_host(make_server):
+    add_address(REMOTE)
+    server = wait_until_ready(make_server(with_admin_port(**{"admin.serverAddress": "0.0.0.0"})).start())
+    assert request(server, "POST", "/log?level=info", source=REMOTE).status == 401
+    assert request(server, "POST", "/log?level=info", token(server), source=REMOTE).status == 200
 
 
 @isolated

@@ -11,7 +11,7 @@ use super::session::FRAGMENT_BYTES;
 use super::store::KeyStore;
 use super::trust::ClientVerifier;
 use rustls::crypto::{CipherSuiteCommon, CryptoProvider, ring};
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ClientHello, NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::SingleCertAndKey;
@@ -259,6 +259,20 @@ impl TlsAcceptor {
     pub fn config_for(&self, hello: &ClientHello<'_>) -> Arc<ServerConfig> {
         self.configs.select(hello).clone()
     }
+}
+
+/// Verifies the certificates of a connected client again. A client without a certificate passes.
+pub fn reverify_client(
+    acceptor: &TlsAcceptor,
+    chain: &[CertificateDer<'_>],
+) -> Result<(), rustls::Error> {
+    let Some((own, others)) = chain.split_first() else {
+        return Ok(());
+    };
+    let verifier = &acceptor.clients;
+    verifier
+        .verify_client_cert(own, others, UnixTime::now())
+        .map(drop)
 }
 
 impl std::fmt::Debug for TlsAcceptor {

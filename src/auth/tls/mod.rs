@@ -26,6 +26,8 @@ mod session;
 mod store;
 mod trust;
 
+#[doc(hidden)]
+pub use acceptor::reverify_client;
 pub use acceptor::{ClientAuth, TlsAcceptor, TlsPolicy};
 pub use certificate::Certificate;
 #[doc(hidden)]

@@ -10,7 +10,7 @@ use super::{Outcome, link};
 use crate::admin::feed_events::{self, FeedEvents};
 use crate::admin::web::{self, HttpResponse};
 use axum::response::{IntoResponse, Response};
-use falconer_client::{Incoming, SessionMachine, parse_feed_start};
+use falconer_client::{Incoming, SessionError, SessionMachine, parse_feed_start};
 use falconer_core::tree::path;
 use falconer_wire::code::Code;
 use falconer_wire::feed::{FeedFilter, FeedParams, FeedRequest, FeedSelection, FeedStart};
@@ -43,13 +43,7 @@ pub(super) async fn stream(call: Call) -> Outcome<Response> {
             "The change feed is disabled on this server: feed.enabled is false.",
         ));
     }
-    let paths: Vec<String> = call
-        .query()
-        .split('&')
-        .filter(|pair| pair.starts_with("path="))
-        .map(|pair| web::parameter(pair, "path"))
-        .collect();
-    let selection = selection(&call, &paths).map_err(|why| HttpResponse::refusal(400, &why))?;
+    let query = parse_query(&call).map_err(|why| HttpResponse::refusal(400, &why))?;
     call.state.view().await?;
     let busy = |_| {
         HttpResponse::refusal(
@@ -63,19 +57,23 @@ pub(super) async fn stream(call: Call) -> Outcome<Response> {
         .clone()
         .try_acquire_owned()
         .map_err(busy)?;
+    let mut session = SessionMachine::new(SESSION_MS, 0);
+    if let Some(login) = &call.login {
+        login.apply(&mut session).map_err(unavailable)?;
+    }
     let socket = link::connect(&call).map_err(unavailable)?;
     let (to, mut chunks) = mpsc::channel(1);
-    let mut relay = FeedRelay {
+    let relay = FeedRelay {
         socket,
-        session: SessionMachine::new(SESSION_MS, 0),
+        session,
         epoch: Instant::now(),
         buffer: vec![0; 64 << 10],
-        events: FeedEvents::new(selection.params.start),
+        events: FeedEvents::new(query.start),
+        query,
         used_bytes: 0,
         to,
         runtime: Handle::current(),
     };
-    relay.session.send_feed_selection(&selection, Some(()), 0);
     let run = move || {
         let _permit = permit;
         relay.run()
@@ -92,7 +90,7 @@ pub(super) async fn stream(call: Call) -> Outcome<Response> {
             .ok()
             .flatten()
             .unwrap_or_else(|| unavailable("the session ended"));
-        if refusal.status == 403 {
+        if matches!(refusal.status, 401 | 403) {
             call.audit("feed", &[], false);
         }
         return Err(refusal);
@@ -110,15 +108,43 @@ pub(super) async fn stream(call: Call) -> Outcome<Response> {
     }))
 }
 
+/// The feed that the caller has requested.
+struct FeedQuery {
+    /// Never empty.
+    paths: Vec<String>,
+    recursive: bool,
+    start: FeedStart,
+    filter: FeedFilter,
+}
+
+impl FeedQuery {
+    fn selection(&self) -> FeedSelection<'_> {
+        FeedSelection {
+            params: FeedParams {
+                path: &self.paths[0],
+                recursive: self.recursive,
+                start: self.start,
+                credit_bytes: CREDIT_BYTES,
+                progress_ms: 0,
+            },
+            more_paths: self.paths[1..].iter().map(String::as_str).collect(),
+            filter: self.filter,
+        }
+    }
+}
+
 /// Builds the request from the parameters. `Last-Event-ID` overrides `from`, because a browser
 /// reconnects to the original URL.
-fn selection<'a>(call: &Call, paths: &'a [String]) -> Result<FeedSelection<'a>, String> {
-    let Some((path, more_paths)) = paths
-        .split_first()
-        .filter(|_| paths.iter().all(|path| path::validate(path)))
-    else {
+fn parse_query(call: &Call) -> Result<FeedQuery, String> {
+    let paths: Vec<String> = call
+        .query()
+        .split('&')
+        .filter(|pair| pair.starts_with("path="))
+        .map(|pair| web::parameter(pair, "path"))
+        .collect();
+    if paths.is_empty() || !paths.iter().all(|path| path::validate(path)) {
         return Err("The parameter path must be a valid path, such as path=/app.".into());
-    };
+    }
     let switch = |name: &str, default: bool| match call.parameter(name).as_str() {
         "" => Ok(default),
         text => text
@@ -154,16 +180,10 @@ fn selection<'a>(call: &Call, paths: &'a [String]) -> Result<FeedSelection<'a>, 
             parse_feed_start(&from).map_err(|why| format!("Invalid from={from}: {why}."))?
         }
     };
-    let params = FeedParams {
-        path,
+    Ok(FeedQuery {
+        paths,
         recursive: switch("recursive", true)?,
         start,
-        credit_bytes: CREDIT_BYTES,
-        progress_ms: 0,
-    };
-    Ok(FeedSelection {
-        params,
-        more_paths: more_paths.iter().map(String::as_str).collect(),
         filter,
     })
 }
@@ -175,8 +195,24 @@ fn unavailable(why: impl Display) -> HttpResponse {
     )
 }
 
+fn session_failure(error: SessionError) -> HttpResponse {
+    match error {
+        SessionError::AuthRefused(_) | SessionError::SaslRefused(_) | SessionError::Sasl(_) => {
+            HttpResponse::refusal(
+                401,
+                "The credentials are wrong, or this server does not accept their scheme.",
+            )
+        }
+        error => unavailable(error),
+    }
+}
+
 fn rejection(code: Code) -> HttpResponse {
     match code {
+        Code::SESSION_CLOSED_REQUIRE_AUTH => HttpResponse::refusal(
+            401,
+            "The caller has no identity of a scheme in auth.required.",
+        ),
         Code::NO_AUTH => HttpResponse::refusal(403, "The node's ACL denies read access."),
         Code::BAD_ARGUMENTS => HttpResponse::refusal(
             400,
@@ -218,6 +254,7 @@ struct FeedRelay {
     epoch: Instant,
     buffer: Vec<u8>,
     events: FeedEvents,
+    query: FeedQuery,
     /// Credit that the shard has used and that has not been granted again.
     used_bytes: usize,
     to: mpsc::Sender<Bytes>,
@@ -285,7 +322,9 @@ impl FeedRelay {
 
     /// Sends the queued requests, and processes one read from the shard.
     fn exchange(&mut self) -> Outcome<()> {
+        let now_ns = self.now_ns();
         let FeedRelay {
+            query,
             socket,
             session,
             buffer,
@@ -310,7 +349,11 @@ impl FeedRelay {
             }
         };
         let mut outcome = Ok(());
-        let received = session.receive(&buffer[..count], |_, incoming| match incoming {
+        let received = session.receive(&buffer[..count], |session, incoming| match incoming {
+            // Not earlier, because the credentials must precede the request.
+            Incoming::Opened { .. } => {
+                session.send_feed_selection(&query.selection(), Some(()), now_ns)
+            }
             Incoming::Reply(reply, ()) if !reply.is_ok() => outcome = Err(rejection(reply.err)),
             Incoming::Feed { message, bytes } => {
                 *used_bytes += bytes;
@@ -320,13 +363,13 @@ impl FeedRelay {
             }
             _ => {}
         });
-        outcome.and(received.map_err(unavailable))
+        outcome.and(received.map_err(session_failure))
     }
 
     /// If the session cannot be closed within a few poll intervals, it expires.
     fn close_session(&mut self) {
         let deadline = Instant::now() + POLL_INTERVAL * 5;
-        if self.session.timeout_ms().is_some() {
+        if self.session.is_open() {
             self.session.close(self.now_ns());
             while !self.session.is_closed() && Instant::now() < deadline && self.exchange().is_ok()
             {

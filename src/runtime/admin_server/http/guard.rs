@@ -1,6 +1,7 @@
 //! Checks a request against the right that its route declares, and against the browser guards.
 //! Denied requests are audited.
 
+use super::application::{ApplicationLogin, CertificateRule};
 use super::listener::Connection;
 use super::{HttpState, Outcome};
 use crate::admin::commands;
@@ -12,9 +13,10 @@ use axum::http::header::{AUTHORIZATION, HOST, HeaderMap, ORIGIN};
 use axum::http::request::Parts;
 use falconer_config::rights::Right;
 use falconer_core::acl::identities::Identities;
+use falconer_core::acl::schemes::OPERATOR;
 use falconer_core::acl::{perm, permits};
 use falconer_core::tree::path;
-use falconer_wire::record::AuthId;
+use falconer_wire::record::{Acl, AuthId};
 use http_body_util::{BodyExt, Limited};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};
@@ -23,6 +25,8 @@ use tokio::time::timeout;
 
 const CROSS_ORIGIN: &str = "cross-origin requests are not allowed";
 const NEEDS_HTTPS: &str = "Clients of this server must use TLS, so this route needs HTTPS. Enable it with admin.https or admin.https_only.";
+const NEEDS_LOGIN: &str = "Sign in to do this.";
+const NEEDS_CERTIFICATE: &str = "Sign in as an operator, or present a client certificate. The admin port requests one only with admin.need_certificate.";
 /// Stands for a path that the caller may not see.
 const PROTECTED: &str = "(protected)";
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
@@ -31,8 +35,10 @@ const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) struct Call {
     pub state: Arc<HttpState>,
     pub peer: SocketAddr,
-    /// An operator's identities, or none for an anonymous caller.
+    /// An operator's identities, or with [`Right::Client`] those of an application's certificate.
     pub ids: Vec<AuthId>,
+    /// With [`Right::Client`], an application's password, which is not verified yet.
+    pub login: Option<ApplicationLogin>,
     /// Without the `Authorization` header, so that no handler can print a credential.
     pub head: Parts,
     body: Mutex<Body>,
@@ -51,15 +57,11 @@ impl Call {
             state,
             peer: connection.peer,
             ids: Vec::new(),
+            login: None,
             head,
             body: Mutex::new(body),
         };
-        if let Err(refusal) = check_origin(
-            &call.head,
-            right,
-            connection.peer.ip(),
-            connection.listener.address.ip(),
-        ) {
+        if let Err(refusal) = check_origin(&call.head, right, connection.listener.address.ip()) {
             if !matches!(right, Right::Status | Right::Reset) {
                 call.audit_denial();
             }
@@ -67,6 +69,10 @@ impl Call {
         }
         let is_enforced = call.state.enforces_authentication;
         let has_credentials = credentials.is_some();
+        let credentials = credentials
+            .as_ref()
+            .map(|value| String::from_utf8_lossy(value.as_bytes()));
+        let credentials = credentials.as_deref();
         let needs_https = call.state.enforces_encryption && connection.is_exposed();
         let needs_login = match right {
             Right::Probe | Right::Status | Right::Reset => false,
@@ -75,18 +81,18 @@ impl Call {
                 call.audit_denial();
                 return Err(call.refuse(HttpResponse::refusal(403, NEEDS_HTTPS)));
             }
-            Right::Local => is_enforced,
+            Right::Client => {
+                return match call.identify_client(connection, credentials).await {
+                    Ok(()) => Ok(call),
+                    Err(refusal) => Err(call.refuse(refusal)),
+                };
+            }
+            Right::Local => is_enforced || !call.peer.ip().is_loopback(),
             Right::Paths | Right::Read => is_enforced || has_credentials,
             Right::Operator | Right::Backup | Right::Restore => true,
         };
         if needs_login {
-            match call
-                .log_in(
-                    credentials.as_ref().and_then(|value| value.to_str().ok()),
-                    right,
-                )
-                .await
-            {
+            match call.log_in(credentials, right).await {
                 Ok(ids) => call.ids = ids,
                 // A proxy in front of the port may add its own credentials.
                 Err(_) if right == Right::Metrics => {}
@@ -112,28 +118,58 @@ impl Call {
         }))
     }
 
+    /// Gives an operator its rights, and any other caller the credentials that it would have on the
+    /// client port.
+    async fn identify_client(
+        &mut self,
+        connection: &Connection,
+        credentials: Option<&str>,
+    ) -> Outcome<()> {
+        if let Some(header) = credentials {
+            // An operator's wrong password must be an error, not a feed that omits protected nodes.
+            let root = self.root_acl().await?;
+            let names_operator = self.state.operators.names_operator(header, &root);
+            self.login = ApplicationLogin::parse(header).filter(|_| !names_operator);
+            if self.login.is_none() {
+                self.ids = self.log_in(credentials, Right::Client).await?;
+                return Ok(());
+            }
+        }
+
+        let why = match (connection.certified_name(), self.state.certificates) {
+            (Some(name), CertificateRule::Optional | CertificateRule::Required) => {
+                self.ids = self.state.operators.auth().schemes.of_certificate(name);
+                return Ok(());
+            }
+            // The client port enforces this in its handshake, so the shard would not notice.
+            (None, CertificateRule::Required) => NEEDS_CERTIFICATE,
+            _ if self.state.enforces_authentication && self.login.is_none() => NEEDS_LOGIN,
+            _ => return Ok(()),
+        };
+        self.audit_denial();
+        Err(HttpResponse::refusal(401, why))
+    }
+
+    /// Returns a copy, because a throttled login must not keep an old version of the tree in memory.
+    async fn root_acl(&self) -> Outcome<Vec<Acl>> {
+        let view = self.state.view().await?;
+        let root = view.find(path::ROOT).expect("the root always exists");
+        Ok(view.acl(root.acl_id()).to_vec())
+    }
+
     /// Returns an operator's identities. The diagnostic routes accept the token and the super user
     /// even while there is no leader.
     async fn log_in(&self, credentials: Option<&str>, right: Right) -> Outcome<Vec<AuthId>> {
-        let view = match self.state.view().await {
+        let root = match self.root_acl().await {
             Err(unavailable) if !matches!(right, Right::Metrics | Right::Paths | Right::Local) => {
                 return Err(unavailable);
             }
-            view => view,
+            root => root,
         };
         let Some(credentials) = credentials else {
             self.audit_denial();
-            return Err(HttpResponse::refusal(401, "Sign in to do this."));
+            return Err(HttpResponse::refusal(401, NEEDS_LOGIN));
         };
-        // A copy, because a throttled login must not keep an old version of the tree in memory.
-        let root = view.map(|view| {
-            view.acl(
-                view.find(path::ROOT)
-                    .expect("the root always exists")
-                    .acl_id(),
-            )
-            .to_vec()
-        });
         if let Some(ids) = self
             .state
             .operators
@@ -200,7 +236,7 @@ impl Call {
         }
     }
 
-    /// Returns the operator's name, or an empty string for an anonymous caller.
+    /// Returns the caller's name, or an empty string for an anonymous caller.
     pub(super) fn user(&self) -> &str {
         self.ids
             .iter()
@@ -213,7 +249,7 @@ impl Call {
     /// ancestors.
     pub(super) async fn path_mask(&self) -> impl Fn(&mut String) + Send + use<> {
         let state = self.state.clone();
-        let is_operator = !self.ids.is_empty();
+        let is_operator = self.ids.iter().any(|id| id.scheme == OPERATOR);
         let view = if is_operator {
             None
         } else {
@@ -279,13 +315,11 @@ pub(super) async fn discard(mut body: Body) {
     .await;
 }
 
-/// Keeps other web sites from using the port through an operator's browser, and remote callers from
-/// using local routes.
-fn check_origin(head: &Parts, right: Right, peer: IpAddr, listener: IpAddr) -> Outcome<()> {
+/// Keeps other web sites from using the port through an operator's browser.
+fn check_origin(head: &Parts, right: Right, listener: IpAddr) -> Outcome<()> {
     let headers = &head.headers;
     let is_rebound = listener.is_loopback() && !names_loopback(headers);
     let is_change = !matches!(head.method, Method::GET | Method::HEAD);
-    let is_remote = !peer.is_loopback();
     Err(match right {
         Right::Probe | Right::Metrics => return Ok(()),
         Right::Operator | Right::Restore
@@ -300,10 +334,9 @@ fn check_origin(head: &Parts, right: Right, peer: IpAddr, listener: IpAddr) -> O
         Right::Reset if is_cross_origin(headers) => {
             HttpResponse::text(403, format!("{CROSS_ORIGIN}\n"))
         }
-        Right::Local if is_remote || headers.contains_key(ORIGIN) => HttpResponse::text(
-            403,
-            "the log level can be changed only from the server's own host, and not from a browser\n",
-        ),
+        Right::Local if headers.contains_key(ORIGIN) => {
+            HttpResponse::text(403, "the log level cannot be changed from a browser\n")
+        }
         _ => return Ok(()),
     })
 }
@@ -337,17 +370,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wildcard_listener_accepts_any_host_name_but_local_routes_need_a_local_caller() {
+    fn only_a_loopback_listener_rejects_a_foreign_host_name() {
         let (head, ()) = Request::post("/")
             .header(HOST, "zk1.example")
             .body(())
             .unwrap()
             .into_parts();
-        let check = |right, peer: [u8; 4]| {
-            check_origin(&head, right, peer.into(), [0; 4].into()).map_err(|refusal| refusal.status)
+        let check = |listener: [u8; 4]| {
+            check_origin(&head, Right::Operator, listener.into()).map_err(|refusal| refusal.status)
         };
-        assert_eq!(check(Right::Operator, [10, 0, 0, 7]), Ok(()));
-        assert_eq!(check(Right::Local, [10, 0, 0, 7]), Err(403));
-        assert_eq!(check(Right::Local, [127, 0, 0, 1]), Ok(()));
+        assert_eq!(check([0; 4]), Ok(()));
+        assert_eq!(check([127, 0, 0, 1]), Err(403));
     }
 }

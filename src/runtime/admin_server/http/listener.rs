@@ -9,19 +9,23 @@ use crate::admin::web::HttpResponse;
 use crate::os::bind_tcp;
 use crate::tls_layer::HANDSHAKE_RECORD;
 use axum::Router;
+use falconer_auth::tls::{Certificate, TlsAcceptor, reverify_client};
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use rustls::pki_types::CertificateDer;
+use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::pin::pin;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::task::Poll;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_io_timeout::TimeoutStream;
@@ -46,7 +50,8 @@ pub(super) struct HttpListener {
 pub(super) struct Connection {
     pub peer: SocketAddr,
     pub listener: HttpListener,
-    is_tls: AtomicBool,
+    /// Set by a TLS handshake, which has verified it. Empty if the caller has no certificate.
+    chain: OnceLock<Vec<CertificateDer<'static>>>,
     requests: Arc<Semaphore>,
     /// `None` while a request is in progress.
     idle_since: Mutex<Option<Instant>>,
@@ -61,7 +66,12 @@ pub(super) struct RequestPermit {
 impl Connection {
     /// Whether the connection's bytes cross a network unencrypted.
     pub(super) fn is_exposed(&self) -> bool {
-        !self.is_tls.load(Ordering::Relaxed) && !self.peer.ip().is_loopback()
+        self.chain.get().is_none() && !self.peer.ip().is_loopback()
+    }
+
+    /// Returns the subject of the caller's certificate.
+    pub(super) fn certified_name(&self) -> Option<String> {
+        Certificate::read(self.chain.get()?.first()?)?.subject_text()
     }
 
     pub(super) async fn begin_request(self: Arc<Self>) -> RequestPermit {
@@ -151,7 +161,7 @@ impl HttpListener {
                     let connection = Arc::new(Connection {
                         peer,
                         listener: self,
-                        is_tls: false.into(),
+                        chain: OnceLock::new(),
                         requests: requests.clone(),
                         idle_since,
                     });
@@ -214,20 +224,47 @@ async fn serve(
     let mut socket = TimeoutStream::new(socket);
     socket.set_write_timeout(Some(idle));
     let socket = Box::pin(socket);
-    match state.tls.https().filter(|_| first == [HANDSHAKE_RECORD]) {
-        None => serve_http(socket, connection, plaintext, idle).await,
-        Some(acceptor) => {
-            let handshake = async {
-                let start =
-                    LazyConfigAcceptor::new(rustls::server::Acceptor::default(), socket).await?;
-                let config = acceptor.config_for(&start.client_hello());
-                start.into_stream(config).await
-            };
-            // A failed handshake is reported to the client with a TLS alert.
-            if let Ok(Ok(stream)) = timeout(idle, handshake).await {
-                connection.is_tls.store(true, Ordering::Relaxed);
-                serve_http(stream, connection, router, idle).await;
-            }
+
+    // Subscribing first ensures that a reload during the handshake is noticed.
+    let reloads = state.tls.https();
+    let acceptor = reloads.borrow().clone();
+    let Some(acceptor) = acceptor.filter(|_| first == [HANDSHAKE_RECORD]) else {
+        return serve_http(socket, connection, plaintext, idle).await;
+    };
+
+    let handshake = async {
+        let start = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), socket).await?;
+        let config = acceptor.config_for(&start.client_hello());
+        start.into_stream(config).await
+    };
+    // A failed handshake is reported to the client with a TLS alert.
+    let Ok(Ok(stream)) = timeout(idle, handshake).await else {
+        return;
+    };
+    let presented = stream.get_ref().1.peer_certificates().unwrap_or_default();
+    let chain = connection.chain.get_or_init(|| presented.to_vec());
+
+    // A feed never ends by itself, so a revocation must close its connection.
+    let mut distrusted = pin!(wait_until_distrusted(reloads, chain, connection.peer));
+    let mut served = pin!(serve_http(stream, connection.clone(), router, idle));
+    poll_fn(|context| match distrusted.as_mut().poll(context) {
+        Poll::Pending => served.as_mut().poll(context),
+        ready => ready,
+    })
+    .await
+}
+
+/// Returns once a new trust store or revocation list rejects `chain`.
+async fn wait_until_distrusted(
+    mut reloads: watch::Receiver<Option<TlsAcceptor>>,
+    chain: &[CertificateDer<'static>],
+    peer: SocketAddr,
+) {
+    while reloads.changed().await.is_ok() {
+        if let Some(acceptor) = &*reloads.borrow_and_update()
+            && let Err(error) = reverify_client(acceptor, chain)
+        {
+            return tracing::warn!(address = %peer, %error, "closing an HTTPS connection whose certificate is no longer trusted");
         }
     }
 }

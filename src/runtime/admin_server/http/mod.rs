@@ -6,6 +6,7 @@
 //! ```
 //! Failing to bind a port is only a warning, because the server can still serve clients.
 
+mod application;
 mod downloads;
 mod edits;
 mod ensemble;
@@ -29,6 +30,7 @@ use crate::control::{
 };
 use crate::os::files::FileDisk;
 use crate::os::sys;
+use application::CertificateRule;
 use downloads::Downloads;
 use falconer_core::tree::TreeView;
 use listener::HttpListener;
@@ -55,12 +57,13 @@ struct HttpState {
     /// This server's client address.
     client_address: SocketAddr,
     operators: OperatorAuth,
+    certificates: CertificateRule,
     downloads: Downloads,
     /// Allows one full tree traversal at a time.
     traversals: Arc<Semaphore>,
     feed_consumers: Arc<Semaphore>,
     body_bytes_max: usize,
-    /// Whether clients must authenticate, in which case only operators may see nodes and paths.
+    /// Whether clients must authenticate, in which case anonymous callers see no nodes or paths.
     enforces_authentication: bool,
     /// Whether clients must use TLS, in which case nodes and paths leave this host only over HTTPS.
     enforces_encryption: bool,
@@ -119,6 +122,7 @@ pub(crate) fn start(
             .filter(|_| !config.client.uses_port())
             .unwrap_or(config.client_address()),
         operators: OperatorAuth::new(config),
+        certificates: CertificateRule::of(config),
         traversals: Arc::new(Semaphore::new(1)),
         body_bytes_max: config.client.frame_bytes_max,
         enforces_authentication: config.requires_authentication(),

@@ -13,7 +13,7 @@ use base64::prelude::BASE64_STANDARD;
 use falconer_auth::digest::same_secret;
 use falconer_core::acl::identities::Identities;
 use falconer_core::acl::schemes::OPERATOR;
-use falconer_core::acl::{AuthConfig, authenticate, is_owner};
+use falconer_core::acl::{AuthConfig, authenticate, claims_super, is_owner};
 use falconer_core::shard::guesses::LoginThrottle;
 use falconer_wire::record::{Acl, AuthId};
 use std::fmt::Write as _;
@@ -97,6 +97,21 @@ impl OperatorAuth {
         ids
     }
 
+    /// Returns whether an `Authorization` header has the user name of an operator, regardless of
+    /// whether the password is correct.
+    pub(super) fn names_operator(&self, header: &str, root: &[Acl]) -> bool {
+        let Some(credentials) = digest_credentials(header) else {
+            return false;
+        };
+        let user = credentials.split(|byte| *byte == b':').next();
+        let namesakes = root
+            .iter()
+            .filter(|entry| entry.id.split(':').next().map(str::as_bytes) == user)
+            .map(|entry| id("digest", &entry.id));
+        claims_super(&self.auth, &credentials)
+            || is_owner(root, &Identities::new(namesakes.collect()))
+    }
+
     /// Returns how long `address` must still wait after its last failed login.
     fn must_wait(&self, address: IpAddr) -> Option<Duration> {
         let now_ms = self.now_ms();
@@ -116,18 +131,24 @@ impl OperatorAuth {
         let (scheme, value) = header.trim().split_once(' ')?;
         let is_token =
             |token: &AdminToken| same_secret(token.0.as_bytes(), value.trim().as_bytes());
-        let credentials = match scheme.to_ascii_lowercase().as_str() {
-            "bearer" if self.token.get().is_some_and(is_token) => {
-                return Some(vec![id("super", TOKEN_USER), id(OPERATOR, "")]);
-            }
-            "basic" => BASE64_STANDARD.decode(value.trim()).ok()?,
-            // The format of ZooKeeper's AdminServer.
-            "digest" => value.trim().as_bytes().to_vec(),
-            _ => return None,
-        };
+        if scheme.eq_ignore_ascii_case("bearer") && self.token.get().is_some_and(is_token) {
+            return Some(vec![id("super", TOKEN_USER), id(OPERATOR, "")]);
+        }
+        let credentials = digest_credentials(header)?;
         let ids = authenticate(&self.auth, "digest", &credentials, address)?;
         is_owner(root, &Identities::new(ids.clone()))
             .then(|| [ids, vec![id(OPERATOR, "")]].concat())
+    }
+}
+
+/// Returns the `USER:PASSWORD` of a digest user from the value of an `Authorization` header.
+pub(super) fn digest_credentials(header: &str) -> Option<Vec<u8>> {
+    let (scheme, value) = header.trim().split_once(' ')?;
+    match scheme.to_ascii_lowercase().as_str() {
+        "basic" => BASE64_STANDARD.decode(value.trim()).ok(),
+        // The format of ZooKeeper's AdminServer.
+        "digest" => Some(value.trim().into()),
+        _ => None,
     }
 }
 
@@ -211,6 +232,18 @@ mod tests {
             check(&format!("Bearer {again}")),
             Some("super operator ".into())
         );
+        for (header, is_operator) in [
+            ("digest super:wrong", true),
+            ("digest ann:wrong", true),
+            ("digest bob:b", false),
+            ("digest anyone:x", false),
+        ] {
+            assert_eq!(
+                rights.names_operator(header, &root),
+                is_operator,
+                "{header}"
+            );
+        }
         for bad in [
             "digest ann:b",
             "digest bob:b",

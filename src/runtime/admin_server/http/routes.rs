@@ -64,7 +64,7 @@ fn routes() -> Vec<Route> {
         route(GET, "/api/children", Right::Read, tree::children),
         route(GET, "/api/search", Right::Read, tree::search),
         route(GET, "/api/size", Right::Read, tree::size),
-        route(GET, "/api/feed", Right::Read, feed::stream),
+        route(GET, "/api/feed", Right::Client, feed::stream),
         route(GET, "/api/identity", Right::Operator, tree::identity),
         route(
             MethodFilter::POST,
