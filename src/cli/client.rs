@@ -10,6 +10,7 @@ use clap::{ArgMatches, Args, Command, Error, FromArgMatches, Subcommand};
 use falconer_wire::code::Code;
 use falconer_wire::request::Request;
 use std::io::Write;
+use std::time::Duration;
 
 /// A client command and the shared options `O`.
 #[derive(Debug)]
@@ -37,6 +38,12 @@ impl Client {
             return cp.run_between(&self.options.to.access()?, self.options.to.timeout_s());
         }
         let mut out = CommandOutput::new(self.options.format.json, false);
+        if let ClientCommand::LogLevel(level) = &self.command {
+            let to = &self.options.to;
+            let timeout = Duration::from_secs(to.timeout_s().into());
+            return level.change(to.server(), &to.access()?, timeout, &mut out);
+        }
+
         let mut connection = self.options.to.open()?;
         let done = self.command.run(&mut connection, &mut out);
         let done = explain(done, &mut connection).and(out.flush().map_err(CliError::from));

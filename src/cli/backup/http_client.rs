@@ -226,6 +226,21 @@ impl HttpClient {
             .map(drop)
     }
 
+    /// Sends a POST to each server that the user named, and yields the URL of its admin port.
+    pub(crate) fn post_to_each(
+        &self,
+        path: &str,
+    ) -> impl Iterator<Item = Result<String, CliError>> {
+        let routes = self.routes.iter();
+        // A fallback can be any member of the ensemble.
+        let named = routes.filter(|route| !matches!(route, AdminRoute::Fallback(_)));
+        named.map(move |route| {
+            let port = self.resolve(route)?;
+            self.authorized(&port, Method::POST, path, None)?;
+            Ok(port.endpoint.url)
+        })
+    }
+
     /// Selects the first server that serves clients. Fails if the routes lead to more than one
     /// ensemble.
     pub(super) fn pin(&self) -> Result<PinnedServer, CliError> {

@@ -11,6 +11,7 @@ mod du;
 mod find;
 mod get;
 mod grep;
+mod log_level;
 mod ls;
 mod members;
 mod queries;
@@ -81,4 +82,5 @@ commands! {
     Members: members::MembersCommand,
     Config: reconfig::ConfigArgs,
     Reconfig: reconfig::ReconfigArgs,
+    LogLevel: log_level::LogLevel,
 }

@@ -8,8 +8,21 @@ const GROUPS: [(&str, &[&str]); 6] = [
     (
         "Servers",
         &[
-            "serve", "ensemble", "status", "members", "top", "sessions", "doctor", "recover",
-            "import", "export", "takeover", "mirror", "certs", "tls",
+            "serve",
+            "ensemble",
+            "status",
+            "members",
+            "top",
+            "sessions",
+            "log-level",
+            "doctor",
+            "recover",
+            "import",
+            "export",
+            "takeover",
+            "mirror",
+            "certs",
+            "tls",
         ],
     ),
     (
