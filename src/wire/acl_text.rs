@@ -38,10 +38,19 @@ impl EncodedAcl {
 
 /// Parses an ACL.
 pub fn encoded(text: &str) -> Result<EncodedAcl, String> {
-    text.split(',')
-        .map(entry)
-        .collect::<Result<Vec<_>, _>>()
-        .map(|entries| EncodedAcl::write(&entries))
+    let mut entries = Vec::new();
+    let mut start = 0;
+    for (comma, _) in text.match_indices(',') {
+        let part = &text[start..comma];
+        match entry(part) {
+            // The comma belongs to a name such as `CN=app,O=Example`.
+            Err(_) if part.starts_with("x509:") && part.matches(':').count() == 1 => continue,
+            parsed => entries.push(parsed?),
+        }
+        start = comma + 1;
+    }
+    entries.push(entry(&text[start..])?);
+    Ok(EncodedAcl::write(&entries))
 }
 
 /// Parses one entry. The id may contain colons: the scheme ends at the first colon and the
@@ -92,7 +101,7 @@ mod tests {
     fn acls_round_trip_as_text() {
         assert!(encoded("world:anyone:cdrwa").unwrap().list().is_open());
         assert_eq!(text(&OPEN_ACL), ["world:anyone:cdrwa"]);
-        let several = "digest:ann:aGFzaA==:rw,auth::cdrwa,ip:::1:r";
+        let several = "digest:ann:aGFzaA==:rw,x509:CN=a,OU=b,O=c:r,auth::cdrwa,ip:::1:r";
         assert_eq!(text(&encoded(several).unwrap().list()).join(","), several);
         for bad in ["", "world", "world:anyone", "world:anyone:x"] {
             assert!(encoded(bad).is_err(), "{bad:?}");

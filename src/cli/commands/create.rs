@@ -3,14 +3,15 @@
 use super::{ClientConnection, CommandOutput, RunCommand};
 use crate::error::CliError;
 use crate::path;
-use crate::subtree::parents::create_parents_of;
+use crate::subtree::default_acl::DefaultAcl;
+use crate::subtree::parents::{create_parents_with, warn_about_open_parents};
 use crate::terminal::input::DataInput;
 use clap::Args;
 use falconer_runtime::logging::Escaped;
 use falconer_wire::acl_text as acl;
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
-use falconer_wire::request::{self, AclList, OPEN_ACL, Request};
+use falconer_wire::request::{self, AclList, Request};
 use std::io::Write;
 
 /// Create a node and print its path.
@@ -21,7 +22,7 @@ pub struct CreateArgs {
     path: String,
     #[command(flatten)]
     input: DataInput,
-    /// ACL of the node, such as world:anyone:r,digest:ann:HASH:cdrwa. Default: open to everyone.
+    /// ACL of the node, such as world:anyone:r,digest:ann:HASH:cdrwa. Default: that of --acl.
     #[arg(value_parser = acl::encoded)]
     acl: Option<acl::EncodedAcl>,
     /// Append a ten-digit sequence number to the name.
@@ -39,6 +40,8 @@ pub struct CreateArgs {
     /// Create missing parent nodes.
     #[arg(short, long)]
     parents: bool,
+    #[command(flatten)]
+    default: DefaultAcl,
 }
 
 impl CreateArgs {
@@ -69,9 +72,14 @@ impl RunCommand for CreateArgs {
         };
         let path = if path.is_empty() { "/" } else { path };
         let data = self.input.bytes()?;
-        let acl = self.acl.as_ref().map_or(OPEN_ACL, acl::EncodedAcl::list);
+        let default = self.default.list();
+        let acl = self.acl.as_ref().map_or(default, acl::EncodedAcl::list);
         if self.parents {
-            create_parents_of(to, &to.full_path(path), !acl.is_open())?;
+            let full_path = to.full_path(path);
+            let created = create_parents_with(to, &full_path, default)?;
+            if default.is_open() && !acl.is_open() {
+                warn_about_open_parents(&created, &full_path);
+            }
         }
         match create(to, path, data.as_deref(), acl, self.mode(), self.ttl) {
             Err(error) if error.is(Code::NO_NODE) => {

@@ -10,10 +10,10 @@ use super::retry_on_disconnect;
 use crate::connection::{ClientConnection, SessionEvent};
 use crate::error::CliError;
 use crate::path;
-use crate::subtree::parents::create_parents;
+use crate::subtree::parents::create_parents_with;
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
-use falconer_wire::request::{CreateRequest, OPEN_ACL, Request};
+use falconer_wire::request::{AclList, CreateRequest, Request};
 use signal_hook::consts::SIGCHLD;
 use std::time::Instant;
 
@@ -36,6 +36,7 @@ impl LockContender {
         parent: &str,
         kind: &str,
         data: &[u8],
+        acl: AclList<'_>,
     ) -> Result<LockContender, CliError> {
         let mut id = [0; 16];
         getrandom::fill(&mut id).map_err(|error| CliError::Failed(error.to_string()))?;
@@ -46,7 +47,7 @@ impl LockContender {
             Request::Create(CreateRequest {
                 path: path.into(),
                 data: Some(data),
-                acl: OPEN_ACL,
+                acl,
                 mode: CreateMode::EphemeralSequential,
             })
         });
@@ -86,7 +87,7 @@ impl LockContender {
                     None => {}
                     // Curator makes the parent a container, which can be deleted at any time while
                     // it is empty.
-                    Some((_, Code::NO_NODE)) => create_parents(to, &prefixes[0])?,
+                    Some((_, Code::NO_NODE)) => drop(create_parents_with(to, &prefixes[0], acl)?),
                     Some((_, code)) => {
                         return Err(CliError::Refused {
                             code,

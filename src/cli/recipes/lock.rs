@@ -5,6 +5,7 @@ use super::{ChildProgram, HoldCommand, own_name, retry_on_disconnect};
 use crate::connection::{ClientConnection, ConnectOptions};
 use crate::error::CliError;
 use crate::path;
+use crate::subtree::default_acl::DefaultAcl;
 use clap::Args;
 use falconer_wire::code::Code;
 use falconer_wire::request::Request;
@@ -27,6 +28,8 @@ pub struct Lock {
     #[command(flatten)]
     program: ChildProgram<true>,
     #[command(flatten)]
+    acl: DefaultAcl,
+    #[command(flatten)]
     to: ConnectOptions,
 }
 
@@ -36,7 +39,13 @@ impl HoldCommand for Lock {
     }
 
     fn hold(&self, to: &mut ClientConnection) -> Result<u8, CliError> {
-        let contender = LockContender::join(to, &self.path, "lock", own_name().as_bytes())?;
+        let contender = LockContender::join(
+            to,
+            &self.path,
+            "lock",
+            own_name().as_bytes(),
+            self.acl.list(),
+        )?;
         let deadline = self
             .wait
             .and_then(|seconds| Instant::now().checked_add(Duration::from_secs(seconds)));
@@ -62,6 +71,8 @@ pub struct Elect {
     #[command(flatten)]
     program: ChildProgram<true>,
     #[command(flatten)]
+    acl: DefaultAcl,
+    #[command(flatten)]
     to: ConnectOptions,
 }
 
@@ -72,7 +83,8 @@ impl HoldCommand for Elect {
 
     fn hold(&self, to: &mut ClientConnection) -> Result<u8, CliError> {
         let name = self.name.clone().unwrap_or_else(own_name);
-        let contender = LockContender::join(to, &self.path, "latch", name.as_bytes())?;
+        let contender =
+            LockContender::join(to, &self.path, "latch", name.as_bytes(), self.acl.list())?;
         contender.wait(to, None)?;
         let announcement = format!("{name} {}", contender.token);
         retry_on_disconnect(to, |to| {

@@ -6,11 +6,12 @@ use crate::commands::create::create;
 use crate::connection::{ClientConnection, ConnectOptions};
 use crate::error::CliError;
 use crate::path;
-use crate::subtree::parents::create_parents;
+use crate::subtree::default_acl::DefaultAcl;
+use crate::subtree::parents::create_parents_with;
 use clap::Args;
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
-use falconer_wire::request::{OPEN_ACL, Request};
+use falconer_wire::request::Request;
 
 /// Run a command while registered as a group member.
 ///
@@ -28,6 +29,8 @@ pub struct MemberArgs {
     #[command(flatten)]
     program: ChildProgram<true>,
     #[command(flatten)]
+    acl: DefaultAcl,
+    #[command(flatten)]
     to: ConnectOptions,
 }
 
@@ -38,7 +41,9 @@ impl HoldCommand for MemberArgs {
 
     fn hold(&self, to: &mut ClientConnection) -> Result<u8, CliError> {
         let path = &self.path;
-        retry_on_disconnect(to, |to| create_parents(to, &to.full_path(path)))?;
+        retry_on_disconnect(to, |to| {
+            create_parents_with(to, &to.full_path(path), self.acl.list())
+        })?;
         while !retry_on_disconnect(to, |to| self.join(to))? {
             wait_for_watch(to, None)?;
         }
@@ -58,7 +63,7 @@ impl MemberArgs {
             to,
             &self.path,
             self.data.as_ref().map(String::as_bytes),
-            OPEN_ACL,
+            self.acl.list(),
             CreateMode::Ephemeral,
             None,
         ) {

@@ -8,11 +8,12 @@ use crate::connection::{ClientConnection, ConnectOptions};
 use crate::error::CliError;
 use crate::output::{CommandOutput, NodeDataJson, NodeJson};
 use crate::path;
-use crate::subtree::parents::create_parents;
+use crate::subtree::default_acl::DefaultAcl;
+use crate::subtree::parents::create_parents_with;
 use clap::{Args, Subcommand};
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
-use falconer_wire::request::{CreateRequest, OPEN_ACL, Request};
+use falconer_wire::request::{AclList, CreateRequest, Request};
 use std::io::Write;
 
 /// Add items to a work queue, or take and process them.
@@ -41,6 +42,8 @@ struct QueuePut {
     #[arg(required = true)]
     items: Vec<String>,
     #[command(flatten)]
+    acl: DefaultAcl,
+    #[command(flatten)]
     to: ConnectOptions,
 }
 
@@ -59,6 +62,8 @@ struct QueueTake {
     follow: bool,
     #[command(flatten)]
     program: ChildProgram<false>,
+    #[command(flatten)]
+    acl: DefaultAcl,
     #[command(flatten)]
     to: ConnectOptions,
 }
@@ -87,7 +92,11 @@ struct QueuePaths {
 }
 
 impl QueuePaths {
-    fn prepare(path: &str, to: &mut ClientConnection) -> Result<QueuePaths, CliError> {
+    fn prepare(
+        path: &str,
+        acl: AclList<'_>,
+        to: &mut ClientConnection,
+    ) -> Result<QueuePaths, CliError> {
         let below = |name| path::child(path, name);
         let paths = QueuePaths {
             items: below("items"),
@@ -96,7 +105,7 @@ impl QueuePaths {
         };
         for part in [&paths.items, &paths.claims, &paths.producers] {
             retry_on_disconnect(to, |to| {
-                create_parents(to, &to.full_path(&path::child(part, "x")))
+                create_parents_with(to, &to.full_path(&path::child(part, "x")), acl)
             })?;
         }
         Ok(paths)
@@ -105,7 +114,8 @@ impl QueuePaths {
 
 impl QueuePut {
     fn run(&self, to: &mut ClientConnection) -> Result<u8, CliError> {
-        let paths = QueuePaths::prepare(&self.path, to)?;
+        let acl = self.acl.list();
+        let paths = QueuePaths::prepare(&self.path, acl, to)?;
         // The transaction also bumps the producer node's version, so a retry after a lost reply
         // cannot add the items twice.
         let producer = to.full_path(&path::child(
@@ -114,7 +124,10 @@ impl QueuePut {
         ));
         let name = to.full_path(&path::child(&paths.items, "item-"));
         retry_on_disconnect(to, |to| {
-            match to.call(&create(&producer, b"", CreateMode::Ephemeral), &producer) {
+            match to.call(
+                &create(&producer, b"", acl, CreateMode::Ephemeral),
+                &producer,
+            ) {
                 Err(error) if !error.is(Code::NODE_EXISTS) => Err(error),
                 _ => Ok(()),
             }
@@ -124,11 +137,14 @@ impl QueuePut {
             data: None,
             version: 0,
         }];
-        ops.extend(
-            self.items
-                .iter()
-                .map(|item| create(&name, item.as_bytes(), CreateMode::PersistentSequential)),
-        );
+        ops.extend(self.items.iter().map(|item| {
+            create(
+                &name,
+                item.as_bytes(),
+                acl,
+                CreateMode::PersistentSequential,
+            )
+        }));
         match retry_on_disconnect(to, |to| to.transaction(&ops))? {
             None | Some((0, Code::BAD_VERSION)) => Ok(0),
             Some((_, code)) => Err(CliError::Refused {
@@ -139,20 +155,21 @@ impl QueuePut {
     }
 }
 
-fn create<'a>(path: &'a str, data: &'a [u8], mode: CreateMode) -> Request<'a> {
+fn create<'a>(path: &'a str, data: &'a [u8], acl: AclList<'a>, mode: CreateMode) -> Request<'a> {
     Request::Create(CreateRequest {
         path: path.into(),
         data: Some(data),
-        acl: OPEN_ACL,
+        acl,
         mode,
     })
 }
 
 impl QueueTake {
     fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<u8, CliError> {
-        let paths = QueuePaths::prepare(&self.path, to)?;
+        let acl = self.acl.list();
+        let paths = QueuePaths::prepare(&self.path, acl, to)?;
         loop {
-            let claim = paths.claim_next(to)?;
+            let claim = paths.claim_next(acl, to)?;
             let reply = retry_on_disconnect(to, |to| {
                 to.call(
                     &Request::GetData {
@@ -194,7 +211,11 @@ struct QueueClaim {
 
 impl QueuePaths {
     /// Claims the oldest unclaimed item, waiting for one if necessary.
-    fn claim_next(&self, to: &mut ClientConnection) -> Result<QueueClaim, CliError> {
+    fn claim_next(
+        &self,
+        acl: AclList<'_>,
+        to: &mut ClientConnection,
+    ) -> Result<QueueClaim, CliError> {
         loop {
             // Listing also sets the watches, so any later change ends the wait below.
             let mut items = retry_on_disconnect(to, |to| children(to, &self.items, true))?;
@@ -205,7 +226,7 @@ impl QueuePaths {
                     item: path::child(&self.items, item),
                     node: path::child(&self.claims, item),
                 };
-                if retry_on_disconnect(to, |to| claim.try_acquire(to))? {
+                if retry_on_disconnect(to, |to| claim.try_acquire(acl, to))? {
                     return Ok(claim);
                 }
             }
@@ -216,14 +237,14 @@ impl QueuePaths {
 
 impl QueueClaim {
     /// Tries to claim the item. Returns false if another consumer has claimed or finished it.
-    fn try_acquire(&self, to: &mut ClientConnection) -> Result<bool, CliError> {
+    fn try_acquire(&self, acl: AclList<'_>, to: &mut ClientConnection) -> Result<bool, CliError> {
         let item = to.full_path(&self.item);
         let node = to.full_path(&self.node);
         let check = Request::Check {
             path: item.into(),
             version: 0,
         };
-        match to.transaction(&[check, create(&node, b"", CreateMode::Ephemeral)])? {
+        match to.transaction(&[check, create(&node, b"", acl, CreateMode::Ephemeral)])? {
             None => Ok(true),
             Some((0, Code::NO_NODE)) => Ok(false),
             Some((1, Code::NODE_EXISTS)) => {

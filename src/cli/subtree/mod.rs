@@ -3,6 +3,7 @@
 
 pub(crate) mod archive;
 pub(crate) mod continuity;
+pub(crate) mod default_acl;
 pub(crate) mod parents;
 pub(crate) mod transfer;
 pub(crate) mod walk;

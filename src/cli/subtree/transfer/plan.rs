@@ -3,12 +3,12 @@
 pub(crate) use super::rejection::RejectedChange;
 
 use super::SubtreeEntry;
-use super::sequence::{self, CounterAdvance, CounterOptions, count_children};
+use super::sequence::{CounterAdvance, CounterOptions, count_children};
 use crate::connection::ClientConnection;
 use crate::error::CliError;
 use crate::output::CommandOutput;
+use crate::subtree::parents::missing_parents;
 use falconer_wire::acl_text::EncodedAcl;
-use falconer_wire::code::Code;
 use falconer_wire::limits::FRAME_BYTES_MAX;
 use falconer_wire::request::{AclList, MultiOps, OPEN_ACL, Request};
 use serde::Serialize;
@@ -82,22 +82,7 @@ impl ChangePlan {
         to: &mut ClientConnection,
         root: &str,
     ) -> Result<(), CliError> {
-        let full_path = to.full_path(root);
-        for parent in
-            std::iter::successors(sequence::parent(&full_path), |path| sequence::parent(path))
-        {
-            if to.call_all(&[Request::Exists {
-                path: parent.into(),
-                watch: false,
-            }])?[0]
-                .reply()
-                .err
-                != Code::NO_NODE
-            {
-                break;
-            }
-            self.parents.insert(0, parent.into());
-        }
+        self.parents = missing_parents(to, &to.full_path(root))?;
         Ok(())
     }
 
