@@ -1,25 +1,30 @@
 """The Python package, on both kinds of port. test_feed_recipes.py runs the examples with its wheel."""
 
+import asyncio
 import itertools
 import signal
 import ssl
+import subprocess
 import sys
 import threading
 import time
 
+import kdc
 import pytest
 import servers
 import wire
 from admin_client import wait_until_ready, with_admin_port
+from production import LOGIN, PASSWORD, USER
 from test_change_feed import ANN, SETTINGS, connect, metric
 from test_tls import tls_settings
 
 sys.path.insert(0, str(servers.ROOT / "clients" / "python"))
-from falconer_feed import Cache, Feed, FeedError, PositionLost, Rejected, Unreachable  # noqa: E402
+from falconer_feed import AsyncFeed, Cache, Feed, FeedError, PositionLost, Rejected, Unreachable  # noqa: E402
 
 pytestmark = pytest.mark.falconer_only("ZooKeeper has no change feed")
 
 SUPER = {"DigestAuthenticationProvider.superDigest": "super:lK75jTNcA+U9vtVEw5vB51mj/w4="}
+BOB = {"mechanism": "DIGEST-MD5", "username": USER, "password": PASSWORD}
 
 
 @pytest.fixture(params=["client port", "admin port"])
@@ -154,7 +159,7 @@ def test_tls_and_credentials(make_server):
     ann.auth("digest", b"ann:pw")
     ann.create("/secret", b"s", acl=ANN)
     client_port, admin_port = f"localhost:{server.settings['secureClientPort']}", f"https://localhost:{server.settings['admin.serverPort']}"
-    for address, auth in ((client_port, ("ann", "pw")), (admin_port, ("super", "secret"))):
+    for address, auth in ((client_port, ("ann", "pw")), (admin_port, ("ann", "pw")), (admin_port, ("super", "secret"))):
         with Cache(Feed(address, "/secret", tls=wire.as_alice(), auth=auth)) as cache:
             assert cache["/secret"].data == b"s"
         with pytest.raises(Rejected, match="certificate"):
@@ -167,6 +172,109 @@ def test_tls_and_credentials(make_server):
         anonymous.maximum_version = version
         with pytest.raises(Rejected, match="requires a client certificate"):
             next(Feed(client_port, "/", tls=anonymous))
+
+
+def snapshot_paths(address, **options):
+    with Cache(Feed(address, "/", **options)) as cache:
+        return [path for path in cache if path != "/" and not path.startswith("/zookeeper")]
+
+
+def test_a_password_on_the_admin_port_gives_only_its_own_identity(make_server):
+    server = wait_until_ready(make_server(with_admin_port(SETTINGS) | SUPER).start())
+    client = connect(server.port)
+    client.auth("digest", b"ann:pw")
+    client.create("/ann", acl=ANN)
+    client.create("/local", acl=[(31, "ip", "127.0.0.1")])
+    url = f"http://127.0.0.1:{server.settings['admin.serverPort']}"
+    assert snapshot_paths(url, auth=("ann", "pw")) == ["/ann"]
+    assert snapshot_paths(url, auth=("ann", "wrong")) == []
+    with pytest.raises(Rejected, match="401"):
+        snapshot_paths(url, auth=("super", "wrong"))
+
+
+def test_a_password_does_not_replace_a_required_certificate(make_server):
+    server = wait_until_ready(make_server(with_admin_port(tls_settings(client__plaintext="false"))).start())
+    with pytest.raises(Rejected, match="client certificate"):
+        snapshot_paths(f"http://127.0.0.1:{server.settings['admin.serverPort']}", auth=("ann", "pw"))
+
+
+@pytest.mark.parametrize("required", ["sasl", "sasl,digest"])
+def test_sasl_with_a_password(make_server, tmp_path, required):
+    (tmp_path / "jaas").write_text(LOGIN)
+    sasl = {"java.security.auth.login.config": tmp_path / "jaas", "enforce.auth.enabled": "true", "enforce.auth.schemes": required}
+    server = wait_until_ready(make_server(with_admin_port(tls_settings(admin__portUnification="true") | sasl)).start())
+    create = [servers.BINARY, "create", "/bob", "", f"sasl:{USER}:r", "--server", server.hosts, "--sasl", f"{USER}:{PASSWORD}"]
+    subprocess.run(create, check=True)
+    for address in (f"localhost:{server.settings['secureClientPort']}", f"https://localhost:{server.settings['admin.serverPort']}"):
+        assert snapshot_paths(address, tls=wire.as_alice(), sasl_options=BOB) == ["/bob"]
+        rejected = [{}, {"sasl_options": BOB | {"password": "wrong"}}]
+        if required == "sasl":
+            rejected.append({"auth": (USER, PASSWORD)})
+        else:
+            assert snapshot_paths(address, tls=wire.as_alice(), auth=(USER, PASSWORD)) == []
+        for options in rejected:
+            with pytest.raises(Rejected):
+                snapshot_paths(address, tls=wire.as_alice(), **options)
+
+
+def test_sasl_with_kerberos(make_server, after_servers, monkeypatch):
+    realm = kdc.Realm()
+    after_servers.callback(realm.remove)
+    alice = realm.log_in("alice")
+    for name in ("KRB5_CONFIG", "KRB5RCACHEDIR", "KRB5CCNAME"):
+        monkeypatch.setenv(name, alice[name])
+    keytab = f'useKeyTab=true keyTab="{realm.keytab("zookeeper/localhost")}" principal="zookeeper/localhost"'
+    (realm.home / "jaas").write_text(f"Server {{ com.sun.security.auth.module.Krb5LoginModule required {keytab}; }};")
+    server = make_server(SETTINGS | {"java.security.auth.login.config": realm.home / "jaas"}).start()
+    connect(server.port).create("/alice", acl=[(1, "sasl", f"alice@{kdc.REALM}")])
+    assert snapshot_paths(f"localhost:{server.port}", sasl_options={"mechanism": "GSSAPI"}) == ["/alice"]
+    with pytest.raises(Rejected, match="SASL"):
+        snapshot_paths(f"localhost:{server.port}", sasl_options={"mechanism": "GSSAPI", "service": "unknown"})
+
+
+def test_a_chroot_is_hidden_from_paths_and_belongs_to_the_checkpoint(server, client, base, tmp_path):
+    with Cache(Feed(f"{server.hosts}{base}/", "/")) as cache:
+        client.create(base + base)
+        assert cache.wait_for(lambda: sorted(cache) == ["/", base], 20)
+    with Feed([server.hosts + base], [base, "/absent"], checkpoint=tmp_path / "checkpoint") as feed:
+        assert paths(feed, 1) == [base]
+        feed.commit()
+    with pytest.raises(FeedError, match="not a checkpoint of"):
+        Feed(server.hosts, [base, "/absent"], checkpoint=tmp_path / "checkpoint")
+
+
+def test_an_asynchronous_feed_loses_no_event_to_a_timeout(server, client, base, tmp_path):
+    async def next_path(feed):
+        async for event in feed:
+            if event.changes:
+                return event.changes[0].path
+        return None
+
+    async def time_out_and_create(feed, name):
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(next_path(feed), 0.1)
+        return client.create(f"{base}/{name}")
+
+    async def consume():
+        async with AsyncFeed(Feed(server.hosts, base, checkpoint=tmp_path / "checkpoint")) as feed:
+            assert (await anext(feed)).is_snapshot
+            assert await time_out_and_create(feed, "a") == await next_path(feed)
+            unseen = await time_out_and_create(feed, "b")
+            await feed.commit()
+
+        async with AsyncFeed(Feed(server.hosts, base, checkpoint=tmp_path / "checkpoint")) as feed:
+            assert await next_path(feed) == unseen
+            waiting = asyncio.create_task(next_path(feed))
+            await asyncio.sleep(0.1)
+        assert await waiting is None
+
+        async with AsyncFeed(Feed(server.hosts, base, start=f"{1:016}-1-{1:016}")) as feed:
+            with pytest.raises(PositionLost):
+                await anext(feed)
+            await feed.restart()
+            assert (await anext(feed)).is_snapshot
+
+    asyncio.run(consume())
 
 
 def test_a_cache_keeps_a_path_below_an_unreadable_node(served):
@@ -186,7 +294,9 @@ def test_a_cache_keeps_a_path_below_an_unreadable_node(served):
 def test_mistakes_are_errors(make_server):
     server = wait_until_ready(make_server(with_admin_port() | {"feed.enabled": "false"}).start())
     admin = f"127.0.0.1:{server.settings['admin.serverPort']}"
-    mistakes = [{"servers": ""}, {"servers": f"{server.hosts}/chroot"}, {"paths": []}, {"paths": "a"}, {"start": "5"}, {"kinds": "deleted"}]
+    mistakes = [{"servers": ""}, {"servers": f"{server.hosts}/a//b"}, {"paths": []}, {"paths": "a"}, {"start": "5"}, {"kinds": "deleted"}]
+    mistakes += [{"servers": f"{server.hosts}/a,{server.hosts}"}, {"servers": f"http://{admin}/api/feed"}]
+    mistakes += [{"sasl_options": {"mechanism": "DIGEST-MD5"}}, {"servers": f"http://{admin}", "sasl_options": BOB}]
     for mistake in [*mistakes, {"servers": f"http://{admin}", "tls": wire.as_alice()}]:
         with pytest.raises(ValueError):
             Feed(**{"servers": server.hosts, "paths": "/"} | mistake)

@@ -49,10 +49,12 @@ def decode_events(lines: Iterable[bytes]) -> Iterator[Event]:
 
 
 def read_events(sock: socket.socket, server: Server, request: Request, start: str | int) -> Generator[Event, None, None]:
-    parameters = [("path", path) for path in request.paths]
+    parameters = [("path", path) for path in request.full_paths]
     parameters += [("from", hex(start) if isinstance(start, int) else start), ("kinds", ",".join(request.kinds))]
     parameters += [(name, json.dumps(bool(getattr(request, name)))) for name in ("recursive", "data", "previous")]
-    headers = {"Authorization": "Basic " + base64.b64encode(":".join(request.auth).encode()).decode()} if request.auth else {}
+    headers = {"Authorization": request.sasl.authorization()} if request.sasl else {}
+    if request.auth:
+        headers["Authorization"] = b"Basic " + base64.b64encode(":".join(request.auth).encode())
     connection = http.client.HTTPConnection(server.host, server.port)
     connection.sock = sock
     try:

@@ -12,7 +12,7 @@ from ._request import POSITION, Request
 class Checkpoint:
     def __init__(self, path: pathlib.Path, request: Request) -> None:
         self.path = path
-        self.scope = {"paths": sorted(set(request.paths)), "recursive": request.recursive}
+        self.scope = {"paths": sorted(set(request.full_paths)), "recursive": request.recursive}
         self.lock = open(f"{path}.lock", "a")
         try:
             self.position = self.load()

@@ -9,10 +9,10 @@ from collections.abc import Generator, Iterator
 from typing import Any
 
 from ._events import Change, Event, Node, PositionLost, Rejected, Stat
-from ._request import KIND_NUMBERS, Request
+from ._request import KIND_NUMBERS, Request, Server
 
-PING, CLOSE_SESSION, AUTH, FEED, FEED_SELECT = 11, -11, 100, 2020, 2023
-PING_XID, AUTH_XID, FEED_XID = -2, -4, -32
+PING, CLOSE_SESSION, AUTH, SASL, FEED, FEED_SELECT = 11, -11, 100, 102, 2020, 2023
+PING_XID, AUTH_XID, FEED_XID, SASL_XID = -2, -4, -32, 3
 SNAPSHOT, CHANGES = 1, 2
 KINDS = {number: kind for kind, number in KIND_NUMBERS.items()}
 LOST = {1: "too_old", 2: "restored", 3: "other_ensemble", 4: "not_in_history"}
@@ -22,7 +22,7 @@ REJECTIONS = {
     -8: "a path is invalid, or there are more than 64 paths or 4096 bytes of them",
     -102: "the node's ACL denies read access",
     -115: "authentication failed",
-    -124: "the server requires authentication",
+    -124: "the server requires authentication, and the credentials are missing or wrong",
 }
 
 
@@ -38,7 +38,7 @@ def encode_start(request: Request, start: str | int) -> bytes:
         kind, position = int(start == "snapshot"), [0, 0, 0]
     else:
         kind, position = 3, [int(part, 16) for part in start.split("-")]
-    first, *more = map(encode_string, request.paths)
+    first, *more = map(encode_string, request.full_paths)
     record = first + struct.pack(">?B3Qii", request.recursive, kind, *position, 0, 0)
     if request.is_plain:
         return struct.pack(">ii", 1, FEED) + record
@@ -75,8 +75,19 @@ class Session:
         if granted_ms <= 0:
             raise ConnectionError("the server granted no session")
         self.timeout = min(timeout, granted_ms / 1000)
-        self.next_ping = time.monotonic() + self.timeout / 3
         sock.settimeout(self.timeout / 6)
+
+    def authenticate(self, server: Server, request: Request) -> None:
+        if request.sasl:
+            request.sasl.authenticate(server.host, self.exchange_tokens)
+        if request.auth:
+            self.send(struct.pack(">3i", AUTH_XID, AUTH, 0) + encode_string("digest") + encode_string(":".join(request.auth)))
+        # A server that requires authentication rejects an earlier ping.
+        self.next_ping = time.monotonic() + self.timeout / 3
+
+    def exchange_tokens(self, token: bytes) -> bytes | None:
+        self.send(struct.pack(">3i", SASL_XID, SASL, len(token)) + token)
+        return self.receive_message(SASL_XID).buffer()
 
     def send(self, record: bytes) -> None:
         self.sock.sendall(struct.pack(">i", len(record)) + record)
@@ -101,20 +112,20 @@ class Session:
         del self.input[:end]
         return frame
 
-    def receive_message(self) -> Frame:
+    def receive_message(self, wanted_xid: int) -> Frame:
         while True:
             frame = self.receive()
             xid, _, code = frame.unpack(">iqi")
             if code:
                 raise Rejected(REJECTIONS[code]) if code in REJECTIONS else ConnectionError(f"the server responded with error {code}")
-            if xid == FEED_XID:
+            if xid == wanted_xid:
                 return frame
 
 
 def decode_events(session: Session, expects_snapshot: bool) -> Iterator[Event]:
     nodes: list[Change] = []
     while True:
-        message = session.receive_message()
+        message = session.receive_message(FEED_XID)
         (kind,) = message.unpack("B")
         if kind == SNAPSHOT:
             message.unpack(">q")
@@ -133,12 +144,11 @@ def decode_events(session: Session, expects_snapshot: bool) -> Iterator[Event]:
             raise PositionLost(LOST[number]) if number in LOST else ConnectionError(f"the server ended the feed with error {number}")
 
 
-def read_events(sock: socket.socket, request: Request, start: str | int) -> Generator[Event, None, None]:
+def read_events(sock: socket.socket, server: Server, request: Request, start: str | int) -> Generator[Event, None, None]:
     try:
         session = Session(sock, request.timeout)
         try:
-            if request.auth:
-                session.send(struct.pack(">3i", AUTH_XID, AUTH, 0) + encode_string("digest") + encode_string(":".join(request.auth)))
+            session.authenticate(server, request)
             session.send(encode_start(request, start))
             for event in decode_events(session, start == "snapshot"):
                 yield event

@@ -10,13 +10,14 @@ import socket
 import ssl
 import threading
 import time
-from collections.abc import Generator, Iterable
+from collections.abc import Generator, Iterable, Mapping
 from typing import Self
 
 from . import _admin_port, _client_port
 from ._checkpoint import Checkpoint
+from ._credentials import Sasl
 from ._events import Event, FeedError, Kind, PositionLost, Rejected, Unreachable
-from ._request import Request, Server, check_start, parse_server
+from ._request import Request, Server, check_start, parse_servers
 
 log = logging.getLogger("falconer_feed")
 RETRY_DELAY_MIN_S, RETRY_DELAY_MAX_S = 0.05, 1.0
@@ -38,11 +39,12 @@ TLS_REJECTIONS = {
 class Feed:
     """An iterator over every event after `start`, once and in order. It connects when the first event is requested.
 
-    servers: client ports as `HOST:PORT` or admin ports as URLs, in a list or separated by commas.
+    servers: client ports as `HOST:PORT` or admin ports as URLs, in a list or separated by commas. The last client port may end in a chroot.
     start: "snapshot", "now", the position of an earlier event, or a zxid.
     checkpoint: a file whose position overrides `start`. An event is saved in it when the next one is requested.
     kinds, data, previous: the kinds of change to deliver (default: all), and whether with their data and previous values.
-    auth: a user and password for digest authentication. An admin port accepts only operators.
+    auth: a user and password for digest authentication.
+    sasl_options: as for kazoo, with the mechanism DIGEST-MD5 or GSSAPI.
     timeout: seconds after which a silent server counts as failed.
     """
 
@@ -58,16 +60,20 @@ class Feed:
         data: bool = True,
         previous: bool = False,
         auth: tuple[str, str] | None = None,
+        sasl_options: Mapping[str, str] | None = None,
         tls: ssl.SSLContext | None = None,
         timeout: float = 10,
     ) -> None:
-        self._servers = list({parse_server(text.strip()) for text in (servers.split(",") if isinstance(servers, str) else servers)})
-        if not self._servers:
-            raise ValueError("the list of servers is empty")
-        if tls and any(server.scheme == "http" for server in self._servers):
+        self._servers, chroot = parse_servers(servers)
+        schemes = {server.scheme for server in self._servers}
+        sasl = Sasl(sasl_options) if sasl_options else None
+        if sasl and any(schemes) and ("http" in schemes or auth or not sasl.has_password):
+            raise ValueError("on an admin port, sasl_options needs https:// and DIGEST-MD5, and excludes auth")
+        if tls and "http" in schemes:
             raise ValueError("tls needs https:// instead of http://")
         random.shuffle(self._servers)
-        self._request = Request([paths] if isinstance(paths, str) else list(paths), recursive, list(kinds), data, previous, auth, timeout)
+        paths = [paths] if isinstance(paths, str) else list(paths)
+        self._request = Request(paths, recursive, list(kinds), data, previous, auth, timeout, chroot, sasl)
         self._start, self._tls = check_start(start), tls
         self._checkpoint = None if checkpoint is None else Checkpoint(pathlib.Path(checkpoint).absolute(), self._request)
         if self._checkpoint and self._checkpoint.position:
@@ -102,7 +108,7 @@ class Feed:
                     raise StopIteration
                 self.commit()
                 self._events = self._events or self._follow()
-                event = next(self._events)
+                event = self._request.without_chroot(next(self._events))
                 self._start = self._position = event.position
                 return event
             except BaseException:
@@ -198,7 +204,7 @@ class Feed:
             if server.scheme:
                 yield from _admin_port.read_events(self._socket, server, self._request, self._start)
             else:
-                yield from _client_port.read_events(self._socket, self._request, self._start)
+                yield from _client_port.read_events(self._socket, server, self._request, self._start)
         except ssl.SSLCertVerificationError as error:
             raise Rejected(f"cannot verify the certificate of {server}: {error.verify_message}") from error
         except ssl.SSLError as error:
