@@ -1,9 +1,25 @@
-//! The ACL that a workload's TOML sets on its nodes. Enforcement is not verified: a denied request
-//! counts as an error like any other.
+//! The ACLs of new nodes, from `--acl` and from a workload's TOML. Enforcement is not verified: a
+//! denied request counts as an error like any other.
 
+use falconer_wire::acl_text;
 use falconer_wire::jute::{write_i32, write_string};
-use falconer_wire::request::AclList;
+use falconer_wire::request::{AclList, OPEN_ACL};
 use serde::Deserialize;
+use std::sync::OnceLock;
+
+/// The value of `--acl`. A process runs one command, so all its workloads share it.
+static DEFAULT: OnceLock<acl_text::EncodedAcl> = OnceLock::new();
+
+pub(crate) fn set_default(acl: Option<&acl_text::EncodedAcl>) {
+    if let Some(acl) = acl {
+        DEFAULT.get_or_init(|| acl.clone());
+    }
+}
+
+/// Returns the ACL of the nodes for which the workload sets none.
+pub(crate) fn default_acl() -> AclList<'static> {
+    DEFAULT.get().map_or(OPEN_ACL, acl_text::EncodedAcl::list)
+}
 
 /// Permission letters and their wire bits.
 const PERMISSIONS: [(char, i32); 5] = [('r', 1), ('w', 2), ('c', 4), ('d', 8), ('a', 16)];
@@ -19,19 +35,15 @@ pub(crate) struct AclEntrySpec {
     pub id: String,
 }
 
-/// An ACL in its wire encoding.
+/// An ACL in its wire encoding, which is empty for the default ACL.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct EncodedAcl(Vec<u8>);
 
 impl EncodedAcl {
-    /// Encodes `entries`. An empty list gives the open ACL.
+    /// Encodes `entries`. An empty list gives the default ACL.
     pub(crate) fn new(entries: &[AclEntrySpec]) -> Result<EncodedAcl, String> {
         if entries.is_empty() {
-            return EncodedAcl::new(&[AclEntrySpec {
-                perms: "cdrwa".into(),
-                scheme: "world".into(),
-                id: "anyone".into(),
-            }]);
+            return Ok(EncodedAcl(Vec::new()));
         }
         let mut raw = Vec::new();
         write_i32(&mut raw, entries.len() as i32);
@@ -44,6 +56,9 @@ impl EncodedAcl {
     }
 
     pub(crate) fn list(&self) -> AclList<'_> {
+        if self.0.is_empty() {
+            return default_acl();
+        }
         AclList::from_encoded(&self.0).expect("encoded here")
     }
 }

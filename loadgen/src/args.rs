@@ -18,6 +18,7 @@ use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use falconer_client::SaslLogin;
 use falconer_client::blocking::tls_options::TlsOptions;
 use falconer_host::duration::parse_duration;
+use falconer_wire::acl_text;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -57,6 +58,8 @@ impl Arguments {
             Some(_) => return Ok(arguments),
         };
         target.security = Security::of(&target.tls, target.sasl.clone())?;
+        target.apply_chroot()?;
+        crate::acl::set_default(target.acl.as_ref());
         Ok(arguments)
     }
 
@@ -337,8 +340,9 @@ fn local_load_arg(arg: clap::Arg) -> clap::Arg {
 #[derive(Args, Clone, Debug)]
 pub(crate) struct TargetArgs {
     /// Comma-separated HOST:PORT list. Connections are spread over these servers; only this option
-    /// selects the target.
+    /// selects the target. A trailing path is a chroot for --root.
     #[arg(
+        value_parser = Server::with_chroot,
         long = "server",
         default_value = "127.0.0.1:2181",
         value_delimiter = ','
@@ -371,6 +375,9 @@ pub(crate) struct TargetArgs {
     /// The node under which all test nodes are created.
     #[arg(long, default_value = "/falconer-loadgen", value_parser = root)]
     pub root: String,
+    /// ACL of the test nodes, such as auth::cdrwa. Default: open to everyone.
+    #[arg(long, env = "FALCONER_ACL", hide_env_values = true, value_parser = acl_text::encoded)]
+    pub acl: Option<acl_text::EncodedAcl>,
     /// Delete existing nodes below the root instead of failing.
     #[arg(long)]
     pub force: bool,
@@ -674,6 +681,19 @@ fn host(text: &str) -> Result<String, &'static str> {
         Ok(text.into())
     } else {
         Err("expected a name such as g1 or user@g1.example.com")
+    }
+}
+
+impl TargetArgs {
+    /// Prefixes the root with the chroot of `--server`. No request leaves the root.
+    fn apply_chroot(&mut self) -> Result<(), String> {
+        let (last, others) = self.servers.split_last().expect("--server has a default");
+        if others.iter().any(|server| !server.chroot.is_empty()) {
+            return Err("--server: a chroot must follow the last server".into());
+        }
+        self.root = root(&format!("{}{}", last.chroot, self.root))
+            .map_err(|why| format!("--server: invalid chroot: {why}"))?;
+        Ok(())
     }
 }
 

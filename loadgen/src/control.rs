@@ -1,6 +1,7 @@
 //! A blocking client for setup and cleanup: creates directories, lists and deletes nodes. Bulk
 //! operations are pipelined, and every socket operation has a timeout.
 
+use crate::acl::default_acl;
 use crate::clock::now_ns;
 use crate::security::Security;
 use crate::server::Server;
@@ -8,7 +9,7 @@ use falconer_client::{ClientStream, Incoming, SessionError, SessionMachine};
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
 use falconer_wire::jute::{JuteReader, Malformed};
-use falconer_wire::request::{CreateRequest, MultiOps, OPEN_ACL, Request};
+use falconer_wire::request::{CreateRequest, MultiOps, Request};
 use std::collections::VecDeque;
 use std::io::{self, Read};
 use std::net::TcpStream;
@@ -157,7 +158,7 @@ impl ControlClient {
                 send(&Request::Create(CreateRequest {
                     path: paths[i].as_str().into(),
                     data: Some(data(i)),
-                    acl: OPEN_ACL,
+                    acl: default_acl(),
                     mode: CreateMode::Persistent,
                 }))
             },
@@ -172,12 +173,25 @@ impl ControlClient {
         )
     }
 
-    /// Returns true if the node exists.
+    /// Creates `path` and its ancestors, as far as they are missing. Above a client's own subtree, a
+    /// create fails with NoAuth even if the node exists.
+    pub(crate) fn create_path(&mut self, mut path: &str) -> Result<(), ControlError> {
+        let mut missing = Vec::new();
+        while let Some((parent, _)) = path.rsplit_once('/')
+            && !self.exists(path)?
+        {
+            missing.insert(0, path.to_owned());
+            path = parent;
+        }
+        self.create_all(&missing)
+    }
+
+    /// Returns true if the node exists, even if this client may not read it.
     pub(crate) fn exists(&mut self, path: &str) -> Result<bool, ControlError> {
         let mut exists = false;
         let on_response = |_, (err, _): ControlResponse| match err {
-            Code::OK | Code::NO_NODE => {
-                exists = err == Code::OK;
+            Code::OK | Code::NO_AUTH | Code::NO_NODE => {
+                exists = err != Code::NO_NODE;
                 Ok(())
             }
             code => Err(ControlError::Code {
@@ -263,7 +277,15 @@ impl ControlClient {
     /// Deletes `path` recursively, if it exists. Returns the number of nodes deleted.
     pub(crate) fn remove_tree(&mut self, path: &str) -> Result<u64, ControlError> {
         let mut gone = 0;
-        self.remove_trees(&[path.into()], &mut gone).map(|()| gone)
+        match self.remove_trees(&[path.into()], &mut gone) {
+            // An application may empty its own top node, but not delete it.
+            Err(ControlError::Code {
+                action: "delete",
+                path: denied,
+                code: Code::NO_AUTH,
+            }) if denied == path => Ok(gone),
+            done => done.map(|()| gone),
+        }
     }
 
     /// Handles many directories at once, because each round of deletes waits for the disk.

@@ -97,6 +97,7 @@ fn options(job: &Job) -> Result<(TargetArgs, LoadArgs), Box<dyn Error>> {
     let (target, load) = Arguments::try_parse_from(&job.arguments)?
         .into_load()
         .ok_or("the command applies no load")?;
+    crate::acl::set_default(target.acl.as_ref());
     let sasl = match &job.sasl {
         Some(login) if target.sasl.is_none() => Some(login.parse()?),
         _ => target.sasl.clone(),

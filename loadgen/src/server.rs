@@ -1,5 +1,6 @@
 //! A server address from the command line. The host name is resolved once, during parsing.
 
+use falconer_client::address::split_chroot;
 use std::fmt;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::str::FromStr;
@@ -10,9 +11,20 @@ pub(crate) struct Server {
     pub address: SocketAddr,
     /// The name used for certificate verification and Kerberos.
     pub host: String,
+    /// The path that followed the address, or an empty string.
+    pub chroot: String,
 }
 
 impl Server {
+    /// Parses `HOST:PORT[/CHROOT]`.
+    pub(crate) fn with_chroot(text: &str) -> Result<Server, String> {
+        let (address, chroot) = split_chroot(text);
+        Ok(Server {
+            chroot: chroot.into(),
+            ..address.parse()?
+        })
+    }
+
     /// Returns `HOST:PORT` with the name that was given.
     pub(crate) fn name(&self) -> String {
         if self.host.contains(':') {
@@ -37,6 +49,7 @@ impl FromStr for Server {
         Ok(Server {
             address,
             host: host.trim_matches(['[', ']']).into(),
+            chroot: String::new(),
         })
     }
 }

@@ -69,7 +69,7 @@ pub(crate) fn find_metrics_page(server: &Server, security: &Security) -> Option<
     }
     let page = Server {
         address: SocketAddr::new(server.address.ip(), bound.port()),
-        host: server.host.clone(),
+        ..server.clone()
     };
     let theirs: Value = serde_json::from_str(&http_get(&page, "/statusz")?).ok()?;
     (theirs["instance_id"].as_str()? == status["instance_id"]).then_some(page)

@@ -202,7 +202,7 @@ pub(crate) struct WorkloadSpec {
     pub population: u32,
     pub operation: Vec<MixEntry>,
     pub watch: WatchCounts,
-    /// ACL of the keys and of the nodes that a mix creates. Empty means open.
+    /// ACL of the keys and of the nodes that a mix creates. Empty means that of `--acl`.
     pub acl: Vec<AclEntrySpec>,
     /// Digest credentials (`USER:PASSWORD`) for every session.
     pub auth: Option<String>,

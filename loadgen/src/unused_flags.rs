@@ -31,6 +31,7 @@ const RESTARTED_ONLY: &[&str] = &[
     "servers",
     "metrics",
     "sasl",
+    "acl",
     "force",
     "tls_ca",
     "tls_cert",

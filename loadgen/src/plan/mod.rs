@@ -125,11 +125,7 @@ pub(crate) fn prepare(target: &TargetArgs, directories: &[String]) -> Result<(),
         Some(_) => drop(control.remove_tree(root)?),
         None => {}
     }
-    let parents = root
-        .match_indices('/')
-        .skip(1)
-        .map(|(at, _)| root[..at].to_string());
-    control.create_all(&parents.chain([root.to_string()]).collect::<Vec<_>>())?;
+    control.create_path(root)?;
     control.create_all(directories)?;
     Ok(control.close()?)
 }

@@ -74,7 +74,7 @@ pub(crate) enum OpKind {
     /// A list that returns the node's Stat.
     List2,
     GetAcl,
-    /// Replayed with the open ACL.
+    /// Replayed with the default ACL.
     SetAcl,
     Sync,
     AddWatch,

@@ -7,6 +7,7 @@
 //! initial listings would cost more than the run itself.
 
 use super::{ConnectionHandle, Ledger, Workload};
+use crate::acl::default_acl;
 use crate::content::NodePaths;
 use crate::operation::{OpTiming, Reply};
 use crate::stats::{Op, Violation, ViolationKind};
@@ -14,7 +15,7 @@ use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
 use falconer_wire::jute::{JuteReader, Malformed};
 use falconer_wire::record::{Stat, event};
-use falconer_wire::request::{CreateRequest, OPEN_ACL, Request};
+use falconer_wire::request::{CreateRequest, Request};
 use falconer_wire::response::WatchEvent;
 use std::ops::Range;
 use std::sync::Arc;
@@ -126,7 +127,7 @@ impl Discovery {
             Request::Create(CreateRequest {
                 path,
                 data: None,
-                acl: OPEN_ACL,
+                acl: default_acl(),
                 mode,
             })
         };

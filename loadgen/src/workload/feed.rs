@@ -6,6 +6,7 @@
 
 use super::feed_check::{CHILD, FeedChecker, KeyHistory, Undelivered, WriteHistory};
 use super::{ConnectionHandle, KeyEntry, Ledger, Workload};
+use crate::acl::default_acl;
 use crate::content::{Content, NodePaths};
 use crate::operation::{OpTiming, Reply};
 use crate::spec::WorkloadSpec;
@@ -14,7 +15,7 @@ use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
 use falconer_wire::feed::{FeedError, FeedMessage, FeedParams, FeedRequest, FeedStart};
 use falconer_wire::jute::JuteReader;
-use falconer_wire::request::{CreateRequest, MultiOps, OPEN_ACL, Request, opcode};
+use falconer_wire::request::{CreateRequest, MultiOps, Request, opcode};
 use falconer_wire::response::Response;
 use std::ops::Range;
 use std::sync::atomic::{AtomicI64, AtomicU32, Ordering};
@@ -266,7 +267,7 @@ impl Workload for Feed {
             let create = CreateRequest {
                 path: child.as_str().into(),
                 data: Some(&self.data),
-                acl: OPEN_ACL,
+                acl: default_acl(),
                 mode: CreateMode::Persistent,
             };
             let raw = MultiOps::encode_ops(&[

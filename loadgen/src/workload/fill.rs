@@ -46,7 +46,7 @@ impl Fill {
         population: u32,
     ) -> Fill {
         let content = Content::new(sizes);
-        let access = EncodedAcl::new(&[]).expect("open to all");
+        let access = EncodedAcl::new(&[]).expect("the default is valid");
         Fill {
             paths,
             content,
@@ -61,7 +61,7 @@ impl Fill {
         }
     }
 
-    /// Uses `access` instead of the open ACL.
+    /// Uses `access` instead of the default ACL.
     pub(crate) fn with_access(self, access: EncodedAcl) -> Fill {
         Fill { access, ..self }
     }

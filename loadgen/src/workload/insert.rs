@@ -7,6 +7,7 @@
 
 use super::table::{KEPT, TablePaths};
 use super::{ConnectionHandle, Ledger, Workload};
+use crate::acl::default_acl;
 use crate::content::{Content, SizeDistribution};
 use crate::operation::{OpTiming, Reply};
 use crate::stats::{Op, Violation, ViolationKind};
@@ -16,7 +17,7 @@ use falconer_wire::create_mode::CreateMode::{
 };
 use falconer_wire::jute::JuteReader;
 use falconer_wire::record::event;
-use falconer_wire::request::{CreateRequest, MultiOps, OPEN_ACL, Request, opcode};
+use falconer_wire::request::{CreateRequest, MultiOps, Request, opcode};
 use falconer_wire::response::{Response, WatchEvent};
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -72,7 +73,7 @@ fn create<'a>(path: String, data: &'a [u8], mode: CreateMode) -> Request<'a> {
     Request::Create(CreateRequest {
         path: path.into(),
         data: Some(data),
-        acl: OPEN_ACL,
+        acl: default_acl(),
         mode,
     })
 }

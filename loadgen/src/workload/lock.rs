@@ -6,13 +6,14 @@
 //! the end.
 
 use super::{ConnectionHandle, Ledger, Workload, sequence_numbers};
+use crate::acl::default_acl;
 use crate::content::{NodePaths, XorShiftRng};
 use crate::operation::{OpTiming, Reply};
 use crate::stats::{Op, Violation, ViolationKind};
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
 use falconer_wire::jute::JuteReader;
-use falconer_wire::request::{CreateRequest, OPEN_ACL, Request};
+use falconer_wire::request::{CreateRequest, Request};
 use falconer_wire::response::WatchEvent;
 use std::ops::Range;
 use std::sync::Arc;
@@ -270,7 +271,7 @@ impl Workload for Lock {
         let create = CreateRequest {
             path,
             data: Some(&[]),
-            acl: OPEN_ACL,
+            acl: default_acl(),
             mode: CreateMode::EphemeralSequential,
         };
         handle.send(&Request::Create(create), (LockStep::Create, slot), timing);

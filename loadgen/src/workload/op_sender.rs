@@ -2,6 +2,7 @@
 //! workloads share this.
 
 use super::ConnectionHandle;
+use crate::acl::default_acl;
 use crate::content::XorShiftRng;
 use crate::operation::{OpTiming, Reply};
 use crate::results::op_results;
@@ -11,7 +12,7 @@ use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
 use falconer_wire::record::Stat;
 use falconer_wire::request::extension::{ChildFilter, ExtensionRequest};
-use falconer_wire::request::{CreateRequest, MultiOps, OPEN_ACL, Request};
+use falconer_wire::request::{CreateRequest, MultiOps, Request};
 use falconer_wire::response::{Response, multi_end, multi_header};
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -122,7 +123,7 @@ fn create_record<'a>(op: &TraceOp, path: Cow<'a, str>, filler: &'a Filler) -> Cr
     CreateRequest {
         path,
         data: Some(filler.data(&op.path, op.size as usize)),
-        acl: OPEN_ACL,
+        acl: default_acl(),
         mode,
     }
 }
@@ -209,7 +210,7 @@ fn standard_request<'a>(op: &TraceOp, path: &'a str, filler: &'a Filler) -> Requ
         OpKind::GetAcl => Request::GetAcl { path },
         OpKind::SetAcl => Request::SetAcl {
             path,
-            acl: OPEN_ACL,
+            acl: default_acl(),
             version: -1,
         },
         OpKind::Sync => Request::Sync { path },

@@ -5,12 +5,13 @@
 //! Verifies that no item is dequeued twice and that the right number of items remains at the end.
 
 use super::{ConnectionHandle, Ledger, Workload, sequence_numbers};
+use crate::acl::default_acl;
 use crate::content::{Content, NodePaths, SizeDistribution, XorShiftRng};
 use crate::operation::{OpTiming, Reply};
 use crate::stats::{Op, Violation, ViolationKind};
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
-use falconer_wire::request::{CreateRequest, OPEN_ACL, Request};
+use falconer_wire::request::{CreateRequest, Request};
 use std::ops::Range;
 
 const NAME: &str = "/item-";
@@ -81,7 +82,7 @@ impl Queue {
         let create = CreateRequest {
             path,
             data: Some(&self.data),
-            acl: OPEN_ACL,
+            acl: default_acl(),
             mode: CreateMode::PersistentSequential,
         };
         handle.send(&Request::Create(create), QueueStep::Put, timing);
