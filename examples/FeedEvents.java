@@ -15,7 +15,8 @@ import java.util.Set;
  *
  * <pre>java examples/FeedEvents.java URL,... PATH [POSITION]</pre>
  *
- * Prints the position, the name and the JSON of each event.
+ * Prints the position, the name and the JSON of each event. For HTTPS, set the properties javax.net.ssl.*: see
+ * docs/recipes/secured.md.
  */
 public class FeedEvents {
     private static String position;

@@ -8,7 +8,7 @@
 
 mod session;
 
-use session::{PERSISTENT, arguments, close, connect, lost, persist};
+use session::{arguments, close, connect, lock_options, lost, persist};
 use zk::Error;
 use zookeeper_client as zk;
 
@@ -45,7 +45,7 @@ async fn campaign(client: &zk::Client, path: &str, name: &str) -> Result<(), Err
     // Uses the node names of Curator's LeaderLatch, so Java and Rust programs can take part in the
     // same election.
     let prefix = zk::LockPrefix::new_curator(path, "latch-")?;
-    let options = zk::LockOptions::new(zk::Acls::anyone_all()).with_ancestor_options(PERSISTENT)?;
+    let options = lock_options()?;
     let leadership = client.lock(prefix, name.as_bytes(), options).await?;
 
     // Each leader's node is newer than its predecessor's, so its czxid is an increasing epoch.

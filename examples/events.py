@@ -10,6 +10,7 @@ Needs kazoo. Refuses to lose an event, to publish one twice, and to let a second
 docs/recipes/publish-subscribe.md; examples/events.rs is the same program in Rust, and both work with each other.
 """
 
+import os
 import sys
 import threading
 import uuid
@@ -18,6 +19,7 @@ from kazoo.client import KazooClient
 from kazoo.exceptions import (
     BadVersionError, ConnectionLoss, KazooException, NodeExistsError, RolledBackError, RuntimeInconsistency
 )
+from kazoo.security import CREATOR_ALL_ACL
 
 SESSION_TIMEOUT_S = 10
 # Events that trim leaves although all have handled them: a publisher may still look for one whose answer was lost.
@@ -154,11 +156,13 @@ def trim(client, path):
 
 def main():
     words = sys.argv[1:]
-    address = words.pop(0) if words and not words[0].startswith("/") else "127.0.0.1:2181"
+    address = words.pop(0) if words and not words[0].startswith("/") else os.environ.get("FALCONER_SERVER", "127.0.0.1:2181")
     if len(words) < 2:
         sys.exit(__doc__)
     path, action, *rest = words
-    client = KazooClient(address, timeout=SESSION_TIMEOUT_S)
+    ca, certificate = os.environ.get("FALCONER_TLS_CA"), os.environ.get("FALCONER_TLS_CERT")
+    tls = {"use_ssl": bool(ca), "ca": ca, "certfile": certificate, "keyfile": certificate}
+    client = KazooClient(address, timeout=SESSION_TIMEOUT_S, default_acl=CREATOR_ALL_ACL if certificate else None, **tls)
     client.start()
     for part in ("events", "handlers", "answers"):
         persist(lambda: client.ensure_path(f"{path}/{part}"))

@@ -11,12 +11,9 @@
 
 mod session;
 
-use session::{EPHEMERAL, PERSISTENT, arguments, close, connect, persist};
+use session::{EPHEMERAL, NUMBERED, PERSISTENT, arguments, close, connect, persist};
 use zk::{Error, MultiWriteError};
 use zookeeper_client as zk;
-
-const NUMBERED: zk::CreateOptions<'static> =
-    zk::CreateMode::PersistentSequential.with_acls(zk::Acls::anyone_all());
 
 /// Number of recent events that `trim` always keeps, because a publisher may still look for one
 /// after a lost response.

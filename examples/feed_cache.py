@@ -9,7 +9,7 @@ Prints the cache as JSON after each transaction. Every line is a state that the 
 import json
 import sys
 
-from falconer_feed import Cache, Event, Feed, FeedError
+from falconer_feed import Cache, Event, Feed, FeedError, tls_from_environment
 
 
 def show(cache: Cache, _: Event) -> None:
@@ -20,7 +20,7 @@ def main() -> None:
     if len(sys.argv) != 3:
         sys.exit(__doc__)
     try:
-        with Cache(Feed(sys.argv[1], sys.argv[2]), on_change=show) as cache:
+        with Cache(Feed(sys.argv[1], sys.argv[2], tls=tls_from_environment()), on_change=show) as cache:
             cache.wait_for(lambda: False)
     except (FeedError, ValueError) as error:
         sys.exit(str(error))

@@ -7,7 +7,7 @@
 
 mod session;
 
-use falconer_client::{ConsumerError, FeedChangeKind, FeedEvent, FeedOptions, FeedStart};
+use falconer_client::{ConsumerError, FeedChangeKind, FeedEvent, FeedStart};
 use std::collections::BTreeMap;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -15,7 +15,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let [path] = rest.as_slice() else {
         return Err("usage: feed_cache [ADDRESS] PATH".into());
     };
-    let options = FeedOptions::new(&address, path);
+    let options = session::feed_options(&address, path);
     let mut feed = options.open(FeedStart::Snapshot)?;
     let mut cache = BTreeMap::<String, String>::new();
     loop {

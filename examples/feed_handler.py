@@ -9,7 +9,7 @@ Adds the number in each node that is created below ORDERS to a total in DATABASE
 import sqlite3
 import sys
 
-from falconer_feed import Change, Feed, FeedError
+from falconer_feed import Change, Feed, FeedError, tls_from_environment
 
 
 def amount(change: Change) -> int:
@@ -25,7 +25,7 @@ def handle(servers: str, orders: str, database: sqlite3.Connection) -> None:
         database.execute("CREATE TABLE IF NOT EXISTS ledger (id INTEGER PRIMARY KEY, total INTEGER, position TEXT)")
         database.execute("INSERT OR IGNORE INTO ledger VALUES (1, 0, NULL)")
     total, position = database.execute("SELECT total, position FROM ledger").fetchone()
-    for event in Feed(servers, orders, start=position or "snapshot"):
+    for event in Feed(servers, orders, start=position or "snapshot", tls=tls_from_environment()):
         total += sum(map(amount, event.changes))
         with database:
             # The old position is the condition, so a second process cannot commit the same event.

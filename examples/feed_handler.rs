@@ -9,9 +9,7 @@
 
 mod session;
 
-use falconer_client::{
-    ConsumerError, FeedChangeKind, FeedEvent, FeedOptions, FeedStart, NodeUpdate,
-};
+use falconer_client::{ConsumerError, FeedChangeKind, FeedEvent, FeedStart, NodeUpdate};
 use session::{PERSISTENT, arguments, connect};
 use std::error::Error;
 use std::time::{Duration, Instant};
@@ -71,7 +69,7 @@ async fn handle(
         FeedStart::Position(String::from_utf8(checkpoint)?.parse()?)
     };
 
-    let mut feed = FeedOptions::new(address, orders).open(start)?;
+    let mut feed = session::feed_options(address, orders).open(start)?;
     let mut saved = Instant::now();
     loop {
         let (position, updates) = match tokio::task::block_in_place(|| feed.recv())? {

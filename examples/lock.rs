@@ -7,7 +7,7 @@
 
 mod session;
 
-use session::{PERSISTENT, arguments, close, connect, lost, persist};
+use session::{arguments, close, connect, lock_options, lost, persist};
 use std::process::ExitCode;
 use tokio::process::Command;
 use zookeeper_client as zk;
@@ -49,7 +49,7 @@ async fn run_locked(
     // Uses the node names of Curator's InterProcessMutex, so Java and Rust programs can share a
     // lock.
     let prefix = zk::LockPrefix::new_curator(path, "lock-")?;
-    let options = zk::LockOptions::new(zk::Acls::anyone_all()).with_ancestor_options(PERSISTENT)?;
+    let options = lock_options()?;
     let lock = match client.lock(prefix, command[0].as_bytes(), options).await {
         // The connection was reset, so the lock node may or may not exist. Closing the session
         // deletes it.

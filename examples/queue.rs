@@ -9,12 +9,9 @@
 
 mod session;
 
-use session::{EPHEMERAL, PERSISTENT, arguments, close, connect, persist};
+use session::{EPHEMERAL, NUMBERED, PERSISTENT, arguments, close, connect, persist};
 use zk::{Error, MultiWriteError};
 use zookeeper_client as zk;
-
-const NUMBERED: zk::CreateOptions<'static> =
-    zk::CreateMode::PersistentSequential.with_acls(zk::Acls::anyone_all());
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
