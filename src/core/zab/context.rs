@@ -106,10 +106,7 @@ impl ZabContext {
             last_read_token: 0,
             bootstrap: BootstrapGuard::new(config.server, start.promise, last.zxid),
             restart,
-            epoch_limit: EpochLimit {
-                from: start.promise.epoch,
-                since_ms: now_ms,
-            },
+            epoch_limit: EpochLimit::new(start.promise.epoch, now_ms),
             lease: None,
             ended: 0,
             priorities: Priorities::new(config.server, config.ack_stall_ms),
@@ -196,6 +193,9 @@ impl ZabContext {
     }
 
     pub(super) fn start_promise(&mut self, promise: EpochPromise) {
+        if self.is_empty() {
+            self.epoch_limit = EpochLimit::new(promise.epoch, self.now_ms);
+        }
         self.promising_since_ms = self.now_ms;
         self.disk.start_promise(promise);
         self.outbox.push(ZabEffect::Promise(promise));

@@ -296,10 +296,7 @@ impl Zab {
         if cx.has_left || cx.conflict.is_some() {
             return None;
         }
-        if !cx
-            .epoch_limit
-            .allows(message.epoch_claimed(), now_ms, cx.config.heartbeat_ms)
-        {
+        if !cx.is_plausible_epoch(message.epoch_claimed()) {
             cx.disconnect(peer, "peer claims an implausibly high epoch");
             return None;
         }

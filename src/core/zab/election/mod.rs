@@ -10,10 +10,12 @@
 //! `tally` judges them, and `candidate` collects votes.
 
 mod candidate;
+mod epoch_limit;
 mod looking;
 mod tally;
 
 pub(super) use candidate::{Campaign, CandidateState};
+pub(super) use epoch_limit::EpochLimit;
 pub(super) use looking::LookingState;
 
 use super::context::ZabContext;
@@ -25,27 +27,6 @@ use crate::log::EpochPromise;
 use falconer_wire::batch::LogPosition;
 use falconer_wire::mutant;
 use falconer_wire::zxid::Zxid;
-
-/// Maximum number of elections assumed to have been held while this server was down.
-const EPOCHS_MISSED_MAX: u64 = 1 << 20;
-
-/// Bounds the epochs that peers may claim, so that a faulty peer cannot exhaust them. The bound
-/// grows with time, so a server that missed more than `EPOCHS_MISSED_MAX` elections is only
-/// delayed, not locked out.
-#[derive(Clone, Debug)]
-pub(super) struct EpochLimit {
-    /// The epoch promised at startup.
-    pub from: u32,
-    pub since_ms: u64,
-}
-
-impl EpochLimit {
-    /// Whether `epoch` is reachable by now, at one election per heartbeat.
-    pub(super) fn allows(&self, epoch: u32, now_ms: u64, heartbeat_ms: u64) -> bool {
-        let elections = now_ms.saturating_sub(self.since_ms) / heartbeat_ms.max(1);
-        epoch < u32::MAX && u64::from(epoch) <= u64::from(self.from) + EPOCHS_MISSED_MAX + elections
-    }
-}
 
 /// Candidates campaign a fifth of a heartbeat apart, which is long enough for the previous one to
 /// collect its votes.

@@ -19,6 +19,7 @@ mod broadcast;
 mod conflicts;
 mod disks;
 mod elections;
+mod epochs;
 mod failover;
 mod membership;
 mod obstacles;
