@@ -12,7 +12,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn main() -> ExitCode {
     falconer_cli::set_commit(env!("FALCONER_BUILD_COMMIT"));
     let arguments = Arguments::read();
-    let old_ensemble = arguments.old_ensemble();
+    let rebuild_options = arguments.rebuild_options();
     match arguments.into_command() {
         Command::Backup(command) => cli::backup(&command).into(),
         Command::Certs(arguments) => cli::certs(&arguments).into(),
@@ -23,7 +23,9 @@ fn main() -> ExitCode {
         Command::Export(arguments) => cli::export(&arguments).into(),
         Command::Import(arguments) => cli::import(&arguments).into(),
         Command::Mirror(arguments) => cli::mirror(&arguments).into(),
-        Command::Recover(arguments) => falconer_cli::recover_with(&arguments, old_ensemble).into(),
+        Command::Recover(arguments) => {
+            falconer_cli::recover_with(&arguments, rebuild_options).into()
+        }
         Command::Status(arguments) => cli::status(&arguments).into(),
         Command::Takeover(arguments) => cli::takeover(&arguments).into(),
         Command::Top(arguments) => cli::top(&arguments).into(),

@@ -50,7 +50,7 @@ pub use recipes::{Elect, Lock, MemberArgs, QueueArgs, WatchArgs, run as hold};
 #[doc(hidden)]
 pub use recover::recover_with;
 #[doc(hidden)]
-pub use recover::survivor::OldEnsemble;
+pub use recover::survivor::RebuildOptions;
 pub use recover::{Recover, run as recover};
 pub use serve::{Serve, ServeFlags};
 pub use shell::{Shell, run as shell};
@@ -86,7 +86,7 @@ pub struct Arguments {
     #[command(flatten)]
     settings: ServeFlags,
     #[arg(skip)]
-    old_ensemble: OldEnsemble,
+    rebuild_options: RebuildOptions,
 }
 
 impl Arguments {
@@ -111,15 +111,15 @@ impl Arguments {
                 without_secrets(plain.unwrap_or(error)).exit()
             });
         Arguments {
-            old_ensemble: OldEnsemble::of(&matches),
+            rebuild_options: RebuildOptions::of(&matches),
             ..Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
         }
     }
 
-    /// Returns the effect of `recover --supersede`.
+    /// Returns the flags of `recover` that [`Recover`] lacks.
     #[doc(hidden)]
-    pub fn old_ensemble(&self) -> OldEnsemble {
-        self.old_ensemble
+    pub fn rebuild_options(&self) -> RebuildOptions {
+        self.rebuild_options
     }
 
     /// Returns the command to run. The default is `serve`.

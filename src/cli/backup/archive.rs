@@ -154,6 +154,13 @@ impl BackupArchive {
         self.coverage.as_ref()?.fault.clone()
     }
 
+    /// Returns the highest zxid that the backup is known to hold, without reading its changes.
+    pub(super) fn last_known_zxid(&self) -> Zxid {
+        let last = self.coverage.as_ref().and_then(Coverage::latest);
+        let covered = last.map_or(Zxid::ZERO, |last| last.zxid);
+        covered.max(self.newest().position.zxid)
+    }
+
     pub(super) fn newest(&self) -> &BaseSnapshot {
         self.bases.last().expect("an archive has a base")
     }

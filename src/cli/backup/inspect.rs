@@ -8,6 +8,7 @@ use super::replay::ChangesFile;
 use super::steps::steps;
 use crate::error::{CliError, each};
 use crate::output::{NodeDataJson, NodeJson, kind};
+use crate::storage::epochs::parse_zxid;
 use clap::Args;
 use falconer_core::log::disk::Errno;
 use falconer_core::log::inspect::{self, SegmentItem};
@@ -59,12 +60,6 @@ impl Inspect {
             shown
         })
     }
-}
-
-fn parse_zxid(text: &str) -> Result<Zxid, &'static str> {
-    text.strip_prefix("0x")
-        .and_then(|digits| Zxid::from_hex(digits).ok())
-        .ok_or("expected a zxid such as 0x100000005")
 }
 
 fn inspect(file: &Path, after: Option<Zxid>, to: &mut ChangePrinter) -> Result<(), CliError> {

@@ -13,6 +13,7 @@ mod destination;
 mod discovery;
 mod endpoint;
 mod follow;
+mod forks;
 mod format;
 mod history;
 mod http_client;

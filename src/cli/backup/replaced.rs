@@ -4,7 +4,7 @@
 //! The old file may then be the last copy, so it gets another name and the job goes on.
 
 use super::base::BaseSnapshot;
-use super::file_error;
+use super::{file_error, forks};
 use crate::error::CliError;
 use crate::subtree::continuity::{Continuity, NodeStamp};
 use falconer_core::tree::path;
@@ -24,7 +24,11 @@ pub(super) fn keep_unless_older(file: &Path, new: &BaseSnapshot) -> Result<(), C
         let why = format!("it has a later state, at zxid {}", old.position.zxid);
         return keep(file, &why);
     }
-    Ok(())
+    match forks::find(&old, new) {
+        Ok(None) => Ok(()),
+        Ok(Some(why)) => keep(file, &format!("the server has been restored since ({why})")),
+        Err(error) => keep(file, &format!("it cannot be compared ({error})")),
+    }
 }
 
 /// Call before a copy of `new` replaces `file`. Such a copy has no cluster id, so the nodes are

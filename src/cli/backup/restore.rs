@@ -11,27 +11,25 @@ use super::{destination, follow, later_uploads};
 use crate::connection::ConnectOptions;
 use crate::error::CliError;
 use crate::output::{CommandOutput, OutputFormat};
-use crate::storage::new_data_dir;
+use crate::storage::{epochs, new_data_dir};
 use crate::terminal::ensemble_prompt::describe_ensemble;
 use crate::terminal::typed_flags::TypedFlags;
 use crate::{Serve, ServeFlags, path};
 use clap::Args;
-use falconer_core::pipeline::new_data_dir::{EPOCH_JUMP, NewDataDir, apply};
+use falconer_core::pipeline::new_data_dir::{NewDataDir, apply};
 use falconer_core::tree::TreeState;
 use falconer_core::tree::path::{CONFIG, hash};
-use falconer_runtime::config;
+use falconer_runtime::config::{self, Settings};
 use falconer_runtime::logging::stderr_line;
 use falconer_runtime::os::files::FileDisk;
 use falconer_wire::batch::LogPosition;
 use falconer_wire::txn::{Change, Op};
+use falconer_wire::zxid::Zxid;
 use serde_json::json;
 use std::io::IsTerminal;
 use std::path::PathBuf;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_128;
-
-/// 2026-01-01, in minutes since 1970.
-const FIRST_MINUTE: u64 = 29_453_760;
 
 /// Restore a backup into a data directory or a running ensemble.
 #[derive(Args, Debug)]
@@ -40,8 +38,7 @@ pub struct Restore {
     typed: TypedFlags,
     /// A file written by `backup` or the console, or a directory written by `backup --follow`.
     backup: PathBuf,
-    /// Configuration file of the server whose data directory to create. Run the command once for
-    /// each server of an ensemble.
+    /// Configuration file of the server whose data directory to create.
     config: Option<PathBuf>,
     /// Restore to this point: a zxid, a duration ago such as 15m, or a time in UTC. Default: the
     /// end of the backup.
@@ -53,6 +50,13 @@ pub struct Restore {
     /// ID of the new server, 0 to 65534.
     #[arg(long, value_name = "N")]
     id: Option<u16>,
+    /// Restore on this voter only. Start the other servers empty, and they fetch the data. Without
+    /// this flag, every server must be restored to the same point.
+    #[arg(long, conflicts_with = "running")]
+    new_ensemble: bool,
+    /// Continue above this zxid, which clients have seen since the backup.
+    #[arg(long, value_name = "ZXID", value_parser = epochs::parse_after, conflicts_with = "running")]
+    after: Option<Zxid>,
     /// Restore this subtree of a running ensemble.
     #[arg(long, value_name = "PATH", value_parser = path::node, group = "running", conflicts_with_all = ["config", "data_dir", "id"])]
     path: Option<String>,
@@ -133,7 +137,7 @@ impl Restore {
         if self.everything {
             self.replace_everything(past, &mut out)
         } else {
-            self.make_data_dir(past, archive.newest().is_migration(), &mut out)
+            self.make_data_dir(past, &archive, &mut out)
         }
     }
 
@@ -144,7 +148,7 @@ impl Restore {
     fn make_data_dir(
         &self,
         past: BackupReplay,
-        is_migration: bool,
+        archive: &BackupArchive,
         out: &mut CommandOutput,
     ) -> Result<(), CliError> {
         let settings = ServeFlags {
@@ -159,15 +163,16 @@ impl Restore {
         let loaded = config::load_with(&serve.sources(), &Default::default())
             .map_err(|error| CliError::Usage(error.to_string()))?;
         let config = &loaded.config;
-        if config
-            .ensemble
-            .as_ref()
-            .map_or(self.id.is_some() && self.config.is_none(), |ensemble| {
-                ensemble.servers.len() > 1
-            })
-        {
+        let has_peers = match &config.ensemble {
+            Some(ensemble) => ensemble.servers.len() > 1,
+            None => self.id.is_some() && self.config.is_none(),
+        };
+        if self.new_ensemble {
+            check_is_voter(config)?;
+        } else if has_peers {
             self.check_repeatable(&past)?;
         }
+        let is_migration = archive.newest().is_migration();
         destination::check_directories(config, self.config.is_some(), is_migration)?;
         // A recovery from a backup must not be held up, and without a configuration file the
         // settings are only a guess.
@@ -181,17 +186,32 @@ impl Restore {
         for misfit in misfits {
             stderr_line!("warning: the server's settings may not allow writes: {misfit}");
         }
+
         let disk = FileDisk::open(&config.data.dir, &config.data.log_dir)
             .map_err(|error| CliError::Failed(error.to_string()))?;
         let zxid = past.state.applied();
         let mut state = past.state;
-        let new_dir = new_identity(&mut state, u64::from(config.server.id));
+        clear_membership(&mut state);
+        let chain = self.first_chain_hash(&state)?;
+        let seen = zxid
+            .max(archive.last_known_zxid())
+            .max(self.after.unwrap_or_default());
+        let new_dir = NewDataDir {
+            server: config.server.id.into(),
+            cluster: xxh3_128(&chain.to_le_bytes()),
+            position: LogPosition {
+                zxid: state.applied(),
+                chain,
+            },
+            epoch: epochs::of_new_history(disk.dirs().0, seen),
+        };
         new_data_dir::create(&disk, &new_dir, &mut state)
             .map_err(|error| CliError::Failed(error.to_string()))?;
         let myid = config.data.dir.join("myid");
         if let Some(id) = self.id.filter(|_| !myid.exists()) {
             std::fs::write(&myid, format!("{id}\n")).map_err(super::file_error(&myid))?;
         }
+
         let when = past
             .time_ms
             .map_or(String::new(), |ms| format!(", {} UTC", utc(ms)));
@@ -202,7 +222,33 @@ impl Restore {
         out.result(
             &json!({ "data_dir": dir.to_string(), "nodes": nodes, "sessions": sessions, "zxid": zxid.to_string(), "server": id }),
             format_args!("{dir}: {nodes} nodes and {sessions} sessions as of zxid {zxid}{when}, for server {id}"),
-        )
+        )?;
+        if has_peers {
+            stderr_line!("note: {}", self.next_step());
+        }
+        Ok(())
+    }
+
+    fn next_step(&self) -> &'static str {
+        if self.new_ensemble {
+            "do not restore the other servers. Move their data files aside, and start all servers"
+        } else {
+            "restore every server to this point. A server that keeps the data of an earlier restore can \
+             displace new writes, so it is safer to restore one server with --new-ensemble"
+        }
+    }
+
+    /// Returns the start of the hash chain, from which the cluster id follows. Without
+    /// `--new-ensemble`, all servers that are restored to the same point must get the same one.
+    fn first_chain_hash(&self, state: &TreeState) -> Result<u128, CliError> {
+        if self.new_ensemble {
+            return new_data_dir::random().map_err(|error| CliError::Failed(error.to_string()));
+        }
+        let digest = state.digest().expect("backups are loaded with a digest");
+        let zxid = state.applied().0;
+        Ok(xxh3_128(
+            &[digest.to_le_bytes().as_slice(), &zxid.to_le_bytes()].concat(),
+        ))
     }
 
     /// Fails if the same command would select another state on the next server of the ensemble.
@@ -216,7 +262,8 @@ impl Restore {
         };
         let zxid = past.state.applied();
         Err(CliError::Usage(format!(
-            "{why}, and they would not form an ensemble. Nothing was changed; use --at {zxid} on every server"
+            "{why}, and they would not form an ensemble. Nothing was changed; use --at {zxid} on every server, \
+             or --new-ensemble on one"
         )))
     }
 
@@ -277,10 +324,23 @@ impl Restore {
     }
 }
 
-/// Derives the cluster id from the restored state, so that only servers restored to the same point
-/// form an ensemble.
-fn new_identity(state: &mut TreeState, server: u64) -> NewDataDir {
-    // Clears the stored membership, so that the configuration file defines it.
+/// An observer never leads, so the other servers could not fetch its data.
+fn check_is_voter(config: &Settings) -> Result<(), CliError> {
+    let id = config.server.id;
+    let mut servers = config
+        .ensemble
+        .iter()
+        .flat_map(|ensemble| &ensemble.servers);
+    if servers.any(|server| server.id == id && server.observer) {
+        return Err(CliError::Usage(format!(
+            "server {id} is an observer. Nothing was changed; use --new-ensemble on a voter"
+        )));
+    }
+    Ok(())
+}
+
+/// Clears the stored membership, so that the configuration file defines it.
+fn clear_membership(state: &mut TreeState) {
     if state.members().is_some() {
         let change = Change::SetData {
             path: CONFIG,
@@ -289,31 +349,5 @@ fn new_identity(state: &mut TreeState, server: u64) -> NewDataDir {
             version: 0,
         };
         apply(state, 0, Op::Change(change));
-    }
-    let digest = state.digest().expect("backups are loaded with a digest");
-    let chain = xxh3_128(
-        &[
-            digest.to_le_bytes().as_slice(),
-            &state.applied().0.to_le_bytes(),
-        ]
-        .concat(),
-    );
-    // The epoch grows with the clock: after a second restore of the same backup, clients have seen
-    // the epochs of the first.
-    let minutes = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default()
-        .as_secs()
-        / 60;
-    let epoch = state.applied().epoch() + EPOCH_JUMP + minutes.saturating_sub(FIRST_MINUTE) as u32;
-    let position = LogPosition {
-        zxid: state.applied(),
-        chain,
-    };
-    NewDataDir {
-        server,
-        cluster: xxh3_128(&chain.to_le_bytes()),
-        position,
-        epoch,
     }
 }

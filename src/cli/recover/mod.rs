@@ -6,6 +6,7 @@ pub(crate) mod survivor;
 
 use crate::Exit;
 use crate::output::print;
+use crate::storage::epochs;
 use clap::{Arg, ArgAction, ArgMatches, Args};
 use falconer_core::log::loss::describe_loss;
 use falconer_core::log::recovery::{RecoveredLog, RecoveryError};
@@ -13,11 +14,11 @@ use falconer_core::log::segment;
 use falconer_runtime::logging::stderr_line;
 use falconer_runtime::os::files::FileDisk;
 use std::path::PathBuf;
-use survivor::OldEnsemble;
+use survivor::RebuildOptions;
 
 /// Arguments of `falconer recover`.
 #[derive(Args, Debug)]
-#[command(arg = supersede_flag())]
+#[command(args = rebuild_flags())]
 pub struct Recover {
     /// Data directory to inspect. No server may be running on it.
     #[arg(long, value_name = "DIR")]
@@ -36,23 +37,37 @@ pub struct Recover {
 }
 
 const SUPERSEDE: &str = "supersede";
+const AFTER: &str = "after";
 
-/// Programs construct [`Recover`], so it cannot have a field for this flag.
-fn supersede_flag() -> Arg {
-    Arg::new(SUPERSEDE)
-        .long(SUPERSEDE)
-        .action(ArgAction::SetTrue)
-        .requires("from_this_server")
-        .conflicts_with("show")
-        .help("With --from-this-server: a server with the old data stops when it meets the new ensemble, and stays stopped")
+/// Programs construct [`Recover`], so it cannot have fields for these flags.
+fn rebuild_flags() -> [Arg; 2] {
+    let flag = |name: &'static str| {
+        Arg::new(name)
+            .long(name)
+            .requires("from_this_server")
+            .conflicts_with("show")
+    };
+    [
+        flag(SUPERSEDE).action(ArgAction::SetTrue).help(
+            "With --from-this-server: a server with the old data stops when it meets the new \
+             ensemble, and stays stopped",
+        ),
+        flag(AFTER)
+            .value_name("ZXID")
+            .value_parser(epochs::parse_after)
+            .help("With --from-this-server: continue above this zxid, which clients have seen"),
+    ]
 }
 
-impl OldEnsemble {
+impl RebuildOptions {
     /// `program` holds the whole command line.
-    pub(crate) fn of(program: &ArgMatches) -> OldEnsemble {
-        match program.subcommand_matches("recover") {
-            Some(recover) if recover.get_flag(SUPERSEDE) => OldEnsemble::Superseded,
-            _ => OldEnsemble::Unaffected,
+    pub(crate) fn of(program: &ArgMatches) -> RebuildOptions {
+        let Some(recover) = program.subcommand_matches("recover") else {
+            return RebuildOptions::default();
+        };
+        RebuildOptions {
+            supersedes: recover.get_flag(SUPERSEDE),
+            after: recover.get_one(AFTER).copied().unwrap_or_default(),
         }
     }
 }
@@ -60,12 +75,12 @@ impl OldEnsemble {
 /// Prints to standard output. Exits with 0 if the directory is intact (or, with `--show`, empty)
 /// and with 3 if it is corrupt or incomplete.
 pub fn run(recover: &Recover) -> Exit {
-    recover_with(recover, OldEnsemble::Unaffected)
+    recover_with(recover, RebuildOptions::default())
 }
 
-/// Like [`run`], with the effect of `--supersede`.
+/// Like [`run`], with the flags that [`Recover`] lacks.
 #[doc(hidden)]
-pub fn recover_with(recover: &Recover, old: OldEnsemble) -> Exit {
+pub fn recover_with(recover: &Recover, options: RebuildOptions) -> Exit {
     let log_dir = recover.log_dir.as_ref().unwrap_or(&recover.data_dir);
     let disk = match FileDisk::open_existing(&recover.data_dir, log_dir) {
         Ok(disk) => disk,
@@ -86,7 +101,7 @@ pub fn recover_with(recover: &Recover, old: OldEnsemble) -> Exit {
         inspected = Ok(Ok(Box::new(found)));
     }
     let (mut text, exit) = match (inspected, &recover.from_this_server) {
-        (Ok(Ok(found)), Some(new)) => match survivor::rebuild(&disk, &found, new, old) {
+        (Ok(Ok(found)), Some(new)) => match survivor::rebuild(&disk, &found, new, options) {
             Ok(text) => (
                 absent.map_or(String::new(), |absent| {
                     format!("Warning: {absent}. Any writes in them are lost.\n")

@@ -4,6 +4,7 @@
 //! Writes the new data directory, and prints the steps that install it. The old directory is not
 //! modified.
 
+use crate::storage::epochs;
 use crate::storage::new_data_dir::{self, NewDataDirError, random};
 use falconer_core::log::recovery::RecoveredLog;
 use falconer_core::peer::lineage;
@@ -14,7 +15,6 @@ use falconer_runtime::os::files::{FileDisk, FilesError, outside_quarantine};
 use falconer_wire::members::{IDS, Member, Members};
 use falconer_wire::zxid::Zxid;
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SurvivorError {
@@ -35,13 +35,14 @@ pub(crate) enum SurvivorError {
     System(String),
 }
 
-/// What becomes of the servers that keep the old data.
+/// The flags that modify `--from-this-server`.
 #[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum OldEnsemble {
-    #[default]
-    Unaffected,
-    Superseded,
+pub struct RebuildOptions {
+    /// The servers that keep the old data must stop.
+    pub(super) supersedes: bool,
+    /// The new ensemble continues above this zxid.
+    pub(super) after: Zxid,
 }
 
 /// Creates the data directory `new` from the data `found` on `old`. Returns the report and the next
@@ -50,14 +51,15 @@ pub(crate) fn rebuild(
     old: &FileDisk,
     found: &RecoveredLog,
     new: &Path,
-    old_ensemble: OldEnsemble,
+    options: RebuildOptions,
 ) -> Result<String, SurvivorError> {
     if found.is_empty() {
         return Err(SurvivorError::Empty);
     }
     let data_dir = outside_quarantine(old.dirs().0);
     let log_dir = outside_quarantine(old.dirs().1);
-    let survivor = Survivor::load(old, found, hash_seed())?;
+    let mut survivor = Survivor::load(old, found, hash_seed())?;
+    survivor.start_after(epochs::highest_around(data_dir).max(options.after.epoch()));
     let members = survivor.members();
     let server = if members.is_some() {
         server_id(found, data_dir)?
@@ -65,13 +67,9 @@ pub(crate) fn rebuild(
         found.superblock.server as u16
     };
     let random = || random().map_err(NewDataDirError::Random);
-    let time_ms = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default()
-        .as_millis() as i64;
     let (mut identity, mut state) =
-        survivor.into_new_ensemble(server, random()?, random()?, time_ms);
-    if old_ensemble == OldEnsemble::Superseded {
+        survivor.into_new_ensemble(server, random()?, random()?, epochs::wall_ms());
+    if options.supersedes {
         identity.cluster = lineage::superseding(found.superblock.cluster, identity.cluster);
     }
     let disk = FileDisk::open(new, new)?;
@@ -100,18 +98,15 @@ pub(crate) fn rebuild(
         data_dir,
         log_dir,
         disk.dirs().0,
-        &format!("replaced-{:x}", found.tail.zxid),
+        &name_for_old_files([data_dir, log_dir], found.tail.zxid),
     );
     let acknowledged = found.missing().max(found.lost_writes(old));
     let mut report = summary(server, found, acknowledged, new);
     if !others.is_empty() {
-        report += match old_ensemble {
-            OldEnsemble::Superseded => {
-                "A server with the old data will stop when it meets the new ensemble.\n"
-            }
-            OldEnsemble::Unaffected => {
-                "Without --supersede, a majority with the old data can keep serving beside the new ensemble.\n"
-            }
+        report += if options.supersedes {
+            "A server with the old data will stop when it meets the new ensemble.\n"
+        } else {
+            "Without --supersede, a majority with the old data can keep serving beside the new ensemble.\n"
         };
     }
     Ok(report + &next_steps(&install, &others, is_standby))
@@ -158,6 +153,14 @@ fn summary(server: u16, found: &RecoveredLog, acknowledged: Option<Zxid>, new: &
         }
     };
     format!("{new} contains all data of server {server}, up to zxid {last}{unsure}.\n{lost}\n")
+}
+
+/// Returns a name that none of `dirs` has yet. An earlier attempt may have used the same data.
+fn name_for_old_files(dirs: [&Path; 2], last: Zxid) -> String {
+    std::iter::once(format!("replaced-{last:x}"))
+        .chain((2..u32::MAX).map(|attempt| format!("replaced-{last:x}-{attempt}")))
+        .find(|name| dirs.iter().all(|dir| !dir.join(name).exists()))
+        .expect("a directory has a free name")
 }
 
 /// Returns shell commands that move the old data files into subdirectories named `kept`, and the

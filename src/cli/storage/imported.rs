@@ -3,8 +3,9 @@
 //! The cluster id is derived from that state, so servers that import the same state form one
 //! ensemble without coordinating.
 
+use crate::storage::epochs;
 use crate::storage::new_data_dir::{NewDataDirError, local_options};
-use falconer_core::pipeline::new_data_dir::{EPOCH_JUMP, NewDataDir, UnsealedDataDir};
+use falconer_core::pipeline::new_data_dir::{NewDataDir, UnsealedDataDir};
 use falconer_core::tree::TreeState;
 use falconer_runtime::os::files::FileDisk;
 use falconer_wire::batch::LogPosition;
@@ -29,7 +30,7 @@ pub(crate) fn store(
         chain: hash.digest128(),
     };
     let cluster = xxh3_128(&position.chain.to_le_bytes());
-    let epoch = records.zxid.epoch() + EPOCH_JUMP - 1;
+    let epoch = epochs::of_new_history(disk.dirs().0, records.zxid);
     let new = NewDataDir {
         server: u64::from(server),
         cluster,

@@ -64,6 +64,8 @@ pub struct Roster {
     /// This server started without data and has not served yet. It replays obsolete memberships, so
     /// the file admits servers.
     is_joining: bool,
+    /// The version of a membership that `falconer recover` may have written is below this.
+    rebuilt_before: u64,
     /// The peers in the committed membership, or in the configuration file until there is one.
     members: Vec<PeerAddress>,
     /// See [`ReplicationView`]. `reported` is kept only while this server has no leader and its own
@@ -94,6 +96,7 @@ impl Roster {
             is_edited: false,
             is_authoritative,
             is_joining,
+            rebuilt_before: 0,
             members,
             newest,
             reported,
@@ -114,6 +117,21 @@ impl Roster {
     pub fn set_configured(&mut self, configured: Vec<PeerAddress>) {
         self.configured = configured;
         self.is_edited = true;
+    }
+
+    /// Says that a membership with a lower version dates from before a rebuild.
+    #[doc(hidden)]
+    pub fn set_rebuilt_before(&mut self, version: u64) {
+        self.rebuilt_before = version;
+        self.is_edited = true;
+    }
+
+    /// Whether this server is still alone after `falconer recover`. No operator has removed the
+    /// servers in its file, and it must meet them to learn whether they were rebuilt too.
+    fn is_lone_survivor(&self) -> bool {
+        self.newest.as_ref().is_some_and(|members| {
+            members.servers().len() == 1 && members.version < self.rebuilt_before
+        })
     }
 
     /// Applies the current replication state. Returns true if [`Roster::peers`] may have changed.
@@ -172,6 +190,7 @@ impl Roster {
             }
             if self.is_authoritative
                 || self.is_joining
+                || self.is_lone_survivor()
                 || peers.iter().any(|peer| peer.server == server.server)
             {
                 add(&mut peers, server.clone());
@@ -248,6 +267,19 @@ mod tests {
         let current = members("server.1=a:1:2,server.2=b:1:2,server.3=c:1:2,version=5");
         assert_eq!(hosts(&roster(&file, true, true, &current)), "2=x 3=c 4=d");
         assert_eq!(hosts(&roster(&file, false, true, &current)), "2=bx 3=c");
+    }
+
+    #[test]
+    fn a_sole_member_dials_the_servers_in_its_file_only_after_a_rebuild() {
+        let alone = members("server.1=a:1:2,version=5");
+        let mut roster = roster(&[(2, "b")], false, true, &alone);
+        roster.update(&ReplicationView {
+            membership: Some(&alone),
+            ..ReplicationView::default()
+        });
+        assert_eq!(hosts(&roster), "");
+        roster.set_rebuilt_before(6);
+        assert_eq!(hosts(&roster), "2=b");
     }
 
     #[test]

@@ -20,6 +20,23 @@ use falconer_wire::zxid::Zxid;
 /// clients of the new ensemble.
 pub const EPOCH_JUMP: u32 = 4096;
 const CHUNK_BYTES: usize = 1 << 20;
+/// 2026-01-01, in minutes since 1970.
+const FIRST_MINUTE: i64 = 29_453_760;
+/// A clock or an operator cannot raise the epoch beyond this, which leaves half of the positive
+/// zxids for elections.
+#[doc(hidden)]
+pub const REQUESTED_EPOCH_MAX: u32 = 1 << 30;
+
+/// Returns the epoch at which a new history starts. `known` is the highest epoch that an earlier
+/// history is known to have reached.
+///
+/// The clock orders the histories that have left no trace. It counts minutes, because a session id
+/// holds only 24 bits of the epoch.
+#[doc(hidden)]
+pub fn birth_epoch(known: u32, wall_ms: i64) -> u32 {
+    let minutes = (wall_ms / 60_000 - FIRST_MINUTE).clamp(0, REQUESTED_EPOCH_MAX.into());
+    known.max(minutes as u32).saturating_add(EPOCH_JUMP)
+}
 
 /// Identity and starting position of a new data directory. Servers with the same cluster id and
 /// position form one ensemble.
@@ -148,4 +165,25 @@ pub fn apply(state: &mut TreeState, time_ms: i64, op: Op<'_>) {
         state,
         &builder.close(0, Zxid::ZERO, 0, AlignedBuf::with_capacity(0)),
     );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_clock_counts_once_however_many_histories_follow_each_other() {
+        let minutes = 30 * 366 * 24 * 60;
+        let wall_ms = (FIRST_MINUTE + i64::from(minutes)) * 60_000;
+        let first = birth_epoch(7, wall_ms);
+        assert_eq!(first, minutes + EPOCH_JUMP);
+        assert_eq!(birth_epoch(first, wall_ms), first + EPOCH_JUMP);
+        assert!(first < 0xff_0000, "session ids stay unique");
+    }
+
+    #[test]
+    fn a_wrong_clock_neither_lowers_nor_exhausts_the_epochs() {
+        assert_eq!(birth_epoch(7, 0), 7 + EPOCH_JUMP);
+        assert_eq!(birth_epoch(7, i64::MAX), REQUESTED_EPOCH_MAX + EPOCH_JUMP);
+    }
 }

@@ -6,7 +6,7 @@
 //! server that still has its old data is rejected.
 
 use super::load::{LoadError, load_state};
-use super::new_data_dir::{EPOCH_JUMP, NewDataDir, apply};
+use super::new_data_dir::{NewDataDir, apply, birth_epoch};
 use crate::log::disk::Disk;
 use crate::log::recovery::RecoveredLog;
 use crate::peer::lineage::rebuilt_from;
@@ -46,6 +46,12 @@ impl Survivor {
             cluster: found.superblock.cluster,
             epoch: found.superblock.promised_epoch.max(found.tail.zxid.epoch()),
         })
+    }
+
+    /// Makes the new ensemble start above `epoch`, which another history has reached.
+    #[doc(hidden)]
+    pub fn start_after(&mut self, epoch: u32) {
+        self.epoch = self.epoch.max(epoch);
     }
 
     pub fn state(&self) -> &TreeState {
@@ -92,7 +98,7 @@ impl Survivor {
         let epoch = if mutant!(RecoveryReusesEpochs) {
             self.epoch
         } else {
-            self.epoch.saturating_add(EPOCH_JUMP)
+            birth_epoch(self.epoch, time_ms)
         };
         let position = LogPosition {
             zxid: self.state.applied(),

@@ -513,6 +513,7 @@ impl PipelineDriver {
                 self.pipeline.set_server_list(list);
             }
             PipelineMessage::Links(links) => {
+                links.set_start_epoch(self.pipeline.journal().superblock().promised_epoch);
                 let mut peers = PeerLinkDriver::new(links);
                 if self.pipeline.has_apply_stage() {
                     self.start_send_thread(&mut peers);

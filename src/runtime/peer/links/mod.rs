@@ -32,7 +32,9 @@ pub use falconer_core::peer::PeerAddress;
 use falconer_core::peer::{
     HandshakeRefusal, PeerHandshake, PeerHello, ReplicationView, Roster, SessionKeys,
 };
+use falconer_core::pipeline::new_data_dir::EPOCH_JUMP;
 use falconer_wire::version;
+use falconer_wire::zxid::Zxid;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -403,6 +405,13 @@ impl PeerConnector {
         self.shared
             .roster()
             .set_configured(peers.map(PeerAddress::from).collect());
+    }
+
+    /// Takes the epoch that this server has promised. A rebuild leaps over many epochs, and leaves
+    /// its membership behind in the old one.
+    pub(crate) fn set_start_epoch(&self, epoch: u32) {
+        let first_skipped = Zxid::begin(epoch.saturating_sub(EPOCH_JUMP - 1));
+        self.shared.roster().set_rebuilt_before(first_skipped.0);
     }
 
     /// Passes the replication state to the roster. Returns true if the certificates of open links
