@@ -260,11 +260,6 @@ def test_continue_from_an_old_log_with_fewer_segments(make_server):
     recover, _ = commands("recover-from-disaster", "Continue from an old log")
     server = make_server({})
     nodes, _ = roll_back_log(server, snapshot=False)
-    # A missing file before the last one is not the mark of an old copy.
-    (log_dir(server) / "log.0001").rename(server.home / "aside")
-    assert "log.0001: corrupt" in shell(recover, server, code=3)
-    (server.home / "aside").rename(log_dir(server) / "log.0001")
-
     (log_dir(server) / "log.0003").unlink()
     os.truncate(log_dir(server) / "log.0002", 1 << 20)
     assert server.spawn().wait() == 3

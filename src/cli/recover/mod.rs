@@ -8,8 +8,10 @@ use crate::Exit;
 use crate::output::print;
 use crate::storage::epochs;
 use clap::{Arg, ArgAction, ArgMatches, Args};
+use falconer_core::log::disk::Disk;
 use falconer_core::log::loss::describe_loss;
 use falconer_core::log::recovery::{RecoveredLog, RecoveryError};
+use falconer_core::log::salvage::{Salvage, salvage};
 use falconer_core::log::segment;
 use falconer_runtime::logging::stderr_line;
 use falconer_runtime::os::files::FileDisk;
@@ -91,25 +93,21 @@ pub fn recover_with(recover: &Recover, options: RebuildOptions) -> Exit {
     };
     let mut inspected = describe_loss(&disk);
     let mut absent = None;
-    if let Ok(Err(loss)) = &inspected
-        && let Some(found) = loss.damage.inspect_as_old_copy(&disk)
+    if !matches!(inspected, Ok(Ok(_)))
+        && let Some(salvaged) = salvage(&disk)
     {
-        absent = Some(format!(
-            "the log lacks its files from {} on, as an old copy does",
-            loss.damage.path
-        ));
-        inspected = Ok(Ok(Box::new(found)));
+        absent = Some(describe_missing(&disk, &salvaged));
+        inspected = Ok(Ok(Box::new(salvaged.log)));
     }
     let (mut text, exit) = match (inspected, &recover.from_this_server) {
         (Ok(Ok(found)), Some(new)) => match survivor::rebuild(&disk, &found, new, options) {
             Ok(text) => (
-                absent.map_or(String::new(), |absent| {
-                    format!("Warning: {absent}. Any writes in them are lost.\n")
-                }) + &text,
+                absent.map_or(String::new(), |absent| format!("Warning: {absent}.\n")) + &text,
                 Exit::Clean,
             ),
             Err(error) => {
-                stderr_line!("{error}{}", quarantine_hint(&disk));
+                let cause = absent.map_or(String::new(), |absent| format!("{absent}\n"));
+                stderr_line!("{cause}{error}{}", quarantine_hint(&disk));
                 return Exit::Failed;
             }
         },
@@ -147,11 +145,33 @@ pub fn recover_with(recover: &Recover, options: RebuildOptions) -> Exit {
     };
     if exit == Exit::Corrupt
         && recover.log_dir.is_none()
-        && !log_dir.join(segment::file_name(0)).exists()
+        && !disk
+            .list()
+            .is_ok_and(|names| names.iter().any(|name| segment::slot_of(name).is_some()))
     {
         text += "\nIf the log is in a separate directory (dataLogDir), add --log-dir";
     }
     print(text + &quarantine_hint(&disk) + "\n", exit)
+}
+
+fn describe_missing(disk: &FileDisk, salvaged: &Salvage) -> String {
+    let paths: Vec<String> = salvaged
+        .missing
+        .iter()
+        .map(|name| disk.path(name))
+        .collect();
+    let mut text = format!(
+        "missing or truncated files: {}. Any writes in them are lost",
+        paths.join(", ")
+    );
+    if salvaged.has_later_segments {
+        text += &format!(
+            ". The writes after the gap cannot be applied; `falconer inspect --full --after {} {}/log.*` lists them",
+            salvaged.log.tail.zxid,
+            disk.dirs().1.display()
+        );
+    }
+    text
 }
 
 /// Returns a further line if the server has quarantined files, which may hold more data than its

@@ -4,8 +4,8 @@
 use super::disk::{Disk, Errno};
 use super::error::{RecoveryError, io};
 use super::segment::{LocalHeader, SegmentHeader, read_start, slot_of};
-use super::snapshot;
 use super::superblock::{self, Superblock, SuperblockError};
+use super::{newest, snapshot};
 use falconer_wire::limits::BLOCK_BYTES;
 
 /// Marker file that exists while formatting is in progress. It distinguishes an interrupted format
@@ -23,6 +23,12 @@ pub fn is_data_file(name: &str) -> bool {
     superblock::FILES.contains(&name)
         || slot_of(name).is_some()
         || snapshot::zxid_of(name).is_some()
+}
+
+/// Returns whether the file belongs in the log directory, where it is written in whole blocks.
+#[doc(hidden)]
+pub fn is_in_log_dir(name: &str) -> bool {
+    slot_of(name).is_some() || name == newest::FILE_NAME
 }
 
 pub(super) fn read_superblock<D: Disk>(disk: &D) -> Result<(Superblock, usize), RecoveryError> {

@@ -12,6 +12,7 @@ use std::ops::Deref;
 pub struct Errno(pub i32);
 
 impl Errno {
+    pub(super) const ENOENT: Errno = Errno(2);
     pub const EIO: Errno = Errno(5);
     pub const ENOSPC: Errno = Errno(28);
     pub const EDQUOT: Errno = Errno(122);

@@ -136,10 +136,8 @@ impl<D: Disk, V: FnMut(&BatchHeader, &[u8]) -> Result<bool, BatchError>> LogRang
         let slot = segment.header.slot;
         let opened = SegmentReader::open(self.disk, slot, self.map.segment_bytes)
             .map_err(|errno| self.io(slot, 0, errno))?;
-        let mut reader = opened.ok_or_else(|| LogReadError::Corrupt {
-            path: self.disk.path(&file_name(slot)),
-            offset: 0,
-        })?;
+        // A server restarts on corruption, and would lose the tree from which it replaces the file.
+        let mut reader = opened.ok_or(LogReadError::Gone)?;
         self.check_not_reused(segment, &reader)?;
         let walk = SegmentScan::resume(segment.header, Some(until), segment.seek(self.at.zxid));
         match self.walk(segment, walk, &mut reader, until) {

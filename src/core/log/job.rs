@@ -14,7 +14,7 @@ use falconer_wire::zxid::Zxid;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LogJob {
     /// Writes zeros to the range `from..to` of a new segment file of length `bytes`. Creates the
-    /// file if `from` is 0.
+    /// file if `from` is 0. An empty range creates it without its disk space.
     ///
     /// If `bytes` is 0, the slot exists already: an empty range releases its disk space, and any
     /// other allocates that part again.
@@ -40,6 +40,15 @@ impl LogJob {
         }
     }
 
+    pub(super) fn recreate(slot: u32, bytes: u64) -> LogJob {
+        LogJob::PrepareSegment {
+            slot,
+            bytes,
+            from: 0,
+            to: 0,
+        }
+    }
+
     /// Runs the job to completion.
     pub fn run<D: Disk>(&self, disk: &D) -> Result<(), Errno> {
         match self {
@@ -49,6 +58,9 @@ impl LogJob {
                 to: 0,
                 ..
             } => release::release(disk, *slot),
+            LogJob::PrepareSegment {
+                slot, bytes, to: 0, ..
+            } => release::recreate(disk, *slot, *bytes),
             LogJob::PrepareSegment {
                 slot,
                 bytes: 0,

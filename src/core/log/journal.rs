@@ -18,6 +18,7 @@ use super::config::LogConfig;
 use super::disk::Errno;
 use super::feed::LogReaderMap;
 use super::job::LogJob;
+use super::missing::MissingFiles;
 use super::recovery::RecoveredLog;
 use super::room::DiskRoom;
 use super::segment::{FIRST_FRAME, LocalHeader, LogLocation, SegmentHeader, file_name};
@@ -63,8 +64,8 @@ pub enum JournalEffect {
 }
 
 enum LogWriteKind {
-    /// A segment header, with the batches to write after it.
-    Header(LogWriteBuffer),
+    /// A segment header, with any batches to write after it.
+    Header(Option<LogWriteBuffer>),
     Batches,
     Mark,
 }
@@ -187,6 +188,7 @@ impl Journal {
     /// frame fits in an empty one, whose file it may extend.
     fn fits(&self, frame_bytes: u64) -> bool {
         self.space.current().is_some()
+            && !self.space.is_newest_missing()
             && (self.end == FIRST_FRAME
                 || self.end + frame_bytes + BLOCK <= self.space.segment_bytes())
     }
@@ -280,8 +282,7 @@ impl Journal {
         self.unmarked_since_ms = None;
         let frame = LogWriteBuffer::of(&batches);
         if rotates {
-            let block = LogWriteBuffer::Block(Arc::new(segment.block_after(self.space.previous())));
-            self.issue(LogWriteKind::Header(frame), &segment, 0, block, out);
+            self.write_header(&segment, Some(frame), out);
             self.start_due_job(self.now_ms, out);
         } else {
             self.issue(LogWriteKind::Batches, &segment, self.end, frame, out);
@@ -321,6 +322,32 @@ impl Journal {
     fn rotate(&mut self) -> SegmentHeader {
         self.end = FIRST_FRAME;
         self.space.take(self.appended)
+    }
+
+    fn write_header(
+        &mut self,
+        segment: &SegmentHeader,
+        batches: Option<LogWriteBuffer>,
+        out: &mut Vec<JournalEffect>,
+    ) {
+        let block = LogWriteBuffer::Block(Arc::new(segment.block_after(self.space.previous())));
+        self.issue(LogWriteKind::Header(batches), segment, 0, block, out);
+    }
+
+    /// Starts to replace deleted files. The host repeats the call while any is missing.
+    pub(crate) fn on_missing_files(&mut self, files: &MissingFiles, out: &mut Vec<JournalEffect>) {
+        if self.failed {
+            return;
+        }
+        self.space.on_missing_files(files);
+
+        // A segment becomes obsolete only once it has a successor, and an idle log starts none.
+        if self.space.is_newest_missing() && self.ready() {
+            let segment = self.rotate();
+            self.unmarked_since_ms = None;
+            self.write_header(&segment, None, out);
+        }
+        self.start_due_job(self.now_ms, out);
     }
 
     fn issue(
@@ -393,7 +420,8 @@ impl Journal {
         let LogWriteInFlight { kind, void, .. } = flight;
         match kind {
             _ if void => self.start_due_job(now_ms, out),
-            LogWriteKind::Header(frame) => {
+            LogWriteKind::Header(None) => self.space.begun(),
+            LogWriteKind::Header(Some(frame)) => {
                 self.space.begun();
                 let segment = *self.space.current().expect("the segment was just started");
                 self.issue(LogWriteKind::Batches, &segment, self.end, frame, out);

@@ -23,7 +23,8 @@
 //!   later batch. A standalone server then refuses to start.
 //!
 //! In an ensemble, `repair` replaces corrupt batches with those of peers. `staleness` detects
-//! intact files from different points in time.
+//! intact files from different points in time. `newest`, `missing` and `salvage` deal with files
+//! that another program has deleted.
 //!
 //! One write is in flight at a time. It may hold several frames, and a crash may leave any subset
 //! of them; recovery truncates at the first missing one.
@@ -47,12 +48,18 @@ mod job;
 pub mod journal;
 mod load;
 pub mod loss;
+#[doc(hidden)]
+pub mod missing;
+#[doc(hidden)]
+pub mod newest;
 pub mod outgoing;
 pub mod recovery;
 mod release;
 pub mod repair;
 mod retention;
 mod room;
+#[doc(hidden)]
+pub mod salvage;
 mod scan;
 mod scanned;
 mod schedule;
@@ -70,7 +77,7 @@ pub(crate) mod tests;
 
 pub use config::LogConfig;
 #[doc(hidden)]
-pub use directory::is_data_file;
+pub use directory::{is_data_file, is_in_log_dir};
 pub use job::LogJob;
 pub use journal::{DiskFailure, Journal, JournalEffect, LogWriteBuffer, LogWriteId};
 #[doc(hidden)]

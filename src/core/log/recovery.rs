@@ -15,6 +15,7 @@ use super::corrupt_range::CorruptRange;
 use super::directory::{is_data_file, read_superblock};
 use super::disk::{Disk, Errno};
 use super::error::{corrupt, io};
+use super::release;
 use super::scan::LogSegment;
 use super::segment::{SEGMENT_BYTES_SERVING_MIN, SegmentHeader, file_name};
 use super::slots::SegmentSlots;
@@ -62,6 +63,8 @@ pub struct RecoveredLog {
     pub(super) blank: Vec<u32>,
     /// Those of them that have released their disk space.
     pub(super) released: Vec<u32>,
+    /// Those of them whose files are missing.
+    pub(super) missing_slots: Vec<u32>,
     /// The number of segment files.
     pub(super) slots: u32,
     /// The highest generation ever assigned to a segment.
@@ -121,6 +124,7 @@ impl RecoveredLog {
             positions: vec![tail],
             blank: (0..SLOTS_AT_FORMAT).collect(),
             released: Vec::new(),
+            missing_slots: Vec::new(),
             slots: SLOTS_AT_FORMAT,
             generation: 0,
             first_segment: 0,
@@ -183,6 +187,20 @@ impl RecoveredLog {
         &self.positions
     }
 
+    /// Returns the names of the segment files that are missing, and that the log does without.
+    #[doc(hidden)]
+    pub fn missing_segments(&self) -> Vec<String> {
+        self.missing_slots.iter().copied().map(file_name).collect()
+    }
+
+    /// Returns the generation of the last segment, or 0 if there is none.
+    #[doc(hidden)]
+    pub fn last_generation(&self) -> u64 {
+        self.segments
+            .last()
+            .map_or(0, |last| last.header.generation)
+    }
+
     /// Advances the superblock to the next run, in memory only. For `is_new`, see [`open_as`].
     #[doc(hidden)]
     pub fn next_run(mut self, is_new: bool) -> RecoveredLog {
@@ -214,6 +232,13 @@ impl RecoveredLog {
             truncate_torn_tail(disk, &name, &torn.collect::<BTreeSet<u64>>())
                 .map_err(|e| io(disk, &name, self.end, e))?;
         }
+
+        // The next boot number voids the proof that these files were not needed.
+        for &slot in &self.missing_slots {
+            release::recreate(disk, slot, self.superblock.segment_bytes)
+                .map_err(|e| io(disk, &file_name(slot), 0, e))?;
+        }
+
         self.superblock
             .write(disk, self.spare)
             .map_err(|e| io(disk, superblock::FILE_NAME, 0, e))
@@ -355,13 +380,28 @@ type LoadingSnapshot<'a> = (SnapshotPointer, &'a mut dyn FnMut(&[u8], u64));
 
 /// Takes the result of [`read_superblock`]. Of the segments before the snapshot, at most
 /// `older_scanned_max` are read.
-pub(super) fn inspect_with<D: Disk>(
+fn inspect_with<D: Disk>(
     disk: &D,
     (superblock, spare): (Superblock, usize),
     loading: Option<LoadingSnapshot<'_>>,
     older_scanned_max: usize,
 ) -> Result<RecoveredLog, RecoveryError> {
     let slots = SegmentSlots::read(disk, &superblock)?;
+    let has_gap = !slots.run.is_empty() && slots.reaching(superblock.snapshot_zxid()).is_none();
+    if has_gap && let Some(error) = slots.missing_file_error(disk, &superblock) {
+        return Err(error);
+    }
+    inspect_slots(disk, (superblock, spare), slots, loading, older_scanned_max)
+}
+
+/// The part of [`inspect_with`] that follows the choice of the segments.
+pub(super) fn inspect_slots<D: Disk>(
+    disk: &D,
+    (superblock, spare): (Superblock, usize),
+    slots: SegmentSlots,
+    loading: Option<LoadingSnapshot<'_>>,
+    older_scanned_max: usize,
+) -> Result<RecoveredLog, RecoveryError> {
     let snapshots = SnapshotFiles::list(disk, &superblock)?;
     let (intact, mut on_frame) = loading.unzip();
     let start = choose_start(disk, &superblock, &slots, &snapshots, intact)?;
@@ -382,7 +422,7 @@ pub(super) fn inspect_with<D: Disk>(
     let dropped = log.reach_back(disk, &superblock, older, older_scanned_max);
     let mut blank = [slots.blank, slots.unreadable, dropped].concat();
     blank.sort_unstable();
-    let known = superblock.snapshot.map_or(Zxid::ZERO, |s| s.position.zxid);
+    let known = superblock.snapshot_zxid();
     Ok(RecoveredLog {
         salt: 0,
         superblock,
@@ -397,6 +437,7 @@ pub(super) fn inspect_with<D: Disk>(
         positions: log.positions,
         blank,
         released: slots.released,
+        missing_slots: slots.missing,
         slots: slots.count,
         generation: slots.generation,
         end: log.end,
@@ -518,7 +559,7 @@ fn choose_start<D: Disk>(
     }
 }
 
-fn verify<D: Disk>(
+pub(super) fn verify<D: Disk>(
     disk: &D,
     superblock: &Superblock,
     zxid: Zxid,

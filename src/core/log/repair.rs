@@ -113,6 +113,7 @@ fn scan_for_repair<D: Disk>(
         segments,
         blank: slots.blank,
         released: slots.released,
+        missing_slots: slots.missing,
         slots: slots.count,
         generation: slots.generation,
         spare,

@@ -350,7 +350,7 @@ fn fill<D: Disk>(disk: &D, name: &str, bytes: u64, slice: Range<u64>) -> Result<
         disk.allocate(&file, bytes)?;
         file
     } else {
-        disk.open(name)?.ok_or(Errno::EIO)?
+        reopen(disk, name)?
     };
     write_zeros(disk, &file, slice.clone())?;
     if slice.end == bytes {
@@ -358,6 +358,12 @@ fn fill<D: Disk>(disk: &D, name: &str, bytes: u64, slice: Range<u64>) -> Result<
     } else {
         Ok(())
     }
+}
+
+/// Opens a segment that holds no part of the log. Its deletion is no disk failure: the job is
+/// repeated once the file has been created again.
+pub(super) fn reopen<D: Disk>(disk: &D, name: &str) -> Result<D::File, Errno> {
+    disk.open(name)?.ok_or(Errno::ENOENT)
 }
 
 /// Overwrites a part of the file with zeros, and syncs it.

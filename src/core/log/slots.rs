@@ -6,10 +6,10 @@
 
 use super::disk::Disk;
 use super::error::{RecoveryError, corrupt, io, to_recovery_error};
-use super::release;
 use super::scan::SegmentReader;
 use super::segment::{SLOTS_MAX, SegmentHeader, file_name, read_start, slot_of};
 use super::superblock::Superblock;
+use super::{newest, release};
 use falconer_wire::limits::BLOCK_BYTES;
 use falconer_wire::zxid::Zxid;
 use std::collections::BTreeMap;
@@ -21,6 +21,8 @@ pub(super) struct SegmentSlots {
     pub blank: Vec<u32>,
     /// The blank slots that have released their disk space.
     pub released: Vec<u32>,
+    /// Slots whose file is missing or too short. They count as released.
+    pub missing: Vec<u32>,
     /// Slots that are not zeroed but have no intact header.
     pub unreadable: Vec<u32>,
     /// The highest generation known to have been assigned.
@@ -30,9 +32,44 @@ pub(super) struct SegmentSlots {
 }
 
 impl SegmentSlots {
+    /// Fails if a missing file may have been the end of the log. The loss of an earlier segment
+    /// shows as a chain that does not reach the snapshot.
     pub(super) fn read<D: Disk>(
         disk: &D,
         superblock: &Superblock,
+    ) -> Result<SegmentSlots, RecoveryError> {
+        let slots = SegmentSlots::read_remaining(disk, superblock, Zxid::MAX)?;
+        match slots.missing_file_error(disk, superblock) {
+            Some(error) if !slots.has_end_of_log(disk, superblock) => Err(error),
+            _ => Ok(slots),
+        }
+    }
+
+    fn has_end_of_log<D: Disk>(&self, disk: &D, superblock: &Superblock) -> bool {
+        let discarded = superblock.log_floor.saturating_sub(1);
+        let last = self.run.last().map_or(discarded, |last| last.generation);
+        newest::read(disk, superblock).is_some_and(|newest| newest <= last)
+    }
+
+    /// Returns the error for the first missing file, if there is one.
+    pub(super) fn missing_file_error<D: Disk>(
+        &self,
+        disk: &D,
+        superblock: &Superblock,
+    ) -> Option<RecoveryError> {
+        let slot = *self.missing.first()?;
+        let why = match disk.open(&file_name(slot)) {
+            Ok(Some(_)) => "the file has the wrong length",
+            Ok(None) | Err(_) => "the file is missing",
+        };
+        Some(corrupt(disk, slot, 0, superblock.snapshot_zxid(), why))
+    }
+
+    /// Takes missing files for blank, and the newest chain that starts by `from` for the log.
+    pub(super) fn read_remaining<D: Disk>(
+        disk: &D,
+        superblock: &Superblock,
+        from: Zxid,
     ) -> Result<SegmentSlots, RecoveryError> {
         assert!(superblock.slots <= SLOTS_MAX);
         let count = count_slots(disk, superblock)?;
@@ -42,6 +79,7 @@ impl SegmentSlots {
             run: Vec::new(),
             blank: Vec::new(),
             released: Vec::new(),
+            missing: Vec::new(),
             unreadable: Vec::new(),
             generation,
             count,
@@ -61,7 +99,21 @@ impl SegmentSlots {
                 ));
             }
         }
-        slots.link_segments(headers);
+
+        slots.link_segments(&mut headers);
+        while slots
+            .run
+            .first()
+            .is_some_and(|first| first.base.zxid > from)
+        {
+            slots
+                .blank
+                .extend(slots.run.drain(..).map(|header| header.slot));
+            slots.link_segments(&mut headers);
+        }
+        slots
+            .blank
+            .extend(headers.into_values().map(|header| header.slot));
         Ok(slots)
     }
 
@@ -77,21 +129,10 @@ impl SegmentSlots {
         let opened = SegmentReader::open(disk, slot, superblock.segment_bytes)
             .map_err(|e| io(disk, &name, 0, e))?;
         let Some(mut reader) = opened else {
-            let exists = disk
-                .open(&name)
-                .map_err(|e| io(disk, &name, 0, e))?
-                .is_some();
-            return Err(corrupt(
-                disk,
-                slot,
-                0,
-                Zxid::ZERO,
-                if exists {
-                    "the file has the wrong length"
-                } else {
-                    "the file is missing"
-                },
-            ));
+            self.missing.push(slot);
+            self.released.push(slot);
+            self.blank.push(slot);
+            return Ok(None);
         };
         let blocks = reader
             .view(0, 2 * BLOCK_BYTES)
@@ -140,7 +181,8 @@ impl SegmentSlots {
         Ok(Some(header))
     }
 
-    fn link_segments(&mut self, mut headers: BTreeMap<u64, SegmentHeader>) {
+    /// Moves the chain that ends with the newest of `headers` into the empty `run`.
+    fn link_segments(&mut self, headers: &mut BTreeMap<u64, SegmentHeader>) {
         let mut next = headers.pop_last().map(|(_, last)| last);
         while let Some(header) = next {
             self.run.push(header);
@@ -154,8 +196,6 @@ impl SegmentSlots {
             };
         }
         self.run.reverse();
-        self.blank
-            .extend(headers.into_values().map(|header| header.slot));
     }
 
     /// Returns the index of the segment that holds, or would hold, the batch after `zxid`.

@@ -9,6 +9,7 @@ use super::disk::Errno;
 use super::error::DiskFailure;
 use super::feed::LogReaderMap;
 use super::job::LogJob;
+use super::missing::MissingFiles;
 use super::recovery::RecoveredLog;
 use super::release;
 use super::retention::HistoryRetention;
@@ -65,6 +66,9 @@ pub(super) struct LogSpace {
     released: BTreeSet<u32>,
     /// One of those, and the offset up to which it is refilled.
     refilling: Option<(u32, u64)>,
+    /// Slots whose files another program has deleted. Each stays in its place until it is recreated.
+    missing: BTreeSet<u32>,
+    is_superblock_missing: bool,
     room: DiskRoom,
     /// The expected size of the next snapshot.
     tree_bytes: u64,
@@ -94,8 +98,8 @@ pub(super) struct LogSpace {
     snapshots: VecDeque<Zxid>,
     remove: VecDeque<Zxid>,
     pub schedule: SnapshotSchedule,
-    /// True if a snapshot is due immediately: recovery could not use the newest one, or the last
-    /// attempt found the disk full.
+    /// True if a snapshot is due immediately: recovery could not use the newest one, a needed
+    /// file is missing, or the last attempt found the disk full.
     overdue: bool,
     segment_refused: bool,
     snapshot_refused: bool,
@@ -124,6 +128,8 @@ impl LogSpace {
                 .collect(),
             released: recovered.released.iter().copied().collect(),
             refilling: None,
+            missing: BTreeSet::new(),
+            is_superblock_missing: false,
             room: DiskRoom::default(),
             tree_bytes: 0,
             incoming_bytes: 0,
@@ -181,9 +187,7 @@ impl LogSpace {
 
     /// Returns the zxid of the superblock's snapshot.
     pub(super) fn floor(&self) -> Zxid {
-        self.superblock
-            .snapshot
-            .map_or(Zxid::ZERO, |s| s.position.zxid)
+        self.superblock.snapshot_zxid()
     }
 
     /// Returns the zxid that recovery would start from if the newest snapshot were unreadable. Zero
@@ -223,6 +227,8 @@ impl LogSpace {
             .blank
             .pop_first()
             .unwrap_or_else(|| self.segments.pop_front().expect("available").header.slot);
+        // The host creates a missing file when it writes the header.
+        self.missing.remove(&slot);
         self.generation += 1;
         let mut salted = [0; 24];
         salted[..16].copy_from_slice(&self.seed.to_le_bytes());
@@ -288,6 +294,23 @@ impl LogSpace {
             segment_bytes: self.segment_bytes(),
             durable,
         }
+    }
+
+    /// See `Journal::on_missing_files`.
+    pub(super) fn on_missing_files(&mut self, files: &MissingFiles) {
+        self.missing.extend(&files.slots);
+        self.is_superblock_missing |= !files.superblocks.is_empty();
+
+        let mut needed = self.segments.iter().skip(self.obsolete_segments());
+        let lacks_segment = needed.any(|segment| self.missing.contains(&segment.header.slot));
+        self.overdue |= lacks_segment || files.snapshot == Some(self.floor());
+    }
+
+    /// Returns whether the file of the newest segment is missing.
+    pub(super) fn is_newest_missing(&self) -> bool {
+        self.segments
+            .back()
+            .is_some_and(|last| self.missing.contains(&last.header.slot))
     }
 
     /// See `Journal::retain`.
@@ -583,7 +606,9 @@ impl LogSpace {
             || self.install.is_some()
             || self.promise.is_some()
             || self.seen.is_some()
+            || self.is_superblock_missing
         {
+            self.is_superblock_missing = false;
             let slots = self.superblock.slots + u32::from(prepared);
             let snapshot = self.install.or(arrived).or(self.superblock.snapshot);
             let next = self
@@ -612,14 +637,42 @@ impl LogSpace {
         if let Some(zxid) = self.remove.pop_front() {
             return Some(LogJob::RemoveSnapshot { zxid });
         }
-        let freeing = self
-            .release_slot()
-            .or_else(|| self.remove_oldest_snapshot());
-        freeing.or_else(|| {
-            self.wants_slot(now_ms)
-                .then(|| self.prepare_slot())
-                .flatten()
-        })
+        // Missing slots are refilled one at a time, because the log can use the others meanwhile.
+        self.release_slot()
+            .or_else(|| self.remove_oldest_snapshot())
+            .or_else(|| self.recreate_released_slot())
+            .or_else(|| self.wants_slot(now_ms).then(|| self.prepare_slot())?)
+            .or_else(|| self.release_missing_slot())
+    }
+
+    fn recreate_released_slot(&mut self) -> Option<LogJob> {
+        let slot = *self.missing.intersection(&self.released).next()?;
+        self.missing.remove(&slot);
+        self.refilling.take_if(|(refilled, _)| *refilled == slot);
+        Some(LogJob::recreate(slot, self.segment_bytes()))
+    }
+
+    /// Gives up a slot whose file is missing, once the log does not need it.
+    fn release_missing_slot(&mut self) -> Option<LogJob> {
+        if self.missing.is_empty() {
+            return None;
+        }
+
+        // The segments before a gap are of no use either.
+        let mut obsolete = self.segments.range(..self.obsolete_segments());
+        if let Some(gap) = obsolete.rposition(|segment| self.missing.contains(&segment.header.slot))
+        {
+            self.blank.extend(
+                self.segments
+                    .drain(..=gap)
+                    .map(|segment| segment.header.slot),
+            );
+        }
+
+        let slot = *self.missing.intersection(&self.blank).next()?;
+        self.blank.remove(&slot);
+        self.released.insert(slot);
+        self.recreate_released_slot()
     }
 
     /// Gives up an old snapshot before a needed segment or the next snapshot fails for lack of its
@@ -729,13 +782,15 @@ impl LogSpace {
         let job = self.job.take().expect("a job is running");
         let was_refused = std::mem::take(&mut self.is_job_refused);
         match (&job, result) {
-            // A slot that could not be released is still obsolete.
-            (
-                LogJob::PrepareSegment {
-                    bytes: 0, to: 0, ..
-                },
-                result,
-            ) if !result.is_err_and(Errno::is_failure) => {}
+            // Another program has deleted the file of a released slot, or of the next one.
+            (&LogJob::PrepareSegment { slot, bytes: 0, .. }, Err(Errno::ENOENT)) => {
+                self.missing.insert(slot);
+            }
+            (LogJob::PrepareSegment { from: 1.., .. }, Err(Errno::ENOENT)) => self.prepared = 0,
+            // A slot that could not be released is still obsolete, and one that could not be
+            // recreated is reported again.
+            (LogJob::PrepareSegment { to: 0, .. }, result)
+                if !result.is_err_and(Errno::is_failure) => {}
             (
                 &LogJob::PrepareSegment {
                     slot, bytes: 0, to, ..

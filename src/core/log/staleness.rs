@@ -5,43 +5,10 @@
 //! before the log uses them, and a watermark is written only after the log has reached it. A
 //! complete old copy of all files cannot be detected here.
 
-use super::directory::read_superblock;
 use super::disk::Disk;
-use super::error::LogCorruption;
-use super::recovery::{RecoveredLog, inspect_with};
-use super::scan::SegmentReader;
-use super::segment::SLOTS_AT_FORMAT;
+use super::recovery::RecoveredLog;
 use super::snapshot;
-use super::superblock::Superblock;
 use falconer_wire::zxid::Zxid;
-
-impl LogCorruption {
-    /// Reads the log without this segment file and the later ones, if none of them has a header and
-    /// the rest is intact. Segment files are only ever added, so that is the state of an old copy.
-    /// A server must not start from it: the files may have held its newest writes.
-    #[doc(hidden)]
-    pub fn inspect_as_old_copy<D: Disk>(&self, disk: &D) -> Option<RecoveredLog> {
-        let (superblock, spare) = read_superblock(disk)
-            .ok()
-            .filter(|_| self.slot >= SLOTS_AT_FORMAT)?;
-        match SegmentReader::open(disk, self.slot, superblock.segment_bytes) {
-            Ok(None) => inspect_with(
-                disk,
-                (
-                    Superblock {
-                        slots: self.slot,
-                        ..superblock
-                    },
-                    spare,
-                ),
-                None,
-                usize::MAX,
-            )
-            .ok(),
-            Ok(Some(_)) | Err(_) => None,
-        }
-    }
-}
 
 impl RecoveredLog {
     /// Returns whether the superblock is older than the log. It may then lack promises that this

@@ -243,6 +243,12 @@ impl Superblock {
         }
     }
 
+    /// Returns the zxid of the snapshot, or zero if there is none.
+    pub(super) fn snapshot_zxid(&self) -> Zxid {
+        self.snapshot
+            .map_or(Zxid::ZERO, |pointer| pointer.position.zxid)
+    }
+
     /// Returns the recorded promise.
     pub fn promise(&self) -> EpochPromise {
         let Superblock {

@@ -4,7 +4,9 @@
 
 use super::power;
 use crate::log::disk::{Disk, Errno};
+use crate::log::missing::MissingFiles;
 use crate::log::recovery::{FormatOptions, RecoveredLog, RecoveryError};
+use crate::log::segment;
 use crate::log::segment::file_name;
 use crate::log::snapshot::SnapshotFile;
 use crate::log::{DiskFailure, Journal, JournalEffect, LogConfig, LogJob};
@@ -14,6 +16,7 @@ use falconer_wire::batch::{Batch, BatchBuilder, LogPosition};
 use falconer_wire::limits::BLOCK_BYTES;
 use falconer_wire::txn::{Change, Op, Origin, Txn};
 use falconer_wire::zxid::Zxid;
+use std::collections::BTreeSet;
 use std::iter::successors;
 
 pub const CLUSTER: u128 = 0xc1;
@@ -182,6 +185,7 @@ pub struct LogTestServer<'d, D: Disk> {
     pub journal: Journal,
     pub now_ms: u64,
     jobs: Vec<LogJob>,
+    deleted: BTreeSet<String>,
     rng: SimRng,
     snapshot: Option<LogPosition>,
 }
@@ -194,6 +198,7 @@ impl<'d, D: Disk> LogTestServer<'d, D> {
             journal,
             now_ms: 1000,
             jobs: Vec::new(),
+            deleted: BTreeSet::new(),
             rng: SimRng::new(seed),
             snapshot: None,
         }
@@ -277,6 +282,17 @@ impl<'d, D: Disk> LogTestServer<'d, D> {
         self.execute(model, effects)
     }
 
+    /// Reports the files that a test has deleted, and returns whether there are any.
+    pub fn check_files(&mut self, model: &mut LogModel) -> Result<bool, DiskFailure> {
+        let lacks = |name: &str, _| matches!(self.disk.open(name), Ok(None));
+        let files = MissingFiles::find(self.journal.superblock(), lacks);
+        self.deleted = files.names().into_iter().collect();
+        let mut effects = Vec::new();
+        self.journal.on_missing_files(&files, &mut effects);
+        self.execute(model, effects)?;
+        Ok(!files.names().is_empty())
+    }
+
     /// Runs the pending job, if any.
     pub fn background(&mut self, model: &mut LogModel) -> Result<(), DiskFailure> {
         let Some(job) = self.jobs.pop() else {
@@ -319,6 +335,11 @@ impl<'d, D: Disk> LogTestServer<'d, D> {
                         offset,
                         frame,
                     } => {
+                        // Like the server, create a deleted file for a new segment.
+                        if offset == 0 && self.deleted.remove(&file_name(slot)) {
+                            segment::prepare(self.disk, slot, SEGMENT_BYTES)
+                                .expect("the disk works");
+                        }
                         let result = write(self.disk, slot, offset, frame.bytes());
                         self.journal
                             .on_written(op, result, self.now_ms, &mut effects);

@@ -114,6 +114,7 @@ pub(super) fn recover(
 /// Makes the first writes of this run, and reports the faults that recovery found.
 pub(super) fn begin_run(disk: &FileDisk, recovered: &RecoveredLog) -> Result<(), StartError> {
     recovered.begin_run(disk)?;
+    disk.watch_for_deletions(recovered);
     disk.forget_new()?;
     if let Some(hole) = &recovered.hole {
         tracing::error!(error = %hole, "log is corrupt; requesting a repair from the other servers");

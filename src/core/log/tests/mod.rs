@@ -3,6 +3,7 @@
 
 mod corruption;
 mod crash;
+mod deletions;
 mod feed;
 mod follower;
 mod growth;

@@ -249,6 +249,16 @@ impl Pipeline {
         self.journal.set_disk_room(room);
     }
 
+    /// Reports the files that another program has deleted. Call repeatedly while there are any.
+    #[doc(hidden)]
+    pub fn on_missing_files(&mut self, files: &log::missing::MissingFiles, now: ClockReading) {
+        if self.begun && self.stage == ShutdownStage::Running {
+            self.journal
+                .on_missing_files(files, &mut self.journal_effects);
+            self.route_effects(now);
+        }
+    }
+
     /// Keeps the tree within `bytes`, which the host derives from the memory that the process
     /// really uses. Ignored while a background thread has the tree or builds another, whose memory
     /// is not counted yet.

@@ -4,6 +4,7 @@
 //! log writes, peer messages, committed batches and responses.
 
 mod cores;
+mod log_writer;
 mod role;
 
 use crate::background::BackgroundThreads;
@@ -19,22 +20,22 @@ use crate::peer::links::{DurableClusterState, PeerAddress, PeerLink, SharedClust
 use crate::peer::queries::{IncomingQuery, PeerQueryMessage, QueryAction};
 use crate::peer::send_thread::SendThread;
 use crate::repair;
-use crate::ring::{IoEvent, IoRing, WRITES_MAX, WriteTarget};
+use crate::ring::{IoEvent, IoRing};
 use cores::ResponseLanes;
 use falconer_core::handoff::committed::CommittedBatch;
 use falconer_core::handoff::message::FromSequencer;
 use falconer_core::handoff::wake::CatchUpTimer;
+use falconer_core::log::LogWriteId;
 use falconer_core::log::disk::Errno;
-use falconer_core::log::{LogWriteBuffer, LogWriteId};
+use falconer_core::pipeline::work::TaskResult;
 use falconer_core::pipeline::{self, ClockReading, PeerEvent, PipelineEffect, PipelineInputs};
 use falconer_core::timing::Log;
 use falconer_wire::batch::Batch;
 use falconer_wire::members::Members;
 use falconer_wire::zxid::Zxid;
+use log_writer::{LogWrite, LogWriter};
 use role::RoleTracker;
 use std::collections::VecDeque;
-use std::fs::File;
-use std::os::fd::{AsRawFd, RawFd};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
@@ -76,9 +77,7 @@ pub(crate) struct PipelineDriver {
     server_id: u16,
     /// Batches that every core has applied but that are still referenced.
     retired: VecDeque<Arc<Batch>>,
-    /// The most recently opened segments with their slots: as many as writes in flight can refer
-    /// to.
-    segments: VecDeque<(u32, File)>,
+    log_writer: LogWriter,
     /// Peer links, set once every core has its view of the tree. Links that arrive before that wait
     /// in `early_links`.
     peers: Option<PeerLinkDriver>,
@@ -169,12 +168,12 @@ impl PipelineDriver {
             commits,
             submits,
             lanes: ResponseLanes::new(responses),
+            log_writer: LogWriter::new(disk.clone()),
             disk,
             background,
             milestones,
             server_id,
             retired: VecDeque::new(),
-            segments: VecDeque::new(),
             peers: None,
             early_links: Vec::new(),
             members: None,
@@ -194,14 +193,9 @@ impl PipelineDriver {
 
     /// Handles completed log writes and publishes what they commit. Runs first in an iteration.
     pub(crate) fn complete_writes(&mut self, ring: &mut IoRing, now: ClockReading) {
-        while let Some(written) = ring.next_written() {
-            let result = if written.errno == 0 {
-                Ok(())
-            } else {
-                Err(Errno(written.errno))
-            };
+        while let Some((op, result)) = self.log_writer.next_completion(ring) {
             self.due_ms = 0;
-            self.on_written(LogWriteId(written.op), result, now);
+            self.on_written(op, result, now);
             self.apply_effects(ring);
         }
         self.publish_to_cores(ring);
@@ -237,6 +231,9 @@ impl PipelineDriver {
         self.pipeline
             .set_reserve_in_use(self.disk.is_reserve_in_use());
         self.pipeline.set_disk_room(self.disk.room());
+        if let Some(files) = self.disk.take_missing_files() {
+            self.pipeline.on_missing_files(&files, now);
+        }
         self.pipeline.run_iteration(
             &mut PendingInputs {
                 peers: self.peers.as_mut(),
@@ -269,7 +266,15 @@ impl PipelineDriver {
                     slot,
                     offset,
                     frame,
-                } => self.write(ring, op, slot, offset, frame),
+                } => self.write(
+                    ring,
+                    LogWrite {
+                        op,
+                        slot,
+                        offset,
+                        frame,
+                    },
+                ),
                 PipelineEffect::Members(members) => self.on_membership_change(members),
                 PipelineEffect::Send { peer, message } => self.peers().send(peer, message),
                 PipelineEffect::Disconnect { peer, why } => self.peers().disconnect(peer, why),
@@ -287,47 +292,25 @@ impl PipelineDriver {
         }
     }
 
-    fn write(
-        &mut self,
-        ring: &mut IoRing,
-        op: LogWriteId,
-        slot: u32,
-        offset: u64,
-        frame: LogWriteBuffer,
-    ) {
-        let is_worth_a_worker =
-            self.pipeline.is_using_apply_stage() && frame.byte_count() >= WORKER_WRITE_BYTES_MIN;
-        match self.segment(slot) {
-            Ok(file) if is_worth_a_worker => ring.write_on_worker(
-                op.0,
-                WriteTarget {
-                    file,
-                    offset,
-                    dsync: true,
-                },
-                frame,
-            ),
-            Ok(file) => ring.write(
-                op.0,
-                WriteTarget {
-                    file,
-                    offset,
-                    dsync: true,
-                },
-                frame,
-            ),
-            Err(errno) => self.on_written(op, Err(errno), self.server.now()),
+    fn write(&mut self, ring: &mut IoRing, write: LogWrite) {
+        let op = write.op;
+        let is_worth_a_worker = self.pipeline.is_using_apply_stage()
+            && write.frame.byte_count() >= WORKER_WRITE_BYTES_MIN;
+        let superblock = self.pipeline.journal().superblock();
+        if let Err(errno) = self
+            .log_writer
+            .start(ring, write, superblock, is_worth_a_worker)
+        {
+            self.on_written(op, Err(errno), self.server.now());
         }
     }
 
-    fn segment(&mut self, slot: u32) -> Result<RawFd, Errno> {
-        if self.segments.back().is_none_or(|(last, _)| *last != slot) {
-            if self.segments.len() == WRITES_MAX {
-                self.segments.pop_front();
-            }
-            self.segments.push_back((slot, self.disk.segment(slot)?));
+    fn on_task_done(&mut self, result: TaskResult, now: ClockReading) {
+        let may_change_files = matches!(result, TaskResult::Job(_));
+        self.pipeline.on_task_done(result, now);
+        if may_change_files {
+            self.disk.expect_files(self.pipeline.journal().superblock());
         }
-        Ok(self.segments.back().expect("opened above").1.as_raw_fd())
     }
 
     fn on_written(&mut self, op: LogWriteId, result: Result<(), Errno>, now: ClockReading) {
@@ -483,7 +466,7 @@ impl PipelineDriver {
         self.due_ms = 0;
         match message {
             PipelineMessage::Begin => self.pipeline.begin(now),
-            PipelineMessage::Done(done) => self.pipeline.on_task_done(done, now),
+            PipelineMessage::Done(done) => self.on_task_done(done, now),
             PipelineMessage::TreeBudget(bytes) => self.pipeline.cap_tree_bytes(bytes as usize, now),
             PipelineMessage::Evicted => self.pipeline.evicted(),
             PipelineMessage::Scrubbed {

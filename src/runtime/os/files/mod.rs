@@ -6,6 +6,7 @@
 //! client data.
 
 mod checks;
+mod deletions;
 mod error;
 mod quarantine;
 mod read_only;
@@ -20,9 +21,10 @@ pub use quarantine::outside_quarantine;
 pub use read_only::ReadOnlyDisk;
 
 use checks::{LOCK, PROBE, check_placement, lock, probe_direct};
+use deletions::DeletionWatch;
 use error::{errno, io_error_at};
 use falconer_core::log::disk::{Disk, Errno};
-use falconer_core::log::{segment, superblock};
+use falconer_core::log::{is_in_log_dir, segment, superblock};
 use reserve::DiskReserve;
 use rustix::fs::FallocateFlags;
 use shortage::FileRole;
@@ -30,8 +32,8 @@ use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind, IoSlice};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Mutex, OnceLock};
 
 fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
@@ -46,7 +48,9 @@ pub struct FileDisk {
     data_dir: PathBuf,
     log_dir: PathBuf,
     direct: bool,
-    _locks: Vec<File>,
+    /// That of the data directory, then that of a separate log directory.
+    locks: Mutex<Vec<File>>,
+    deletions: DeletionWatch,
     /// One per file system. Set once the server runs.
     reserves: OnceLock<Vec<DiskReserve>>,
     shortages: AtomicU64,
@@ -95,7 +99,8 @@ impl FileDisk {
             data_dir,
             log_dir,
             direct,
-            _locks: locks,
+            locks: Mutex::new(locks),
+            deletions: DeletionWatch::default(),
             reserves: OnceLock::new(),
             shortages,
             free_bytes,
@@ -134,7 +139,7 @@ impl FileDisk {
     }
 
     fn full_path(&self, name: &str) -> PathBuf {
-        if segment::slot_of(name).is_some() {
+        if is_in_log_dir(name) {
             self.log_dir.join(name)
         } else {
             self.data_dir.join(name)
@@ -150,7 +155,7 @@ impl FileDisk {
     }
 
     fn options_for(&self, name: &str) -> OpenOptions {
-        if segment::slot_of(name).is_some() {
+        if is_in_log_dir(name) {
             self.options()
         } else {
             private_options()
@@ -196,8 +201,7 @@ impl Disk for FileDisk {
                 if entry.file_type().map_err(errno)?.is_dir() {
                     continue;
                 }
-                let ours =
-                    segment::slot_of(&name).is_some() == is_log && name != LOCK && name != PROBE;
+                let ours = is_in_log_dir(&name) == is_log && name != LOCK && name != PROBE;
                 names.extend(ours.then_some(name));
             }
         }

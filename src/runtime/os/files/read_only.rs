@@ -4,7 +4,7 @@
 
 use super::{DataFile, errno, role_of};
 use falconer_core::log::disk::{Disk, Errno};
-use falconer_core::log::segment;
+use falconer_core::log::is_in_log_dir;
 use std::fs::File;
 use std::io::ErrorKind;
 use std::os::unix::fs::FileExt;
@@ -42,7 +42,7 @@ impl ReadOnlyDisk {
     }
 
     fn full_path(&self, name: &str) -> PathBuf {
-        if segment::slot_of(name).is_some() {
+        if is_in_log_dir(name) {
             self.log_dir.join(name)
         } else {
             self.data_dir.join(name)

@@ -43,6 +43,7 @@ impl FileDisk {
                     reserve.refill();
                 }
                 disk.measure_room();
+                disk.check_for_deletions();
                 drop(disk);
                 thread::sleep(REFILL_EVERY);
             }

@@ -1,0 +1,116 @@
+//! Reads as much of a history as the remaining files hold, for `falconer recover`. Read-only.
+//!
+//! A server must not start from the result: the missing files may have held its newest writes or
+//! its promise.
+
+use super::directory::read_superblock;
+use super::disk::Disk;
+use super::error::{LogCorruption, RecoveryError};
+use super::recovery::{RecoveredLog, inspect_slots, verify};
+use super::segment::{SegmentHeader, file_name, read_start, slot_of};
+use super::slots::SegmentSlots;
+use super::snapshot;
+use super::superblock::{self, Superblock, SuperblockError};
+use falconer_wire::batch::LogPosition;
+use falconer_wire::limits::BLOCK_BYTES;
+
+/// What is left of a directory that lacks files.
+pub struct Salvage {
+    /// The history up to the first gap.
+    pub log: RecoveredLog,
+    /// The names of the files that are missing or truncated.
+    pub missing: Vec<String>,
+    /// Segments after a gap hold further writes, which cannot be applied.
+    pub has_later_segments: bool,
+}
+
+/// Returns `None` if no file is missing, or if the remaining ones are corrupt too.
+pub fn salvage<D: Disk>(disk: &D) -> Option<Salvage> {
+    let mut missing = Vec::new();
+    let superblock = match read_superblock(disk) {
+        Ok((superblock, _)) => superblock,
+        Err(RecoveryError::Superblock {
+            bad: SuperblockError::Lost,
+            ..
+        }) => {
+            missing.push(superblock::FILE_NAME.to_string());
+            infer_superblock(disk)?
+        }
+        Err(_) => return None,
+    };
+
+    let slots = SegmentSlots::read_remaining(disk, &superblock, superblock.snapshot_zxid()).ok()?;
+    missing.extend(slots.missing.iter().copied().map(file_name));
+    // Without any segment, the log is more likely on another volume than lost.
+    if missing.is_empty() || slots.missing.len() == slots.count as usize {
+        return None;
+    }
+
+    let has_no_log = slots.run.is_empty();
+    let log = match inspect_slots(disk, (superblock, 0), slots, None, 0) {
+        Ok(log) => log,
+        Err(RecoveryError::Corrupt(end))
+            if has_no_log || end.after < superblock.snapshot_zxid() =>
+        {
+            snapshot_alone(disk, superblock)?
+        }
+        Err(_) => return None,
+    };
+    let has_later_segments = newest_header(disk).is_some_and(|last| last.base.zxid > log.tail.zxid);
+    Some(Salvage {
+        log,
+        missing,
+        has_later_segments,
+    })
+}
+
+impl LogCorruption {
+    /// Returns the log of [`salvage`].
+    #[doc(hidden)]
+    pub fn inspect_as_old_copy<D: Disk>(&self, disk: &D) -> Option<RecoveredLog> {
+        salvage(disk).map(|salvaged| salvaged.log)
+    }
+}
+
+fn snapshot_alone<D: Disk>(disk: &D, superblock: Superblock) -> Option<RecoveredLog> {
+    let pointer = verify(disk, &superblock, superblock.snapshot_zxid()).ok()?;
+    Some(RecoveredLog {
+        superblock,
+        snapshot: Some(pointer),
+        ..RecoveredLog::nothing(superblock.cluster, 0, pointer.position)
+    })
+}
+
+/// Derives a superblock from the newest segment and the newest intact snapshot.
+fn infer_superblock<D: Disk>(disk: &D) -> Option<Superblock> {
+    let newest = newest_header(disk)?;
+    let names = disk.list().ok()?;
+    let length = |name: &String| disk.len(&disk.open(name).ok()??).ok();
+    let segments = || names.iter().filter(|name| slot_of(name).is_some());
+
+    let mut superblock =
+        RecoveredLog::nothing(newest.cluster, 0, LogPosition::default()).superblock;
+    superblock.server = newest.server;
+    superblock.slots = segments().filter_map(|name| slot_of(name)).max()? + 1;
+    // This is only the length below which a file counts as truncated.
+    superblock.segment_bytes = superblock
+        .segment_bytes
+        .min(segments().filter_map(length).max()?);
+
+    let mut snapshots = names
+        .iter()
+        .rev()
+        .filter_map(|name| snapshot::zxid_of(name));
+    superblock.snapshot = snapshots.find_map(|zxid| verify(disk, &superblock, zxid).ok());
+    Some(superblock)
+}
+
+fn newest_header<D: Disk>(disk: &D) -> Option<SegmentHeader> {
+    let header =
+        |name: &String| SegmentHeader::decode(&read_start(disk, name).ok()??[..BLOCK_BYTES]);
+    let names = disk.list().ok()?;
+    let segments = names.iter().filter(|name| slot_of(name).is_some());
+    segments
+        .filter_map(header)
+        .max_by_key(|header| header.generation)
+}

@@ -1,0 +1,113 @@
+//! Passes the journal's writes to the ring, one at a time.
+//!
+//! A segment header goes out together with the record of the [`newest`] segment. It completes only
+//! when both are durable, so the record covers every segment that holds a frame.
+
+use crate::os::files::FileDisk;
+use crate::ring::{IoRing, WriteTarget};
+use falconer_core::log::disk::Errno;
+use falconer_core::log::segment::SegmentHeader;
+use falconer_core::log::superblock::Superblock;
+use falconer_core::log::{LogWriteBuffer, LogWriteId, newest};
+use std::fs::File;
+use std::os::fd::AsRawFd;
+use std::sync::Arc;
+
+/// The contents of a `PipelineEffect::Write`.
+pub(super) struct LogWrite {
+    pub op: LogWriteId,
+    pub slot: u32,
+    pub offset: u64,
+    pub frame: LogWriteBuffer,
+}
+
+pub(super) struct LogWriter {
+    disk: Arc<FileDisk>,
+    /// The slot that was written last, and its file.
+    segment: Option<(u32, File)>,
+    /// The number of ring operations that the write in flight still waits for.
+    pending: u32,
+    /// The gravest error of the others.
+    error: Option<Errno>,
+}
+
+impl LogWriter {
+    pub(super) fn new(disk: Arc<FileDisk>) -> LogWriter {
+        LogWriter {
+            disk,
+            segment: None,
+            pending: 0,
+            error: None,
+        }
+    }
+
+    /// Starts a write. After an error, no completion follows.
+    pub(super) fn start(
+        &mut self,
+        ring: &mut IoRing,
+        write: LogWrite,
+        superblock: &Superblock,
+        is_worth_a_worker: bool,
+    ) -> Result<(), Errno> {
+        assert_eq!(self.pending, 0, "one log write at a time");
+        let LogWrite {
+            op,
+            slot,
+            offset,
+            frame,
+        } = write;
+
+        // A slot's file may have been replaced since its last use, so a header opens it again.
+        let is_header = offset == 0;
+        let file = match self.segment.take() {
+            _ if is_header => self.disk.segment_to_reuse(slot, superblock.segment_bytes)?,
+            Some((open, file)) if open == slot => file,
+            _ => self.disk.segment(slot)?,
+        };
+        let target = durably(&file, offset);
+        self.segment = Some((slot, file));
+
+        if is_header && let Some(file) = self.disk.newest_record() {
+            let header = SegmentHeader::decode(frame.bytes()).expect("block 0 is a header");
+            let record = Arc::new(newest::record(superblock, header.generation));
+            self.pending += 1;
+            ring.write(op.0, durably(file, 0), LogWriteBuffer::Block(record));
+        }
+
+        self.pending += 1;
+        if is_worth_a_worker {
+            ring.write_on_worker(op.0, target, frame);
+        } else {
+            ring.write(op.0, target, frame);
+        }
+        Ok(())
+    }
+
+    /// Returns the result of the write in flight, if it has completed.
+    pub(super) fn next_completion(
+        &mut self,
+        ring: &mut IoRing,
+    ) -> Option<(LogWriteId, Result<(), Errno>)> {
+        loop {
+            let written = ring.next_written()?;
+            if written.errno != 0 && !self.error.is_some_and(Errno::is_failure) {
+                self.error = Some(Errno(written.errno));
+            }
+            self.pending -= 1;
+            if self.pending == 0 {
+                return Some((
+                    LogWriteId(written.op),
+                    self.error.take().map_or(Ok(()), Err),
+                ));
+            }
+        }
+    }
+}
+
+fn durably(file: &File, offset: u64) -> WriteTarget {
+    WriteTarget {
+        file: file.as_raw_fd(),
+        offset,
+        dsync: true,
+    }
+}
