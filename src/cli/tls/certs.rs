@@ -19,7 +19,8 @@ use std::time::{Duration, SystemTime};
 const AUTHORITY: &str = "ca.pem";
 /// The CA's private key. Only this command needs it.
 const AUTHORITY_KEY: &str = "ca.key";
-const AUTHORITY_DAYS: u32 = 3650;
+/// No metric counts down to the CA's expiry, and a new CA must reach every client.
+const AUTHORITY_DAYS: u32 = 40 * 365;
 const DAY: Duration = Duration::from_secs(86_400);
 
 /// Create TLS certificates for a small installation.

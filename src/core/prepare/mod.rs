@@ -415,7 +415,7 @@ impl Preparer {
         parent.creates = if falconer_wire::mutant!(SequenceFromChildCount) {
             parent.num_children
         } else {
-            parent.creates.saturating_add(1)
+            paths::next_creates(parent.creates)
         };
         parent.num_children += 1;
         parent.pzxid = context.zxid;

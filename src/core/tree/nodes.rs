@@ -495,7 +495,7 @@ impl NodeStore {
             extra.children = siblings;
             extra.count += 1;
             extra.pzxid = head.czxid;
-            extra.creates = extra.creates.wrapping_add(1);
+            extra.creates = super::path::next_creates(extra.creates);
             extra.below = extra.below.plus(totals);
         });
         node

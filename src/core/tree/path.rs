@@ -122,6 +122,13 @@ pub fn sequential_suffix(creates: i32) -> String {
     format!("{creates:010}")
 }
 
+/// Counts one more creation of a child. After 2^32 the count continues at 2^31, which gives the
+/// same `cversion`. Zero would mean that the node has never had a child.
+#[inline]
+pub(crate) fn next_creates(creates: u32) -> u32 {
+    creates.checked_add(1).unwrap_or(1 << 31)
+}
+
 /// Returns the path of a sequential node.
 pub(crate) fn sequential(prefix: &str, creates: u32) -> String {
     let mut path = String::with_capacity(prefix.len() + 10);

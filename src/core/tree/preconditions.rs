@@ -26,7 +26,7 @@ pub(super) fn check_parent(
     if is_ephemeral {
         return Err("parent is ephemeral");
     }
-    if creates_after != creates.wrapping_add(1) {
+    if creates_after != path::next_creates(creates) {
         return Err("parent's child creation count does not match");
     }
     Ok(())
