@@ -53,7 +53,7 @@ impl WriteRules {
             multi_bytes: frame_bytes_max.max(FRAME_BYTES_BASIC_MAX),
             removed_weight_max: BULK_NODES_MAX,
             ephemeral_weight_max: BULK_NODES_MAX,
-            // The counter saturates, so its last value would repeat.
+            // Sequential creates must not make the counter wrap.
             sequence_max: u32::MAX - 1,
             has_unicode_paths: true,
         }
@@ -62,7 +62,8 @@ impl WriteRules {
     /// Whether a node may have this path. U+FFFD is never valid, because it stands for bytes that
     /// were not UTF-8.
     #[inline]
-    pub(crate) fn is_valid_path(&self, path: &str) -> bool {
+    #[doc(hidden)]
+    pub fn is_valid_path(&self, path: &str) -> bool {
         let is_beyond_zookeeper = |c: char| c >= '\u{e000}' && c != char::REPLACEMENT_CHARACTER;
         path::validate(path)
             || (self.has_unicode_paths && path::validate(&path.replace(is_beyond_zookeeper, "_")))

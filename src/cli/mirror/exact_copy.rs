@@ -8,8 +8,8 @@
 //! A pass fails if the server no longer has the history of the earlier ones.
 
 use super::endpoint::{MirrorEndpoint, MirrorRateLimiter};
-use super::keeper::{KEEPER, is_keeper, retain_application_nodes};
-use super::wrapped_counters::{self, CountingNode, GivenCounter, HighestNumbers};
+use super::keeper::{KEEPER, check_path, is_keeper, retain_application_nodes};
+use super::wrapped_counters::{self, Answer, CountingNode, GivenCounter, HighestNumbers};
 use crate::connection::WINDOW;
 use crate::error::CliError;
 use crate::path::{ROOT, child, join};
@@ -98,6 +98,7 @@ impl ExactCopy {
         }
         while !waiting.is_empty() {
             let paths = waiting.split_off(waiting.len().saturating_sub(WINDOW));
+            paths.iter().try_for_each(|path| check_path(path))?;
             limiter.spend(paths.len())?;
             progress(listed)?;
             listed += paths.len();
@@ -220,15 +221,51 @@ impl ExactCopy {
     /// Returns true for a Keeper whose data came from ZooKeeper. Keeper's converter drops the
     /// earlier deletions from each `cversion`, so [`counter`] is too low, and would issue a name
     /// again. The `cversion` itself is never too low.
-    fn is_converted_keeper(&self, has_quotas: bool) -> bool {
+    ///
+    /// A child whose number is ahead of its parent's counter shows that, unless the server has
+    /// `confirmed` the counter or the number comes from elsewhere.
+    fn is_converted_keeper(&self, has_quotas: bool, confirmed: &BTreeMap<String, u32>) -> bool {
         let is_ahead = |path: &str| {
-            let parent = parent(path).and_then(|parent| self.nodes.get(parent));
+            let parent = parent(path)
+                .filter(|parent| !confirmed.contains_key(*parent) && !self.is_database_log(parent))
+                .and_then(|parent| self.nodes.get(parent));
             let number = suffix(path).filter(|number| path.ends_with(&format!("-{number:010}")));
             parent.zip(number).is_some_and(|(parent, number)| {
                 (counter(&parent.stat)..parent.stat.cversion.max(0) as u32).contains(&number)
             })
         };
         has_quotas || self.nodes.keys().any(|path| is_ahead(path))
+    }
+
+    /// ClickHouse numbers the log of a Replicated database with the counter of the log's sibling.
+    fn is_database_log(&self, path: &str) -> bool {
+        path.strip_suffix("/log").is_some_and(|database| {
+            self.nodes
+                .contains_key(format!("{database}/counter").as_str())
+        })
+    }
+
+    /// Asks the server about each counter that a conversion may have hidden, and returns those that
+    /// are what they seem.
+    fn confirmed_counters(
+        &self,
+        server: &mut MirrorEndpoint,
+    ) -> Result<BTreeMap<String, u32>, CliError> {
+        let doubtful = self
+            .nodes
+            .iter()
+            .filter(|(_, node)| i64::from(node.stat.cversion) > i64::from(node.counter));
+        let questions: Vec<(&str, u64)> = doubtful
+            .map(|(path, node)| (&**path, node.counter.into()))
+            .collect();
+        let answers = wrapped_counters::ask(&mut server.connection, &questions)?;
+        let confirmed = questions
+            .into_iter()
+            .zip(answers)
+            .filter(|(_, answer)| *answer == Answer::Yes);
+        Ok(confirmed
+            .map(|((path, next), _)| (path.into(), next as u32))
+            .collect())
     }
 
     /// Adds the ancestors of a subtree, and returns the nodes as Falconer stores them.
@@ -245,13 +282,18 @@ impl ExactCopy {
         }
         let has_quotas = stats(&mut server.connection, &[QUOTAS.into()], false)?[0].is_some();
         let is_keeper = is_keeper(server)?;
-        let is_converted = is_keeper && self.is_converted_keeper(has_quotas);
+        let mut counters = BTreeMap::new();
+        let seems_converted = is_keeper && self.is_converted_keeper(has_quotas, &counters);
+        if seems_converted {
+            counters = self.confirmed_counters(server)?;
+        }
+        let is_converted = seems_converted && self.is_converted_keeper(has_quotas, &counters);
         if is_converted {
             stderr_line!(
                 "this Keeper's data was converted from ZooKeeper, which hides its sequence counters; they may skip numbers"
             );
         }
-        let counters = self.wrapped_counters(server, is_keeper, given)?;
+        counters.extend(self.wrapped_counters(server, is_keeper, given)?);
         let mut ancestors = Vec::new();
         for root in roots(&server.top)
             .iter()
@@ -416,7 +458,7 @@ mod tests {
         );
         copy.nodes
             .insert(child("/log", name).into(), node(Stat::default()));
-        let is_converted = copy.is_converted_keeper(has_quotas);
+        let is_converted = copy.is_converted_keeper(has_quotas, &BTreeMap::new());
         copy.into_tree(true, is_converted, &BTreeMap::new())
             .0
             .node("/log")

@@ -6,6 +6,7 @@ use crate::error::CliError;
 use crate::path::name;
 use crate::subtree::transfer::stats;
 use crate::subtree::walk::SYSTEM;
+use falconer_core::keeper::WriteRules;
 use falconer_runtime::logging::stderr_line;
 use falconer_wire::code::Code;
 use falconer_wire::request::Request;
@@ -54,6 +55,22 @@ pub(super) fn is_keeper(server: &mut MirrorEndpoint) -> Result<bool, CliError> {
         false,
     )?;
     Ok(stats[0].is_some_and(|stat| stat.czxid == 0) || stats[1].is_none())
+}
+
+/// Fails for a path that Keeper accepts but Falconer does not, under any setting.
+pub(super) fn check_path(path: &str) -> Result<(), CliError> {
+    if WriteRules::keeper(0).is_valid_path(path) {
+        return Ok(());
+    }
+    let fault = if path.contains(char::REPLACEMENT_CHARACTER) {
+        "is not UTF-8"
+    } else {
+        "has a control character, or a name that is empty, `.` or `..`"
+    };
+    Err(CliError::Failed(format!(
+        "the path {path:?} {fault}, so clients could not use it on Falconer. Remove it from the \
+         source, for example by creating the replica again under another name"
+    )))
 }
 
 /// Warns once if `path` ends like ClickHouse's default root, or like a node that every replicated

@@ -234,6 +234,17 @@ impl SubtreeWalk {
                 .checked(&ahead.path)
                 .and_then(|answer| Ok((answer, typed?)))
             {
+                // Keeper allows such a name. The node is not gone, but no request can name it.
+                Err(error)
+                    if ahead.depth > 0
+                        && error.is(Code::NO_NODE)
+                        && ahead.path.contains(char::REPLACEMENT_CHARACTER) =>
+                {
+                    stderr_line!("cannot read {:?}: its name is not UTF-8", ahead.path);
+                    self.unreadable += 1;
+                    ahead.listing = Some(WalkListing::Gone);
+                    continue;
+                }
                 Err(error)
                     if ahead.depth > 0 && (error.is(Code::NO_NODE) || error.is(Code::NO_AUTH)) =>
                 {

@@ -8,6 +8,7 @@
 use crate::connection::{OwnedReply, WINDOW};
 use crate::error::CliError;
 use crate::mirror::endpoint::{MirrorEndpoint, MirrorRateLimiter};
+use crate::mirror::keeper::check_path;
 use crate::mirror::keeper::is_keeper;
 use crate::mirror::report::ProgressTimer;
 use crate::mirror::wrapped_counters::{self, CountingNode, GivenCounter, HighestNumbers, WRAP};
@@ -203,6 +204,7 @@ impl TreeReader {
         if path == CONFIG {
             return Ok((node, names));
         }
+        check_path(path)?;
         if replies.iter().any(is_missing) {
             return Err(self.changed(path));
         }
