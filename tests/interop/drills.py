@@ -4,10 +4,13 @@ wrong host, or wait between two. Each variant must end with the right data, or w
 import time
 
 import pytest
-from directories import until
-from test_recovery_procedures import run_on
+import test_recovery_procedures
+from directories import until, wait_for_service
+from test_recovery_procedures import DISCARD, RECOVER, blocks, commands, run_on, shell
 
 MARKS = [pytest.mark.falconer_only("Falconer's own procedures"), pytest.mark.time_limit(300), pytest.mark.long_only]
+VERIFY, MOVE_ASIDE, RESTORE, STATUS = commands("back-up-and-restore", "Restore to stopped servers")
+make_ensemble = test_recovery_procedures.make_ensemble
 
 
 def wait_a_minute():
@@ -32,3 +35,31 @@ def wait_for_status(server, text):
 def assert_exits(server, advice):
     assert server.spawn().wait() != 0
     assert advice in server.log(), server.log()
+
+
+def move_aside(server, name="before-restore"):
+    """Step 3 of a restore."""
+    shell(MOVE_ASIDE.replace("before-restore", name), server)
+
+
+def restore_command(backup, server):
+    """Returns step 4 for `server`. The home directory of a member is named after its id."""
+    own_id = f"--id {server.home.name}" if server.home.name.isdigit() else ""
+    command = RESTORE.strip().replace("--id 1", own_id).replace("/backup/zk", str(backup))
+    return command.replace("/etc/falconer/zoo.cfg", str(server.write_config(server.settings)))
+
+
+def restore(backup, server):
+    shell(restore_command(backup, server), server)
+
+
+def rebuild(server, command=RECOVER):
+    """Steps 3 to 5 of a rebuild."""
+    shell(blocks(shell(command, server))[0], server)
+    return wait_for_service(server.spawn())
+
+
+def rejoin(server):
+    """Steps 6 and 7 of a rebuild."""
+    shell(DISCARD, server)
+    return server.spawn()

@@ -12,10 +12,9 @@ import servers
 import test_members
 from copies import Follower, with_admin_port
 from directories import read, write
-from drills import wait_a_minute
+from drills import move_aside, restore, restore_command, wait_a_minute
 from test_backup_sites import TOOLS, UPLOAD, issue
 from test_recovery_procedures import commands, refusal, run_on, shell
-from test_restore_drills import restore, restore_command
 
 pytestmark = drills.MARKS
 needs_rclone = pytest.mark.skipif(not shutil.which("rclone", path=TOOLS), reason="needs .ci/install rclone")
@@ -149,6 +148,7 @@ def test_the_backup_of_a_restored_ensemble(machine, restored, mistake):
     machine.run(ENABLE)
     old_nodes = machine.back_up("old")
     machine.server.terminate()
+    move_aside(machine.server)
     restore(machine.directory, machine.server)
     if mistake == "no stop":
         machine.run(NEW_DIRECTORY.split("\n", 1)[1])

@@ -9,9 +9,8 @@ import test_recovery_procedures
 import test_scrub
 import wire
 from directories import log_dir, read, remove, wait_for_service, wait_for_voters, write
-from drills import assert_exits, status, wait_a_minute, wait_for_status
+from drills import assert_exits, rebuild, status, wait_a_minute, wait_for_status
 from kazoo.exceptions import ConnectionLoss
-from test_recovery_mistakes import rebuild
 from test_recovery_procedures import assert_tolerates_a_failure, commands, install_empty_disk, refusal, run_on, shell
 
 pytestmark = drills.MARKS

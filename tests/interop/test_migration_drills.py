@@ -68,8 +68,9 @@ class Migration:
         return output
 
     def install_all(self):
-        for server in self.servers:
-            self.install(server)
+        self.install(self.servers[0])
+        for server in self.servers[1:]:
+            server.spawn()
         wait_for_voters(self)
 
     def start_again(self):
@@ -114,7 +115,7 @@ def test_every_step_is_repeated_with_a_wait(migration):
     migration.install(migration.servers[0])
     wait_a_minute()
     for server in migration.servers[1:]:
-        migration.install(server)
+        server.spawn()
     wait_for_voters(migration)
     assert "stop" in migration.install(migration.servers[0], refusal)
     migration.run(VERIFY)
@@ -143,8 +144,8 @@ def test_the_servers_start_without_the_restore(migration):
 
 def test_one_server_is_left_out(migration):
     migration.copy()
-    for server in migration.servers[:2]:
-        migration.install(server)
+    migration.install(migration.servers[0])
+    migration.servers[1].spawn()
     assert "equal" not in migration.run(VERIFY, refusal)
     migration.servers[2].spawn()
     wait_for_voters(migration)

@@ -7,8 +7,7 @@ import pytest
 import test_members
 import test_recovery_procedures
 from directories import log_dir, read, remove, until, wait_for_service, wait_for_voters, write
-from drills import assert_exits, wait_a_minute, wait_for_status
-from test_recovery_mistakes import rebuild, rejoin
+from drills import assert_exits, rebuild, rejoin, wait_a_minute, wait_for_status
 from test_recovery_procedures import (
     CHECK,
     DISCARD,
@@ -69,20 +68,20 @@ def test_the_fence_holds_after_a_second_rebuild(make_ensemble):
 
 
 @pytest.mark.parametrize("reconfig", [False, True])
-def test_two_servers_are_rebuilt(make_ensemble, reconfig):
+def test_every_server_is_rebuilt(make_ensemble, reconfig):
     ensemble = make_ensemble(**(test_members.SETTINGS if reconfig else {}))
     first, second, third = ensemble.servers
     nodes = write(first, "kept")
     assert read(second) == nodes
     kill_all(ensemble)
-    for server in (first, second):
+    for server in ensemble.servers:
         rebuild(server)
     assert "separate ensembles" in refusal(naming_all(CHECK, ensemble), first)
-    # With reconfiguration, a server dials only its members.
-    for server in [] if reconfig else (first, second):
+    for server in ensemble.servers:
         wait_for_status(server, "separate ensembles")
-    second.terminate()
+        refusal("falconer status --ready", server)
     for server in (second, third):
+        server.terminate()
         rejoin(server)
     assert all(read(wait_for_service(server)) == nodes for server in ensemble.servers)
 

@@ -3,22 +3,11 @@
 import pytest
 import test_recovery_procedures
 from directories import copy, long_only, read, remove, until, wait_for_service, write
-from test_recovery_procedures import DISCARD, RECOVER, assert_is_fenced, assert_tolerates_a_failure, blocks, kill_all, last_zxid, shell
+from drills import rebuild, rejoin
+from test_recovery_procedures import RECOVER, assert_is_fenced, assert_tolerates_a_failure, blocks, kill_all, last_zxid, shell
 
 pytestmark = [pytest.mark.falconer_only("Falconer's own procedures"), pytest.mark.time_limit(120)]
 make_ensemble = test_recovery_procedures.make_ensemble
-
-
-def rebuild(server, command=RECOVER):
-    """Steps 3 to 5."""
-    shell(blocks(shell(command, server))[0], server)
-    return wait_for_service(server.spawn())
-
-
-def rejoin(server):
-    """Steps 6 and 7."""
-    shell(DISCARD, server)
-    return server.spawn()
 
 
 def test_a_plain_recover_on_one_member_leaves_the_others_running(make_ensemble):

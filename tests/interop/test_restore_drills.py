@@ -1,21 +1,20 @@
 """Varies the procedures of back-up-and-restore.md. See `drills`."""
 
+import itertools
 import re
 
 import drills
 import pytest
-import servers
+import test_members
 import test_recovery_procedures
 import wire
 from copies import falconer
-from directories import read, wait_for_segments, wait_for_service, wait_for_voters, write
-from drills import assert_exits, status, wait_a_minute, wait_for_status
+from directories import read, remove, until, wait_for_segments, wait_for_service, wait_for_voters, write
+from drills import MOVE_ASIDE, STATUS, VERIFY, move_aside, restore, restore_command, status, wait_a_minute, wait_for_status
 from test_recovery_procedures import assert_tolerates_a_failure, commands, kill_all, refusal, shell
 
 pytestmark = drills.MARKS
 make_ensemble = test_recovery_procedures.make_ensemble
-
-VERIFY, MOVE_ASIDE, RESTORE, STATUS, COMPARE = commands("back-up-and-restore", "Restore to stopped servers")
 
 
 def typed(heading):
@@ -23,37 +22,21 @@ def typed(heading):
     return re.findall(r"^\$ (.*)", "".join(commands("back-up-and-restore", heading)), re.MULTILINE)
 
 
-def with_backup(command, backup, server):
-    """Fills in the backup, and the last zxid that step 1 prints for it."""
-    zxid = re.findall(r"0x\w+", shell(VERIFY.replace("/backup/zk", str(backup)), server))[-1]
-    return command.replace("/backup/zk", str(backup)).replace("ZXID", zxid)
+def restore_ensemble(backup, ensemble, aside="before-restore"):
+    """Steps 2 to 5."""
+    kill_all(ensemble)
+    for server in ensemble.servers:
+        move_aside(server, aside)
+    restore(backup, ensemble.servers[0])
+    wait_for_voters(ensemble.start())
 
 
-def restore_command(backup, server):
-    """Returns step 4 for `server`. The home directory of a member is named after its id."""
-    command = RESTORE.replace("--id 1", f"--id {server.home.name}" if server.home.name.isdigit() else "")
-    return with_backup(command, backup, server).replace("/etc/falconer/zoo.cfg", str(server.write_config(server.settings)))
-
-
-def differences(backup, server):
-    return shell(with_backup(COMPARE, backup, server), server)
-
-
-def restore(backup, server, aside="before-restore"):
-    """Steps 3 and 4."""
-    shell(MOVE_ASIDE.replace("before-restore", aside), server)
-    shell(restore_command(backup, server), server)
-
-
-def restore_with_the_first_id(backup, server):
-    """Leaves the directory empty again, as the server's refusal advises."""
-    own = server.settings
-    # Unlike real servers, these differ in their client ports.
-    server.settings = {key: str(value).partition(";")[0] for key, value in own.items()}
-    shell(re.sub(r"--id \d", "--id 1", restore_command(backup, server)), server)
-    server.settings = own
-    assert_exits(server, "server 1")
-    shell(MOVE_ASIDE.replace("before-restore", "wrong-id"), server)
+def restore_each(backup, restored, aside):
+    """The form without `--new-ensemble`."""
+    for server in restored:
+        move_aside(server, aside)
+        command = restore_command(backup, server).replace("--new-ensemble", "2>&1")
+        assert "--new-ensemble" in shell(command, server)
 
 
 @pytest.fixture
@@ -68,28 +51,31 @@ def backed_up(make_ensemble, tmp_path):
 
 
 @pytest.mark.sample(mistake=None)
-@pytest.mark.parametrize("mistake", [None, "a wait", "repeated steps", "no stop", "no move", "one id for all", "only one restore"])
+@pytest.mark.parametrize("mistake", [None, "a wait", "repeated steps", "no stop", "no move", "an old quarantine", "reconfiguration"])
 def test_a_restore_to_stopped_servers(backed_up, mistake):
     ensemble, backup, nodes = backed_up
-    first, second, third = ensemble.servers
+    first, *others = ensemble.servers
+    shell(VERIFY.replace("/backup/zk", str(backup)), first)
     if mistake == "no stop":
         assert "stop" in refusal(restore_command(backup, first), first)
     kill_all(ensemble)
+    if mistake == "no move":
+        assert "move its files" in refusal(restore_command(backup, first), first)
+    for server in ensemble.servers:
+        if mistake == "an old quarantine":
+            (server.data_dir / "damaged-1").mkdir()
+        elif mistake == "reconfiguration":
+            server.settings |= test_members.SETTINGS
+        move_aside(server)
+    for server in others:
+        server.spawn()
     restore(backup, first)
     if mistake == "a wait":
         wait_a_minute()
     elif mistake == "repeated steps":
         assert "before-restore" in refusal(MOVE_ASIDE, first)
         assert "move its files" in refusal(restore_command(backup, first), first)
-    elif mistake == "no move":
-        assert "move its files" in refusal(restore_command(backup, second), second)
-    for server in (second, third):
-        shell(MOVE_ASIDE, server)
-        if mistake == "one id for all":
-            restore_with_the_first_id(backup, server)
-        if mistake != "only one restore":
-            shell(restore_command(backup, server), server)
-    ensemble.start()
+    first.spawn()
     wait_for_voters(ensemble)
     wire.eventually(lambda: "catching up" not in status(first))
     shell(STATUS, first)
@@ -97,88 +83,68 @@ def test_a_restore_to_stopped_servers(backed_up, mistake):
     assert "intact" in shell("falconer recover --data-dir /var/lib/falconer/before-restore --show", first)
 
 
-@pytest.mark.parametrize("mistake", ["forgotten", "never stopped", "another backup"])
-def test_one_server_is_not_restored_like_the_others(backed_up, tmp_path, mistake):
+def assert_waits_for(odd, ensemble, nodes):
+    """No server takes a write until `odd` has followed step 5, so none can be displaced."""
+    first = ensemble.servers[0]
+    for server in (first, odd):
+        assert "--from-this-server" not in wait_for_status(server, "different clusters")
+    assert not any(server.serves() for server in ensemble.servers if server is not odd)
+    odd.terminate()
+    move_aside(odd, "again")
+    odd.spawn()
+    assert_tolerates_a_failure(ensemble, first, nodes)
+    assert not list(ensemble.home.glob("*/data/damaged*"))
+
+
+@pytest.mark.parametrize("mistake", ["never stopped", "restored too"])
+def test_one_server_does_not_start_empty(backed_up, mistake):
     ensemble, backup, nodes = backed_up
     first, second, odd = ensemble.servers
-    falconer("backup", tmp_path / "other", "--server", first.hosts)
     for server in (first, second):
         server.terminate()
-    if mistake != "never stopped":
+        move_aside(server)
+    if mistake == "restored too":
         odd.terminate()
-        if mistake == "another backup":
-            restore(tmp_path / "other", odd)
+        move_aside(odd)
+        restore(backup, odd)
         odd.spawn()
-    for server in (first, second):
-        restore(backup, server)
-        server.spawn()
-    wait_for_status(first, "different clusters")
-    assert not odd.serves() or mistake == "never stopped"
-    kill_all(ensemble)
-    for server in ensemble.servers:
-        restore(backup, server, aside="again")
-    assert_tolerates_a_failure(ensemble.start(), first, nodes)
+    restore(backup, first)
+    first.spawn()
+    second.spawn()
+    assert_waits_for(odd, ensemble, nodes)
 
 
-def epoch(server):
-    return int(re.search(r"Zxid: (0x\w+)", servers.four_letters(server.port, b"srvr"))[1], 16) >> 32
-
-
-def restore_twice(ensemble, backup):
-    """The second restore skips the last server, which stays down. Returns the nodes that only this server has, and its epoch."""
-    *restored, skipped = ensemble.servers
-    kill_all(ensemble)
-    for server in ensemble.servers:
-        restore(backup, server, aside="first")
-    ensemble.start()
-    lost = write(skipped, "again")
-    last_epoch = epoch(skipped)
-    kill_all(ensemble)
-    for server in restored:
-        restore(backup, server)
-    for server in restored:
-        server.spawn()
-    return lost, last_epoch
-
-
-@pytest.mark.parametrize("starts_late", [False, True])
-def test_a_second_restore_that_skips_a_server(backed_up, starts_late):
-    """The skipped server has the cluster id of the restored ones, and a longer log."""
+@pytest.mark.parametrize("order", itertools.permutations(["restored", "empty", "skipped"]), ids="-".join)
+def test_a_second_restore_skips_a_server_with_a_longer_log(backed_up, order):
     ensemble, backup, nodes = backed_up
-    first, second, skipped = ensemble.servers
-    restore_twice(ensemble, backup)
-    if starts_late:
-        wire.eventually(lambda: first.serves() and second.serves())
-    skipped.spawn()
-    # The outcome depends on which servers meet first.
-    outcomes = "reports data loss" if starts_late else "reports data loss|new disks|(All|Healthy:) 3 servers"
-    outcome = wire.eventually(lambda: re.search(outcomes, status(skipped)), every_s=0.2)[0]
-    if outcome == "reports data loss":
-        assert not skipped.serves() and "already matches the backup" in differences(backup, first)
-    elif outcome != "new disks":
-        assert "- /again-0" in differences(backup, first)
+    restored, empty, skipped = ensemble.servers
+    restore_ensemble(backup, ensemble, aside="first")
+    write(skipped, "again", 30)
     kill_all(ensemble)
-    for server in ensemble.servers:
-        restore(backup, server, aside="again")
-    assert "already matches the backup" in differences(backup, ensemble.start().servers[0])
-    assert_tolerates_a_failure(ensemble, first, nodes)
+    move_aside(restored)
+    move_aside(empty)
+    restore(backup, restored)
+    for role in order:
+        server = {"restored": restored, "empty": empty, "skipped": skipped}[role].spawn()
+        until(server.log, lambda server=server: "still no leader" in server.log())
+    assert_waits_for(skipped, ensemble, nodes)
 
 
-@pytest.mark.parametrize("writes", [1, 2, 3, 4, 30])
+@pytest.mark.parametrize("writes", [1, 30])
 def test_clients_write_before_the_skipped_server_starts(backed_up, writes):
-    """Both histories use the same zxids. The ensemble's ends before, within or after the writes of the skipped server."""
+    """Without `--new-ensemble`, both histories have one cluster id. The files that were moved aside give the second a higher epoch."""
     _, list_writes, discard = commands("recover-from-disaster", "Resolve a conflicting history")
     ensemble, backup, nodes = backed_up
     first, second, skipped = ensemble.servers
-    lost, last_epoch = restore_twice(ensemble, backup)
-    nodes |= write(wait_for_service(first), "new", writes)
-    # While the skipped server has the longer log, either history can prevail.
-    while epoch(first) <= last_epoch:
-        for server in (first, second):
-            server.kill()
-        for server in (first, second):
-            server.spawn()
-        assert read(wait_for_service(first)) == nodes
+    kill_all(ensemble)
+    restore_each(backup, ensemble.servers, "first")
+    ensemble.start()
+    lost = write(skipped, "again")
+    kill_all(ensemble)
+    restore_each(backup, (first, second), "second")
+    second.spawn()
+    nodes |= write(wait_for_service(first.spawn()), "new", writes)
+
     report = wait_for_status(skipped.spawn(), "reports data loss")
     assert not skipped.serves()
     skipped.terminate()
@@ -189,6 +155,28 @@ def test_clients_write_before_the_skipped_server_starts(backed_up, writes):
     assert_tolerates_a_failure(ensemble, first, nodes)
 
 
+@pytest.mark.sample(old_files="deleted")
+@pytest.mark.parametrize("old_files", ["deleted", "moved aside"])
+def test_a_scheduled_backup_keeps_the_history_of_the_first_restore(make_server, tmp_path, old_files):
+    server = make_server({"admin.serverPort": 0}).start()
+    write(server, "saved")
+    falconer("backup", tmp_path / "origin", "--server", server.hosts)
+    for attempt in (1, 2):
+        server.kill()
+        if old_files == "deleted":
+            remove(server.data_dir)
+        else:
+            move_aside(server, f"before-{attempt}")
+        falconer("restore", tmp_path / "origin", "--data-dir", server.data_dir)
+        server.start()
+        for night in (1, 2):
+            write(server, f"attempt{attempt}-{night}", attempt**5)
+            falconer("set", "/saved-0", "saved-0", "--server", server.hosts)
+            falconer("backup", tmp_path / "nightly", "--overwrite", "--server", server.hosts)
+            assert len(list(tmp_path.glob("nightly.kept-*"))) == attempt - 1
+            falconer("delete", f"/attempt{attempt}-{night}-0", "--server", server.hosts)
+
+
 def test_the_servers_start_before_the_restore(backed_up):
     ensemble, backup, nodes = backed_up
     kill_all(ensemble)
@@ -196,11 +184,9 @@ def test_the_servers_start_before_the_restore(backed_up):
         shell(MOVE_ASIDE, server)
     first = ensemble.start().servers[0]
     assert "stop" in refusal(restore_command(backup, first), first)
-    kill_all(ensemble)
-    for server in ensemble.servers:
-        assert "before-restore" in refusal(MOVE_ASIDE, server)
-        restore(backup, server, aside="empty")
-    assert_tolerates_a_failure(ensemble.start(), first, nodes)
+    assert "before-restore" in refusal(MOVE_ASIDE, first)
+    restore_ensemble(backup, ensemble, aside="empty")
+    assert_tolerates_a_failure(ensemble, first, nodes)
 
 
 def test_the_files_of_a_running_server_are_moved(backed_up):
@@ -213,9 +199,8 @@ def test_the_files_of_a_running_server_are_moved(backed_up):
     for server in ensemble.servers:
         server.terminate()
     # The running servers have written new files.
-    for server in ensemble.servers:
-        restore(backup, server, aside="again")
-    assert_tolerates_a_failure(ensemble.start(), first, nodes)
+    restore_ensemble(backup, ensemble, aside="again")
+    assert_tolerates_a_failure(ensemble, first, nodes)
 
 
 @pytest.fixture

@@ -7,9 +7,8 @@ import socket
 import drills
 import pytest
 from directories import read, write
-from drills import status, wait_a_minute
+from drills import rebuild, rejoin, status, wait_a_minute
 from sites import MAIN, STANDBY, SiteProxy, Sites, Writer
-from test_recovery_mistakes import rebuild, rejoin
 from test_recovery_procedures import assert_is_fenced, refusal, shell
 from test_two_sites import AUTH, RECOVER, SWITCH, switch
 
