@@ -3,9 +3,10 @@
 
 use super::disk::{Disk, Errno};
 use super::error::{RecoveryError, io};
+use super::newest;
 use super::segment::{LocalHeader, SegmentHeader, read_start, slot_of};
+use super::snapshot;
 use super::superblock::{self, Superblock, SuperblockError};
-use super::{newest, snapshot};
 use falconer_wire::limits::BLOCK_BYTES;
 
 /// Marker file that exists while formatting is in progress. It distinguishes an interrupted format

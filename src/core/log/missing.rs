@@ -4,8 +4,9 @@
 //! snapshot if necessary, and only then creates it again. A crash before that leaves the file
 //! missing, so recovery never mistakes an empty replacement for the original.
 
+use super::segment;
+use super::snapshot;
 use super::superblock::{self, Superblock};
-use super::{segment, snapshot};
 use falconer_wire::zxid::Zxid;
 
 /// The files that a superblock requires, but that the directories lack.

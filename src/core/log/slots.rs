@@ -6,10 +6,11 @@
 
 use super::disk::Disk;
 use super::error::{RecoveryError, corrupt, io, to_recovery_error};
+use super::newest;
+use super::release;
 use super::scan::SegmentReader;
 use super::segment::{SLOTS_MAX, SegmentHeader, file_name, read_start, slot_of};
 use super::superblock::Superblock;
-use super::{newest, release};
 use falconer_wire::limits::BLOCK_BYTES;
 use falconer_wire::zxid::Zxid;
 use std::collections::BTreeMap;
