@@ -1,4 +1,4 @@
-"""Records durations for benches/latencies, which compares them between two builds. No test passes or fails on one."""
+"""Records durations for benches/latencies, which fails if they are much longer than with another build."""
 
 import json
 import os

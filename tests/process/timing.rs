@@ -1,5 +1,5 @@
-//! Records durations for `benches/latencies`, which compares them between two builds. No test
-//! passes or fails on one.
+//! Records durations for `benches/latencies`, which fails if they are much longer than with another
+//! build.
 
 use std::io::Write;
 use std::time::Duration;
