@@ -9,6 +9,7 @@ import os
 import signal
 import subprocess
 import sys
+import threading
 import time
 from collections import namedtuple
 from pathlib import Path
@@ -18,6 +19,8 @@ import production
 import servers
 
 Result = namedtuple("Result", "outcome seconds")
+# A test that takes this long hangs, and its suite is killed.
+TEST_LIMIT_S = 180
 # These need servers with a configuration of their own, or contact other addresses.
 KAZOO_LEFT_OUT = "test_sasl|_handler|TestSSLClient|TestReconfig|TestReadOnlyMode|test_update_host_list"
 C_LEFT_OUT = "testSSL|testIPV6|testFirstServerDown|testNonexistentHost"
@@ -75,13 +78,19 @@ def follow(child, site, server):
     results = {}
     output = []
     begin = None
+    watchdog = None
     for line in child.stdout:
         now = time.monotonic()
         match line.split():
             case ["@begin"]:
                 begin = now
+                watchdog = threading.Timer(TEST_LIMIT_S, child.kill)
+                watchdog.daemon = True
+                watchdog.start()
             case ["@end", name, outcome]:
                 results[name] = Result(outcome, now - begin)
+                watchdog.cancel()
+                watchdog = None
                 if outcome != "ok":
                     output.append(line)
             case ["@stop" | "@start" as action]:
@@ -95,4 +104,9 @@ def follow(child, site, server):
                 pass
             case _:
                 output.append(line)
+
+    if watchdog:
+        watchdog.cancel()
+        last = next(reversed(results), "the start")
+        results[f"the test after {last}, which hung or crashed"] = Result("failed", time.monotonic() - begin)
     return results, "".join(output)

@@ -6,7 +6,8 @@ Needs root for the memory limit, and `.ci/install oracles clickhouse`. pytest co
 
 Each client is a process that works in rounds until its standard input has a line. In a round, one session changes nodes in a pipeline,
 and another waits for the event of each. ClickHouse writes a table and reads it back. A client prints `round` after each, `disconnected`
-if it loses a connection, and `error ...` for anything else. A lost event is thus a round that does not end.
+if it loses a connection, and `error ...` for anything else. A lost event is thus a round that does not end, and a
+response that waits for a ping is a round that stalls while all servers run.
 
 The faults are in the first half of the run. The second half shows whether memory grows, which a restart would hide.
 """
@@ -33,6 +34,8 @@ DURATION_S = float(os.environ.get("SOAK_MINUTES", "60")) * 60
 MEMORY_MIB = 288
 # A lost connection belongs to a fault if the client reports it within this time after the fault's end.
 NOTICE_S = 8
+# Sessions last 30 s, so an idle client sends a ping after 10 s. A round that waits for that ping may have begun a little later.
+STALL_S = 8
 # An hour has 3 restarts and 24 kills of the leader.
 FAULT_INTERVAL_S = 60
 GROWTH_LIMIT_MIB = 8
@@ -63,6 +66,8 @@ class Client:
         self.rounds = 0
         self.last_round_at = None
         self.longest_round_s = 0
+        # The start and end of each round that took STALL_S or longer.
+        self.slow_rounds = []
         self.disconnected_at = []
         self.errors = []
         with self.log.open("w") as log:
@@ -75,7 +80,10 @@ class Client:
         for line in self.child.stdout:
             now = time.monotonic()
             if line == "round\n":
-                self.longest_round_s = max(self.longest_round_s, now - (self.last_round_at or now))
+                begin = self.last_round_at or now
+                self.longest_round_s = max(self.longest_round_s, now - begin)
+                if now - begin >= STALL_S:
+                    self.slow_rounds.append((begin, now))
                 self.last_round_at = now
                 self.rounds += 1
             elif line == "disconnected\n":
@@ -171,7 +179,15 @@ class Soak:
                 leader = self.site.with_role("leader")
                 self.restart(leader, leader.kill)
 
+    def seconds_outside_faults(self, begin, end):
+        overlaps = (min(end, fault_end) - max(begin, fault_begin) for fault_begin, fault_end in self.faults)
+        return end - begin - sum(overlap for overlap in overlaps if overlap > 0)
+
     def problems_of(self, client):
+        stall_s = max((self.seconds_outside_faults(begin, end) for begin, end in client.slow_rounds), default=0)
+        if stall_s >= STALL_S:
+            yield client.describe(f"a round stalled for {stall_s:.1f} s while all servers ran")
+
         for at in client.disconnected_at:
             if not any(begin <= at <= end + NOTICE_S for begin, end in self.faults):
                 yield client.describe("lost its connection while all servers ran")

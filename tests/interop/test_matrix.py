@@ -1,6 +1,6 @@
 """The test suites of kazoo, the C client and Curator give the same results in production configurations as in the plain one.
 
-By default a sample runs, which also fails if a response waits for a ping. MATRIX=all runs every test in every configuration, and
+A response that waits for a ping fails its test. By default a sample runs. MATRIX=all runs every test in every configuration, and
 `benches/latencies matrix` compares their durations. With ZOOKEEPER_ORACLE=1 the servers are ZooKeeper's.
 """
 
@@ -29,8 +29,14 @@ CONFIGURATIONS = [
 ALTERNATIVES = [{"tls", "certificates"}, {"follower", "observer"}]
 SAMPLE_CONFIGURATION = "tls follower sasl feed audit"
 SAMPLES = {"kazoo": "KazooDataWatcherTests::test_data_watcher$|test_lock_one|test_basic_queue|test_put", "c": "multi::testWatch"}
-# With such sessions, the first ping comes after the time limit. The full suites have tests that need sessions to expire.
-SETTINGS = {} if IS_FULL else {"minSessionTimeout": 1_800_000, "maxSessionTimeout": 1_800_000}
+# With such sessions, the first ping comes after a test's time limit.
+LONG_SESSIONS = {"minSessionTimeout": 1_800_000, "maxSessionTimeout": 1_800_000}
+# These get the timeouts that they ask for. kazoo's waits for a session to expire. The C client's are about pings, or restart the server:
+# that client pauses for a sixtieth of its session timeout before it reconnects.
+NEED_SHORT_SESSIONS = {
+    "kazoo": "test_lock_reconnect",
+    "c": "testPing|testAuth|testRemoveWatchers|test.*WatcherAutoReset.*",
+}
 TIME_LIMIT_S = 1800 if IS_FULL else 240
 # These expect an oversized request to close the connection without a response (T49 in docs/reference/compatibility.md).
 DEVIATIONS = ["test_create_large_value", "testBigAsyncMulti"]
@@ -52,9 +58,21 @@ def is_among(name, short_names):
     return name.rpartition("::")[2] in short_names
 
 
+def run(suite, options, tests):
+    """Like `matrix_suites.run`, with long sessions for every test that allows them."""
+    if not IS_FULL or suite not in NEED_SHORT_SESSIONS:
+        return matrix_suites.run(suite, options, tests, LONG_SESSIONS)
+
+    short = f".*::({NEED_SHORT_SESSIONS[suite]})$"
+    results, output = matrix_suites.run(suite, options, f"^(?!{short}).*({tests})", LONG_SESSIONS)
+    short_results, short_output = matrix_suites.run(suite, options, f"^(?={short}).*({tests})", {})
+    assert short_results, short_output
+    return results | short_results, output + short_output
+
+
 @functools.cache
 def plain_run(suite):
-    return matrix_suites.run(suite, [], "." if IS_FULL else SAMPLES[suite], SETTINGS)
+    return run(suite, [], "." if IS_FULL else SAMPLES[suite])
 
 
 def test_the_configurations_cover_each_pair():
@@ -86,7 +104,7 @@ def test_a_configuration_changes_nothing(suite, configuration):
         left_out += NEED_PLAIN_TEXT
     names = [name for name in plain if not is_among(name, left_out)]
     tests = "|".join(f"^{re.escape(name)}$" for name in names)
-    results, output = matrix_suites.run(suite, configuration.split(), tests, SETTINGS)
+    results, output = run(suite, configuration.split(), tests)
     outcomes = {name: result.outcome for name, result in results.items()}
     assert outcomes == {name: plain[name].outcome for name in names}, output
     for name in names:

@@ -379,6 +379,9 @@ def test_a_switch_with_an_empty_and_a_large_tree(tmp_path, stop_command):
         print(f"{nodes} nodes, (pause, longest wait of a client) in ms: {results}")
     empty, full = (statistics.median(pause for pause, _ in results) for results in runs.values())
     print(f"median pause: {empty} ms with an empty tree, {full} ms with {NODES} nodes, ratio {full / empty:.2f}")
-    # After kill -9, the pause consists mostly of the time that the kernel takes to free two ZooKeeper heaps.
     timing.record("pause with an empty tree", empty / 1000)
     timing.record(f"pause with {NODES} nodes", full / 1000)
+
+    # After kill -9, the pause consists mostly of the time that the kernel takes to free two ZooKeeper heaps.
+    ratio_max = 1.5 if stop_command is apache_stop_command else 5
+    assert full <= ratio_max * empty, "the pause grows with the tree"
