@@ -25,6 +25,7 @@ use falconer_auth::kerberos::{KerberosExchange, KerberosStep};
 use falconer_auth::tls::TlsAcceptor;
 use falconer_core::conn_id::ConnId;
 use falconer_core::feed::{ArchiveReply, FeedHub};
+use falconer_core::handoff::lease::ServerLease;
 use falconer_core::integrity::IntegrityStats;
 use falconer_core::pipeline::work::TaskResult;
 use falconer_core::pipeline::{BackupSource, ClockReading, CoreControl, LoadPermit};
@@ -310,6 +311,7 @@ pub(crate) struct ServerShared {
     pub(crate) feed: Arc<FeedHub>,
     pub(crate) progress: Arc<LoadProgress>,
     pub(crate) load_permit: LoadPermit,
+    pub(crate) lease: Arc<ServerLease>,
     rates: Mutex<Arc<RateLimiter>>,
     started: Instant,
     /// This server's line in the membership that it has loaded, if it has one.
@@ -352,6 +354,7 @@ impl ServerShared {
             feed: Arc::default(),
             progress: Arc::new(LoadProgress::new(count)),
             load_permit: LoadPermit::default(),
+            lease: Arc::default(),
             rates: Mutex::default(),
             started: Instant::now(),
             loaded_line: OnceLock::new(),
@@ -394,7 +397,8 @@ impl ServerShared {
     }
 
     pub(crate) fn is_ready(&self) -> bool {
-        self.ready.load(Ordering::Acquire)
+        // A sequencer that hangs cannot clear the flag.
+        self.ready.load(Ordering::Acquire) && self.lease.is_current(self.now().ms)
     }
 
     pub(crate) fn is_serving(&self) -> bool {

@@ -57,6 +57,7 @@ pub(crate) fn server_options(
         watch_replay: config.watch.replay,
         feed: server.feed.clone(),
         load_permit: server.load_permit.clone(),
+        lease: server.lease.clone(),
     }
 }
 

@@ -166,7 +166,7 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
     if !args.log_worker_cpus.is_empty()
         && let Err(error) = ring.set_worker_cpus(&args.log_worker_cpus)
     {
-        tracing::warn!(%error, "cannot set the CPUs of io_uring's workers; the sequencer submits all log writes itself");
+        tracing::warn!(%error, "cannot set the CPUs of io_uring's workers; they may share the sequencer's CPU");
     }
     let CoreThreadArgs {
         links,

@@ -253,6 +253,7 @@ pub(crate) fn pause_after_repeated_restarts() {
 /// Re-executes this program in the same process.
 pub(crate) fn restart(why: &str) -> ! {
     logging::announce(format_args!("restarting: {why}"));
+    logging::flush();
     let arguments = RESTART_ARGUMENTS.get_or_init(|| std::env::args_os().skip(1).collect());
     let restarts = format!("{} {}", restarts_in_a_row().saturating_add(1), unix_s());
     // The kernel keeps huge pages disabled across exec, and the new program would take that for the

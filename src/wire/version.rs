@@ -38,6 +38,10 @@ pub const SNAPSHOT_WINDOW: u16 = 5;
 /// Advertised by releases that read announcements of leader priorities.
 #[doc(hidden)]
 pub const PRIORITIES: u16 = 5;
+/// Advertised by releases that request and grant leases. Like [`LINK_EXTENSIONS`], this concerns one
+/// link.
+#[doc(hidden)]
+pub const LEASES: u16 = 6;
 
 /// Returns the newest version up to `version` that an ensemble can use.
 pub fn usable_up_to(version: u16) -> u16 {

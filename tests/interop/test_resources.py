@@ -139,10 +139,8 @@ def test_a_stalled_log_reader_does_not_stop_the_server(make_server, tmp_path):
     with session(server) as client:
         client.create("/served")
     with open(pipe, "rb") as log:
-        output = bytearray(log.read())
-        # The reload writes a line.
-        server.child.send_signal(signal.SIGHUP)
-        wire.eventually(lambda: output.extend(log.read() or b"") or b"the log's reader stalled; dropped " in output)
+        output = bytearray()
+        wire.eventually(lambda: output.extend(log.read() or b"") or b"serving clients on" in output)
 
 
 # ---- address space and locked memory

@@ -4,6 +4,8 @@
 #[doc(hidden)]
 pub mod audience;
 pub mod committed;
+#[doc(hidden)]
+pub mod lease;
 pub mod message;
 #[doc(hidden)]
 pub mod wake;

@@ -6,6 +6,7 @@ use super::steps::iteration::{Pipeline, PipelineConfig};
 use super::tree::AppliedTree;
 use super::work::LoadPermit;
 use crate::feed::FeedHub;
+use crate::handoff::lease::ServerLease;
 use crate::integrity::IntegrityConfig;
 use crate::keeper::KeeperProfile;
 use crate::log::disk::Disk;
@@ -38,6 +39,7 @@ pub struct ServerOptions {
     pub watch_replay: bool,
     pub feed: Arc<FeedHub>,
     pub load_permit: LoadPermit,
+    pub lease: Arc<ServerLease>,
 }
 
 /// The configuration and the recovered state from which a pipeline starts.
@@ -67,6 +69,7 @@ impl ServerOptions {
             watch_replay: false,
             feed: Arc::default(),
             load_permit: LoadPermit::default(),
+            lease: Arc::default(),
         }
     }
 
@@ -97,6 +100,7 @@ impl ServerOptions {
         sequencer.set_write_rules(self.keeper.rules);
         sequencer.set_leader_priority(self.leader_priority);
         sequencer.set_peak_bytes_max(self.peak_bytes_max);
+        sequencer.set_lease(self.lease.clone());
         sequencer
     }
 
@@ -112,6 +116,7 @@ impl ServerOptions {
         shard.set_restore_enabled(self.restore_enabled);
         shard.set_watch_replay(self.watch_replay);
         shard.set_feed(self.feed.clone());
+        shard.set_lease(self.lease.clone());
         if self.apply_stage.has_core {
             shard.enable_write_lookups();
         }

@@ -129,7 +129,11 @@ impl SequencerContext {
     /// that cost, because it loses the leadership only if its disk stalls while it renews the
     /// epoch.
     pub(super) fn tracks_requests(&self) -> bool {
-        self.config.members.configured.is_some()
+        !self.is_standalone()
+    }
+
+    pub(super) fn is_standalone(&self) -> bool {
+        self.config.members.configured.is_none()
     }
 
     /// Returns the origin of a request from a local shard.

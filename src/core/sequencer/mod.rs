@@ -49,6 +49,7 @@ use leader::pacing::{ExpiryBacklog, LargeTxnPacing};
 use routing::held::HeldCommits;
 use session::activity::SessionActivity;
 use session::deadlines::SessionHolder;
+use session::lease::LeaseRenewal;
 use session::local::LocalSessions;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -82,6 +83,7 @@ pub struct Sequencer {
     leader: Option<Box<Leader>>,
     local: LocalSessions,
     touches: SessionActivity,
+    lease: LeaseRenewal,
     pub(crate) pinned: PinnedBudget,
     held: HeldCommits,
     next_reap_ms: u64,
@@ -96,6 +98,7 @@ impl Sequencer {
             leader: None,
             local: LocalSessions::new(config.shards, config.tick_ms),
             touches: SessionActivity::new(config.shards),
+            lease: LeaseRenewal::default(),
             pinned: PinnedBudget::default(),
             held: HeldCommits::default(),
             next_reap_ms: now_ms + config.reap.interval_ms,
@@ -432,13 +435,7 @@ impl Sequencer {
                 },
             ),
             ToSequencer::Touch { session } if self.local.touch(session, shard, now_ms) => {}
-            ToSequencer::Touch { session } => match self.leader.as_deref_mut() {
-                Some(Leader { deadlines, .. }) => {
-                    let session_ms = deadlines.turn(now_ms);
-                    deadlines.touch(session, SessionHolder::Shard(shard), session_ms);
-                }
-                None => self.touches.touch(session),
-            },
+            ToSequencer::Touch { session } => self.on_touch(session, shard, now_ms),
             ToSequencer::LargeRequest => {
                 self.cx.zab.announce_large_request(now_ms);
                 self.drain_zab_effects(now_ms);
@@ -478,6 +475,7 @@ impl Sequencer {
         self.cx.report_quorum(self.leader.is_some());
         self.cx
             .close_to_clients_if_stalled(self.leader.is_some(), now_ms);
+        self.grant_leases(now_ms);
         self.local.expire(&mut self.cx, now_ms);
         self.cx.expiry = ExpiryBacklog::None;
         if now_ms >= self.pause_end_ms() {
@@ -495,7 +493,7 @@ impl Sequencer {
             ms: now_ms,
             wall_ms,
         };
-        leader.limit_wait_for_reports(&self.cx, now_ms);
+        leader.wait_for_earlier_releases(&self.cx, now_ms);
         leader.expire(&mut self.cx, now);
         self.cx.admit_servers(wall_ms);
         if leader.propose_configured_members(&mut self.cx, wall_ms) {

@@ -12,6 +12,7 @@ use super::monitoring::audit::ShardAuditLog;
 use super::monitoring::metrics::ShardMetrics;
 use super::read::long_reads::LongReads;
 use super::read::reads::{ChildListCache, ReadContext};
+use super::session::lease::ShardLease;
 use super::session::session_table::SessionTable;
 use super::write::submits::SubmitQueue;
 use super::{ShardAction, ShardConfig, SharedBudgets};
@@ -37,6 +38,7 @@ pub(super) struct ShardContext {
     /// The server accepts sessions that can write.
     pub open: bool,
     pub quorum_lost: bool,
+    pub lease: ShardLease,
 
     // The data.
     /// The tree as of the last batch, or of a point within the batch being applied.
@@ -77,6 +79,7 @@ impl ShardContext {
             // In an ensemble, the sequencer reports when there is a leader.
             open: config.alone,
             quorum_lost: false,
+            lease: ShardLease::default(),
             applied: state.applied(),
             state,
             history: ChangeHistory::default(),

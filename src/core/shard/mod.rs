@@ -113,6 +113,7 @@ impl Shard {
         self.cx.metrics.begin_iteration(now_us);
         self.cx.scheduler.begin_iteration(self.cx.now_ms);
         self.delivery.begin_iteration();
+        self.check_lease();
         self.cx.exchange_usage(self.delivery.watches_mut());
     }
 

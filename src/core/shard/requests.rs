@@ -29,6 +29,8 @@ impl Shard {
             match conn.phase {
                 ConnPhase::Closing => return,
                 ConnPhase::Handshake => detect_framing(conn, bytes),
+                // A ping counts when it arrives: it may wait long behind unread responses.
+                ConnPhase::Open => shard.cx.sessions.touch(conn, shard.cx.now_ms),
                 _ => {}
             }
             if let Some(stream) = &mut conn.keeper {

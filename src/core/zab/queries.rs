@@ -39,6 +39,11 @@ impl Zab {
         self.cx.do_all_read(version)
     }
 
+    /// Whether `peer` is connected and can read `version`.
+    pub(crate) fn does_peer_read(&self, peer: u16, version: u16) -> bool {
+        self.cx.outbox.version_of(peer) >= version
+    }
+
     pub fn role_status(&self) -> RoleStatus {
         self.role.status()
     }
@@ -304,6 +309,11 @@ impl Zab {
         self.role
             .leader()
             .map_or(0, |leader| leader.confirmed_round(&self.cx))
+    }
+
+    /// Like [`Zab::barrier`], but leaves the check to the next regular heartbeat.
+    pub(crate) fn next_round(&self) -> Option<u64> {
+        Some(self.role.leader()?.learners.round + 1)
     }
 
     /// Returns the send time of heartbeat `round`, or of the nearest earlier one that was sampled;

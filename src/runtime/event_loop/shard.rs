@@ -410,6 +410,8 @@ impl ShardDriver {
         // All shards and the pipeline tick at the same times, so that an idle thread wakes once for
         // them.
         self.next_tick_ms = (now.ms + 1).next_multiple_of(self.tick_ms);
+        self.sockets
+            .check_paused(|conn| self.machine.on_client_progress(conn));
         self.machine.tick();
         self.sockets.expire(now.ms);
         self.accept(ring);

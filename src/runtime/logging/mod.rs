@@ -9,6 +9,7 @@ mod output;
 
 use crate::config::{LogFormat, Settings};
 use output::LogOutput;
+pub(crate) use output::{confine_writer, flush};
 use std::fmt::{self, Arguments, Display};
 use std::io::{IsTerminal, Write};
 use std::sync::OnceLock;
@@ -231,12 +232,11 @@ pub fn start(config: &Settings) -> Result<(), String> {
         Some(levels) => filter(&levels).map_err(|error| format!("FALCONER_LOG: {error}"))?,
         None => filter(&config.log.level)?,
     };
-    let output = LogOutput {
-        is_json: config.log.format == LogFormat::Json,
-    };
+    output::start_writer(config.log.format == LogFormat::Json)
+        .map_err(|error| format!("cannot start the thread that writes the log: {error}"))?;
     let log = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(move || output)
+        .with_writer(|| LogOutput)
         .log_internal_errors(false);
     match config.log.format {
         LogFormat::Text => {
@@ -276,7 +276,7 @@ pub fn change(levels: &str) -> Result<(), String> {
 pub fn print_line(what: Arguments<'_>) {
     let line = format!("falconer: {}\n", escape_message(what));
     let _ = match LOG.get() {
-        Some(_) => LogOutput { is_json: is_json() }.write_all(line.as_bytes()),
+        Some(_) => LogOutput.write_all(line.as_bytes()),
         None => std::io::stderr().write_all(line.as_bytes()),
     };
 }

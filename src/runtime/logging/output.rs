@@ -1,55 +1,72 @@
-//! Standard error for the server's log. A reader that has stalled, such as a hung log collector,
-//! loses lines instead of blocking the threads that write them.
-//!
-//! Writes are synchronous, so that a line is out before a crash. The descriptor stays blocking,
-//! because other processes may share it.
+//! Standard error for the server's log. A dedicated thread writes it, because a write can block for
+//! as long as a log collector or a disk hangs. Lines that overflow its queue are dropped.
 
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use crate::os::sys;
 use std::io::{self, Write};
-use std::sync::Mutex;
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-/// A write of up to this size does not block on a pipe or socket that is ready.
-const PIECE_BYTES: usize = libc::PIPE_BUF;
-/// How long the reader may take to make room. It must stay well below the election timeout.
-const READER_WAIT: Timespec = Timespec {
-    tv_sec: 0,
-    tv_nsec: 100_000_000,
-};
+const QUEUE_BYTES_MAX: usize = 1 << 20;
+const STACK_BYTES: usize = 128 << 10;
+/// How long a caller waits for an idle writer, so that its line is normally out before a crash.
+const LINE_WAIT: Duration = Duration::from_millis(5);
+/// How long an exit or a restart waits for the queued lines.
+const FLUSH_WAIT: Duration = Duration::from_secs(1);
 
-/// Lines dropped since the reader stalled.
-static DROPPED: Mutex<u64> = Mutex::new(0);
+static QUEUE: Mutex<LineQueue> = Mutex::new(LineQueue::EMPTY);
+/// Notified whenever `LineQueue::is_busy` changes.
+static CHANGED: Condvar = Condvar::new();
 
-/// Writes each buffer as one line.
-#[derive(Clone, Copy)]
-pub(crate) struct LogOutput {
-    pub is_json: bool,
+struct LineQueue {
+    lines: Vec<Vec<u8>>,
+    bytes: usize,
+    /// The number of lines that were dropped after `lines`.
+    dropped: u64,
+    /// The CPUs to which the writer must move.
+    cpus: Option<Vec<usize>>,
+    /// The writer has work, here or in progress.
+    is_busy: bool,
 }
 
-impl LogOutput {
-    fn drop_notice(self, lines: u64) -> String {
-        // The last line may have been cut short.
-        if self.is_json {
-            format!(
-                "\n{}\n",
-                serde_json::json!({ "level": "WARN", "message": "the log's reader stalled", "dropped_lines": lines })
-            )
+impl LineQueue {
+    const EMPTY: LineQueue = LineQueue {
+        lines: Vec::new(),
+        bytes: 0,
+        dropped: 0,
+        cpus: None,
+        is_busy: false,
+    };
+
+    fn push(&mut self, line: &[u8]) {
+        if self.bytes < QUEUE_BYTES_MAX {
+            self.bytes += line.len();
+            self.lines.push(line.into());
         } else {
-            format!("\nfalconer: the log's reader stalled; dropped {lines} lines\n")
+            self.dropped += 1;
         }
     }
 }
 
+fn lock() -> MutexGuard<'static, LineQueue> {
+    QUEUE.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Wakes the writer, and waits up to `wait` for it to finish.
+fn hand_over(mut queue: MutexGuard<'_, LineQueue>, wait: Duration) {
+    queue.is_busy = true;
+    CHANGED.notify_all();
+    drop(CHANGED.wait_timeout_while(queue, wait, |queue| queue.is_busy));
+}
+
+/// Queues each buffer as one line.
+pub(super) struct LogOutput;
+
 impl Write for LogOutput {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let mut dropped = DROPPED
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner);
-        if *dropped > 0 && write_within(self.drop_notice(*dropped).as_bytes(), Timespec::default())
-        {
-            *dropped = 0;
-        }
-        if *dropped > 0 || !write_within(line, READER_WAIT) {
-            *dropped += 1;
+        let mut queue = lock();
+        queue.push(line);
+        if !queue.is_busy {
+            hand_over(queue, LINE_WAIT);
         }
         Ok(line.len())
     }
@@ -59,17 +76,80 @@ impl Write for LogOutput {
     }
 }
 
-/// Returns false if the reader made no room within `wait`. Write errors are ignored, because there
-/// is nowhere to report them.
-fn write_within(bytes: &[u8], wait: Timespec) -> bool {
-    let mut stderr = io::stderr().lock();
-    bytes.chunks(PIECE_BYTES).all(|piece| {
-        let is_ready = rustix::io::retry_on_intr(|| {
-            poll(&mut [PollFd::new(&stderr, PollFlags::OUT)], Some(&wait))
-        }) != Ok(0);
-        if is_ready {
-            let _ = stderr.write_all(piece);
+pub(super) fn start_writer(is_json: bool) -> io::Result<()> {
+    std::thread::Builder::new()
+        .name("messages".into())
+        .stack_size(STACK_BYTES)
+        .spawn(move || write_lines(is_json))?;
+    sys::at_exit(flush);
+    Ok(())
+}
+
+/// Moves the writer, which starts before the server has placed its threads.
+pub(crate) fn confine_writer(cpus: &[usize]) {
+    if super::LOG.get().is_some() {
+        let mut queue = lock();
+        queue.cpus = Some(cpus.into());
+        hand_over(queue, FLUSH_WAIT);
+    }
+}
+
+/// Waits a limited time for the queued lines to be written.
+pub(crate) extern "C" fn flush() {
+    drop(CHANGED.wait_timeout_while(lock(), FLUSH_WAIT, |queue| queue.is_busy));
+}
+
+/// Errors are ignored, because there is nowhere to report them.
+fn write_lines(is_json: bool) {
+    loop {
+        let work = take_work();
+        if let Some(cpus) = work.cpus {
+            let _ = sys::stay_on(&cpus);
         }
-        is_ready
-    })
+
+        let notice = (work.dropped > 0).then(|| drop_notice(work.dropped, is_json).into_bytes());
+        // One write per line, because other processes may share the descriptor.
+        for line in work.lines.into_iter().chain(notice) {
+            let _ = io::stderr().write_all(&line);
+        }
+    }
+}
+
+fn take_work() -> LineQueue {
+    let mut queue = lock();
+    while queue.lines.is_empty() && queue.cpus.is_none() {
+        queue.is_busy = false;
+        CHANGED.notify_all();
+        queue = CHANGED.wait(queue).unwrap_or_else(PoisonError::into_inner);
+    }
+
+    let work = std::mem::replace(&mut *queue, LineQueue::EMPTY);
+    queue.is_busy = true;
+    work
+}
+
+fn drop_notice(lines: u64, is_json: bool) -> String {
+    let message = "the log's reader stalled";
+    if is_json {
+        let event =
+            serde_json::json!({ "level": "WARN", "message": message, "dropped_lines": lines });
+        format!("{event}\n")
+    } else {
+        format!("falconer: {message}; dropped {lines} lines\n")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_queue_counts_the_lines_that_it_drops() {
+        let mut queue = LineQueue::EMPTY;
+        for _ in 0..1030 {
+            queue.push(&[b'x'; 1024]);
+        }
+        assert_eq!((queue.lines.len(), queue.dropped), (1024, 6));
+        assert!(drop_notice(queue.dropped, false).ends_with("dropped 6 lines\n"));
+    }
 }

@@ -61,6 +61,31 @@ impl Waker {
     }
 }
 
+/// Runs `handler` when the process exits, unless it aborts or is killed.
+pub(crate) fn at_exit(handler: extern "C" fn()) {
+    // SAFETY: the handler is a function, which lives as long as the process.
+    unsafe { libc::atexit(handler) };
+}
+
+/// Returns the bytes that the peer of a TCP socket has sent or acknowledged; 0 for other sockets.
+pub(crate) fn bytes_exchanged(socket: &OwnedFd) -> u64 {
+    let mut size = size_of::<libc::tcp_info>() as libc::socklen_t;
+    // SAFETY: the struct consists of integers, and the kernel writes at most `size` bytes to it.
+    let info = unsafe {
+        let mut info: libc::tcp_info = std::mem::zeroed();
+        let into = (&raw mut info).cast();
+        libc::getsockopt(
+            socket.as_raw_fd(),
+            libc::IPPROTO_TCP,
+            libc::TCP_INFO,
+            into,
+            &raw mut size,
+        );
+        info
+    };
+    info.tcpi_bytes_received + info.tcpi_bytes_acked
+}
+
 /// Disables transparent huge pages for this process. Zeroing a huge page stalls the first thread
 /// that touches it for 100 µs or more, and one small buffer can keep a whole huge page resident.
 pub fn use_small_pages() {

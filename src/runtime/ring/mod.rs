@@ -264,8 +264,8 @@ impl IoRing {
         }
     }
 
-    /// Like [`IoRing::write`], but after [`IoRing::set_worker_cpus`] a worker passes the write to
-    /// the device, which saves this thread's time.
+    /// Like [`IoRing::write`], but a worker passes the write to the device. That saves this
+    /// thread's time, and cannot block it.
     pub(crate) fn write_on_worker(&mut self, op: u64, target: WriteTarget, frame: LogWriteBuffer) {
         match self {
             IoRing::Uring(ring) => ring.write_on_worker(op, target, frame),

@@ -208,6 +208,7 @@ fn place_main_thread(placements: &ThreadPlacement) {
     {
         tracing::warn!(%error, "cannot keep background threads off the cores of the sequencer and the apply stage");
     }
+    logging::confine_writer(&sys::background_cpus());
     let Some(node) = placements.tree_node() else {
         return;
     };

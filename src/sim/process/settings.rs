@@ -167,6 +167,7 @@ pub(super) fn server_options(settings: &ProcessSettings) -> ServerOptions {
         watch_replay: settings.has_consumers,
         feed: Arc::new(FeedHub::new(feed_config(settings))),
         load_permit: LoadPermit::default(),
+        lease: Arc::default(),
     }
 }
 

@@ -7,6 +7,7 @@ use super::server_lists::ListAnnouncement;
 use crate::integrity::DigestMessage;
 use crate::sequencer::Sequencer;
 use crate::sequencer::context::Now;
+use crate::sequencer::session::lease::LeaseRequest;
 use crate::tree::TreeView;
 use crate::zab::frame_kind::FrameKind;
 use crate::zab::message::{PeerDecodeError, PeerMessage};
@@ -26,6 +27,8 @@ pub enum LinkFrame<'a> {
     /// The sender is handling a large request.
     LargeRequest,
     LeaderPriority(PriorityAnnouncement),
+    LeaseRequest(LeaseRequest),
+    LeaseGrant(LeaseRequest),
 }
 
 impl<'a> LinkFrame<'a> {
@@ -48,6 +51,8 @@ impl<'a> LinkFrame<'a> {
             FrameKind::LeaderPriority => {
                 PriorityAnnouncement::decode(fields).map(LinkFrame::LeaderPriority)
             }
+            FrameKind::LeaseRequest => LeaseRequest::decode(fields).map(LinkFrame::LeaseRequest),
+            FrameKind::LeaseGrant => LeaseRequest::decode(fields).map(LinkFrame::LeaseGrant),
             _ => PeerMessage::decode(frame).map(LinkFrame::Message),
         }
     }
@@ -85,6 +90,8 @@ impl Sequencer {
             LinkFrame::Digest(_) => return bad_peer(peer, &"a digest needs a pipeline"),
             LinkFrame::LargeRequest => self.cx.zab.on_large_request(now_ms),
             LinkFrame::LeaderPriority(priority) => self.cx.zab.on_priority(peer, priority),
+            LinkFrame::LeaseRequest(request) => self.on_lease_request(peer, request, now_ms),
+            LinkFrame::LeaseGrant(grant) => self.on_lease_grant(grant),
         }
         Some(())
     }
@@ -121,7 +128,7 @@ mod tests {
             let frame = [&[kind], fields].concat();
             LinkFrame::decode(&frame, None).map(|frame| format!("{frame:?}"))
         };
-        let frames: [(u8, &[u8], &str); 7] = [
+        let frames: [(u8, &[u8], &str); 9] = [
             (15, &[0; 4], "Message(Counts"),
             (21, b"\x01server.1=a:1:2\0", "ServerList"),
             (29, &[0; 16], "MemoryLimits"),
@@ -129,6 +136,8 @@ mod tests {
             (31, &[0; 9], "Digest(Reply"),
             (41, &[], "LargeRequest"),
             (43, &[0; 5], "LeaderPriority"),
+            (44, &[0; 16], "LeaseRequest"),
+            (45, &[0; 16], "LeaseGrant"),
         ];
         for (kind, fields, name) in frames {
             assert!(decode(kind, fields).unwrap().starts_with(name), "{kind}");

@@ -174,19 +174,7 @@ impl Sequencer {
         if self.cx.zab.is_yielding() && self.cx.is_drained(self.leader.as_deref()) {
             self.cx.zab.yield_to_others(now_ms);
         }
-        // A follower that is catching up reports too, because the leader waits for it before
-        // expiring its former clients.
-        if let RoleStatus::Following { serving, .. } = self.cx.zab.role_status()
-            && (serving || !mutant!(ExpiryWaitsForCatchUp))
-            && let Some((round, sessions)) = self.touches.report(
-                self.cx.zab.epoch(),
-                self.cx.zab.heard_round(),
-                self.cx.config.tick_ms,
-                now_ms,
-            )
-        {
-            self.cx.zab.touch(round, sessions);
-        }
+        self.report_to_leader(now_ms);
         self.send_ahead(now_ms);
         for (peer, message) in self.cx.lists.announce(self.cx.zab.logged_members()) {
             self.cx.outbox.send_to_peer(peer, message);

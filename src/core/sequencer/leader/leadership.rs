@@ -9,6 +9,7 @@ use crate::id_map::IdMap;
 use crate::sequencer::context::{Now, SequencerContext};
 use crate::sequencer::ensemble::members::PendingReconfig;
 use crate::sequencer::session::deadlines::SessionDeadlines;
+use crate::sequencer::session::lease::PendingGrants;
 use crate::zab::RoleStatus;
 use falconer_wire::members::Members;
 use falconer_wire::mutant;
@@ -32,6 +33,7 @@ pub(crate) struct Leader {
     pub epoch: u32,
     pub stage: EpochStage,
     pub deadlines: SessionDeadlines,
+    pub grants: PendingGrants,
     /// Responses that wait for a quorum to confirm this leadership, in request order.
     pub barriers: VecDeque<BarrierResponse>,
     /// Upgraded local sessions of other servers: the server, and the zxid of the upgrade, which it
@@ -91,12 +93,15 @@ impl Leader {
                 leader.epoch = epoch;
                 leader.stage = stage;
                 leader.requested = None;
+                // Heartbeat rounds start again in each epoch.
+                leader.grants.clear();
                 leader
             }
             None => Box::new(Leader {
                 epoch,
                 stage: EpochStage::Starting,
                 deadlines: SessionDeadlines::new(cx.config.shards, cx.config.tick_ms),
+                grants: PendingGrants::new(),
                 barriers: VecDeque::new(),
                 upgraded: IdMap::default(),
                 reconfig: None,

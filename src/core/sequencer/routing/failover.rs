@@ -17,6 +17,9 @@ impl Sequencer {
         }
         match change {
             RoleChange::Lead { epoch } => {
+                if self.leader.is_none() {
+                    self.touches.clear();
+                }
                 self.leader = Some(Leader::begin_epoch(self.leader.take(), &mut self.cx, epoch));
                 self.cx.gate.on_epoch(epoch);
                 self.cx.on_leader_found(self.leader.is_some());
@@ -27,6 +30,7 @@ impl Sequencer {
                 self.cx.resume(leader);
             }
             RoleChange::Lost => {
+                self.touches.repeat_unconfirmed();
                 self.cx.on_leader_lost(self.leader.take().is_some(), now_ms);
                 self.release_held();
             }

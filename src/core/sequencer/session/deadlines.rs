@@ -3,8 +3,14 @@
 //! They run on *session time*, which excludes periods in which the event loop did not run (a
 //! stopped process, a frozen machine). A session is due only after its shard or server reports
 //! having drained its sockets past the deadline. The caller closes due sessions.
+//!
+//! In an ensemble that report may never come, while the server still responds to the client. The
+//! session is then due one timeout after the server's lease (`handoff::lease`) has ended.
 
+use crate::handoff::lease::lease_ms;
 use crate::id_map::IdMap;
+use falconer_wire::mutant;
+use falconer_wire::txn::Origin;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The location of a session's connection.
@@ -21,9 +27,24 @@ pub enum SessionHolder {
 struct SessionTimer {
     timeout_ms: u64,
     deadline_ms: u64,
-    /// Its key in `queue`: at most `deadline_ms`, and updated lazily.
+    /// Its key in `queue`: no later than the session can be due, and updated lazily.
     queued_ms: u64,
     holder: SessionHolder,
+    /// The run of the holder's server in which the session connected.
+    boot: u32,
+    /// The holder has not reported the client since the session moved. The move may come from an
+    /// abandoned connection attempt, so the client may be on a server that has yet to learn of it.
+    may_be_elsewhere: bool,
+}
+
+/// What the leader knows of a server's lease.
+#[derive(Default)]
+struct KnownLease {
+    boot: Option<u32>,
+    /// The latest start that the server has requested, on its own clock.
+    from_ms: u64,
+    /// The session time at which that request arrived. The lease began no later.
+    requested_ms: u64,
 }
 
 /// The deadlines of a set of sessions. The leader keeps those of all global sessions.
@@ -34,6 +55,7 @@ pub struct SessionDeadlines {
     reported_ms: Vec<u64>,
     /// The same per remote server.
     servers_reported_ms: BTreeMap<u16, u64>,
+    leases: BTreeMap<u16, KnownLease>,
     /// Real time minus session time: the sum of all gaps.
     paused_ms: u64,
     last_turn_ms: Option<u64>,
@@ -49,6 +71,7 @@ impl SessionDeadlines {
             queue: BTreeSet::new(),
             reported_ms: vec![0; shards],
             servers_reported_ms: BTreeMap::new(),
+            leases: BTreeMap::new(),
             paused_ms: 0,
             last_turn_ms: None,
             gap_ms,
@@ -77,17 +100,70 @@ impl SessionDeadlines {
                 deadline_ms,
                 queued_ms: deadline_ms,
                 holder,
+                boot: 0,
+                may_be_elsewhere: false,
             },
         );
         self.queue.insert((deadline_ms, session));
     }
 
+    /// Records the connection of a session whose timeout has just started in an ensemble.
+    pub(crate) fn set_owner(&mut self, session: i64, owner: &Origin, may_be_elsewhere: bool) {
+        let timer = self
+            .timers
+            .get_mut(&session)
+            .expect("the timeout has started");
+        timer.boot = owner.boot;
+        timer.may_be_elsewhere = may_be_elsewhere;
+    }
+
     /// Extends the deadline of an active session. Unknown sessions have closed in the meantime and
     /// are ignored.
     pub fn touch(&mut self, session: i64, holder: SessionHolder, session_ms: u64) {
-        if let Some(timer) = self.timers.get_mut(&session).filter(|t| t.holder == holder) {
+        if let Some(timer) = self.timers.get_mut(&session)
+            && (timer.holder == holder || timer.may_be_elsewhere)
+        {
             timer.deadline_ms = timer.deadline_ms.max(session_ms + timer.timeout_ms);
+            timer.may_be_elsewhere = timer.holder != holder;
         }
+    }
+
+    /// Records that the run `boot` of `server` may hold a lease from its own time `from_ms`.
+    pub(crate) fn on_lease_request(
+        &mut self,
+        server: u16,
+        boot: u32,
+        from_ms: u64,
+        session_ms: u64,
+    ) {
+        let lease = self.leases.entry(server).or_default();
+
+        // The reports of a new run say nothing about the last responses of the previous one.
+        if lease.boot.replace(boot) != Some(boot) {
+            lease.from_ms = 0;
+            for timer in self.timers.values_mut() {
+                if timer.holder == SessionHolder::Server(server) && timer.boot != boot {
+                    timer.deadline_ms =
+                        timer.deadline_ms.max(lease.requested_ms + timer.timeout_ms);
+                    timer.holder = SessionHolder::Unassigned;
+                    timer.may_be_elsewhere = true;
+                }
+            }
+        }
+
+        if from_ms > lease.from_ms {
+            lease.from_ms = from_ms;
+            lease.requested_ms = session_ms;
+        }
+    }
+
+    /// Treats a server that requests no lease as if it did, for `wait_ms` after its last report.
+    pub(crate) fn assume_lease(&mut self, server: u16, wait_ms: u64, session_ms: u64) {
+        let reported_ms = self.drained_ms(SessionHolder::Server(server), session_ms, &|_| true);
+        let lease = self.leases.entry(server).or_default();
+        lease.requested_ms = lease
+            .requested_ms
+            .max(session_ms.min(reported_ms + wait_ms));
     }
 
     /// Records that `holder` had drained all its sockets at the real time `at_ms`.
@@ -134,32 +210,70 @@ impl SessionDeadlines {
     /// Returns a session that is due at session time `session_ms`. It is returned again until it is
     /// removed. `is_linked`: whether a server currently follows this one.
     pub fn due(&mut self, session_ms: u64, is_linked: impl Fn(u16) -> bool) -> Option<i64> {
-        let mut waiting_for_report = Vec::new();
+        self.first_due(session_ms, session_ms, |deadlines, timer| {
+            deadlines.drained_ms(timer.holder, session_ms, &is_linked) >= timer.deadline_ms
+        })
+    }
+
+    /// Like [`SessionDeadlines::due`], for the `leader` of an ensemble.
+    pub(crate) fn due_after_lease(&mut self, session_ms: u64, leader: u16) -> Option<i64> {
+        // All sessions of a silent server wait. They are not checked again for each that is due.
+        self.first_due(session_ms, session_ms + 1, |deadlines, timer| {
+            session_ms >= deadlines.expiry_ms(timer, session_ms, leader)
+        })
+    }
+
+    /// Returns the time by which a timeout has passed since the last request of the session that any
+    /// server can have answered.
+    fn expiry_ms(&self, timer: &SessionTimer, session_ms: u64, leader: u16) -> u64 {
+        let is_reported = self.drained_ms(timer.holder, session_ms, &|_| true) >= timer.deadline_ms;
+        if is_reported && !timer.may_be_elsewhere {
+            return timer.deadline_ms;
+        }
+
+        let server = match timer.holder {
+            SessionHolder::Server(server) => server,
+            SessionHolder::Shard(_) | SessionHolder::Unassigned => leader,
+        };
+        let lease = self.leases.get(&server).filter(|_| !is_reported);
+        let requested_ms = lease.map_or(0, |lease| lease.requested_ms);
+
+        // A lease that an earlier leader granted began before this timer did.
+        let expiry_ms = timer.deadline_ms.max(requested_ms + timer.timeout_ms);
+        if mutant!(ExpiresWithinLease) {
+            return expiry_ms;
+        }
+        expiry_ms + lease_ms(timer.timeout_ms)
+    }
+
+    /// Returns a session that is past its deadline and `may_expire`. The others that are past it are
+    /// checked again from `retry_ms`.
+    fn first_due(
+        &mut self,
+        session_ms: u64,
+        retry_ms: u64,
+        may_expire: impl Fn(&SessionDeadlines, &SessionTimer) -> bool,
+    ) -> Option<i64> {
+        let mut postponed = Vec::new();
         let mut found = None;
-        while let Some(&(queued_ms, session)) = self
-            .queue
-            .first()
-            .filter(|(queued_ms, _)| *queued_ms <= session_ms)
+        while let Some(&(queued_ms, session)) = self.queue.first()
+            && queued_ms <= session_ms
         {
-            self.queue.remove(&(queued_ms, session));
-            let holder = self.timers[&session].holder;
-            let drained_ms = self.drained_ms(holder, session_ms, &is_linked);
+            let timer = &self.timers[&session];
+            if timer.deadline_ms <= session_ms && may_expire(self, timer) {
+                found = Some(session);
+                break;
+            }
+
+            self.queue.pop_first();
             let timer = self
                 .timers
                 .get_mut(&session)
                 .expect("every queued session has a timer");
-            timer.queued_ms = timer.deadline_ms;
-            if timer.deadline_ms <= session_ms && drained_ms < timer.deadline_ms {
-                waiting_for_report.push((timer.deadline_ms, session));
-                continue;
-            }
-            self.queue.insert((timer.deadline_ms, session));
-            if timer.deadline_ms <= session_ms {
-                found = Some(session);
-                break;
-            }
+            timer.queued_ms = timer.deadline_ms.max(retry_ms);
+            postponed.push((timer.queued_ms, session));
         }
-        self.queue.extend(waiting_for_report);
+        self.queue.extend(postponed);
         found
     }
 }
@@ -248,5 +362,66 @@ mod tests {
         assert_eq!(d.due(240, |_| false), None);
         d.report(SessionHolder::Server(2), 250);
         assert_eq!(d.due(250, |_| true), Some(1));
+    }
+
+    const LEADER: u16 = 1;
+    const FOLLOWER: SessionHolder = SessionHolder::Server(2);
+
+    /// Session 1 has a timeout of 6 s from time 0, on run 7 of the follower.
+    fn on_follower(has_moved: bool) -> SessionDeadlines {
+        let mut d = SessionDeadlines::new(1, 1000);
+        d.start(1, 6000, FOLLOWER, 0);
+        d.set_owner(
+            1,
+            &Origin {
+                boot: 7,
+                ..Origin::default()
+            },
+            has_moved,
+        );
+        d
+    }
+
+    fn expires_at(mut d: SessionDeadlines) -> Option<u64> {
+        (0..30_000).find(|ms| d.due_after_lease(*ms, LEADER).is_some())
+    }
+
+    #[test]
+    fn a_lease_does_not_delay_a_session_that_is_reported_idle() {
+        let mut d = on_follower(false);
+        d.on_lease_request(2, 7, 900, 6000);
+        d.report(FOLLOWER, 6000);
+        assert_eq!(expires_at(d), Some(6000));
+    }
+
+    #[test]
+    fn a_silent_server_keeps_its_sessions_for_its_lease_and_a_timeout() {
+        assert_eq!(expires_at(on_follower(false)), Some(11_000));
+
+        let mut d = on_follower(false);
+        d.on_lease_request(2, 7, 900, 2000);
+        // This request does not extend the lease.
+        d.on_lease_request(2, 7, 900, 3000);
+        assert_eq!(expires_at(d), Some(13_000));
+    }
+
+    #[test]
+    fn restarts_neither_shorten_nor_extend_the_wait_for_an_earlier_run() {
+        let mut d = on_follower(false);
+        d.on_lease_request(2, 7, 900, 2000);
+        d.on_lease_request(2, 8, 100, 4000);
+        d.on_lease_request(2, 9, 100, 6000);
+        d.report(FOLLOWER, 6000);
+        assert_eq!(expires_at(d), Some(13_000));
+    }
+
+    #[test]
+    fn a_moved_session_may_be_on_any_server_until_its_holder_reports_it() {
+        for (reporter, expiry_ms) in [(FOLLOWER, 7000), (SessionHolder::Server(3), 12_000)] {
+            let mut d = on_follower(true);
+            d.touch(1, reporter, 1000);
+            d.report(FOLLOWER, 7000);
+            assert_eq!(expires_at(d), Some(expiry_ms));
+        }
     }
 }

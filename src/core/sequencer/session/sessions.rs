@@ -15,8 +15,8 @@ use crate::zk_password;
 use falconer_auth::digest::same_secret;
 use falconer_wire::code::Code;
 use falconer_wire::limits::EXPIRED_NODES_PER_TURN;
-use falconer_wire::mutant;
 use falconer_wire::txn::{Op, Origin};
+use falconer_wire::version;
 use falconer_wire::zxid::Zxid;
 
 impl Leader {
@@ -58,7 +58,7 @@ impl Leader {
                 password,
             },
             timeout_ms,
-            now.ms,
+            now,
         );
         cx.propose(
             zxid,
@@ -115,7 +115,7 @@ impl Leader {
                 password,
             },
             timeout_ms,
-            now.ms,
+            now,
         );
         cx.propose(
             zxid,
@@ -134,7 +134,7 @@ impl Leader {
         session: i64,
         pending: PendingSessionOwner,
         timeout_ms: i32,
-        now_ms: u64,
+        now: Now<'_>,
     ) {
         let Origin { server, shard, .. } = pending.owner;
         let holder = if server == cx.server() {
@@ -142,9 +142,13 @@ impl Leader {
         } else {
             SessionHolder::Server(server)
         };
-        let session_ms = self.deadlines.turn(now_ms);
+        let session_ms = self.deadlines.turn(now.ms);
         self.deadlines
             .start(session, timeout_ms, holder, session_ms);
+        if !cx.is_standalone() {
+            let is_move = cx.owners.owner(session, now.state).is_some();
+            self.deadlines.set_owner(session, &pending.owner, is_move);
+        }
         cx.owners.on_moved(session, pending);
     }
 
@@ -239,6 +243,10 @@ impl Leader {
                 _ => SessionHolder::Unassigned,
             };
             deadlines.start(id, session.timeout_ms, holder, session_ms);
+            if !cx.is_standalone() {
+                // Only the previous leader knew whether the session had just moved.
+                deadlines.set_owner(id, &owner, true);
+            }
         }
         self.deadlines = deadlines;
     }
@@ -248,10 +256,7 @@ impl Leader {
     pub(crate) fn expire(&mut self, cx: &mut SequencerContext, now: Now<'_>) {
         let session_ms = self.deadlines.turn(now.ms);
         let mut nodes = 0;
-        while let Some(session) = self
-            .deadlines
-            .due(session_ms, |server| cx.zab.is_followed_by(server))
-        {
+        while let Some(session) = self.next_due(cx, session_ms) {
             let weight = cost::weight_owned(now.state, session);
             if cx.ends_large_session()
                 || (cx.pacing != LargeTxnPacing::Free && weight >= cx.config.large_step_nodes)
@@ -270,16 +275,23 @@ impl Leader {
         }
     }
 
-    /// Stops waiting for activity reports that are `syncLimit` late, so that no follower delays the
-    /// expiry of a session for longer.
-    pub(crate) fn limit_wait_for_reports(&mut self, cx: &SequencerContext, now_ms: u64) {
-        let at_ms = now_ms.saturating_sub(cx.config.zab.ack_stall_ms);
-        for server in cx
-            .zab
-            .learner_ids()
-            .filter(|_| !mutant!(ExpiryWaitsForCatchUp))
-        {
-            self.deadlines.report(SessionHolder::Server(server), at_ms);
+    fn next_due(&mut self, cx: &SequencerContext, session_ms: u64) -> Option<i64> {
+        if cx.is_standalone() {
+            self.deadlines
+                .due(session_ms, |server| cx.zab.is_followed_by(server))
+        } else {
+            self.deadlines.due_after_lease(session_ms, cx.server())
+        }
+    }
+
+    /// A follower of an earlier release serves without a lease. Its reports may be `syncLimit` late.
+    pub(crate) fn wait_for_earlier_releases(&mut self, cx: &SequencerContext, now_ms: u64) {
+        let session_ms = self.deadlines.turn(now_ms);
+        for server in cx.zab.learner_ids() {
+            if !cx.zab.does_peer_read(server, version::LEASES) {
+                self.deadlines
+                    .assume_lease(server, cx.config.zab.ack_stall_ms, session_ms);
+            }
         }
     }
 

@@ -60,6 +60,16 @@ impl Shard {
             .map(|conn| conn.peer.ip().to_canonical())
     }
 
+    /// Reports that the client of a paused connection has sent or read bytes. Its pings are not
+    /// received, so this renews its session instead.
+    #[doc(hidden)]
+    pub fn on_client_progress(&mut self, id: ConnId) {
+        let is_open = |conn: &&mut ClientConn| conn.phase == ConnPhase::Open;
+        if let Some(conn) = self.cx.conns.get_mut(id).filter(is_open) {
+            self.cx.sessions.touch(conn, self.cx.now_ms);
+        }
+    }
+
     // ---- output
 
     /// Takes the next bytes to send. The connection yields no more output until `sent` is called.
@@ -145,6 +155,9 @@ impl Shard {
     /// later requests can overtake them. A new generation does not affect other connections.
     pub(crate) fn on_leader_generation(&mut self, generation: u32, open: bool) {
         let has_changed = self.cx.submits.set_leader_generation(generation);
+        if open && !self.cx.open {
+            self.cx.lease.on_opened(self.cx.now_ms);
+        }
         self.cx.open = open;
         let is_undecided = |conn: &ClientConn| {
             has_changed

@@ -49,6 +49,7 @@ impl Handshakes {
             Some(request) if conn.accepts_read_only && !cx.is_writable() => {
                 self.accept_read_only(cx, conn, request)
             }
+            Some(request) if !cx.lease.coverage()(request.timeout_ms) => cx.close(conn),
             Some(request) if cx.open && request.last_zxid_seen > cx.state.applied() => {
                 conn.phase = ConnPhase::Parked {
                     until_ms: cx.now_ms + (request.timeout_ms as u64 / 3).min(1000),
@@ -126,6 +127,8 @@ impl Handshakes {
     ) {
         self.open_session(conn, session, params);
         cx.sessions.attach(conn);
+        // The client's timers start with this response, however long the transaction took.
+        cx.sessions.touch(conn, cx.now_ms);
     }
 
     fn open_session(

@@ -3,5 +3,6 @@
 pub(super) mod authenticate;
 pub(super) mod connect;
 pub(super) mod handshakes;
+pub(super) mod lease;
 pub mod login_throttle;
 pub(super) mod session_table;

@@ -118,8 +118,13 @@ impl SessionTable {
             let Some(conn) = conns.get_mut(id) else {
                 continue;
             };
-            conn.touched = false;
             report(conn.session);
+
+            // The server neither reads this client's pings nor waits for the client.
+            conn.touched = conn.paused && conn.unsent() == 0 && conn.phase == ConnPhase::Open;
+            if conn.touched {
+                self.touched.push(id);
+            }
         }
     }
 

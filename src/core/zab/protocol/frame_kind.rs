@@ -68,6 +68,8 @@ declare_kinds! {
     DigestReply = 31, Bulk;
     LargeRequest = 41, Urgent;
     LeaderPriority = 43, Bulk;
+    LeaseRequest = 44, Urgent;
+    LeaseGrant = 45, Urgent;
     // Frames that the link consumes: status queries, and the wrapping of other frames.
     StatusQuery = 22, Bulk;
     StatusResponse = 23, Bulk;

@@ -12,6 +12,12 @@ use falconer_core::log::{LogWriteBuffer, LogWriteId, newest};
 use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// After the log was idle for this long, a worker submits the next write. The submission updates the
+/// file's mtime, which blocks if the disk has hung in the meantime and stalled the file system's
+/// journal. Under load, a write in flight hangs first, and no further one is submitted.
+const IDLE_BEFORE_WORKER: Duration = Duration::from_millis(250);
 
 /// The contents of a `PipelineEffect::Write`.
 pub(super) struct LogWrite {
@@ -29,6 +35,7 @@ pub(super) struct LogWriter {
     pending: u32,
     /// The gravest error of the others.
     error: Option<Errno>,
+    last_started: Instant,
 }
 
 impl LogWriter {
@@ -38,6 +45,7 @@ impl LogWriter {
             segment: None,
             pending: 0,
             error: None,
+            last_started: Instant::now(),
         }
     }
 
@@ -67,19 +75,23 @@ impl LogWriter {
         let target = durably(&file, offset);
         self.segment = Some((slot, file));
 
+        let now = Instant::now();
+        let may_block = now - std::mem::replace(&mut self.last_started, now) >= IDLE_BEFORE_WORKER;
+        let submit = if is_worth_a_worker || may_block {
+            IoRing::write_on_worker
+        } else {
+            IoRing::write
+        };
+
         if is_header && let Some(file) = self.disk.newest_record() {
             let header = SegmentHeader::decode(frame.bytes()).expect("block 0 is a header");
             let record = Arc::new(newest::record(superblock, header.generation));
             self.pending += 1;
-            ring.write(op.0, durably(file, 0), LogWriteBuffer::Block(record));
+            submit(ring, op.0, durably(file, 0), LogWriteBuffer::Block(record));
         }
 
         self.pending += 1;
-        if is_worth_a_worker {
-            ring.write_on_worker(op.0, target, frame);
-        } else {
-            ring.write(op.0, target, frame);
-        }
+        submit(ring, op.0, target, frame);
         Ok(())
     }
 

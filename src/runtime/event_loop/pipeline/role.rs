@@ -72,7 +72,7 @@ impl PipelineDriver {
             self.server.serving.store(serves, Ordering::Release);
         }
         let is_ready = self.pipeline.sequencer().has_started();
-        if is_ready != self.server.is_ready() {
+        if is_ready != self.server.ready.load(Ordering::Relaxed) {
             self.server.ready.store(is_ready, Ordering::Release);
         }
         if !self.role_tracker.started && is_ready {

@@ -9,10 +9,11 @@
 //! socket with unread bytes resets the connection and may destroy a response in transit. A
 //! descriptor is closed only after all operations on it have completed.
 
+use crate::os::sys;
 use crate::ring::{IoRing, SocketToken};
 use falconer_core::conn_id::ConnId;
 use socket2::SockRef;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, Shutdown};
 use std::os::fd::{AsRawFd, OwnedFd};
 
@@ -78,6 +79,8 @@ pub(super) struct ClientSockets {
     /// Connections that were still sending a four-letter response at that deadline, each with its
     /// extended deadline.
     slow_responses: Vec<(u64, ConnId)>,
+    /// Paused connections, with the bytes that each had exchanged at the last check.
+    paused: BTreeMap<ConnId, u64>,
     gone: Vec<ClosedSocket>,
 }
 
@@ -203,6 +206,7 @@ impl ClientSockets {
 
     /// Stops receiving.
     pub(super) fn pause(&mut self, ring: &mut IoRing, conn: ConnId) {
+        self.paused.insert(conn, 0);
         if let Some(socket) = self.get(conn)
             && std::mem::replace(&mut socket.wanted, false)
             && socket.armed
@@ -213,6 +217,7 @@ impl ClientSockets {
 
     /// Resumes receiving.
     pub(super) fn resume(&mut self, conn: ConnId) {
+        self.paused.remove(&conn);
         if let Some(socket) = self.get(conn) {
             socket.wanted = true;
             self.rearm.push(conn);
@@ -311,6 +316,20 @@ impl ClientSockets {
         }
         for closed in &self.gone {
             ring.unregister_socket(token(closed.conn));
+        }
+    }
+
+    /// Reports each paused connection whose client has sent or read bytes since the last call.
+    pub(super) fn check_paused(&mut self, mut on_progress: impl FnMut(ConnId)) {
+        for (conn, bytes_before) in std::mem::take(&mut self.paused) {
+            let Some(socket) = self.get(conn) else {
+                continue;
+            };
+            let bytes = sys::bytes_exchanged(&socket.fd);
+            self.paused.insert(conn, bytes);
+            if bytes > bytes_before {
+                on_progress(conn);
+            }
         }
     }
 

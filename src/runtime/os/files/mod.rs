@@ -33,7 +33,7 @@ use std::io::{self, ErrorKind, IoSlice};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
-use std::sync::{Mutex, OnceLock};
+use std::sync::{Mutex, OnceLock, mpsc};
 
 fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
@@ -53,6 +53,8 @@ pub struct FileDisk {
     deletions: DeletionWatch,
     /// One per file system. Set once the server runs.
     reserves: OnceLock<Vec<DiskReserve>>,
+    /// Asks the thread of the reserves to free space for the log.
+    log_is_full: OnceLock<mpsc::SyncSender<()>>,
     shortages: AtomicU64,
     /// Free bytes of the log's file system, as last measured.
     free_bytes: AtomicU64,
@@ -102,6 +104,7 @@ impl FileDisk {
             locks: Mutex::new(locks),
             deletions: DeletionWatch::default(),
             reserves: OnceLock::new(),
+            log_is_full: OnceLock::new(),
             shortages,
             free_bytes,
         })

@@ -7,8 +7,8 @@ use super::reserve::DiskReserve;
 use falconer_core::log::DiskRoom;
 use falconer_core::log::disk::Errno;
 use std::os::unix::fs::MetadataExt;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use std::{fs, io, thread};
 
@@ -37,15 +37,22 @@ impl FileDisk {
         });
         self.measure_room();
         let disk = Arc::downgrade(self);
+        let (log_is_full, requests) = mpsc::sync_channel(1);
+        self.log_is_full.get_or_init(|| log_is_full);
         let refill = move || {
+            let mut must_release = false;
             while let Some(disk) = disk.upgrade() {
-                for reserve in disk.reserves().iter() {
-                    reserve.refill();
+                if let Some(reserve) = disk.reserves().last().filter(|_| must_release) {
+                    reserve.release_for_log();
+                } else {
+                    for reserve in disk.reserves().iter() {
+                        reserve.refill();
+                    }
                 }
                 disk.measure_room();
                 disk.check_for_deletions();
                 drop(disk);
-                thread::sleep(REFILL_EVERY);
+                must_release = requests.recv_timeout(REFILL_EVERY).is_ok();
             }
         };
         thread::Builder::new()
@@ -85,9 +92,10 @@ impl FileDisk {
     /// disk has failed.
     pub(crate) fn on_log_write_error(&self, errno: Errno) {
         if self.count(errno).is_full()
-            && let Some(reserve) = self.reserves().last()
+            && let Some(log_is_full) = self.log_is_full.get()
         {
-            reserve.release_for_log();
+            // Freeing space can wait for the disk. If the channel is full, a request is pending.
+            let _ = log_is_full.try_send(());
         }
     }
 

@@ -176,7 +176,7 @@ impl ConnectorState {
             has_history,
             incarnation: self.incarnation,
             uses: version,
-            reads: version::SNAPSHOT_WINDOW,
+            reads: version::LEASES,
         }
     }
 

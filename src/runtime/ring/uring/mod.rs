@@ -74,7 +74,7 @@ pub struct Uring {
     waker: Arc<Waker>,
     waker_count: Box<u64>,
     waker_armed: bool,
-    /// False until workers have their own CPUs, and after the kernel has failed to start one.
+    /// False after the kernel has failed to start a worker.
     may_use_workers: bool,
 }
 
@@ -98,7 +98,7 @@ impl Uring {
             waker,
             waker_count: Box::new(0),
             waker_armed: false,
-            may_use_workers: false,
+            may_use_workers: true,
         };
         ring.arm_waker();
         Ok(ring)
@@ -212,9 +212,7 @@ impl Uring {
     pub(super) fn set_worker_cpus(&mut self, cpus: &[usize]) -> io::Result<()> {
         self.uring
             .submitter()
-            .register_iowq_aff(&sys::cpu_set(cpus))?;
-        self.may_use_workers = true;
-        Ok(())
+            .register_iowq_aff(&sys::cpu_set(cpus))
     }
 
     fn push_write(
