@@ -34,7 +34,7 @@ PLACEHOLDERS = {"URL": "http://127.0.0.1:1", "HOST:": "127.0.0.1:1", "SCHEME|dig
 # Values to try for other flags, and for settings, until the release accepts one.
 FLAG_VALUES = [
     *("1", "1s", "/a", "digest:a:b", "127.0.0.1:1", "http://127.0.0.1:1", "world:anyone:r", "20000", "a=b"),
-    *("0x100000005", "SHA-256"),
+    *("0x100000005", "SHA-256", "/a=1"),
 ]
 SETTING_VALUES = [
     *("127.0.0.2", "a", "debug", "ruok", "sasl", "digest", "TLSv1.3", "TLS_AES_128_GCM_SHA256", "RULE:[1:$1]", "SHA256"),
