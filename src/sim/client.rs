@@ -19,7 +19,7 @@ use falconer_wire::create_mode::CreateMode;
 use falconer_wire::jute::JuteReader;
 use falconer_wire::record::{ConnectRequest, event, xid as xids};
 use falconer_wire::zxid::Zxid;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 
 /// Maximum requests in flight.
@@ -151,6 +151,11 @@ pub struct SimClient {
     stash: Vec<u8>,
     last_sent_ms: u64,
     last_received_ms: u64,
+    /// When each request in flight was sent, and the last that got a response.
+    sent_ms: VecDeque<u64>,
+    renewed_ms: Option<u64>,
+    /// On this connection the client has not kept to the timers of a stock client.
+    was_paused: bool,
     next_connect_ms: u64,
     silent_until_ms: u64,
     deaf_until_ms: u64,
@@ -201,6 +206,9 @@ impl SimClient {
             stash: Vec::new(),
             last_sent_ms: 0,
             last_received_ms: 0,
+            sent_ms: VecDeque::new(),
+            renewed_ms: None,
+            was_paused: false,
             next_connect_ms: 0,
             silent_until_ms: 0,
             deaf_until_ms: 0,
@@ -250,6 +258,24 @@ impl SimClient {
         self.link.is_some()
             && self.reads(now_ms)
             && now_ms > self.last_received_ms + self.timeout_ms * 2 / 3
+    }
+
+    pub(crate) fn session(&self) -> i64 {
+        self.session
+    }
+
+    pub(crate) fn has_borrowed_session(&self) -> bool {
+        self.borrowed
+    }
+
+    /// Returns when the client sent its last request that got a response on this connection.
+    pub(crate) fn renewed_ms(&self) -> Option<u64> {
+        self.renewed_ms.filter(|_| !self.was_paused)
+    }
+
+    /// Whether a stock client would now act on its locks.
+    pub(crate) fn believes_connected(&self, now_ms: u64) -> bool {
+        self.attached && !self.closing && !self.was_paused && !self.gives_up(now_ms)
     }
 
     /// Describes the client's state for a violation report.
@@ -317,6 +343,9 @@ impl SimClient {
         };
         let link = checker.connecting(hello, self.outgoing.len());
         self.link = Some(link);
+        self.sent_ms.clear();
+        self.renewed_ms = None;
+        self.was_paused = now_ms < self.silent_until_ms.max(self.deaf_until_ms);
         self.last_sent_ms = now_ms;
         self.last_received_ms = now_ms;
         link
@@ -390,6 +419,7 @@ impl SimClient {
         if self.faults.stops_reading && rng.chance(2) {
             self.deaf_until_ms = now_ms + rng.below(self.timeout_ms as usize) as u64;
         }
+        self.was_paused |= now_ms < self.silent_until_ms.max(self.deaf_until_ms);
         if let Some(recipe) = &mut self.recipe {
             if let Some(request) = recipe.next(&mut checker.recipes) {
                 self.request(request, None, checker, now_ms);
@@ -559,6 +589,7 @@ impl SimClient {
             }
         } else {
             self.waiting += 1;
+            self.sent_ms.push_back(now_ms);
         }
         self.last_sent_ms = now_ms;
         checker.sent(
@@ -616,6 +647,8 @@ impl SimClient {
                 self.password = password;
                 self.timeout_ms = timeout_ms as u64;
                 self.attached = true;
+                // It has waited for the handshake as long as its previous timeout allowed.
+                self.was_paused |= now_ms > self.last_sent_ms + self.timeout_ms * 2 / 3;
                 for credentials in std::mem::take(&mut self.credentials) {
                     self.request(SimRequest::Auth { credentials }, None, checker, now_ms);
                 }
@@ -659,6 +692,7 @@ impl SimClient {
                 record,
             } => {
                 self.waiting -= 1;
+                self.renewed_ms = self.sent_ms.pop_front();
                 self.tally.replies += 1;
                 self.last_zxid = zxid;
                 self.reply_zxid = zxid;

@@ -19,6 +19,7 @@ mod mistakes;
 pub mod model;
 pub mod mutants;
 pub mod net;
+mod outage;
 pub mod plan;
 mod preload;
 pub mod process;

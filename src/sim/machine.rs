@@ -62,6 +62,8 @@ pub struct SimMachine {
     /// The newest protocol version of the installed release. The running process may be older.
     pub reads: u16,
     pub paused_until_us: u64,
+    /// The shard of [`crate::plan::Fault::PauseThread`], and the end of the pause.
+    pub(crate) paused_thread: (Option<usize>, u64),
     pub slow_factor: u64,
     pub slow_until_us: u64,
     pub full_until_us: u64,
@@ -103,6 +105,7 @@ impl SimMachine {
             process: None,
             reads: version::NEWEST,
             paused_until_us: 0,
+            paused_thread: (None, 0),
             slow_factor: 1,
             slow_until_us: 0,
             full_until_us: 0,

@@ -448,8 +448,20 @@ pub const MUTANTS: &[(&str, &str)] = &[
         "no heartbeats are sent while a background thread has the tree",
     ),
     (
-        "ExpiryWaitsForCatchUp",
-        "sessions do not expire while their former server catches up",
+        "RespondsWithoutLease",
+        "a shard keeps responding although its sequencer hangs or its server is cut off",
+    ),
+    (
+        "ExpiresWithinLease",
+        "the leader expires the sessions of a silent server that may still respond",
+    ),
+    (
+        "LostReportsAreNotRepeated",
+        "session activity that was in flight on a broken link never reaches the leader",
+    ),
+    (
+        "StalledServerRenewsLease",
+        "sessions never expire on a server that sends no activity reports",
     ),
     (
         "NewVersionTooEarly",

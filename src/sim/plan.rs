@@ -29,6 +29,13 @@ pub enum Fault {
     Blackout { down_ms: u64 },
     /// The process is suspended; its disk and network continue.
     Pause { server: u16, for_ms: u64 },
+    /// One event loop hangs: that of `shard`, or else a dedicated sequencer. Shard 0 shares the
+    /// sequencer's thread.
+    PauseThread {
+        server: u16,
+        shard: Option<usize>,
+        for_ms: u64,
+    },
     /// The connection between two servers breaks.
     Reset { a: u16, b: u16 },
     /// A one-way partition that also blocks reconnects.
@@ -242,6 +249,12 @@ pub struct RunPlan {
     /// The servers have leader priorities.
     #[serde(default, skip_serializing_if = "is_default")]
     pub priorities: bool,
+    /// Servers exchange leases. Otherwise each takes its peers for an earlier release.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub leases: bool,
+    /// Clients give up on a silent server, as stock clients do.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub read_timeouts: bool,
     /// The server whose tree has a low limit.
     pub limited_server: Option<u16>,
     /// What each server has for trees and their old versions, beyond the size of an empty tree.
@@ -263,6 +276,8 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 const KINDS: usize = 21;
 /// The seeds with this remainder by 16 have leader priorities.
 const PRIORITY_SEEDS: u64 = 11;
+/// The seeds with this remainder by 16 have the links of an earlier release.
+const EARLIER_LINK_SEEDS: u64 = 4;
 /// The seeds with this remainder by 9 run in Keeper's mode.
 const KEEPER_SEEDS: u64 = 5;
 
@@ -302,6 +317,8 @@ impl RunPlan {
             scrubs: false,
             keeper_mode: false,
             priorities: false,
+            leases: false,
+            read_timeouts: false,
             limited_server: None,
             tree_room_bytes: None,
             log_bytes_max: None,
@@ -346,6 +363,8 @@ impl RunPlan {
             reconfigures: voters > 1 && rng.chance(30),
             founded: voters > 1 && rng.chance(20),
             tunes: true,
+            leases: seed % 16 != EARLIER_LINK_SEEDS,
+            read_timeouts: true,
             keeper_mode: seed % 9 == KEEPER_SEEDS,
             ..RunPlan::plain(seed)
         };
@@ -556,7 +575,12 @@ impl RunPlan {
             0 => Fault::Kill { server, down_ms },
             1 => Fault::PowerCut { server, down_ms },
             2 => Fault::Blackout { down_ms },
-            3 => Fault::Pause { server, for_ms },
+            3 if pick.is_multiple_of(2) => Fault::Pause { server, for_ms },
+            3 => Fault::PauseThread {
+                server,
+                shard: rng.below(self.shards + 1).checked_sub(1),
+                for_ms,
+            },
             4 => Fault::Reset {
                 a: server,
                 b: other,

@@ -29,6 +29,7 @@ pub enum Story {
     PoisonedRequest,
     LostMajority,
     FlippedBits,
+    LongOutage,
 }
 
 impl Story {
@@ -50,6 +51,7 @@ impl Story {
         Story::PoisonedRequest,
         Story::LostMajority,
         Story::FlippedBits,
+        Story::LongOutage,
     ];
 
     /// Picks a scenario, or `None` for independent random faults.
@@ -103,6 +105,7 @@ impl Story {
             .then(|| *operator.pick(&procedures))
             .or(slow)
             .or(flips)
+            .or(SimRng::new(seed ^ 0x1ea5).chance(6).then_some(LongOutage))
             .or(scenario)
             .or(operator.chance(6).then_some(LostMajority))
     }
@@ -138,6 +141,7 @@ impl Story {
             Story::PoisonedRequest => poisoned_request(plan, rng),
             Story::LostMajority => lost_majority(plan, rng),
             Story::FlippedBits => flipped_bits(plan, rng),
+            Story::LongOutage => crate::outage::long_outage(plan, rng),
         }
     }
 }

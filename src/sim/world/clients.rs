@@ -78,6 +78,8 @@ impl World {
     pub(super) fn client_turn(&mut self, client: usize) {
         let busy_us = if self.plan.has_sustained_slowness() {
             200_000
+        } else if self.plan.story == Some(Story::LongOutage) {
+            50_000
         } else {
             1000
         };
@@ -88,6 +90,7 @@ impl World {
         }
         let now_ms = self.now_ms();
         let awaits_quota = self.awaits_quota();
+        let only_pings = self.plan.story == Some(Story::LongOutage) && client > 2;
         let slot = &mut self.clients[client];
         if slot.client.gives_up(now_ms) {
             return self.cut_client(client);
@@ -101,7 +104,7 @@ impl World {
         slot.client.tick(&mut self.checker, now_ms);
         if !self.faults_over && awaits_quota {
             slot.client.set_quota(&mut self.checker, now_ms);
-        } else if !self.faults_over {
+        } else if !self.faults_over && !only_pings {
             for _ in 0..1 + self.rng.below(3) {
                 slot.client.act(&mut self.rng, &mut self.checker, now_ms);
             }
@@ -152,6 +155,7 @@ impl World {
             closing: false,
         });
         let name = slot.client.connect(&mut self.checker, now_ms);
+        self.beliefs.observe(&slot.client);
         self.checker.accepted(
             name,
             ConnKey {
@@ -266,7 +270,11 @@ impl World {
                 .wrapping_mul(0x100_0000_01b3)
                 ^ u64::from(*byte);
         }
-        slot.client.receive(&bytes, &mut self.checker, now_ms);
+        // Even an empty read restarts the client's timer.
+        if !bytes.is_empty() || !self.plan.read_timeouts {
+            slot.client.receive(&bytes, &mut self.checker, now_ms);
+        }
+        self.beliefs.observe(&slot.client);
         if closing {
             let leaves = self.machines[&server]
                 .process

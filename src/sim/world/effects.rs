@@ -48,6 +48,7 @@ impl World {
                         if let Some(before) = &before {
                             self.check_votes_kept(before);
                         }
+                        self.check_beliefs(&batch);
                         self.checker.observe(&batch, self.now_ms());
                     }
                 }

@@ -84,6 +84,15 @@ impl World {
                 self.machine(server).paused_until_us = now_us + for_ms * 1000;
                 Some("pause")
             }
+            Fault::PauseThread {
+                server,
+                shard,
+                for_ms,
+            } => {
+                let server = self.fault_target(server)?;
+                self.machine(server).paused_thread = (shard, now_us + for_ms * 1000);
+                Some("paused thread")
+            }
             Fault::Usurp { for_ms } => {
                 self.claimed_until_us = now_us + for_ms * 1000;
                 Some("usurpers")

@@ -36,6 +36,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 pub use crate::compat::plan::run;
 
+mod beliefs;
 mod clients;
 mod consumers;
 mod duplicate;
@@ -183,6 +184,17 @@ enum SimEvent {
     },
 }
 
+impl SimEvent {
+    /// Whether this event needs the thread of `shard`, or else that of a dedicated sequencer.
+    fn runs_on(self, shard: Option<usize>) -> bool {
+        match self {
+            SimEvent::ShardTurn { shard: own, .. } => shard == Some(own),
+            SimEvent::PipelineTurn { .. } | SimEvent::DiskDone { .. } => shard.unwrap_or(0) == 0,
+            _ => false,
+        }
+    }
+}
+
 /// The complete state of a simulation.
 pub struct World {
     plan: RunPlan,
@@ -200,6 +212,7 @@ pub struct World {
     visitors: BTreeMap<u16, (u64, ConnId)>,
     invariants: InvariantChecker,
     checker: ClientChecker,
+    beliefs: beliefs::SessionBeliefs,
     /// No fault is active, so sessions must survive and the leader must not change.
     quiet: bool,
     digests: BTreeMap<Zxid, u128>,
@@ -233,6 +246,7 @@ pub fn run_plan(plan: RunPlan) -> SimReport {
     let mut world = World::new(plan);
     world.run_faults();
     world.check_slow_catch_up();
+    world.check_expiry_during_outage();
     world.settle();
     world.report()
 }
@@ -258,6 +272,7 @@ impl World {
             lacks_quota: plan.quota,
             visitors: BTreeMap::new(),
             checker: ClientChecker::new(checker_settings(&plan)),
+            beliefs: Default::default(),
             quiet: false,
             digests: BTreeMap::new(),
             version_led: 0,
@@ -483,6 +498,10 @@ impl World {
         }
         if machine.paused_until_us > self.now_us {
             let until_us = machine.paused_until_us;
+            return self.at(until_us, event);
+        }
+        let (paused_shard, until_us) = machine.paused_thread;
+        if until_us > self.now_us && event.runs_on(paused_shard) {
             return self.at(until_us, event);
         }
         let Some(mut process) = machine.process.take() else {

@@ -74,9 +74,13 @@ impl World {
             .map_or(machine.reads, |process| process.reads)
     }
 
-    /// Returns the version that `server` advertises in its handshake. In one plan of four,
-    /// snapshots are sent as by release 0.3.0.
+    /// Returns the version that `server` advertises in its handshake. Without leases, some plans
+    /// also send snapshots as release 0.3.0 does.
     pub(super) fn link_version(&self, server: u16) -> u16 {
+        if self.plan.leases && self.reads(server) >= version::NEWEST {
+            return version::LEASES;
+        }
+
         // That release announces no priorities.
         let extended = if self.plan.seed.is_multiple_of(4) && !self.plan.priorities {
             version::LINK_EXTENSIONS

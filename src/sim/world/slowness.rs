@@ -3,6 +3,7 @@
 use super::*;
 use crate::net::LinkSpeed;
 use crate::plan::WorkloadFocus;
+use falconer_core::handoff::lease::lease_ms;
 use falconer_core::zab::message::EncodedPeerMessage;
 
 const CHECK_EVERY_MS: u64 = 100;
@@ -219,7 +220,10 @@ impl World {
         } else {
             writes_ms
         };
-        self.checker.none_overdue(now_ms, ENDING_MS + commit_ms);
+        // A new leader, or one that has lost a server, also waits for the lease.
+        let lease_ms = lease_ms(CheckerSettings::default().session_timeout_ms_max as u64);
+        self.checker
+            .none_overdue(now_ms, ENDING_MS + commit_ms + lease_ms);
     }
 
     /// Asserts, before lasting slowness ends, that every server has caught up (L7).
