@@ -81,8 +81,9 @@ declare_settings! {
         napi_busy_poll_us: u32 = 0, number(0, 10_000);
         /// Longest time for which the leader delays a log write to group more writes into it, in
         /// microseconds. It waits only for as many writes as were recently in flight, so a single
-        /// client is not delayed. 0: no delay.
-        commit_window_us: u32 = 0, number(0, 10_000);
+        /// client is not delayed. With the default, it waits at most half an fsync, and only while
+        /// that lowers the latency. 0: no delay.
+        commit_window_us: u32 = falconer_wire::limits::COMMIT_WINDOW_US_DEFAULT, number(0, 10_000);
         /// Longest time for which a thread that has responded to several clients stays asleep to
         /// handle their next requests together, in microseconds. Delays reads too. Needs io_uring.
         /// 0: wake for every request.
@@ -299,8 +300,8 @@ declare_settings! {
         /// How long a write to the leader's log may take before the leader steps down. If the other
         /// disks are slow too, the limit grows up to `syncLimit`.
         disk_stall_ms: u64 = 1000, number(100, 600_000);
-        /// How long a server without a leader keeps client connections open. Writes wait during
-        /// this time. At least twice `replication.election_timeout_ms`.
+        /// How long a server without a leader keeps client connections open, unless its lease ends
+        /// first. Writes wait during this time. At least twice `replication.election_timeout_ms`.
         leaderless_ms: u64 = 4000, number(200, 600_000);
         /// Ticks without progress after which a follower that is catching up starts over. The total
         /// time to catch up is not limited. Also the longest wait for votes.

@@ -243,6 +243,9 @@ pub struct RunPlan {
     /// Some servers use the apply stage or a group-commit window.
     #[serde(default, skip_serializing_if = "is_default")]
     pub tunes: bool,
+    /// Servers without a fixed group-commit window have the default one.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub adaptive_window: bool,
     /// The newest release stands in for ClickHouse Keeper.
     #[serde(default, skip_serializing_if = "is_default")]
     pub keeper_mode: bool,
@@ -295,6 +298,7 @@ impl RunPlan {
             quota: false,
             read_only: false,
             tunes: false,
+            adaptive_window: false,
             focus: WorkloadFocus::Everything,
             duration_ms: 2000,
             events_max: 200_000,
@@ -363,6 +367,7 @@ impl RunPlan {
             reconfigures: voters > 1 && rng.chance(30),
             founded: voters > 1 && rng.chance(20),
             tunes: true,
+            adaptive_window: true,
             leases: seed % 16 != EARLIER_LINK_SEEDS,
             read_timeouts: true,
             keeper_mode: seed % 9 == KEEPER_SEEDS,

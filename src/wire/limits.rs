@@ -5,6 +5,11 @@
 //! time in nanoseconds (see `pipeline::work`). This module holds only constants and has no
 //! dependencies.
 
+/// The longest adaptive group-commit window. After 5 ms an idle log writes a durability marker, for
+/// which the batch would then wait as well.
+#[doc(hidden)]
+pub const COMMIT_WINDOW_US_DEFAULT: u32 = 4000;
+
 /// Disk block size: the unit of log writes, padding and alignment.
 pub const BLOCK_BYTES: usize = 4096;
 

@@ -1,5 +1,4 @@
-//! Per-batch timestamps, from which the fsync, quorum and commit latency metrics are derived. They
-//! never affect behaviour.
+//! Per-batch timestamps, from which the fsync, quorum and commit latency metrics are derived.
 
 use crate::handoff::committed::BatchTimes;
 use crate::timing::Log;
@@ -22,6 +21,11 @@ pub struct BatchTimeline {
 impl BatchTimeline {
     pub fn write_begins(&mut self, now_us: u64) {
         self.writing_us = Some(now_us);
+    }
+
+    /// Returns the start of the log write in flight.
+    pub(crate) fn write_began_us(&self) -> Option<u64> {
+        self.writing_us
     }
 
     pub fn write_ended(&mut self, now_us: u64) {

@@ -18,8 +18,8 @@ use falconer_core::tree::TreeState;
 use falconer_core::zab::ZabConfig;
 use falconer_core::zab::priority::DEFAULT_PRIORITY;
 use falconer_wire::limits::{
-    DISK_LAG_BYTES_MAX, FRAME_BYTES_MAX, LARGE_STEP_NODES, PEER_WINDOW_BYTES, READ_WORK_MAX,
-    TURN_WORK_MAX,
+    COMMIT_WINDOW_US_DEFAULT, DISK_LAG_BYTES_MAX, FRAME_BYTES_MAX, LARGE_STEP_NODES,
+    PEER_WINDOW_BYTES, READ_WORK_MAX, TURN_WORK_MAX,
 };
 use falconer_wire::members::{Member, Members};
 use falconer_wire::version;
@@ -67,6 +67,7 @@ pub struct ProcessSettings {
     /// See [`crate::plan::RunPlan::tree_room_bytes`].
     pub(crate) tree_room_bytes: Option<usize>,
     pub(crate) log_bytes_max: Option<u64>,
+    pub(crate) adaptive_window: bool,
     /// Persists watermarks frequently and retains logs for lagging peers. Otherwise more syncs use
     /// snapshots.
     pub takes_notes: bool,
@@ -161,7 +162,13 @@ pub(super) fn server_options(settings: &ProcessSettings) -> ServerOptions {
             TreeState::new(true).memory_bytes().saturating_add(room)
         }),
         log_bytes_max: settings.log_bytes_max,
-        commit_window_us: if has_commit_window { 1000 } else { 0 },
+        commit_window_us: if has_commit_window {
+            1000
+        } else if settings.adaptive_window {
+            COMMIT_WINDOW_US_DEFAULT.into()
+        } else {
+            0
+        },
         apply_stage,
         restore_enabled: true,
         watch_replay: settings.has_consumers,

@@ -711,6 +711,7 @@ impl World {
             tunes: self.plan.tunes,
             tree_room_bytes: self.plan.tree_room_bytes,
             log_bytes_max: self.plan.log_bytes_max,
+            adaptive_window: self.plan.adaptive_window,
             takes_notes: self.plan.retains_logs
                 || self.plan.faults.iter().any(|(_, fault)| {
                     matches!(fault, Fault::RollBack { .. } | Fault::RestoreVolumes { .. })

@@ -1,23 +1,40 @@
 //! The group-commit window: keeps a small batch open for a moment, so that more writes share one
 //! log write.
 //!
-//! The clients that a commit releases usually write again at once. The window waits for them, but
-//! not longer than its limit. A single client is never delayed, because the batch that holds its
-//! write is already as large as expected.
+//! Without it, blocking writers form two groups that take turns, and each write waits for two
+//! fsyncs. The clients that a batch releases usually write again at once, so the next batch waits
+//! for them. A single client is never delayed, because its batch is already as large as expected.
+//!
+//! By default the window is adaptive. It lasts half an fsync, and is skipped ever more often while
+//! the clients do not return in time.
+
+use falconer_wire::limits::COMMIT_WINDOW_US_DEFAULT;
+use falconer_wire::zxid::Zxid;
 
 /// A batch of this many transactions is never held. Its log write costs little per transaction, and
 /// waiting would idle the disk.
 const TXNS_MAX: usize = 128;
+/// A shorter wait is within the inaccuracy of a timer, and no client returns that soon.
+const ADAPTIVE_US_MIN: u64 = 200;
+/// At this penalty, one batch in 65 tries the window.
+const PENALTY_MAX: u32 = 9;
 
 /// Decides whether the open batch waits for more transactions.
 #[derive(Default)]
 pub(super) struct CommitWindow {
     /// 0 disables the window.
     limit_us: u64,
+    /// The durations of the last three log writes.
+    fsyncs_us: [u64; 3],
+    /// The end of the last batch that is durable or committed.
+    completed: Zxid,
     /// The number of transactions at which the batch is closed at once.
     target: usize,
     /// Set while a batch is held.
     end_us: Option<u64>,
+    /// Rises with each wait that times out, and falls with each that succeeds.
+    penalty: u32,
+    batches_to_skip: u32,
 }
 
 impl CommitWindow {
@@ -28,25 +45,75 @@ impl CommitWindow {
         }
     }
 
-    /// Records that a batch of `committed` transactions was committed while `open` others waited
-    /// for the log.
-    pub(super) fn on_commit(&mut self, committed: usize, open: usize) {
-        let in_flight = committed + open;
+    /// An operator who sets another limit trades latency for larger batches, even on a fast disk.
+    fn is_adaptive(&self) -> bool {
+        self.limit_us == u64::from(COMMIT_WINDOW_US_DEFAULT)
+    }
+
+    pub(super) fn on_fsync(&mut self, took_us: u64) {
+        let [_, earlier_us, last_us] = self.fsyncs_us;
+        self.fsyncs_us = [earlier_us, last_us, took_us];
+    }
+
+    /// Records that the log is durable or committed up to `zxid`, while `open` transactions wait.
+    ///
+    /// The earlier of the two counts, because either lets the next batch start. In an ensemble the
+    /// leader's disk is usually done before the acknowledgements arrive.
+    pub(super) fn on_completed(&mut self, zxid: Zxid, open: usize) {
+        if zxid <= self.completed {
+            return;
+        }
+        let released = zxid.counter().saturating_sub(self.completed.counter());
+        self.completed = zxid;
+
         // The last few clients would hold up all others.
-        self.target = (in_flight - in_flight / 8).min(TXNS_MAX);
-        self.end_us = None;
+        let writers = released as usize + open;
+        self.target = (writers - writers / 16).min(TXNS_MAX);
+
+        if self.is_adaptive() && (writers > TXNS_MAX || self.batches_to_skip > 0) {
+            self.batches_to_skip = self.batches_to_skip.saturating_sub(1);
+            self.target = 0;
+        }
     }
 
     /// Returns whether a batch with `open` transactions must stay open.
     pub(super) fn holds(&mut self, open: usize, now_us: u64) -> bool {
-        let is_small = self.limit_us > 0 && (1..self.target).contains(&open);
-        let end_us = self.end_us.unwrap_or(now_us + self.limit_us);
-        if is_small && now_us >= end_us {
-            // The other clients have not come back, so stop expecting them.
-            self.target = 0;
+        let is_small = (1..self.target).contains(&open);
+        match self.end_us {
+            None if open == 0 => return false,
+            None if is_small && self.wait_us() > 0 => {
+                self.end_us = Some(now_us + self.wait_us());
+                return true;
+            }
+            None => {}
+            Some(end_us) if is_small && now_us < end_us => return true,
+            // Independent arrivals reach the target now and then, so a timeout weighs double.
+            Some(_) if is_small => {
+                self.penalty = (self.penalty + 2).min(PENALTY_MAX);
+                self.batches_to_skip = (1 << self.penalty) / 8;
+            }
+            Some(_) => self.penalty = self.penalty.saturating_sub(1),
         }
-        self.end_us = (is_small && now_us < end_us).then_some(end_us);
-        self.end_us.is_some()
+
+        self.target = 0;
+        self.end_us = None;
+        false
+    }
+
+    fn wait_us(&self) -> u64 {
+        if !self.is_adaptive() {
+            return self.limit_us;
+        }
+
+        // The median disregards a single slow write.
+        let mut fsyncs_us = self.fsyncs_us;
+        fsyncs_us.sort_unstable();
+        let wait_us = (fsyncs_us[1] / 2).min(self.limit_us);
+        if wait_us < ADAPTIVE_US_MIN {
+            0
+        } else {
+            wait_us
+        }
     }
 
     /// Returns when the batch that is being held must be closed.
@@ -58,42 +125,84 @@ impl CommitWindow {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::random::SimRng;
+
+    const ADAPTIVE: u64 = COMMIT_WINDOW_US_DEFAULT as u64;
+    const STEP_US: u64 = 10;
+
+    /// Returns the mean latency, in fsyncs, of writers that each pause for up to `pause_us` after a
+    /// response. The commit follows the leader's fsync by a tenth of it.
+    fn latency(limit_us: u64, fsync_us: u64, writers: usize, pause_us: usize) -> f64 {
+        let mut window = CommitWindow::new(limit_us);
+        let mut rng = SimRng::new(1);
+        let mut arrivals: Vec<u64> = (0..writers).map(|_| rng.below(pause_us) as u64).collect();
+        let mut done_us = None;
+        let mut writes = 0;
+        let mut total_us = 0;
+
+        for now_us in (0..2000 * fsync_us).step_by(STEP_US as usize) {
+            let open = arrivals.iter().filter(|at_us| **at_us <= now_us).count();
+            if done_us.take_if(|at_us| *at_us <= now_us).is_some() {
+                window.on_fsync(fsync_us);
+                window.on_completed(Zxid::new(1, writes), open);
+            }
+            if window.holds(open, now_us) || done_us.is_some() {
+                continue;
+            }
+
+            let committed_us = now_us + fsync_us * 11 / 10;
+            for at_us in arrivals.iter_mut().filter(|at_us| **at_us <= now_us) {
+                done_us = Some(now_us + fsync_us);
+                writes += 1;
+                total_us += committed_us - *at_us;
+                *at_us = committed_us + rng.below(pause_us) as u64;
+            }
+        }
+        total_us as f64 / f64::from(writes) / fsync_us as f64
+    }
 
     #[test]
-    fn a_single_client_is_not_delayed() {
-        let mut window = CommitWindow::new(500);
-        for now_us in [0, 100, 200] {
-            assert!(!window.holds(1, now_us));
-            window.on_commit(1, 0);
+    fn blocking_writers_share_one_fsync() {
+        for writers in [2, 3, 15, 48] {
+            assert!(latency(0, 1000, writers, 200) > 1.8, "{writers}");
+            assert!(latency(ADAPTIVE, 1000, writers, 200) < 1.3, "{writers}");
+        }
+    }
+
+    #[test]
+    fn the_window_steps_aside_where_it_does_not_help() {
+        let lone = (1000, 1, 200);
+        let fast_disk = (100, 15, 200);
+        let pausing = (1000, 4, 5000);
+        let independent = [(1000, 60, 200_000), (1000, 100, 50_000)];
+        for (fsync_us, writers, pause_us) in
+            [[lone, fast_disk, pausing].as_slice(), &independent].concat()
+        {
+            let ratio = latency(ADAPTIVE, fsync_us, writers, pause_us)
+                / latency(0, fsync_us, writers, pause_us);
+            assert!(ratio < 1.03, "{writers} writers: {ratio}");
         }
     }
 
     #[test]
     fn a_batch_is_closed_when_most_clients_are_back() {
         let mut window = CommitWindow::new(500);
-        window.on_commit(40, 24);
-        assert!(window.holds(24, 1000) && window.holds(55, 1200));
+        window.on_completed(Zxid::new(1, 40), 24);
+        assert!(window.holds(24, 1000) && window.holds(59, 1200));
         assert_eq!(window.end_us(), Some(1500));
-        assert!(!window.holds(56, 1300));
+        assert!(!window.holds(60, 1300));
         assert_eq!(window.end_us(), None);
     }
 
     #[test]
     fn the_limit_bounds_the_wait() {
         let mut window = CommitWindow::new(500);
-        window.on_commit(64, 0);
+        window.on_completed(Zxid::new(1, 64), 0);
         assert!(
             !window.holds(0, 0),
             "the wait starts with the first transaction"
         );
         assert!(window.holds(1, 1000) && window.holds(2, 1499));
         assert!(!window.holds(2, 1500) && !window.holds(3, 1501));
-    }
-
-    #[test]
-    fn a_limit_of_zero_disables_the_window() {
-        let mut window = CommitWindow::default();
-        window.on_commit(64, 0);
-        assert!(!window.holds(1, 0));
     }
 }

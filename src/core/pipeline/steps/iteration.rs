@@ -271,6 +271,9 @@ impl Pipeline {
 
     /// Reports the completion of a log write.
     pub fn on_log_written(&mut self, op: LogWriteId, result: Result<(), Errno>, now: ClockReading) {
+        if let Some(began_us) = self.timeline.write_began_us() {
+            self.commit_window.on_fsync(now.us - began_us);
+        }
         self.timeline.write_ended(now.us);
         self.journal
             .on_written(op, result, now.ms, &mut self.journal_effects);
@@ -583,6 +586,8 @@ impl Pipeline {
                 });
             }
             log::JournalEffect::Durable(position) => {
+                self.commit_window
+                    .on_completed(position.zxid, self.sequencer.open_txns());
                 self.timeline.durable(position.zxid, now.us);
                 self.sequencer.on_durable(position, now.ms);
             }
@@ -605,7 +610,7 @@ impl Pipeline {
                     "nothing is published while a snapshot is installed"
                 );
                 self.commit_window
-                    .on_commit(batch.txns().len(), self.sequencer.open_txns());
+                    .on_completed(batch.position().zxid, self.sequencer.open_txns());
                 let times = self.timeline.committed(&batch, self.leads(), now.us);
                 self.publish(batch, times);
             }

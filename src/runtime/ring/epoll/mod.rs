@@ -15,7 +15,7 @@ use falconer_core::log::LogWriteBuffer;
 use falconer_core::peer::ReceiveBuffers;
 use falconer_wire::aligned::AlignedBuf;
 use rustix::buffer::spare_capacity;
-use rustix::event::{Timespec, epoll};
+use rustix::event::{PollFd, PollFlags, Timespec, epoll, poll};
 use rustix::io::{Errno, retry_on_intr};
 use rustix::net::{RecvAncillaryBuffer, RecvFlags, SendAncillaryBuffer, SendFlags, SocketFlags};
 use std::collections::VecDeque;
@@ -391,10 +391,20 @@ impl Epoll {
             return Ok(());
         }
         let wait = wait.filter(|_| idle).unwrap_or_default();
-        let wait = Timespec {
+        let mut wait = Timespec {
             tv_sec: wait.as_secs() as i64,
             tv_nsec: i64::from(wait.subsec_nanos()),
         };
+
+        // `epoll_wait` rounds up to a millisecond, which can be several times the commit window.
+        if wait.tv_nsec % 1_000_000 != 0 {
+            let wait = std::mem::take(&mut wait);
+            match poll(&mut [PollFd::new(&self.epoll, PollFlags::IN)], Some(&wait)) {
+                Ok(_) | Err(Errno::INTR) => {}
+                Err(errno) => return Err(errno.into()),
+            }
+        }
+
         match epoll::wait(
             &self.epoll,
             spare_capacity(&mut self.ready_events),
