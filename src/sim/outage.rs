@@ -44,8 +44,12 @@ pub(crate) fn long_outage(plan: &mut RunPlan, rng: &mut SimRng) {
 /// restart.
 fn flapping_links(plan: &mut RunPlan, server: u16, mut at_ms: u64, rng: &mut SimRng) {
     while at_ms < plan.duration_ms {
-        let for_ms = 1500 + rng.below(2000) as u64;
-        plan.schedule_fault(at_ms, Fault::Isolate { server, for_ms });
+        let for_ms = *rng.pick(&[800, 800, 2000, 3500]);
+        let partitions = [
+            Fault::Isolate { server, for_ms },
+            Fault::Mute { server, for_ms },
+        ];
+        plan.schedule_fault(at_ms, *rng.pick(&partitions));
 
         at_ms += for_ms - 1;
         for peer in (1..=plan.servers()).filter(|peer| *peer != server) {
@@ -54,6 +58,6 @@ fn flapping_links(plan: &mut RunPlan, server: u16, mut at_ms: u64, rng: &mut Sim
         if rng.chance(20) {
             plan.schedule_fault(at_ms, Fault::Kill { server, down_ms: 1 });
         }
-        at_ms += 200 + rng.below(1000) as u64;
+        at_ms += *rng.pick(&[200, 200, 1000]);
     }
 }
