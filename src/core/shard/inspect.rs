@@ -57,6 +57,7 @@ impl Shard {
             queued_bytes,
             held_bytes,
             outstanding,
+            ..
         } = *self.cx.conns.usage();
         ShardReport {
             connections: self.cx.conns.count() as u64,
@@ -64,6 +65,7 @@ impl Shard {
             unparsed_bytes,
             queued_bytes,
             held_bytes,
+            future_zxid: self.cx.metrics.future_zxid(self.cx.now_ms),
             ..self.cx.metrics.stats
         }
     }

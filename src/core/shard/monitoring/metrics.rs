@@ -15,6 +15,8 @@ use falconer_wire::operation::Operation;
 use falconer_wire::zxid::Zxid;
 use std::net::SocketAddr;
 
+const FUTURE_ZXID_KEPT_MS: u64 = 60_000;
+
 /// Statistics of one shard, for the admin interfaces.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct ShardReport {
@@ -36,6 +38,8 @@ pub struct ShardReport {
     pub held_bytes: u64,
     /// Connections closed because of an out-of-order response from the leader.
     pub answers_astray: u64,
+    /// The zxid of the last client that was rejected for being ahead of this server, for a minute.
+    pub future_zxid: Option<Zxid>,
 }
 
 impl ShardReport {
@@ -52,6 +56,8 @@ pub(crate) struct ShardMetrics {
     pub meter: LatencyMeter,
     sampler: RequestSampler,
     limit_log: LimitLogThrottle,
+    /// The zxid of the last client that was ahead of this server, and when it was rejected.
+    future_client: Option<(Zxid, u64)>,
     /// Start of the current loop iteration.
     now_us: u64,
 }
@@ -72,6 +78,15 @@ impl ShardMetrics {
 
     pub(crate) fn take_samples(&mut self) -> (Vec<RequestSample>, Vec<SlowRequest>) {
         self.sampler.drain()
+    }
+
+    pub(crate) fn on_future_client(&mut self, zxid: Zxid, now_ms: u64) {
+        self.future_client = Some((zxid, now_ms));
+    }
+
+    pub(crate) fn future_zxid(&self, now_ms: u64) -> Option<Zxid> {
+        let (zxid, at_ms) = self.future_client?;
+        (now_ms < at_ms + FUTURE_ZXID_KEPT_MS).then_some(zxid)
     }
 
     /// Counts that the client at `peer` hit a limit, and logs it unless that limit was logged

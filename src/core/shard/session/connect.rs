@@ -218,6 +218,7 @@ impl Shard {
                     shard.handshakes.attach(&mut shard.cx, conn, request);
                 } else if until_ms <= shard.cx.now_ms {
                     tracing::info!(address = %conn.peer, %zxid, "closing connection: client saw a newer zxid");
+                    shard.cx.metrics.on_future_client(zxid, shard.cx.now_ms);
                     shard.cx.close(conn);
                 } else {
                     shard.handshakes.park(id, zxid);
