@@ -132,6 +132,20 @@ def test_a_rebuild_may_take_more_than_the_usual_size_of_the_files(make_server):
 
 
 @pytest.mark.time_limit(120)
+def test_one_rebuild_shows_which_positions_do_not_fit(make_server):
+    server = make_server({**SETTINGS, "feed.retention_mb": 256}).start()
+    client = connect(server.port)
+    client.create("/small")
+    client.create("/large", MEGABYTE)
+    zxids = [client.call(wire.SET_ACL, wire.set_acl_record("/large", wire.OPEN)).zxid for _ in range(300)]
+    end = client.set_data("/small", b"").mzxid
+    for zxid in zxids[:3]:
+        assert error_of(server.port, ZXID, (0, zxid, 0))[0] == TOO_OLD
+    assert metric(server, "feed_rebuilds") == 1
+    assert versions(Consumer(server.port, "/small", ZXID, (0, zxids[100], 0)), end) == [1]
+
+
+@pytest.mark.time_limit(120)
 def test_a_rebuild_without_the_memory_for_it_names_the_remedy(make_server):
     server = make_server(SETTINGS, prefix=["prlimit", f"--as={600 * MIB}"]).start()
     client = connect(server.port)

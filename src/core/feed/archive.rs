@@ -4,7 +4,7 @@
 //! the changes after its position, and a slow reader holds nothing. If a position cannot be served,
 //! the reader gets a final error; no error stops the server.
 
-use super::backfill::{Backfill, BackfillHost};
+use super::backfill::{Backfill, BackfillError, BackfillHost};
 use super::files::{ChangeFileLimits, ChangeFiles};
 use super::flags::FlagFile;
 use super::{ChangeBatch, FeedHub, feed_position};
@@ -73,9 +73,15 @@ struct ArchiveState {
     /// The positions that recent backfills have served or failed to serve, and when each may be
     /// tried again.
     backfilled: Vec<(RangeInclusive<Zxid>, u64)>,
+    /// A backfill has shown that no position before this zxid fits in this many bytes.
+    hopeless: Option<(Zxid, u64)>,
 }
 
 impl ArchiveState {
+    fn free_bytes(&self) -> u64 {
+        self.limits.bytes_max.saturating_sub(self.files.bytes())
+    }
+
     /// No file expires while a backfill runs, whose files must still lead to the others, or while
     /// its reader catches up.
     fn current_limits(&self, now_ms: u64) -> ChangeFileLimits {
@@ -124,6 +130,7 @@ impl<D: Disk> FeedArchive<D> {
                 is_backfilling: false,
                 rebuilt_kept_until_ms: 0,
                 backfilled: Vec::new(),
+                hopeless: None,
             }),
         }
     }
@@ -227,8 +234,7 @@ impl<D: Disk> FeedArchive<D> {
                     }
                     Some(start) => {
                         state.is_backfilling = true;
-                        let disk_bytes_max =
-                            state.limits.bytes_max.saturating_sub(state.files.bytes());
+                        let disk_bytes_max = state.free_bytes();
                         let backfill = Backfill {
                             source,
                             start,
@@ -251,7 +257,7 @@ impl<D: Disk> FeedArchive<D> {
     }
 
     /// Returns the zxid from which the changes after `after` can be rebuilt, unless that has just
-    /// been tried.
+    /// been tried or they are known not to fit.
     fn backfill_start(
         &self,
         state: &mut ArchiveState,
@@ -264,7 +270,10 @@ impl<D: Disk> FeedArchive<D> {
             .backfilled
             .iter()
             .any(|(positions, _)| positions.contains(&after));
-        if is_tried {
+        let is_hopeless = state
+            .hopeless
+            .is_some_and(|(before, bytes)| after < before && state.free_bytes() <= bytes);
+        if is_tried || is_hopeless {
             None
         } else {
             Backfill::find_start(&self.disk, source, after)
@@ -285,8 +294,14 @@ impl<D: Disk> FeedArchive<D> {
             state.rebuilt_kept_until_ms = now_ms + REBUILT_KEEP_MS;
             Some(state.files.start())
                 .filter(|oldest| *oldest <= after)
-                .ok_or(backfill.space_error())
+                .ok_or(backfill.space_error(Zxid::ZERO))
         });
+        if let Err(BackfillError::Space {
+            hopeless_before, ..
+        }) = result
+        {
+            state.hopeless = Some((hopeless_before, backfill.disk_bytes_max));
+        }
         let oldest = result.inspect_err(
             |error| tracing::warn!(%after, %error, "cannot rebuild old changes for a consumer"),
         );

@@ -15,6 +15,7 @@ use crate::tree::TreeState;
 use crate::tree::snapshot::{SnapshotLoadError, SnapshotLoader};
 use falconer_wire::batch::LogPosition;
 use falconer_wire::zxid::Zxid;
+use std::collections::VecDeque;
 
 /// The record of one batch may copy this fraction of the free memory.
 const COPY_DIVISOR: u64 = 64;
@@ -32,13 +33,41 @@ pub(super) enum BackfillError {
     )]
     Memory(u64),
     #[error(
-        "the changes do not fit in the {0} MiB that are left for change files; raise feed.retention_mb, or free disk space"
+        "the changes do not fit in the {mib} MiB that are left for change files; raise feed.retention_mb, or free disk space"
     )]
-    Space(u64),
+    Space {
+        mib: u64,
+        /// No position before this one can be served with that space. 0 if unknown.
+        hopeless_before: Zxid,
+    },
     #[error(transparent)]
     Log(#[from] LogReadError),
     #[error(transparent)]
     Io(#[from] Errno),
+}
+
+/// Finds how far back the latest changes could fit in a given space.
+#[derive(Default)]
+struct SpaceWindow {
+    /// The first zxid and the least size of each group of batches that may fit.
+    groups: VecDeque<(Zxid, u64)>,
+    bytes: u64,
+    hopeless_before: Zxid,
+}
+
+impl SpaceWindow {
+    fn push(&mut self, batches: &[ChangeBatch], bytes_max: u64) {
+        let bytes = batches.iter().map(ChangeBatch::stored_bytes_min).sum();
+        self.groups.push_back((batches[0].first_zxid, bytes));
+        self.bytes += bytes;
+
+        while self.bytes > bytes_max
+            && let Some((first_zxid, bytes)) = self.groups.pop_front()
+        {
+            self.bytes -= bytes;
+            self.hopeless_before = first_zxid;
+        }
+    }
 }
 
 /// What a backfill needs to know while it runs.
@@ -94,13 +123,18 @@ impl Backfill {
             self.apply_log(disk, host, tree, copy_bytes_max as usize)
         };
         match attempt(self.source.free_memory_bytes / COPY_DIVISOR) {
-            Err(BackfillError::Space(_)) => attempt(0),
+            Err(BackfillError::Space {
+                hopeless_before, ..
+            }) if self.after >= hopeless_before => attempt(0),
             result => result,
         }
     }
 
-    pub(super) fn space_error(&self) -> BackfillError {
-        BackfillError::Space(self.disk_bytes_max >> 20)
+    pub(super) fn space_error(&self, hopeless_before: Zxid) -> BackfillError {
+        BackfillError::Space {
+            mib: self.disk_bytes_max >> 20,
+            hopeless_before,
+        }
     }
 
     /// Loads the tree at the start, unless it is too large.
@@ -162,6 +196,8 @@ impl Backfill {
         let mut files = ChangeFiles::default();
         let mut pending = Vec::<ChangeBatch>::new();
         let mut pending_bytes = 0;
+        let mut window = SpaceWindow::default();
+        let mut fits = true;
         let mut failure = None;
         let read = feed::for_each(disk, &self.source.log, position, |batch| {
             let changes = ChangeRecorder::apply_batch(&mut tree, &batch, copy_bytes_max);
@@ -169,20 +205,21 @@ impl Backfill {
             pending_bytes += changes.memory_bytes();
             pending.push(changes);
             if is_last || pending_bytes >= PENDING_BYTES_MAX {
-                files.append(
-                    disk,
-                    std::mem::take(&mut pending).iter(),
-                    limits,
-                    (host.now_ms)(),
-                );
+                // Changes that do not fit are still measured, so that one pass answers all consumers.
+                window.push(&pending, self.disk_bytes_max);
+                if fits {
+                    files.append(disk, pending.iter(), limits, (host.now_ms)());
+                    fits = files.start() <= self.after;
+                }
+                pending.clear();
                 pending_bytes = 0;
-                failure = (files.start() > self.after).then(|| self.space_error());
-                failure = failure
-                    .take()
-                    .or(self.check_memory(tree.memory_bytes() as u64, host).err());
+                failure = self.check_memory(tree.memory_bytes() as u64, host).err();
             }
             failure.is_none() && !is_last
         });
+        if !fits && failure.is_none() {
+            failure = Some(self.space_error(window.hopeless_before));
+        }
         let incomplete = (files.end().zxid != self.end).then_some(LogReadError::Gone);
         match failure.or(read.err().or(incomplete).map(BackfillError::Log)) {
             None => Ok(files),

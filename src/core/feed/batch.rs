@@ -375,6 +375,12 @@ impl ChangeBatch {
         });
     }
 
+    /// Returns a lower bound on the batch's size in the change files, without previous values.
+    pub(super) fn stored_bytes_min(&self) -> u64 {
+        let stored = |change| (STORED_CHANGE_BYTES + self.encoded(change).len()) as u64;
+        self.changes.iter().map(stored).sum()
+    }
+
     /// Appends the start of the batch in the format of the change files, and returns the parts
     /// that follow it.
     pub(super) fn store(&self, out: &mut Vec<u8>) -> Vec<&[u8]> {
