@@ -34,6 +34,13 @@ def test_every_frame_ends_a_tls_record(secure_port):
             assert len(record) == 4 + int.from_bytes(record[:4], "big")
 
 
+def test_a_long_response_fills_its_tls_records(secure_port):
+    client = wire.open_session(wire.SecurePort(secure_port))
+    client.create("/large", bytes(900_000))
+    client.send(wire.GET_DATA, wire.path_watch("/large"))
+    assert [len(client.sock.recv(1 << 16)) for _ in range(54)] == [16 << 10] * 54
+
+
 def test_kazoo_sees_every_response_over_tls(secure_port):
     client = kazoo(secure_port)
     client._session_timeout = SESSION_S * 1000

@@ -7,7 +7,6 @@ use super::crypto::{FAST_GROUPS, PROVIDER, java_name};
 use super::error::TlsConfigError;
 use super::identity::{TlsRole, certified_key};
 use super::revocation::parse_list;
-use super::session::FRAGMENT_BYTES;
 use super::store::KeyStore;
 use super::trust::ClientVerifier;
 use rustls::crypto::{CipherSuiteCommon, CryptoProvider, ring};
@@ -150,12 +149,13 @@ pub(super) fn provider(
     }
 }
 
-/// Returns the suite with a record limit that suits records of [`FRAGMENT_BYTES`].
+/// Returns the suite with a record limit that suits short records. The session limits their total
+/// size.
 ///
 /// AES-GCM limits the blocks that one key encrypts, and rustls counts every record as 16 KiB. TLS
 /// 1.2 cannot change keys, so its connections would close much earlier than necessary.
 fn for_short_records(suite: SupportedCipherSuite) -> SupportedCipherSuite {
-    const SHORT_RECORDS_PER_RECORD: u64 = ((16 << 10) / FRAGMENT_BYTES) as u64;
+    const SHORT_RECORDS_PER_RECORD: u64 = 8;
     static SUITES: LazyLock<Vec<Tls12CipherSuite>> = LazyLock::new(|| {
         let adjust = |suite: &SupportedCipherSuite| {
             let SupportedCipherSuite::Tls12(suite) = *suite else {
@@ -217,7 +217,6 @@ impl TlsAcceptor {
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(key.clone())));
             // Java and OpenSSL clients list the most expensive suite first.
             config.ignore_client_order = true;
-            config.max_fragment_size = Some(FRAGMENT_BYTES);
             // No stock client resumes sessions, and the cache would be a mutex shared by all cores.
             config.send_tls13_tickets = 0;
             config.session_storage = Arc::new(NoServerSessionStorage {});

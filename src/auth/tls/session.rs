@@ -7,22 +7,20 @@
 
 use super::acceptor::{ServerConfigs, TlsAcceptor};
 use super::certificate::Certificate;
-use rustls::ServerConfig;
 use rustls::pki_types::UnixTime;
 use rustls::server::{Acceptor, ServerConnectionData, UnbufferedServerConnection};
 use rustls::unbuffered::{
     ConnectionState, EncodeError, EncodeTlsData, EncryptError, UnbufferedStatus, WriteTraffic,
 };
+use rustls::{ServerConfig, SupportedCipherSuite};
 use std::sync::Arc;
 
 /// Upper bound on a record's header, content type and authentication tag. TLS 1.2 needs 29.
 const RECORD_OVERHEAD_BYTES: usize = 32;
-/// Maximum plaintext per outgoing record. TLS allows 16 KiB, but rustls builds each record in its
-/// own buffer and copies it out. From 2 KiB on, libc copies with `rep movsb`, which is six times
-/// slower on some processors if source and destination are unfavourably aligned.
-const RECORD_BYTES: usize = 2000;
-/// `RECORD_BYTES` plus the record header, which rustls includes in its limit.
-pub(super) const FRAGMENT_BYTES: usize = RECORD_BYTES + 5;
+/// Maximum plaintext per record. Shorter records cost clients a system call and a wakeup each.
+const RECORD_BYTES: usize = 16 << 10;
+/// The plaintext that one AES-GCM key may encrypt. TLS 1.2 cannot change keys.
+const TLS12_BYTES_MAX: u64 = (1 << 24) * RECORD_BYTES as u64;
 /// Maximum input buffered during the handshake. No legitimate client sends this much.
 const HANDSHAKE_BYTES_MAX: usize = 128 << 10;
 
@@ -74,6 +72,8 @@ pub struct TlsSession {
     /// Handshake and alert records waiting to be sent.
     outgoing: Vec<u8>,
     sent_close_notify: bool,
+    /// The plaintext encrypted so far.
+    pub(super) sealed_bytes: u64,
     /// Set after an error; nothing more is read or written.
     has_failed: bool,
     /// An error in `seal`, which the next `receive` returns.
@@ -92,6 +92,7 @@ impl TlsSession {
             received: Vec::new(),
             outgoing: Vec::new(),
             sent_close_notify: false,
+            sealed_bytes: 0,
             has_failed: false,
             unreported: None,
         }
@@ -273,11 +274,17 @@ impl TlsSession {
         if self.has_failed || self.is_handshaking() || (parts.peek().is_none() && !close) {
             return;
         }
+        let is_exhausted = self.sealed_bytes >= TLS12_BYTES_MAX && self.has_limited_key();
+        let parts = parts.inspect(|part| self.sealed_bytes += part.len() as u64);
         let outcome = loop {
             match self.tls.process_tls_records(&mut self.received).state {
                 Ok(ConnectionState::EncodeTlsData(data)) => write_message(out, data),
                 Ok(ConnectionState::TransmitTlsData(data)) => data.done(),
                 Ok(ConnectionState::PeerClosed) => {}
+                Ok(ConnectionState::WriteTraffic(traffic)) if is_exhausted => {
+                    break write_plaintext(out, traffic, std::iter::empty(), true)
+                        .and(Err(exhausted_key()));
+                }
                 Ok(ConnectionState::WriteTraffic(traffic)) => {
                     break write_plaintext(out, traffic, parts, close);
                 }
@@ -290,6 +297,19 @@ impl TlsSession {
             self.unreported = Some(error);
         }
     }
+
+    fn has_limited_key(&self) -> bool {
+        matches!(
+            self.tls.negotiated_cipher_suite(),
+            Some(SupportedCipherSuite::Tls12(suite)) if suite.common.confidentiality_limit < u64::MAX
+        )
+    }
+}
+
+fn exhausted_key() -> rustls::Error {
+    rustls::Error::General(
+        "the session key has reached its record limit; TLS 1.3 has no such limit".into(),
+    )
 }
 
 fn connection(config: &Arc<ServerConfig>) -> UnbufferedServerConnection {
@@ -337,12 +357,7 @@ fn append(
         match written {
             Ok(_) => return Ok(()),
             Err(EncryptError::InsufficientSize(size)) => capacity = size.required_size,
-            Err(EncryptError::EncryptExhausted) => {
-                return Err(rustls::Error::General(
-                    "the session key has reached its record limit; TLS 1.3 has no such limit"
-                        .into(),
-                ));
-            }
+            Err(EncryptError::EncryptExhausted) => return Err(exhausted_key()),
         }
     }
 }

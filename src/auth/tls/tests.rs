@@ -155,7 +155,6 @@ fn a_fast_key_exchange_is_preferred() {
     );
 }
 
-/// Lowers the limit on records per key from 2^24 to 5.
 #[test]
 fn a_tls12_key_encrypts_as_many_blocks_in_short_records_as_in_long_ones() {
     let mut pair = Pair::new(client("TLSv1.2", None), &acceptor(ClientAuth::None));
@@ -170,6 +169,22 @@ fn a_tls12_key_encrypts_as_many_blocks_in_short_records_as_in_long_ones() {
     assert_eq!(suite.common.confidentiality_limit, 1 << 27);
 }
 
+#[test]
+fn a_tls12_key_encrypts_at_most_256_gib() {
+    for (version, expected) in [("TLSv1.2", &b"x"[..]), ("TLSv1.3", b"xx")] {
+        let mut pair = Pair::new(client(version, None), &acceptor(ClientAuth::None));
+        pair.exchange(1 << 20).unwrap();
+        pair.session.sealed_bytes = (256 << 30) - 1;
+        for _ in 0..2 {
+            let mut sealed = Vec::new();
+            pair.session.seal(b"x", false, &mut sealed);
+            pair.deliver(&sealed);
+        }
+        assert_eq!(pair.at_client, expected);
+    }
+}
+
+/// Lowers the limit on records per key from 2^24 to 5.
 #[test]
 fn an_exhausted_tls12_key_closes_the_session() {
     let SupportedCipherSuite::Tls12(suite) =
