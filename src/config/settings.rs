@@ -213,11 +213,12 @@ declare_settings! {
         set_watches_bytes_max: u64 = limits::SET_WATCHES_BYTES_MAX as u64,
             number(1024, SET_WATCHES_BYTES_MAX as u64);
         /// Total size of partially received requests. Above it, the connection with the largest is
-        /// closed.
-        unparsed_bytes_max: u64 = limits::UNPARSED_BYTES_MAX as u64, number(65536, 64 * GIB);
+        /// closed. By default only the free memory limits this.
+        unparsed_bytes_max: u64 = 64 * GIB, number(65536, 64 * GIB);
         /// Total size of unread responses and queued requests. Above it, each connection is limited
         /// to 64 KiB, and after one second the connection that holds the most is closed.
-        queued_bytes_max: u64 = limits::QUEUED_BYTES_MAX as u64, number(65536, 1024 * GIB);
+        /// By default only the free memory limits this.
+        queued_bytes_max: u64 = 1024 * GIB, number(65536, 1024 * GIB);
         /// Maximum number of requests on one connection that wait for a commit. Above it, the
         /// server stops reading from the connection.
         requests_per_connection_max: u64 = limits::PENDING_REQUESTS_MAX as u64, number(1, 100_000);
@@ -228,7 +229,7 @@ declare_settings! {
         /// wait.
         output_bytes_max: u64 = limits::OUTPUT_BYTES_MAX as u64, number(1024, GIB);
         /// Total size of unread watch events on one connection. Above it, the connection is closed.
-        event_bytes_max: u64 = limits::EVENT_BYTES_MAX as u64, number(1024, GIB);
+        event_bytes_max: u64 = GIB, number(1024, GIB);
         /// Total size of the identities that one connection adds with `addauth`. Above it,
         /// authentication fails and the connection is closed.
         identities_bytes_max: u64 = limits::IDENTITIES_BYTES_MAX as u64,
@@ -239,15 +240,14 @@ declare_settings! {
         acl_bytes_max: u64 = limits::ACL_BYTES_MAX as u64, number(64, ACL_BYTES_MAX as u64);
         /// Maximum number of paths that one connection watches. Further watches fail with
         /// SystemError.
-        watches_per_connection_max: u64 = limits::WATCHES_PER_CONNECTION_MAX as u64,
-            number(1, 100_000_000);
+        watches_per_connection_max: u64 = 100_000_000, number(1, 100_000_000);
         /// Maximum memory for the watches of one connection. Further watches fail with SystemError.
-        watch_bytes_per_connection_max: u64 = limits::WATCH_BYTES_PER_CONNECTION_MAX as u64,
-            number(65536, 64 * GIB);
+        watch_bytes_per_connection_max: u64 = 64 * GIB, number(65536, 64 * GIB);
         /// Maximum number of watches on one shard. Above it, each connection may still use 64 KiB.
-        watches_per_shard_max: u64 = limits::WATCHES_PER_SHARD_MAX as u64, number(1, 100_000_000);
+        watches_per_shard_max: u64 = 100_000_000, number(1, 100_000_000);
         /// Maximum memory for all watches. Above it, each connection may still use 64 KiB.
-        watch_bytes_max: u64 = limits::WATCH_BYTES_MAX as u64, number(65536, 1024 * GIB);
+        /// By default only the free memory limits this.
+        watch_bytes_max: u64 = 1024 * GIB, number(65536, 1024 * GIB);
         /// Maximum memory for nodes and sessions. Above it, writes that grow the tree fail with
         /// SystemError; deletes, reads and new sessions still succeed. The lowest value among the
         /// members applies. 0: three quarters of the memory that the server does not need for its

@@ -33,7 +33,7 @@ use falconer_core::sequencer::SequencerQueueStats;
 use falconer_core::shard::rates::RateLimiter;
 use falconer_core::shard::sampler::{RequestSample, SlowRequest};
 use falconer_core::shard::{
-    CreditPool, LongReply, NodeWatcher, ShardReport, WatchPage, WatchSample,
+    CreditPool, LongReply, NodeWatcher, ShardReport, SharedBudgets, WatchPage, WatchSample,
 };
 use falconer_core::timing::LatencyHistogram;
 use falconer_core::timing::Log;
@@ -308,6 +308,7 @@ pub(crate) struct ServerShared {
     /// Requests in flight on all shards. Maintained only if they are limited.
     pub outstanding: AtomicU64,
     pub credit_pool: Arc<CreditPool>,
+    pub budgets: Arc<SharedBudgets>,
     pub(crate) feed: Arc<FeedHub>,
     pub(crate) progress: Arc<LoadProgress>,
     pub(crate) load_permit: LoadPermit,
@@ -339,6 +340,7 @@ impl ServerShared {
                 .collect::<io::Result<_>>()?,
             pipeline: if dedicated { shards } else { 0 },
             shards,
+            budgets: Arc::new(plan.budgets()),
             plan,
             keeper: KeeperSection::default(),
             admission: ConnectionRegistry::new(shards),

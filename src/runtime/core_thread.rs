@@ -23,7 +23,7 @@ use falconer_config::thread_names::thread_name;
 use falconer_core::log::recovery::RecoveredLog;
 use falconer_core::pipeline::assembly::{PipelineParts, read_start_state};
 use falconer_core::pipeline::{AppliedTree, PipelineConfig, load_state};
-use falconer_core::shard::{ShardConfig, SharedBudgets};
+use falconer_core::shard::ShardConfig;
 use falconer_core::tree::TreeView;
 
 use falconer_wire::limits::LARGE_STEP_NODES;
@@ -50,7 +50,6 @@ pub(crate) struct CoreThreadArgs {
     pub disk: Arc<FileDisk>,
     pub recovered: Arc<RecoveredLog>,
     pub config: Arc<Settings>,
-    pub budgets: Arc<SharedBudgets>,
     pub milestones: mpsc::Sender<LifecycleEvent>,
     /// Applying has its own thread.
     pub has_apply_stage: bool,
@@ -177,7 +176,6 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
         recovered,
         config,
         has_apply_stage,
-        budgets,
         ..
     } = args;
     let loaded = recovered
@@ -252,7 +250,7 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
     };
     let shard = ShardDriver::new(
         links,
-        options.shard(shard_config, view, budgets),
+        options.shard(shard_config, view, server.budgets.clone()),
         tick_ms,
         config.client.requests_outstanding_max > 0,
     );

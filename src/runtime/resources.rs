@@ -7,8 +7,7 @@
 //!
 //! ```text
 //! memory ── own work: threads, queues of writes, allocator and kernel overhead
-//!        └─ the rest ── 3/4 the tree
-//!                    └─ 1/4 clients: 1/8 connections, 1/8 sessions, 1/8 partial requests, 2/8 queued bytes, 3/8 watches
+//!        └─ the rest: up to 3/4 for the tree, and for clients whatever is free
 //! ```
 
 use crate::config::{LimitsSection, Settings};
@@ -17,6 +16,7 @@ use crate::probe::RING_LOCKED_BYTES;
 use falconer_config::placement::ThreadPlacement;
 use falconer_core::feed::{ChangeFileLimits, FeedConfig};
 use falconer_core::sequencer::SequencerQueueLimits;
+use falconer_core::shard::{SESSION_BYTES, SOCKET_BYTES, SharedBudgets};
 use falconer_wire::limits::{
     BLOCK_BYTES, FORWARDED_BYTES_MAX, PEER_FRAME_BYTES_MAX, PEER_HANDSHAKES_MAX,
     PROPOSED_BYTES_MAX, SEGMENT_BYTES,
@@ -34,10 +34,9 @@ const BASE_BYTES: u64 = 24 * MIB;
 const CORE_BYTES: u64 = 6 * MIB;
 /// The fraction of memory that is left for fragmentation, socket buffers and dirty pages.
 const OVERHEAD_DIVISOR: u64 = 16;
-/// Memory of an idle connection, without and with TLS, and of a session without its connection.
+/// Memory of an idle connection, without and with TLS.
 const CONNECTION_BYTES: u64 = 2 << 10;
 const TLS_CONNECTION_BYTES: u64 = 8 << 10;
-const SESSION_BYTES: u64 = 256;
 /// Address space of a thread's stack, and the number of threads besides the two of each core.
 const STACK_BYTES: u64 = 2 * MIB;
 const BASE_THREADS: u64 = 24;
@@ -133,9 +132,8 @@ pub struct ResourcePlan {
     /// 0 for no limit, as in the settings.
     pub sessions: u64,
     pub(crate) sessions_per_address: u64,
-    pub(crate) unparsed_bytes: u64,
-    pub(crate) queued_bytes: u64,
-    pub(crate) watch_bytes: u64,
+    client_bytes: u64,
+    frame_bytes_max: usize,
     /// The change feed's buffer, which is part of `own_bytes`.
     pub(crate) feed_bytes: u64,
     pub(crate) is_feed_enabled: bool,
@@ -188,7 +186,6 @@ impl ResourcePlan {
             + feed_bytes
             + memory_bytes / OVERHEAD_DIVISOR;
         let rest_bytes = memory_bytes.saturating_sub(own_bytes).max(memory_bytes / 4);
-        let eighth = rest_bytes / 4 / 8;
         // A snapshot is one file, and can be larger than its tree.
         let tree_share = (rest_bytes / 4 * 3).min(system.file_bytes / 2);
 
@@ -221,38 +218,34 @@ impl ResourcePlan {
                 need: own_descriptors + CONNECTIONS_MIN,
             });
         }
+        let connection_bytes = if config.client.takes_tls() {
+            TLS_CONNECTION_BYTES
+        } else {
+            CONNECTION_BYTES
+        };
         let connections = match config.client.connections_max {
-            0 => (eighth
-                / if config.client.takes_tls() {
-                    TLS_CONNECTION_BYTES
-                } else {
-                    CONNECTION_BYTES
-                })
-            .max(CONNECTIONS_MIN),
+            0 => (rest_bytes / (connection_bytes + SOCKET_BYTES)).max(CONNECTIONS_MIN),
             configured => u64::from(configured),
         };
 
         // A value above the default is deliberate. Any other is an upper bound.
         let limits = &config.limits;
-        let defaults = LimitsSection::default();
-        let within = |share: u64, of: fn(&LimitsSection) -> u64| {
-            if of(limits) > of(&defaults) {
-                of(limits)
-            } else {
-                of(limits).min(share)
-            }
-        };
-        let sessions = within((eighth / SESSION_BYTES).max(CONNECTIONS_MIN), |limits| {
+        let sessions = if limits.sessions_max > LimitsSection::default().sessions_max {
             limits.sessions_max
-        });
+        } else {
+            limits
+                .sessions_max
+                .min((rest_bytes / SESSION_BYTES).max(CONNECTIONS_MIN))
+        };
         let address_share = if sessions < limits.sessions_max {
             (sessions / 2 / servers).max(1)
         } else {
             u64::MAX
         };
-        // The server must be able to hold a request or a response of the maximum size while the
-        // next one arrives.
-        let frames_bytes = 2 * (config.client.frame_bytes_max as u64 + 1);
+        let configured_client_bytes = limits
+            .unparsed_bytes_max
+            .saturating_add(limits.queued_bytes_max)
+            .saturating_add(limits.watch_bytes_max);
         let waiting_bytes = waiting_bytes as usize;
         Ok(ResourcePlan {
             system,
@@ -267,11 +260,8 @@ impl ResourcePlan {
             connections: connections.min(system.descriptors - own_descriptors),
             sessions,
             sessions_per_address: limits.sessions_per_address_max.min(address_share),
-            unparsed_bytes: within(eighth.max(frames_bytes), |limits| limits.unparsed_bytes_max),
-            queued_bytes: within((2 * eighth).max(frames_bytes), |limits| {
-                limits.queued_bytes_max
-            }),
-            watch_bytes: within(3 * eighth, |limits| limits.watch_bytes_max),
+            client_bytes: configured_client_bytes.min(rest_bytes),
+            frame_bytes_max: config.client.frame_bytes_max,
             feed_bytes,
             is_feed_enabled: config.feed.enabled,
             change_files: change_file_limits(config, system.disk_bytes),
@@ -288,27 +278,32 @@ impl ResourcePlan {
     }
 
     /// Returns the limit on partial requests, queued requests and responses, and watches together.
+    /// Clients reach it only while the tree is small.
     pub fn client_bytes(&self) -> u64 {
-        self.unparsed_bytes
-            .saturating_add(self.queued_bytes)
-            .saturating_add(self.watch_bytes)
+        self.client_bytes
     }
 
     /// Returns the limit on the old and the new tree together while one replaces the other, which
-    /// may borrow the clients' share.
+    /// may use all free memory.
     pub fn peak_bytes(&self) -> u64 {
         self.memory_bytes
             .saturating_sub(self.own_bytes)
             .max(self.tree_bytes)
     }
 
-    /// Returns the memory that the process may use, unless the tree's limit is set higher.
-    pub(crate) fn process_bytes(&self) -> u64 {
-        self.usable_bytes().max(self.tree_bytes)
+    /// Creates the pool that clients draw on.
+    pub(crate) fn budgets(&self) -> SharedBudgets {
+        let process_bytes = self.usable_bytes().max(self.tree_bytes);
+        SharedBudgets::with_memory(
+            self.memory_bytes,
+            process_bytes,
+            self.frame_bytes_max,
+            memory::anonymous_bytes,
+        )
     }
 
     /// Returns the size to which a tree of `tree_bytes` may grow in a process that has
-    /// `resident_bytes`. This catches memory that no share counts, such as the allocator's
+    /// `resident_bytes`. This catches memory that the plan does not count, such as the allocator's
     /// fragmentation.
     pub(crate) fn tree_budget(&self, tree_bytes: u64, resident_bytes: u64) -> u64 {
         self.usable_bytes()
@@ -322,10 +317,7 @@ impl ResourcePlan {
     /// Returns whether the limits add up to more memory than there is, because of the settings or
     /// the number of threads.
     pub fn is_overcommitted(&self) -> bool {
-        self.own_bytes
-            .saturating_add(self.tree_bytes)
-            .saturating_add(self.client_bytes())
-            > self.memory_bytes
+        self.own_bytes.saturating_add(self.tree_bytes) > self.memory_bytes
     }
 }
 
@@ -354,16 +346,11 @@ fn memory_within(mappable_bytes: u64, cores: u64) -> Result<u64, ResourceError> 
 
 impl fmt::Display for ResourcePlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [memory, own, tree, clients] = [
-            self.memory_bytes,
-            self.own_bytes,
-            self.tree_bytes,
-            self.client_bytes(),
-        ]
-        .map(|bytes| bytes / MIB);
+        let [memory, own, tree] =
+            [self.memory_bytes, self.own_bytes, self.tree_bytes].map(|bytes| bytes / MIB);
         write!(
             f,
-            "{memory} MiB, of which {tree} for the tree, {clients} for client buffers and watches, and {own} for the server's own work"
+            "{memory} MiB, of which up to {tree} for the tree and {own} for the server's own work; clients share what is free"
         )
     }
 }
@@ -402,10 +389,6 @@ mod tests {
         let plan = plan(AMPLE, |_| ()).unwrap();
         let defaults = LimitsSection::default();
         assert_eq!(
-            plan.client_bytes(),
-            defaults.unparsed_bytes_max + defaults.queued_bytes_max + defaults.watch_bytes_max
-        );
-        assert_eq!(
             (plan.sessions, plan.sessions_per_address),
             (defaults.sessions_max, defaults.sessions_per_address_max)
         );
@@ -440,7 +423,7 @@ mod tests {
                 ..AMPLE
             },
             |config| {
-                config.limits.watch_bytes_max = 3 << 30;
+                config.limits.tree_bytes_max = 3 << 30;
                 config.limits.sessions_max = 0;
                 config.client.connections_max = 1000;
             },
@@ -448,7 +431,7 @@ mod tests {
         let plan = plan.unwrap();
         assert_eq!(
             (
-                plan.watch_bytes,
+                plan.tree_bytes,
                 plan.sessions,
                 plan.connections + plan.own_descriptors
             ),

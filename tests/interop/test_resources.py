@@ -16,9 +16,9 @@ import time
 import urllib.request
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import admin_client
+import cgroups
 import pytest
 import servers
 import wire
@@ -34,7 +34,6 @@ needs_root = pytest.mark.may_skip("needs root, or belongs to .ci/long")
 MIB = 1 << 20
 VALUE = os.urandom(500_000)
 SETTINGS = {"tickTime": 2000, "maxClientCnxns": 0, "4lw.commands.whitelist": "*", "admin.enableServer": "false"}
-cgroup_numbers = itertools.count()
 
 
 @contextlib.contextmanager
@@ -199,33 +198,7 @@ def test_sixteen_shards_run_on_io_uring_with_8_mib_of_locked_memory(make_server)
 
 # ---- memory
 
-
-@pytest.fixture
-def memory_limit():
-    """A function that creates a child cgroup with a limit in MiB, and returns the prefix that runs a command in it."""
-    groups = dict(line.split(":", 2)[1:] for line in Path("/proc/self/cgroup").read_text().splitlines())
-    is_v1 = "memory" in groups
-    parent = Path("/sys/fs/cgroup/memory" + groups["memory"] if is_v1 else "/sys/fs/cgroup" + groups[""])
-    created = []
-
-    def create(mib):
-        group = parent / f"falconer-test-{os.getpid()}-{next(cgroup_numbers)}"
-        try:
-            group.mkdir()
-            created.append(group)
-            (group / ("memory.limit_in_bytes" if is_v1 else "memory.max")).write_text(str(mib * MIB))
-        except OSError as error:
-            pytest.skip(f"cannot create a memory cgroup: {error}")
-        return ["sh", "-c", f'echo $$ > {group}/cgroup.procs && exec "$@"', "sh"]
-
-    def is_removed(group):
-        with contextlib.suppress(OSError):
-            group.rmdir()
-        return not group.exists()
-
-    yield create
-    for group in created:
-        wire.eventually(lambda group=group: is_removed(group))
+memory_limit = cgroups.memory_limit
 
 
 @needs_root
@@ -248,7 +221,7 @@ def test_a_full_tree_and_greedy_clients_fit_in_128_mib(memory_limit, make_server
         for number in range(count // 2):
             client.delete(f"/n{number}")
         wire.eventually(lambda: accepts(client, "/later"))
-    assert metric(server, "partial_requests_closed") > 0
+        wire.eventually(lambda: metric(server, "partial_requests_closed") + metric(server, "readers_closed") > 0)
 
 
 @needs_root
@@ -356,12 +329,16 @@ def test_a_large_node_in_a_nearly_full_tree_is_read_and_rewritten_beside_a_write
 def test_one_address_gets_half_of_the_planned_sessions(memory_limit, make_server):
     # No session may expire before the last one is opened.
     server = make_server({**SETTINGS, "maxSessionTimeout": 180_000}, flags=["--shards", "1"], prefix=memory_limit(64)).start()
-    limit, opened = metric(server, "sessions_limit"), 0
-    with contextlib.suppress(wire.Closed, OSError):
-        while opened < limit:
-            wire.open_session(server.port, timeout_ms=180_000).close()
-            opened += 1
-    assert opened == limit // 2 and metric(server, "sessions_refused") == 1
+    limit = metric(server, "sessions_limit")
+
+    def open_and_leave(_):
+        wire.open_session(server.port, timeout_ms=180_000).close()
+
+    with ThreadPoolExecutor(16) as pool:
+        list(pool.map(open_and_leave, range(limit // 2)))
+    with pytest.raises(wire.Closed):
+        wire.open_session(server.port)
+    assert metric(server, "sessions_refused") == 1
 
 
 def overwrite(client: KazooClient, nodes: int, writes: int) -> None:

@@ -523,8 +523,8 @@ impl Sequencer {
     }
 
     /// Keeps the tree within `bytes` as well as its configured limit, and announces a change.
-    pub(crate) fn cap_tree_bytes(&mut self, bytes: usize) {
-        for (peer, message) in self.cx.memory.set_available_bytes(bytes) {
+    pub(crate) fn cap_tree_bytes(&mut self, bytes: usize, client_bytes: usize) {
+        for (peer, message) in self.cx.memory.set_available_bytes(bytes, client_bytes) {
             self.cx.outbox.send_to_peer(peer, message);
         }
     }

@@ -19,6 +19,9 @@ impl Shard {
     /// `on_sequencer_message` first, because some belong between its transactions.
     pub fn apply(&mut self, committed: &Arc<CommittedBatch>) {
         self.readers.on_batch(&mut self.cx, committed);
+        if let Some(batch) = committed.batch() {
+            self.cx.budgets.on_applied(batch.bytes().len());
+        }
         if self.is_concerned_by(committed) {
             self.apply_txns(committed);
         } else if let Some(batch) = committed.batch() {

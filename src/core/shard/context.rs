@@ -24,6 +24,7 @@ use crate::handoff::message::ToSequencer;
 use crate::keeper::KeeperProfile;
 use crate::tree::TreeView;
 use crate::watch::Watches;
+use falconer_wire::limits::SMALL_SHARE;
 use falconer_wire::zxid::Zxid;
 use std::fmt::Display;
 use std::sync::Arc;
@@ -67,10 +68,16 @@ pub(super) struct ShardContext {
 
 impl ShardContext {
     pub(super) fn new(
-        config: ShardConfig,
+        mut config: ShardConfig,
         state: Arc<TreeView>,
-        budgets: Arc<SharedBudgets>,
+        shared: Arc<SharedBudgets>,
     ) -> ShardContext {
+        // The budget keeps the limit that closes connections. The one in `config` only bounds what
+        // is built ahead of the clients' reading.
+        let budgets = ShardBudgets::new(shared.clone(), &config.bounds);
+        config.bounds.queued_bytes_max =
+            budgets.pool().read_ahead_bytes(budgets.queued.total) as usize;
+
         ShardContext {
             keeper: Arc::default(),
             iteration: 0,
@@ -85,9 +92,9 @@ impl ShardContext {
             history: ChangeHistory::default(),
             children_cache: ChildListCache::default(),
             conns: ConnectionTable::default(),
-            sessions: SessionTable::new(budgets.clone()),
+            sessions: SessionTable::new(shared),
             scheduler: Scheduler::new(config.credit_pool.clone()),
-            budgets: ShardBudgets::new(budgets, &config.bounds),
+            budgets,
             reservations: Vec::new(),
             outstanding_elsewhere: 0,
             submits: SubmitQueue::default(),
@@ -125,9 +132,9 @@ impl ShardContext {
 
     /// Returns whether there is time to serve a local request now, and memory for its response.
     pub(super) fn may_serve(&self, conn: &ClientConn, frame: &[u8]) -> bool {
-        let queued = self.conns.queued_bytes_with(conn);
-        let limit = self.config.bounds.queued_bytes_max as u64;
-        if !self.scheduler.is_round_spent() && queued < limit {
+        let own_bytes = conn.queued() + conn.held_reply_bytes();
+        let has_memory = self.has_memory_for_response(own_bytes);
+        if !self.scheduler.is_round_spent() && has_memory {
             return true;
         }
         if !self.scheduler.may_decode(frame) {
@@ -135,7 +142,7 @@ impl ShardContext {
         }
         let cost = cost::held_reply_bytes(&self.state, conn.session, frame, 0) as u64;
         self.scheduler.has_time(conn, cost)
-            && cost::may_take(queued, limit, conn.queued() as u64, cost)
+            && (has_memory || own_bytes as u64 + cost <= SMALL_SHARE)
     }
 
     #[inline]

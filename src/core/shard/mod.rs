@@ -32,6 +32,8 @@ pub use connection::conn;
 pub use inspect::{NodeWatcher, WatchPage, WatchSample};
 #[doc(hidden)]
 pub use limits::budgets::SharedBudgets;
+#[doc(hidden)]
+pub use limits::memory_pool::{SESSION_BYTES, SOCKET_BYTES};
 pub use limits::{bounds, rates};
 #[doc(hidden)]
 pub use monitoring::audit_lines::AuditLines;
@@ -115,6 +117,7 @@ impl Shard {
         self.delivery.begin_iteration();
         self.check_lease();
         self.cx.exchange_usage(self.delivery.watches_mut());
+        self.check_memory();
     }
 
     /// Resumes waiting connections within this iteration's budget. Call after moving submits into
@@ -284,10 +287,13 @@ impl Shard {
         self.cx.scheduler.has_writes_in_flight()
     }
 
-    /// Returns the time in ms at which the shard must next wake up for a delayed connection or for
-    /// credit.
+    /// Returns the time in ms at which the shard must next wake up for a delayed connection, for
+    /// credit or to free memory.
     pub fn wake_ms(&self) -> Option<u64> {
-        self.cx.scheduler.wake_ms(self.cx.now_ms)
+        let grant = self.cx.budgets.grant();
+        let eviction_ms = grant.eviction.map(|_| grant.until_ms);
+        let scheduled_ms = self.cx.scheduler.wake_ms(self.cx.now_ms);
+        scheduled_ms.into_iter().chain(eviction_ms).min()
     }
 
     pub fn state(&self) -> &Arc<TreeView> {

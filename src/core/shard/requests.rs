@@ -5,7 +5,6 @@ use super::connection::conn::{ClientConn, ConnPhase, InputFrame, split_header};
 use super::context::ShardContext;
 use super::keeper::detect_framing;
 use super::limits::client_limit::{ClientLimit, other_protocol};
-use super::limits::large_requests::LARGE_BYTES;
 use super::limits::scheduler::WaitReason;
 use super::write::writes::WriteOutcome;
 use super::{Shard, ShardAction};
@@ -14,13 +13,15 @@ use crate::cost;
 use crate::handoff::message::{ToSequencer, is_sequenced};
 use crate::tree::PREFETCHED_TOGETHER;
 use falconer_wire::code::Code;
-use falconer_wire::limits::INPUT_SLACK_BYTES;
+use falconer_wire::limits::{INPUT_SLACK_BYTES, OUTPUT_BYTES_MAX};
 use falconer_wire::request::{Request, leading_path, opcode};
 use falconer_wire::{extension, jute, response};
 use std::iter::{once, repeat_n};
 
 /// The sequencer is told whenever this much more of one request has arrived.
 const LARGE_REQUEST_STEP_BYTES: usize = 4 << 20;
+/// A connection with too many unread responses may send this multiple of `output_bytes_max`.
+const RECEIVE_AHEAD_FACTOR: usize = 64;
 
 impl Shard {
     /// Handles bytes received from a socket.
@@ -35,6 +36,8 @@ impl Shard {
             }
             if let Some(stream) = &mut conn.keeper {
                 stream.undecoded.add(bytes);
+            } else if conn.overflow.len() > 0 || conn.input.is_full() {
+                conn.overflow.add(bytes);
             } else {
                 let used = if conn.input.is_empty() {
                     shard.execute(conn, bytes)
@@ -57,6 +60,13 @@ impl Shard {
     pub(super) fn run(&mut self, conn: &mut ClientConn) {
         self.reads().serve_held(conn);
         self.execute_buffered(conn);
+        while conn.overflow.len() > 0
+            && !conn.input.is_full()
+            && let Some(chunk) = conn.overflow.pop()
+        {
+            self.cx.buffer_input(conn, &chunk);
+            self.execute_buffered(conn);
+        }
         while conn.keeper.is_some() && self.cx.decode_input(conn) {
             self.enforce_unparsed_limit(conn);
             self.execute_buffered(conn);
@@ -141,8 +151,8 @@ impl Shard {
                     used += 4 + frame.len();
                     conn.on_executed();
                 }
-                InputFrame::Partial if bytes.len() - used > LARGE_BYTES => {
-                    self.cx.pace_frame(conn, bytes.len() - used);
+                InputFrame::Partial if bytes.len() - used > INPUT_SLACK_BYTES => {
+                    self.cx.pace_frame(conn, &bytes[used..]);
                     break;
                 }
                 InputFrame::Partial => break,
@@ -298,8 +308,11 @@ impl ShardContext {
         let bounds = &self.config.bounds;
         let unparsed_bytes = self.conns.usage().unparsed_bytes + conn.unparsed() as u64;
         if conn.unparsed() < INPUT_SLACK_BYTES / 2
-            || conn.unsent() < bounds.output_bytes_max
-            || unparsed_bytes >= bounds.unparsed_bytes_max as u64 / 4
+            || conn.unsent() < self.output_bytes_max(conn)
+            || conn.unparsed() / RECEIVE_AHEAD_FACTOR
+                >= bounds.output_bytes_max.max(OUTPUT_BYTES_MAX)
+            || unparsed_bytes >= self.unparsed_bytes_max() / 4
+            || !self.budgets.grant().may_receive_ahead
         {
             return false;
         }
@@ -321,10 +334,7 @@ impl ShardContext {
         let bounds = &self.config.bounds;
         if conn.waits
             || !matches!(conn.phase, ConnPhase::Handshake | ConnPhase::Open)
-            || !conn.may_execute(
-                bounds,
-                bounds.output_bytes(self.conns.queued_bytes_with(conn)),
-            )
+            || !conn.may_execute(bounds, self.output_bytes_max(conn))
         {
             return false;
         }

@@ -254,9 +254,12 @@ struct ConnectionWatches {
 
 /// Estimates the memory used by one watch, assuming that no other connection watches the path.
 pub fn watch_bytes(path_bytes: usize) -> usize {
-    const TABLES: usize = 100;
-    path_bytes + TABLES
+    path_bytes + PATH_ENTRY_BYTES + WATCHER_BYTES
 }
+
+/// Memory of a watched path without its text, and of each of its watchers.
+const PATH_ENTRY_BYTES: usize = 68;
+const WATCHER_BYTES: usize = 32;
 
 /// Counts of the data watch table, as reported by `wchs`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -285,6 +288,8 @@ pub struct Watches {
     data: DataWatches,
     child_watches: usize,
     bytes: usize,
+    /// Unlike `bytes`, this counts each path once.
+    memory_bytes: usize,
     /// The memory of the other shards' watches, which count towards the same limit.
     pub(crate) bytes_elsewhere: usize,
     /// Number of recursive watches per tree level.
@@ -310,6 +315,7 @@ impl Watches {
             data: DataWatches::default(),
             child_watches: 0,
             bytes: 0,
+            memory_bytes: 0,
             bytes_elsewhere: 0,
             recursive: BTreeMap::new(),
             anchored: BTreeMap::new(),
@@ -454,6 +460,7 @@ impl Watches {
         if let Some(at) = self.find_hashed(path, hash) {
             return at;
         }
+        self.memory_bytes += PATH_ENTRY_BYTES + path.len();
         let at = self.paths.insert(WatchedPath {
             path: path.into(),
             hash,
@@ -480,9 +487,11 @@ impl Watches {
         if modes == 0 && watching.paths.remove(&at) {
             watching.bytes -= bytes;
             self.bytes -= bytes;
+            self.memory_bytes -= WATCHER_BYTES;
         } else if modes != 0 && watching.paths.insert(at) {
             watching.bytes += bytes;
             self.bytes += bytes;
+            self.memory_bytes += WATCHER_BYTES;
         }
         if watching.paths.is_empty() {
             self.conns.remove(&conn);
@@ -490,6 +499,7 @@ impl Watches {
         }
         if self.paths.get(at).watchers.is_empty() {
             let watched = self.paths.remove(at);
+            self.memory_bytes -= PATH_ENTRY_BYTES + watched.path.len();
             self.index.remove(watched.hash as u32, at);
             self.backlog.drop_until(at, u64::MAX);
         }
@@ -623,6 +633,32 @@ impl Watches {
     /// Returns the memory used by the watches of one connection.
     pub fn bytes_of(&self, conn: ConnId) -> usize {
         self.conns.get(&conn.0).map_or(0, |watching| watching.bytes)
+    }
+
+    /// Returns the memory of the tables, which hold each path once.
+    #[doc(hidden)]
+    pub fn memory_bytes(&self) -> usize {
+        self.memory_bytes
+    }
+
+    /// Estimates a connection's part of [`Watches::memory_bytes`]. The watchers of a path share its
+    /// cost, and a few of the connection's paths stand for all.
+    pub(crate) fn memory_of(&self, conn: ConnId) -> usize {
+        const SAMPLES_PER_END: usize = 8;
+        let Some(watching) = self.conns.get(&conn.0) else {
+            return 0;
+        };
+
+        let first = watching.paths.iter().take(SAMPLES_PER_END);
+        let last = watching.paths.iter().rev().take(SAMPLES_PER_END);
+        let mut unshared_bytes = 0;
+        let mut shared_bytes = 0;
+        for watched in first.chain(last).map(|at| self.paths.get(*at)) {
+            let path_bytes = PATH_ENTRY_BYTES + watched.path.len();
+            unshared_bytes += WATCHER_BYTES + path_bytes;
+            shared_bytes += WATCHER_BYTES + path_bytes / watched.watchers.len();
+        }
+        (watching.bytes as u128 * shared_bytes as u128 / unshared_bytes as u128) as usize
     }
 
     /// Returns the counts that `wchs` reports.

@@ -495,3 +495,24 @@ fn a_new_watch_does_not_fire_for_a_just_freed_path() {
     assert_eq!(fire(&mut watches, "/a", 2), []);
     assert_eq!(fire(&mut watches, "/b", 2).len(), 1);
 }
+
+#[test]
+fn watchers_share_the_memory_of_a_path() {
+    let mut watches = Watches::new([0; 16]);
+    let conns = || (0..11).map(ConnId);
+    for conn in conns() {
+        // Only the last connection has paths of its own.
+        for number in 0..100 {
+            let path = format!("/{}{number:0930}", conn.0 / 10);
+            watches.add(&path, conn, WatchKind::Data);
+        }
+    }
+    let parts: Vec<usize> = conns().map(|conn| watches.memory_of(conn)).collect();
+    assert_eq!(parts.iter().sum::<usize>(), watches.memory_bytes());
+    assert!(parts[10] > 7 * parts[0]);
+
+    for conn in conns() {
+        watches.drop_conn(conn, usize::MAX);
+    }
+    assert_eq!(watches.memory_bytes(), 0);
+}

@@ -39,7 +39,7 @@ pub(super) fn of(
         data_bytes: state.data_bytes(),
         sessions: state.session_count() as u64,
         watches: watches.watch_count() as u64,
-        watch_bytes: watches.bytes() as u64,
+        watch_bytes: watches.memory_bytes() as u64,
         data_watches: data.watches as u64,
         watched_paths: data.paths as u64,
         watching_connections: data.conns as u64,

@@ -501,6 +501,9 @@ impl ShardDriver {
     fn perform(&mut self, ring: &mut IoRing, action: ShardAction, now: ClockReading) {
         match action {
             ShardAction::Flush(conn) => self.flush(ring, conn),
+            ShardAction::Close(conn) if self.machine.is_aborted(conn) => {
+                self.sockets.close_now(conn)
+            }
             ShardAction::Close(conn) => {
                 self.sockets.close(conn, now.ms);
                 self.flush(ring, conn);

@@ -44,7 +44,6 @@ use falconer_config::placement::ThreadPlacement;
 use falconer_core::feed::{FeedHub, newest_change_file};
 use falconer_core::log::recovery::RecoveredLog;
 use falconer_core::pipeline;
-use falconer_core::shard::SharedBudgets;
 use falconer_core::shard::rates::RateLimiter;
 use falconer_wire::limits::{COMMIT_RING_SLOTS, DOWN_RING_SLOTS, SHARDS_MAX, SUBMIT_RING_BYTES};
 use falconer_wire::members::{Member, Members};
@@ -235,7 +234,7 @@ fn log_plan(plan: &ResourcePlan) {
     );
     if plan.is_overcommitted() {
         tracing::warn!(
-            "the memory limits add up to more than is available: lower threads.shards or the settings in [limits], or add memory"
+            "the memory limits add up to more than is available: lower threads.shards or limits.tree_bytes_max, or add memory"
         );
     }
 }
@@ -359,10 +358,6 @@ impl RunningServer {
             files.watch(move || milestones.send(LifecycleEvent::Reload).is_ok())?;
         }
         let mut cores = Vec::new();
-        let budgets = Arc::new(SharedBudgets::with_memory(
-            server.plan.process_bytes(),
-            crate::os::memory::anonymous_bytes,
-        ));
         for (core, (((commits, submits), responses), first_view)) in readers
             .into_iter()
             .zip(submit_ends)
@@ -419,7 +414,6 @@ impl RunningServer {
                 disk: disk.clone(),
                 recovered: recovered.clone(),
                 config: config.clone(),
-                budgets: budgets.clone(),
                 milestones: sender.clone(),
                 has_apply_stage: placements.apply().is_some(),
                 log_worker_cpus: if core == server.pipeline {

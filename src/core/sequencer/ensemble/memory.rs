@@ -138,12 +138,19 @@ impl EnsembleMemory {
         self.peers.insert(peer, limits);
     }
 
-    /// Keeps the tree within `bytes` as well as its configured limit. Returns the announcements to
+    /// Keeps the tree within `bytes` as well as its configured limit. Its current version may also
+    /// take the `client_bytes` that closing connections would free. Returns the announcements to
     /// send.
-    pub(crate) fn set_available_bytes(&mut self, bytes: usize) -> Vec<(u16, EncodedPeerMessage)> {
+    pub(crate) fn set_available_bytes(
+        &mut self,
+        bytes: usize,
+        client_bytes: usize,
+    ) -> Vec<(u16, EncodedPeerMessage)> {
         self.available_bytes = bytes;
         let old = self.own.tree_bytes;
-        let new = bytes.min(self.configured_tree_bytes);
+        let new = bytes
+            .saturating_add(client_bytes)
+            .min(self.configured_tree_bytes);
         if new == old {
             return Vec::new();
         }

@@ -195,7 +195,7 @@ impl ShardContext {
     fn enforce_event_limit(&mut self, conn: &mut ClientConn) {
         let bounds = &self.config.bounds;
         let bytes = conn.event_bytes;
-        let is_memory_short = self.conns.queued_bytes_with(conn) > bounds.queued_bytes_max as u64;
+        let is_memory_short = self.conns.queued_bytes_with(conn) > self.budgets.queued.available();
         let limit = if is_memory_short {
             SMALL_SHARE as usize
         } else {
@@ -208,6 +208,7 @@ impl ShardContext {
                 format_args!("{bytes} bytes of unread watch events, limit is {limit}"),
             );
         }
+        self.close_if_exhausted(conn);
     }
 }
 

@@ -272,12 +272,7 @@ impl Shard {
         self.readers.queue.fetching.remove(&reader);
         self.with_conn(id, |shard, conn| {
             // Half of the output limit, so that the connection's requests are still executed.
-            let limit = shard
-                .cx
-                .config
-                .bounds
-                .output_bytes(shard.cx.conns.queued_bytes_with(conn))
-                / 2;
+            let limit = shard.cx.output_bytes_max(conn) / 2;
             let wait = match (
                 limit
                     .clamp(1, OUTPUT_BYTES_MAX)

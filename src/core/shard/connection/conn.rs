@@ -5,7 +5,7 @@
 //! stops receiving when asked to pause.
 
 use super::backlog::{CHUNK_BYTES, OutputBacklog, OutputPart};
-use super::input::InputBuffer;
+use super::input::{InputBuffer, InputOverflow};
 use crate::acl::identities::Identities;
 use crate::conn_id::ConnId;
 use crate::shard::changes::replay::ReplayPhase;
@@ -204,6 +204,10 @@ pub struct ClientConn {
     pub barrier_turn: u64,
     pub figures: ConnStats,
     pub input: InputBuffer,
+    /// Follows `input`.
+    pub(crate) overflow: InputOverflow,
+    /// Closed without sending the remaining output.
+    pub(crate) is_aborted: bool,
     /// The client accepts a read-only session, and the server offers them.
     pub(crate) accepts_read_only: bool,
     pub(crate) replay: ReplayPhase,
@@ -211,7 +215,7 @@ pub struct ClientConn {
     pub(crate) keeper: Option<Box<KeeperStream>>,
     /// The next request's place in the queue for memory.
     pub(crate) memory_ticket: Option<Ticket>,
-    /// How much of a large frame may arrive before it needs memory again.
+    /// How much of a long frame may arrive before it needs memory again.
     pub(crate) admitted_frame_bytes: usize,
     /// Since when the next write has found the pipeline full.
     pub(crate) blocked_since_us: Option<u64>,
@@ -262,6 +266,8 @@ impl ClientConn {
             barrier_turn: u64::MAX,
             figures: ConnStats::default(),
             input: InputBuffer::default(),
+            overflow: InputOverflow::default(),
+            is_aborted: false,
             accepts_read_only: false,
             replay: ReplayPhase::NotStarted,
             keeper: None,
@@ -363,6 +369,7 @@ impl ClientConn {
     /// Returns the bytes of input that are incomplete or not yet executed.
     pub fn unparsed(&self) -> usize {
         self.input.len()
+            + self.overflow.len()
             + self
                 .keeper
                 .as_ref()
@@ -372,6 +379,24 @@ impl ClientConn {
     /// Returns the bytes of output, withheld responses and held requests.
     pub fn queued(&self) -> usize {
         self.unsent() + self.withheld_bytes + self.held()
+    }
+
+    /// Returns the memory that its admitted requests have yet to allocate: for the rest of a long
+    /// frame, and for the responses to held requests.
+    pub(crate) fn promised_bytes(&self) -> usize {
+        self.admitted_frame_bytes.saturating_sub(self.input.len()) + self.held_reply_bytes
+    }
+
+    /// Returns the memory of its requests and responses, including what is promised.
+    pub(crate) fn buffer_bytes(&self) -> usize {
+        self.unparsed() + self.queued() + self.promised_bytes()
+    }
+
+    /// Discards the output of a closing connection.
+    pub(crate) fn abort(&mut self) {
+        self.is_aborted = true;
+        self.backlog = OutputBacklog::default();
+        self.output = Vec::new();
     }
 
     /// Appends a withheld response to the output.
@@ -393,6 +418,8 @@ impl ClientConn {
         self.held = VecDeque::new();
         self.held_reply_bytes = 0;
         self.input = InputBuffer::default();
+        self.overflow = InputOverflow::default();
+        self.admitted_frame_bytes = 0;
         if let Some(stream) = &mut self.keeper {
             stream.undecoded = InputBuffer::default();
         }

@@ -9,13 +9,16 @@ use crate::conn_id::ConnId;
 use falconer_wire::prefetch;
 use std::net::SocketAddr;
 
-/// Resources that connections hold. The fields are those of the same names in `ShardReport`.
+/// Resources that connections hold. The first four fields are those of the same names in `ShardReport`.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) struct ConnectionUsage {
     pub unparsed_bytes: u64,
     pub queued_bytes: u64,
     pub held_bytes: u64,
     pub outstanding: u64,
+    pub promised_bytes: u64,
+    /// Long frames that have been given memory and are not yet executed.
+    pub admitted_frames: u64,
 }
 
 impl ConnectionUsage {
@@ -24,6 +27,15 @@ impl ConnectionUsage {
         self.queued_bytes = change(self.queued_bytes, conn.queued() as u64);
         self.held_bytes = change(self.held_bytes, conn.held() as u64);
         self.outstanding = change(self.outstanding, conn.pending.len() as u64);
+        let has_frame = conn.admitted_frame_bytes > 0;
+        if has_frame || conn.held_reply_bytes() > 0 {
+            self.promised_bytes = change(self.promised_bytes, conn.promised_bytes() as u64);
+            self.admitted_frames = change(self.admitted_frames, has_frame.into());
+        }
+    }
+
+    pub(crate) fn buffer_bytes(&self) -> u64 {
+        self.unparsed_bytes + self.queued_bytes + self.promised_bytes
     }
 }
 

@@ -23,7 +23,12 @@ impl Shard {
         if self.shutdown.is_some() {
             return None;
         }
-        if let Some(limit) = self.cx.config.exceeded_connection_limit(peer, counts) {
+        let exceeded = if self.cx.has_memory_for_connection(counts) {
+            self.cx.config.exceeded_connection_limit(peer, counts)
+        } else {
+            Some("memory is short".into())
+        };
+        if let Some(limit) = exceeded {
             self.cx
                 .metrics
                 .on_limit(ClientLimit::Connections, peer, || {

@@ -1,7 +1,9 @@
 //! A connection's buffer of received but unexecuted bytes. Requests are consumed from the front,
 //! possibly thousands one by one, and each byte is moved at most once on average.
 
+use super::backlog::CHUNK_BYTES;
 use falconer_wire::limits::FRAME_BYTES_CEILING;
+use std::collections::VecDeque;
 
 /// Moving more than this would stall the event loop, so capacity for the whole frame or the longest
 /// setWatches is reserved at once. Its pages are only allocated on first use.
@@ -32,6 +34,18 @@ impl InputBuffer {
         self.bytes.is_empty()
     }
 
+    /// Returns whether further bytes belong in an [`InputOverflow`]: the buffer is long, and its
+    /// first frame is complete.
+    pub(crate) fn is_full(&self) -> bool {
+        self.len() > LONG_BYTES / 2 && self.len() >= 4 + self.first_frame_bytes()
+    }
+
+    fn first_frame_bytes(&self) -> usize {
+        self.waiting()
+            .first_chunk()
+            .map_or(0, |len| u32::from_be_bytes(*len) as usize)
+    }
+
     pub fn add(&mut self, bytes: &[u8]) {
         if bytes.len() > self.bytes.spare_capacity_mut().len() {
             self.make_room(bytes.len());
@@ -46,11 +60,7 @@ impl InputBuffer {
         if more <= self.bytes.spare_capacity_mut().len() {
             return;
         }
-        let frame_bytes = self
-            .waiting()
-            .first_chunk()
-            .map_or(0, |len| u32::from_be_bytes(*len) as usize)
-            .min(FRAME_BYTES_CEILING);
+        let frame_bytes = self.first_frame_bytes().min(FRAME_BYTES_CEILING);
         if self.bytes.len() > LONG_BYTES {
             self.bytes.reserve(frame_bytes.max(8 * LONG_BYTES));
         } else {
@@ -68,6 +78,36 @@ impl InputBuffer {
         if self.consumed == self.bytes.len() {
             *self = InputBuffer::default();
         }
+    }
+}
+
+/// Input that follows an [`InputBuffer`] whose requests cannot be executed yet. It is kept in
+/// chunks, so that it grows without being moved and shrinks as it is consumed.
+#[derive(Default)]
+pub(crate) struct InputOverflow {
+    chunks: VecDeque<Vec<u8>>,
+    len: usize,
+}
+
+impl InputOverflow {
+    pub(crate) fn len(&self) -> usize {
+        self.len
+    }
+
+    pub(crate) fn add(&mut self, bytes: &[u8]) {
+        self.len += bytes.len();
+        let fits = |last: &Vec<u8>| last.len() + bytes.len() <= CHUNK_BYTES;
+        if !self.chunks.back().is_some_and(fits) {
+            self.chunks.push_back(Vec::with_capacity(CHUNK_BYTES));
+        }
+        let last = self.chunks.back_mut().expect("a chunk has room");
+        last.extend_from_slice(bytes);
+    }
+
+    pub(crate) fn pop(&mut self) -> Option<Vec<u8>> {
+        let chunk = self.chunks.pop_front()?;
+        self.len -= chunk.len();
+        Some(chunk)
     }
 }
 

@@ -1,5 +1,5 @@
 //! Server-wide budgets that all shards draw on, so that what a client may do does not depend on the
-//! number of shards.
+//! number of shards: the `memory_pool`, and the limits that an operator has set.
 //!
 //! Each shard publishes its usage once per loop iteration, and may use whatever the others leave. A
 //! budget can therefore be exceeded by what the shards add within one iteration. Usage is published
@@ -7,6 +7,7 @@
 
 use super::bounds::ShardLimits;
 use super::memory_gate::MemoryGate;
+use super::memory_pool::{Grant, MemoryPool, MemoryReading, ShardMemory};
 use crate::id_map::IdMap;
 use falconer_wire::limits::SMALL_SHARE;
 use std::collections::BTreeMap;
@@ -23,16 +24,28 @@ pub struct SharedBudgets {
     watches: SharedUsage,
     sessions: Mutex<SessionAddresses>,
     memory: MemoryGate,
+    pool: Mutex<MemoryPool>,
 }
 
 impl SharedBudgets {
-    /// Creates budgets under which large requests and responses keep the process within
-    /// `limit_bytes`. `used_bytes` measures the process, and is called only for those.
-    pub fn with_memory(limit_bytes: u64, used_bytes: fn() -> u64) -> SharedBudgets {
+    /// Creates the budgets of a server with `memory_bytes`. Large requests and responses may take
+    /// the process up to `process_bytes`. `used_bytes` measures the process.
+    pub fn with_memory(
+        memory_bytes: u64,
+        process_bytes: u64,
+        frame_bytes_max: usize,
+        used_bytes: fn() -> u64,
+    ) -> SharedBudgets {
         SharedBudgets {
-            memory: MemoryGate::new(limit_bytes, used_bytes),
+            memory: MemoryGate::new(process_bytes, used_bytes),
+            pool: Mutex::new(MemoryPool::new(memory_bytes, frame_bytes_max as u64)),
             ..SharedBudgets::default()
         }
+    }
+
+    /// Returns the memory that the shards would take back from their clients for the tree.
+    pub fn reclaimable_bytes(&self) -> u64 {
+        self.pool.lock().expect("lock poisoned").reclaimable_bytes()
     }
 
     pub(crate) fn sessions(&self) -> MutexGuard<'_, SessionAddresses> {
@@ -107,6 +120,12 @@ pub(crate) struct ShardBudgets {
     pub unparsed: Budget,
     pub queued: Budget,
     pub watches: Budget,
+    grant: Grant,
+    /// The usage of this shard and of the others at the last report to the pool.
+    reported: ShardMemory,
+    reported_elsewhere: u64,
+    /// The size of the batches applied since then, by which the tree may have grown.
+    applied_bytes: u64,
 }
 
 impl ShardBudgets {
@@ -123,7 +142,65 @@ impl ShardBudgets {
             unparsed,
             queued,
             watches,
+            grant: Grant::IDLE,
+            reported: ShardMemory::default(),
+            reported_elsewhere: 0,
+            applied_bytes: 0,
         }
+    }
+
+    pub(crate) fn pool(&self) -> MutexGuard<'_, MemoryPool> {
+        self.shared.pool.lock().expect("lock poisoned")
+    }
+
+    pub(crate) fn grant(&self) -> &Grant {
+        &self.grant
+    }
+
+    pub(crate) fn on_applied(&mut self, batch_bytes: usize) {
+        self.applied_bytes += batch_bytes as u64;
+    }
+
+    /// Measuring the process takes system calls, so a shard does it only if much may have changed.
+    #[inline]
+    pub(crate) fn is_report_due(&self, own: ShardMemory, now_ms: u64) -> bool {
+        let changed_bytes = own.buffer_bytes.abs_diff(self.reported.buffer_bytes)
+            + own.watch_bytes.abs_diff(self.reported.watch_bytes)
+            + self.used_elsewhere().abs_diff(self.reported_elsewhere)
+            + self.applied_bytes;
+        let has_expired = now_ms >= self.grant.until_ms
+            || changed_bytes >= self.grant.step_bytes.max(SMALL_SHARE);
+        has_expired && (own.connections > 0 || own != self.reported)
+    }
+
+    /// Measures the process, and renews this shard's grant.
+    #[cold]
+    pub(crate) fn report(&mut self, shard: u16, own: ShardMemory, pinned_bytes: u64, now_ms: u64) {
+        let gate = self.memory();
+        let reading = MemoryReading {
+            now_ms,
+            resident_bytes: gate.used_bytes(),
+            // The number of a large write's copies is unknown, and the gate has checked that they fit.
+            transient_bytes: if gate.is_in_use(now_ms) {
+                u64::MAX
+            } else {
+                pinned_bytes
+            },
+        };
+        let grant = self.pool().report(shard, own, reading);
+
+        self.grant = if own.connections == 0 {
+            Grant::IDLE
+        } else {
+            grant
+        };
+        self.reported = own;
+        self.reported_elsewhere = self.used_elsewhere();
+        self.applied_bytes = 0;
+    }
+
+    fn used_elsewhere(&self) -> u64 {
+        self.buffered_elsewhere() + self.watches.elsewhere
     }
 
     pub(crate) fn memory(&self) -> &MemoryGate {

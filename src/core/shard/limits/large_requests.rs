@@ -1,7 +1,7 @@
 //! Passes a shard's writes and responses of many megabytes through the server's `memory_gate`.
 //!
-//! No fixed share of a small server could cover them. A frame passes in steps while it arrives, a
-//! write once for its copies, and a read once for its response.
+//! A frame passes in steps while it arrives, a write once for its copies, and a read once for its
+//! response.
 
 use super::client_limit::ClientLimit;
 use super::memory_gate::Admission;
@@ -15,7 +15,7 @@ use falconer_wire::request::{Request, opcode};
 use falconer_wire::response;
 use falconer_wire::txn::Origin;
 
-/// Smaller requests and responses are covered by the budgets of the connections. A larger write is
+/// Smaller requests and responses only need a grant from the `memory_pool`. A larger write is
 /// also copied into the submit queue in steps.
 pub(crate) const LARGE_BYTES: usize = 4 << 20;
 /// How long a request waits for the allocator to return freed memory.
@@ -120,18 +120,33 @@ impl ShardContext {
         }
     }
 
-    /// Pauses a connection in the middle of a large frame until there is memory for the next step.
+    /// Pauses a connection in the middle of a long frame until there is memory for the next step.
     #[cold]
-    pub(crate) fn pace_frame(&mut self, conn: &mut ClientConn, received_bytes: usize) {
+    pub(crate) fn pace_frame(&mut self, conn: &mut ClientConn, received: &[u8]) {
+        let received_bytes = received.len();
         if received_bytes < conn.admitted_frame_bytes {
             return;
         }
+
+        let length = received.first_chunk().expect("a long frame has its length");
+        let frame_bytes = length.len() + u32::from_be_bytes(*length) as usize;
+        if received_bytes < LARGE_BYTES {
+            // A frame is admitted whole, and one at a time always is. Otherwise partial frames
+            // could fill the memory and wait for each other.
+            if self.has_free_memory(conn) || self.conns.usage().admitted_frames == 0 {
+                conn.admitted_frame_bytes = frame_bytes.min(LARGE_BYTES);
+            } else {
+                self.scheduler.wait(conn, WaitReason::Iteration);
+            }
+            return;
+        }
+
         let bytes = LARGE_BYTES as u64;
         match self.reserve_memory(conn, bytes) {
             Ok(true) => {
                 // The client decides when the bytes arrive, so they must not hold a reservation.
                 self.budgets.memory().release(bytes, self.now_ms);
-                conn.admitted_frame_bytes = received_bytes + LARGE_BYTES;
+                conn.admitted_frame_bytes = frame_bytes.min(received_bytes + LARGE_BYTES);
             }
             Ok(false) => self.close_at_limit(
                 conn,

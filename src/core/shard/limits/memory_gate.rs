@@ -10,6 +10,8 @@ use std::sync::{Mutex, MutexGuard};
 
 /// A request loses its place if it is not retried for this long, as when its connection has closed.
 const ABANDONED_MS: u64 = 1000;
+/// How long the copies of a completed request may stay resident.
+const COPIES_FREED_MS: u64 = 2000;
 
 /// A request's place in the queue.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -107,6 +109,17 @@ impl MemoryGate {
         let mut queue = self.lock();
         queue.reserved_bytes -= bytes;
         queue.released_ms = now_ms;
+    }
+
+    /// Returns whether the copies of a large request may be resident.
+    pub(crate) fn is_in_use(&self, now_ms: u64) -> bool {
+        let queue = self.lock();
+        let is_recent = queue.released_ms > 0 && now_ms < queue.released_ms + COPIES_FREED_MS;
+        queue.reserved_bytes > 0 || is_recent
+    }
+
+    pub(crate) fn used_bytes(&self) -> u64 {
+        (self.used_bytes)()
     }
 
     fn lock(&self) -> MutexGuard<'_, Queue> {

@@ -1,4 +1,4 @@
-//! Enforces the limits on the total memory of connections, which all shards share (`budgets`), by
+//! Enforces an operator's limits on the total of partial requests and of unread responses, by
 //! closing the largest connections.
 
 use super::client_limit::ClientLimit;
@@ -9,7 +9,6 @@ use crate::shard::context::ShardContext;
 use crate::watch::Watches;
 use falconer_wire::limits::SMALL_SHARE;
 use std::collections::BinaryHeap;
-use std::sync::Arc;
 
 /// How long queued bytes may stay over their limit before the largest connections are closed.
 const MEMORY_GRACE_MS: u64 = 1000;
@@ -19,9 +18,7 @@ impl Shard {
     /// largest.
     pub(crate) fn enforce_unparsed_limit(&mut self, conn: &mut ClientConn) {
         let total = self.cx.conns.usage().unparsed_bytes + conn.unparsed() as u64;
-        if total <= self.cx.config.bounds.unparsed_bytes_max as u64
-            || conn.unparsed() as u64 <= SMALL_SHARE
-        {
+        if conn.unparsed() as u64 <= SMALL_SHARE || total <= self.cx.unparsed_bytes_max() {
             return;
         }
         match self
@@ -66,8 +63,7 @@ impl QueuedLimit {
 }
 
 impl ShardContext {
-    /// Publishes this shard's use of the server-wide budgets, and lowers its limits to what the
-    /// other shards leave.
+    /// Publishes this shard's use of the server-wide budgets, and reads that of the others.
     pub(crate) fn exchange_usage(&mut self, watches: &mut Watches) {
         let usage = self.conns.usage();
         if self.budgets.exchange(
@@ -75,16 +71,13 @@ impl ShardContext {
             usage.queued_bytes,
             watches.bytes() as u64,
         ) {
-            self.apply_budgets();
             watches.bytes_elsewhere = self.budgets.watches.elsewhere as usize;
         }
     }
 
-    fn apply_budgets(&mut self) {
-        let bounds = &mut Arc::make_mut(&mut self.config).bounds;
-        bounds.unparsed_bytes_max =
-            self.budgets.unparsed.retained(self.budgets.unparsed.total) as usize;
-        bounds.queued_bytes_max = self.budgets.queued.available() as usize;
+    /// Returns this shard's part of the limit on partial requests.
+    pub(crate) fn unparsed_bytes_max(&self) -> u64 {
+        self.budgets.unparsed.retained(self.budgets.unparsed.total)
     }
 
     /// Returns the connections to close after the limit on partial requests has fallen because
@@ -97,7 +90,7 @@ impl ShardContext {
             .conns
             .usage()
             .unparsed_bytes
-            .saturating_sub(self.config.bounds.unparsed_bytes_max as u64);
+            .saturating_sub(self.unparsed_bytes_max());
         self.largest_holders(excess, |conn| if conn.paused { 0 } else { conn.unparsed() })
     }
 

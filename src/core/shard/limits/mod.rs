@@ -6,5 +6,7 @@ pub(super) mod client_limit;
 pub(super) mod large_requests;
 pub(super) mod memory_gate;
 pub(super) mod memory_limits;
+pub(super) mod memory_pool;
+pub(super) mod memory_pressure;
 pub mod rates;
 pub(super) mod scheduler;

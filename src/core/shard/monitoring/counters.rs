@@ -67,9 +67,9 @@ declare_counters! {
     sessions_resumed => "revalidate_count",
     /// Times backpressure paused reading from a connection.
     receive_pauses => "falconer_receive_pauses",
-    /// Connections closed because partially received requests exceeded their total size limit.
+    /// Connections closed because their partially received requests took too much memory.
     partial_requests_closed => "falconer_partial_requests_closed",
-    /// Connections closed because they did not read their watch events.
+    /// Connections closed because their watches or unread watch events took too much memory.
     watchers_closed => "falconer_watchers_closed",
     /// Connections closed because they did not read their responses while memory was low.
     readers_closed => "falconer_readers_closed",

@@ -20,7 +20,7 @@ use crate::shard::limits::scheduler::WaitReason;
 use crate::shard::monitoring::audit::DeniedReads;
 use falconer_wire::code::Code;
 use falconer_wire::feed::{self, FeedSelection};
-use falconer_wire::limits::TURN_WORK_MAX;
+use falconer_wire::limits::{SMALL_SHARE, TURN_WORK_MAX};
 use falconer_wire::record::xid as xids;
 use falconer_wire::request::{Request, opcode};
 use falconer_wire::response;
@@ -65,7 +65,7 @@ impl LocalReads<'_> {
         op: i32,
         frame: &[u8],
     ) -> Result<(), WaitReason> {
-        if !self.cx.may_serve(conn, frame) {
+        if !self.cx.may_serve(conn, frame) || self.awaits_eviction(conn, op, frame) {
             return Err(WaitReason::Iteration);
         }
         if frame.len() > SET_WATCHES_CHUNK_BYTES && opcode::is_set_watches(op) {
@@ -97,6 +97,14 @@ impl LocalReads<'_> {
             self.cx.finish_large_read(conn, bytes);
         }
         Ok(())
+    }
+
+    /// Large watchers must not grow while the shards look for the largest connection.
+    #[inline]
+    fn awaits_eviction(&self, conn: &ClientConn, op: i32, frame: &[u8]) -> bool {
+        self.cx.budgets.grant().eviction.is_some()
+            && op != opcode::PING
+            && (self.delivery.watches().bytes_of(conn.id) + frame.len()) as u64 > SMALL_SHARE
     }
 
     /// Processes a long setWatches over several loop iterations. A concurrent change is detected
@@ -246,13 +254,14 @@ impl LocalReads<'_> {
             {
                 return;
             }
-            if self.cx.close_if_output_exceeded(conn) {
+            if conn.is_held_next() && self.cx.close_if_output_exceeded(conn) {
                 return;
             }
             let Some((ids, at_us)) = conn.next_held_into(&mut frame) else {
                 return;
             };
             self.serve_read(conn, &frame, &ids, at_us);
+            self.cx.close_if_exhausted(conn);
         }
     }
 }
@@ -269,9 +278,7 @@ impl Shard {
     /// Takes the next long read to run. Call at the end of every loop iteration and pass the result
     /// to [`Shard::long_reply`].
     pub fn next_long_read(&mut self) -> Option<LongRead> {
-        let has_memory =
-            self.cx.conns.usage().queued_bytes < self.cx.config.bounds.queued_bytes_max as u64;
-        if has_memory {
+        if self.cx.has_memory_for_response(0) {
             self.cx
                 .long_reads
                 .start_next(&self.cx.config, &self.cx.keeper, &self.cx.conns)
@@ -342,10 +349,10 @@ impl ShardContext {
             .sample(conn, ids, frame, reply_bytes, work, at_us);
     }
 
-    /// Closes the connection if its unsent output is far above the limit. Needed before a response
+    /// Closes the connection if its unsent responses are far above the limit. Needed before a response
     /// that cannot be delayed, because the data may have grown since the request arrived.
     fn close_if_output_exceeded(&mut self, conn: &mut ClientConn) -> bool {
-        let bytes = conn.unsent();
+        let bytes = conn.unsent().saturating_sub(conn.event_bytes);
         let is_exceeded = bytes
             > self
                 .config

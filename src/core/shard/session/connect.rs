@@ -81,6 +81,10 @@ impl Handshakes {
             if total_max > 0 && cx.state.session_count() >= total_max {
                 return cx.close_at_session_limit(conn, total_max);
             }
+            if !cx.has_memory_for_session(conn) {
+                let reason = "memory is short, so it gets no new session";
+                return cx.close_at_limit(conn, ClientLimit::Sessions, reason);
+            }
             if !cx.sessions.begin_create(conn, address_max) {
                 return cx.close_at_session_limit(conn, format_args!("{address_max} per address"));
             }

@@ -49,6 +49,11 @@ impl SessionTable {
             .insert(conn.session, conn.peer.ip().to_canonical());
     }
 
+    /// Returns the number of sessions from the connection's address, on all shards.
+    pub(crate) fn count_of_address(&self, conn: &ClientConn) -> usize {
+        self.shared.sessions().count(conn.peer.ip().to_canonical())
+    }
+
     /// Counts the session that the connection has requested, until [`SessionTable::end_create`].
     /// Returns false instead if its address has `address_max` sessions, unless that is 0.
     pub(crate) fn begin_create(&mut self, conn: &ClientConn, address_max: usize) -> bool {

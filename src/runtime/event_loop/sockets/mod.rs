@@ -16,6 +16,7 @@ use socket2::SockRef;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, Shutdown};
 use std::os::fd::{AsRawFd, OwnedFd};
+use std::time::Duration;
 
 /// Time allowed for a graceful close.
 const CLOSE_MS: u64 = 1000;
@@ -239,6 +240,16 @@ impl ClientSockets {
             socket.phase = SocketPhase::Flushing;
             self.deadlines.push_back((now_ms + CLOSE_MS, conn));
         }
+    }
+
+    /// Closes the connection without waiting for a send in flight.
+    pub(super) fn close_now(&mut self, conn: ConnId) {
+        if let Some(socket) = self.get(conn) {
+            // A reset frees the kernel's buffers too. If this fails, the socket is already closed.
+            let _ = SockRef::from(&socket.fd).set_linger(Some(Duration::ZERO));
+        }
+        self.abort(conn);
+        self.release_if_idle(conn);
     }
 
     /// Returns true if the connection is closing and has no send in flight.

@@ -1,0 +1,443 @@
+//! The one pool of memory that watches, requests, responses and sessions draw on: whatever the
+//! process has not used.
+//!
+//! ```text
+//! memory in use   0 ────────── 13/16 ────────── 7/8 ────────── 61/64 ── all
+//!                  no limit      │ long requests  │ the largest   │ output that cannot
+//!                                │ and responses  │ connections   │ wait closes its
+//!                                │ wait           │ are closed    │ connection
+//! ```
+//!
+//! The host measures the memory in use. The shards' own counts only tell when to measure again and
+//! which connection is the largest. If the tree or the server's own work takes the memory, clients
+//! keep a small reserve, because closing them would not help.
+
+use falconer_wire::limits::QUEUED_BYTES_MAX;
+use std::collections::BTreeMap;
+
+/// What the kernel charges to the server's cgroup for an idle socket. It is not resident memory.
+pub const SOCKET_BYTES: u64 = 4 << 10;
+/// Memory of a session without its connection.
+pub const SESSION_BYTES: u64 = 256;
+
+/// How long a pause may fail to free memory before the largest connections are closed.
+const STALL_MS: u64 = 2000;
+/// How long the allocator may take to return the memory of closed connections.
+const RELEASE_MS: u64 = 500;
+/// A shard that has not reported for this long does not delay the others.
+const SILENT_MS: u64 = 1000;
+/// Intervals between a shard's reports, with ample and with little free memory.
+const REPORT_MS: u64 = 100;
+const URGENT_REPORT_MS: u64 = 5;
+/// A shard may take this fraction of the free memory before it reports again.
+const GRANT_DIVISOR: u64 = 32;
+
+/// What the connections of one shard hold.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(crate) struct ShardMemory {
+    /// Requests and responses, including `promised_bytes`.
+    pub buffer_bytes: u64,
+    /// Memory that admitted requests have yet to allocate.
+    pub promised_bytes: u64,
+    pub watch_bytes: u64,
+    pub connections: u64,
+}
+
+/// The state of the process.
+#[derive(Clone, Copy, Default, Debug)]
+pub(crate) struct MemoryReading {
+    pub now_ms: u64,
+    pub resident_bytes: u64,
+    /// Memory that becomes free without closing a connection: old versions of the tree, and the
+    /// copies of large writes.
+    pub transient_bytes: u64,
+}
+
+/// What counts when connections are ranked by size.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(crate) enum Ranking {
+    #[default]
+    BuffersAndWatches,
+    Buffers,
+}
+
+/// What a shard may do until its next report.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Grant {
+    /// The size of its buffers from which long requests and responses wait.
+    pub pause_at_bytes: u64,
+    /// The size of its buffers from which output that cannot wait closes its connection.
+    pub exhausted_at_bytes: u64,
+    /// Set while memory is short: what sockets or sessions may take nevertheless.
+    pub reserve_bytes: Option<u64>,
+    pub is_exhausted: bool,
+    /// Input that cannot be executed yet may be received. This ends before anything must wait.
+    pub may_receive_ahead: bool,
+    /// Set while connections must be closed: see [`MemoryPool::select_victims`].
+    pub eviction: Option<Ranking>,
+    /// The next report is due after this much change, or at this time.
+    pub step_bytes: u64,
+    pub until_ms: u64,
+}
+
+impl Grant {
+    /// The grant of a shard without connections. It reports as soon as it has one.
+    pub(crate) const IDLE: Grant = Grant {
+        pause_at_bytes: u64::MAX,
+        exhausted_at_bytes: u64::MAX,
+        reserve_bytes: None,
+        is_exhausted: false,
+        may_receive_ahead: true,
+        eviction: None,
+        step_bytes: 0,
+        until_ms: 0,
+    };
+}
+
+#[derive(Default)]
+struct ShardEntry {
+    memory: ShardMemory,
+    reported_ms: u64,
+    /// The size of its largest connection, once it has ranked them for the current eviction.
+    largest_bytes: Option<u64>,
+}
+
+/// A time in which requests have waited and the connections that hold the memory have not advanced.
+#[derive(Clone, Copy)]
+struct Stall {
+    since_ms: u64,
+    remaining_bytes: u64,
+    ranking: Ranking,
+}
+
+/// Decides for all shards of a server when to pause and which connections to close.
+pub(crate) struct MemoryPool {
+    memory_bytes: u64,
+    /// Space for a request or response of the maximum size while the next one arrives.
+    frames_bytes: u64,
+    shards: BTreeMap<u16, ShardEntry>,
+    stall: Option<Stall>,
+    /// When a stall last caused an eviction, and how much that was to free.
+    last_stall: Option<(u64, u64)>,
+    /// Memory that closing connections has yet to free.
+    owed_bytes: u64,
+    ranking: Ranking,
+    /// The start of the last eviction, and the lowest memory in use since then.
+    evicted_ms: u64,
+    lowest_used_bytes: u64,
+}
+
+impl Default for MemoryPool {
+    /// Returns a pool that never runs short.
+    fn default() -> MemoryPool {
+        MemoryPool::new(u64::MAX, 0)
+    }
+}
+
+impl MemoryPool {
+    pub(crate) fn new(memory_bytes: u64, frame_bytes_max: u64) -> MemoryPool {
+        MemoryPool {
+            memory_bytes,
+            frames_bytes: 2 * (frame_bytes_max + 1),
+            shards: BTreeMap::new(),
+            stall: None,
+            last_stall: None,
+            owed_bytes: 0,
+            ranking: Ranking::default(),
+            evicted_ms: 0,
+            lowest_used_bytes: 0,
+        }
+    }
+
+    /// Returns the total of unread responses above which each connection gets one long response at
+    /// a time. More would not make a slow reader faster. It also bounds a multiRead, so an operator
+    /// can raise it with a `queued_bytes_max` above 1 GiB.
+    pub(crate) fn read_ahead_bytes(&self, queued_bytes_max: u64) -> u64 {
+        if (QUEUED_BYTES_MAX as u64 + 1..self.memory_bytes).contains(&queued_bytes_max) {
+            queued_bytes_max
+        } else {
+            (self.memory_bytes / 16)
+                .max(self.frames_bytes)
+                .min(queued_bytes_max)
+                .min(QUEUED_BYTES_MAX as u64)
+        }
+    }
+
+    /// Records a shard's usage, and returns what it may do next.
+    pub(crate) fn report(&mut self, shard: u16, own: ShardMemory, reading: MemoryReading) -> Grant {
+        let now_ms = reading.now_ms;
+        let entry = self.shards.entry(shard).or_default();
+        entry.memory = own;
+        entry.reported_ms = now_ms;
+
+        let used = reading.resident_bytes + self.total(|shard| shard.connections) * SOCKET_BYTES;
+        let committed = used + self.total(|shard| shard.promised_bytes);
+        let buffers = self.total(|shard| shard.buffer_bytes);
+        let buffer_reserve = self.reserve_bytes() + self.frames_bytes;
+        let free_below = |level: u64, used: u64| {
+            let unused_reserve = buffer_reserve.saturating_sub(buffers);
+            level.saturating_sub(used).max(unused_reserve)
+        };
+
+        let transient = reading.transient_bytes.min(self.memory_bytes / 64 * 5);
+        let pause_level = self.memory_bytes / 16 * 13 + transient;
+        let close_level = self.memory_bytes / 8 * 7 + transient;
+        let free = free_below(pause_level, committed);
+        if free == 0 {
+            let excess = (committed - pause_level).min(buffers - buffer_reserve);
+            self.evict_if_stalled(excess, now_ms);
+        } else {
+            self.stall = None;
+        }
+        self.evict_above(close_level, used, now_ms);
+
+        let is_short = committed >= pause_level;
+        self.owed_bytes = if is_short {
+            self.owed_bytes.min(self.reclaimable_bytes())
+        } else {
+            0
+        };
+
+        let ample_level = self.memory_bytes / 4 * 3;
+        let report_ms = if committed < ample_level || self.reclaimable_bytes() == 0 {
+            REPORT_MS
+        } else {
+            URGENT_REPORT_MS
+        };
+        let step_bytes = free.div_ceil(GRANT_DIVISOR);
+        Grant {
+            pause_at_bytes: if free == 0 {
+                0
+            } else {
+                own.buffer_bytes + step_bytes
+            },
+            exhausted_at_bytes: own.buffer_bytes + free_below(self.exhausted_level(), used),
+            reserve_bytes: is_short.then(|| self.reserve_bytes()),
+            is_exhausted: used >= self.exhausted_level(),
+            may_receive_ahead: free_below(ample_level, committed) > 0,
+            eviction: (self.owed_bytes > 0).then_some(self.ranking),
+            step_bytes,
+            until_ms: now_ms + report_ms,
+        }
+    }
+
+    /// Returns how many of a shard's connections to close, given their sizes in descending order.
+    /// A shard closes none while another may have a clearly larger one.
+    pub(crate) fn select_victims(
+        &mut self,
+        shard: u16,
+        sizes: impl Iterator<Item = u64>,
+        now_ms: u64,
+    ) -> usize {
+        let largest_elsewhere = self
+            .shards
+            .iter()
+            .filter(|(other, entry)| **other != shard && entry.memory.connections > 0)
+            .filter(|(_, entry)| now_ms < entry.reported_ms + SILENT_MS)
+            .map(|(_, entry)| entry.largest_bytes.unwrap_or(u64::MAX))
+            .max()
+            .unwrap_or(0);
+
+        let mut sizes = sizes.peekable();
+        let mut count = 0;
+        while self.owed_bytes > 0
+            && let Some(bytes) = sizes.next_if(|bytes| *bytes >= largest_elsewhere / 8 * 7)
+        {
+            self.owed_bytes = self.owed_bytes.saturating_sub(bytes);
+            count += 1;
+        }
+
+        let largest = sizes.next().unwrap_or(0);
+        self.shards.entry(shard).or_default().largest_bytes = Some(largest);
+        if largest.max(largest_elsewhere) == 0 {
+            // The rest belongs to connections that are already closing.
+            self.owed_bytes = 0;
+        }
+        count
+    }
+
+    fn evict_if_stalled(&mut self, excess_bytes: u64, now_ms: u64) {
+        // This falls as responses are sent, and as admitted requests arrive.
+        let remaining_bytes = self.total(|shard| shard.buffer_bytes + shard.promised_bytes);
+        let starting_now = |ranking| Stall {
+            since_ms: now_ms,
+            remaining_bytes,
+            ranking,
+        };
+        let stall = *self
+            .stall
+            .get_or_insert(starting_now(Ranking::BuffersAndWatches));
+
+        if remaining_bytes + self.margin_bytes() <= stall.remaining_bytes {
+            self.stall = Some(starting_now(stall.ranking));
+        } else if now_ms >= stall.since_ms + STALL_MS {
+            // If further stalled clients take the freed memory, the others must not wait for each
+            // of them in turn.
+            let bytes = match self.last_stall {
+                Some((at_ms, bytes)) if now_ms < at_ms + 2 * STALL_MS => {
+                    let buffers = self.total(|shard| shard.buffer_bytes);
+                    (4 * (bytes + self.margin_bytes())).min(buffers / 2)
+                }
+                _ => excess_bytes,
+            };
+            self.last_stall = Some((now_ms, bytes));
+            self.begin_eviction(bytes, stall.ranking);
+
+            // Closing a watcher may free no page. One stall must not close them all in turn.
+            self.stall = Some(starting_now(Ranking::Buffers));
+        }
+    }
+
+    /// The watches of many connections share pages, so memory that an eviction has freed can stay
+    /// resident. It is reused first. Only further growth therefore shows that more must be freed.
+    fn evict_above(&mut self, close_level: u64, used: u64, now_ms: u64) {
+        self.lowest_used_bytes = self.lowest_used_bytes.min(used);
+        let level = close_level.max(self.lowest_used_bytes + self.margin_bytes() / 4);
+        let is_overdue = used > self.exhausted_level() && now_ms >= self.evicted_ms + RELEASE_MS;
+
+        if (used > level || is_overdue) && self.reclaimable_bytes() > 0 {
+            self.begin_eviction(used.saturating_sub(level), Ranking::BuffersAndWatches);
+            self.lowest_used_bytes = used;
+            self.evicted_ms = now_ms;
+        }
+    }
+
+    fn begin_eviction(&mut self, excess_bytes: u64, ranking: Ranking) {
+        if self.owed_bytes == 0 {
+            self.ranking = ranking;
+            for entry in self.shards.values_mut() {
+                entry.largest_bytes = None;
+            }
+        }
+        self.owed_bytes = self.owed_bytes.max(self.margin_bytes()) + excess_bytes;
+    }
+
+    /// Returns what clients hold beyond their reserve.
+    pub(crate) fn reclaimable_bytes(&self) -> u64 {
+        let buffers = self.total(|shard| shard.buffer_bytes);
+        let watches = self.total(|shard| shard.watch_bytes);
+        (watches + buffers.saturating_sub(self.frames_bytes)).saturating_sub(self.reserve_bytes())
+    }
+
+    fn total(&self, of: fn(&ShardMemory) -> u64) -> u64 {
+        self.shards.values().map(|entry| of(&entry.memory)).sum()
+    }
+
+    fn exhausted_level(&self) -> u64 {
+        self.memory_bytes / 64 * 61
+    }
+
+    fn reserve_bytes(&self) -> u64 {
+        self.memory_bytes / 32
+    }
+
+    /// Returns what an eviction frees beyond the excess, so that the next is not due at once.
+    fn margin_bytes(&self) -> u64 {
+        self.memory_bytes / 64
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    /// Pauses at 416 MiB, and closes at 448 MiB.
+    fn pool() -> MemoryPool {
+        MemoryPool::new(512 * MIB, MIB - 1)
+    }
+
+    fn holding(buffer_mib: u64, watch_mib: u64) -> ShardMemory {
+        ShardMemory {
+            buffer_bytes: buffer_mib * MIB,
+            promised_bytes: 0,
+            watch_bytes: watch_mib * MIB,
+            connections: 1,
+        }
+    }
+
+    fn resident(mib: u64, now_ms: u64) -> MemoryReading {
+        MemoryReading {
+            now_ms,
+            resident_bytes: mib * MIB,
+            transient_bytes: 0,
+        }
+    }
+
+    fn victims(pool: &mut MemoryPool, shard: u16, sizes_mib: &[u64], now_ms: u64) -> usize {
+        pool.select_victims(shard, sizes_mib.iter().map(|mib| mib * MIB), now_ms)
+    }
+
+    #[test]
+    fn either_use_may_take_all_free_memory() {
+        for own in [holding(380, 0), holding(0, 380)] {
+            let grant = pool().report(0, own, resident(410, 0));
+            assert!(grant.pause_at_bytes > own.buffer_bytes);
+            assert_eq!((grant.eviction, grant.reserve_bytes), (None, None));
+        }
+    }
+
+    #[test]
+    fn connections_are_closed_only_if_a_pause_frees_nothing() {
+        let mut pool = pool();
+        let mut eviction = |buffer_mib, now_ms| {
+            let grant = pool.report(0, holding(buffer_mib, 0), resident(420, now_ms));
+            assert_eq!(grant.pause_at_bytes, 0);
+            grant.eviction
+        };
+        assert_eq!(eviction(300, 0), None);
+        assert_eq!(eviction(290, STALL_MS), None);
+        assert_eq!(eviction(290, 2 * STALL_MS - 1), None);
+        assert!(eviction(290, 2 * STALL_MS).is_some());
+        assert_eq!(victims(&mut pool, 0, &[5; 58], 2 * STALL_MS), 3);
+
+        pool.report(0, holding(290, 0), resident(420, 3 * STALL_MS));
+        assert_eq!(victims(&mut pool, 0, &[5; 58], 3 * STALL_MS), 12);
+    }
+
+    #[test]
+    fn the_largest_connection_of_any_shard_pays() {
+        let mut pool = pool();
+        pool.report(1, holding(0, 100), resident(200, 0));
+        pool.report(0, holding(0, 300), resident(450, 0));
+        assert_eq!(victims(&mut pool, 0, &[3; 100], 0), 0);
+        assert_eq!(victims(&mut pool, 1, &[99, 1], 0), 1);
+        assert_eq!(victims(&mut pool, 0, &[3; 100], 0), 0);
+    }
+
+    #[test]
+    fn a_silent_shard_does_not_prevent_an_eviction() {
+        let mut pool = pool();
+        pool.report(1, holding(0, 1), resident(200, 0));
+        pool.report(0, holding(0, 300), resident(450, SILENT_MS));
+        assert_eq!(victims(&mut pool, 0, &[300], SILENT_MS), 1);
+    }
+
+    #[test]
+    fn freed_memory_that_stays_resident_closes_no_further_connection() {
+        let mut pool = pool();
+        pool.report(0, holding(0, 400), resident(450, 0));
+        assert_eq!(victims(&mut pool, 0, &[40; 10], 0), 1);
+
+        let mut eviction = |mib| {
+            pool.report(0, holding(0, 360), resident(mib, 60_000))
+                .eviction
+        };
+        assert_eq!(eviction(450), None);
+        assert!(eviction(453).is_some());
+    }
+
+    #[test]
+    fn clients_do_not_pay_for_the_tree_or_its_old_versions() {
+        let grant = pool().report(0, holding(5, 5), resident(500, 0));
+        assert!(grant.eviction.is_none() && grant.pause_at_bytes > 5 * MIB);
+
+        let during_snapshot = MemoryReading {
+            transient_bytes: 100 * MIB,
+            ..resident(480, 0)
+        };
+        let grant = pool().report(0, holding(0, 100), during_snapshot);
+        assert_eq!(grant.eviction, None);
+    }
+}

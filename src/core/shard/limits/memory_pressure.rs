@@ -1,0 +1,177 @@
+//! Applies the decisions of the `memory_pool` to one shard's connections.
+
+use super::client_limit::ClientLimit;
+use super::memory_pool::{Ranking, SESSION_BYTES, SOCKET_BYTES, ShardMemory};
+use super::scheduler::WaitReason;
+use crate::conn_id::ConnId;
+use crate::shard::connection::conn::{ClientConn, ConnPhase};
+use crate::shard::context::ShardContext;
+use crate::shard::{ConnectionCounts, Shard};
+use falconer_wire::limits::SMALL_SHARE;
+
+/// Connections or sessions that an address may have although memory is short.
+const FEW_PER_ADDRESS: usize = 64;
+/// A shard with less output than this serves one more response although memory is short. Otherwise
+/// requests that fill the memory could never be executed.
+const LITTLE_OUTPUT_BYTES: u64 = 1 << 20;
+
+impl Shard {
+    /// Reports to the pool if that is due, and closes the connections that it selects.
+    #[inline]
+    pub(crate) fn check_memory(&mut self) {
+        let usage = self.cx.conns.usage();
+        let own = ShardMemory {
+            buffer_bytes: usage.buffer_bytes(),
+            promised_bytes: usage.promised_bytes,
+            watch_bytes: self.watches().memory_bytes() as u64,
+            connections: self.cx.conns.count() as u64,
+        };
+        if !self.cx.budgets.is_report_due(own, self.cx.now_ms) {
+            return;
+        }
+
+        let cx = &mut self.cx;
+        let pinned_bytes = cx.state.pinned_bytes() as u64;
+        let could_receive_ahead = cx.budgets.grant().may_receive_ahead;
+        cx.budgets
+            .report(cx.config.shard, own, pinned_bytes, cx.now_ms);
+
+        let grant = *cx.budgets.grant();
+        if let Some(ranking) = grant.eviction {
+            self.close_largest(ranking);
+        }
+        if grant.may_receive_ahead && !could_receive_ahead {
+            self.retry_paused();
+        }
+    }
+
+    /// No event would resume a client that reads nothing until it has written its request.
+    #[cold]
+    fn retry_paused(&mut self) {
+        let paused = self.conns().filter(|conn| conn.paused && !conn.waits);
+        for id in paused.map(|conn| conn.id).collect::<Vec<_>>() {
+            self.with_conn(id, |shard, conn| {
+                shard.cx.scheduler.wait(conn, WaitReason::Iteration)
+            });
+        }
+    }
+
+    #[cold]
+    fn close_largest(&mut self, ranking: Ranking) {
+        let size = |conn: &ClientConn| match ranking {
+            Ranking::Buffers => conn.buffer_bytes(),
+            Ranking::BuffersAndWatches => conn.buffer_bytes() + self.watches().memory_of(conn.id),
+        };
+        let mut ranked: Vec<(u64, ConnId)> = self
+            .conns()
+            .filter(|conn| conn.phase != ConnPhase::Closing)
+            .map(|conn| (size(conn) as u64, conn.id))
+            .filter(|(bytes, _)| *bytes > 0)
+            .collect();
+        ranked.sort_unstable_by(|a, b| b.cmp(a));
+
+        let sizes = ranked.iter().map(|(bytes, _)| *bytes);
+        let cx = &self.cx;
+        let count = cx
+            .budgets
+            .pool()
+            .select_victims(cx.config.shard, sizes, cx.now_ms);
+        for (_, id) in &ranked[..count] {
+            let watch_bytes = self.watches().memory_of(*id);
+            self.with_conn(*id, |shard, conn| {
+                shard.cx.close_for_memory(conn, watch_bytes)
+            });
+        }
+    }
+
+    /// Returns whether the host must close this closing connection at once, so that its send in
+    /// flight frees its buffer.
+    #[doc(hidden)]
+    pub fn is_aborted(&self, id: ConnId) -> bool {
+        self.cx.conns.get(id).is_some_and(|conn| conn.is_aborted)
+    }
+}
+
+impl ShardContext {
+    /// Returns the shard's buffers, including those of `conn`, which is checked out.
+    #[inline]
+    fn buffer_bytes_with(&self, conn: &ClientConn) -> u64 {
+        self.conns.usage().buffer_bytes() + conn.buffer_bytes() as u64
+    }
+
+    #[inline]
+    pub(crate) fn has_free_memory(&self, conn: &ClientConn) -> bool {
+        self.buffer_bytes_with(conn) < self.budgets.grant().pause_at_bytes
+    }
+
+    /// Returns whether a long response may be built. `own_bytes`: the present and expected output
+    /// of the connection that is checked out.
+    #[inline]
+    pub(crate) fn has_memory_for_response(&self, own_bytes: usize) -> bool {
+        let usage = self.conns.usage();
+        let own_bytes = own_bytes as u64;
+        let queued_bytes = usage.queued_bytes + own_bytes;
+        queued_bytes < self.budgets.queued.available()
+            && (queued_bytes + usage.promised_bytes < LITTLE_OUTPUT_BYTES
+                || usage.buffer_bytes() + own_bytes < self.budgets.grant().pause_at_bytes)
+    }
+
+    /// Returns the unread output at which the connection's requests wait.
+    #[inline]
+    pub(crate) fn output_bytes_max(&self, conn: &ClientConn) -> usize {
+        let queued_bytes = self.conns.queued_bytes_with(conn) + self.budgets.queued.elsewhere;
+        self.config.bounds.output_bytes(queued_bytes)
+    }
+
+    /// Closes a connection with much unread output if no memory is left. For output that cannot
+    /// wait until the largest connection is found.
+    #[inline]
+    pub(crate) fn close_if_exhausted(&mut self, conn: &mut ClientConn) {
+        if conn.unsent() as u64 > SMALL_SHARE
+            && self.buffer_bytes_with(conn) > self.budgets.grant().exhausted_at_bytes
+            && conn.phase == ConnPhase::Open
+        {
+            self.close_for_memory(conn, 0);
+        }
+    }
+
+    /// Every client library reports a disconnect and sets its watches again, whereas many ignore
+    /// an error in a response. The session stays, so that the client can move to another server.
+    #[cold]
+    fn close_for_memory(&mut self, conn: &mut ClientConn, watch_bytes: usize) {
+        let requests = conn.unparsed().max(conn.admitted_frame_bytes);
+        let output = conn.queued() + conn.held_reply_bytes();
+        let limit = if watch_bytes + conn.event_bytes > (watch_bytes + requests + output) / 2 {
+            ClientLimit::Events
+        } else if requests > output {
+            ClientLimit::Unparsed
+        } else {
+            ClientLimit::Queued
+        };
+
+        let [watches, requests, output] = [watch_bytes, requests, output].map(|bytes| bytes >> 10);
+        let reason = format_args!(
+            "memory is short, and it holds {watches} KiB of watches, {requests} KiB of requests and {output} KiB of unread output"
+        );
+        self.close_at_limit(conn, limit, reason);
+        conn.abort();
+    }
+
+    pub(crate) fn has_memory_for_connection(&self, counts: ConnectionCounts) -> bool {
+        self.may_add(counts.total as u64 * SOCKET_BYTES, || counts.from_address)
+    }
+
+    pub(crate) fn has_memory_for_session(&self, conn: &ClientConn) -> bool {
+        let all_bytes = self.state.session_count() as u64 * SESSION_BYTES;
+        self.may_add(all_bytes, || self.sessions.count_of_address(conn))
+    }
+
+    /// Connections and sessions are all equally small, so the largest consumer is an address.
+    fn may_add(&self, all_bytes: u64, of_address: impl FnOnce() -> usize) -> bool {
+        let grant = self.budgets.grant();
+        grant
+            .reserve_bytes
+            .is_none_or(|reserve| all_bytes < reserve)
+            || (!grant.is_exhausted && of_address() < FEW_PER_ADDRESS)
+    }
+}
