@@ -170,6 +170,8 @@ pub(crate) struct ListedMember {
     pub server: ServerConfig,
     /// Its group in a hierarchical quorum, if any.
     pub group: Option<u64>,
+    /// `[ADDRESS:]PORT` for TLS clients, which ZooKeeper 3.10 allows at the end of a `server.N` line.
+    pub tls_listener: Option<String>,
 }
 
 /// Returns the index of this server in `listed`. `defined_at` is the source of `own_id`, for the
@@ -212,6 +214,7 @@ pub(crate) fn unlisted_entry(listed: &[ListedMember], own_id: u16) -> ListedMemb
         place: listed[0].place.clone(),
         server,
         group: None,
+        tls_listener: None,
     }
 }
 

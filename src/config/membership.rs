@@ -32,13 +32,18 @@ impl MembershipLines {
         let (kind, name) = key.split_once('.').expect("membership keys contain a dot");
         match kind {
             "server" => {
-                let parsed = ServerConfig::parse(name, value);
+                let (plain, tls) = match value.match_indices(';').nth(1) {
+                    Some((at, _)) => (&value[..at], value[at + 1..].trim()),
+                    None => (value, ""),
+                };
+                let parsed = ServerConfig::parse(name, plain);
                 let server =
                     parsed.ok_or_else(|| bad("server.ID = HOST:PORT:PORT[:participant|observer][;[ADDRESS:]CLIENTPORT], ID 0 to 65534"))?;
                 self.listed.push(ListedMember {
                     place: place.clone(),
                     server,
                     group: None,
+                    tls_listener: (!tls.is_empty()).then(|| tls.into()),
                 });
             }
             "group" => {

@@ -51,6 +51,11 @@ impl<T> AnyField for Field<T> {
 }
 
 impl Setting {
+    /// Whether the value is documented as a list, which TOML may also give as an array.
+    pub(crate) fn is_list(&self) -> bool {
+        self.allowed().contains("comma-separated")
+    }
+
     /// Returns the key in a zoo.cfg. Falconer's own settings keep their TOML keys, which ZooKeeper
     /// ignores.
     pub(crate) fn zoo_key(&self) -> &'static str {

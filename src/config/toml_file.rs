@@ -62,7 +62,11 @@ pub(crate) fn apply(
                 .unwrap_or_default()
                 .trim_matches('"')
                 .replace('\n', " ");
-            builder.set(setting, &given(value.get_ref()), &full, &shown, place)?;
+            let list = joined(value.get_ref()).filter(|_| setting.is_list());
+            let given = list
+                .as_deref()
+                .map_or_else(|| given(value.get_ref()), RawSettingValue::String);
+            builder.set(setting, &given, &full, &shown, place)?;
         }
         if table.is_empty()
             && !SETTINGS
@@ -77,6 +81,16 @@ pub(crate) fn apply(
         }
     }
     Ok(())
+}
+
+/// Converts an array of strings to the comma-separated form. An item that contains a comma would
+/// become two, so it is not accepted.
+fn joined(value: &DeValue<'_>) -> Option<String> {
+    let items = value
+        .as_array()?
+        .iter()
+        .map(|item| item.get_ref().as_str().filter(|text| !text.contains(',')));
+    Some(items.collect::<Option<Vec<_>>>()?.join(","))
 }
 
 fn given<'a>(value: &'a DeValue<'a>) -> RawSettingValue<'a> {

@@ -137,6 +137,7 @@ fn read_server(
         place,
         server,
         group,
+        tls_listener: None,
     })
 }
 

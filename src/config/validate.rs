@@ -321,7 +321,9 @@ impl ConfigBuilder {
     /// Configures a standalone server that is listed as the only member. The entry supplies the ID
     /// unless a setting overrides it.
     fn configure_standalone(&mut self, id_source: Option<String>) -> Result<(), ConfigError> {
-        let ListedMember { place, server, .. } = self.listed.remove(0);
+        let own = self.listed.remove(0);
+        self.apply_listed_tls_address(&own)?;
+        let ListedMember { place, server, .. } = own;
         if server.observer {
             let what = "the only server is an observer; at least one server must vote".into();
             return Err(ConfigError::Refused { place, what });
@@ -372,6 +374,7 @@ impl ConfigBuilder {
             listed.push(ensemble::unlisted_entry(&listed, id));
         }
         let own = ensemble::find_own(&listed, self.config.server.id, &id_source)?;
+        self.apply_listed_tls_address(&listed[own])?;
         let place = listed[own].place.clone();
         let server = listed[own].server.clone();
         self.apply_listed_client_address(
@@ -493,6 +496,43 @@ impl ConfigBuilder {
             let Some(value) = value else { continue };
             self.set_key(key, value, "server.N", place.clone())?;
         }
+        Ok(())
+    }
+
+    /// Applies the TLS port of this server's entry, like `secureClientPort`.
+    fn apply_listed_tls_address(&mut self, own: &ListedMember) -> Result<(), ConfigError> {
+        let Some(listener) = &own.tls_listener else {
+            return Ok(());
+        };
+        let (address, port) = listener.rsplit_once(':').unwrap_or(("0.0.0.0", listener));
+        let place = &own.place;
+        let has_plain_port = own.server.client_port.is_some() || self.is_set("client.port");
+
+        // Releases up to 0.5.0 ignore this part of the entry, so neither mistake may stop a server.
+        if self.is_set("client.tls_port") {
+            if port.parse() != Ok(self.config.client.tls_port) {
+                self.warn(format!(
+                    "{place}: ignoring TLS port {port}: it contradicts secureClientPort"
+                ));
+            }
+            return Ok(());
+        }
+        let tls = &self.config.tls;
+        let has_stores =
+            tls.certificate.is_some() && (tls.trust.is_some() || tls.clients == ClientAuth::None);
+        if has_plain_port && !has_stores {
+            self.warn(format!(
+                "{place}: ignoring TLS port {port}: it needs a key store and a trust store"
+            ));
+            return Ok(());
+        }
+
+        self.set_key("client.tls_port", port, "server.N", place.clone())?;
+        if !self.is_set("client.tls_address") {
+            let address = address.trim_matches(['[', ']']);
+            self.set_key("client.tls_address", address, "server.N", place.clone())?;
+        }
+        self.config.client.plaintext &= has_plain_port;
         Ok(())
     }
 

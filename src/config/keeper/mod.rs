@@ -579,5 +579,6 @@ fn member(server: &mut Element) -> Result<ListedMember, ConfigError> {
         place: server.place.clone(),
         server: member,
         group: None,
+        tls_listener: None,
     })
 }
