@@ -29,6 +29,10 @@ const OPEN_FILES_WANTED: u64 = 10_000;
 const SLOW: Duration = Duration::from_millis(5);
 const VERY_SLOW: Duration = Duration::from_millis(50);
 
+/// Thresholds for the slowest write. A single pause is too rare to move the p99.
+const PAUSE: Duration = Duration::from_millis(250);
+const LONG_PAUSE: Duration = Duration::from_secs(2);
+
 /// Arguments of `falconer doctor`.
 #[derive(Args, Debug)]
 pub struct Doctor {
@@ -286,7 +290,8 @@ fn check_disk(dir: &Path, length: Duration) -> Vec<DoctorFinding> {
         .ok()
         .and_then(|dir| mount_of(&mounts, &dir))
     {
-        found.push(check_file_system(&kind, &options));
+        found.push(check_file_system(&kind));
+        found.extend(options.split(',').filter_map(check_mount_option));
     }
     found.extend(write_cache(metadata.dev()));
     if length.is_zero() {
@@ -322,23 +327,31 @@ fn mount_of(mounts: &str, path: &Path) -> Option<(String, String)> {
     Some((best[2].to_string(), best[3].to_string()))
 }
 
-fn check_file_system(kind: &str, options: &str) -> DoctorFinding {
-    let unsafe_option = options
-        .split(',')
-        .find(|option| matches!(*option, "nobarrier" | "barrier=0"));
-    match (kind, unsafe_option) {
-        (_, Some(option)) => bad(format!(
-            "file system: {kind} mounted with {option}: a power failure can lose acknowledged writes; remove the option"
-        )),
-        ("tmpfs" | "ramfs", _) => advice(format!(
-            "file system: {kind} is in memory: all data is lost on reboot"
-        )),
-        ("nfs" | "nfs4" | "cifs" | "fuse" | "9p", _) => advice(format!(
-            "file system: {kind} may not guarantee locking and durability: use a local disk"
-        )),
-        ("ext4" | "xfs", _) => good(format!("file system: {kind}")),
-        (other, _) => good(format!("file system: {other} (ext4 is the best tested)")),
-    }
+fn check_file_system(kind: &str) -> DoctorFinding {
+    // A FUSE file system is listed as `fuse.NAME`.
+    let problem = match kind.split('.').next().unwrap_or(kind) {
+        "ext4" | "xfs" => return good(format!("file system: {kind}")),
+        "tmpfs" | "ramfs" => "is in memory: all data is lost on reboot",
+        "nfs" | "nfs4" | "cifs" | "smb3" | "ceph" | "fuse" | "fuseblk" | "9p" | "virtiofs" => {
+            "may not guarantee locking and durability: use a local disk"
+        }
+        "btrfs" | "zfs" | "bcachefs" => {
+            "is copy-on-write, so every log write allocates space: use ext4"
+        }
+        "overlay" => "is usually deleted with its container: mount a volume",
+        _ => "is not tested: use ext4",
+    };
+    advice(format!("file system: {kind} {problem}"))
+}
+
+fn check_mount_option(option: &str) -> Option<DoctorFinding> {
+    let text = |problem| format!("mount option: {option}: {problem}; remove the option");
+    Some(match option {
+        "nobarrier" | "barrier=0" => bad(text("a power failure can lose acknowledged writes")),
+        "data=journal" => advice(text("it disables O_DIRECT, and writes the log twice")),
+        "discard" => advice(text("it can delay log writes, unlike a weekly `fstrim`")),
+        _ => return None,
+    })
 }
 
 /// Reports whether the disk declares a volatile write cache.
@@ -370,6 +383,13 @@ fn check_write_latency(latencies: &Histogram<u64>) -> DoctorFinding {
         p99 if p99 > VERY_SLOW => bad(format!(
             "{text}: too slow for production, because each client write waits this long; use a faster disk, or check for other writers"
         )),
+        _ if max > PAUSE => {
+            let verdict = if max > LONG_PAUSE { bad } else { advice };
+            verdict(format!(
+                "{text}: the disk paused, and client writes wait for such a pause; check `dmesg`, \
+                 other writers, and whether the volume is throttled"
+            ))
+        }
         p99 if p99 > SLOW => advice(format!(
             "{text}: each client write waits this long; a disk with power-loss protection takes about 50 us"
         )),
@@ -409,13 +429,25 @@ mod tests {
             (DoctorVerdict::Advice, DoctorVerdict::Good)
         );
         assert_eq!(
-            check_file_system("ext4", "rw,nobarrier").verdict,
+            check_mount_option("nobarrier").unwrap().verdict,
             DoctorVerdict::Bad
         );
+        for kind in ["tmpfs", "btrfs", "zfs", "fuse.sshfs", "overlay", "vfat"] {
+            assert_eq!(check_file_system(kind).verdict, DoctorVerdict::Advice);
+        }
+        let options = ["data=journal", "discard", "nodiscard", "data=ordered"];
         assert_eq!(
-            check_file_system("tmpfs", "rw").verdict,
-            DoctorVerdict::Advice
+            options.map(|option| check_mount_option(option).is_some()),
+            [true, true, false, false]
         );
+    }
+
+    #[test]
+    fn one_long_pause_among_fast_writes_is_bad() {
+        let mut latencies = Histogram::new(3).unwrap();
+        latencies.record_n(100_000, 10_000).unwrap();
+        latencies.record(5_000_000_000).unwrap();
+        assert_eq!(check_write_latency(&latencies).verdict, DoctorVerdict::Bad);
     }
 
     #[test]

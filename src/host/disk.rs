@@ -12,6 +12,9 @@ use std::time::{Duration, Instant};
 /// Size of the test file. Like a log segment, it is filled first and then overwritten in place.
 const TEST_FILE_BYTES: u64 = 4 << 20;
 
+/// Writes that fill the file also allocate space, so only those that take this long are recorded.
+const PAUSE_WHILE_FILLING: Duration = Duration::from_secs(1);
+
 /// Times durable block writes to a temporary file in `dir` for the duration `length`. Returns
 /// whether `O_DIRECT` was used, and the latencies in nanoseconds.
 pub fn durable_writes(dir: &Path, length: Duration) -> io::Result<(bool, Histogram<u64>)> {
@@ -29,11 +32,16 @@ pub fn durable_writes(dir: &Path, length: Duration) -> io::Result<(bool, Histogr
 fn time_writes(path: &Path, length: Duration) -> io::Result<(bool, Histogram<u64>)> {
     let (file, direct) = open_test_file(path)?;
     let block = AlignedBuf::with_capacity(BLOCK_BYTES);
-    for offset in (0..TEST_FILE_BYTES).step_by(BLOCK_BYTES) {
-        file.write_all_at(&block, offset)?;
-    }
     let mut latencies =
         Histogram::new_with_bounds(1000, 60_000_000_000, 3).expect("constant bounds");
+    for offset in (0..TEST_FILE_BYTES).step_by(BLOCK_BYTES) {
+        let start = Instant::now();
+        file.write_all_at(&block, offset)?;
+        if start.elapsed() >= PAUSE_WHILE_FILLING {
+            latencies.saturating_record(start.elapsed().as_nanos() as u64);
+        }
+    }
+
     let begin = Instant::now();
     let mut offset = 0;
     while begin.elapsed() < length {

@@ -91,19 +91,15 @@ pub fn probe(cores: usize) -> Result<(), ProbeError> {
         .find(|(code, _)| !supported.is_supported(*code))
     {
         Some((_, missing)) => {
-            return Err(ProbeError::TooOld {
-                found: kernel_release(),
-                missing,
-            });
+            return Err(unsupported(kernel_release(), missing));
         }
         None => drop(uring),
     }
     let waker = Waker::new().map_err(ProbeError::Other)?;
     match Uring::new(Arc::new(waker), 8, RECEIVE_BUFFER_BYTES) {
-        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => Err(ProbeError::TooOld {
-            found: kernel_release(),
-            missing: "a ring of provided buffers",
-        }),
+        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {
+            Err(unsupported(kernel_release(), "a ring of provided buffers"))
+        }
         made => made
             .map(drop)
             .map_err(|error| diagnose(&error, locked, cores)),
@@ -126,11 +122,14 @@ fn check_locked_memory(soft: u64, exempt: bool, cores: usize) -> Result<(), Prob
 fn diagnose(error: &io::Error, locked: u64, cores: usize) -> ProbeError {
     match error.raw_os_error() {
         Some(libc::ENOSYS) if !is_filtered() => ProbeError::NoIoUring(kernel_release()),
-        Some(libc::EINVAL) => ProbeError::TooOld {
-            found: kernel_release(),
-            missing: "deferred task running (DEFER_TASKRUN)",
-        },
-        Some(libc::EPERM | libc::EACCES | libc::ENOSYS) => match disabled() {
+        Some(libc::EINVAL) => {
+            unsupported(kernel_release(), "deferred task running (DEFER_TASKRUN)")
+        }
+        Some(libc::EACCES) => ProbeError::Other(io::Error::other(
+            "a security module such as SELinux or AppArmor denies it: find the denial with \
+             `ausearch -m avc` or `dmesg`, and allow io_uring in the policy",
+        )),
+        Some(libc::EPERM | libc::ENOSYS) => match disabled() {
             Some(level) => ProbeError::Disabled(level),
             None => ProbeError::Forbidden,
         },
@@ -146,6 +145,21 @@ fn diagnose(error: &io::Error, locked: u64, cores: usize) -> ProbeError {
             code.map_or_else(|| io::ErrorKind::Other.into(), io::Error::from_raw_os_error),
         ),
     }
+}
+
+/// Explains why the kernel with the release `found` rejects a feature.
+fn unsupported(found: String, missing: &'static str) -> ProbeError {
+    let version: Vec<u32> = found
+        .split(['.', '-'])
+        .map_while(|part| part.parse().ok())
+        .collect();
+    if version[..] < [6, 1][..] {
+        return ProbeError::TooOld { found, missing };
+    }
+    ProbeError::Other(io::Error::other(format!(
+        "Linux {found} rejects {missing}, which Linux has had since 6.1: check whether a sandbox \
+         restricts io_uring, and otherwise report a bug"
+    )))
 }
 
 fn proc_value(path: &str) -> Option<String> {
@@ -178,12 +192,21 @@ mod tests {
     }
 
     #[test]
+    fn only_a_kernel_before_6_1_is_too_old() {
+        let is_old =
+            |release: &str| matches!(unsupported(release.into(), "it"), ProbeError::TooOld { .. });
+        assert!(["5.14.0-362.el9", "6.0.19"].into_iter().all(is_old));
+        assert!(!["6.1.0-18", "6.12.1", "7.3-rc1"].into_iter().any(is_old));
+    }
+
+    #[test]
     fn every_probe_error_is_one_line_with_a_remedy() {
         for (errno, remedy) in [
             (libc::ENOSYS, "io_uring"),
             (libc::EINVAL, "6.1"),
             (libc::ENOMEM, "ulimit -l"),
             (libc::EPERM, "io_uring"),
+            (libc::EACCES, "SELinux"),
         ] {
             let text = diagnose(&io::Error::from_raw_os_error(errno), 64 << 10, 3).to_string();
             assert!(text.contains(remedy) && !text.contains('\n'), "{text}");
