@@ -13,6 +13,13 @@ const TICK_S: f64 = TICK_MS as f64 / 1000.0;
 /// Entries kept per tick, and entries shown, for each measure.
 const KEPT: usize = 100;
 const SHOWN: usize = 10;
+/// Every path counts for its prefix of this many components.
+const PREFIX_DEPTH: usize = 2;
+/// A deeper subtree gets an entry too if it has this share of the load. The names of sequential
+/// nodes therefore do not fragment the stats.
+const BUSY_SHARE: f64 = 0.05;
+/// That entry is left out if a subtree within it has this share of its load.
+const DOMINANT_SHARE: f64 = 0.9;
 /// Slow requests shown, for reads and for writes separately.
 const SLOWEST_SHOWN: usize = 10;
 /// Maximum number of top-level path components tracked. Further ones are counted as
@@ -67,6 +74,24 @@ impl TopEntry {
         self.watches += other.watches;
     }
 
+    /// Returns this entry's share of `whole`, by each measure for which `whole` has any load.
+    fn shares_of(&self, whole: &TopEntry) -> impl Iterator<Item = f64> {
+        let measures = Self::MEASURES.into_iter();
+        measures
+            .filter(|of| of(whole) > 0.0)
+            .map(|of| of(self) / of(whole))
+    }
+
+    fn is_busy_part_of(&self, whole: &TopEntry) -> bool {
+        self.shares_of(whole).any(|share| share >= BUSY_SHARE)
+    }
+
+    fn sum(entries: &[TopEntry]) -> TopEntry {
+        let mut sum = TopEntry::default();
+        entries.iter().for_each(|entry| sum.add(entry));
+        sum
+    }
+
     /// Averages the rates over `ticks` ticks.
     fn averaged_over(&self, ticks: f64) -> TopEntry {
         TopEntry {
@@ -78,8 +103,8 @@ impl TopEntry {
     }
 }
 
-/// Load by address, identity, path prefix, operation and session.
-type TopGroups = [Vec<TopEntry>; 5];
+/// Load by address, identity, path prefix, operation, session and busy subtree.
+type TopGroups = [Vec<TopEntry>; 6];
 
 /// Converts one tick's samples to rates in each group.
 fn grouped(all: impl Iterator<Item = LoadSample>) -> TopGroups {
@@ -93,6 +118,7 @@ fn grouped(all: impl Iterator<Item = LoadSample>) -> TopGroups {
             path,
             one.operation.to_owned(),
             session,
+            one.path,
         ];
         for (group, name) in groups
             .iter_mut()
@@ -108,7 +134,50 @@ fn grouped(all: impl Iterator<Item = LoadSample>) -> TopGroups {
             });
         }
     }
+    let [.., paths] = &mut groups;
+    *paths = busy_subtrees(paths);
     groups
+}
+
+/// Returns the load of each subtree below [`PREFIX_DEPTH`] that has a [`BUSY_SHARE`] of `paths`.
+fn busy_subtrees(paths: &[TopEntry]) -> Vec<TopEntry> {
+    let total = TopEntry::sum(paths);
+    let mut busy = Vec::new();
+    let mut pending = vec![(PREFIX_DEPTH + 1, Vec::from_iter(paths))];
+    while let Some((depth, paths)) = pending.pop() {
+        let mut subtrees: HashMap<&str, (TopEntry, Vec<&TopEntry>)> = HashMap::new();
+        for path in paths {
+            if let Some(root) = ancestor(&path.name, depth) {
+                let (load, below) = subtrees.entry(root).or_default();
+                load.add(path);
+                below.push(path);
+            }
+        }
+
+        for (root, (load, below)) in subtrees {
+            if load.is_busy_part_of(&total) {
+                busy.push(TopEntry {
+                    name: root.into(),
+                    ..load
+                });
+                pending.push((depth + 1, below));
+            }
+        }
+    }
+    busy
+}
+
+/// Returns the subtrees that are busy over the whole minute, without the ancestors that only repeat
+/// their load.
+fn notable_subtrees(subtrees: &[TopEntry], total: &TopEntry) -> Vec<TopEntry> {
+    let busy = || subtrees.iter().filter(|entry| entry.is_busy_part_of(total));
+    let dominates = |inner: &TopEntry, outer: &TopEntry| {
+        let rest = inner.name.strip_prefix(&outer.name);
+        rest.is_some_and(|rest| rest.starts_with('/'))
+            && inner.shares_of(outer).all(|share| share >= DOMINANT_SHARE)
+    };
+    let notable = busy().filter(|outer| !busy().any(|inner| dominates(inner, outer)));
+    notable.cloned().collect()
 }
 
 /// Merges entries by name and keeps the top `most` by each measure, sorted by descending request
@@ -309,9 +378,21 @@ impl TopTracker {
                 .iter()
                 .flat_map(|tick| &tick.groups[number])
                 .map(|entry| entry.averaged_over(ticks));
-            *group = heaviest(group.drain(..).chain(sampled), SHOWN);
+            *group = heaviest(group.drain(..).chain(sampled), KEPT);
         }
-        let [addresses, identities, prefixes, operations, sessions] = groups;
+
+        let [_, _, prefixes, _, _, subtrees] = &mut groups;
+        *subtrees = notable_subtrees(subtrees, &TopEntry::sum(prefixes));
+        let [
+            addresses,
+            identities,
+            mut prefixes,
+            operations,
+            sessions,
+            subtrees,
+        ] = groups.map(|group| heaviest(group.into_iter(), SHOWN));
+        merge(&mut prefixes, subtrees);
+
         let slowest = slowest_of(
             self.ticks
                 .iter()
@@ -328,14 +409,17 @@ impl TopTracker {
     }
 }
 
-/// Returns the first two components of a path. Deeper ones, such as sequential node names, would
-/// fragment the stats.
 fn prefix(path: &str) -> &str {
-    match path.match_indices('/').nth(2) {
-        Some((end, _)) => &path[..end],
-        None if path.is_empty() => "(no path)",
-        None => path,
+    if path.is_empty() {
+        return "(no path)";
     }
+    ancestor(path, PREFIX_DEPTH).unwrap_or(path)
+}
+
+/// Returns the first `depth` components of a path, or `None` if it has fewer.
+fn ancestor(path: &str, depth: usize) -> Option<&str> {
+    let slashes = path.match_indices('/').map(|(at, _)| at);
+    Some(&path[..slashes.chain([path.len()]).nth(depth)?])
 }
 
 #[cfg(test)]
@@ -381,7 +465,10 @@ mod tests {
             names(&top.addresses, 0),
             [("10.0.0.1", 4.5), ("10.0.0.2", 3.5)]
         );
-        assert_eq!(names(&top.prefixes, 0), [("/a/b", 6.0), ("/x", 2.0)]);
+        assert_eq!(
+            names(&top.prefixes, 0),
+            [("/a/b", 6.0), ("/a/b/d", 3.5), ("/a/b/c", 2.5), ("/x", 2.0)]
+        );
         assert_eq!(top.operations[0].bytes_per_s, 80.0);
         let writes = (1..=30).map(|ms| Slow {
             us: 1000 * ms,
@@ -438,6 +525,26 @@ mod tests {
         );
         top.merge(top.clone());
         assert!(names(&top.prefixes, 3).contains(&("/w", 280.0)) && top.addresses.len() == 12);
+    }
+
+    #[test]
+    fn a_busy_subtree_is_found_at_any_depth() {
+        let samples = (0..100).flat_map(|n| {
+            [
+                sample(&format!("/app/ch/tables/01/hits/log/log-{n}"), "a", 6.0),
+                sample(&format!("/app/ch/tables/01/t{n}/log"), "a", 2.0),
+            ]
+        });
+        let mut tracker = TopTracker::default();
+        tracker.tick(0, samples, Vec::new());
+        assert_eq!(
+            names(&tracker.top(std::iter::empty()).prefixes, 0),
+            [
+                ("/app/ch", 400.0),
+                ("/app/ch/tables/01", 400.0),
+                ("/app/ch/tables/01/hits/log", 300.0)
+            ]
+        );
     }
 
     #[test]

@@ -19,7 +19,9 @@ const FULL: usize = 4 * TARGET_SAMPLES;
 const INTERVAL_MIN: u64 = REQUEST;
 const INTERVAL_MAX: u64 = 1 << 24;
 const SLOWEST: usize = 16;
-const PATH_BYTES_MAX: usize = 128;
+const PATH_BYTES_MAX: usize = 256;
+/// The type, the end flag and the error code that precede each operation of a multi.
+const MULTI_HEADER_BYTES: usize = 9;
 
 /// A sampled request, which represents `weight` similar ones.
 #[derive(Clone, PartialEq, Debug)]
@@ -245,16 +247,15 @@ impl RequestSampler {
     }
 }
 
-/// Returns a prefix of the request's path, or an empty string if it has none.
+/// Returns a prefix of the request's path, or an empty string if it has none. A multi counts for
+/// the path of its first operation.
 pub fn path_of(operation: Operation, body: &[u8]) -> String {
     use Operation::{CloseSession, Multi, MultiRead, Other, Ping};
-    shortened(
-        if matches!(operation, Multi | MultiRead | CloseSession | Ping | Other) {
-            ""
-        } else {
-            first_string(body)
-        },
-    )
+    shortened(match operation {
+        CloseSession | Ping | Other => "",
+        Multi | MultiRead => body.get(MULTI_HEADER_BYTES..).map_or("", first_string),
+        _ => first_string(body),
+    })
 }
 
 fn first_string(body: &[u8]) -> &str {
@@ -351,7 +352,7 @@ mod tests {
         );
         assert_eq!(
             path(&Request::GetChildren {
-                path: "/é".repeat(100).into(),
+                path: format!("/{}", "é".repeat(200)).into(),
                 watch: false
             })
             .len(),
