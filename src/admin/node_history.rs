@@ -27,6 +27,9 @@ pub struct NodeHistory {
     /// The node's owner field, if its creation was scanned and it still exists.
     #[serde(skip)]
     owner: Option<i64>,
+    /// The node was created in ZooKeeper, whose log does not say how a session ended.
+    #[serde(skip)]
+    is_imported: bool,
     /// True while the node is known not to exist.
     #[serde(skip)]
     is_deleted: bool,
@@ -35,6 +38,9 @@ pub struct NodeHistory {
 #[derive(Default, Serialize)]
 struct NodeChange {
     change: &'static str,
+    /// How the session ended, for `session_ended`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cause: Option<&'static str>,
     zxid: String,
     time_ms: i64,
     session: String,
@@ -87,6 +93,12 @@ impl NodeHistory {
             ArchivedOp::CloseSession => {
                 if self.owner == Some(session) {
                     self.record_deletion(txn, "session_ended");
+                    let cause = if txn.has_client() {
+                        "closed"
+                    } else {
+                        "expired"
+                    };
+                    self.changes[0].cause = (!self.is_imported).then_some(cause);
                 }
                 self.clients.remove(&session);
             }
@@ -107,6 +119,7 @@ impl NodeHistory {
                 path, data, owner, ..
             } if **path == *self.path => {
                 self.owner = Some(owner.to_native());
+                self.is_imported = !txn.has_client();
                 self.is_deleted = false;
                 self.record(
                     txn,

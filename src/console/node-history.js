@@ -11,6 +11,8 @@ const LABELS = {
   set_acl: "ACL set",
   delete: "Deleted",
   delete_ancestor: "Ancestor deleted recursively",
+  closed: "Deleted because its session was closed",
+  expired: "Deleted because its session expired",
   session_ended: "Deleted because its session ended",
   restore: "Restore of a backup requested",
 };
@@ -27,7 +29,7 @@ function entry(change) {
   const { user, address, session, zxid, time_ms } = change;
   const client = [user || null, address ? `from ${address}` : null, `session ${session}`].filter(Boolean).join(" ");
   const details = `${new Date(time_ms).toLocaleString()}, zxid ${zxid}, ${session === "0x0" ? "by the server" : client}`;
-  return h("li", {}, h("b", {}, LABELS[change.change]), " ", h("small.quiet", {}, details), changedValue(change));
+  return h("li", {}, h("b", {}, LABELS[change.cause ?? change.change]), " ", h("small.quiet", {}, details), changedValue(change));
 }
 
 function list({ changes, total, since_ms }) {

@@ -81,6 +81,13 @@ impl<'a> ArchivedTxn<'a> {
 }
 
 impl ArchivedTxn<'_> {
+    /// Whether a connection requested this transaction. False for what the leader does by itself,
+    /// such as expiring a session, and for transactions that were copied from ZooKeeper.
+    #[doc(hidden)]
+    pub fn has_client(&self) -> bool {
+        self.origin.boot != 0 || self.origin.conn != 0 || self.origin.server != 0
+    }
+
     /// Returns the transaction's time. The record that begins an epoch has none.
     #[doc(hidden)]
     pub fn known_time_ms(&self) -> Option<i64> {

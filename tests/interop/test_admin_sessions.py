@@ -101,6 +101,7 @@ def test_a_nodes_kind_and_history(make_server):
     assert 0 <= changes[0]["time_ms"] - history["since_ms"] < 60_000
     names = [change["change"] for change in changes]
     assert names == ["create", "set_data", "set_data", "session_ended", "create", "set_acl", "delete_ancestor"]
+    assert changes[3]["cause"] == "closed"
     values = [(change["data"] and base64.b64decode(change["data"]), change["data_length"]) for change in changes[:3]]
     assert values == [(b"one", 3), (b"\xfftwo", 4), (None, 100_000)]
     assert (changes[0]["user"], changes[0]["address"], changes[0]["session"]) == ("digest:ann", "127.0.0.1", session_id(client))

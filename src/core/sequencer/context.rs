@@ -13,6 +13,7 @@ use super::routing::gate::ClientGate;
 use super::routing::in_flight::RequestsInFlight;
 use super::routing::waiting::ParkedRequests;
 use super::session::clients::ClientIdentities;
+use super::session::expiry_log::ExpiryLog;
 use super::session::owners::SessionOwners;
 use crate::acl::identities::Identities;
 use crate::handoff::message::SubmitRequest;
@@ -57,6 +58,7 @@ pub(super) struct SequencerContext {
     pub expiry: ExpiryBacklog,
     /// Number of sessions that this server has expired.
     pub expired: u64,
+    pub expiry_log: ExpiryLog,
 }
 
 impl SequencerContext {
@@ -91,6 +93,7 @@ impl SequencerContext {
             clients: ClientIdentities::default(),
             expiry: ExpiryBacklog::None,
             expired: 0,
+            expiry_log: ExpiryLog::default(),
             zab,
             config,
         }

@@ -245,7 +245,18 @@ impl Sequencer {
                     )
                 });
                 for txn in left {
-                    self.cx.clients.forget(txn.session.to_native());
+                    let session = txn.session.to_native();
+                    if !txn.has_client()
+                        && let Some(client) = self.cx.clients.last_known(session)
+                    {
+                        self.cx.expiry_log.log(
+                            session,
+                            Some(client),
+                            None,
+                            txn.time_ms.to_native(),
+                        );
+                    }
+                    self.cx.clients.forget(session);
                 }
             }
         }

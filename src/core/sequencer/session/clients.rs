@@ -84,6 +84,11 @@ impl ClientIdentities {
         self.get(session, origin).cloned()
     }
 
+    /// Returns the identities of the session's last known connection. Not for access control.
+    pub(crate) fn last_known(&self, session: i64) -> Option<&Identities> {
+        self.by_session.get(&session).map(|client| &*client.ids)
+    }
+
     #[inline]
     pub(crate) fn get(&self, session: i64, origin: &Origin) -> Option<&Arc<Identities>> {
         self.by_session

@@ -271,6 +271,11 @@ impl Leader {
             nodes += 1 + weight as usize;
             self.deadlines.remove(session);
             cx.expired += 1;
+            if !cx.owners.is_closing(session) {
+                let client = cx.clients.last_known(session);
+                cx.expiry_log
+                    .log(session, client, Some(now.state), now.wall_ms);
+            }
             self.close_session(cx, session, Origin::default(), now.state, now.wall_ms);
         }
     }
