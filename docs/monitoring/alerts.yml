@@ -1,4 +1,4 @@
-# Prometheus alert rules for the job "falconer" (see README.md). The `for` durations keep rolling restarts from firing alerts.
+# Prometheus alert rules for one ensemble in the job "falconer" (see README.md). The `for` durations keep rolling restarts from firing alerts.
 groups:
   - name: falconer
     rules:
@@ -10,6 +10,35 @@ groups:
         annotations:
           summary: "No server is serving clients, or Prometheus reaches none that is"
           description: "Run `falconer status`, and start the servers that are down. See docs/operating/troubleshooting.md#there-is-no-leader."
+      - alert: FalconerUnhealthy
+        expr: max(falconer_problems{job="falconer",state="outage"}) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Writes are blocked or rejected, or an outage is imminent"
+          description: "`falconer status` names the cause and its remedy. The servers log it as `health check failed`."
+      - alert: FalconerDegraded
+        expr: max(falconer_problems{job="falconer",state="warning"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The ensemble has a problem, and may not tolerate another failure"
+          description: "`falconer status` names the cause and its remedy. The servers log it as `health check failed`."
+      # Counts leaders and standalone servers. Only Prometheus sees servers that do not know of each other.
+      - alert: FalconerSplitBrain
+        expr: count(falconer_serving{job="falconer"} == 1 unless (quorum_size unless leader_uptime)) > 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value }} servers accept writes independently, so a lock can have several holders"
+          description: "Run `falconer status` with all servers in --server, and compare their server lists."
+      - alert: FalconerClientsLockedOut
+        expr: max(falconer_recent_refusals{job="falconer"}) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "A limit keeps rejecting connections, sessions or watches"
+          description: "`falconer status` names the server, whose log names the limit and the client. See docs/reference/limits.md."
       - alert: FalconerDown
         expr: up{job="falconer"} == 0
         for: 2m
@@ -114,7 +143,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} needs a new certificate"
-          description: "The certificate for clients expires within 14 days, or its replacement failed to load (see the log). Replacing it needs no restart."
+          description: "A certificate or one of its issuers expires within 14 days, or its replacement failed to load (see the log). Replacing it needs no restart."
       - alert: FalconerSkipsChanges
         expr: digest_mismatches_count{job="falconer"} > 0
         labels: { severity: critical }

@@ -222,7 +222,7 @@ pub fn unknown(name: &str) -> String {
 fn page(command: &str, mut fields: Map<String, Value>, error: Value) -> String {
     fields.insert("command".into(), command.into());
     fields.insert("error".into(), error);
-    serde_json::to_string_pretty(&fields).expect("serializable value") + "\n"
+    crate::jackson::pretty(&fields.into()) + "\n"
 }
 
 /// Returns an HTML list of links to all commands under `base`.

@@ -117,9 +117,14 @@ pub fn readiness(is_ready: bool, stats: Option<&ServerStats>) -> HttpResponse {
     }
 }
 
-/// Renders the gauges that dashboards for Keeper query, in Prometheus's text format.
+/// Renders the metrics that dashboards and alerts for Keeper query, in Prometheus's text format.
 pub fn prometheus(stats: &ServerStats) -> String {
     let gauges = [
+        (
+            "AsyncMetrics_KeeperMaxFileDescriptorCount",
+            "max_file_descriptor_count",
+            stats.open_files_max as f64,
+        ),
         (
             "AsyncMetrics_KeeperApproximateDataSize",
             "approximate_data_size",
@@ -176,10 +181,73 @@ pub fn prometheus(stats: &ServerStats) -> String {
             stats.outstanding as f64,
         ),
     ];
-    let render = |(name, same_as, value)| {
-        format!(
-            "# HELP ClickHouse{name} Same as {same_as}.\n# TYPE ClickHouse{name} gauge\nClickHouse{name} {value}\n"
-        )
+    let alias = |(name, same_as, value)| metric(name, &format!("Same as {same_as}."), value);
+    gauges.map(alias).concat() + &health_metrics(stats)
+}
+
+/// As in Keeper, every server has all of these, so that an alert can compare them with 0.
+fn health_metrics(stats: &ServerStats) -> String {
+    let serves_as = |mode| stats.serving && stats.mode == mode;
+    let leads = serves_as(ServerMode::Leader) || serves_as(ServerMode::Standalone);
+    let followers = || {
+        let learners = stats.replication.iter().flat_map(|own| &own.learners);
+        learners.filter(|learner| leads && learner.is_voter)
     };
-    gauges.map(render).concat()
+    let synced = followers().filter(|follower| follower.counts && follower.synced);
+
+    let metrics = [
+        (
+            "AsyncMetrics_KeeperIsLeader",
+            "1 on a serving leader or standalone server.",
+            u64::from(leads),
+        ),
+        (
+            "AsyncMetrics_KeeperIsFollower",
+            "1 on a serving follower.",
+            serves_as(ServerMode::Follower).into(),
+        ),
+        (
+            "AsyncMetrics_KeeperIsObserver",
+            "1 on a serving observer.",
+            serves_as(ServerMode::Observer).into(),
+        ),
+        (
+            "AsyncMetrics_KeeperFollowers",
+            "Followers of this server.",
+            followers().count() as u64,
+        ),
+        (
+            "AsyncMetrics_KeeperSyncedFollowers",
+            "Voting followers in sync with this server.",
+            synced.count() as u64,
+        ),
+        (
+            "AsyncMetrics_KeeperIsExceedingMemorySoftLimitHit",
+            "1 while the tree is at its memory limit.",
+            stats.resources.is_tree_full.into(),
+        ),
+        (
+            "ProfileEvents_KeeperCommitsFailed",
+            "Same as digest_mismatches_count.",
+            stats.skipped_changes,
+        ),
+        (
+            "ProfileEvents_KeeperSnapshotCreationsFailed",
+            "Snapshots that could not be written.",
+            stats.snapshots_failed,
+        ),
+    ];
+    metrics
+        .map(|(name, help, value)| metric(name, help, value as f64))
+        .concat()
+}
+
+fn metric(name: &str, help: &str, value: f64) -> String {
+    let kind = if name.starts_with("ProfileEvents") {
+        "counter"
+    } else {
+        "gauge"
+    };
+    let name = format!("ClickHouse{name}");
+    format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n")
 }

@@ -17,6 +17,7 @@ pub mod findings;
 pub mod fourletter;
 pub mod history;
 pub mod integrity;
+mod jackson;
 #[doc(hidden)]
 pub mod keeper;
 #[doc(hidden)]
@@ -25,6 +26,10 @@ pub mod membership;
 pub mod metrics;
 #[doc(hidden)]
 pub mod node_history;
+#[doc(hidden)]
+pub mod obstacles;
+#[doc(hidden)]
+pub mod refusals;
 #[doc(hidden)]
 pub mod report;
 mod response;
@@ -41,6 +46,8 @@ pub mod web;
 mod windows;
 
 pub use falconer_core::timing::Latency;
+#[doc(hidden)]
+pub use stats::ProblemCounts;
 pub use stats::{
     CertificateStatus, ConnectionStats, HostInfo, LastSnapshot, Learner, Loading, MemoryParts,
     ReplicationStats, ResourceStats, ServerMode, ServerStats, SessionStats, StatsListings, VERSION,

@@ -8,10 +8,6 @@ use super::severity::Severity;
 use super::status::ServerStatus;
 use falconer_core::zab::priority::DEFAULT_PRIORITY;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
-
-/// The peers of each server whose links are known.
-pub type Links = BTreeMap<u16, Vec<u16>>;
 
 #[derive(Default)]
 pub struct EnsembleReport {
@@ -38,12 +34,6 @@ impl EnsembleReport {
             );
         }
         found
-    }
-
-    pub fn links(&self) -> Links {
-        self.statuses()
-            .filter_map(|(id, status)| Some((id, status.links.clone()?)))
-            .collect()
     }
 
     pub fn priority(&self, server: u16) -> Option<u32> {

@@ -42,6 +42,22 @@ impl SessionList {
     /// Lists the sessions connected to this server.
     #[doc(hidden)]
     pub fn connected(stats: &ServerStats) -> SessionList {
+        let DetailedList { total, sessions } = DetailedList::connected(stats);
+        let sessions = sessions.into_iter().map(|session| session.base).collect();
+        SessionList { total, sessions }
+    }
+
+    /// Adds another server's sessions.
+    pub fn merge(&mut self, other: SessionList) {
+        self.total += other.total;
+        self.sessions.extend(other.sessions);
+        self.sessions
+            .sort_by_key(|session| Reverse(session.requests));
+    }
+}
+
+impl DetailedList {
+    fn connected(stats: &ServerStats) -> DetailedList {
         let owned: BTreeMap<i64, &Vec<String>> = stats
             .lists
             .ephemerals
@@ -60,20 +76,24 @@ impl SessionList {
             .take(SESSIONS_MAX)
             .map(|(connection, session)| {
                 let paths = owned.get(&session.id).map_or(&[][..], |paths| paths);
-                ConnectedSession::of(stats, connection, session, paths)
+                DetailedSession {
+                    base: ConnectedSession::of(stats, connection, session, paths),
+                    tls: (!stats.internal_sessions.contains(&session.id))
+                        .then_some(connection.is_secure),
+                    identity: stats.identities.get(&session.id).cloned(),
+                }
             });
-        SessionList {
+        DetailedList {
             total,
             sessions: sessions.collect(),
         }
     }
 
-    /// Adds another server's sessions.
-    pub fn merge(&mut self, other: SessionList) {
+    fn merge(&mut self, other: DetailedList) {
         self.total += other.total;
         self.sessions.extend(other.sessions);
         self.sessions
-            .sort_by_key(|session| Reverse(session.requests));
+            .sort_by_key(|session| Reverse(session.base.requests));
     }
 }
 
@@ -99,12 +119,28 @@ impl ConnectedSession {
     }
 }
 
+/// A [`SessionList`] with the fields that the released type lacks.
+#[derive(Default, Serialize, Deserialize)]
+struct DetailedList {
+    total: usize,
+    sessions: Vec<DetailedSession>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct DetailedSession {
+    #[serde(flatten)]
+    base: ConnectedSession,
+    /// `None` for a session of the admin port, and from releases up to 0.5.0.
+    tls: Option<bool>,
+    identity: Option<String>,
+}
+
 /// A member's response to `wses`.
 #[derive(Default, Serialize, Deserialize)]
 #[doc(hidden)]
 pub struct MemberSessions {
     #[serde(flatten)]
-    list: SessionList,
+    list: DetailedList,
     /// Connected sessions that own ephemeral nodes but do not fit in `list`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     unlisted_owners: Vec<String>,
@@ -113,13 +149,17 @@ pub struct MemberSessions {
 impl MemberSessions {
     #[doc(hidden)]
     pub fn of(stats: &ServerStats) -> MemberSessions {
-        let list = SessionList::connected(stats);
+        let list = DetailedList::connected(stats);
         let connected: BTreeSet<i64> = stats
             .connections
             .iter()
             .filter_map(|connection| Some(connection.session.as_ref()?.id))
             .collect();
-        let listed: BTreeSet<&String> = list.sessions.iter().map(|session| &session.id).collect();
+        let listed: BTreeSet<&String> = list
+            .sessions
+            .iter()
+            .map(|session| &session.base.id)
+            .collect();
         let owners = stats
             .lists
             .ephemerals
@@ -144,7 +184,7 @@ impl MemberSessions {
 #[doc(hidden)]
 pub struct EnsembleSessions {
     #[serde(flatten)]
-    connected: SessionList,
+    connected: DetailedList,
     /// `None` while this server does not know the current tree.
     disconnected_total: Option<usize>,
     disconnected: Vec<DisconnectedSession>,
@@ -191,7 +231,7 @@ impl EnsembleSessions {
         let connected: BTreeSet<&String> = list
             .sessions
             .iter()
-            .map(|session| &session.id)
+            .map(|session| &session.base.id)
             .chain(&unlisted_owners)
             .collect();
         let owners = after
@@ -230,7 +270,7 @@ impl EnsembleSessions {
             .connected
             .sessions
             .iter_mut()
-            .flat_map(|session| &mut session.paths);
+            .flat_map(|session| &mut session.base.paths);
         connected.chain(
             self.disconnected
                 .iter_mut()

@@ -3,6 +3,8 @@
 
 use super::api::NodeWatchers;
 use super::integrity::IntegrityStatus;
+use super::obstacles::Obstacles;
+use super::refusals::Refusals;
 use super::threads::ThreadLoads;
 use super::top::{NamespaceTraffic, OTHER_NAMESPACES, Top};
 use super::windows::{HistoryPoint, LatencyTotals, LatencyWindows};
@@ -13,7 +15,7 @@ use falconer_core::shard::ShardCounters;
 use falconer_core::timing::{Latency, LatencyHistogram, SizeStats};
 use falconer_wire::zxid::Zxid;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 /// The version reported to clients: the compatible ZooKeeper release, then Falconer's own version.
@@ -142,6 +144,30 @@ pub struct ServerStats {
     /// 0 until the server has joined an ensemble.
     pub cluster_id: u128,
     pub admin: AdminListener,
+    /// The identity of each authenticated session. Filled in for [`crate::fourletter::SESSIONS`].
+    pub identities: BTreeMap<i64, String>,
+    /// The sessions that the admin port has opened. Filled in for the same command.
+    pub internal_sessions: BTreeSet<i64>,
+    pub recent_refusals: Refusals,
+    /// The age of the oldest log write in flight.
+    pub log_wait_ms: u64,
+    /// The time since the slowest event loop last ran.
+    pub loop_wait_ms: u64,
+    /// The names of data files that another program has deleted, and that are still missing.
+    pub missing_files: Vec<String>,
+    /// Those that the server has replaced in the last day.
+    pub replaced_files: Vec<String>,
+    /// The zxid of a client that was rejected in the last minute for being ahead of this server.
+    pub future_zxid: Option<Zxid>,
+    pub snapshots_failed: u64,
+    pub problems: ProblemCounts,
+}
+
+/// The findings of a server's last health check, by severity.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct ProblemCounts {
+    pub outages: u64,
+    pub warnings: u64,
 }
 
 impl ServerStats {
@@ -228,6 +254,9 @@ pub struct ReplicationStats {
     /// The reason this server is not ready. On a server that is ready, a duplicate server id or
     /// peers with another history, or else empty.
     pub obstacle: String,
+    pub obstacles: Obstacles,
+    /// The linked peers that no longer share a secret with this server.
+    pub secret_differs_from: Vec<u16>,
     /// Describes committed writes that only this server has.
     pub data_loss: Option<String>,
     pub list_change: Option<ListChangeStatus>,

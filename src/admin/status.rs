@@ -8,6 +8,8 @@ pub use super::stats::{AdminListener, DiskUsage, ListChangeStatus, MemoryUsage};
 pub use super::windows::RecentStats;
 
 use super::integrity::IntegrityStatus;
+use super::obstacles::{Obstacles, startup_progress};
+use super::refusals::Refusals;
 use super::stats::{CertificateStatus, Learner, MemoryParts, ServerMode, ServerStats, VERSION};
 use falconer_wire::zxid::Zxid;
 use serde::{Deserialize, Serialize};
@@ -86,6 +88,22 @@ pub struct ServerStatus {
     /// The time since the server lost its leader. `None` if it has one, or has had none since it
     /// started.
     pub leaderless_ms: Option<u64>,
+    /// Read it with [`ServerStatus::obstacles`]. Releases up to 0.5.0 report neither this field nor
+    /// those that follow.
+    pub obstacles: Option<Obstacles>,
+    /// The linked peers that no longer share a secret with this server.
+    pub secret_differs_from: Vec<u16>,
+    pub recent_refusals: Refusals,
+    /// The age of the oldest log write in flight.
+    pub log_wait_ms: u64,
+    /// The time since the slowest event loop last ran.
+    pub loop_wait_ms: u64,
+    /// The names of data files that another program has deleted, and that are still missing.
+    pub missing_files: Vec<String>,
+    /// Those that the server has replaced in the last day.
+    pub replaced_files: Vec<String>,
+    /// The zxid of a client that was rejected in the last minute for being ahead of this server.
+    pub future_zxid: Option<Zxid>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -180,7 +198,29 @@ impl ServerStatus {
             logged_zxid: replication.logged_zxid,
             known_zxid: replication.known_zxid,
             leaderless_ms: replication.leaderless_ms,
+            obstacles: Some(Obstacles {
+                startup: stats
+                    .loading_text
+                    .as_deref()
+                    .and_then(startup_progress)
+                    .map(Into::into),
+                ..replication.obstacles
+            }),
+            secret_differs_from: replication.secret_differs_from,
+            recent_refusals: stats.recent_refusals,
+            log_wait_ms: stats.log_wait_ms,
+            loop_wait_ms: stats.loop_wait_ms,
+            missing_files: stats.missing_files.clone(),
+            replaced_files: stats.replaced_files.clone(),
+            future_zxid: stats.future_zxid,
         }
+    }
+
+    /// Returns the obstacles of a server of any release.
+    pub(crate) fn obstacles(&self) -> Obstacles {
+        self.obstacles
+            .clone()
+            .unwrap_or_else(|| Obstacles::from_released_text(&self.obstacle))
     }
 
     /// Parses a ZooKeeper server's response to `srvr`. Returns `None` if it lacks a version or

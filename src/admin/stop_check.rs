@@ -1,5 +1,5 @@
 //! Decides from a survey whether a server can be stopped now without the ensemble losing its
-//! quorum. `zab::voting::stop` has the rule.
+//! quorum. `findings::voters` has the rule.
 //!
 //! A follower counts as caught up for some time after it has started to fall behind, and its
 //! backlog may take far longer to clear. So it must also acknowledge, within a second, everything
@@ -8,16 +8,10 @@
 //! The answer reserves nothing, so servers must still be stopped one at a time.
 
 use super::findings::SurveyedServer;
-use super::report::{EnsembleReport, Links};
-use super::status::{LearnerStatus, ServerStatus};
-use falconer_core::zab::quorum::Ensemble;
-use falconer_core::zab::stop::{ReadyVoter, StopObstacle, quorum_without};
-use falconer_wire::members::Members;
+use super::findings::voters::{Voters, joined};
+use super::report::EnsembleReport;
 use falconer_wire::zxid::Zxid;
 use std::time::{Duration, Instant};
-
-/// The `obstacle` of a server that serves, but does not count towards a quorum.
-pub const NOT_ADMITTED: &str = "this server has a new disk, which the quorum has not admitted yet";
 
 /// How long the followers may take to acknowledge their backlog.
 const BACKLOG_TIME_MAX: Duration = Duration::from_secs(1);
@@ -40,105 +34,57 @@ impl StopCheck {
         id: u16,
         now: Instant,
     ) -> Option<Result<String, String>> {
-        let links = found.links();
-        if let Err(why) = check_stop(&found.servers, &links, id, u64::MAX) {
+        if let Err(why) = check_stop(&found.servers, id, u64::MAX) {
             return Some(Err(why));
         }
-        let zxid = leader(&found.servers).expect("the check found one").zxid;
+        let zxid = Voters::of(&found.servers)
+            .expect("checked above")
+            .leader
+            .zxid;
         let (since, first_zxid) = *self.start.get_or_insert((now, zxid));
         let later_txns = zxid.since(first_zxid).unwrap_or(0);
-        let answer = check_stop(&found.servers, &links, id, later_txns);
+        let answer = check_stop(&found.servers, id, later_txns);
         (answer.is_ok() || now >= since + BACKLOG_TIME_MAX).then_some(answer)
     }
 }
 
-fn leader(servers: &[SurveyedServer]) -> Option<&ServerStatus> {
-    let statuses = servers.iter().filter_map(|seen| seen.status.as_ref());
-    statuses
-        .filter(|status| status.serving && status.leads())
-        .max_by_key(|status| status.epoch)
-}
-
 /// A follower that is more than `behind_txns_max` behind is not ready.
-fn check_stop(
-    servers: &[SurveyedServer],
-    links: &Links,
-    id: u16,
-    behind_txns_max: u64,
-) -> Result<String, String> {
-    let no = |why: &str| format!("Server {id} cannot be stopped: {why}.");
-    let statuses = || servers.iter().filter_map(|seen| seen.status.as_ref());
-    if statuses().any(|status| status.membership.is_empty()) {
-        return Err(no(
-            "only the members of a Falconer ensemble can keep a quorum for each other",
+fn check_stop(servers: &[SurveyedServer], id: u16, behind_txns_max: u64) -> Result<String, String> {
+    if servers.iter().all(|seen| seen.status.is_none()) {
+        let errors = servers
+            .iter()
+            .filter_map(|seen| Some(format!("{} ({})", seen.address, seen.error.as_ref()?)));
+        return Err(format!(
+            "Cannot tell whether server {id} can be stopped: no status from {}.",
+            joined(errors)
         ));
     }
-    let leader = leader(servers).ok_or_else(|| no("no leader is responding"))?;
-    let ensemble = Ensemble::from(
-        &Members::parse(&leader.membership).map_err(|error| no(&error.to_string()))?,
-    );
-    let ids = |servers: &mut dyn Iterator<Item = u16>| {
-        servers
-            .map(|server| server.to_string())
-            .collect::<Vec<_>>()
-            .join(", ")
-    };
-    // A removed server may still be running.
-    if !ensemble.servers().any(|member| member == id)
-        && leader.learner(id).is_none()
-        && !statuses().any(|status| status.id == id)
-    {
-        return Err(no(&format!(
-            "it is not a member; the members are {}",
-            ids(&mut ensemble.servers())
-        )));
+
+    let no = |why: String| format!("Server {id} cannot be stopped: {why}.");
+    let voters = Voters::of(servers).map_err(no)?;
+    if !voters.known_servers().contains(&id) {
+        let members = joined(voters.ensemble.servers());
+        return Err(no(format!("it is not a member; the members are {members}")));
     }
-    let keeps_up = |learner: &LearnerStatus| {
-        learner.counts && learner.synced && learner.behind_txns <= behind_txns_max
-    };
-    let is_ready = |status: &&ServerStatus| {
-        let is_counted = status.id == leader.id || leader.learner(status.id).is_some_and(keeps_up);
-        is_counted
-            && status.serving
-            && status.leader == Some(leader.id)
-            && status.obstacle != NOT_ADMITTED
-    };
-    let voter = |status: &ServerStatus| ReadyVoter {
-        id: status.id,
-        is_disk_full: status.is_disk_full,
-        links: links.get(&status.id).cloned(),
-    };
-    let ready: Vec<ReadyVoter> = statuses().filter(is_ready).map(voter).collect();
-    // The Helm chart waits while the answer contains "are not ready".
-    match quorum_without(id, &ensemble, leader.id, &ready) {
-        Ok(quorum) => Ok(format!(
-            "Server {id} can be stopped: these voters are ready and form a quorum: {}.",
-            ids(&mut quorum.into_iter())
-        )),
-        Err(StopObstacle::InEveryQuorum) => Err(no("every quorum includes it")),
-        Err(StopObstacle::NotReady(unready)) => {
-            let is_full = |server: &u16| ready.iter().any(|voter| voter.id == *server);
-            let name = |server: &u16| match leader.learner(*server) {
-                _ if is_full(server) => format!("{server} (disk full)"),
-                Some(learner) if learner.behind_txns > behind_txns_max => {
-                    format!("{server} ({} transactions behind)", learner.behind_txns)
-                }
-                _ => server.to_string(),
-            };
-            Err(no(&format!(
-                "these voters are not ready: {}",
-                unready.iter().map(name).collect::<Vec<_>>().join(", ")
-            )))
-        }
-        Err(StopObstacle::NoLink(a, b)) => Err(no(&format!(
-            "the other voters are not ready to elect a leader, because servers {a} and {b} have no link to each other"
-        ))),
+
+    let mut statuses = servers.iter().filter_map(|seen| seen.status.as_ref());
+    if statuses.any(|status| status.id == id && !status.missing_files.is_empty()) {
+        return Err(no(
+            "replacements for its deleted data files are not ready".into()
+        ));
     }
+
+    let quorum = joined(voters.quorum_without(id, behind_txns_max).map_err(no)?);
+    Ok(format!(
+        "Server {id} can be stopped: these voters are ready and form a quorum: {quorum}."
+    ))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::findings::findings;
+    use crate::status::{LearnerStatus, ServerStatus};
 
     /// Returns three voters, led by server 1, and an observer. `extra` is appended to the
     /// membership.
@@ -183,7 +129,7 @@ mod tests {
 
     fn stoppable(servers: &[SurveyedServer]) -> Vec<u16> {
         (1..=4)
-            .filter(|id| check_stop(servers, &Links::default(), *id, 0).is_ok())
+            .filter(|id| check_stop(servers, *id, 0).is_ok())
             .collect()
     }
 
@@ -207,7 +153,7 @@ mod tests {
             fault(&mut servers);
             assert_eq!(stoppable(&servers), [2, 4]);
             assert_eq!(
-                check_stop(&servers, &Links::default(), 3, 0),
+                check_stop(&servers, 3, 0),
                 Err("Server 3 cannot be stopped: these voters are not ready: 2.".into())
             );
         }
@@ -215,6 +161,30 @@ mod tests {
             stoppable(&ensemble("")[1..]).is_empty(),
             "the leader does not respond"
         );
+    }
+
+    #[test]
+    fn an_ensemble_is_healthy_only_if_every_server_can_stop() {
+        assert_eq!(findings(&ensemble(""), &[]), []);
+        let check = |expected: &str, index: usize, fault: fn(&mut ServerStatus)| {
+            let mut servers = ensemble("");
+            fault(servers[index].status.as_mut().unwrap());
+            let found = findings(&servers, &[]);
+            assert!(stoppable(&servers).len() < 4, "{expected}");
+            assert!(found[0].what.contains(expected), "{found:?}");
+        };
+        check("2 and 3 have no link", 1, |status| {
+            status.links = Some(vec![1])
+        });
+        check("has stalled", 1, |status| status.log_wait_ms = 9000);
+        check("lacks data files", 1, |status| {
+            status.missing_files = vec!["log.0001".into()]
+        });
+        check("not ready: 2", 1, |status| status.leader = Some(3));
+        check("not ready: 2", 0, |status| _ = status.learners.remove(0));
+        check("every quorum needs server 1.", 0, |status| {
+            status.membership = "server.1=a:1:2".into()
+        });
     }
 
     /// Returns a survey in which the leader is at `counter`, and server 2 lacks `behind_txns`.
@@ -251,21 +221,16 @@ mod tests {
     #[test]
     fn a_full_disk_a_missing_link_and_an_unknown_id_are_named() {
         let mut servers = ensemble("");
-        let unknown = Links::default();
-        let error = |servers: &[SurveyedServer], links: &Links, id| {
-            check_stop(servers, links, id, 0).unwrap_err()
-        };
+        let error = |servers: &[SurveyedServer], id| check_stop(servers, id, 0).unwrap_err();
         assert_eq!(
-            error(&servers, &unknown, 99),
+            error(&servers, 99),
             "Server 99 cannot be stopped: it is not a member; the members are 1, 2, 3, 4."
         );
-        let links = Links::from([(1, vec![2, 3, 4]), (2, vec![1, 4])]);
-        assert!(
-            error(&servers, &links, 1).ends_with("servers 2 and 3 have no link to each other.")
-        );
+        servers[1].status.as_mut().unwrap().links = Some(vec![1, 4]);
+        assert!(error(&servers, 1).ends_with("servers 2 and 3 have no link to each other."));
         servers[1].status.as_mut().unwrap().is_disk_full = true;
         assert_eq!(
-            error(&servers, &unknown, 3),
+            error(&servers, 3),
             "Server 3 cannot be stopped: these voters are not ready: 2 (disk full)."
         );
     }

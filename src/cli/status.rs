@@ -8,7 +8,9 @@ use crate::output::{counted, print};
 use crate::terminal::LineWidth;
 use crate::tls_options::TlsOptions;
 use clap::Args;
-use falconer_runtime::admin::findings::{Finding, Severity, SurveyedServer, verdict};
+use falconer_runtime::admin::findings::{
+    Finding, Severity, SurveyedServer, is_lone_rival, verdict,
+};
 use falconer_runtime::admin::report::EnsembleReport;
 use falconer_runtime::admin::status::{DiskUsage, LearnerStatus, ServerStatus};
 use falconer_runtime::admin::stop_check::{SURVEY_PAUSE, StopCheck};
@@ -20,7 +22,7 @@ use std::fmt::Write as _;
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
-/// Timeout of each of the two rounds: the named servers, then the other members.
+/// The default of `--timeout`.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(450);
 const TIMEOUT_MAX: Duration = Duration::from_secs(3600);
 
@@ -81,7 +83,13 @@ pub fn run(arguments: &StatusCommand) -> Exit {
         for seen in found
             .servers
             .iter_mut()
-            .filter(|seen| seen.status.is_none())
+            // A server that is loading its data refuses connections. One that is frozen would only
+            // time out again.
+            .filter(|seen| {
+                seen.error
+                    .as_ref()
+                    .is_some_and(|error| error != survey::TIMED_OUT)
+            })
         {
             scope.spawn(|| {
                 seen.error = startup_progress(&seen.address, options.tls.as_ref(), options.patience)
@@ -153,6 +161,10 @@ fn ready(addresses: &[String], options: &SurveyOptions) -> Exit {
     let mut exit = Exit::Clean;
     for address in addresses {
         let problem = match survey::status(address, options) {
+            Ok(status) if is_lone_rival(&status) => Some(format!(
+                "not ready, because there are separate ensembles: {}",
+                status.obstacle
+            )),
             Ok(status) if status.serving && status.mode != "read-only" => None,
             Ok(status) if status.obstacle.is_empty() => Some("not ready".into()),
             Ok(status) => Some(format!("not ready: {}", status.obstacle)),

@@ -4,7 +4,7 @@
 
 use crate::admin::api::ServerResponses;
 
-use crate::admin::findings::{STATUS_UNKNOWN, SurveyedServer};
+use crate::admin::findings::{CONNECTION_CLOSED, STATUS_UNKNOWN, SurveyedServer};
 use crate::admin::fourletter::PEER_STATUS;
 use crate::admin::membership::{self, ListedServer};
 use crate::admin::report::EnsembleReport;
@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::net::{TcpStream, ToSocketAddrs};
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -29,6 +29,16 @@ const TLS_ALERT: &str = "\x15\x03";
 /// peers.
 const ROUND_TRIPS: u32 = 4;
 
+/// How long the other members wait to be queried while a named server does not respond.
+const STRAGGLER_WAIT: Duration = Duration::from_millis(100);
+/// The time that a query gets even if earlier ones have used up the timeout.
+const LATE_QUERY_TIMEOUT: Duration = Duration::from_millis(450);
+/// How often a query is repeated because a load balancer has passed it to another server.
+const REPEATS_MAX: usize = 16;
+/// The error of a server that did not respond in time.
+#[doc(hidden)]
+pub const TIMED_OUT: &str = "timed out";
+
 /// Connection options for a survey.
 #[derive(Clone)]
 pub struct SurveyOptions {
@@ -38,12 +48,46 @@ pub struct SurveyOptions {
     pub tls: Option<Arc<ClientConfig>>,
 }
 
+impl SurveyOptions {
+    /// Returns the options for a later step of a survey, so that the timeouts do not add up.
+    fn remaining_since(&self, start: Instant) -> SurveyOptions {
+        let left = self.patience.saturating_sub(start.elapsed());
+        SurveyOptions {
+            patience: left.max(LATE_QUERY_TIMEOUT).min(self.patience),
+            tls: self.tls.clone(),
+        }
+    }
+}
+
 type PeerStatuses = BTreeMap<u16, PeerResponse<ServerStatus>>;
 
 /// Queries the servers at `addresses`, and then the other members that they report.
 pub fn survey(addresses: &[String], options: &SurveyOptions) -> EnsembleReport {
-    let responses = in_parallel(addresses, |address| ask(0, address.clone(), options));
-    complete(responses, options)
+    let start = Instant::now();
+    thread::scope(|scope| {
+        let (sender, arrivals) = mpsc::channel();
+        for (index, address) in addresses.iter().enumerate() {
+            let sender = sender.clone();
+            scope.spawn(move || _ = sender.send((index, ask(0, address.clone(), options))));
+        }
+        drop(sender);
+
+        // The members are queried while a frozen server runs into its timeout. If it does respond,
+        // the report is made again.
+        let mut responses = BTreeMap::new();
+        let mut report = EnsembleReport::default();
+        for first in &arrivals {
+            let soon = std::iter::from_fn(|| arrivals.recv_timeout(STRAGGLER_WAIT).ok());
+            let arrived: Vec<_> = std::iter::once(first).chain(soon).collect();
+            let has_news = arrived.iter().any(|(_, seen)| seen.status.is_some());
+            responses.extend(arrived);
+            if has_news || report.listed.is_empty() {
+                let known = responses.values().cloned().collect();
+                report = complete(known, &options.remaining_since(start));
+            }
+        }
+        report
+    })
 }
 
 /// Queries the members that are missing from `servers`.
@@ -61,7 +105,24 @@ fn ask_peers(reporter: &SurveyedServer, options: &SurveyOptions) -> Option<PeerS
         let response = four_letters(&reporter.address, &PEER_STATUS, deadline, options).ok()?;
         serde_json::from_str(&response).ok()
     };
-    let mut peers = ask_once()?;
+    let mut peers = ask_once();
+
+    // Behind a load balancer, another server may have responded, which does not list itself.
+    let links = reporter
+        .status
+        .iter()
+        .flat_map(|status| status.links.iter().flatten());
+    for _ in 0..REPEATS_MAX {
+        let is_known = |id| peers.as_ref().is_some_and(|peers| peers.contains_key(id));
+        if links.clone().all(is_known) {
+            break;
+        }
+        if let Some(more) = ask_once() {
+            peers.get_or_insert_default().extend(more);
+        }
+    }
+
+    let mut peers = peers?;
     while peers.values().any(PeerResponse::has_timed_out)
         && Instant::now() + PEER_STATUS_WAIT < deadline
         && let Some(repeated) = ask_once()
@@ -82,6 +143,7 @@ pub(crate) fn complete_with(
     survey_options: &SurveyOptions,
     ask_peers: impl FnOnce(&SurveyedServer) -> Option<PeerStatuses>,
 ) -> EnsembleReport {
+    let start = Instant::now();
     let servers = || responses.iter();
     let members = servers()
         .filter_map(|seen| Some((seen, seen.status.as_ref()?)))
@@ -133,7 +195,7 @@ pub(crate) fn complete_with(
             }
             Some(Some(PeerResponse::Failed(error))) => error,
             _ => match (
-                ask(id, address.clone(), survey_options),
+                ask(id, address.clone(), &survey_options.remaining_since(start)),
                 server.client_address.is_some(),
             ) {
                 (seen, _) if seen.id == id && seen.status.is_some() => return seen,
@@ -289,7 +351,10 @@ pub fn describe_error(error: &io::Error) -> String {
     }
     match error.kind() {
         ErrorKind::ConnectionRefused => "connection refused".into(),
-        ErrorKind::TimedOut | ErrorKind::WouldBlock => "timed out".into(),
+        ErrorKind::TimedOut | ErrorKind::WouldBlock => TIMED_OUT.into(),
+        ErrorKind::BrokenPipe | ErrorKind::ConnectionReset | ErrorKind::UnexpectedEof => {
+            CONNECTION_CLOSED.into()
+        }
         _ => error.to_string(),
     }
 }
@@ -297,20 +362,22 @@ pub fn describe_error(error: &io::Error) -> String {
 #[doc(hidden)]
 pub fn status(address: &str, survey_options: &SurveyOptions) -> io::Result<ServerStatus> {
     let deadline = Instant::now() + survey_options.patience;
-    let own = four_letters(address, b"stts", deadline, survey_options)?;
-    if let Ok(status) = serde_json::from_str(&own) {
-        return Ok(status);
+    for _ in 0..REPEATS_MAX {
+        let own = four_letters(address, b"stts", deadline, survey_options)?;
+        if let Ok(status) = serde_json::from_str(&own) {
+            return Ok(status);
+        }
+
+        let theirs = four_letters(address, b"srvr", deadline, survey_options)?;
+        let first_line = theirs.lines().next().unwrap_or(CONNECTION_CLOSED);
+        // Every Falconer knows `stts`, so a limit or a load balancer closed the first connection.
+        // The few fields of `srvr` would make any ensemble look healthy.
+        let was_closed = own.is_empty() && first_line.contains("-falconer-");
+        if !was_closed {
+            return ServerStatus::of_srvr(&theirs).ok_or_else(|| io::Error::other(first_line));
+        }
     }
-    let theirs = four_letters(address, b"srvr", deadline, survey_options)?;
-    ServerStatus::of_srvr(&theirs).ok_or_else(|| {
-        io::Error::other(
-            theirs
-                .lines()
-                .next()
-                .unwrap_or("the server closed the connection")
-                .to_owned(),
-        )
-    })
+    Err(io::Error::other(CONNECTION_CLOSED))
 }
 
 /// Sends a four-letter command with its argument. The response is empty if the server does not know

@@ -6,6 +6,9 @@ tests:
     input_series:
       - { series: 'up{job="falconer",instance="a"}', values: "0x30" }
       - { series: 'falconer_serving{job="falconer",instance="b"}', values: "0x30" }
+      - { series: 'falconer_problems{job="falconer",instance="b",state="outage"}', values: "1x30" }
+      - { series: 'falconer_problems{job="falconer",instance="b",state="warning"}', values: "1x30" }
+      - { series: 'falconer_recent_refusals{job="falconer",instance="b"}', values: "5x30" }
       - { series: 'quorum_size{job="falconer",instance="b"}', values: "3x30" }
       - { series: 'falconer_log_write_seconds_bucket{job="falconer",instance="b",le="0.05"}', values: "0+1x30" }
       - { series: 'falconer_log_write_seconds_bucket{job="falconer",instance="b",le="0.1"}', values: "0+100x30" }
@@ -41,6 +44,9 @@ tests:
         eval_time: 25m
         exp_samples:
           - { labels: '{alertname="FalconerOutage"}', value: 1 }
+          - { labels: '{alertname="FalconerUnhealthy"}', value: 1 }
+          - { labels: '{alertname="FalconerDegraded"}', value: 1 }
+          - { labels: '{alertname="FalconerClientsLockedOut"}', value: 1 }
           - { labels: '{alertname="FalconerDown"}', value: 1 }
           - { labels: '{alertname="FalconerNotServing"}', value: 1 }
           - { labels: '{alertname="FalconerNoLeader"}', value: 1 }
@@ -71,3 +77,12 @@ tests:
       - { expr: &pages 'count(ALERTS{alertstate="firing",severity="critical"})', eval_time: 4m, exp_samples: [] }
       - { expr: *pages, eval_time: 6m, exp_samples: [{ labels: "{}", value: 1 }] }
       - { expr: *pages, eval_time: 20m, exp_samples: [{ labels: "{}", value: 1 }] }
+  - name: two standalone servers
+    interval: 1m
+    input_series:
+      - { series: 'falconer_serving{job="falconer",instance="a"}', values: "1x4" }
+      - { series: 'falconer_serving{job="falconer",instance="b"}', values: "1x4" }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 2m
+        exp_samples: [{ labels: '{alertname="FalconerSplitBrain"}', value: 1 }]

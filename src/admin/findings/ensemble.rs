@@ -2,7 +2,7 @@
 //! data, versions and clocks.
 
 use super::list::{FindingList, MIXED_VERSIONS};
-use super::surveyed::SurveyedServer;
+use super::surveyed::{SurveyedServer, statuses};
 use crate::membership::ListedServer;
 use crate::severity::Severity;
 use crate::status::ServerStatus;
@@ -41,7 +41,11 @@ impl FindingList {
             return;
         }
         if servers.iter().all(|seen| seen.status.is_none()) {
-            let advice = "Start the servers, or check their addresses and network connectivity.";
+            let advice = if servers.iter().any(SurveyedServer::has_closed_connection) {
+                "See the reason for each server below."
+            } else {
+                "Start the servers, or check their addresses and network connectivity."
+            };
             return self.add(
                 Severity::Broken,
                 format!("None of the {} servers is responding.", servers.len()),
@@ -143,38 +147,59 @@ impl FindingList {
             .filter(|(_, status)| !status.membership.is_empty());
         let mut with_data =
             members.filter(|(_, status)| status.zxid > Zxid::ZERO && status.cluster_id.is_some());
-        let Some((first, status)) = with_data.next() else {
-            return;
+        let surveyed_pair = with_data.next().and_then(|(first, status)| {
+            let (other, _) = with_data.find(|(_, other)| other.cluster_id != status.cluster_id)?;
+            Some((first.name(), other.name()))
+        });
+        let refused_pair = || {
+            servers.iter().find_map(|seen| {
+                let (peer, _) = seen.status.as_ref()?.obstacles().foreign_peers().next()?;
+                Some((seen.name(), format!("server {peer}")))
+            })
         };
-        if let Some((other, _)) = with_data.find(|(_, other)| other.cluster_id != status.cluster_id)
-        {
-            let advice = "They were bootstrapped or restored separately. Choose the data to keep, and restart the other servers with empty \
-                          data directories.";
+
+        if let Some((first, other)) = surveyed_pair.or_else(refused_pair) {
+            self.add(
+                Severity::Warning,
+                format!("{first} and {other} have the data of different clusters."),
+                "They were bootstrapped or restored separately. Choose the data to keep; after a \
+                 restore, that is the restored data. Stop the other servers, move their files \
+                 aside and start them empty.",
+            );
+        }
+    }
+
+    /// A lagging follower rejects clients too, so only a zxid that no server has is a problem.
+    pub(super) fn future_clients(&mut self, servers: &[SurveyedServer]) {
+        let newest = statuses(servers).map(|status| status.zxid).max();
+        let ahead = servers
+            .iter()
+            .filter_map(|seen| Some((seen.name(), seen.status.as_ref()?.future_zxid?)))
+            .filter(|(_, zxid)| Some(*zxid) > newest);
+        for (name, zxid) in ahead {
             self.add(
                 Severity::Warning,
                 format!(
-                    "{} and {} have the data of different clusters.",
-                    first.name(),
-                    other.name()
+                    "{name} rejects clients that have seen zxid {zxid}, which this ensemble has \
+                     not reached."
                 ),
-                advice,
+                "They come from another ensemble, or from before a recovery. Restart them, or see \
+                 docs/operating/recover-from-disaster.md#keep-zxids-growing.",
             );
         }
     }
 
     /// Reports each duplicate id that serving servers know of once.
     pub(super) fn duplicate_ids(&mut self, servers: &[SurveyedServer]) {
-        let serving = servers
-            .iter()
-            .filter_map(|seen| seen.status.as_ref())
-            .filter(|status| status.serving);
-        let conflicts = serving
-            .filter_map(|status| status.obstacle.strip_prefix("duplicate ")?.split_once(". "));
-        for (what, advice) in conflicts.collect::<BTreeSet<_>>() {
+        let duplicates = statuses(servers)
+            .filter(|status| status.serving)
+            .filter_map(|status| status.obstacles().duplicate_id);
+        for duplicate in BTreeSet::from_iter(duplicates) {
+            let (consequence, remedy) = duplicate.consequence_and_remedy();
             self.add(
                 Severity::Warning,
-                format!("Duplicate {what}."),
-                format!("{advice}."),
+                format!("Duplicate server id {}: {consequence}.", duplicate.id),
+                format!("{remedy}."),
             );
         }
     }

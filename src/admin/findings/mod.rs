@@ -9,18 +9,23 @@ mod server;
 pub(crate) mod sites;
 mod split;
 mod surveyed;
+mod tolerance;
+pub(crate) mod voters;
 
 pub use crate::severity::Severity;
 pub use list::Finding;
 #[doc(hidden)]
-pub use surveyed::STATUS_UNKNOWN;
+pub use split::is_lone_rival;
 pub use surveyed::SurveyedServer;
+#[doc(hidden)]
+pub use surveyed::{CONNECTION_CLOSED, STATUS_UNKNOWN};
 
 use crate::membership::ListedServer;
 use crate::stats::ServerMode;
 use crate::status::{LearnerStatus, ServerStatus};
 use list::FindingList;
-use server::{has_slow_disk, nearly_full_disk};
+use server::{has_slow_disk, is_stalled, nearly_full_disk};
+use surveyed::statuses;
 
 /// Returns all findings, most severe first.
 pub fn findings(servers: &[SurveyedServer], listed: &[ListedServer]) -> Vec<Finding> {
@@ -35,27 +40,24 @@ pub fn findings(servers: &[SurveyedServer], listed: &[ListedServer]) -> Vec<Find
         found.separate_ensembles(&leaders);
     }
     for seen in servers {
-        match (&seen.status, &seen.error) {
-            (Some(status), _) => found.server(&seen.name(), status),
-            (None, Some(why)) if seen.is_unknown() => {
+        let refusal = statuses(servers).find_map(|status| status.obstacles().refusal_of(seen.id));
+        match (&seen.status, &seen.error, refusal) {
+            (Some(status), ..) => found.server(&seen.name(), status),
+            (None, Some(why), _) if seen.is_unknown() => {
                 found.add(
                     Severity::Warning,
                     format!("{}: {why}.", seen.name()),
                     "Pass its client address to `falconer status --server`.",
                 );
             }
-            (None, _) if is_refused(servers, seen.id) => {
+            (None, _, Some(reason)) => {
                 let what = format!(
                     "{} is running, but the other servers cannot link with it.",
                     seen.name()
                 );
-                found.add(
-                    Severity::Warning,
-                    what,
-                    "See the reason that they report, and its log.",
-                );
+                found.add(Severity::Warning, what, format!("Reason: {reason}."));
             }
-            (None, why) => found.unresponsive(
+            (None, why, None) => found.unresponsive(
                 &seen.name(),
                 why.as_deref().unwrap_or("no response"),
                 servers.len() == 1,
@@ -66,8 +68,14 @@ pub fn findings(servers: &[SurveyedServer], listed: &[ListedServer]) -> Vec<Find
     found.differences(servers);
     found.list_change(servers);
     found.duplicate_ids(servers);
+    if !leaders.is_empty() {
+        found.future_clients(servers);
+    }
     if !is_split {
         found.clusters(servers);
+    }
+    if !is_split && leaders.len() < 2 {
+        found.tolerance(servers);
     }
     found.0.sort_by_key(|finding| finding.severity);
     found.0
@@ -92,18 +100,6 @@ fn leaders(servers: &[SurveyedServer]) -> Vec<String> {
             .is_some_and(|status| status.serving && leads(status))
     });
     leaders.map(SurveyedServer::name).collect()
-}
-
-/// Whether a server reports that its peer handshake with server `id` is refused.
-fn is_refused(servers: &[SurveyedServer], id: u16) -> bool {
-    servers
-        .iter()
-        .filter_map(|seen| seen.status.as_ref())
-        .any(|status| {
-            status
-                .obstacle
-                .contains(&format!("server {id} is running, but"))
-        })
 }
 
 /// Summarizes the ensemble's health in one sentence.
@@ -160,7 +156,7 @@ pub fn health(seen: &SurveyedServer, learner: Option<&LearnerStatus>) -> String 
         "its disk is full".into()
     } else if nearly_full_disk(status).is_some() {
         "its disk is nearly full".into()
-    } else if has_slow_disk(status) {
+    } else if has_slow_disk(status) || is_stalled(status) {
         "its disk is slow".into()
     } else {
         "well".into()

@@ -1,6 +1,9 @@
-//! The findings about one server: its disk, memory, descriptors and certificate.
+//! The findings about one server: its disk, memory, limits and certificate.
 
 use super::list::FindingList;
+use super::surveyed::CONNECTION_CLOSED;
+use crate::obstacles::startup_progress;
+use crate::refusals::{Refusals, WINDOW_S};
 use crate::severity::Severity;
 use crate::stats::{CertificateStatus, DiskUsage, ServerMode};
 use crate::status::ServerStatus;
@@ -16,6 +19,14 @@ const MEMORY_LOW_PERCENT: u64 = 90;
 const FILES_LOW_PERCENT: u64 = 90;
 /// Days before a certificate expires at which warnings start.
 const CERTIFICATE_DAYS: u64 = 14;
+
+/// A log write or an event loop that takes this long has stalled. An idle loop runs at every tick of
+/// the admin thread.
+const STALL_MS: u64 = 5000;
+
+pub(super) fn is_stalled(status: &ServerStatus) -> bool {
+    status.log_wait_ms.max(status.loop_wait_ms) >= STALL_MS
+}
 
 /// Ignores idle and recently started servers: with few samples, a single slow fsync determines the
 /// p99.
@@ -36,10 +47,20 @@ impl FindingList {
                 " Until it is back, the ensemble tolerates one failure fewer.",
             )
         };
-        if let Some(progress) = why.strip_prefix("loading data") {
+        if let Some(progress) = startup_progress(why) {
             let advice =
-                format!("Progress{progress}. It will serve clients when loading completes.");
+                format!("Progress: {progress}. It will serve clients when loading completes.");
             return self.add(severity, format!("{name} is loading its data."), advice);
+        }
+        if why == CONNECTION_CLOSED {
+            return self.add(
+                severity,
+                format!("{name} accepts connections, but closes them without a response."),
+                "It has probably reached a connection limit, such as maxClientCnxns for this \
+                 host; its log names the limit. Ask from another host, or find the client that \
+                 leaks connections with `ss -tnp`. A load balancer without a live server behaves \
+                 in the same way.",
+            );
         }
         if ["TLS", "certificate", "cipher"]
             .iter()
@@ -73,9 +94,9 @@ impl FindingList {
             );
         } else if let Some(percent) = status.loaded_percent {
             let progress = status
-                .obstacle
-                .strip_prefix("loading data")
-                .map_or(String::new(), |progress| format!("Progress{progress}. "));
+                .obstacles()
+                .startup
+                .map_or(String::new(), |progress| format!("Progress: {progress}. "));
             let advice = format!("{progress}It will serve clients when loading completes.");
             self.add(
                 Severity::Warning,
@@ -122,7 +143,11 @@ impl FindingList {
         } else if let Some(disk) = nearly_full_disk(status) {
             self.low_disk(name, disk);
         }
-        if has_slow_disk(status) {
+        self.deleted_files(name, status);
+        self.refusals(name, status.recent_refusals);
+        if is_stalled(status) {
+            self.stall(name, status);
+        } else if has_slow_disk(status) {
             let ms = status.recent.sync_p99_us / 1000;
             let advice = "Every write waits for fsync. Measure the disk with `falconer doctor`, and put the log on a dedicated device.";
             self.add(
@@ -152,6 +177,70 @@ impl FindingList {
                 status.open_files, status.open_files_max
             );
             self.add(Severity::Warning, what, "Raise the limit (`ulimit -n`, LimitNOFILE), or find the clients that leak connections.");
+        }
+    }
+
+    fn deleted_files(&mut self, name: &str, status: &ServerStatus) {
+        if !status.missing_files.is_empty() {
+            self.add(
+                Severity::Warning,
+                format!(
+                    "{name} lacks data files: {}.",
+                    status.missing_files.join(", ")
+                ),
+                "Keep it running: it replaces them from memory. Stop the job that deletes files \
+                 in its directories.",
+            );
+        }
+        if !status.replaced_files.is_empty() {
+            self.add(
+                Severity::Warning,
+                format!(
+                    "Another program has deleted data files of {name}, which has replaced \
+                     them: {}.",
+                    status.replaced_files.join(", ")
+                ),
+                "Stop that clean-up job; Falconer removes its own old files. See \
+                 docs/operating/recover-from-disaster.md#deleted-files.",
+            );
+        }
+    }
+
+    fn stall(&mut self, name: &str, status: &ServerStatus) {
+        // The other voters of an ensemble may still commit writes.
+        let severity = if status.membership.is_empty() {
+            Severity::Broken
+        } else {
+            Severity::Warning
+        };
+        let what = if status.log_wait_ms >= STALL_MS {
+            let seconds = status.log_wait_ms / 1000;
+            format!("The disk of {name} has stalled: a log write has waited for {seconds} s.")
+        } else {
+            let seconds = status.loop_wait_ms / 1000;
+            format!("A thread of {name} has stalled for {seconds} s.")
+        };
+        self.add(
+            severity,
+            what,
+            "Check `dmesg`, the volume and the machine's load. The server continues by itself.",
+        );
+    }
+
+    fn refusals(&mut self, name: &str, refusals: Refusals) {
+        let kinds = [
+            ("rejecting connections", refusals.connections),
+            ("rejecting sessions", refusals.sessions),
+            ("rejecting watches", refusals.watches),
+            ("closing connections to free memory", refusals.evictions),
+        ];
+        for (action, count) in kinds.into_iter().filter(|(_, count)| *count > 0) {
+            self.add(
+                Severity::Warning,
+                format!("{name} is {action}: {count} in the last {WINDOW_S} s."),
+                "Its log names the limit and the client. Stop that client, raise the limit or \
+                 add memory: see docs/reference/limits.md.",
+            );
         }
     }
 
@@ -187,7 +276,8 @@ impl FindingList {
         self.add(
             severity,
             what,
-            "Replace the certificate files; the server reloads them without a restart.",
+            "Renew it, or the issuer in its chain that expires first. The server reloads the \
+             files without a restart.",
         );
     }
 

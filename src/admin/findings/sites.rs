@@ -1,7 +1,7 @@
 //! The finding for observers that have lost their voters: what each of them lacks.
 
 use super::list::Finding;
-use super::surveyed::SurveyedServer;
+use super::surveyed::{SurveyedServer, statuses};
 use crate::membership::ListedServer;
 use crate::severity::Severity;
 
@@ -22,7 +22,10 @@ pub(crate) fn standby(servers: &[SurveyedServer], listed: &[ListedServer]) -> Op
         .iter()
         .filter_map(|server| status(server.id))
         .any(|status| status.leader.is_some());
+    // Voters with another history are running, so a recovery would be the wrong advice.
+    let is_split = statuses(servers).any(|status| status.obstacles().has_foreign_peers());
     if has_leader
+        || is_split
         || 2 * voters
             .iter()
             .filter(|voter| status(voter.id).is_some())

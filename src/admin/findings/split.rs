@@ -6,7 +6,7 @@ use super::list::Finding;
 use super::surveyed::SurveyedServer;
 use crate::severity::Severity;
 use crate::status::ServerStatus;
-use falconer_core::peer::lineage::{REBUILT_BOTH, REBUILT_THERE, REPLACED_THERE, is_rebuilt_from};
+use falconer_core::peer::lineage::is_rebuilt_from;
 use std::collections::BTreeSet;
 
 /// The running servers with the old history, and those with the one that was rebuilt from it.
@@ -21,10 +21,10 @@ impl Sides {
     fn of(statuses: &[&ServerStatus]) -> Sides {
         let mut sides = Sides::default();
         for status in statuses {
-            for peer in rejected_for(status, REBUILT_THERE) {
+            for peer in rejected_for(status, is_rebuilt_from) {
                 sides.add(status.id, peer);
             }
-            for peer in rejected_for(status, REPLACED_THERE) {
+            for peer in rejected_for(status, |ours, theirs| is_rebuilt_from(theirs, ours)) {
                 sides.add(peer, status.id);
             }
             for other in statuses {
@@ -105,7 +105,7 @@ fn rival_rebuilds(statuses: &[&ServerStatus]) -> Option<Finding> {
     };
     let mut serving = statuses.iter().filter(|status| status.serving);
     serving.find_map(|status| {
-        let rivals: BTreeSet<u16> = rejected_for(status, REBUILT_BOTH)
+        let rivals: BTreeSet<u16> = rejected_for(status, are_rivals).into_iter()
             .filter(may_serve)
             .collect();
         (!rivals.is_empty()).then(|| Finding {
@@ -132,20 +132,35 @@ fn names(ids: &BTreeSet<u16>) -> String {
     format!("{noun} {}", ids.join(", "))
 }
 
-/// Returns the peers whose refusal, as the server's obstacle describes it, contains `marker`.
-fn rejected_for<'a>(status: &'a ServerStatus, marker: &'a str) -> impl Iterator<Item = u16> + 'a {
-    let parts = || status.obstacle.split(" is running, but ");
-    let id_at_end = |before: &str| before.rsplit(' ').next()?.parse().ok();
-    parts()
-        .zip(parts().skip(1))
-        .filter(move |(_, why)| why.contains(marker))
-        .filter_map(move |(before, _)| id_at_end(before))
+/// Whether two ensembles were rebuilt from the same one, which gives their ids the same lower half.
+fn are_rivals(ours: u128, theirs: u128) -> bool {
+    ours as u64 == theirs as u64
+}
+
+/// Whether the server leads an ensemble of its own, because `falconer recover` ran on its peers too.
+#[doc(hidden)]
+pub fn is_lone_rival(status: &ServerStatus) -> bool {
+    let members = crate::membership::servers(&status.membership);
+    let mut voters = members.iter().filter(|member| !member.is_observer);
+    voters.all(|voter| voter.id == status.id) && !rejected_for(status, are_rivals).is_empty()
+}
+
+/// Returns the refused peers for which `relation` holds between this server's cluster id and theirs.
+fn rejected_for(status: &ServerStatus, relation: fn(u128, u128) -> bool) -> Vec<u16> {
+    status
+        .obstacles()
+        .foreign_peers()
+        .filter(|(_, theirs)| cluster(status).is_some_and(|ours| relation(ours, *theirs)))
+        .map(|(id, _)| id)
+        .collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::findings;
     use super::*;
+    use crate::obstacles::{Obstacles, RefusedPeer};
+    use falconer_core::peer::HandshakeRefusal;
 
     const OLD: u128 = 0x1111 << 64 | 0x2222;
     const REBUILT: u128 = 0x3333 << 64 | 0x1111;
@@ -200,9 +215,19 @@ mod tests {
     #[test]
     fn a_refusal_reveals_the_side_that_was_not_asked() {
         let mut old = serving(1, OLD, 1);
-        old.status.as_mut().unwrap().obstacle = format!(
-            "server 4 is running, but its secret differs; server 5 is running, but {REBUILT_THERE}; server 6 is running, but {REBUILT_THERE}"
-        );
+        let refusal = HandshakeRefusal::Cluster {
+            ours: OLD,
+            theirs: REBUILT,
+        };
+        let refusals = [
+            (4, HandshakeRefusal::SecretWrong),
+            (5, refusal),
+            (6, refusal),
+        ];
+        old.status.as_mut().unwrap().obstacles = Some(Obstacles {
+            refused_peers: refusals.map(|(id, why)| RefusedPeer::new(id, why)).into(),
+            ..Obstacles::default()
+        });
         assert!(only_finding(&[old]).what.ends_with("keep servers 5, 6."));
     }
 }

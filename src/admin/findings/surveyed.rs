@@ -21,7 +21,20 @@ pub struct SurveyedServer {
 #[doc(hidden)]
 pub const STATUS_UNKNOWN: &str = "status unknown";
 
+/// The [`SurveyedServer::error`] for a port that accepts the connection, but sends nothing.
+#[doc(hidden)]
+pub const CONNECTION_CLOSED: &str = "the server closed the connection";
+
+/// Returns the statuses of the servers that have responded.
+pub(super) fn statuses(servers: &[SurveyedServer]) -> impl Iterator<Item = &ServerStatus> {
+    servers.iter().filter_map(|seen| seen.status.as_ref())
+}
+
 impl SurveyedServer {
+    pub(super) fn has_closed_connection(&self) -> bool {
+        self.error.as_deref() == Some(CONNECTION_CLOSED)
+    }
+
     /// Whether the server could not be asked, as opposed to being down.
     pub fn is_unknown(&self) -> bool {
         self.error

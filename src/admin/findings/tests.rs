@@ -297,3 +297,13 @@ fn each_finding_names_its_server() {
             .any(|f| f.what.ends_with("expires in 1 day."))
     );
 }
+
+#[test]
+fn a_rejected_client_is_reported_only_if_it_is_ahead_of_the_leader() {
+    let (mut servers, listed) = three();
+    status(&mut servers[1]).zxid = 9.into();
+    for (zxid, count) in [(9, 0), (10, 1)] {
+        status(&mut servers[0]).future_zxid = Some(zxid.into());
+        assert_eq!(findings(&servers, &listed).len(), count);
+    }
+}

@@ -45,6 +45,7 @@ pub fn all(stats: &ServerStats) -> Vec<Metric> {
     list.resources(stats);
     list.integrity(&stats.integrity);
     list.security(stats);
+    list.health(stats);
     list.window("10s", &stats.windows.ten_seconds);
     list.window("1m", &stats.windows.minute);
     if let Some(replication) = &stats.replication {
@@ -512,12 +513,30 @@ impl MetricList {
         );
     }
 
+    fn health(&mut self, stats: &ServerStats) {
+        let problems = stats.problems;
+        for (state, count) in [("outage", problems.outages), ("warning", problems.warnings)] {
+            self.add_labelled(
+                "falconer_problems",
+                ("state", state),
+                Gauge(count),
+                "Problems that `falconer status` lists: on a leader those of the ensemble, and \
+                 otherwise those of this server.",
+            );
+        }
+        self.gauge(
+            "falconer_recent_refusals",
+            stats.recent_refusals.total(),
+            "Connections, sessions and watches that a limit has refused in the last 30 seconds.",
+        );
+    }
+
     fn security(&mut self, stats: &ServerStats) {
         if let Some(certificate) = stats.certificate {
             self.gauge(
                 "falconer_certificate_days_left",
                 certificate.days_left,
-                "Whole days until the TLS certificate expires.",
+                "Whole days until the first of the TLS certificates or their issuers expires.",
             );
             self.gauge(
                 "falconer_certificate_stale",

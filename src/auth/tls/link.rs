@@ -10,6 +10,7 @@ use super::acceptor::provider;
 use super::certificate::Certificate;
 use super::crypto::FAST_GROUPS;
 use super::error::TlsConfigError;
+use super::expiry::chain_expiry;
 use super::host_name::matches_host;
 use super::identity::{TlsRole, certified_key};
 use super::trust::{TrustStore, verify_handshake_signatures};
@@ -92,7 +93,8 @@ pub struct PeerTlsConfig {
     own: Arc<CertifiedKey>,
     /// `None` if peer certificates are not verified.
     verification: Option<Arc<PeerVerification>>,
-    /// Expiry of this server's certificate, in Unix seconds; `None` if it was generated at startup.
+    /// Earliest expiry of this server's certificate and its issuers, in Unix seconds; `None` if it
+    /// was generated at startup.
     pub expires_unix_s: Option<i64>,
 }
 
@@ -126,12 +128,9 @@ impl PeerTlsConfig {
         };
         let (provider, _) = provider(&policy)?;
         let own = Arc::new(certified_key(own, TlsRole::Peer)?);
-        let expires_unix_s = Some(
-            Certificate::read(&own.cert[0])
-                .ok_or(TlsConfigError::NoCertificate)?
-                .valid
-                .1,
-        );
+        let issuers = trusted.map_or(&[][..], |store| &store.certificates);
+        let expires_unix_s =
+            Some(chain_expiry(&own.cert, issuers).ok_or(TlsConfigError::NoCertificate)?);
         let resolver = Arc::new(SingleCertAndKey::from(own.clone()));
         let verifier = Arc::new(DeferredVerifier);
         let mut dials = ClientConfig::builder_with_provider(Arc::new(CryptoProvider {

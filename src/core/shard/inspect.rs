@@ -123,6 +123,15 @@ impl Shard {
         out
     }
 
+    /// Returns the session and the identity of each authenticated client.
+    #[doc(hidden)]
+    pub fn identities(&self) -> Vec<(i64, String)> {
+        self.conns()
+            .map(|conn| (conn.session, shortened(&conn.ids.name())))
+            .filter(|(_, name)| !name.is_empty())
+            .collect()
+    }
+
     /// Returns a sample of this shard's watches.
     pub fn sample_watches(&self) -> Vec<WatchSample> {
         let (stands_for, watches) = self.watches().sample(WATCHES_MAX);

@@ -5,8 +5,11 @@
 
 use crate::admin::api::{NodeWatchers, WATCHERS_MAX, Watcher};
 
+use super::health::HealthMonitor;
+use super::peer_query::PeerQuery;
 use crate::admin::history::{self, LatencyTotals, StatsHistory};
 use crate::admin::integrity::IntegrityStatus;
+use crate::admin::refusals::RefusalWindow;
 use crate::admin::status::{AdminListener, DiskUsage, MemoryUsage, ServerStatus};
 use crate::admin::top::{LoadSample, Slow, StageLatencies, TopTracker};
 use crate::admin::{
@@ -22,7 +25,7 @@ use crate::control::{
 use crate::os::files::FileDisk;
 use crate::os::{memory, sys};
 use crate::peer::links::SharedClusterState;
-use crate::peer::queries::{PEER_STATUS_WAIT, PeerQueryMessage, PeerResponse, QueryAction};
+use crate::peer::queries::{PEER_STATUS_WAIT, PeerResponse};
 use crate::repair::last_repair;
 use falconer_core::conn_id::ConnId;
 use falconer_core::keeper::KeeperProfile;
@@ -107,6 +110,8 @@ pub(crate) fn start(
         trace_mask: fourletter::TRACE_MASK,
         history: StatsHistory::default(),
         heaviest: TopTracker::default(),
+        refusals: RefusalWindow::default(),
+        health: HealthMonitor::default(),
         last_reports: Vec::new(),
     };
     thread::Builder::new().name("admin".into()).spawn(move || {
@@ -192,6 +197,8 @@ struct AdminHandler {
     trace_mask: i64,
     history: StatsHistory,
     heaviest: TopTracker,
+    refusals: RefusalWindow,
+    health: HealthMonitor,
     /// The reports of the last tick, without their samples.
     last_reports: Vec<CoreReport>,
 }
@@ -280,6 +287,8 @@ impl AdminHandler {
         let mut reports = self.reports(TAKE);
         let stats = self.aggregate(TAKE, &reports);
         self.history.record(&stats);
+        self.refusals.record(stats.uptime_ms, &stats.counters);
+        self.health.tick(&self.server, &stats);
         self.server.threads.tick(stats.uptime_ms);
         self.server
             .admission
@@ -367,6 +376,22 @@ impl AdminHandler {
             watch_count: sum(|r| r.watches),
             data_watches: sum(|r| r.data_watches),
             counters,
+            recent_refusals: self.refusals.recent(&counters),
+            identities: reports
+                .iter()
+                .flat_map(|r| r.identities.iter().cloned())
+                .collect(),
+            internal_sessions: reports
+                .iter()
+                .flat_map(|r| r.internal_sessions.iter().copied())
+                .collect(),
+            log_wait_ms: pipeline.log_wait_ms,
+            loop_wait_ms: self.server.silent_ms(),
+            snapshots_failed: pipeline.snapshots_failed,
+            problems: self.health.problems(),
+            missing_files: Vec::new(),
+            replaced_files: Vec::new(),
+            future_zxid: None,
             unparsed_bytes: sum(|r| r.stats.unparsed_bytes),
             queued_bytes: sum(|r| r.stats.queued_bytes),
             response_sizes,
@@ -762,28 +787,5 @@ pub(crate) fn query_peers<T: DeserializeOwned>(
     command: &[u8],
     timeout: Duration,
 ) -> BTreeMap<u16, PeerResponse<T>> {
-    let (to, responses) = mpsc::channel();
-    let deadline = Instant::now() + timeout;
-    server.post_pipeline(PipelineMessage::PeerQuery(PeerQueryMessage(
-        QueryAction::Ask {
-            command: command.to_vec(),
-            to,
-        },
-    )));
-    let responses = std::iter::from_fn(|| {
-        responses
-            .recv_timeout(deadline.saturating_duration_since(Instant::now()))
-            .ok()
-    });
-    let parse = |response: PeerResponse<String>| match response {
-        PeerResponse::Value(text) => serde_json::from_str(&text).map_or_else(
-            |_| PeerResponse::Failed(text.lines().take(1).collect()),
-            PeerResponse::Value,
-        ),
-        PeerResponse::Failed(error) => PeerResponse::Failed(error),
-        PeerResponse::Unsupported => PeerResponse::Unsupported,
-    };
-    responses
-        .map(|(peer, response)| (peer, parse(response)))
-        .collect()
+    PeerQuery::send(server, command).collect(timeout)
 }

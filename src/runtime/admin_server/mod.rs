@@ -2,4 +2,6 @@
 //! their responses.
 
 pub(crate) mod handler;
+mod health;
 pub(crate) mod http;
+mod peer_query;

@@ -2,6 +2,7 @@
 //! then drives them (`driver`).
 
 pub mod driver;
+pub(crate) mod fingerprints;
 pub mod links;
 pub(crate) mod queries;
 mod sealer;

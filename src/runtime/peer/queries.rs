@@ -7,9 +7,10 @@
 //! Queries never reach the replication state machine. They are sent only to peers that advertise
 //! `version::LINK_EXTENSIONS`.
 //!
-//! The request `dupl` gets no response. It tells the receiver the address of a second process with
-//! its id. Older releases drop it.
+//! Two requests get no response, and older releases drop them. `dupl` tells the receiver the address
+//! of a second process with its id. `secr` carries the fingerprints of the sender's peer secrets.
 
+use super::fingerprints::SecretFingerprints;
 use falconer_core::zab::frame_kind::FrameKind;
 use falconer_core::zab::message::EncodedPeerMessage;
 use falconer_wire::limits::PEER_FRAME_BYTES_MAX;
@@ -22,6 +23,7 @@ use std::time::Duration;
 const REQUEST: u8 = FrameKind::StatusQuery as u8;
 const RESPONSE: u8 = FrameKind::StatusResponse as u8;
 const DUPLICATE: &[u8; 4] = b"dupl";
+const SECRETS: &[u8; 4] = b"secr";
 const HEADER_BYTES: usize = 9;
 /// Limit on the unanswered queries of one link, in each direction.
 const IN_FLIGHT_MAX: usize = 64;
@@ -79,6 +81,9 @@ pub(crate) struct LinkQueries {
     is_supported: bool,
     sent: VecDeque<(u64, ResponseSender)>,
     received: usize,
+    /// The fingerprints that were last sent, and last received.
+    own_secrets: Option<SecretFingerprints>,
+    peer_secrets: Option<SecretFingerprints>,
 }
 
 impl LinkQueries {
@@ -88,6 +93,8 @@ impl LinkQueries {
             is_supported: version >= falconer_wire::version::LINK_EXTENSIONS,
             sent: VecDeque::new(),
             received: 0,
+            own_secrets: None,
+            peer_secrets: None,
         }
     }
 
@@ -127,6 +134,19 @@ impl LinkQueries {
         };
         self.is_supported
             .then(|| encode(REQUEST, 0, &[&DUPLICATE[..], &address.octets()].concat()))
+    }
+
+    /// Returns the notice of this server's secrets, unless the peer already has it.
+    pub(crate) fn secrets_notice(&mut self, own: SecretFingerprints) -> Option<EncodedPeerMessage> {
+        let has_changed = self.own_secrets.replace(own) != Some(own);
+        (has_changed && self.is_supported)
+            .then(|| encode(REQUEST, 0, &[SECRETS, own.as_bytes()].concat()))
+    }
+
+    pub(crate) fn has_other_secret(&self) -> bool {
+        self.own_secrets
+            .zip(self.peer_secrets)
+            .is_some_and(|(own, peer)| !own.overlaps(&peer))
     }
 
     /// Returns the address in a frame from [`LinkQueries::duplicate_notice`].
@@ -172,6 +192,10 @@ impl LinkQueries {
             return None;
         }
         let (&word, argument) = body.split_first_chunk()?;
+        if word == *SECRETS {
+            self.peer_secrets = SecretFingerprints::decode(argument);
+            return None;
+        }
         let is_valid =
             crate::admin::fourletter::argument_bytes(word, argument) == Some(argument.len());
         (is_valid && self.received < IN_FLIGHT_MAX).then(|| {
@@ -219,6 +243,19 @@ mod tests {
             (2, PeerResponse::Value("{}".into())),
         ];
         assert_eq!(responses.try_iter().collect::<Vec<_>>(), expected);
+    }
+
+    #[test]
+    fn secrets_differ_only_once_a_rotation_has_dropped_the_common_one() {
+        let mut rotating = LinkQueries::new(2, LINK_EXTENSIONS);
+        let mut missed = LinkQueries::new(1, LINK_EXTENSIONS);
+        missed.secrets_notice(SecretFingerprints::of(b"old", None));
+        for (old, differs) in [(Some(&b"old"[..]), false), (None, true)] {
+            let secrets = SecretFingerprints::of(b"new", old);
+            missed.on_frame(&rotating.secrets_notice(secrets).unwrap().head[4..]);
+            assert_eq!(missed.has_other_secret(), differs);
+            assert!(rotating.secrets_notice(secrets).is_none());
+        }
     }
 
     #[test]

@@ -3,13 +3,12 @@
 
 use super::PipelineDriver;
 
+use crate::admin::obstacles::Obstacles;
 use crate::admin::status::ListChangeStatus;
-use crate::admin::stop_check::NOT_ADMITTED;
 use crate::admin::{Learner, ReplicationStats, ServerMode};
 use crate::lifecycle::LifecycleEvent;
 use crate::peer::driver::PeerLinkDriver;
 use crate::peer::links::PeerConnector;
-use falconer_core::peer::HandshakeRefusal;
 use falconer_core::pipeline::ClockReading;
 use falconer_core::sequencer::{PendingListChange, SequencerStats};
 use falconer_core::timing::LatencyHistogram;
@@ -77,6 +76,13 @@ impl PipelineDriver {
         }
         if !self.role_tracker.started && is_ready {
             self.role_tracker.started = true;
+            // An id suggests that the server was meant to be a member of an ensemble.
+            if self.standalone && self.server_id != 0 {
+                tracing::info!(
+                    id = self.server_id,
+                    "running standalone: no other server is listed"
+                );
+            }
             // The main thread receives this unless startup has failed.
             let _ = self.milestones.send(LifecycleEvent::Serving);
         }
@@ -97,7 +103,8 @@ impl PipelineDriver {
             && self.role_tracker.last_logged == Some(standing)
         {
             self.role_tracker.explain_ms = now.ms + EXPLAIN_EVERY_MS;
-            if let Some(reason) = &self.obstacle() {
+            let reason = self.obstacle();
+            if !reason.is_empty() {
                 tracing::warn!(%reason, "still no leader");
             }
         }
@@ -123,29 +130,20 @@ impl PipelineDriver {
         }
     }
 
-    /// Returns a duplicate server id, or else the reason why this server is not ready, or else the
-    /// peers that have another history.
-    fn obstacle(&self) -> Option<String> {
+    fn obstacles(&self) -> Obstacles {
         let links = self.peers.as_ref().map(PeerLinkDriver::connector);
-        links.and_then(PeerConnector::id_conflict).or_else(|| {
-            let sequencer = self.pipeline.sequencer();
-            if sequencer.takes_clients() && !sequencer.has_started() {
-                return Some(NOT_ADMITTED.into());
-            }
-            let no_leader = sequencer.no_leader_reason();
-            let is_shown = |refusal| {
-                no_leader.is_some() || matches!(refusal, HandshakeRefusal::Cluster { .. })
-            };
-            let refusals = links.map_or(Vec::new(), |links| links.refusals(is_shown));
-            Some(
-                no_leader
-                    .into_iter()
-                    .chain(refusals)
-                    .collect::<Vec<_>>()
-                    .join("; "),
-            )
-            .filter(|reasons| !reasons.is_empty())
-        })
+        let sequencer = self.pipeline.sequencer();
+        Obstacles {
+            refused_peers: links.map(PeerConnector::refusals).unwrap_or_default(),
+            duplicate_id: links.and_then(PeerConnector::id_conflict),
+            awaits_admission: sequencer.takes_clients() && !sequencer.has_started(),
+            startup: None,
+        }
+    }
+
+    fn obstacle(&self) -> String {
+        self.obstacles()
+            .describe(self.pipeline.sequencer().no_leader_reason())
     }
 
     /// Logs which servers still have to restart with an edited server list, whenever that changes.
@@ -242,7 +240,13 @@ impl PipelineDriver {
             leaderless_ms: has_lost_leader.then(|| now.ms - tracker.since_ms),
             mode,
             state,
-            obstacle: self.obstacle().unwrap_or_default(),
+            obstacle: self.obstacle(),
+            obstacles: self.obstacles(),
+            secret_differs_from: self
+                .peers
+                .as_ref()
+                .map(PeerLinkDriver::with_other_secret)
+                .unwrap_or_default(),
             data_loss: self
                 .pipeline
                 .sequencer()

@@ -489,6 +489,7 @@ impl PeerLinkDriver {
         if self.now_ms >= self.next_id_check_ms {
             self.next_id_check_ms = self.now_ms + ID_CHECK_INTERVAL_MS;
             self.check_ids(view.serving);
+            self.announce_secrets();
         }
         let mut rejected = Vec::new();
         for (&peer, &index) in &self.current {
@@ -531,6 +532,26 @@ impl PeerLinkDriver {
                 self.enqueue(peer, |queue| queue.push_urgent(notice));
             }
         }
+    }
+
+    fn announce_secrets(&mut self) {
+        let Some(own) = self.links.secret_fingerprints() else {
+            return;
+        };
+        for (peer, index) in self.current.clone() {
+            if let Some(notice) = self.conns[index].queries.secrets_notice(own) {
+                self.enqueue(peer, |queue| queue.push_urgent(notice));
+            }
+        }
+    }
+
+    /// Returns the linked peers that no longer share a secret with this server.
+    pub(crate) fn with_other_secret(&self) -> Vec<u16> {
+        self.current
+            .iter()
+            .filter(|(_, index)| self.conns[**index].queries.has_other_secret())
+            .map(|(peer, _)| *peer)
+            .collect()
     }
 
     pub(crate) fn connector(&self) -> &PeerConnector {

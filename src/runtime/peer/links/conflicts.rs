@@ -1,6 +1,7 @@
 //! The shared state about duplicate server ids (`falconer_core::peer::IdHolders`), and how the log
 //! and `status` describe a conflict.
 
+use crate::admin::obstacles::DuplicateId;
 use falconer_core::peer::{IdHolders, IdStandby, IdVerdict};
 use std::net::IpAddr;
 
@@ -41,26 +42,27 @@ impl IdConflicts {
         self.own_rival
             .take_if(|(_, at_ms)| now_ms >= *at_ms + NOTICE_KEPT_MS);
         if now_ms >= self.next_log_ms
-            && let Some(conflict) = self.describe(own)
+            && let Some(conflict) = self.duplicate(own)
         {
             self.next_log_ms = now_ms + LOG_EVERY_MS;
             tracing::error!("{conflict}");
         }
     }
 
-    pub(super) fn describe(&self, own: u16) -> Option<String> {
+    pub(super) fn duplicate(&self, own: u16) -> Option<DuplicateId> {
         if self.standby.is_active() {
-            return Some(format!(
-                "duplicate server id {own}: another process with this id is a member, so this one stands by until that one has been gone \
-                 for 10 s. Give every server a unique id"
-            ));
+            return Some(DuplicateId {
+                id: own,
+                rejected_address: None,
+            });
         }
         let (id, address) = self
             .own_rival
             .map(|(address, _)| (own, address))
             .or_else(|| self.holders.conflicts().next())?;
-        Some(format!(
-            "duplicate server id {id}: a second process with this id, at {address}, is rejected. Stop it, or give it an unused id"
-        ))
+        Some(DuplicateId {
+            id,
+            rejected_address: Some(address.to_string()),
+        })
     }
 }

@@ -3,6 +3,7 @@
 
 use super::PeerAddress;
 use crate::config::{LinkFiles, Settings};
+use crate::peer::fingerprints::SecretFingerprints;
 use falconer_auth::tls::{PeerTlsConfig, PeerTlsSession};
 use falconer_core::peer::{PeerSecretKey, TlsBinding};
 use std::sync::{Arc, Mutex};
@@ -84,18 +85,35 @@ impl PeerCredentials {
 }
 
 /// The current credentials, shared between threads.
-pub struct SharedPeerCredentials(Mutex<Arc<PeerCredentials>>);
+pub struct SharedPeerCredentials {
+    current: Mutex<Arc<PeerCredentials>>,
+    fingerprints: Mutex<Option<SecretFingerprints>>,
+}
 
 impl SharedPeerCredentials {
     pub fn new(credentials: PeerCredentials) -> Arc<SharedPeerCredentials> {
-        Arc::new(SharedPeerCredentials(Mutex::new(Arc::new(credentials))))
+        Arc::new(SharedPeerCredentials {
+            current: Mutex::new(Arc::new(credentials)),
+            fingerprints: Mutex::default(),
+        })
     }
 
     pub fn set(&self, credentials: PeerCredentials) {
-        *self.0.lock().expect("lock is not poisoned") = Arc::new(credentials);
+        *self.current.lock().expect("lock is not poisoned") = Arc::new(credentials);
+    }
+
+    pub(crate) fn set_fingerprints(&self, files: &LinkFiles) {
+        *self.fingerprints.lock().expect("lock is not poisoned") = files
+            .secret
+            .as_ref()
+            .map(|secret| SecretFingerprints::of(secret.bytes(), secret.old_bytes()));
+    }
+
+    pub(super) fn fingerprints(&self) -> Option<SecretFingerprints> {
+        *self.fingerprints.lock().expect("lock is not poisoned")
     }
 
     pub fn get(&self) -> Arc<PeerCredentials> {
-        self.0.lock().expect("lock is not poisoned").clone()
+        self.current.lock().expect("lock is not poisoned").clone()
     }
 }

@@ -1,0 +1,120 @@
+//! Runs the checks of `falconer status` inside the server, for the metrics and the log.
+//!
+//! The leader checks the ensemble, and any other server checks itself. A check takes two ticks of
+//! the admin thread, which must not wait for peers: the first queries them, and the second evaluates.
+
+use super::peer_query::PeerQuery;
+use crate::admin::findings::{Finding, Severity, SurveyedServer};
+use crate::admin::fourletter::STATUS;
+use crate::admin::report::EnsembleReport;
+use crate::admin::status::ServerStatus;
+use crate::admin::{ProblemCounts, ServerStats, membership};
+use crate::control::ServerShared;
+use crate::peer::queries::PeerResponse;
+use std::time::Duration;
+
+/// The figures in a finding change at every check, so it is logged again at most this often.
+const LOG_INTERVAL_MS: u64 = 60_000;
+
+#[derive(Default)]
+pub(super) struct HealthMonitor {
+    /// This server's status at the start of the current check, and a leader's query.
+    started: Option<(ServerStatus, Option<PeerQuery>)>,
+    findings: Vec<Finding>,
+    logged: Vec<Finding>,
+    logged_ms: u64,
+}
+
+impl HealthMonitor {
+    pub(super) fn tick(&mut self, server: &ServerShared, stats: &ServerStats) {
+        let Some((own, query)) = self.started.take() else {
+            let own = ServerStatus::of(stats, false);
+            let query = (own.serving && own.leads()).then(|| PeerQuery::send(server, &STATUS));
+            self.started = Some((own, query));
+            return;
+        };
+
+        let report = match query {
+            Some(query) => ensemble_report(own, query),
+            None => EnsembleReport {
+                servers: vec![surveyed(own.id, &stats.host.name, Ok(own))],
+                listed: Vec::new(),
+            },
+        };
+        let mut findings = report.findings();
+        findings.retain(|finding| !finding.is_part_of_upgrade());
+
+        // A restart or an election causes findings that are gone by the next check.
+        let has_lasted = findings.is_empty() == self.findings.is_empty();
+        self.findings = findings;
+        if has_lasted && stats.loading.is_none() {
+            self.log_changes(stats.uptime_ms);
+        }
+    }
+
+    pub(super) fn problems(&self) -> ProblemCounts {
+        let severities = || self.findings.iter().map(|finding| finding.severity);
+        let count = |wanted| severities().filter(|severity| *severity == wanted).count() as u64;
+        ProblemCounts {
+            outages: count(Severity::Broken),
+            warnings: count(Severity::Warning),
+        }
+    }
+
+    fn log_changes(&mut self, now_ms: u64) {
+        let is_due =
+            self.findings.len() != self.logged.len() || now_ms >= self.logged_ms + LOG_INTERVAL_MS;
+        if !is_due || self.findings == self.logged {
+            return;
+        }
+
+        for finding in self
+            .findings
+            .iter()
+            .filter(|new| !self.logged.contains(new))
+        {
+            tracing::warn!(problem = %finding.what, "health check failed");
+        }
+        if self.findings.is_empty() {
+            tracing::info!("health check passed");
+        }
+        self.logged.clone_from(&self.findings);
+        self.logged_ms = now_ms;
+    }
+}
+
+fn ensemble_report(leader: ServerStatus, query: PeerQuery) -> EnsembleReport {
+    let listed = membership::servers(&leader.membership);
+    let mut responses = query.collect(Duration::ZERO);
+    responses.insert(leader.id, PeerResponse::Value(leader));
+    let is_replicated_to = |id| {
+        responses.values().any(|response| {
+            matches!(response, PeerResponse::Value(status) if status.learner(id).is_some())
+        })
+    };
+
+    let servers = listed.iter().filter_map(|member| {
+        let status = match responses.get(&member.id) {
+            Some(PeerResponse::Value(status)) => Ok(status.clone()),
+            Some(PeerResponse::Failed(error)) => Err(error.clone()),
+            Some(PeerResponse::Unsupported) => Err("its release takes no queries".into()),
+            // An observer behind a relay needs no link to the leader.
+            None if member.is_observer && is_replicated_to(member.id) => return None,
+            None => Err("not connected to the leader".into()),
+        };
+        Some(surveyed(member.id, &member.peer_address, status))
+    });
+    EnsembleReport {
+        servers: servers.collect(),
+        listed,
+    }
+}
+
+fn surveyed(id: u16, address: &str, status: Result<ServerStatus, String>) -> SurveyedServer {
+    SurveyedServer {
+        id,
+        address: address.into(),
+        error: status.as_ref().err().cloned(),
+        status: status.ok(),
+    }
+}
