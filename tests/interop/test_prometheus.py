@@ -3,19 +3,16 @@ finds the alert rules there sound and quiet.
 """
 
 import json
-import math
 import re
 import shutil
 import subprocess
 import time
-import urllib.error
-import urllib.parse
-import urllib.request
 from pathlib import Path
 
 import pytest
 import servers
 import wire
+from prometheus import MONITORING, Prometheus
 
 pytestmark = [
     pytest.mark.slow,
@@ -23,49 +20,8 @@ pytestmark = [
     pytest.mark.skipif(shutil.which("prometheus") is None, reason="needs Prometheus, see .ci/install"),
 ]
 
-MONITORING = servers.ROOT / "docs" / "monitoring"
-CONFIGURATION = """
-global: {{ scrape_interval: 500ms, evaluation_interval: 500ms }}
-rule_files: [{rules}]
-scrape_configs:
-  - job_name: falconer
-    static_configs: [targets: {targets}]
-"""
 # For rates; some scrapes long.
 SPAN = "5s"
-
-
-class Prometheus:
-    def __init__(self, home, ports):
-        self.port = servers.free_port()
-        configuration = home / "prometheus.yml"
-        targets = json.dumps([f"127.0.0.1:{port}" for port in ports])
-        configuration.write_text(CONFIGURATION.format(rules=MONITORING / "alerts.yml", targets=targets))
-        command = ["prometheus", f"--config.file={configuration}", f"--storage.tsdb.path={home / 'series'}"]
-        with open(home / "prometheus.log", "wb") as log:
-            self.child = subprocess.Popen([*command, f"--web.listen-address=127.0.0.1:{self.port}"], stdout=log, stderr=log)
-
-    def await_answer(self):
-        deadline = time.monotonic() + 30
-        while True:
-            try:
-                return self.get("targets")
-            except urllib.error.URLError:
-                assert time.monotonic() < deadline
-                time.sleep(0.1)
-
-    def end(self):
-        self.child.kill()
-        self.child.wait()
-
-    def get(self, what, **arguments):
-        url = f"http://127.0.0.1:{self.port}/api/v1/{what}?{urllib.parse.urlencode(arguments)}"
-        with urllib.request.urlopen(url, timeout=10) as answer:
-            return json.load(answer)["data"]
-
-    def values(self, query):
-        """Numbers that a query finds now; an invalid query is an HTTPError."""
-        return [value for series in self.get("query", query=query)["result"] if not math.isnan(value := float(series["value"][1]))]
 
 
 @pytest.fixture
@@ -130,6 +86,6 @@ def test_alert_rules_are_sound_and_quiet(monitored):
 def test_every_alert_rings_when_its_time_has_come():
     names = re.findall(r"- alert: (\w+)", (MONITORING / "alerts.yml").read_text())
     trouble = Path(__file__).with_name("alerts_fire.yml")
-    assert re.findall(r'alertname="(\w+)"', trouble.read_text()) == names
+    assert sorted(re.findall(r'alertname="(\w+)"', trouble.read_text())) == sorted(names)
     done = subprocess.run(["promtool", "test", "rules", trouble], capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
