@@ -346,6 +346,7 @@ impl AdminHandler {
         } else {
             directory_bytes(&self.log_dir)
         };
+        let deleted = self.disk.deleted_files();
         ServerStats {
             serving: self.server.is_ready() || reads_only,
             loading,
@@ -389,8 +390,8 @@ impl AdminHandler {
             loop_wait_ms: self.server.silent_ms(),
             snapshots_failed: pipeline.snapshots_failed,
             problems: self.health.problems(),
-            missing_files: Vec::new(),
-            replaced_files: Vec::new(),
+            missing_files: file_names(&deleted.missing),
+            replaced_files: file_names(&deleted.replaced),
             future_zxid: None,
             unparsed_bytes: sum(|r| r.stats.unparsed_bytes),
             queued_bytes: sum(|r| r.stats.queued_bytes),
@@ -731,6 +732,12 @@ fn memory_parts(reports: &[CoreReport], pipeline: &CoreReport) -> MemoryParts {
         partial_requests: sum(|r| r.stats.unparsed_bytes),
         log: of_pipeline(|waits| waits.proposed_bytes),
     }
+}
+
+/// Any client may read the status, so it does not reveal the directories.
+fn file_names(paths: &[String]) -> Vec<String> {
+    let names = paths.iter().filter_map(|path| path.rsplit('/').next());
+    names.map(Into::into).collect()
 }
 
 fn directory_bytes(dir: &Path) -> u64 {
