@@ -88,7 +88,9 @@ impl TopEntry {
 
     fn sum(entries: &[TopEntry]) -> TopEntry {
         let mut sum = TopEntry::default();
-        entries.iter().for_each(|entry| sum.add(entry));
+        for entry in entries.iter() {
+            sum.add(entry);
+        }
         sum
     }
 

@@ -162,7 +162,7 @@ pub(crate) fn start(
         );
     }
     if let Some(tls) = config.https() {
-        polls.push(for_https(tls, http.clone()).map_err(CertificatesError::Files)?);
+        polls.push(for_https(server.clone(), tls, http.clone()).map_err(CertificatesError::Files)?);
     }
     if config.ensemble.is_some()
         && (config.replication.peer_secret_file.is_some() || config.links.certificate.is_some())
@@ -238,12 +238,17 @@ fn for_clients(
     Ok(Box::new(move || watched.poll()))
 }
 
-fn for_https(tls: TlsSettings, http: Arc<HttpTls>) -> Result<ReloadPoll, String> {
+fn for_https(
+    server: Arc<ServerShared>,
+    tls: TlsSettings,
+    http: Arc<HttpTls>,
+) -> Result<ReloadPoll, String> {
     let own = tls.clone();
     let read = move || own.read().map_err(|error| error.to_string());
     let apply = move |files: &_, load| {
         let acceptor = tls.acceptor(files).map_err(|error| error.to_string())?;
         check_fitness(acceptor.validity_problem(now_unix_s()), load)?;
+        server.certificates.expires_unix_s[2].store(acceptor.expires_unix_s, Ordering::Relaxed);
         http.https.send_replace(Some(acceptor));
         Ok(())
     };
@@ -270,6 +275,7 @@ fn for_links(
         let expires_unix_s = credentials.tls.as_ref().and_then(|tls| tls.expires_unix_s);
         server.certificates.expires_unix_s[1].store(expires_unix_s.unwrap_or(0), Ordering::Relaxed);
         current.set(credentials);
+        current.set_fingerprints(files);
         Ok(())
     };
     let mut watched = WatchedFiles::start("peer secret and certificates", read, apply)?;

@@ -174,6 +174,9 @@ pub(crate) struct CoreReport {
     pub watched_paths: u64,
     pub watching_connections: u64,
     pub connections: Vec<ConnectionStats>,
+    /// For [`crate::admin::fourletter::SESSIONS`].
+    pub identities: Vec<(i64, String)>,
+    pub internal_sessions: Vec<i64>,
     /// This core's part of the lists.
     pub lists: StatsListings,
     /// Set for expensive lists, which the recipient builds from this view.
@@ -193,6 +196,9 @@ pub(crate) struct CoreReport {
     pub waits: Option<SequencerQueueStats>,
     pub is_tree_full: bool,
     pub is_disk_full: bool,
+    /// The age of the oldest log write in flight.
+    pub log_wait_ms: u64,
+    pub snapshots_failed: u64,
     pub quota_refusals: BTreeMap<String, u64>,
     /// Addresses of the connected peers.
     pub linked: Vec<IpAddr>,
@@ -444,9 +450,9 @@ impl ServerShared {
 /// Certificate status for monitoring.
 #[derive(Default)]
 pub(crate) struct CertificateState {
-    /// Expiry of the client port's certificate and of the peer certificate, in Unix seconds; 0 if
+    /// Expiry of the certificates for clients, for peers and for HTTPS, in Unix seconds; 0 if
     /// there is none.
-    pub(crate) expires_unix_s: [AtomicI64; 2],
+    pub(crate) expires_unix_s: [AtomicI64; 3],
     /// True if files have changed and are unusable.
     pub is_stale: AtomicBool,
 }

@@ -5,6 +5,7 @@
 use super::certificate::Certificate;
 use super::crypto::{FAST_GROUPS, PROVIDER, java_name};
 use super::error::TlsConfigError;
+use super::expiry::chain_expiry;
 use super::identity::{TlsRole, certified_key};
 use super::revocation::parse_list;
 use super::store::KeyStore;
@@ -82,7 +83,7 @@ pub struct TlsAcceptor {
     pub(super) configs: ServerConfigs,
     /// Verifies client certificates.
     pub(super) clients: Arc<dyn ClientCertVerifier>,
-    /// Expiry of the server's certificate, in Unix seconds.
+    /// Earliest expiry of the server's certificate and its issuers, in Unix seconds.
     pub expires_unix_s: i64,
     own: CertificateDer<'static>,
     /// Earliest `nextUpdate` of the revocation lists, in Unix seconds.
@@ -190,10 +191,8 @@ impl TlsAcceptor {
         }
         let key = Arc::new(certified_key(own, TlsRole::Server)?);
         let own = key.cert[0].clone();
-        let expires_unix_s = Certificate::read(&own)
-            .ok_or(TlsConfigError::NoCertificate)?
-            .valid
-            .1;
+        let expires_unix_s =
+            chain_expiry(&key.cert, &trusted.certificates).ok_or(TlsConfigError::NoCertificate)?;
         let lists_due_unix_s = trusted
             .revocations
             .iter()

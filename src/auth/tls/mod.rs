@@ -14,6 +14,7 @@ mod crypto;
 pub mod der;
 mod end_entity;
 mod error;
+mod expiry;
 mod host_name;
 mod identity;
 mod inspect;

@@ -21,7 +21,7 @@ use clap::Args;
 use falconer_core::tree::replacement::PARTS;
 use falconer_core::tree::{NodeRef, TreeState, TreeView};
 use falconer_runtime::logging::stderr_line;
-use falconer_wire::txn::{ArchivedOp, ArchivedTxn};
+use falconer_wire::txn::{ArchivedOp, ArchivedTxn, Origin};
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Write;
@@ -276,7 +276,19 @@ impl TxnReporter<'_> {
     fn report(&mut self, txn: &ArchivedTxn<'_>) -> Result<(), CliError> {
         let state = self.state;
         if let ArchivedOp::CloseSession = txn.op {
-            let paths = state.ephemerals(txn.session.to_native());
+            let session = txn.session.to_native();
+            // A session without an owner comes from ZooKeeper, whose log does not say how it ended.
+            let is_native = state
+                .session(session)
+                .is_some_and(|record| record.owner != Origin::default());
+            let cause = if txn.has_client() {
+                "closed"
+            } else {
+                "expired"
+            };
+            self.origin.cause = is_native.then_some(cause);
+
+            let paths = state.ephemerals(session);
             return paths
                 .iter()
                 .rev()

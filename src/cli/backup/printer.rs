@@ -27,6 +27,9 @@ pub(super) struct ChangeOrigin {
     /// The session's client, if it was logged; see [`super::steps::client_name`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client: Option<String>,
+    /// How the session ended, if that is the change: `closed` or `expired`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cause: Option<&'static str>,
 }
 
 impl ChangeOrigin {
@@ -41,6 +44,7 @@ impl ChangeOrigin {
             zxid: format!("{zxid:#x}"),
             session,
             client: None,
+            cause: None,
         }
     }
 }
@@ -119,12 +123,16 @@ impl ChangePrinter {
             old,
             new,
         } = event;
-        let change = Escaped(change);
+        let change = match origin.as_ref().and_then(|origin| origin.cause) {
+            Some(cause) => format!("{change} ({cause})"),
+            None => Escaped(change).to_string(),
+        };
         let begin = |ChangeOrigin {
                          time,
                          zxid,
                          session,
                          client,
+                         ..
                      }: &ChangeOrigin| {
             let client = client
                 .as_ref()

@@ -392,7 +392,7 @@ impl AdminHandler {
             problems: self.health.problems(),
             missing_files: file_names(&deleted.missing),
             replaced_files: file_names(&deleted.replaced),
-            future_zxid: None,
+            future_zxid: reports.iter().filter_map(|r| r.stats.future_zxid).max(),
             unparsed_bytes: sum(|r| r.stats.unparsed_bytes),
             queued_bytes: sum(|r| r.stats.queued_bytes),
             response_sizes,

@@ -51,6 +51,17 @@ pub(super) fn of(
         } else {
             Vec::new()
         },
+        identities: if word == SESSIONS {
+            shard.identities()
+        } else {
+            Vec::new()
+        },
+        internal_sessions: if word == SESSIONS {
+            let internal = shard.conns().filter(|conn| tls.is_internal(conn.id));
+            internal.map(|conn| conn.session).collect()
+        } else {
+            Vec::new()
+        },
         lists,
         view: (word == *b"dump" || word == SESSIONS).then(|| state.clone()),
         members: state.members().map(str::to_owned),

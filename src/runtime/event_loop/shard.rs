@@ -366,6 +366,7 @@ impl ShardDriver {
             CoreMessage::View(to) => drop(to.send(self.machine.state().clone())),
             CoreMessage::Admit { socket, peer, ids } => {
                 if let Some(conn) = self.admit(ring, socket, PortTransport::Plain, peer) {
+                    self.tls.mark_internal(conn);
                     if ids.is_empty() {
                         self.machine.anonymize(conn)
                     } else {

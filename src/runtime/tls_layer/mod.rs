@@ -33,6 +33,7 @@ enum ConnTransport {
 struct TlsLayerSlot {
     conn: ConnId,
     transport: ConnTransport,
+    is_internal: bool,
     /// True while its handshake is queued.
     waits: bool,
     frames: FrameCursor,
@@ -99,6 +100,7 @@ impl TlsLayer {
         self.slots[conn.slot()] = Some(TlsLayerSlot {
             conn,
             transport,
+            is_internal: false,
             waits: false,
             frames: FrameCursor::default(),
         });
@@ -110,6 +112,17 @@ impl TlsLayer {
             .as_ref()
             .expect("certificates are set before a TLS port opens");
         ConnTransport::Tls(Box::new(TlsSession::new(acceptor)))
+    }
+
+    /// Marks a connection from the admin port, which is plaintext but never leaves the process.
+    pub(crate) fn mark_internal(&mut self, conn: ConnId) {
+        if let Some(slot) = &mut self.slots[conn.slot()] {
+            slot.is_internal = true;
+        }
+    }
+
+    pub(crate) fn is_internal(&self, conn: ConnId) -> bool {
+        matches!(self.slots.get(conn.slot()), Some(Some(slot)) if slot.is_internal)
     }
 
     /// Removes a closed connection.

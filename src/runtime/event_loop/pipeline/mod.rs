@@ -6,6 +6,7 @@
 mod cores;
 mod log_writer;
 mod role;
+mod write_timer;
 
 use crate::background::BackgroundThreads;
 use crate::channel::commit_ring::CommitProducer;
@@ -38,6 +39,7 @@ use role::RoleTracker;
 use std::collections::VecDeque;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
+use write_timer::WriteTimer;
 
 /// Retry interval while a ring is full.
 const RETRY_MS: u64 = 1;
@@ -92,6 +94,8 @@ pub(crate) struct PipelineDriver {
     /// True for a standalone server.
     standalone: bool,
     role_tracker: RoleTracker,
+    write_timer: WriteTimer,
+    snapshots_failed: u64,
     catch_up: CatchUpTimer,
     /// When the pipeline must run again, if no request or peer message arrives. 0 after any other
     /// input.
@@ -182,6 +186,8 @@ impl PipelineDriver {
             introduction,
             standalone: alone,
             role_tracker: RoleTracker::default(),
+            write_timer: WriteTimer::default(),
+            snapshots_failed: 0,
             catch_up: CatchUpTimer::default(),
             due_ms: 0,
             is_stopping: false,
@@ -294,6 +300,7 @@ impl PipelineDriver {
 
     fn write(&mut self, ring: &mut IoRing, write: LogWrite) {
         let op = write.op;
+        self.write_timer.on_started(op, self.server.now().ms);
         let is_worth_a_worker = self.pipeline.is_using_apply_stage()
             && write.frame.byte_count() >= WORKER_WRITE_BYTES_MIN;
         let superblock = self.pipeline.journal().superblock();
@@ -306,6 +313,7 @@ impl PipelineDriver {
     }
 
     fn on_task_done(&mut self, result: TaskResult, now: ClockReading) {
+        self.snapshots_failed += u64::from(matches!(result, TaskResult::SnapshotWritten(Err(_))));
         let may_change_files = matches!(result, TaskResult::Job(_));
         self.pipeline.on_task_done(result, now);
         if may_change_files {
@@ -314,6 +322,7 @@ impl PipelineDriver {
     }
 
     fn on_written(&mut self, op: LogWriteId, result: Result<(), Errno>, now: ClockReading) {
+        self.write_timer.on_completed(op, now.ms);
         if let Err(errno) = result {
             self.disk.on_log_write_error(errno);
         }
@@ -445,6 +454,8 @@ impl PipelineDriver {
         report.tree_bytes = self.pipeline.tree().memory_bytes() as u64;
         report.is_tree_full = self.pipeline.sequencer().is_tree_full();
         report.is_disk_full = self.pipeline.journal().space_low();
+        report.log_wait_ms = self.write_timer.longest_wait_ms(self.server.now().ms);
+        report.snapshots_failed = self.snapshots_failed;
         report.local_sessions = self.pipeline.sequencer().local_sessions() as u64;
         report.integrity = self.pipeline.integrity_stats();
         report.waits = Some(self.pipeline.sequencer().waits());

@@ -21,6 +21,8 @@ mod failure_log;
 mod handshake;
 mod listen;
 
+use super::fingerprints::SecretFingerprints;
+use crate::admin::obstacles::{DuplicateId, RefusedPeer};
 use crate::os::listener::{ListenError, TcpListenSocket};
 pub(crate) use admission::LinkAdmission;
 use conflicts::IdConflicts;
@@ -531,19 +533,21 @@ impl PeerConnector {
         self.shared.conflicts().on_notice(address);
     }
 
-    /// Describes a duplicate server id, if this server knows of one.
-    pub(crate) fn id_conflict(&self) -> Option<String> {
-        self.shared.conflicts().describe(self.shared.server)
+    pub(crate) fn id_conflict(&self) -> Option<DuplicateId> {
+        self.shared.conflicts().duplicate(self.shared.server)
     }
 
-    /// Describes the running peers with which the handshake fails for a reason that is `wanted`.
-    pub(crate) fn refusals(&self, wanted: impl Fn(HandshakeRefusal) -> bool) -> Vec<String> {
+    pub(crate) fn secret_fingerprints(&self) -> Option<SecretFingerprints> {
+        self.shared.credentials.fingerprints()
+    }
+
+    /// Returns the running peers with which the handshake fails.
+    pub(crate) fn refusals(&self) -> Vec<RefusedPeer> {
         let mut refusals = self.shared.refusals();
         refusals.retain(|_, (_, at)| at.elapsed() < REFUSAL_KEPT);
         refusals
             .iter()
-            .filter(|(_, (why, _))| wanted(*why))
-            .map(|(peer, (why, _))| format!("server {peer} is running, but {why}"))
+            .map(|(peer, (why, _))| RefusedPeer::new(*peer, *why))
             .collect()
     }
 
