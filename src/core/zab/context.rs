@@ -43,7 +43,7 @@ pub(super) struct ZabContext {
     pub watermarks: AckWatermarks,
     pub snapshot: Option<SnapshotPointer>,
     pub fetch: SnapshotFetch,
-    pub full: bool,
+    pub is_disk_full: bool,
     /// Peers whose repair request is being served.
     pub finding_for: BTreeSet<u16>,
     /// The start of the last promise write.
@@ -100,7 +100,7 @@ impl ZabContext {
             watermarks,
             snapshot: start.snapshot,
             fetch: SnapshotFetch::default(),
-            full: false,
+            is_disk_full: false,
             finding_for: BTreeSet::new(),
             promising_since_ms: now_ms,
             last_read_token: 0,

@@ -432,7 +432,7 @@ impl Zab {
 
     /// Reports whether the local disk is full.
     pub fn set_full(&mut self, full: bool) {
-        if std::mem::replace(&mut self.cx.full, full) != full
+        if std::mem::replace(&mut self.cx.is_disk_full, full) != full
             && let Some(follower) = self.role.follower_mut()
         {
             follower.request_ack();

@@ -279,9 +279,9 @@ impl Zab {
     /// For one election timeout after an election, voters that have not joined yet are assumed to
     /// have space.
     pub fn lacks_disk_space(&self) -> bool {
-        self.role
-            .leader()
-            .map_or(self.cx.full, |leader| leader.lacks_disk_space(&self.cx))
+        self.role.leader().map_or(self.cx.is_disk_full, |leader| {
+            leader.lacks_disk_space(&self.cx)
+        })
     }
 
     /// Whether the local disk lags too far to lead. Always false for a standalone server, which has

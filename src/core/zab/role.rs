@@ -304,7 +304,7 @@ impl ZabRole {
             cx.outbox.push(ZabEffect::Change(RoleChange::Lost));
         }
         *self = ZabRole::Looking(LookingState::new(
-            delay_ms.saturating_add(cx.now_ms + if cx.full { timeout_ms } else { 0 }),
+            delay_ms.saturating_add(cx.now_ms + if cx.is_disk_full { timeout_ms } else { 0 }),
         ));
         cx.transitions
             .record(RoleStatus::Looking, cx.disk.promise().epoch, cause);

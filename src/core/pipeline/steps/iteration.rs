@@ -466,10 +466,14 @@ impl Pipeline {
             let Pipeline {
                 journal,
                 sequencer,
-                journal_effects: wanted,
+                journal_effects,
                 ..
             } = self;
-            for batch in journal.append(batch, |bytes| sequencer.next_batch_within(bytes), wanted) {
+            for batch in journal.append(
+                batch,
+                |bytes| sequencer.next_batch_within(bytes),
+                journal_effects,
+            ) {
                 self.timeline.ordered(&batch, self.leads(), now.us);
                 self.sequencer.on_appended(batch, now.ms);
             }
@@ -507,12 +511,13 @@ impl Pipeline {
         let floor = snapshot.map_or(Zxid::ZERO, |s| s.position.zxid);
         // Under load the apply stage never catches up with the log.
         let applied = self.tree.position().zxid;
-        let has_come = (applied >= from_zxid || self.apply_stage.is_applying())
+        let has_new_state = (applied >= from_zxid || self.apply_stage.is_applying())
             && from_zxid.min(applied) > floor;
-        let may = self.stage == ShutdownStage::Running
+        let may_snapshot = self.stage == ShutdownStage::Running
             && self.integrity.allows_snapshot()
             && self.sequencer.pinned.pressure() != PinPressure::Exhausted;
-        if may && has_come && self.sequencer.serves() && self.journal.wants_snapshot() {
+        if may_snapshot && has_new_state && self.sequencer.serves() && self.journal.wants_snapshot()
+        {
             self.begin_snapshot(now);
         }
     }
@@ -521,9 +526,9 @@ impl Pipeline {
         self.journal.snapshot_started();
         // A diverged server must find out before a peer fetches this snapshot.
         self.integrity.compare_soon();
-        let still = Arc::new(AtomicBool::new(true));
+        let keep_going = Arc::new(AtomicBool::new(true));
         self.writing = Some(SnapshotInProgress {
-            keep_going: still.clone(),
+            keep_going: keep_going.clone(),
             since_ms: now.ms,
         });
         let view = self.tree.view().clone();
@@ -535,7 +540,7 @@ impl Pipeline {
                     view,
                     position,
                     cluster,
-                    still,
+                    still: keep_going,
                 },
             )));
     }
@@ -570,12 +575,12 @@ impl Pipeline {
             if self.journal_effects.is_empty() {
                 return;
             }
-            let mut wanted = std::mem::take(&mut self.journal_effects);
-            for effect in wanted.drain(..) {
+            let mut journal_effects = std::mem::take(&mut self.journal_effects);
+            for effect in journal_effects.drain(..) {
                 self.on_journal_effect(effect, now);
             }
             if self.journal_effects.is_empty() {
-                self.journal_effects = wanted;
+                self.journal_effects = journal_effects;
             }
         }
     }

@@ -15,7 +15,7 @@ use crate::tree::{TreeState, TreeView, path};
 use falconer_wire::code::Code;
 use falconer_wire::extension::opcode::{LEAD, REMOVE_RECURSIVE, REPLACE, TRY_REMOVE};
 use falconer_wire::mutant;
-use falconer_wire::request::{Request, opcode};
+use falconer_wire::request::{ReconfigRequest, Request, opcode};
 use falconer_wire::txn::{Op, Origin, Txn};
 use falconer_wire::version;
 use std::sync::Arc;
@@ -169,51 +169,16 @@ impl Leader {
             .clients
             .get(submit.session, origin)
             .expect("checked above");
-        if let Request::Reconfig(wanted) = &request {
-            return match self.validate_reconfig(
-                cx,
-                &RequestContext::new(now.state, submit.session, &ids.clone(), zxid, now.wall_ms),
-                wanted,
-            ) {
-                Ok(members) => self.propose_members(
-                    cx,
-                    zxid,
-                    now.wall_ms,
-                    members,
-                    Some((submit.session, *origin)),
-                ),
-                Err(code) => cx.propose(
-                    zxid,
-                    now.wall_ms,
-                    submit.session,
-                    origin,
-                    Op::Error { code },
-                ),
-            };
-        }
-        let &SubmitRequest {
-            session,
-            opcode,
-            body,
-            ..
-        } = submit;
-        let mut context = RequestContext::new(now.state, session, ids, zxid, now.wall_ms);
-        context.owns_nothing = local.is_some() && !upgrading;
-        if cost::nodes_asked(now.state, session, &request) >= cx.config.large_step_nodes {
-            let origin = *origin;
+        if let Request::Reconfig(request) = &request {
             let ids = ids.clone();
-            let owns_nothing = context.owns_nothing;
-            let body = body.to_vec();
-            cx.validation = Some(ValidationState::Queued(LongRequest {
-                zxid,
-                time_ms: now.wall_ms,
-                session,
-                origin,
-                ids,
-                owns_nothing,
-                opcode,
-                body,
-            }));
+            let context = RequestContext::new(now.state, submit.session, &ids, zxid, now.wall_ms);
+            return self.reconfigure(cx, origin, &context, request);
+        }
+        let mut context = RequestContext::new(now.state, submit.session, ids, zxid, now.wall_ms);
+        context.owns_nothing = local.is_some() && !upgrading;
+        if cost::nodes_asked(now.state, submit.session, &request) >= cx.config.large_step_nodes {
+            let request = long_request(&context, ids.clone(), origin, submit);
+            cx.validation = Some(ValidationState::Queued(request));
             return;
         }
         if let Some(lookups) = lookups {
@@ -224,12 +189,53 @@ impl Leader {
             &Txn {
                 zxid,
                 time_ms: now.wall_ms,
-                session,
+                session: submit.session,
                 origin: *origin,
                 op: decision.op(),
             },
             &cx.zab,
         );
+    }
+
+    /// Proposes the requested membership, or the reason for rejecting it.
+    fn reconfigure(
+        &mut self,
+        cx: &mut SequencerContext,
+        origin: &Origin,
+        context: &RequestContext<'_>,
+        request: &ReconfigRequest<'_>,
+    ) {
+        let RequestContext {
+            zxid,
+            time_ms,
+            session,
+            ..
+        } = *context;
+        match self.validate_reconfig(cx, context, request) {
+            Ok(members) => {
+                self.propose_members(cx, zxid, time_ms, members, Some((session, *origin)))
+            }
+            Err(code) => cx.propose(zxid, time_ms, session, origin, Op::Error { code }),
+        }
+    }
+}
+
+/// Copies a request, so that another thread can validate it.
+fn long_request(
+    context: &RequestContext<'_>,
+    ids: Arc<Identities>,
+    origin: &Origin,
+    submit: &SubmitRequest<'_>,
+) -> LongRequest {
+    LongRequest {
+        zxid: context.zxid,
+        time_ms: context.time_ms,
+        session: submit.session,
+        origin: *origin,
+        ids,
+        owns_nothing: context.owns_nothing,
+        opcode: submit.opcode,
+        body: submit.body.to_vec(),
     }
 }
 

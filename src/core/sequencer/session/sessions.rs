@@ -85,13 +85,13 @@ impl Leader {
             .owners
             .password(submit.session, now.state)
             .or(submit.local.map(|local| local.terms.password));
-        let may = (is_known || self.is_local(submit))
+        let is_authentic = (is_known || self.is_local(submit))
             && password.is_some_and(|password| same_secret(&password, &terms.password));
-        if may && !is_known {
+        if is_authentic && !is_known {
             return self.upgrade(cx, origin, submit.session, terms, now);
         }
         let zxid = cx.next_zxid();
-        if !may || cx.owners.is_closing(submit.session) {
+        if !is_authentic || cx.owners.is_closing(submit.session) {
             return cx.propose(
                 zxid,
                 now.wall_ms,

@@ -98,7 +98,7 @@ impl LookingState {
     /// Grants `peer` the pre-vote lease if it goes first, and postpones the next round. Between two
     /// concurrent candidates with equal logs the higher id wins, unless its disk is full.
     pub(super) fn yields_to(&mut self, cx: &mut ZabContext, peer: u16, last: Zxid) -> bool {
-        let goes_first = last == cx.log.durable().zxid && peer < cx.me() && !cx.full;
+        let goes_first = last == cx.log.durable().zxid && peer < cx.me() && !cx.is_disk_full;
         let is_recent = self
             .requested_ms
             .is_some_and(|requested_ms| cx.now_ms < requested_ms + cx.config.heartbeat_ms);
@@ -119,7 +119,11 @@ impl LookingState {
     /// Follows up on a pre-vote that this server has denied to `peer`, whose log ends at `last`.
     pub(super) fn on_pre_vote_denied(&mut self, cx: &mut ZabContext, peer: u16, last: Zxid) {
         let own = cx.log.durable().zxid;
-        if last < own && self.requested_ms.is_none() && self.next_round_ms != u64::MAX && !cx.full {
+        if last < own
+            && self.requested_ms.is_none()
+            && self.next_round_ms != u64::MAX
+            && !cx.is_disk_full
+        {
             self.next_round_ms = cx.now_ms;
         }
         if (last, peer) < (own, cx.me()) {

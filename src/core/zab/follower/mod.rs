@@ -282,7 +282,7 @@ impl FollowerState {
     #[must_use]
     fn on_step_down(&self, cx: &ZabContext, successor: Option<u16>) -> NextRole {
         let delay = successor
-            .filter(|_| !cx.full)
+            .filter(|_| !cx.is_disk_full)
             .map_or(PreVoteDelay::Ranked, PreVoteDelay::Successor);
         NextRole::Looking(delay, Cause::LeaderSteppedDown(self.leader))
     }
@@ -648,7 +648,7 @@ impl FollowerState {
                 epoch: self.epoch,
                 upto,
                 round: self.round,
-                full: cx.full,
+                full: cx.is_disk_full,
             },
         );
     }

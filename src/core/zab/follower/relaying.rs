@@ -128,7 +128,7 @@ impl FollowerState {
                     epoch: self.epoch,
                     upto: cx.log.durable(),
                     round: self.round,
-                    full: cx.full,
+                    full: cx.is_disk_full,
                 },
             );
         }

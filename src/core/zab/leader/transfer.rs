@@ -31,7 +31,7 @@ pub enum TransferOutcome {
 
 impl LeaderState {
     pub(crate) fn lacks_disk_space(&self, cx: &ZabContext) -> bool {
-        if !cx.full
+        if !cx.is_disk_full
             && !self
                 .learners
                 .iter()
@@ -47,7 +47,7 @@ impl LeaderState {
         };
         !cx.voters.is_quorum(|server| {
             if server == cx.me() {
-                !cx.full
+                !cx.is_disk_full
             } else {
                 has_space(server)
             }
@@ -135,14 +135,14 @@ impl LeaderState {
     pub(super) fn consider_leadership_transfer(&mut self, cx: &ZabContext) {
         let now_ms = cx.now_ms;
         let timeout_ms = cx.timeouts.write_ms(cx.now_ms);
-        let may = cx.full && self.others_can_lead(cx, Zxid::begin(self.epoch));
+        let yields_for_space = cx.is_disk_full && self.others_can_lead(cx, Zxid::begin(self.epoch));
         match self.transfer_since_ms {
             None if !cx.is_voter() => {
                 tracing::info!("transferring leadership: this server is no longer a voter");
                 self.transfer_since_ms = Some(now_ms);
             }
             Some(_) if !cx.is_voter() => {}
-            None if may
+            None if yields_for_space
                 && self.established
                 && now_ms >= self.kept_since_ms + TRANSFER_COOLDOWN_TIMEOUTS * timeout_ms =>
             {
@@ -150,7 +150,8 @@ impl LeaderState {
                 self.transfer_since_ms = Some(now_ms);
             }
             Some(since_ms)
-                if (!may && self.successor.is_none()) || now_ms >= since_ms + timeout_ms =>
+                if (!yields_for_space && self.successor.is_none())
+                    || now_ms >= since_ms + timeout_ms =>
             {
                 self.transfer_since_ms = None;
                 self.successor = None;
