@@ -258,6 +258,7 @@ impl Journal {
         out: &mut Vec<JournalEffect>,
     ) -> Vec<Arc<Batch>> {
         assert!(self.ready(), "append called while the journal is not ready");
+
         let frame_bytes = first.frame().len() as u64;
         let rotates = !self.fits(frame_bytes);
         let segment = if rotates {
@@ -268,6 +269,7 @@ impl Journal {
                 .current()
                 .expect("the frame fits in the current segment")
         };
+
         let start = self.end;
         let mut end = self.end;
         let mut batches = Vec::new();
@@ -276,11 +278,15 @@ impl Journal {
             let one = self.stamp(one, &segment, start, end);
             end += one.frame().len() as u64;
             batches.push(one);
+            // One block stays free for the durability mark.
             let in_segment = (self.space.segment_bytes() - BLOCK).saturating_sub(end);
             batch = next(in_segment.min((start + self.config.write_bytes_max).saturating_sub(end)));
         }
+
         self.unmarked_since_ms = None;
         let frame = LogWriteBuffer::of(&batches);
+        // Recovery finds frames only through their segment's header, so the header must be durable
+        // before they are written (B2).
         if rotates {
             self.write_header(&segment, Some(frame), out);
             self.start_due_job(self.now_ms, out);
@@ -308,11 +314,14 @@ impl Journal {
             header.first_zxid > self.appended.zxid
                 && header.cluster == self.space.superblock().cluster
         );
+
+        // Recovery needs this to tell corruption of acknowledged data from a torn write (D22).
         let durable_upto = LogLocation {
             sequence: segment.sequence,
             offset: start,
         };
         LocalHeader::new(segment, offset, header.bytes, durable_upto).stamp(&mut batch);
+
         self.space.note(self.appended, offset);
         self.appended = batch.position();
         self.space.count(&header, batch.frame().len() as u64);
@@ -361,6 +370,7 @@ impl Journal {
         assert!(self.in_flight.is_none(), "a write is already in flight");
         let op = LogWriteId(self.next_op);
         self.next_op += 1;
+
         if offset > 0 {
             assert_eq!(offset, self.end);
             self.end += frame.byte_count() as u64;
@@ -370,6 +380,7 @@ impl Journal {
                 "only a segment's first frame and its mark extend the file"
             );
         }
+
         self.in_flight = Some(LogWriteInFlight {
             op,
             kind,
@@ -398,7 +409,10 @@ impl Journal {
         self.now_ms = now_ms;
         let flight = self.in_flight.take().expect("a write is in flight");
         assert_eq!(op, flight.op);
+
         match result {
+            // After an I/O error the kernel may have dropped the data, and a later fsync can still
+            // report success (D1).
             Err(errno) if errno.is_failure() && !falconer_wire::mutant!(GoesOnAfterFailedWrite) => {
                 return self.fail(
                     DiskFailure {
@@ -409,6 +423,7 @@ impl Journal {
                     out,
                 );
             }
+            // Skipping this write would leave a gap, which hides all later batches from recovery.
             Err(errno) if !errno.is_failure() && !falconer_wire::mutant!(SkipsRefusedWrite) => {
                 return self.repeat_later(flight, errno);
             }
@@ -417,8 +432,11 @@ impl Journal {
             }
             _ => {}
         }
+
         let LogWriteInFlight { kind, void, .. } = flight;
         match kind {
+            // A truncation or a snapshot has discarded these batches, so they must not be
+            // acknowledged.
             _ if void => self.start_due_job(now_ms, out),
             LogWriteKind::Header(None) => self.space.begun(),
             LogWriteKind::Header(Some(frame)) => {

@@ -408,6 +408,7 @@ pub(super) fn inspect_slots<D: Disk>(
     let floor = start
         .snapshot
         .map_or(LogPosition::default(), |s| s.position);
+
     let (older, needed) = slots.run.split_at(start.first_segment);
     let log_bytes = needed.len() as u64 * superblock.segment_bytes;
     let mut log = scan_log(disk, &superblock, needed, floor, |frame| {
@@ -415,13 +416,18 @@ pub(super) fn inspect_slots<D: Disk>(
             pass(frame, log_bytes);
         }
     })?;
+
+    // A segment with a corrupt header may hold the newest writes. Taking it for blank would lose
+    // them silently (D22).
     for slot in &slots.unreadable {
         check_no_hidden_frames(disk, &superblock, *slot, slots.run.last(), log.tail.zxid)?;
     }
+
     let needed = log.segments.len();
     let dropped = log.reach_back(disk, &superblock, older, older_scanned_max);
     let mut blank = [slots.blank, slots.unreadable, dropped].concat();
     blank.sort_unstable();
+
     let known = superblock.snapshot_zxid();
     Ok(RecoveredLog {
         salt: 0,
@@ -508,6 +514,7 @@ fn choose_start<D: Disk>(
             _ => Ok(start),
         };
     };
+
     let verified = if intact == Some(pointer) {
         Ok(pointer)
     } else {
@@ -529,10 +536,14 @@ fn choose_start<D: Disk>(
         Ok(_) => SnapshotFileError::Other,
         Err(bad) => bad,
     };
+
+    // A snapshot of a newer release is not corrupt, so falling back must not discard it.
     let path = disk.path(&pointer.file_name());
     if let SnapshotFileError::Format(_) = bad {
         return Err(RecoveryError::Newer { path });
     }
+
+    // An older snapshot loses nothing only if the log continues from it.
     let older = files
         .zxids
         .iter()
@@ -549,6 +560,7 @@ fn choose_start<D: Disk>(
             });
         }
     }
+
     match slots.run.first() {
         Some(first) if first.base == LogPosition::default() => Ok(RecoveryStart {
             snapshot: None,

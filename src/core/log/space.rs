@@ -597,6 +597,7 @@ impl LogSpace {
     }
 
     fn next_job(&mut self, durable_zxid: Zxid, now_ms: u64) -> Option<LogJob> {
+        // After a crash, a snapshot that is ahead of the durable log would look like a lost log.
         let arrived = self
             .unreferenced_snapshot
             .filter(|pointer| pointer.position.zxid <= durable_zxid && self.install.is_none());
@@ -615,6 +616,7 @@ impl LogSpace {
                 .superblock
                 .successor()
                 .promising(self.promise.unwrap_or(self.superblock.promise()));
+
             let mut log_floor = self.superblock.log_floor;
             if self.switching() {
                 // The new floor is above every existing segment and every earlier floor.
@@ -625,6 +627,7 @@ impl LogSpace {
                     self.generation
                 };
             }
+
             let seen = self.seen.take().unwrap_or(self.superblock.seen);
             return Some(LogJob::WriteSuperblock(Box::new(Superblock {
                 slots,
@@ -634,6 +637,7 @@ impl LogSpace {
                 ..next
             })));
         }
+
         if let Some(zxid) = self.remove.pop_front() {
             return Some(LogJob::RemoveSnapshot { zxid });
         }

@@ -365,6 +365,9 @@ impl Sequencer {
             ms: now_ms,
             wall_ms,
         };
+
+        // The overlay may forget only what `state` has. A commit that is not applied yet would
+        // otherwise be invisible to validation.
         self.cx
             .prepare
             .applied(if mutant!(ForgetsUnappliedCommits) {
@@ -373,6 +376,7 @@ impl Sequencer {
                 zxid
             });
         self.cx.pause_if_applied(zxid, now_ms);
+
         if let Some(leader) = &mut self.leader {
             leader.complete_replacement(&self.cx, state, now_ms);
         }
@@ -384,6 +388,7 @@ impl Sequencer {
             leader.advance_epoch(&mut self.cx, now);
             leader.resolve_aborted_transfer(&mut self.cx);
         }
+
         let live_bytes = memory_bytes.saturating_sub(state.pinned_bytes());
         let pinned_bytes = state.pinned_bytes();
         self.cx
@@ -397,6 +402,7 @@ impl Sequencer {
             .max(self.cx.config.waiting.proposed_bytes_max);
         self.pinned
             .update(live_bytes, pinned_bytes, spare_bytes, now_ms);
+
         self.unpark(now);
     }
 
@@ -472,15 +478,18 @@ impl Sequencer {
         self.cx.announce_large_request_in_flight(now_ms);
         self.cx.zab.tick(now_ms);
         self.drain_zab_effects(now_ms);
+
         self.cx.report_quorum(self.leader.is_some());
         self.cx
             .close_to_clients_if_stalled(self.leader.is_some(), now_ms);
         self.grant_leases(now_ms);
+
         self.local.expire(&mut self.cx, now_ms);
         self.cx.expiry = ExpiryBacklog::None;
         if now_ms >= self.pause_end_ms() {
             self.cx.allow_large_txn();
         }
+
         let Some(leader) = self
             .leader
             .as_deref_mut()
@@ -493,18 +502,21 @@ impl Sequencer {
             ms: now_ms,
             wall_ms,
         };
+
         leader.wait_for_earlier_releases(&self.cx, now_ms);
         leader.expire(&mut self.cx, now);
         self.cx.admit_servers(wall_ms);
         if leader.propose_configured_members(&mut self.cx, wall_ms) {
             return;
         }
+
         if let Some(indexed) =
             indexed.filter(|_| now_ms >= self.next_reap_ms && !self.cx.ends_large_session())
         {
             self.next_reap_ms = now_ms + self.cx.config.reap.interval_ms;
             self.cx.reap(indexed, wall_ms);
         }
+
         // Last, so that clients' large transactions cannot starve the expiry of a large session.
         self.unpark(now);
     }

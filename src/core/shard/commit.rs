@@ -55,6 +55,7 @@ impl Shard {
                 .config
                 .is_origin_of(&txn.origin)
                 .then(|| ConnId(txn.origin.conn.to_native()));
+
             // Only the reads of the transaction's own connection need this view.
             if let Some(view) = step.before
                 && (origin.is_some() || matches!(txn.op, ArchivedOp::Replace))
@@ -76,11 +77,14 @@ impl Shard {
                 }
                 _ => {}
             }
+
+            // A client must get a watch event before any response that shows the change.
             let notified = if self.watches().is_empty() {
                 0
             } else {
                 self.fire_watches(committed, index)
             };
+
             if self.cx.audit.is_enabled() {
                 if let Some(id) = requester {
                     self.cx
@@ -112,6 +116,7 @@ impl Shard {
                         });
                 });
             }
+
             if matches!(txn.op, ArchivedOp::Replace) && step.results[0] == OpResult::Checked {
                 self.on_tree_replaced();
             }

@@ -293,6 +293,8 @@ impl Zab {
     ) -> Option<PeerMessage<'a>> {
         let role = &mut self.role;
         let cx = self.cx.at(now_ms);
+
+        // A server with a conflicting history must keep its log for the operator (B3).
         if cx.has_left || cx.conflict.is_some() {
             return None;
         }
@@ -300,6 +302,7 @@ impl Zab {
             cx.disconnect(peer, "peer claims an implausibly high epoch");
             return None;
         }
+
         cx.note_reported_log(peer, &message);
         role.note_sign_of_life(cx, peer, &message);
         match message {
@@ -399,12 +402,15 @@ impl Zab {
                         .is_some_and(|follower| follower.is_dispensable()),
                 );
             }
+            // Its heartbeat round has a meaning only in its own epoch.
             PeerMessage::Touch { epoch, .. } => {
                 return role
                     .leader()
                     .is_some_and(|leader| leader.epoch == epoch)
                     .then_some(message);
             }
+            // The sender resubmits what an earlier leadership did not commit, so a late copy would
+            // execute twice.
             PeerMessage::Forward { epoch, .. } => {
                 return role.has_led_since(epoch).then_some(message);
             }

@@ -301,9 +301,13 @@ impl Pipeline {
             if is_log_behind && !falconer_wire::mutant!(BusyLeaderLeavesLogIdle) {
                 self.append(now);
             }
+
             self.sequencer.keep_alive(now.ms);
             return self.drain_effects(now);
         }
+
+        // First, so that a stall of this thread does not count as the silence of a peer, and
+        // requests are validated against the current view.
         self.sequencer
             .begin_iteration(std::iter::from_fn(|| inputs.next_receiving()), now.ms);
         self.sequencer.view_applied(
@@ -313,6 +317,8 @@ impl Pipeline {
             now.wall_ms,
         );
         self.release_old_versions();
+
+        // All input precedes the tick. It would otherwise time out a peer whose message is waiting.
         self.take_peer_events(inputs, now);
         self.advance_shutdown(now);
         if self.stage != ShutdownStage::Leaving {
@@ -320,11 +326,16 @@ impl Pipeline {
         }
         self.tick(now);
         self.drain_effects(now);
+
+        // After everything that proposes, so that one log write covers it all.
         self.check_long_request();
         self.hold_or_release_open_batch(now);
         self.append(now);
+
+        // After the append, because a batch carries the commit zxid and saves a message.
         self.sequencer.flush(now.ms);
         self.drain_effects(now);
+
         if self.begun {
             self.sequencer.set_space_low(self.journal.space_low());
             if self.maintained_ms.replace(now.ms) != Some(now.ms) {
@@ -501,11 +512,13 @@ impl Pipeline {
         if self.installing.is_some() {
             return;
         }
+
         let snapshot = self.journal.superblock().snapshot;
         self.sequencer.log_kept(self.journal.log_base(), snapshot);
         self.journal.retain(self.sequencer.held_by_others());
         self.journal
             .retain_snapshot(self.sequencer.zab().oldest_snapshot_sent());
+
         // Only committed batches are applied; a follower's log may hold more.
         let from_zxid = self.journal.durable().zxid.min(self.sequencer.committed());
         let floor = snapshot.map_or(Zxid::ZERO, |s| s.position.zxid);

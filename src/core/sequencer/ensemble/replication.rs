@@ -174,6 +174,7 @@ impl Sequencer {
         if self.cx.zab.is_yielding() && self.cx.is_drained(self.leader.as_deref()) {
             self.cx.zab.yield_to_others(now_ms);
         }
+
         self.report_to_leader(now_ms);
         self.send_ahead(now_ms);
         for (peer, message) in self.cx.lists.announce(self.cx.zab.logged_members()) {
@@ -181,6 +182,7 @@ impl Sequencer {
         }
         self.cx.zab.flush(now_ms);
         self.drain_zab_effects(now_ms);
+
         if let Some(leader) = &mut self.leader {
             leader.release_responses(&mut self.cx, None);
         }
@@ -214,6 +216,9 @@ impl Sequencer {
 
     fn publish(&mut self, batch: Arc<Batch>) {
         let zxid = batch.position().zxid;
+
+        // Responses that precede a transaction of this batch must reach their shard first, or a
+        // client would get its responses out of order.
         if let Some(leader) = &mut self.leader {
             leader.release_responses(
                 &mut self.cx,
@@ -228,6 +233,7 @@ impl Sequencer {
         self.cx
             .in_flight
             .release_tentative(zxid, &mut self.cx.outbox);
+
         let upgraded = self.local.pass(&batch);
         if self.leader.is_none() {
             // Their clients continue before the local `TreeState` has the sessions. A leader
@@ -260,6 +266,7 @@ impl Sequencer {
                 }
             }
         }
+
         self.cx.in_flight.complete_forwarded(&batch);
         self.cx
             .in_flight

@@ -110,8 +110,10 @@ impl Leader {
                 transfer: None,
             }),
         };
+
         cx.drop_proposals();
         leader.adopt_pending_reconfig(cx);
+
         let op = Op::NewEpoch {
             leader: cx.server(),
         };
@@ -131,6 +133,7 @@ impl Leader {
     /// Starts serving once (e,0) is applied, and completes what the membership needs.
     pub(crate) fn advance_epoch(&mut self, cx: &mut SequencerContext, now: Now<'_>) {
         if !self.accepts_requests() {
+            // Writes are validated against the tree, which lacks inherited transactions until then.
             if now.state.applied().min(cx.zab.committed()) < Zxid::begin(self.epoch) {
                 return;
             }
@@ -140,6 +143,7 @@ impl Leader {
                 self.restart_deadlines(cx, now.state, now.ms);
             }
         }
+
         self.complete_reconfig(cx, now.state.applied(), now.wall_ms);
         if self.stage == EpochStage::Started && self.proposes(cx) {
             self.stage = EpochStage::Serving;

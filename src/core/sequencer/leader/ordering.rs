@@ -37,6 +37,7 @@ impl Leader {
         if let Some(ids) = submit.ids {
             cx.record_identities(origin, submit, ids, now.state, self.is_local(submit));
         }
+
         // The sender may have promised a newer version to a candidate that lost.
         if submit.body.len() > falconer_wire::limits::FRAME_BYTES_BASIC_MAX
             && cx.zab.version() < version::LARGE_TRANSACTIONS
@@ -49,6 +50,9 @@ impl Leader {
                 },
             );
         }
+
+        // Every server must apply what is committed, so this is the last point at which a write can
+        // be rejected for lack of space.
         let exceeds_disk = cx.zab.lacks_disk_space() && grows(submit);
         let exceeds_memory =
             || cx.memory.is_full() && grows(submit) && !only_overwrites(submit, now.state);
@@ -61,10 +65,13 @@ impl Leader {
                 },
             );
         }
+
         match submit.opcode {
             op::CREATE_SESSION => self.create_session(cx, origin, submit.body, now),
             op::ATTACH_SESSION => self.attach_session(cx, origin, submit, now),
             op::FORGET => cx.clients.forget_of(origin.server, submit.session),
+            // A late request of a former connection, or one behind a dropped request, would break
+            // the order of the session's writes (G6).
             _ if !self.owns(cx, origin, submit, now.state)
                 || cx.clients.is_dropped(submit.session, origin) =>
             {
@@ -124,6 +131,7 @@ impl Leader {
         lookups: Lookups<'_>,
         now: Now<'_>,
     ) {
+        // An ephemeral node that follows its session's close would never be deleted.
         if cx.owners.is_closing(submit.session) {
             let zxid = cx.next_zxid();
             return cx.propose(
@@ -136,6 +144,7 @@ impl Leader {
                 },
             );
         }
+
         // Cloning the identities takes two atomic operations, which most writes avoid.
         if !cx.clients.is_logged(submit.session, origin, now.wall_ms) {
             let Some(ids) = self.identities_or_drop(cx, submit.session, origin) else {
@@ -143,8 +152,11 @@ impl Leader {
             };
             cx.log_identity(submit.session, &ids, now.wall_ms);
         }
+
         let request =
             Request::decode(submit.opcode, submit.body).expect("request was validated on arrival");
+
+        // The session must be in the log before a node that it owns.
         let local = submit
             .local
             .filter(|_| cx.owners.owner(submit.session, now.state).is_none());
@@ -164,6 +176,7 @@ impl Leader {
                 now,
             );
         }
+
         let zxid = cx.next_zxid();
         let ids = cx
             .clients
@@ -174,6 +187,7 @@ impl Leader {
             let context = RequestContext::new(now.state, submit.session, &ids, zxid, now.wall_ms);
             return self.reconfigure(cx, origin, &context, request);
         }
+
         let mut context = RequestContext::new(now.state, submit.session, ids, zxid, now.wall_ms);
         context.owns_nothing = local.is_some() && !upgrading;
         if cost::nodes_asked(now.state, submit.session, &request) >= cx.config.large_step_nodes {
@@ -181,6 +195,7 @@ impl Leader {
             cx.validation = Some(ValidationState::Queued(request));
             return;
         }
+
         if let Some(lookups) = lookups {
             cx.prepare.offer_lookups(&mut context, *lookups);
         }

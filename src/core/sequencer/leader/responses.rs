@@ -65,6 +65,7 @@ impl Leader {
         let is_due = |p: &mut BarrierResponse| {
             p.round <= confirmed || before.is_some_and(|zxid| p.after < zxid)
         };
+
         while let Some(BarrierResponse {
             origin,
             after,
@@ -79,6 +80,7 @@ impl Leader {
                 shard,
                 ..
             } = origin;
+
             if server == cx.server() {
                 let response = ShardResponse {
                     shard,
@@ -87,6 +89,7 @@ impl Leader {
                     after,
                     what,
                 };
+                // The response may depend on proposals that the next leader discards.
                 if cx.tracks_requests() && !mutant!(AnswersUncommitted) {
                     cx.in_flight.tentative.push_back(response);
                 } else {
@@ -95,6 +98,7 @@ impl Leader {
                 }
                 continue;
             }
+
             let code = match what {
                 SequencerResponse::Refused { code } => ForwardResponseCode::Refused(code),
                 SequencerResponse::Drop => ForwardResponseCode::Drop,

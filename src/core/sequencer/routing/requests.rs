@@ -31,6 +31,7 @@ impl Sequencer {
         {
             return;
         }
+
         if let Some(leader) = self
             .leader
             .as_deref_mut()
@@ -39,12 +40,15 @@ impl Sequencer {
         {
             return leader.order(&mut self.cx, &mut self.local, &origin, submit, lookups, now);
         }
+
+        // A request must not overtake parked ones, which may be from the same connection.
         if let RoleStatus::Following { serving: true, .. } = self.cx.zab.role_status()
             && self.cx.parked.is_empty()
         {
             self.cx.forward(&mut self.local, &origin, submit, now.state);
             return self.drain_zab_effects(now.ms);
         }
+
         self.park(
             ParkedRequest::new(origin.server, origin.boot, shard, submit.record()),
             now,
@@ -71,6 +75,7 @@ impl Sequencer {
             if !self.cx.has_forward_capacity() || !can_proceed {
                 return;
             }
+
             let Some(request) = self
                 .cx
                 .parked
@@ -93,6 +98,7 @@ impl Sequencer {
                 server,
                 shard,
             };
+
             if !forwards {
                 let leader = self
                     .leader

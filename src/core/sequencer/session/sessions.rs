@@ -90,6 +90,9 @@ impl Leader {
         if is_authentic && !is_known {
             return self.upgrade(cx, origin, submit.session, terms, now);
         }
+
+        // The rejection is a transaction too. A deposed leader cannot commit it, and so cannot tell
+        // a client that a live session has expired.
         let zxid = cx.next_zxid();
         if !is_authentic || cx.owners.is_closing(submit.session) {
             return cx.propose(
@@ -102,6 +105,7 @@ impl Leader {
                 },
             );
         }
+
         let SessionParams {
             timeout_ms,
             password,
@@ -172,6 +176,7 @@ impl Leader {
                 },
             );
         }
+
         cx.clients.forget(session);
         // A large close skips the overlay: later writes wait for it anyway, and walking its nodes
         // here would also stall reads.
@@ -186,6 +191,7 @@ impl Leader {
                 wall_ms,
             ));
         }
+
         cx.owners.on_closed(session, zxid);
         cx.propose(zxid, wall_ms, session, &origin, Op::CloseSession);
     }
@@ -268,6 +274,7 @@ impl Leader {
                 cx.expiry = ExpiryBacklog::More;
                 return;
             }
+
             nodes += 1 + weight as usize;
             self.deadlines.remove(session);
             cx.expired += 1;

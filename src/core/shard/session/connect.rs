@@ -35,6 +35,7 @@ impl Handshakes {
         {
             return Err(WaitReason::Handshake { is_new });
         }
+
         cx.metrics.stats.counters.connection_requests += 1;
         conn.accepts_read_only = cx.config.read_only_mode
             && request
@@ -50,6 +51,7 @@ impl Handshakes {
                 self.accept_read_only(cx, conn, request)
             }
             Some(request) if !cx.lease.coverage()(request.timeout_ms) => cx.close(conn),
+            // The client would otherwise see the tree go back in time.
             Some(request) if cx.open && request.last_zxid_seen > cx.state.applied() => {
                 conn.phase = ConnPhase::Parked {
                     until_ms: cx.now_ms + (request.timeout_ms as u64 / 3).min(1000),
@@ -75,6 +77,7 @@ impl Handshakes {
         self.begin_attaching(conn, session);
         conn.timeout_ms = timeout_ms;
         conn.read_only_field = request.read_only_field;
+
         if session == 0 {
             let total_max = cx.config.bounds.sessions_max;
             let address_max = cx.config.bounds.sessions_per_address_max;
@@ -101,6 +104,7 @@ impl Handshakes {
                 cost::WRITE,
             );
         }
+
         // The leader may already know a session that this server does not.
         if !cx.state.session(session).map_or(!cx.config.alone, |known| {
             same_secret(&known.password, &password)

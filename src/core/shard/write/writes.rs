@@ -63,6 +63,7 @@ impl WriteAdmission {
             }
             Self::stage_large_write(cx, conn, body)?;
         }
+
         // Check the cost from the previous attempt first, to avoid decoding a waiting request
         // repeatedly.
         let least_cost = conn.next_price.max(body.len() as u64);
@@ -77,6 +78,7 @@ impl WriteAdmission {
             cx.abandon_large_write(conn);
             return Ok(WriteOutcome::Malformed);
         };
+
         // An ACL with the `auth` scheme expands to all of the connection's identities.
         let cost = cost::of_write(
             &cx.state,
@@ -92,6 +94,7 @@ impl WriteAdmission {
         if cost >= BULK_WORK_MIN && cx.keeper.rules.removed_weight_max > REMOVE_NODES_MAX {
             cx.submits.push(ToSequencer::LargeRequest);
         }
+
         // The response to sync repeats its path.
         let mut echo = Vec::new();
         if let Request::Sync { path } = &request {

@@ -49,6 +49,7 @@ impl CandidateState {
             ..
         } = &campaign;
         let started_ms = cx.now_ms;
+
         // The time for the promise to become durable. The followers of a renewing leader wait
         // meanwhile, so its disk must not stall.
         let promise_timeout_ms = if renews.is_some() {
@@ -57,12 +58,14 @@ impl CandidateState {
             cx.config.join_stall_ms
         };
         let until_ms = started_ms + promise_timeout_ms;
+
         let cause = if renews.is_some() {
             Cause::Renewal
         } else {
             Cause::PreVotesGranted
         };
         cx.transitions.record_campaign(*epoch, cause);
+
         if kind.is_first() {
             cx.begin_history(true);
         }
@@ -75,6 +78,7 @@ impl CandidateState {
             member,
             version,
         });
+
         let next_ms = started_ms + cx.config.heartbeat_ms;
         CandidateState {
             campaign,
@@ -151,9 +155,12 @@ impl CandidateState {
     /// Requests votes, if our own promise and the log that we report are durable.
     #[must_use]
     pub(crate) fn send_vote_requests(&mut self, cx: &mut ZabContext) -> Option<NextRole> {
+        // After a crash, this server could otherwise vote again in this epoch (A3), or lack batches
+        // for which it was elected (D3).
         if cx.disk.promise().epoch != self.campaign.epoch || !cx.is_disk_idle() {
             return None;
         }
+
         if !self.has_requested {
             self.has_requested = true;
             self.until_ms = cx.now_ms + cx.timeouts.campaign_ms(cx.now_ms);
@@ -168,6 +175,7 @@ impl CandidateState {
                 table: cx.log.positions().epochs(),
             },
         );
+
         for peer in cx.outbox.peers().collect::<Vec<_>>() {
             self.request_vote(cx, peer);
         }
@@ -255,6 +263,9 @@ impl CandidateState {
             renews,
             ..
         } = self.campaign;
+
+        // A new or rolled-back disk grants its vote to a log that lacks writes which its server has
+        // acknowledged. A quorum with such a disk could lose them (A4, A5).
         let voted = |server| self.granted.get(&server).is_some_and(|vote| vote.member);
         let is_intact = |server| {
             voted(server)
@@ -263,16 +274,21 @@ impl CandidateState {
                     .is_behind(server, self.granted[&server].last())
         };
         let has_intact_quorum = cx.voters.is_quorum(is_intact) || mutant!(LeadsWithoutQuorum);
+
+        // A bootstrap needs all voters, because an absent one may hold a history. If all voters
+        // agree, none has a longer log, so even old copies may decide.
         let has_quorum = kind != EpochKind::Bootstrap && has_intact_quorum;
         if !has_quorum && !cx.voters.is_unanimous(voted) {
             return None;
         }
+
         if kind == EpochKind::Found {
             falconer_wire::mark!("ensemble bootstrapped by a majority");
         } else if kind == EpochKind::Vote && !has_quorum {
             falconer_wire::mark!("newest copy elected by all voters");
             tracing::warn!(zxid = %cx.log.durable().zxid, "most data directories are old copies; continuing from this one, which is the newest");
         }
+
         let mut votes = std::mem::take(&mut self.granted);
         votes.remove(&cx.me());
         // A rolled-back disk that was not needed is quarantined once the epoch is established.

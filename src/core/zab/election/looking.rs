@@ -60,11 +60,14 @@ impl LookingState {
     #[must_use]
     fn start_pre_vote(&mut self, cx: &mut ZabContext) -> Option<NextRole> {
         let half_ms = cx.timeouts.response_ms(cx.now_ms) / 2;
+
+        // A crash could take back a position that is not durable, after voters relied on it (D3).
         let last = if mutant!(ClaimsWhatIsInMemory) {
             cx.log.appended()
         } else {
             cx.log.durable()
         };
+
         self.next_round_ms = cx.now_ms + half_ms + cx.random_below(half_ms);
         self.requested_ms = Some(cx.now_ms);
         self.round = cx.random_below(u64::MAX);
@@ -76,6 +79,7 @@ impl LookingState {
                 ..cx.own_pre_vote()
             },
         );
+
         for peer in cx.outbox.peers().collect::<Vec<_>>() {
             cx.request_pre_vote(peer, self.round, last);
         }
@@ -105,9 +109,12 @@ impl LookingState {
         if goes_first && (is_recent || cx.timeouts.awaits_pre_vote_reply(peer, self.round)) {
             return false;
         }
+
+        // A peer that cannot win would otherwise postpone this server's rounds forever.
         if self.leased.contains(&peer) && !mutant!(LeaseNeverEnds) {
             return !cx.is_outranked(peer, last);
         }
+
         let Some(until_ms) = cx.grant_lease(peer, last) else {
             return false;
         };
@@ -151,10 +158,15 @@ impl LookingState {
     #[must_use]
     fn campaign(&self, cx: &mut ZabContext) -> Option<NextRole> {
         let responses = &self.responses;
+
+        // The epoch must exceed every promise of this server, including one in flight (A1).
         let mandate = tally(cx, responses)
             .ok()
             .filter(|_| !cx.disk.is_writing_promise())?;
         let kind = mandate.kind();
+
+        // After a restart the disks that respond first may be old copies. A short wait lets the
+        // newest one win.
         let is_longest = cx.voters.is_unanimous(|server| {
             responses
                 .get(&server)
@@ -166,6 +178,7 @@ impl LookingState {
         if awaits_longer_log && cx.restart.is_in_grace_period(cx.now_ms, grace_ms) {
             return None;
         }
+
         if mandate == Mandate::LeadAlone {
             falconer_wire::mark!("standalone history becomes an ensemble");
             tracing::info!(
@@ -173,6 +186,7 @@ impl LookingState {
             );
             cx.voters.start_alone(cx.config.server);
         }
+
         let last_promise = responses
             .values()
             .max_by_key(|r| (r.member, r.promised))
@@ -184,6 +198,8 @@ impl LookingState {
         } else {
             cx.disk.promise().cluster
         };
+
+        // A voter rejects an epoch that it has promised to another candidate (A3).
         let highest = responses
             .values()
             .map(|r| r.promised)

@@ -128,6 +128,7 @@ impl ZabRole {
         if let Some(leader) = self.leader() {
             return leader.invite(cx, peer);
         }
+
         cx.notify_if_behind(peer, last.zxid);
         let verdict = self
             .check_vote(cx, peer, last, members)
@@ -136,6 +137,7 @@ impl ZabRole {
             tracing::debug!(peer, ?rejection, "rejected a pre-vote");
             self.on_pre_vote_denied(cx, peer, last.zxid);
         }
+
         let granted = verdict.is_ok();
         let PreVoteResponse {
             member,
@@ -169,6 +171,8 @@ impl ZabRole {
         members: Zxid,
     ) -> Result<(), Rejection> {
         cx.check_candidate(peer, last, members)?;
+
+        // A server that has lost only its own link must not depose a working leader (L2).
         let follows_another = self
             .follower()
             .is_some_and(|follower| follower.leader != peer && !follower.suspects_leader(cx));
@@ -249,18 +253,25 @@ impl ZabRole {
             members,
             version,
         } = request;
+
+        // This server would log records that it cannot read after a restart (V1).
         if !cx.supports(version) {
             return cx.disconnect(peer, "epoch uses an unsupported protocol version");
         }
+
         if self
             .follower()
             .is_some_and(|follower| follower.epoch == epoch && follower.leader == peer)
         {
             return; // already in progress
         }
+
+        // The checks below see only the durable promise, so one in flight could become a second
+        // vote (A3). A server that has missed its own removal counts an outdated quorum.
         if cx.disk.is_writing_promise() || !cx.may_lead(peer, members) {
             return; // the peer will retry
         }
+
         let EpochPromise {
             epoch: promised,
             to,
@@ -268,19 +279,33 @@ impl ZabRole {
             cluster: own_cluster,
             ..
         } = cx.disk.promise();
+
+        // Two votes in one epoch could elect two leaders (A2). Repeating a vote is safe, and
+        // necessary if the first response was lost.
         let is_same_candidate = to == u64::from(peer) || mutant!(VotesTwice);
         let repeats_promise = epoch == promised && is_same_candidate;
         let may_promise = epoch > promised || repeats_promise;
+
+        // The zxids of another cluster say nothing about this log, which a sync would overwrite.
         let is_same_cluster = cluster == own_cluster;
         let may_join_cluster = is_same_cluster || cx.is_empty();
+
+        // A replaced disk has forgotten its votes and the writes that it acknowledged (A4).
         let is_admitted = member || mutant!(ReplacedDiskVotes);
         let may_vote = || may_promise && self.check_vote(cx, peer, last, members).is_ok();
+
         let granted = match kind {
+            // A quorum has elected this leader, so joining is no vote and needs no admission.
+            // Acknowledging an earlier epoch would break the promise to a later one (A1).
             EpochKind::Established => epoch >= promised && may_join_cluster,
+            // No disk is admitted yet. Instead, the candidate needs every voter to be empty.
             EpochKind::Bootstrap => cx.may_bootstrap_with(peer, last) && may_vote(),
+            // An empty majority may just have lost its disks, so an operator must have declared the
+            // ensemble new (R4).
             EpochKind::Found => {
                 cx.may_bootstrap_by_majority() && cx.may_bootstrap_with(peer, last) && may_vote()
             }
+            // `check_vote` ensures that the candidate has every committed write (A5).
             EpochKind::Vote => is_same_cluster && is_admitted && may_vote(),
         };
         if !granted {
@@ -299,6 +324,7 @@ impl ZabRole {
                 },
             );
         }
+
         if cluster != own_cluster || kind.is_first() {
             cx.begin_history(kind.is_first() || member);
         }
@@ -318,6 +344,8 @@ impl ZabRole {
             &mut *self,
             cx.watermarks.check_disk(&mut cx.outbox, peer, &vote),
         ) {
+            // An old copy may still be needed for a unanimous vote. Otherwise it must not count,
+            // because it lacks writes that it has acknowledged.
             (ZabRole::Candidate(candidate), DiskState::Current | DiskState::RolledBack) => {
                 let next = candidate.on_vote_granted(cx, peer, epoch, vote);
                 self.change(cx, next);
@@ -422,16 +450,23 @@ impl ZabContext {
         if has_diverged {
             tracing::error!(peer, zxid = %last.zxid, "log diverges from the peer's at this zxid; one log is corrupt");
         }
+
         if !self.may_lead(peer, members) {
             return Err(Rejection::NotVoter);
         }
         if has_diverged {
             return Err(Rejection::DivergedLog);
         }
+
+        // Every quorum has a voter with each committed write. That voter's refusal keeps a
+        // candidate without the write from winning (A5).
         let is_shorter = last.zxid < self.last_zxid_for_votes(members);
         if is_shorter && !mutant!(VotesForShorterHistory) {
             return Err(Rejection::ShorterLog);
         }
+
+        // That argument fails if this disk is new or rolled back, so the candidate must also match
+        // what this server knows of the other disks.
         if self.ignores_history(last.zxid, members) {
             return Err(Rejection::IgnoresHistory);
         }

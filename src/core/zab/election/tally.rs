@@ -65,13 +65,17 @@ impl Mandate {
 
 /// Returns the grounds on which this server may campaign, or the first reason why it may not.
 pub(super) fn tally(cx: &ZabContext, responses: &Responses) -> Result<Mandate, Obstacle> {
+    // Without a logged membership the configuration defines the quorum. A shorter list could elect
+    // a second leader.
     if !cx.unlisted_first_voters().is_empty() {
         return Err(Obstacle::FirstVotersUnlisted);
     }
+
     let own_log = cx.check_own_log().map_err(Obstacle::OwnLog);
     if let Some(mandate) = mandate(cx, responses) {
         return own_log.map(|()| mandate);
     }
+
     let responds = |server| responses.contains_key(&server);
     let is_admitted = |server| responses.get(&server).is_some_and(|r| r.member);
     let are_all_empty = cx.is_empty() && responses.values().all(|r| r.last.zxid == Zxid::ZERO);
@@ -101,6 +105,9 @@ pub(super) fn tally(cx: &ZabContext, responses: &Responses) -> Result<Mandate, O
 fn mandate(cx: &ZabContext, responses: &Responses) -> Option<Mandate> {
     let voters = &cx.voters;
     let granted = |server| responses.get(&server).filter(|r| r.granted);
+
+    // An empty server can only start a new history, which must never replace or rival an existing
+    // one (R4).
     if cx.is_empty() {
         let may_bootstrap = !cx.knows_of_history() && cx.bootstrap.has_waited_to_bootstrap(cx);
         if may_bootstrap
@@ -109,12 +116,14 @@ fn mandate(cx: &ZabContext, responses: &Responses) -> Option<Mandate> {
         {
             return Some(Mandate::Bootstrap);
         }
+
         let is_declared_new = cx.may_bootstrap_by_majority()
             && responses.values().all(|r| r.last.zxid == Zxid::ZERO)
             && voters.is_quorum(|server| granted(server).is_some_and(|r| r.bootstraps));
         let is_sole_voter = may_bootstrap && cx.is_quorum_by_itself();
         return (is_declared_new || is_sole_voter).then_some(Mandate::BootstrapByMajority);
     }
+
     // Two interrupted bootstraps can leave members of two clusters, which do not vote for each
     // other.
     let votes = |server| {
@@ -131,6 +140,7 @@ fn mandate(cx: &ZabContext, responses: &Responses) -> Option<Mandate> {
             && !mutant!(NewDiskNeverLeads);
         return (cx.disk.is_member() || is_needed).then_some(Mandate::Election);
     }
+
     cx.bootstrap
         .may_lead_alone(cx, responses)
         .then_some(Mandate::LeadAlone)

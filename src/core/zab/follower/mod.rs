@@ -82,8 +82,12 @@ impl FollowerState {
         let epoch = request.epoch;
         let joined_late = request.kind == EpochKind::Established;
         cx.back_off_if_rejoining(leader, epoch);
+
+        // Batches of the previous leader must not reach the log after this server has reported
+        // where that log ends (A9).
         cx.log.clear_queue();
         cx.restart.end_grace_period();
+
         let received_ms = cx.now_ms + cx.config.election_timeout_ms;
         let mut follower = FollowerState {
             epoch,
@@ -117,6 +121,7 @@ impl FollowerState {
                 Cause::Voted
             },
         );
+
         if !cx.quarantine_if_rolled_back(follower.is_dispensable()) {
             follower.promise_epoch(cx, request);
             follower.reconsider_source(cx);
@@ -225,9 +230,11 @@ impl FollowerState {
         peer: u16,
         message: PeerMessage<'_>,
     ) -> Option<NextRole> {
+        // Nothing of an epoch may change the log before its promise is durable (A1, V1).
         let is_source = |epoch| {
             peer == self.source && epoch == self.epoch && self.stage != FollowerStage::Promising
         };
+
         match message {
             PeerMessage::Append {
                 epoch,
@@ -344,6 +351,9 @@ impl FollowerState {
         if self.stage != FollowerStage::Promising || source == NO_SERVER {
             return;
         }
+
+        // A vote that a crash can take back could be cast twice (A3). The leader also plans the
+        // sync from this report, so no write may still change the log (D2).
         let promised = cx.disk.promise().epoch;
         let is_promise_durable = promised == epoch && !cx.disk.is_writing_promise();
         let has_promised = is_promise_durable || mutant!(ActsOnUnwrittenPromise);
@@ -351,10 +361,12 @@ impl FollowerState {
         if !has_promised || !is_log_durable {
             return;
         }
+
         self.stage = FollowerStage::Joined;
         self.progress_ms = cx.now_ms;
         self.requested_ms = cx.now_ms;
         self.received_ms = self.received_ms.max(cx.now_ms);
+
         let member = cx.disk.is_member() || mutant!(ReplacedDiskVotes);
         let disk_id = cx.disk.id();
         let table = cx.log.positions().epochs();
@@ -370,6 +382,7 @@ impl FollowerState {
                 table,
             },
         );
+
         if source != leader {
             cx.outbox.send(
                 leader,
@@ -407,9 +420,12 @@ impl FollowerState {
         sync: SyncMode,
     ) -> Option<NextRole> {
         self.received_ms = cx.now_ms;
+
+        // An instruction for an earlier attempt was planned for a log that has changed since (A9).
         if self.attempt != attempt && !mutant!(TakesWordForEarlierTry) {
             return None;
         }
+
         self.progress_ms = cx.now_ms;
         // A candidate responds only once it has won, so only an established leader shows the round
         // trip.
@@ -417,6 +433,7 @@ impl FollowerState {
             cx.timeouts
                 .on_round_trip(self.source, self.requested_ms, cx.now_ms);
         }
+
         match (sync, self.stage) {
             (SyncMode::Trunc(to), FollowerStage::Joined) if !mutant!(KeepsDivergedTail) => {
                 return self.truncate(cx, to);
@@ -441,6 +458,7 @@ impl FollowerState {
 
     #[must_use]
     fn truncate(&mut self, cx: &mut ZabContext, to: LogPosition) -> Option<NextRole> {
+        // Clients may have seen what this server has committed, and this may be the last copy (B3).
         if let Some(conflict) = HistoryConflict::in_truncation(cx, to) {
             if self.source == self.leader {
                 return Some(self.stop_for(conflict));
@@ -482,10 +500,12 @@ impl FollowerState {
                 "peer's snapshot is older than the local commit zxid",
             );
         }
+
         if !mutant!(AppendsToReplacedLog) {
             // Queued batches continue the log that the snapshot replaces.
             cx.log.clear_queue();
         }
+
         self.stage = FollowerStage::Snapshot(pointer);
         self.request_snapshot(cx);
     }
@@ -578,6 +598,7 @@ impl FollowerState {
     ) {
         self.received_ms = cx.now_ms;
         self.leader_commit = self.leader_commit.max(committed);
+
         // A batch that was overtaken by a heartbeat carries an older round.
         let is_new_heartbeat = batch.is_none() && round != self.round;
         if round > self.round || is_new_heartbeat {
@@ -585,6 +606,7 @@ impl FollowerState {
             self.observers.round = round;
             self.request_ack();
         }
+
         // A batch that arrives before the logs agree belongs to an earlier sync attempt.
         if let Some(batch) = batch.filter(|_| self.stage == FollowerStage::Active) {
             self.progress_ms = cx.now_ms;
@@ -597,9 +619,12 @@ impl FollowerState {
 
     /// Advances the commit zxid to the leader's, as far as our log reaches.
     pub(super) fn advance_commit(&mut self, cx: &mut ZabContext) {
+        // Until the logs agree, this log may hold batches below the leader's commit zxid that the
+        // leader has discarded (B4).
         if self.stage != FollowerStage::Active && !mutant!(TakesCommitForDivergedLog) {
             return;
         }
+
         cx.log.commit(if mutant!(AppliesUncommitted) {
             cx.log.appended().zxid
         } else {
@@ -609,6 +634,9 @@ impl FollowerState {
         cx.publish(false);
         self.observers.replicate_to_all(cx);
         cx.log.release();
+
+        // Before (e,0), this server may lack acknowledged writes, and cannot tell which of its
+        // requests in flight were executed.
         if !self.serving && cx.log.committed().epoch() == self.epoch {
             self.serving = true;
             cx.timeouts.on_leader_established();
@@ -631,6 +659,9 @@ impl FollowerState {
         if !std::mem::take(&mut self.ack_due) || self.stage == FollowerStage::Promising {
             return;
         }
+
+        // The leader commits on this acknowledgement. It must cover only batches that are durable
+        // (D1), and known to be the leader's (A9).
         let durable = if mutant!(AcksUnconfirmed) {
             cx.log.appended()
         } else {
@@ -641,6 +672,7 @@ impl FollowerState {
         } else {
             LogPosition::default()
         };
+
         self.acked_ms = cx.now_ms;
         cx.outbox.send(
             self.source,
@@ -659,6 +691,9 @@ fn enqueue_batch(cx: &mut ZabContext, batch: RawBatch) -> Result<(), &'static st
     let batch = batch.check().map_err(|_| "malformed batch")?;
     let last = cx.log.received();
     let header = batch.header();
+
+    // An acknowledgement covers all earlier batches, so the log must have no gap (A9). An epoch
+    // above the promise would let this log win elections that it must not.
     let follows = header.first_zxid == last.zxid.next()
         || (header.first_zxid.counter() == 0 && header.first_zxid > last.zxid);
     let known =
@@ -666,12 +701,15 @@ fn enqueue_batch(cx: &mut ZabContext, batch: RawBatch) -> Result<(), &'static st
     if header.prev_chain != last.chain || !follows || !known {
         return Err("batch does not continue the local log");
     }
+
+    // Once in the log, a batch that this server cannot apply would stop it at every start.
     if batch.mixes_what_stands_alone() {
         return Err("batch mixes a standalone transaction with others");
     }
     if voters::has_invalid_membership(&batch) {
         return Err("batch contains an invalid membership");
     }
+
     cx.log.enqueue(batch, cx.now_ms);
     Ok(())
 }

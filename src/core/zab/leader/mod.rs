@@ -82,12 +82,14 @@ impl LeaderState {
             epoch > cx.log.appended().zxid.epoch(),
             "an epoch is never used twice"
         );
+
         cx.restart.end_grace_period();
         if !cx.disk.is_member() {
             tracing::info!(
                 "leading with a new disk, which has the longest log; it counts towards the quorum once it is admitted"
             );
         }
+
         let mut leader = LeaderState {
             epoch,
             learners: Learners::of_leader(epoch),
@@ -109,6 +111,7 @@ impl LeaderState {
             .record(leader.status(), epoch, Cause::VotesGranted);
         cx.outbox
             .push(ZabEffect::Change(RoleChange::Lead { epoch }));
+
         for (peer, vote) in votes {
             leader.learners.start_sync(cx, *peer, vote);
         }
@@ -160,8 +163,10 @@ impl LeaderState {
         if let Some(next) = self.check_disk_lag(cx).or_else(|| self.check_quorum(cx)) {
             return Some(next);
         }
+
         self.renew_for_version(cx);
         self.consider_leadership_transfer(cx);
+
         if cx.now_ms >= self.next_beat_ms {
             self.next_beat_ms = cx.now_ms + cx.config.heartbeat_ms;
             self.beat_wanted = true;
@@ -207,6 +212,7 @@ impl LeaderState {
         if !std::mem::take(&mut self.beat_wanted) {
             return self.learners.send_commits(cx, false);
         }
+
         self.learners.round += 1;
         // Each barrier sends a heartbeat, possibly thousands per second, so keep only a sample.
         if self
@@ -219,6 +225,7 @@ impl LeaderState {
         if self.rounds.len() > ROUNDS_KEPT {
             self.rounds.pop_front();
         }
+
         self.learners.send_commits(cx, true);
         self.broadcast_watermarks(cx);
     }
@@ -255,23 +262,29 @@ impl LeaderState {
     /// Commits what is durable on a quorum. Batches of earlier epochs commit only together with
     /// (e,0).
     pub(super) fn advance_commit(&mut self, cx: &mut ZabContext) {
+        // The leader's copy counts only once it would survive a power loss (B1).
         let durable = if mutant!(LeaderCountsUnconfirmed) {
             cx.log.appended()
         } else {
             cx.log.durable()
         };
         let reached = self.reached(cx, durable.zxid, |learner| learner.acked);
+
+        // A batch of an earlier epoch can be on a quorum and still lose to a candidate with a later
+        // epoch. Once a quorum has (e,0), no such candidate can win (A5).
         let includes_epoch_start =
             reached >= Zxid::begin(self.epoch) || mutant!(CommitsOldEpochsByCounting);
         if reached <= cx.log.committed() || !includes_epoch_start {
             return;
         }
+
         if let Some(since_ms) = cx.log.unsynced_since_ms(cx.log.committed(), reached) {
             cx.timeouts
                 .on_commit(cx.now_ms.saturating_sub(since_ms), cx.now_ms);
         }
         cx.log.commit(reached);
         let has_new_voters = cx.voters.settle(reached);
+
         let begins = !std::mem::replace(&mut self.established, true);
         if begins {
             self.beat_wanted = true;
@@ -279,6 +292,7 @@ impl LeaderState {
             cx.transitions
                 .record(self.status(), self.epoch, Cause::FirstRecordCommitted);
         }
+
         cx.publish(true);
         if begins && cx.voters.is_alone() {
             cx.persist_watermarks(true);
@@ -288,6 +302,7 @@ impl LeaderState {
         if begins && cx.config.relays {
             self.invite_all(cx);
         }
+
         if has_new_voters {
             // The new membership may allow a further commit.
             self.advance_commit(cx);
@@ -297,6 +312,7 @@ impl LeaderState {
     /// Tells the followers, with a heartbeat, how far each voter has acknowledged the committed
     /// history.
     fn broadcast_watermarks(&mut self, cx: &mut ZabContext) {
+        // An uncommitted batch may be truncated, which must not look like a rollback (A8).
         let watermark = |server, disk_id, acked: Zxid| AckWatermark {
             server,
             incarnation: disk_id,
@@ -317,6 +333,7 @@ impl LeaderState {
             .chain(others)
             .filter(|seen| seen.zxid > Zxid::ZERO)
             .collect();
+
         if disks != self.sent_watermarks {
             self.sent_watermarks.clone_from(&disks);
             cx.raise_watermarks(&disks, true);
@@ -503,6 +520,7 @@ impl LeaderState {
                 Cause::QuorumSilent { silent_ms },
             ));
         }
+
         let before_ms = std::mem::replace(
             &mut self.quorum_silent_ms,
             cx.now_ms.saturating_sub(received_ms),

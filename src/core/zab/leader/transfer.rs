@@ -101,6 +101,7 @@ impl LeaderState {
         if !cx.voters.is_voter(server) || must_not_lead {
             return TransferOutcome::Unable;
         }
+
         // Competing transfer requests must not stall the ensemble, and followers may still be
         // catching up.
         if self.is_transferring() || cx.now_ms < self.kept_since_ms + cx.config.election_timeout_ms
@@ -110,6 +111,7 @@ impl LeaderState {
         if !self.can_lead(server, Zxid::begin(self.epoch)) {
             return TransferOutcome::Unable;
         }
+
         self.transfer_since_ms = Some(cx.now_ms);
         self.successor = Some(server);
         TransferOutcome::Begun
@@ -193,6 +195,8 @@ impl LeaderState {
     /// leader can never propose again, so it does not wait until they have disk space.
     #[must_use]
     pub(crate) fn complete_transfer(&self, cx: &ZabContext) -> Option<NextRole> {
+        // The voters would reject a successor with a shorter log, and writes would wait for another
+        // election.
         let last = cx.log.appended().zxid;
         let has_log = |server| {
             self.learners
@@ -205,6 +209,7 @@ impl LeaderState {
         if !may_step_down {
             return None;
         }
+
         let cause = if !cx.is_voter() {
             falconer_wire::mark!("leadership transferred by a removed voter");
             Cause::TransferAfterRemoval

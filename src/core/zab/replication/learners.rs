@@ -233,6 +233,7 @@ impl Learners {
                 } else {
                     join_ms
                 };
+
             if learner.in_flight.is_empty()
                 || learner.full
                 || matches!(learner.stage, LearnerStage::Snapshot(_))
@@ -308,6 +309,7 @@ impl Learners {
             .table
             .last()
             .expect("decoding rejects an empty epoch table");
+
         // The observer's previous source in this epoch was ahead of us. We will catch up.
         let is_ahead =
             last.zxid > cx.log.appended().zxid && last.zxid.epoch() == self.epoch && !self.leads;
@@ -321,6 +323,9 @@ impl Learners {
             SyncPlan::Trunc(to) => (SyncMode::Trunc(to), to),
             SyncPlan::Snap => (SyncMode::Diff, LogPosition::default()),
         };
+
+        // The learner starts with nothing acknowledged: an earlier attempt may have been on another
+        // disk.
         self.by_id.insert(
             peer,
             Learner::new(
@@ -336,6 +341,7 @@ impl Learners {
             SyncPlan::Trunc(_) => falconer_wire::mark!("sync by truncation"),
             SyncPlan::Snap => return self.start_snapshot(cx, peer),
         }
+
         cx.outbox.send(
             peer,
             &PeerMessage::SyncStart {
@@ -365,6 +371,7 @@ impl Learners {
             self.remove(peer);
             return cx.disconnect(peer, "peer has a foreign history");
         };
+
         falconer_wire::mark!("sync by snapshot");
         if learner
             .offered
@@ -377,6 +384,7 @@ impl Learners {
                 "peer needs another snapshot: its link or disk is slower than the writes, or this disk is too small"
             );
         }
+
         let has_window = cx.outbox.version_of(peer) >= version::SNAPSHOT_WINDOW;
         learner.stage = LearnerStage::Snapshot(SnapshotSend::new(
             pointer,
@@ -391,6 +399,7 @@ impl Learners {
         learner.admission_proposed = false;
         learner.in_flight.clear();
         learner.in_flight_bytes = 0;
+
         cx.outbox.send(
             peer,
             &PeerMessage::SyncStart {
@@ -540,17 +549,20 @@ impl Learners {
         else {
             return;
         };
+
         let limit = send_limit(cx, self.leads, peer);
         learner.log_read = None;
         let Some(batches) = batches.filter(|b| !b.is_empty()) else {
             return self.start_snapshot(cx, peer);
         };
+
         for batch in batches {
             assert_eq!(
                 batch.header().prev_chain,
                 learner.cursor.chain,
                 "a log read continues at the learner's cursor"
             );
+            // The log on disk also holds uncommitted batches, which an observer must not get (R2).
             if batch.position().zxid > limit {
                 break;
             }
@@ -580,6 +592,9 @@ impl Learners {
             self.replicate_to(cx, peer);
             return false;
         }
+
+        // The chain hash must match too. Another history with this zxid is no copy of the batch,
+        // and must not count towards its commit (B1).
         let known = cx.log.positions().has(upto);
         let appended = cx.log.appended().zxid;
         match learner.stage {
@@ -587,6 +602,7 @@ impl Learners {
                 learner.stage = LearnerStage::Live;
                 learner.cursor = upto;
             }
+            // This position is in the log that the snapshot replaces.
             LearnerStage::Snapshot(_) => return false,
             LearnerStage::Live
                 if !known
@@ -602,6 +618,7 @@ impl Learners {
             LearnerStage::Relayed(_) if !known => return false,
             LearnerStage::Relayed(_) => learner.sent_commit = appended,
         }
+
         if upto.zxid > learner.acked {
             learner.progress_ms = cx.now_ms;
         }
@@ -716,10 +733,12 @@ impl Learner {
         if !matches!(self.stage, LearnerStage::Live) {
             return;
         }
+
         while self.cursor.zxid < limit
             && self.in_flight_bytes < cx.config.peer_window_bytes
             && self.log_read.is_none()
         {
+            // The oldest batch in memory may be later than the one that the learner needs (A9).
             let continues = |batch: &&Arc<Batch>| {
                 batch.header().prev_chain == self.cursor.chain || mutant!(SendsWithHole)
             };
