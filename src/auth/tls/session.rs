@@ -7,7 +7,6 @@
 
 use super::acceptor::{ServerConfigs, TlsAcceptor};
 use super::certificate::Certificate;
-use rustls::pki_types::UnixTime;
 use rustls::server::{Acceptor, ServerConnectionData, UnbufferedServerConnection};
 use rustls::unbuffered::{
     ConnectionState, EncodeError, EncodeTlsData, EncryptError, UnbufferedStatus, WriteTraffic,
@@ -116,14 +115,8 @@ impl TlsSession {
     /// Verifies the client's certificate again, against `acceptor`. A client without a certificate
     /// passes.
     pub fn reverify(&self, acceptor: &TlsAcceptor) -> Result<(), TlsSessionError> {
-        let Some((own, others)) = self.tls.peer_certificates().and_then(<[_]>::split_first) else {
-            return Ok(());
-        };
-        acceptor
-            .clients
-            .verify_client_cert(own, others, UnixTime::now())
-            .map(|_| ())
-            .map_err(TlsSessionError::Distrusted)
+        let chain = self.tls.peer_certificates().unwrap_or_default();
+        super::reverify_client(acceptor, chain).map_err(TlsSessionError::Distrusted)
     }
 
     /// Buffers input without processing it. A handshake costs as much as a thousand requests, so
