@@ -19,11 +19,11 @@ import keeper
 import release
 import servers
 import wire
+from feed_consumer import Consumer, last_zxid
+from loadgen_runs import loadgen
 from recordings import TRACES, recording
 from release import falconer, succeed
 from sessions import end, kazoo_client
-from test_change_feed import Consumer, last_zxid
-from test_loadgen import loadgen
 from test_loadgen_traces import port_of, race
 
 # Commands and spellings that the help does not list.

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 sys.path.insert(0, str(Path(__file__).parent))
+pytest.register_assert_rewrite("feed_consumer", "loadgen_runs", "procedures")
 
 import ordering  # noqa: E402
 import servers  # noqa: E402

@@ -3,14 +3,14 @@ wrong host, or wait between two. Each variant must end with the right data, or w
 
 import time
 
+import procedures
 import pytest
-import test_recovery_procedures
 from directories import until, wait_for_service
-from test_recovery_procedures import DISCARD, RECOVER, blocks, commands, run_on, shell
+from procedures import DISCARD, RECOVER, blocks, commands, run_on, shell
 
 MARKS = [pytest.mark.falconer_only("Falconer's own procedures"), pytest.mark.time_limit(300), pytest.mark.long_only]
 VERIFY, MOVE_ASIDE, RESTORE, STATUS = commands("back-up-and-restore", "Restore to stopped servers")
-make_ensemble = test_recovery_procedures.make_ensemble
+make_ensemble = procedures.make_ensemble
 
 
 def wait_a_minute():

@@ -16,7 +16,7 @@ import pytest
 import servers
 import wire
 from admin_client import request, session_id, token, wait_until_ready, with_admin_port
-from test_change_feed import SETTINGS, connect
+from feed_consumer import SETTINGS, connect
 
 pytestmark = [pytest.mark.slow, pytest.mark.falconer_only("the bounds are Falconer's")]
 

@@ -13,8 +13,8 @@ import test_members
 from copies import Follower, with_admin_port
 from directories import read, write
 from drills import move_aside, restore, restore_command, wait_a_minute
+from procedures import commands, refusal, run_on, shell
 from test_backup_sites import TOOLS, UPLOAD, issue
-from test_recovery_procedures import commands, refusal, run_on, shell
 
 pytestmark = drills.MARKS
 needs_rclone = pytest.mark.skipif(not shutil.which("rclone", path=TOOLS), reason="needs .ci/install rclone")

@@ -8,104 +8,47 @@ import shutil
 import subprocess
 import threading
 import time
-from collections import namedtuple
 
 import pytest
 import servers
 import wire
+from feed_consumer import (
+    ACL_CHANGED,
+    ANN,
+    CREATED,
+    DATA_CHANGED,
+    DELETED,
+    FEED,
+    FEED_CREDIT,
+    FEED_STOP,
+    NOT_IN_HISTORY,
+    OTHER_ENSEMBLE,
+    POSITION,
+    REPLAY,
+    REVOKED,
+    SETTINGS,
+    SNAPSHOT,
+    TOO_OLD,
+    ZXID,
+    Consumer,
+    connect,
+    error_of,
+    feed_record,
+    kill_and_restart,
+    last_zxid,
+    metric,
+    restore_watches,
+)
 from test_java import COMPILE_LIMIT_S, SOURCES, class_path
-from wire import boolean, i32, i64, string
+from wire import i32, string
 
 pytestmark = pytest.mark.falconer_only("ZooKeeper has no change feed")
-
-FEED, FEED_CREDIT, FEED_STOP, FEED_XID = 2020, 2021, 2022, -32
-NOW, SNAPSHOT, ZXID, POSITION = range(4)
-CREATED, DELETED, DATA_CHANGED, ACL_CHANGED, REVOKED, EXISTING = 1, 2, 3, 5, 6, 7
-TOO_OLD, RESTORED, OTHER_ENSEMBLE, NOT_IN_HISTORY = 1, 2, 3, 4
-# The raw clients do not ping.
-SESSION_MS = 600_000
-SETTINGS = {**servers.QUICK, "maxSessionTimeout": SESSION_MS, "extendedTypesEnabled": "true", "znode.container.checkIntervalMs": 100}
-REPLAY = {**SETTINGS, "watch.replay": "true"}
-ANN = [(31, "auth", "")]
 # Kills in each test of an ensemble. `.ci/long feed` raises it.
 KILLS = int(os.environ.get("FEED_KILLS", "3"))
-
-Position = namedtuple("Position", "cluster zxid chain")
-Change = namedtuple("Change", "kind path data stat")
-Group = namedtuple("Group", "position time changes")
 
 
 def slow(test):
     return pytest.mark.may_skip("belongs to .ci/long")(pytest.mark.skipif("FEED_KILLS" not in os.environ, reason="set FEED_KILLS")(test))
-
-
-class FeedEndedError(Exception):
-    pass
-
-
-def connect(port):
-    return wire.open_session(port, timeout_ms=SESSION_MS)
-
-
-def read_changes(reader):
-    def one():
-        kind, path = reader.take(1)[0], reader.string()
-        return Change(kind, path, None, None) if kind in (DELETED, REVOKED) else Change(kind, path, reader.buffer(), reader.stat())
-
-    return [one() for _ in range(reader.i32())]
-
-
-def feed_record(path, start=NOW, position=(0, 0, 0), credit=0, recursive=True):
-    return string(path) + boolean(recursive) + bytes([start]) + b"".join(map(i64, position)) + i32(credit) + i32(20)
-
-
-class Consumer:
-    def __init__(self, port, path, start=NOW, position=(0, 0, 0), credentials=None, **options):
-        self.connection = connect(port)
-        self.position, self.nodes, self.groups = None, [], []
-        if credentials:
-            self.connection.auth("digest", credentials)
-        self.connection.ok(FEED, feed_record(path, start, position, **options)).end()
-
-    def receive(self):
-        frame = self.connection.receive_reply()
-        if frame.xid != FEED_XID:
-            return
-        reader = frame.body
-        kind = reader.take(1)[0]
-        if kind == 1:
-            reader.i64()
-            self.nodes += read_changes(reader)
-        elif kind == 2:
-            self.position = Position(reader.i64(), reader.i64(), reader.i64())
-            for _ in range(reader.i32()):
-                self.groups.append(Group(Position(self.position.cluster, reader.i64(), reader.i64()), reader.i64(), read_changes(reader)))
-        else:
-            raise FeedEndedError(reader.take(1)[0], reader.i64())
-        reader.end()
-
-    def reach(self, zxid=0):
-        while self.position is None or self.position.zxid < zxid:
-            self.receive()
-        return self
-
-    def summary(self):
-        return [[(change.kind, change.path) for change in group.changes] for group in self.groups]
-
-
-def last_zxid(client):
-    return client.call(wire.SYNC, string("/")).zxid
-
-
-def metric(server, name):
-    lines = servers.four_letters(server.port, b"mntr").splitlines()
-    return int(dict(line.split("\t") for line in lines)[f"zk_falconer_{name}"])
-
-
-def error_of(port, start, position):
-    with pytest.raises(FeedEndedError) as ended:
-        Consumer(port, "/", start, position).reach(1 << 62)
-    return ended.value.args
 
 
 def test_every_kind_of_change_is_the_same_live_and_after_a_restart(make_server):
@@ -258,14 +201,6 @@ def test_retention_decides_whether_a_position_is_too_old(make_server, retention_
         assert "cannot replay missed watch events" in server.log()
 
 
-def restore_watches(port, hello, seen, persistent=(), recursive=()):
-    client = wire.open_session(port, session=hello.session, password=hello.password, last_zxid=seen, timeout_ms=hello.timeout_ms)
-    reply = client.call(wire.SET_WATCHES2, wire.set_watches_record(seen, [], [], [], persistent, recursive), xid=-8)
-    assert reply.err == wire.OK
-    client.set_watches_zxid = reply.zxid
-    return client
-
-
 @pytest.mark.parametrize("replay", ["false", "true"])
 def test_missed_events_precede_the_response_to_set_watches(make_server, replay):
     server = make_server({**SETTINGS, "watch.replay": replay}).start()
@@ -371,12 +306,6 @@ def ensemble_under_load(settings):
     finally:
         stop.set()
         ensemble.remove()
-
-
-def kill_and_restart(ensemble, server):
-    server.kill()
-    ensemble.leader()
-    ensemble.wait_until_serving(server.spawn())
 
 
 @pytest.mark.time_limit(60 + 10 * KILLS)

@@ -4,17 +4,17 @@ import os
 import signal
 
 import drills
+import procedures
 import pytest
-import test_recovery_procedures
 import test_scrub
 import wire
 from directories import log_dir, read, remove, wait_for_service, wait_for_voters, write
 from drills import assert_exits, rebuild, status, wait_a_minute, wait_for_status
 from kazoo.exceptions import ConnectionLoss
-from test_recovery_procedures import assert_tolerates_a_failure, commands, install_empty_disk, refusal, run_on, shell
+from procedures import assert_tolerates_a_failure, commands, install_empty_disk, refusal, run_on, shell
 
 pytestmark = drills.MARKS
-make_ensemble = test_recovery_procedures.make_ensemble
+make_ensemble = procedures.make_ensemble
 make_scrubbed_ensemble = test_scrub.make_ensemble
 
 CAN_STOP, WRITE_ID, WAIT = commands("replace-a-disk", "Procedure")

@@ -14,8 +14,8 @@ import pytest
 import servers
 import wire
 from admin_client import wait_until_ready, with_admin_port
+from feed_consumer import ANN, SETTINGS, connect, metric
 from production import LOGIN, PASSWORD, USER
-from test_change_feed import ANN, SETTINGS, connect, metric
 from test_tls import tls_settings
 
 sys.path.insert(0, str(servers.ROOT / "clients" / "python"))

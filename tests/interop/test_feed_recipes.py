@@ -11,7 +11,7 @@ import pytest
 import servers
 import wire
 from admin_client import request, token, wait_until_ready, with_admin_port
-from test_change_feed import SESSION_MS, connect, kill_and_restart
+from feed_consumer import SESSION_MS, connect, kill_and_restart
 
 pytestmark = pytest.mark.falconer_only("ZooKeeper has no change feed")
 

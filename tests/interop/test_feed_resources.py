@@ -11,7 +11,8 @@ from pathlib import Path
 
 import pytest
 import servers
-from test_change_feed import (
+import wire
+from feed_consumer import (
     ANN,
     POSITION,
     REPLAY,
@@ -28,8 +29,6 @@ from test_change_feed import (
     metric,
 )
 from test_disk import DISK_MIB, MIB, small_disk, take_all_room  # noqa: F401
-
-import wire
 
 pytestmark = [pytest.mark.slow, pytest.mark.falconer_only("ZooKeeper has no change feed")]
 

@@ -11,8 +11,8 @@ import keeper
 import pytest
 import sessions
 import wire
+from loadgen_runs import report
 from recordings import recording
-from test_loadgen import report
 
 pytestmark = [
     pytest.mark.long_only,

@@ -10,22 +10,9 @@ import tomllib
 import pytest
 import servers
 import wire
+from loadgen_runs import LOADGEN, SHORT, loadgen, report
 
 pytestmark = pytest.mark.falconer_only("the load generator starts Falconer or uses its extensions")
-
-LOADGEN = servers.LOADGEN
-SHORT = ["-c", 4, "-o", 2, "-k", 100, "-w", 0, "-d", "500ms", "-t", 1]
-
-
-def loadgen(*arguments, status=0):
-    done = subprocess.run([str(word) for word in (LOADGEN, *arguments)], capture_output=True, text=True)
-    print(done.stdout, done.stderr)
-    assert done.returncode == status
-    return done.stdout + done.stderr
-
-
-def report(server, *arguments):
-    return json.loads(loadgen(*arguments, "--server", f"127.0.0.1:{server.port}", "--json"))
 
 
 def test_ycsb_d_reads_what_it_inserts(server):

@@ -14,9 +14,9 @@ import pytest
 import recordings
 import servers
 import wire
+from loadgen_runs import SHORT, loadgen
 from namespaces import isolated
 from recordings import LOADGEN, TRACES, recording
-from test_loadgen import SHORT, loadgen
 
 pytestmark = [pytest.mark.slow, pytest.mark.falconer_only("the tests start both kinds of server"), pytest.mark.time_limit(600)]
 FAST = ["--speed", "max", "-w", 0]

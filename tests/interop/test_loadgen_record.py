@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 import servers
 import wire
+from loadgen_runs import loadgen, report
 from recordings import LOADGEN, recording
-from test_loadgen import loadgen, report
 from test_loadgen_traces import FAST, lines, port_of
 
 pytestmark = pytest.mark.falconer_only("the load generator is under test")

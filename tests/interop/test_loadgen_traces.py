@@ -10,8 +10,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import servers
 import wire
+from loadgen_runs import loadgen, report
 from recordings import TRACES, recording
-from test_loadgen import loadgen, report
 
 pytestmark = pytest.mark.falconer_only("the load generator is under test")
 FAST = ["--speed", "max", "-w", 0]

@@ -7,8 +7,8 @@ import pytest
 import servers
 import wire
 from faulty_proxy import faulty
+from loadgen_runs import SHORT, loadgen, report
 from recordings import LOADGEN, recording
-from test_loadgen import SHORT, loadgen, report
 from test_loadgen_traces import FAST, lines, port_of, write_trace
 
 pytestmark = pytest.mark.falconer_only("the load generator is under test")

@@ -5,7 +5,7 @@ import base64
 import pytest
 import wire
 from admin_client import audit_lines, wait_for_audit, wait_until_ready, with_admin_port
-from test_change_feed import SETTINGS, connect
+from feed_consumer import SETTINGS, connect
 from test_feed_http import Stream
 
 pytestmark = pytest.mark.falconer_only("ZooKeeper has no change feed")

@@ -12,9 +12,9 @@ from clickhouse_replicas import PROGRAM, Replicas
 from copies import SETTINGS, describe, falconer
 from kazoo.exceptions import BadVersionError
 from kazoo.security import make_digest_acl
+from procedures import commands
 from sessions import end, kazoo_client
 from sites import KEEPER, KEEPER_MEMBER
-from test_recovery_procedures import commands
 
 pytestmark = [
     pytest.mark.skipif(servers.ORACLE or not servers.CLASSPATH, reason="needs a ZooKeeper beside Falconer: ZOOKEEPER_CLASSPATH"),

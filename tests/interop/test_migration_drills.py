@@ -9,9 +9,9 @@ import pytest
 import servers
 from directories import read, remove, wait_for_voters, write
 from drills import wait_a_minute
+from procedures import commands, refusal, shell
 from sessions import end, kazoo_client
 from sites import KEEPER, KEEPER_MEMBER
-from test_recovery_procedures import commands, refusal, shell
 
 pytestmark = [*drills.MARKS, pytest.mark.skipif(not servers.CLASSPATH, reason="needs ZooKeeper: ZOOKEEPER_CLASSPATH")]
 

@@ -3,12 +3,12 @@
 import re
 
 import drills
+import procedures
 import pytest
 import test_members
-import test_recovery_procedures
 from directories import log_dir, read, remove, until, wait_for_service, wait_for_voters, write
 from drills import assert_exits, rebuild, rejoin, wait_a_minute, wait_for_status
-from test_recovery_procedures import (
+from procedures import (
     CHECK,
     DISCARD,
     INSPECT,
@@ -26,7 +26,7 @@ from test_recovery_procedures import (
 )
 
 pytestmark = drills.MARKS
-make_ensemble = test_recovery_procedures.make_ensemble
+make_ensemble = procedures.make_ensemble
 
 (FROM_QUARANTINE,) = commands("recover-from-disaster", "Rebuild from quarantined files")
 _, LIST_WRITES, DISCARD_CONFLICT = commands("recover-from-disaster", "Resolve a conflicting history")

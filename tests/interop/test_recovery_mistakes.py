@@ -1,13 +1,13 @@
 """Varies a rebuild as a tired operator would. Each variant ends with the right data, or with a message that names the next step."""
 
+import procedures
 import pytest
-import test_recovery_procedures
 from directories import copy, long_only, read, remove, until, wait_for_service, write
 from drills import rebuild, rejoin
-from test_recovery_procedures import RECOVER, assert_is_fenced, assert_tolerates_a_failure, blocks, kill_all, last_zxid, shell
+from procedures import RECOVER, assert_is_fenced, assert_tolerates_a_failure, blocks, kill_all, last_zxid, shell
 
 pytestmark = [pytest.mark.falconer_only("Falconer's own procedures"), pytest.mark.time_limit(120)]
-make_ensemble = test_recovery_procedures.make_ensemble
+make_ensemble = procedures.make_ensemble
 
 
 def test_a_plain_recover_on_one_member_leaves_the_others_running(make_ensemble):

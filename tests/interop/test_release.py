@@ -9,8 +9,8 @@ import pytest
 import release
 import servers
 import wire
-from test_change_feed import POSITION, Consumer, metric
-from test_loadgen import report
+from feed_consumer import POSITION, Consumer, metric
+from loadgen_runs import report
 
 pytestmark = [pytest.mark.falconer_only("compares with Falconer's own releases"), pytest.mark.time_limit(180)]
 

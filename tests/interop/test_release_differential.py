@@ -12,7 +12,7 @@ import subprocess
 import pytest
 import servers
 import wire
-from test_change_feed import (
+from feed_consumer import (
     ANN,
     FEED_STOP,
     FEED_XID,

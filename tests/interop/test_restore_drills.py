@@ -4,17 +4,17 @@ import itertools
 import re
 
 import drills
+import procedures
 import pytest
 import test_members
-import test_recovery_procedures
 import wire
 from copies import falconer
 from directories import read, remove, until, wait_for_segments, wait_for_service, wait_for_voters, write
 from drills import MOVE_ASIDE, STATUS, VERIFY, move_aside, restore, restore_command, status, wait_a_minute, wait_for_status
-from test_recovery_procedures import assert_tolerates_a_failure, commands, kill_all, refusal, shell
+from procedures import assert_tolerates_a_failure, commands, kill_all, refusal, shell
 
 pytestmark = drills.MARKS
-make_ensemble = test_recovery_procedures.make_ensemble
+make_ensemble = procedures.make_ensemble
 
 
 def typed(heading):

@@ -10,8 +10,8 @@ from contextlib import contextmanager
 import pytest
 import servers
 import wire
+from loadgen_runs import LOADGEN, loadgen
 from slow_links import slow_down_fsync
-from test_loadgen import LOADGEN, loadgen
 
 pytestmark = [pytest.mark.long_only, pytest.mark.falconer_only("ZooKeeper has no shards"), pytest.mark.time_limit(120)]
 

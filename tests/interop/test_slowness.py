@@ -16,9 +16,9 @@ import servers
 import timing
 import wire
 from kazoo.client import KazooState
+from loadgen_runs import loadgen
 from sessions import end, frozen_later, kazoo_client
 from slow_links import SlowEnsemble, Speed, slow_down_fsync
-from test_loadgen import loadgen
 
 MEGABYTE = b"x" * 1_000_000
 

@@ -8,8 +8,8 @@ import drills
 import pytest
 from directories import read, write
 from drills import rebuild, rejoin, status, wait_a_minute
+from procedures import assert_is_fenced, refusal, shell
 from sites import MAIN, STANDBY, SiteProxy, Sites, Writer
-from test_recovery_procedures import assert_is_fenced, refusal, shell
 from test_two_sites import AUTH, RECOVER, SWITCH, switch
 
 pytestmark = drills.MARKS

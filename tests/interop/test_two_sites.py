@@ -9,8 +9,8 @@ import pytest
 import servers
 from copies import falconer
 from directories import read, write
+from procedures import assert_is_fenced, blocks, commands, shell
 from sites import MAIN, STANDBY, Sites, Writer
-from test_recovery_procedures import assert_is_fenced, blocks, commands, shell
 
 pytestmark = [pytest.mark.slow, pytest.mark.falconer_only("Falconer's own procedures"), pytest.mark.time_limit(240)]
 
