@@ -1,13 +1,11 @@
 """Helpers for tests that copy, mix and inspect the data and log directories of stopped servers."""
 
-import os
 import re
 import shutil
 import subprocess
-import time
 
-import pytest
 import servers
+import wire
 from sessions import end, kazoo_client
 
 PATIENCE_S = 30
@@ -15,17 +13,8 @@ PATIENCE_S = 30
 SEGMENTS = 4
 
 
-def long_only(*values, **options):
-    """Parameters of a slow case, which runs only with DIRECTORIES=all."""
-    skip = pytest.mark.skipif(os.environ.get("DIRECTORIES") != "all", reason="set DIRECTORIES=all")
-    return pytest.param(*values, marks=[pytest.mark.may_skip("runs in .ci/long"), skip], **options)
-
-
 def until(what, is_done):
-    deadline = time.monotonic() + PATIENCE_S
-    while not is_done():
-        assert time.monotonic() < deadline, what() if callable(what) else what
-        time.sleep(0.01)
+    wire.eventually(is_done, PATIENCE_S, 0.01, what if callable(what) else lambda: what)
 
 
 def log_dir(server):

@@ -5,10 +5,11 @@ import time
 
 import procedures
 import pytest
+import tiers
 from directories import until, wait_for_service
 from procedures import DISCARD, RECOVER, blocks, commands, run_on, shell
 
-MARKS = [pytest.mark.falconer_only("Falconer's own procedures"), pytest.mark.time_limit(300), pytest.mark.long_only]
+MARKS = [pytest.mark.falconer_only("Falconer's own procedures"), pytest.mark.time_limit(300), tiers.RECOVERY]
 VERIFY, MOVE_ASIDE, RESTORE, STATUS = commands("back-up-and-restore", "Restore to stopped servers")
 make_ensemble = procedures.make_ensemble
 

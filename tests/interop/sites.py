@@ -111,10 +111,7 @@ class Sites:
         return next((number for number, server in self.servers.items() if server.alive() and servers.mode(server) == "leader"), None)
 
     def until(self, is_done, timeout_s=45):
-        deadline = time.monotonic() + timeout_s
-        while not is_done():
-            assert time.monotonic() < deadline, self.modes(self.servers)
-            time.sleep(0.05)
+        wire.eventually(is_done, timeout_s, 0.05, lambda: self.modes(self.servers))
 
     def wait_for_roles(self, voters, observers):
         self.until(lambda: self.modes(voters) == ["follower", "follower", "leader"] and set(self.modes(observers)) <= {"observer"})

@@ -8,9 +8,10 @@ import subprocess
 
 import pytest
 import servers
+import tiers
 import wire
 from copies import falconer
-from directories import long_only, wait_for_segments
+from directories import wait_for_segments
 from release import succeed
 from sessions import end, kazoo_client
 from slow_links import SlowEnsemble, Speed
@@ -52,7 +53,7 @@ def leave_free(directory, free_bytes):
 
 @pytest.mark.time_limit(180)
 @pytest.mark.may_skip("needs the privilege to mount")
-@pytest.mark.long_only
+@tiers.RECOVERY
 def test_a_stopped_follower_does_not_fill_the_small_disks_of_the_others(stack):
     ensemble = servers.Ensemble(3, servers.QUICK | {"syncLimit": 40})
     stack.callback(ensemble.remove)
@@ -96,7 +97,7 @@ def test_a_follower_without_space_for_a_snapshot_backs_off(stack, make_server):
 
 
 @pytest.mark.time_limit(300)
-@pytest.mark.parametrize("writes", [long_only(1300)])
+@pytest.mark.parametrize("writes", [pytest.param(1300, marks=tiers.RECOVERY)])
 def test_a_follower_deletes_its_old_snapshots_for_that_of_the_leader(stack, writes):
     ensemble = servers.Ensemble(3, servers.QUICK | {"syncLimit": 40, "snapCount": 20})
     stack.callback(ensemble.remove)

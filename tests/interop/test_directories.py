@@ -9,7 +9,8 @@ from dataclasses import dataclass
 
 import pytest
 import servers
-from directories import copy, log_dir, long_only, read, remove, superblock, until, wait_for_segments, wait_for_service, with_log_dir, write
+import tiers
+from directories import copy, log_dir, read, remove, superblock, until, wait_for_segments, wait_for_service, with_log_dir, write
 
 pytestmark = [pytest.mark.falconer_only("uses Falconer's data files"), pytest.mark.time_limit(120)]
 
@@ -236,12 +237,12 @@ MEMBER = [
     ("now", "now", operator_files, False),
     ("old", "now", None, True),
     ("now", "old", None, True),
-    long_only("empty", "now", None, True),
-    long_only("now", "missing", None, True),
-    long_only("now", "now", truncated("log.0000"), True),
-    long_only("now", "now", preallocated_but_not_copied, True),
-    long_only("now", "now", quarantine_requested, True),
-    long_only("missing", "empty", None, False),
+    pytest.param("empty", "now", None, True, marks=tiers.RECOVERY),
+    pytest.param("now", "missing", None, True, marks=tiers.RECOVERY),
+    pytest.param("now", "now", truncated("log.0000"), True, marks=tiers.RECOVERY),
+    pytest.param("now", "now", preallocated_but_not_copied, True, marks=tiers.RECOVERY),
+    pytest.param("now", "now", quarantine_requested, True, marks=tiers.RECOVERY),
+    pytest.param("missing", "empty", None, False, marks=tiers.RECOVERY),
     ("peer", "peer", None, OTHER_ID),
     ("peer", "empty", None, OTHER_ID),
     ("now", "peer", None, FOREIGN),
@@ -386,7 +387,7 @@ def test_the_only_voter_of_an_ensemble_keeps_its_files(copies, lone_server, faul
     assert_refused(lone_server, refusal)
 
 
-@pytest.mark.parametrize("name", [long_only("t3"), long_only("t5")])
+@pytest.mark.parametrize("name", [pytest.param("t3", marks=tiers.RECOVERY), pytest.param("t5", marks=tiers.RECOVERY)])
 def test_data_from_before_a_rollback_to_zookeeper_is_refused(copies, lone_server, make_server, name):
     copies.put(lone_server, name, name)
     export = [servers.BINARY, "export", "--from", f"{lone_server.data_dir},{log_dir(lone_server)}", "--to", lone_server.data_dir]

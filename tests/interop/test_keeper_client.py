@@ -15,7 +15,7 @@ from loadgen_runs import report
 from recordings import recording
 
 pytestmark = [
-    pytest.mark.long_only,
+    pytest.mark.long_only(part="clickhouse"),
     pytest.mark.falconer_only("ClickHouse needs operations of Keeper"),
     pytest.mark.may_skip("runs in .ci/long clickhouse"),
     pytest.mark.skipif(importlib.util.find_spec("chdb") is None, reason="chdb-core is not installed: .ci/install clickhouse"),

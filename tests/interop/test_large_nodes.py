@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 import servers
+import tiers
 import timing
 import wire
 from kazoo.client import KazooState
 from kazoo.exceptions import BadArgumentsError, ConnectionLoss
 from sessions import end, kazoo_client
-from test_slowness import long
 
 processes = multiprocessing.get_context("spawn")
 MIB = 1 << 20
@@ -31,7 +31,8 @@ def pattern(size):
     return (os.urandom(4099) * (size // 4099 + 1))[:size]
 
 
-@long
+@tiers.SLOWNESS
+@pytest.mark.time_limit(180)
 def test_a_node_of_64_mib_is_written_and_survives_a_crash(make_server):
     server, data = make_server(SETTINGS).start(), pattern(64 * MIB)
     client = long_timeout_session(server)
@@ -78,7 +79,8 @@ def measure_reads(port, stop, longest_s):
         longest_s.value = max(longest_s.value, time.monotonic() - begin)
 
 
-@long
+@tiers.SLOWNESS
+@pytest.mark.time_limit(180)
 def test_large_nodes_cause_no_election_and_reach_a_server_that_was_down():
     ensemble, data = servers.Ensemble(3, SETTINGS, apache=servers.ORACLE), pattern(64 * MIB)
     try:

@@ -2,7 +2,8 @@
 
 import procedures
 import pytest
-from directories import copy, long_only, read, remove, until, wait_for_service, write
+import tiers
+from directories import copy, read, remove, until, wait_for_service, write
 from drills import rebuild, rejoin
 from procedures import RECOVER, assert_is_fenced, assert_tolerates_a_failure, blocks, kill_all, last_zxid, shell
 
@@ -49,7 +50,14 @@ def test_the_fence_holds_until_it_is_lifted(make_ensemble):
     assert_tolerates_a_failure(ensemble, third, nodes)
 
 
-@pytest.mark.parametrize("mistake", [long_only("repeated steps"), long_only("the others first"), long_only("a skipped move")])
+@pytest.mark.parametrize(
+    "mistake",
+    [
+        pytest.param("repeated steps", marks=tiers.RECOVERY),
+        pytest.param("the others first", marks=tiers.RECOVERY),
+        pytest.param("a skipped move", marks=tiers.RECOVERY),
+    ],
+)
 def test_a_rebuild_with_a_mistake(make_ensemble, mistake):
     ensemble = make_ensemble()
     survivor, *others = ensemble.servers
@@ -75,7 +83,7 @@ def test_a_rebuild_with_a_mistake(make_ensemble, mistake):
     assert_tolerates_a_failure(ensemble, survivor, nodes)
 
 
-@pytest.mark.parametrize("is_protected", [False, long_only(True)])
+@pytest.mark.parametrize("is_protected", [False, pytest.param(True, marks=tiers.RECOVERY)])
 def test_the_newest_volume_snapshot_wins_however_late_it_starts(make_ensemble, is_protected):
     ensemble = make_ensemble(**({"replication.rollback_protection": "true"} if is_protected else {}))
     newest, *older = ensemble.servers

@@ -6,9 +6,9 @@ import re
 import procedures
 import pytest
 import test_members
+import tiers
 from directories import (
     log_dir,
-    long_only,
     read,
     remove,
     until,
@@ -39,7 +39,10 @@ pytestmark = [pytest.mark.falconer_only("Falconer's own procedures"), pytest.mar
 make_ensemble = procedures.make_ensemble
 
 
-@pytest.mark.parametrize("separate_log, reconfig", [(False, False), long_only(True, False), long_only(False, True)])
+@pytest.mark.parametrize(
+    "separate_log, reconfig",
+    [(False, False), pytest.param(True, False, marks=tiers.RECOVERY), pytest.param(False, True, marks=tiers.RECOVERY)],
+)
 def test_rebuild_from_a_surviving_server(make_ensemble, separate_log, reconfig):
     ensemble = make_ensemble(separate_log, **(test_members.SETTINGS if reconfig else {}))
     wiped, survivor, behind = ensemble.servers
@@ -111,7 +114,7 @@ def test_resolve_a_conflicting_history(make_ensemble):
     assert (witness.data_dir / "damaged-1" / "superblock").exists()
 
 
-@pytest.mark.parametrize("source", ["manual", long_only("error message")])
+@pytest.mark.parametrize("source", ["manual", pytest.param("error message", marks=tiers.RECOVERY)])
 def test_continue_from_an_old_log(make_server, source):
     recover, _ = commands("recover-from-disaster", "Continue from an old log")
     server = make_server({})
@@ -154,7 +157,7 @@ def test_continue_from_a_snapshot_that_is_newer_than_the_log(make_server):
     assert read(server.start()) == nodes
 
 
-@pytest.mark.parametrize("method", ["replace", long_only("quarantine")])
+@pytest.mark.parametrize("method", ["replace", pytest.param("quarantine", marks=tiers.RECOVERY)])
 def test_replace_a_disk(make_ensemble, method):
     status, write_id, wait = commands("replace-a-disk", "Procedure")
     (discard,) = commands("replace-a-disk", "Quarantined files")

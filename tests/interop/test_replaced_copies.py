@@ -5,8 +5,9 @@ import subprocess
 
 import pytest
 import servers
+import tiers
 from copies import falconer, start, with_admin_port
-from directories import copy, long_only, read, write
+from directories import copy, read, write
 from sessions import end, kazoo_client
 
 pytestmark = [pytest.mark.falconer_only("Falconer's own commands"), pytest.mark.time_limit(120)]
@@ -54,7 +55,7 @@ def test_overwrite_keeps_a_file_that_the_source_does_not_continue(source, tmp_pa
     assert len(list(tmp_path.iterdir())) == 4
 
 
-@pytest.mark.parametrize("loss", ["empty", long_only("rolled back")])
+@pytest.mark.parametrize("loss", ["empty", pytest.param("rolled back", marks=tiers.RECOVERY)])
 def test_a_copy_fails_if_its_source_loses_data(source, tmp_path, loss):
     command = ["mirror", f"{source.hosts}/", "--to-backup", tmp_path / "tree", "--overwrite", "--timeout", 2]
     falconer(*command)

@@ -1,6 +1,6 @@
 """Servers that run out of descriptors, memory, address space, locked memory and disk space. They must reject clients and keep running.
 
-RESOURCES=all adds the slow cases.
+`--quick` leaves out the slow cases.
 """
 
 import contextlib
@@ -21,6 +21,7 @@ import admin_client
 import cgroups
 import pytest
 import servers
+import tiers
 import wire
 from kazoo.client import KazooClient
 from kazoo.exceptions import SystemZookeeperError
@@ -28,8 +29,7 @@ from sessions import end
 from test_disk import small_disk, take_all_room  # noqa: F401
 
 pytestmark = pytest.mark.falconer_only("ZooKeeper has no resource plan")
-slow = pytest.mark.skipif(os.environ.get("RESOURCES") != "all", reason="part of .ci/long resources")
-needs_root = pytest.mark.may_skip("needs root, or belongs to .ci/long")
+needs_root = pytest.mark.may_skip("needs root")
 
 MIB = 1 << 20
 VALUE = os.urandom(500_000)
@@ -154,7 +154,7 @@ def test_status_reports_a_full_tree(make_server):
     assert status.returncode == 1 and "The tree has reached its memory limit" in status.stdout, status
 
 
-@slow
+@tiers.RESOURCES
 @needs_root
 @pytest.mark.time_limit(300)
 def test_fragmentation_lowers_the_limit_of_the_tree(make_server):
@@ -171,7 +171,7 @@ def test_fragmentation_lowers_the_limit_of_the_tree(make_server):
 
 
 @pytest.mark.time_limit(180)
-@pytest.mark.parametrize("limit", [f"--as={600 * MIB}", pytest.param(f"--data={400 * MIB}", marks=[slow, needs_root])])
+@pytest.mark.parametrize("limit", [f"--as={600 * MIB}", pytest.param(f"--data={400 * MIB}", marks=[tiers.RESOURCES, needs_root])])
 def test_limited_address_space(make_server, limit):
     server = make_server(with_admin_port(), prefix=["prlimit", limit]).start()
     with session(server) as client:
@@ -323,7 +323,7 @@ def test_a_large_node_in_a_nearly_full_tree_is_read_and_rewritten_beside_a_write
     end(client)
 
 
-@slow
+@tiers.RESOURCES
 @needs_root
 @pytest.mark.time_limit(180)
 def test_one_address_gets_half_of_the_planned_sessions(memory_limit, make_server):
@@ -354,7 +354,11 @@ def overwrite(client: KazooClient, nodes: int, writes: int) -> None:
 @pytest.mark.time_limit(300)
 @pytest.mark.parametrize(
     ("limit_mib", "nodes", "role"),
-    [(128, 90, "leader"), pytest.param(512, 400, "leader", marks=slow), pytest.param(512, 560, "follower", marks=slow)],
+    [
+        (128, 90, "leader"),
+        pytest.param(512, 400, "leader", marks=tiers.RESOURCES),
+        pytest.param(512, 560, "follower", marks=tiers.RESOURCES),
+    ],
 )
 def test_snapshots_and_a_stalled_backup_fail_no_write(memory_limit, ensemble, limit_mib, nodes, role):
     for server in ensemble.servers:
@@ -412,7 +416,7 @@ def lead(ensemble: servers.Ensemble, number: int) -> None:
         ensemble.wait_until_serving(server)
 
 
-@slow
+@tiers.RESOURCES
 @needs_root
 @pytest.mark.time_limit(180)
 def test_the_smallest_member_limits_the_tree_even_while_it_is_down(memory_limit, ensemble):
@@ -430,7 +434,7 @@ def test_the_smallest_member_limits_the_tree_even_while_it_is_down(memory_limit,
         assert client.get(f"/n{count - 1}")[0] == VALUE
 
 
-@slow
+@tiers.RESOURCES
 @needs_root
 @pytest.mark.time_limit(400)
 def test_a_follower_that_cannot_hold_two_trees_restarts_to_install_a_snapshot(memory_limit, ensemble):
@@ -463,7 +467,7 @@ def test_a_follower_that_cannot_hold_two_trees_restarts_to_install_a_snapshot(me
 
 @needs_root
 @pytest.mark.time_limit(180)
-@pytest.mark.parametrize(("limit_mib", "nodes"), [(128, 60), pytest.param(600, 440, marks=slow)])
+@pytest.mark.parametrize(("limit_mib", "nodes"), [(128, 60), pytest.param(600, 440, marks=tiers.RESOURCES)])
 def test_a_restore_that_does_not_fit_is_rejected_before_it_is_committed(memory_limit, make_server, limit_mib, nodes):
     server = make_server(with_admin_port(), prefix=memory_limit(limit_mib)).start()
     url, backup = f"http://127.0.0.1:{server.settings['admin.serverPort']}", server.home / "backup"
@@ -495,7 +499,7 @@ def test_a_restore_that_does_not_fit_is_rejected_before_it_is_committed(memory_l
 # ---- disk space
 
 
-@pytest.fixture(params=["btrfs", pytest.param("ext4", marks=slow)])
+@pytest.fixture(params=["btrfs", pytest.param("ext4", marks=tiers.RESOURCES)])
 def volume(request, after_servers):
     """A file system of 1 GiB on a loop device."""
     if os.geteuid() != 0 or not shutil.which(f"mkfs.{request.param}"):
@@ -544,7 +548,7 @@ def test_a_disk_without_room_for_a_log_segment_is_reported_as_full(small_disk, m
     assert not reports_full_disk(server)
 
 
-@slow
+@tiers.RESOURCES
 @needs_root
 @pytest.mark.time_limit(180)
 def test_an_operator_connects_and_deletes_on_a_full_disk(volume, make_server):

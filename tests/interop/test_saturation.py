@@ -13,7 +13,7 @@ import wire
 from loadgen_runs import LOADGEN, loadgen
 from slow_links import slow_down_fsync
 
-pytestmark = [pytest.mark.long_only, pytest.mark.falconer_only("ZooKeeper has no shards"), pytest.mark.time_limit(120)]
+pytestmark = [pytest.mark.long_only(part="workloads"), pytest.mark.falconer_only("ZooKeeper has no shards"), pytest.mark.time_limit(120)]
 
 SETTINGS = {"tickTime": 2000, "4lw.commands.whitelist": "*", "admin.enableServer": "false", "threads.pipeline": "dedicated"}
 # The idle sessions send no pings.

@@ -6,10 +6,10 @@ import json
 import os
 import shutil
 import subprocess
-import time
 
 import pytest
 import servers
+import wire
 
 pytestmark = pytest.mark.falconer_only("uses Falconer's commands")
 SUPER = "super:" + base64.b64encode(hashlib.sha1(b"super:secret").digest()).decode()
@@ -41,30 +41,23 @@ def falconer(server, *words):
     return subprocess.run([servers.BINARY, *words], capture_output=True, text=True, env=environment)
 
 
-def wait_until(condition):
-    deadline = time.monotonic() + 30
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
-
-
 def start(members):
     for server in members:
         server.spawn()
-    wait_until(lambda: all(server.serves() for server in members))
+    wire.eventually(lambda: all(server.serves() for server in members))
 
 
 def test_every_id_leads_and_follows(make_ensemble):
     members = make_ensemble([0, 255, 65534])
     start(members.values())
     for id in (0, 65534, 255, 0):
-        wait_until(lambda id=id: falconer(members[255], "members", "lead", str(id)).returncode == 0)
+        wire.eventually(lambda id=id: falconer(members[255], "members", "lead", str(id)).returncode == 0)
         assert servers.mode(members[id]) == "leader"
-        wait_until(lambda id=id: all(falconer(server, "create", "-s", f"/{id}-").returncode == 0 for server in members.values()))
+        wire.eventually(lambda id=id: all(falconer(server, "create", "-s", f"/{id}-").returncode == 0 for server in members.values()))
     assert falconer(members[0], "config").stdout.startswith("server.0=")
 
     members[0].kill()
-    wait_until(lambda: falconer(members[255], "create", "-s", "/after-").returncode == 0)
+    wire.eventually(lambda: falconer(members[255], "create", "-s", "/after-").returncode == 0)
     status = falconer(members[255], "status", "--timeout=5s", "--server", f"{members[0].hosts},{members[255].hosts}").stdout
     assert [row.split()[:2] for row in status.splitlines() if "no answer" in row] == [["0", members[0].hosts]], status
     start([members[0]])
@@ -97,13 +90,13 @@ def test_the_disk_of_server_0_is_tracked_like_any_other(make_ensemble):
 def test_server_0_relays_to_an_observer(make_ensemble):
     members = make_ensemble([0, 1, 1000], observers=[1000], observerMasterPort=1)
     start(members.values())
-    wait_until(lambda: falconer(members[1], "members", "lead", "1").returncode == 0)
+    wire.eventually(lambda: falconer(members[1], "members", "lead", "1").returncode == 0)
 
     def relay():
         rows = map(json.loads, falconer(members[1], "members", "--json").stdout.splitlines())
         return next((row["fed_by"] for row in rows if row["id"] == 1000), None)
 
-    wait_until(lambda: relay() == 0)
+    wire.eventually(lambda: relay() == 0)
     assert falconer(members[1000], "create", "/a").returncode == 0
 
 
@@ -112,12 +105,12 @@ def test_a_new_kind_of_id_needs_every_server_up(make_ensemble):
     start([members[id] for id in (1, 2, 3)])
     members[3].terminate()
     members[300].spawn()
-    wait_until(lambda: servers.mode(members[300]) and falconer(members[1], "create", "-s", "/a-").returncode == 0)
+    wire.eventually(lambda: servers.mode(members[300]) and falconer(members[1], "create", "-s", "/a-").returncode == 0)
     add = ["members", "add", f"300={line(members[300])}"]
     assert falconer(members[1], *add).returncode != 0
     assert "all servers must be up" in members[1].log() + members[2].log()
     start([members[3]])
-    wait_until(lambda: falconer(members[1], *add).returncode == 0)
+    wire.eventually(lambda: falconer(members[1], *add).returncode == 0)
     assert "server.300=" in falconer(members[1], "config").stdout
 
 
@@ -128,7 +121,7 @@ def test_the_first_release_never_receives_such_an_id(make_ensemble):
     members[1].prefix = ["sh", "-c", f'exec {OLD_RELEASE} "$@"']
     start([members[id] for id in (1, 2, 3)])
     members[0].spawn()
-    wait_until(lambda: servers.mode(members[0]) and falconer(members[2], "members", "lead", "2").returncode == 0)
+    wire.eventually(lambda: servers.mode(members[0]) and falconer(members[2], "members", "lead", "2").returncode == 0)
     assert falconer(members[2], "members", "add", f"0={line(members[0])}").returncode != 0
     assert "newer than release 0.1.0" in members[2].log()
     assert falconer(members[1], "create", "/a").returncode == 0

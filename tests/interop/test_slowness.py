@@ -1,6 +1,6 @@
 """Slow is not dead: with default timeouts, an ensemble keeps its leader, its clients and its session timeouts on slow links and disks.
 
-Only the first test runs by default. `.ci/long slowness` runs all of them, and `-s` prints the measured times.
+`.ci/run` has only the first test. `.ci/long slowness` runs all of them, and `-s` prints the measured times.
 """
 
 import contextlib
@@ -13,6 +13,7 @@ import time
 
 import pytest
 import servers
+import tiers
 import timing
 import wire
 from kazoo.client import KazooState
@@ -21,11 +22,6 @@ from sessions import end, frozen_later, kazoo_client
 from slow_links import SlowEnsemble, Speed, slow_down_fsync
 
 MEGABYTE = b"x" * 1_000_000
-
-
-def long(test):
-    test = pytest.mark.skipif(os.environ.get("SLOWNESS") != "all", reason="set SLOWNESS=all")(test)
-    return pytest.mark.time_limit(180)(pytest.mark.may_skip("belongs to .ci/long")(test))
 
 
 @pytest.fixture
@@ -92,7 +88,8 @@ def test_large_writes_over_slow_links_cause_no_election(make, client_of):
         assert_undisturbed(ensemble, client, epoch)
 
 
-@long
+@tiers.SLOWNESS
+@pytest.mark.time_limit(180)
 def test_a_write_that_takes_longer_than_sync_limit_commits(make, client_of):
     ensemble = make(settings={"jute.maxbuffer": 8 << 20}).start()
     client = client_of(ensemble.leader(), timeout_s=40)
@@ -102,7 +99,8 @@ def test_a_write_that_takes_longer_than_sync_limit_commits(make, client_of):
     assert_undisturbed(ensemble, client, epoch)
 
 
-@long
+@tiers.SLOWNESS
+@pytest.mark.time_limit(180)
 def test_sessions_live_and_expire_behind_forwarded_bulk_data(make, client_of):
     ensemble = make().start()
     follower = followers(ensemble)[0]
@@ -118,7 +116,8 @@ def test_sessions_live_and_expire_behind_forwarded_bulk_data(make, client_of):
     assert_undisturbed(ensemble, idle, epoch)
 
 
-@long
+@tiers.SLOWNESS
+@pytest.mark.time_limit(180)
 @pytest.mark.parametrize("count, round_trip_ms, fsync_ms", [(3, 150, 0), (3, 700, 0), (3, 0, 200), (3, 0, 500), (5, 150, 500)])
 def test_a_slow_ensemble_starts_writes_and_fails_over(make, client_of, count, round_trip_ms, fsync_ms):
     ensemble = make(count, mbit_per_s=5, round_trip_ms=round_trip_ms)
@@ -135,7 +134,8 @@ def test_a_slow_ensemble_starts_writes_and_fails_over(make, client_of, count, ro
     assert KazooState.LOST not in client.states
 
 
-@long
+@tiers.SLOWNESS
+@pytest.mark.time_limit(180)
 def test_a_session_expires_while_its_server_catches_up(make, client_of):
     ensemble = make().start()
     first_leader, loader = ensemble.leader(), kazoo_client(ensemble)
@@ -163,7 +163,8 @@ def test_a_session_expires_while_its_server_catches_up(make, client_of):
     assert "stalled" not in follower.log()
 
 
-@long
+@tiers.SLOWNESS
+@pytest.mark.time_limit(180)
 def test_a_follower_that_is_paused_keeps_its_leader_and_its_clients(make, client_of):
     ensemble = make().start()
     follower = followers(ensemble)[0]
@@ -187,7 +188,8 @@ def test_a_follower_that_is_paused_keeps_its_leader_and_its_clients(make, client
     assert "was silent" not in follower.log()
 
 
-@long
+@tiers.SLOWNESS
+@pytest.mark.time_limit(180)
 def test_five_overloaded_servers_keep_their_leader_and_their_clients(stack, client_of):
     """The servers and 100 pipelining clients share two CPUs."""
     cpus = os.sched_getaffinity(0)
@@ -202,7 +204,8 @@ def test_five_overloaded_servers_keep_their_leader_and_their_clients(stack, clie
     assert_undisturbed(ensemble, client, epoch)
 
 
-@long
+@tiers.SLOWNESS
+@pytest.mark.time_limit(180)
 @pytest.mark.falconer_only("ZooKeeper waits for syncLimit, and has other log messages")
 def test_role_changes_after_a_slow_period_name_their_cause(make, client_of):
     ensemble = make(round_trip_ms=600).start()

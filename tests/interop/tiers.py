@@ -2,6 +2,10 @@
 
 import pytest
 
+RECOVERY = pytest.mark.long_only(part="recovery")
+RESOURCES = pytest.mark.long_only(part="resources")
+SLOWNESS = pytest.mark.long_only(part="slowness")
+
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--quick", action="store_true", help="leave out the tests of .ci/long, except for their samples")
@@ -9,7 +13,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "slow: runs in `.ci/long interop` instead of .ci/run")
-    config.addinivalue_line("markers", "long_only: runs in a part of .ci/long that names its file, instead of .ci/run")
+    config.addinivalue_line("markers", "long_only(part): runs in that part of .ci/long instead of .ci/run")
     config.addinivalue_line("markers", "sample(**parameters): runs in .ci/run too, for the cases with these parameters")
 
 

@@ -393,10 +393,10 @@ def open_session(port, **fields):
     return connection
 
 
-def eventually(condition, within_s=30, every_s=0.02):
-    """Waits until `condition()` is true and returns what it returned; fails after `within_s`."""
+def eventually(condition, within_s=30, every_s=0.02, describe=str):
+    """Waits until `condition()` is true and returns what it returned; fails after `within_s`, with the text of `describe()`."""
     deadline = time.monotonic() + within_s
     while not (result := condition()):
-        assert time.monotonic() < deadline, f"not within {within_s} s"
+        assert time.monotonic() < deadline, f"not within {within_s} s {describe()}"
         time.sleep(every_s)
     return result
