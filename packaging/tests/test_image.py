@@ -251,6 +251,7 @@ def test_an_override_extends_keepers_stock_values(tmp_path):
         return server.execute("clickhouse-keeper-client", "-h", "localhost", "--port=2181", "-q", text, check=check)
 
     assert query("ruok").stdout == "imok\n"
+    assert "keeper" in server.execute("/usr/bin/clickhouse", "keeper-client", "--host", "127.0.0.1", "--port", "2181", "-q", "ls").stdout
     assert query("get '/keeper/config'").stdout == "server.1=localhost:9234;participant;1\n"
     assert query("create '/a' 'b; c'; get a; ls; exists /a; rm /a; exists /a").stdout == "b; c\na zookeeper\n1\n0\n"
     assert all(query(text, check=False).returncode != 0 for text in ("get /missing", "ls /missing", "reconfig add 'x'", "get '/a"))
