@@ -27,11 +27,18 @@ tls:
   # Also accept clients without TLS, while they migrate.
   allowPlaintext: false
 
-# The jobs that change the membership when `replicas` changes.
+# The jobs that check an upgrade, and change the membership when `replicas` changes.
 scaling:
   enabled: true
   # Includes the time that new servers need to fetch the data. Helm's --timeout must be longer.
   timeoutSeconds: 240
+  # If empty, they request 10m and 32Mi, and are limited to 128Mi and the servers' CPU limit.
+  resources: {}
+  # For example, to keep out a service mesh's sidecar that would never exit.
+  podAnnotations: {}
+
+# While this is set, a server's pod that is deleted returns without its server, so that you can work on its files.
+maintenance: false
 
 persistence:
   # If false, a server loses its data with its pod. Only for tests.
@@ -69,7 +76,7 @@ backup:
   every: 1d
   size: 20Gi
   storageClassName: ""
-  # Verifying a full backup takes as much memory as the tree.
+  # Verifying a full backup takes as much memory as the tree. If empty, as for `scaling`, but with the servers' memory limit.
   resources: {}
   upload:
     # An rclone path such as `s3:my-bucket/falconer`. If empty, nothing is uploaded.
@@ -78,6 +85,8 @@ backup:
     secretName: ""
     intervalSeconds: 300
     image: rclone/rclone:1
+    # If empty, as for `scaling`, but limited to 512Mi.
+    resources: {}
 
 # Allows one eviction at a time, and none with two replicas.
 podDisruptionBudget:

@@ -97,6 +97,34 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{ end -}}
 {{- end }}
 
+{{- define "falconer.configuration" -}}
+{{ include "falconer.settings" . | trim }}
+{{- range $index, $host := include "falconer.hosts" . | fromJsonArray }}
+
+[[ensemble.servers]]
+id = {{ add1 $index }}
+host = {{ quote $host }}
+client_port = 2181
+{{- end }}
+{{- end }}
+
+{{/* Quotes text as the value of an environment variable, in which Kubernetes would expand `$`. */}}
+{{- define "falconer.literal" -}}
+{{- replace "$" "$$" . | quote -}}
+{{- end }}
+
+{{/*
+The resources of a container other than the server. Takes a list of the context, the configured resources and the default memory limit.
+A ResourceQuota rejects a pod that omits a resource which it counts, so the default has a CPU limit if the servers have one.
+*/}}
+{{- define "falconer.resources" -}}
+{{- $limits := pick (((first .).Values.resources).limits | default dict) "cpu" -}}
+{{- with last . -}}
+{{- $_ := set $limits "memory" . -}}
+{{- end -}}
+{{- index . 1 | default (dict "requests" (dict "cpu" "10m" "memory" "32Mi") "limits" $limits) | toJson -}}
+{{- end }}
+
 {{/* The parts of a pod that servers and jobs have in common. */}}
 {{- define "falconer.pod" -}}
 automountServiceAccountToken: false

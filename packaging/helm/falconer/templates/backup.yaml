@@ -53,10 +53,10 @@ spec:
           command:
             - bash
             - -c
-            - FALCONER_AUTH=digest:super:$(</run/falconer/secret/super-password) exec falconer backup "$@"
+            - |
+              {{- .Files.Get "files/backup.sh" | trim | nindent 14 }}
             - backup.sh
           args:
-            - --follow=/backup/data
             - --keep={{ $backup.keep | default "7d" }}
             - --every={{ $backup.every | default "1d" }}
             - --metrics-address=0.0.0.0:7001
@@ -67,7 +67,10 @@ spec:
           ports:
             - name: metrics
               containerPort: 7001
-          resources: {{ $backup.resources | default dict | toJson }}
+          # The port is closed while the backup fails.
+          readinessProbe:
+            httpGet: {path: /metrics, port: metrics}
+          resources: {{ include "falconer.resources" (list . $backup.resources ((.Values.resources).limits).memory) }}
           volumeMounts:
             - name: backup
               mountPath: /backup
@@ -82,13 +85,18 @@ spec:
             - -c
             - |
               trap 'exit 0' TERM
-              until [ -e /backup/data/coverage.json ]; do sleep 1; done
-              while sh /scripts/upload.sh /backup/data "$1"; do
-                  sleep "$2" & wait
+              while true; do
+                  directory=$(ls -d /backup/data /backup/since-* 2>/dev/null | tail -n 1)
+                  if [ -e "$directory/coverage.json" ]; then
+                      sh /scripts/upload.sh "$directory" "$1" || exit 1
+                      sleep "$2" & wait
+                  else
+                      sleep 1
+                  fi
               done
-              exit 1
             - upload
           args: [{{ quote $upload.remote }}, {{ $upload.intervalSeconds | default 300 | int | quote }}]
+          resources: {{ include "falconer.resources" (list . $upload.resources "512Mi") }}
           env:
             - name: HOME
               value: /tmp

@@ -7,12 +7,8 @@ metadata:
   labels:
     {{- include "falconer.labels" . | nindent 4 }}
 data:
+  # For commands in `kubectl exec`. A server takes only the server list from it.
   falconer.toml: |
-    {{- include "falconer.settings" . | trim | nindent 4 }}
-    {{- range $index, $host := include "falconer.hosts" . | fromJsonArray }}
-
-    [[ensemble.servers]]
-    id = {{ add1 $index }}
-    host = {{ quote $host }}
-    client_port = 2181
-    {{- end }}
+    {{- include "falconer.configuration" . | nindent 4 }}
+  # Tells the next upgrade whether it restarts the servers.
+  pods-checksum: {{ include "falconer.podsChecksum" . | quote }}

@@ -1,67 +1,134 @@
 {{- if .Values.scaling.enabled }}
-{{- range $mode, $hooks := dict "shrink" "pre-upgrade,pre-rollback" "match" "post-upgrade,post-rollback" }}
+{{- $name := include "falconer.name" . }}
+{{- $installed := include "falconer.installed" . | fromJson }}
+{{- $isDown := include "falconer.isDown" . }}
+{{- $hooks := dict "check" "pre-upgrade,pre-rollback" "match" "post-upgrade,post-rollback" }}
+
+{{- /* A volume from an earlier installation brings its membership with it. */}}
+{{- if and .Release.IsInstall (dig "enabled" true .Values.persistence) (lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-1" $name)) }}
+{{- $_ := set $hooks "match" "post-install,post-upgrade,post-rollback" }}
+{{- end }}
+
+{{- /* An upgrade that repairs the ensemble must not wait for its quorum, so this job then runs in the background. */}}
+{{- if and $isDown (le (include "falconer.replicas" . | int) (int $installed.spec.replicas)) }}
+{{- $_ := set $hooks "match" "" }}
+{{- end }}
+
+{{- range $job, $hook := $hooks }}
 {{- with $ }}
 ---
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ include "falconer.name" . }}-{{ $mode }}
+  {{- /* A Job runs once. Helm replaces its hooks, but `helm template`, which renders an installation, needs a new name every time. */}}
+  {{- if and $hook .Release.IsUpgrade }}
+  name: {{ $name }}-{{ $job }}
+  {{- else }}
+  name: {{ trunc 51 $name }}-{{ $job }}-{{ randAlphaNum 5 | lower }}
+  {{- end }}
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "falconer.labels" . | nindent 4 }}
+    falconer-job: {{ $job }}
   annotations:
-    helm.sh/hook: {{ $hooks }}
+    {{- if $hook }}
+    helm.sh/hook: {{ $hook }}
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed{{ if $isDown }},hook-succeeded{{ end }}
+    {{- end }}
     {{- with .Values.commonAnnotations }}
     {{- toYaml . | nindent 4 }}
     {{- end }}
 spec:
-  activeDeadlineSeconds: {{ int .Values.scaling.timeoutSeconds }}
+  # For a pod that never starts. The script ends earlier, because this deadline deletes the pod and its log.
+  activeDeadlineSeconds: {{ add .Values.scaling.timeoutSeconds 45 }}
+  {{- if $hook }}
+  ttlSecondsAfterFinished: 3600
+  {{- end }}
+  podFailurePolicy:
+    rules:
+      - action: FailJob
+        onExitCodes: {containerName: {{ $job }}, operator: In, values: [1]}
+        # The schema of Kubernetes 1.28 requires this field.
+        onPodConditions: []
   template:
     metadata:
       labels:
         {{- merge (dict "app.kubernetes.io/component" "scaling") (include "falconer.releaseLabels" . | fromYaml) (.Values.commonLabels | default dict) | toYaml | nindent 8 }}
+      annotations: {{ toJson .Values.scaling.podAnnotations }}
     spec:
       {{- include "falconer.pod" . | nindent 6 }}
+      {{- /* An account that the servers do not use yet may not exist before the upgrade. */}}
+      {{- $account := include "falconer.serviceAccountName" . }}
+      {{- if and $account (or (eq $job "match") (eq $account (dig "spec" "template" "spec" "serviceAccountName" "" $installed))) }}
+      serviceAccountName: {{ quote $account }}
+      {{- end }}
       restartPolicy: Never
+      # A job that is deleted must not go on changing the membership.
+      terminationGracePeriodSeconds: 1
       containers:
-        - name: {{ $mode }}
+        - name: {{ $job }}
           {{- include "falconer.container" . | nindent 10 }}
           command:
             - bash
             - -c
             - |
-              {{- .Files.Get "files/scale.sh" | trim | nindent 14 }}
-            - scale.sh
-          args:
-            - {{ $mode }}
-            {{- range $index, $host := include "falconer.hosts" . | fromJsonArray }}
-            - {{ printf "%d=%s:2888:3888;2181" (add1 $index) $host | quote }}
-            {{- end }}
+              {{- .Files.Get "files/ensemble.sh" | trim | nindent 14 }}
+
+              {{ .Files.Get (printf "files/%s.sh" $job) | indent 14 | trim }}
+            - {{ $job }}.sh
           env:
-            - name: FALCONER_SERVER
-              value: {{ include "falconer.connectString" . }}
+            - name: NAME
+              value: {{ quote $name }}
+            - name: NAMESPACE
+              value: {{ quote .Release.Namespace }}
+            - name: RELEASE_SELECTOR
+              value: {{ include "falconer.releaseSelector" . }}
+            - name: REPLICAS
+              value: {{ include "falconer.replicas" . | quote }}
             - name: SERVERS_DOMAIN
               value: {{ include "falconer.domain" . }}
-            - name: CLUSTER_API
-              value: kubernetes.default.svc.{{ .Values.clusterDomain }}
+            - name: TIMEOUT_SECONDS
+              value: {{ int .Values.scaling.timeoutSeconds | quote }}
+            - name: STALLED_ROLLOUT
+              value: {{ include "falconer.stalledRollout" . | quote }}
             {{- if .Values.tls.secretName }}
             {{- include "falconer.tlsEnv" . | nindent 12 }}
             - name: ALLOW_PLAINTEXT
               value: {{ quote .Values.tls.allowPlaintext }}
             {{- end }}
-          resources:
-            requests:
-              cpu: 10m
-              memory: 32Mi
-            limits:
-              memory: 128Mi
+            {{- if eq $job "check" }}
+            - name: CLUSTER_API
+              value: kubernetes.default.svc.{{ .Values.clusterDomain }}
+            - name: CONFIGURATION
+              value: {{ include "falconer.configuration" . | include "falconer.literal" }}
+            - name: HAS_EXTRA_SOURCES
+              value: {{ or .Values.extraVolumeMounts .Values.extraEnv .Values.extraEnvFrom | empty | not | quote }}
+            - name: PODS_CHECKSUM
+              value: {{ include "falconer.podsChecksum" . | quote }}
+            - name: IS_ROLLING
+              value: {{ ne (include "falconer.updateStrategy" . | fromJson).type "OnDelete" | quote }}
+            {{- if (.Values.backup).enabled }}
+            - name: BACKUP_KEEP
+              value: {{ .Values.backup.keep | default "7d" | quote }}
+            - name: BACKUP_EVERY
+              value: {{ .Values.backup.every | default "1d" | quote }}
+            {{- end }}
+            {{- end }}
+          resources: {{ include "falconer.resources" (list . .Values.scaling.resources "128Mi") }}
           volumeMounts:
+            - name: installed
+              mountPath: /run/falconer/installed
+              readOnly: true
             {{- include "falconer.secretMounts" . | nindent 12 }}
       volumes:
-        {{- /* Before Argo CD's first sync, the secrets do not exist yet. */}}
+        {{- /* Before Argo CD's first sync, none of these exist. */}}
+        - name: installed
+          configMap:
+            name: {{ $name }}
+            optional: true
         {{- range include "falconer.secretVolumes" . | fromYamlArray }}
-        {{- $_ := set .secret "optional" true }}
+        {{- $_ := set .secret "optional" (eq $job "check") }}
         - {{ toJson . }}
         {{- end }}
 {{- end }}

@@ -1,5 +1,6 @@
 {{- /* `helm upgrade --reuse-values` omits the values that the previous chart lacked. */ -}}
 {{- $stopTimeout := hasKey .Values "stopTimeoutSeconds" | ternary .Values.stopTimeoutSeconds 60 -}}
+{{- include "falconer.checkVolumeSize" . -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -16,7 +17,7 @@ spec:
     start: 1
   # Bootstrap needs all servers running. Updates still replace one pod at a time.
   podManagementPolicy: Parallel
-  updateStrategy: {{ toJson .Values.updateStrategy }}
+  updateStrategy: {{ include "falconer.updateStrategy" . }}
   minReadySeconds: 5
   selector:
     matchLabels:
@@ -25,12 +26,7 @@ spec:
     metadata:
       labels:
         {{- merge (include "falconer.serverLabels" . | fromYaml) .Values.podLabels (.Values.commonLabels | default dict) | toYaml | nindent 8 }}
-      annotations:
-        # Excludes the server list, so that scaling restarts no pod.
-        checksum/settings: {{ include "falconer.settings" . | sha256sum | quote }}
-        {{- with .Values.podAnnotations }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
+      annotations: {{ .Values.podAnnotations | default dict | toJson }}
     spec:
       {{- include "falconer.pod" . | nindent 6 }}
       terminationGracePeriodSeconds: {{ add $stopTimeout 10 }}
@@ -60,7 +56,7 @@ spec:
             - bash
             - -c
             - |
-              {{- .Files.Get "files/serve.sh" | trim | nindent 14 }}
+              {{- .Files.Get (empty .Values.maintenance | ternary "files/serve.sh" "files/maintain.sh") | trim | nindent 14 }}
             - serve.sh
           {{- if not (or (hasKey .Values.settings "threads.shards") (hasKey .Values.settings "threads.cpus")) }}
           args: [-Dthreads.cpus=$(CPUS)]
@@ -80,6 +76,8 @@ spec:
                 resourceFieldRef:
                   resource: requests.cpu
                   divisor: "1"
+            - name: CHART_SETTINGS
+              value: {{ include "falconer.settings" . | include "falconer.literal" }}
             - name: DIGEST_ALGORITHM
               value: {{ get .Values.settings "digest_auth.algorithm" | default "SHA1" | quote }}
             # For client commands in `kubectl exec`.
@@ -107,7 +105,9 @@ spec:
             "readinessProbe" (dict "httpGet" (dict "path" "/readyz" "port" "metrics") "periodSeconds" 2)
             "livenessProbe" (dict "httpGet" $live "periodSeconds" 10 "timeoutSeconds" 5)
           }}
+          {{- if or (not $.Values.maintenance) (eq $name "readinessProbe") }}
           {{ $name }}: {{ include "falconer.override" (list $probe (get $.Values $name | default dict)) }}
+          {{- end }}
           {{- end }}
           lifecycle:
             preStop:
