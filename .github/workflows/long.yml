@@ -15,8 +15,9 @@ jobs:
       parts: ${{ steps.list.outputs.parts }}
     steps:
       - uses: actions/checkout@v5
+      # The Kubernetes cluster needs cgroup v1, which these runners do not have.
       - id: list
-        run: echo "parts=$(.ci/long --list | jq -Rnc '[inputs | split(" ")[0]]')" >>"$GITHUB_OUTPUT"
+        run: echo "parts=$(.ci/long --list | jq -Rnc '[inputs | split(" ")[0]] - ["kubernetes"]')" >>"$GITHUB_OUTPUT"
 
   part:
     needs: list

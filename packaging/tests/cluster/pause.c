@@ -1,0 +1,8 @@
+/* Holds the namespaces of a pod until SIGTERM, which the first process of a namespace ignores unless it has a handler. */
+#include <signal.h>
+#include <unistd.h>
+
+int main(void) {
+    signal(SIGTERM, _exit);
+    for (;;) pause();
+}
