@@ -58,6 +58,7 @@ const RAREST: &[&str] = &[
     "leadership transferred because of a full disk",
     "learner disconnected for stalled acknowledgements",
     "learner needs a second snapshot",
+    "clients disconnected because the lease expired",
     "log segment released for a snapshot",
     "local snapshot abandoned for a peer snapshot",
     "membership record truncated",
