@@ -6,7 +6,7 @@ use crate::config::{LinkFiles, Settings};
 use crate::peer::fingerprints::SecretFingerprints;
 use falconer_auth::tls::{PeerTlsConfig, PeerTlsSession};
 use falconer_core::peer::{PeerSecretKey, TlsBinding};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::SystemTime;
 
 /// This server's peer secret and peer TLS configuration.
@@ -85,35 +85,41 @@ impl PeerCredentials {
 }
 
 /// The current credentials, shared between threads.
-pub struct SharedPeerCredentials {
-    current: Mutex<Arc<PeerCredentials>>,
-    fingerprints: Mutex<Option<SecretFingerprints>>,
+pub struct SharedPeerCredentials(Mutex<Loaded>);
+
+struct Loaded {
+    credentials: Arc<PeerCredentials>,
+    fingerprints: Option<SecretFingerprints>,
 }
 
 impl SharedPeerCredentials {
     pub fn new(credentials: PeerCredentials) -> Arc<SharedPeerCredentials> {
-        Arc::new(SharedPeerCredentials {
-            current: Mutex::new(Arc::new(credentials)),
-            fingerprints: Mutex::default(),
-        })
+        Arc::new(SharedPeerCredentials(Mutex::new(Loaded {
+            credentials: Arc::new(credentials),
+            fingerprints: None,
+        })))
+    }
+
+    fn loaded(&self) -> MutexGuard<'_, Loaded> {
+        self.0.lock().expect("lock is not poisoned")
     }
 
     pub fn set(&self, credentials: PeerCredentials) {
-        *self.current.lock().expect("lock is not poisoned") = Arc::new(credentials);
+        self.loaded().credentials = Arc::new(credentials);
     }
 
     pub(crate) fn set_fingerprints(&self, files: &LinkFiles) {
-        *self.fingerprints.lock().expect("lock is not poisoned") = files
+        self.loaded().fingerprints = files
             .secret
             .as_ref()
             .map(|secret| SecretFingerprints::of(secret.bytes(), secret.old_bytes()));
     }
 
     pub(super) fn fingerprints(&self) -> Option<SecretFingerprints> {
-        *self.fingerprints.lock().expect("lock is not poisoned")
+        self.loaded().fingerprints
     }
 
     pub fn get(&self) -> Arc<PeerCredentials> {
-        self.current.lock().expect("lock is not poisoned").clone()
+        self.loaded().credentials.clone()
     }
 }
