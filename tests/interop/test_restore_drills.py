@@ -114,7 +114,7 @@ def test_one_server_does_not_start_empty(backed_up, mistake):
     assert_waits_for(odd, ensemble, nodes)
 
 
-@pytest.mark.parametrize("order", itertools.permutations(["restored", "empty", "skipped"]), ids="-".join)
+@pytest.mark.parametrize("order", list(itertools.permutations(["restored", "empty", "skipped"])), ids="-".join)
 def test_a_second_restore_skips_a_server_with_a_longer_log(backed_up, order):
     ensemble, backup, nodes = backed_up
     restored, empty, skipped = ensemble.servers
@@ -126,7 +126,8 @@ def test_a_second_restore_skips_a_server_with_a_longer_log(backed_up, order):
     restore(backup, restored)
     for role in order:
         server = {"restored": restored, "empty": empty, "skipped": skipped}[role].spawn()
-        until(server.log, lambda server=server: "still no leader" in server.log())
+        # Either line shows that an election has had its time. Only a server that has the cause logs the first.
+        until(server.log, lambda server=server: re.search("still no leader|not serving clients: looking", server.log()))
     assert_waits_for(skipped, ensemble, nodes)
 
 
