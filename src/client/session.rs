@@ -555,6 +555,17 @@ mod tests {
     }
 
     #[test]
+    fn xids_wrap_past_the_reserved_ones() {
+        let mut session = open(0);
+        session.next_xid = i32::MAX;
+        session.send(&GET, 10, 5 * MS);
+        session.send(&GET, 11, 5 * MS);
+
+        let contexts = reply(&mut session, &[(i32::MAX, 1), (1, 1)]);
+        assert_eq!(contexts.unwrap(), [10, 11]);
+    }
+
+    #[test]
     fn replies_arrive_in_order_around_pings() {
         let mut session = open(3);
         session.tick(2007 * MS, 5000).unwrap();

@@ -372,6 +372,10 @@ impl LocalSessions {
         }
         while let Some(session) = self.next_expired(now_ms) {
             cx.expired += 1;
+            if let Some(local) = self.by_id.get(&session) {
+                cx.expiry_log
+                    .log_local(session, local.params.timeout_ms, now_ms);
+            }
             self.end(cx, session, None);
         }
     }
@@ -393,4 +397,19 @@ impl LocalSessions {
 pub(crate) fn claims_local_session(submit: &SubmitRequest<'_>) -> bool {
     // A ZooKeeper learner can send any value as a session id.
     submit.local.is_some() && is_session(submit.session)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ids_wrap_and_skip_those_in_use() {
+        let mut sessions = LocalSessions::new(1, 1000);
+        let first = sessions.next_id(3, 7, |_| false);
+
+        sessions.ids_issued = u32::MAX;
+        let mut next = || sessions.next_id(3, 7, |id| id == first);
+        assert_eq!([next(), next()], [first - 1, first + 1]);
+    }
 }

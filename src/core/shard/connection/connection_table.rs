@@ -64,8 +64,7 @@ impl ConnectionTable {
             self.slots[id.slot()].is_none(),
             "{id:?} is still in the table"
         );
-        self.free
-            .push(ConnId(id.0.wrapping_add(ConnId::new(0, 1).0)));
+        self.free.push(id.successor());
     }
 
     #[inline]
