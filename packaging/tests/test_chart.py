@@ -144,6 +144,12 @@ def test_every_installation_generates_its_own_secrets():
     assert len({*first.values(), *second.values()}) == 4
 
 
+def test_no_default_limits_the_size_of_a_backup():
+    objects = render({"tls": {"secretName": "a"}, "backup": {"enabled": True, "upload": {"remote": "a"}}})
+    pod = objects["Deployment", "falconer-backup"]["spec"]["template"]["spec"]
+    assert [container["resources"] for container in pod["containers"]] == [{}, {}]
+
+
 def test_the_resources_of_every_container_can_be_set():
     own = {"resources": {"requests": {"cpu": "2", "memory": "1Gi"}, "limits": {"memory": "1Gi"}}}
     objects = render(own | {"scaling": own, "tls": {"secretName": "a"}, "backup": own | {"enabled": True, "upload": own | {"remote": "a"}}})

@@ -32,7 +32,7 @@ scaling:
   enabled: true
   # Includes the time that new servers need to fetch the data. Helm's --timeout must be longer.
   timeoutSeconds: 240
-  # If empty, they request 10m and 32Mi, and are limited to 128Mi and the servers' CPU limit.
+  # If empty, they request 10m and 32Mi, and are limited to 128Mi, and to 100m if the servers have a CPU limit.
   resources: {}
   # For example, to keep out a service mesh's sidecar that would never exit.
   podAnnotations: {}
@@ -76,7 +76,7 @@ backup:
   every: 1d
   size: 20Gi
   storageClassName: ""
-  # Verifying a full backup takes as much memory as the tree. If empty, as for `scaling`, but with the servers' memory limit.
+  # Verifying a full backup takes as much memory as the tree.
   resources: {}
   upload:
     # An rclone path such as `s3:my-bucket/falconer`. If empty, nothing is uploaded.
@@ -85,7 +85,6 @@ backup:
     secretName: ""
     intervalSeconds: 300
     image: rclone/rclone:1
-    # If empty, as for `scaling`, but limited to 512Mi.
     resources: {}
 
 # Allows one eviction at a time, and none with two replicas.

@@ -86,6 +86,12 @@ class Namespace:
     def get(self, what):
         return json.loads(self.attempt(f"kubectl get {what} -o json").stdout)
 
+    def restrict_helm(self):
+        """Lets Helm access only the kinds of objects that the chart creates."""
+        kinds = "configmaps,secrets,services,statefulsets,jobs,poddisruptionbudgets"
+        self.run(f"kubectl create role helm --verb '*' --resource {kinds}; kubectl create rolebinding helm --role helm --user helm")
+        self.environment["HELM_KUBEASUSER"] = "helm"
+
     def install(self, flags="", chart=CHART, fails=False):
         return self.run(f"helm install falconer {chart} --set {ONE_NODE} {flags}", fails=fails)
 

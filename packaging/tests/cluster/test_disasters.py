@@ -11,13 +11,13 @@ IN_UPLOAD = "kubectl exec deploy/falconer-backup -c upload --"
 
 @contextlib.contextmanager
 def maintenance(cluster):
-    stop, start, members = examples("Recover from disaster")
+    stop, start = examples("Recover from disaster")
     cluster.run(stop)
     wait_until(lambda: len(cluster.containers()) == 3)
     yield
     cluster.run(start)
     cluster.wait_for_ensemble(3)
-    cluster.run(members)
+    cluster.run("kubectl exec falconer-1 -- falconer members")
 
 
 def test_lost_volumes(cluster, start_writer):
@@ -55,6 +55,8 @@ def test_restore_after_all_volumes_are_lost(cluster, start_writer):
     cluster.run("kubectl create quota cpu --hard limits.cpu=100")
     values = "--set tls.secretName=certificate,resources.limits.cpu=1,stopTimeoutSeconds=0"
     values += ",backup.upload.image=localhost/rclone:1,backup.upload.intervalSeconds=20"
+    for container in ("backup", "backup.upload"):
+        values += f",{container}.resources.requests.cpu=10m,{container}.resources.limits.cpu=1,{container}.resources.limits.memory=512Mi"
     cluster.install(values)
     cluster.wait_for_ensemble(3)
     writer = start_writer(**tls)
@@ -65,6 +67,11 @@ def test_restore_after_all_volumes_are_lost(cluster, start_writer):
     writer.check()
     saved = list(writer.acknowledged)
     assert wait_for_backup(cluster, saved[-1]) == "/backup/data"
+
+    # An invalid option has the same exit code as another ensemble, but must not begin a new backup.
+    cluster.upgrade("--no-hooks --set backup.keep=long")
+    wait_until(lambda: cluster.attempt("kubectl logs deploy/falconer-backup -c backup").stdout.count("'long'") >= 3)
+    assert "since-" not in cluster.run(f"{IN_BACKUP} ls /backup")
 
     cluster.uninstall()
     cluster.lose_volumes(1, 2, 3)

@@ -4,12 +4,17 @@ import yaml
 from namespace import CHART, ONE_NODE, ROOT, examples, wait_until
 
 
+def wait_for_advice(cluster, advice):
+    logs = examples("Scale")[1]
+    wait_until(lambda: advice in cluster.attempt(logs).stdout)
+
+
 def test_scale_and_grow_the_volumes_without_a_restart(cluster, start_writer):
     cluster.install("--set replicas=1,serviceAccount.create=true")
     cluster.wait_for_ensemble(1)
     writer, first = start_writer(), cluster.containers()[1]
 
-    cluster.run(*examples("Scale"))
+    cluster.run(examples("Scale")[0])
     assert cluster.voters() == [1, 2, 3, 4, 5]
     # The last two steps remove a majority, and then reuse the volumes of removed servers.
     for replicas in (3, 1, 3):
@@ -28,7 +33,10 @@ def test_scale_and_grow_the_volumes_without_a_restart(cluster, start_writer):
 
 def test_helm_template(cluster, start_writer):
     cluster.run("kubectl create secret generic own --from-literal peer-secret=$(openssl rand -hex 32) --from-literal super-password=a")
-    flags = f"--set {ONE_NODE},existingSecret=own"
+    flags = f"--set {ONE_NODE},existingSecret=own,stopTimeoutSeconds=0"
+
+    def apply(replicas):
+        cluster.run(f"helm template falconer {CHART} {flags},replicas={replicas} | kubectl apply -f -")
 
     def check_and_apply(replicas):
         (cluster.directory / "values.yaml").write_text(f"replicas: {replicas}")
@@ -40,14 +48,28 @@ def test_helm_template(cluster, start_writer):
     writer = start_writer()
 
     for replicas in (5, 3):
-        cluster.run(f"helm template falconer {CHART} {flags},replicas={replicas} | kubectl apply -f -")
+        apply(replicas)
         cluster.wait_for_ensemble(replicas)
 
     check_and_apply(1)
     writer.check()
 
+    # Without the check first, the pods usually stop before a job can remove them. On a cordoned node they always do.
+    check_and_apply(3)
+    cluster.run("kubectl cordon node")
+    try:
+        apply(1)
+        wait_until(lambda: len(cluster.pods()) == 1)
+    finally:
+        cluster.run("kubectl uncordon node")
+    wait_for_advice(cluster, "--set replicas=3")
+    apply(3)
+    cluster.wait_for_ensemble(3)
+    writer.check_nodes(list(writer.acknowledged))
+
 
 def test_install_over_kept_volumes(cluster, start_writer):
+    cluster.restrict_helm()
     cluster.install("--set replicas=1")
     cluster.wait_for_ensemble(1)
     writer = start_writer()
@@ -55,13 +77,28 @@ def test_install_over_kept_volumes(cluster, start_writer):
 
     cluster.uninstall()
     cluster.install("--set stopTimeoutSeconds=0")
-    assert cluster.voters() == [1, 2, 3]
+    cluster.wait_for_ensemble(3)
 
     cluster.uninstall()
-    assert "--set replicas=3" in cluster.install("--set replicas=1", fails=True)
+    cluster.install("--set replicas=1")
+    wait_for_advice(cluster, "--set replicas=3")
     cluster.upgrade("--set replicas=3")
     cluster.wait_for_ensemble(3)
     writer.check_nodes(list(writer.acknowledged))
+
+
+def test_scaling_down_right_after_the_installation(cluster, start_writer):
+    cluster.install("--wait")
+    cluster.upgrade("--set replicas=1")
+    cluster.wait_for_ensemble(1)
+    start_writer().check()
+
+
+def test_an_installation_does_not_depend_on_its_job_connecting(cluster):
+    cluster.create_certificate()
+    # The certificate lacks this name.
+    cluster.install("--set replicas=1,tls.secretName=certificate,fullnameOverride=other --wait --wait-for-jobs")
+    wait_for_advice(cluster, "The voters match")
 
 
 def test_the_plain_manifest(cluster, start_writer):

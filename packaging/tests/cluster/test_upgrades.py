@@ -76,7 +76,7 @@ def test_bad_values_reach_no_pod(cluster, start_writer):
         ("--set tls.secretName=missing", "tls.crt"),
         ("--set tls.secretName=certificate,backup.enabled=true,backup.keep=long", "backup.keep"),
         ("--set persistence.size=50Gi", "--cascade=orphan"),
-        ("--set image.tag=wrong,scaling.timeoutSeconds=1", "falconer-check"),
+        ("--set image.tag=wrong --timeout 20s", "falconer-pull-image"),
     ]:
         assert message in cluster.upgrade(flags, fails=True)
     assert cluster.containers() == containers and cluster.get("configmap falconer") == config

@@ -4,7 +4,10 @@
 # later ensemble gets /backup/since-TIME. No directory is ever renamed: an upload may be reading it.
 set -u
 shopt -s nullglob
-errors=/dev/shm/errors
+export FALCONER_AUTH
+
+# Succeeds if the options and the TLS files are valid.
+is_configured() { falconer backup "$@" --help && falconer whoami; } &>/dev/null
 
 trap 'kill $(jobs -p); wait; exit 0' TERM
 
@@ -12,13 +15,17 @@ while true; do
     directories=(/backup/data /backup/since-*)
     directory=${directories[-1]}
 
-    FALCONER_AUTH=digest:super:$(</run/falconer/secret/super-password) falconer backup --follow="$directory" "$@" 2> >(tee $errors >&2) &
+    FALCONER_AUTH=digest:super:$(</run/falconer/secret/super-password)
+    falconer backup --follow="$directory" "$@" &
     wait $!
-    sleep 5 &
-    wait $!
+    exit_code=$?
 
-    if grep -q 'use a new directory' $errors; then
+    # With a valid configuration, code 2 means that the directory belongs to another ensemble.
+    if ((exit_code == 2)) && [[ -e $directory/coverage.json ]] && is_configured "$@"; then
         echo "warning: the servers do not continue the backup in $directory. It is kept, and a new backup begins beside it" >&2
         mkdir -m 700 "/backup/since-$(date -u +%Y%m%dT%H%M%SZ)"
     fi
+
+    sleep 5 &
+    wait $!
 done

@@ -1,8 +1,6 @@
 # Runs before an upgrade or a rollback. Rejects a change that would harm the running servers, and then removes the servers that the
 # release no longer has, while their pods still contribute to the quorum.
 
-# The release's ConfigMap, which the upgrade has not changed yet.
-installed=/run/falconer/installed
 # Longer than DNS caches keep the previous address of a pod.
 settle_seconds=45
 
@@ -41,9 +39,6 @@ check_secrets() {
 # The headless service names every running pod, ready or not. A name server that fails must not look like a release without pods, so the
 # cluster's own name has to resolve.
 has_no_pods() { getent hosts "$CLUSTER_API" >/dev/null && ! getent hosts "$SERVERS_DOMAIN" >/dev/null; }
-
-# A network policy may close the metrics port.
-is_serving() { has_quorum "$installed_replicas" || as_super config --timeout 3; }
 
 # Succeeds if the surplus servers never became voters, as after a failed installation.
 can_shrink_without_quorum() {
@@ -85,11 +80,11 @@ check_settings
 # Argo CD also runs this hook before the first sync.
 [[ ! -e $installed/falconer.toml ]] && has_no_pods && exit 0
 
-installed_replicas=$(grep -sc '^\[\[ensemble.servers' $installed/falconer.toml) || installed_replicas=$REPLICAS
+installed_replicas=$(count_installed_servers) || installed_replicas=$REPLICAS
 kept_replicas=$((REPLICAS < installed_replicas ? REPLICAS : installed_replicas))
 use_servers "$kept_replicas"
 
-if ! retry $((REPLICAS < installed_replicas ? settle_seconds : 5)) is_serving; then
+if ! retry $((REPLICAS < installed_replicas ? settle_seconds : 5)) is_serving "$installed_replicas"; then
     if ((REPLICAS < installed_replicas)) && ! can_shrink_without_quorum; then
         fail "cannot remove servers, because no server is ready" "nothing was changed; first repair the release with replicas=$installed_replicas"
     fi

@@ -1,6 +1,11 @@
 # What check.sh and match.sh share. The job's environment describes the release as it is about to be.
 set -uo pipefail
 
+# The release's ConfigMap.
+installed=/run/falconer/installed
+
+count_installed_servers() { grep -sc '^\[\[ensemble.servers' $installed/falconer.toml; }
+
 host() { echo "$NAME-$1.$SERVERS_DOMAIN"; }
 
 # Directs `falconer` commands to the first $1 servers.
@@ -18,7 +23,9 @@ fail() {
 }
 
 # The metrics port needs no credentials, which the upgrade may be changing.
-is_ready() { curl --silent --fail --noproxy '*' --max-time 3 --output /dev/null "http://$(host "$1"):7000/readyz"; }
+http_get() { curl --silent --fail --noproxy '*' --max-time 3 "http://$(host "$1"):7000$2"; }
+
+is_ready() { http_get "$1" /readyz >/dev/null; }
 
 # Succeeds if one of the first $1 servers is ready.
 has_quorum() {
@@ -37,6 +44,9 @@ as_super() {
     # The running servers do not have TLS yet if this upgrade enables it.
     [[ ${ALLOW_PLAINTEXT:-} = true ]] && env -u FALCONER_TLS_CA -u FALCONER_TLS_CERT -u FALCONER_TLS_KEY falconer "$@"
 }
+
+# Like has_quorum, but also works if a network policy closes the metrics port.
+is_serving() { has_quorum "$1" || as_super config --timeout 3; }
 
 # Prints the ids of the servers that the input lists and the release does not.
 surplus_servers() { grep -oP 'server\.\K\d+(?==)' | sort -nu | grep -vxFf <(seq "$REPLICAS"); }

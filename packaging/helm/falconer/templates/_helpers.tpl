@@ -113,16 +113,13 @@ client_port = 2181
 {{- replace "$" "$$" . | quote -}}
 {{- end }}
 
-{{/*
-The resources of a container other than the server. Takes a list of the context, the configured resources and the default memory limit.
-A ResourceQuota rejects a pod that omits a resource which it counts, so the default has a CPU limit if the servers have one.
-*/}}
-{{- define "falconer.resources" -}}
-{{- $limits := pick (((first .).Values.resources).limits | default dict) "cpu" -}}
-{{- with last . -}}
-{{- $_ := set $limits "memory" . -}}
+{{- define "falconer.jobResources" -}}
+{{- $limits := dict "memory" "128Mi" -}}
+{{- /* If the servers have a CPU limit, a ResourceQuota may require one of every pod. */ -}}
+{{- if ((.Values.resources).limits).cpu -}}
+{{- $_ := set $limits "cpu" "100m" -}}
 {{- end -}}
-{{- index . 1 | default (dict "requests" (dict "cpu" "10m" "memory" "32Mi") "limits" $limits) | toJson -}}
+{{- .Values.scaling.resources | default (dict "requests" (dict "cpu" "10m" "memory" "32Mi") "limits" $limits) | toJson -}}
 {{- end }}
 
 {{/* The parts of a pod that servers and jobs have in common. */}}

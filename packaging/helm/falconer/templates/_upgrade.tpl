@@ -10,6 +10,19 @@
 {{- end -}}
 {{- end }}
 
+{{/* Not empty if this upgrade changes the servers' image. */}}
+{{- define "falconer.hasNewImage" -}}
+{{- $new := (include "falconer.container" . | fromYaml).image -}}
+{{- range dig "spec" "template" "spec" "containers" list (include "falconer.installed" . | fromJson) -}}
+{{- if and $.Release.IsUpgrade (eq .name "falconer") (ne .image $new) }}true{{ end -}}
+{{- end -}}
+{{- end }}
+
+{{/* Not empty in `helm install`. `helm template` also renders an installation, but cannot see the ConfigMap that every namespace has. */}}
+{{- define "falconer.isHelmInstall" -}}
+{{- if and .Release.IsInstall (lookup "v1" "ConfigMap" .Release.Namespace "kube-root-ca.crt") }}true{{ end -}}
+{{- end }}
+
 {{- define "falconer.releaseSelector" -}}
 app.kubernetes.io/instance={{ .Release.Name }},app.kubernetes.io/name=falconer
 {{- end }}

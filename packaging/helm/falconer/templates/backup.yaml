@@ -70,7 +70,7 @@ spec:
           # The port is closed while the backup fails.
           readinessProbe:
             httpGet: {path: /metrics, port: metrics}
-          resources: {{ include "falconer.resources" (list . $backup.resources ((.Values.resources).limits).memory) }}
+          resources: {{ $backup.resources | default dict | toJson }}
           volumeMounts:
             - name: backup
               mountPath: /backup
@@ -96,7 +96,7 @@ spec:
               done
             - upload
           args: [{{ quote $upload.remote }}, {{ $upload.intervalSeconds | default 300 | int | quote }}]
-          resources: {{ include "falconer.resources" (list . $upload.resources "512Mi") }}
+          resources: {{ $upload.resources | default dict | toJson }}
           env:
             - name: HOME
               value: /tmp

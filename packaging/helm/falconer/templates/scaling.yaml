@@ -2,19 +2,29 @@
 {{- $name := include "falconer.name" . }}
 {{- $installed := include "falconer.installed" . | fromJson }}
 {{- $isDown := include "falconer.isDown" . }}
-{{- $hooks := dict "check" "pre-upgrade,pre-rollback" "match" "post-upgrade,post-rollback" }}
-
-{{- /* A volume from an earlier installation brings its membership with it. */}}
-{{- if and .Release.IsInstall (dig "enabled" true .Values.persistence) (lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-1" $name)) }}
-{{- $_ := set $hooks "match" "post-install,post-upgrade,post-rollback" }}
-{{- end }}
+{{- $check := dict "name" "check" "hook" "pre-upgrade,pre-rollback" }}
+{{- $match := dict "name" "match" "hook" "post-upgrade,post-rollback" }}
+{{- $jobs := list $check $match }}
 
 {{- /* An upgrade that repairs the ensemble must not wait for its quorum, so this job then runs in the background. */}}
 {{- if and $isDown (le (include "falconer.replicas" . | int) (int $installed.spec.replicas)) }}
-{{- $_ := set $hooks "match" "" }}
+{{- $_ := unset $match "hook" }}
 {{- end }}
 
-{{- range $job, $hook := $hooks }}
+{{- /* Kept volumes bring their membership with them. Helm may lack the permission to look for them, so every installation gets the job. */}}
+{{- if include "falconer.isHelmInstall" . }}
+{{- $jobs = append $jobs (dict "name" "match") }}
+{{- end }}
+
+{{- /* Of a job that cannot start, Helm prints only the name, so this name is the reason. A shorter deadline would reject slow pulls. */}}
+{{- if include "falconer.hasNewImage" . }}
+{{- $jobs = append $jobs (dict "name" "pull-image" "hook" "pre-upgrade") }}
+{{- end }}
+
+{{- range $jobs }}
+{{- $job := .name }}
+{{- $hook := .hook }}
+{{- $script := $.Files.Get (printf "files/%s.sh" $job) }}
 {{- with $ }}
 ---
 apiVersion: batch/v1
@@ -22,7 +32,7 @@ kind: Job
 metadata:
   {{- /* A Job runs once. Helm replaces its hooks, but `helm template`, which renders an installation, needs a new name every time. */}}
   {{- if and $hook .Release.IsUpgrade }}
-  name: {{ $name }}-{{ $job }}
+  name: {{ trunc (sub 62 (len $job) | int) $name }}-{{ $job }}
   {{- else }}
   name: {{ trunc 51 $name }}-{{ $job }}-{{ randAlphaNum 5 | lower }}
   {{- end }}
@@ -33,6 +43,9 @@ metadata:
   annotations:
     {{- if $hook }}
     helm.sh/hook: {{ $hook }}
+    {{- if not $script }}
+    helm.sh/hook-weight: "-1"
+    {{- end }}
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-output-log-policy: hook-failed{{ if $isDown }},hook-succeeded{{ end }}
     {{- end }}
@@ -40,9 +53,9 @@ metadata:
     {{- toYaml . | nindent 4 }}
     {{- end }}
 spec:
-  # For a pod that never starts. The script ends earlier, because this deadline deletes the pod and its log.
-  activeDeadlineSeconds: {{ add .Values.scaling.timeoutSeconds 45 }}
   {{- if $hook }}
+  # For a pod that never starts. A script ends earlier, because this deadline deletes the pod and its log.
+  activeDeadlineSeconds: {{ add .Values.scaling.timeoutSeconds (empty $script | ternary 0 45) }}
   ttlSecondsAfterFinished: 3600
   {{- end }}
   podFailurePolicy:
@@ -54,7 +67,7 @@ spec:
   template:
     metadata:
       labels:
-        {{- merge (dict "app.kubernetes.io/component" "scaling") (include "falconer.releaseLabels" . | fromYaml) (.Values.commonLabels | default dict) | toYaml | nindent 8 }}
+        {{- merge (dict "app.kubernetes.io/component" "scaling" "falconer-job" $job) (include "falconer.releaseLabels" . | fromYaml) (.Values.commonLabels | default dict) | toYaml | nindent 8 }}
       annotations: {{ toJson .Values.scaling.podAnnotations }}
     spec:
       {{- include "falconer.pod" . | nindent 6 }}
@@ -75,7 +88,7 @@ spec:
             - |
               {{- .Files.Get "files/ensemble.sh" | trim | nindent 14 }}
 
-              {{ .Files.Get (printf "files/%s.sh" $job) | indent 14 | trim }}
+              {{ $script | indent 14 | trim }}
             - {{ $job }}.sh
           env:
             - name: NAME
@@ -97,6 +110,10 @@ spec:
             - name: ALLOW_PLAINTEXT
               value: {{ quote .Values.tls.allowPlaintext }}
             {{- end }}
+            {{- if not $hook }}
+            - name: IN_BACKGROUND
+              value: "true"
+            {{- end }}
             {{- if eq $job "check" }}
             - name: CLUSTER_API
               value: kubernetes.default.svc.{{ .Values.clusterDomain }}
@@ -115,7 +132,7 @@ spec:
               value: {{ .Values.backup.every | default "1d" | quote }}
             {{- end }}
             {{- end }}
-          resources: {{ include "falconer.resources" (list . .Values.scaling.resources "128Mi") }}
+          resources: {{ include "falconer.jobResources" . }}
           volumeMounts:
             - name: installed
               mountPath: /run/falconer/installed
@@ -128,7 +145,7 @@ spec:
             name: {{ $name }}
             optional: true
         {{- range include "falconer.secretVolumes" . | fromYamlArray }}
-        {{- $_ := set .secret "optional" (eq $job "check") }}
+        {{- $_ := set .secret "optional" (ne $job "match") }}
         - {{ toJson . }}
         {{- end }}
 {{- end }}
