@@ -26,7 +26,7 @@ pub struct ClientOptions {
     #[command(flatten)]
     format: OutputFormat,
     #[command(flatten)]
-    to: ConnectOptions,
+    connect: ConnectOptions,
 }
 
 impl Client {
@@ -35,16 +35,19 @@ impl Client {
         if let ClientCommand::Cp(cp) = &self.command
             && cp.names_both_servers()
         {
-            return cp.run_between(&self.options.to.access()?, self.options.to.timeout_s());
+            return cp.run_between(
+                &self.options.connect.access()?,
+                self.options.connect.timeout_s(),
+            );
         }
         let mut out = CommandOutput::new(self.options.format.json, false);
         if let ClientCommand::LogLevel(level) = &self.command {
-            let to = &self.options.to;
-            let timeout = Duration::from_secs(to.timeout_s().into());
-            return level.change(to.server(), &to.access()?, timeout, &mut out);
+            let connect = &self.options.connect;
+            let timeout = Duration::from_secs(connect.timeout_s().into());
+            return level.change(connect.server(), &connect.access()?, timeout, &mut out);
         }
 
-        let mut connection = self.options.to.open()?;
+        let mut connection = self.options.connect.open()?;
         let done = self.command.run(&mut connection, &mut out);
         let done = explain(done, &mut connection).and(out.flush().map_err(CliError::from));
         connection.close();
@@ -55,12 +58,12 @@ impl Client {
 /// Reports a missing node as a missing chroot if the chroot itself does not exist.
 pub(crate) fn explain(
     done: Result<(), CliError>,
-    to: &mut ClientConnection,
+    connection: &mut ClientConnection,
 ) -> Result<(), CliError> {
-    let root = to.chroot().to_owned();
+    let root = connection.chroot().to_owned();
     match done {
         Err(error) if error.is(Code::NO_NODE) && !root.is_empty() => {
-            match to.call(
+            match connection.call(
                 &Request::Exists {
                     path: root.as_str().into(),
                     watch: false,

@@ -41,13 +41,16 @@ pub(crate) fn print(
 
 /// Waits for a one-shot watch to fire and prints the event. Returns immediately in the shell, which
 /// prints events asynchronously.
-pub(crate) fn wait(to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
+pub(crate) fn wait(
+    connection: &mut ClientConnection,
+    out: &mut CommandOutput,
+) -> Result<(), CliError> {
     if out.shell {
         return Ok(());
     }
     out.flush()?;
     loop {
-        match to.next_event(None) {
+        match connection.next_event(None) {
             Some(SessionEvent::Watch { kind, path }) => return print(name(kind), &path, out),
             Some(SessionEvent::Broken) => return Err(CliError::Closed),
             Some(SessionEvent::Expired) | None => return Err(CliError::Expired),

@@ -70,7 +70,7 @@ pub struct Restore {
     #[command(flatten)]
     admin: AdminPort,
     #[command(flatten)]
-    to: ConnectOptions,
+    connect: ConnectOptions,
 }
 
 /// The value of `--at`.
@@ -127,11 +127,14 @@ impl Restore {
             .map_err(|error| with_restorable_ranges(&archive, error))?;
         let mut out = CommandOutput::new(self.format.json, false);
         if let Some(path) = &self.path {
-            self.admin
-                .check_agrees(self.to.server(), &self.to.access()?, self.timeout())?;
-            let mut to = self.to.open()?;
-            let done = subtree::run(&mut to, &mut out, &past.state, path, &self.live);
-            to.close();
+            self.admin.check_agrees(
+                self.connect.server(),
+                &self.connect.access()?,
+                self.timeout(),
+            )?;
+            let mut connection = self.connect.open()?;
+            let done = subtree::run(&mut connection, &mut out, &past.state, path, &self.live);
+            connection.close();
             return done;
         }
         if self.everything {
@@ -142,7 +145,7 @@ impl Restore {
     }
 
     fn timeout(&self) -> Duration {
-        Duration::from_secs(self.to.timeout_s().into())
+        Duration::from_secs(self.connect.timeout_s().into())
     }
 
     fn make_data_dir(
@@ -277,9 +280,11 @@ impl Restore {
         let when = past
             .time_ms
             .map_or(String::new(), |ms| format!(", {} UTC", utc(ms)));
-        let mut access = self.to.access()?;
+        let mut access = self.connect.access()?;
         choose_credentials(&self.typed, &mut access);
-        let http = self.admin.open(self.to.server(), &access, self.timeout())?;
+        let http = self
+            .admin
+            .open(self.connect.server(), &access, self.timeout())?;
         if !http.chroot().is_empty() {
             let chroot = http.chroot();
             return Err(CliError::Usage(format!(
@@ -292,7 +297,7 @@ impl Restore {
         let target = match &server {
             Ok(server) => describe_ensemble(&server.address, &server.admin.status),
             Err(CliError::NoServer(_))
-                if is_preview && !self.admin.names_target(self.to.server(), &access) =>
+                if is_preview && !self.admin.names_target(self.connect.server(), &access) =>
             {
                 "the ensemble at the default address, which does not respond".into()
             }

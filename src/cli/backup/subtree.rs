@@ -59,18 +59,24 @@ struct LiveSubtree {
 
 /// Makes the subtree at `root` equal to the one in `past`, and restores its missing ancestors.
 pub(super) fn run(
-    to: &mut ClientConnection,
+    connection: &mut ClientConnection,
     out: &mut CommandOutput,
     past: &TreeView,
     root: &str,
     options: &LiveRestoreOptions,
 ) -> Result<(), CliError> {
-    let top = past.find(&to.full_path(root)).ok_or_else(|| {
+    let top = past.find(&connection.full_path(root)).ok_or_else(|| {
         CliError::Failed(format!("{root} does not exist in the backup at that point"))
     })?;
-    if must_change_above_chroot(to, past)? {
-        let mut whole_tree = to.without_chroot()?;
-        let done = run(&mut whole_tree, out, past, &to.full_path(root), options);
+    if must_change_above_chroot(connection, past)? {
+        let mut whole_tree = connection.without_chroot()?;
+        let done = run(
+            &mut whole_tree,
+            out,
+            past,
+            &connection.full_path(root),
+            options,
+        );
         whole_tree.close();
         return done;
     }
@@ -80,8 +86,8 @@ pub(super) fn run(
             "cannot restore {root}: it is ephemeral in the backup, or reserved for the server"
         )));
     }
-    let (mut plan, mut counter_gaps) = compare(wanted, LiveSubtree::read(to, root)?)?;
-    let ancestors = AncestorChanges::read(to, past, root)?;
+    let (mut plan, mut counter_gaps) = compare(wanted, LiveSubtree::read(connection, root)?)?;
+    let ancestors = AncestorChanges::read(connection, past, root)?;
     plan.create.splice(0..0, ancestors.missing);
     counter_gaps.extend(ancestors.counter_gaps);
     plan.plan_counters(counter_gaps, &options.counters)?;
@@ -95,10 +101,10 @@ pub(super) fn run(
         return plan.show(out);
     }
     if !options.yes {
-        confirm_on(to, &summary, out)?;
+        confirm_on(connection, &summary, out)?;
     }
     let mut progress = NodeProgress::new("changed", 0);
-    let failure = match plan.execute(to, options.in_steps, &mut progress) {
+    let failure = match plan.execute(connection, options.in_steps, &mut progress) {
         Ok(None) => None,
         Ok(Some(rejected)) => Some(explain(&rejected, progress.done())),
         Err(error) => Some(progress.stopped(error)),
@@ -146,24 +152,27 @@ fn entry_of(past: &TreeView, node: NodeRef<'_>, path: String) -> SubtreeEntry {
 }
 
 /// Returns whether the parent of the chroot is missing, or would issue the chroot's name again.
-fn must_change_above_chroot(to: &mut ClientConnection, past: &TreeView) -> Result<bool, CliError> {
-    let chroot = to.chroot().to_owned();
+fn must_change_above_chroot(
+    connection: &mut ClientConnection,
+    past: &TreeView,
+) -> Result<bool, CliError> {
+    let chroot = connection.chroot().to_owned();
     let Some((path, node)) = parent(&chroot).and_then(|path| Some((path, past.find(path)?))) else {
         return Ok(false);
     };
-    Ok(live_counter(to, path, node.creates())?
+    Ok(live_counter(connection, path, node.creates())?
         .is_none_or(|live| would_reissue(&chroot, live, node.creates())))
 }
 
 /// Returns the counter of an ancestor, or `None` if it is missing. A user needs no permission on
 /// the ancestors of a subtree, so one that cannot be read is taken to have `past_counter`.
 fn live_counter(
-    to: &mut ClientConnection,
+    connection: &mut ClientConnection,
     full_path: &str,
     past_counter: u32,
 ) -> Result<Option<u32>, CliError> {
-    let with_types = reports_types(to)?;
-    match stats(to, &[full_path.into()], with_types) {
+    let with_types = reports_types(connection)?;
+    match stats(connection, &[full_path.into()], with_types) {
         Err(error) if error.is(Code::NO_AUTH) => Ok(Some(past_counter)),
         stats => Ok(stats?[0].as_ref().map(counter)),
     }
@@ -185,14 +194,14 @@ struct AncestorChanges {
 
 impl AncestorChanges {
     fn read(
-        to: &mut ClientConnection,
+        connection: &mut ClientConnection,
         past: &TreeView,
         root: &str,
     ) -> Result<AncestorChanges, CliError> {
         let mut changes = AncestorChanges::default();
         let mut below = root;
         while let Some(path) = parent(below) {
-            let full_path = to.full_path(path);
+            let full_path = connection.full_path(path);
             let entry = entry_of(
                 past,
                 past.find(&full_path)
@@ -200,7 +209,7 @@ impl AncestorChanges {
                 path.into(),
             );
             let past_counter = entry.next_sequence.unwrap_or(0);
-            match live_counter(to, &full_path, past_counter)? {
+            match live_counter(connection, &full_path, past_counter)? {
                 Some(live) if would_reissue(below, live, past_counter) => {
                     changes
                         .counter_gaps
@@ -222,11 +231,11 @@ impl AncestorChanges {
 
 impl LiveSubtree {
     /// The result is empty if `root` does not exist.
-    fn read(to: &mut ClientConnection, root: &str) -> Result<LiveSubtree, CliError> {
+    fn read(connection: &mut ClientConnection, root: &str) -> Result<LiveSubtree, CliError> {
         let mut subtree = Subtree::default();
-        let has_types = reports_types(to)?;
+        let has_types = reports_types(connection)?;
         match subtree.read(
-            to,
+            connection,
             root,
             true,
             NodeParts {

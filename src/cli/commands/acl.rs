@@ -34,10 +34,14 @@ struct AclJson<'a> {
 }
 
 impl RunCommand for GetAcl {
-    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
-        let reply = to.call(
+    fn run(
+        &self,
+        connection: &mut ClientConnection,
+        out: &mut CommandOutput,
+    ) -> Result<(), CliError> {
+        let reply = connection.call(
             &Request::GetAcl {
-                path: to.full_path(&self.path).into(),
+                path: connection.full_path(&self.path).into(),
             },
             &self.path,
         )?;
@@ -91,16 +95,20 @@ struct AclChangeJson<'a> {
 }
 
 impl RunCommand for SetAcl {
-    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
+    fn run(
+        &self,
+        connection: &mut ClientConnection,
+        out: &mut CommandOutput,
+    ) -> Result<(), CliError> {
         let levels = if self.recursive { usize::MAX } else { 0 };
         let walk = SubtreeWalk::from(&self.path)
             .without_system()
             .down_to(levels);
         match (self.confirmation.dry_run, self.recursive) {
-            (true, _) => walk.print(to, out),
-            (false, true) => self.set_subtree(walk, to, out),
+            (true, _) => walk.print(connection, out),
+            (false, true) => self.set_subtree(walk, connection, out),
             (false, false) => {
-                let reply = to.call(&self.request(&self.path, to), &self.path)?;
+                let reply = connection.call(&self.request(&self.path, connection), &self.path)?;
                 if self.stat {
                     out.stat(&self.path, &reply.reply().stat()?)
                 } else {
@@ -112,9 +120,9 @@ impl RunCommand for SetAcl {
 }
 
 impl SetAcl {
-    fn request(&self, path: &str, to: &ClientConnection) -> Request<'_> {
+    fn request(&self, path: &str, connection: &ClientConnection) -> Request<'_> {
         Request::SetAcl {
-            path: to.full_path(path).into(),
+            path: connection.full_path(path).into(),
             acl: self.acl.list(),
             version: self.version,
         }
@@ -123,20 +131,20 @@ impl SetAcl {
     fn set_subtree(
         &self,
         walk: SubtreeWalk,
-        to: &mut ClientConnection,
+        connection: &mut ClientConnection,
         out: &mut CommandOutput,
     ) -> Result<(), CliError> {
         let path = &self.path;
-        let total = walk::count(to, path)?;
+        let total = walk::count(connection, path)?;
         self.confirmation.confirm_nodes(
-            to,
+            connection,
             std::slice::from_ref(path),
             total,
             "get the new ACL",
             out,
         )?;
         let mut progress = NodeProgress::new("changed", total);
-        self.set_all(walk, to, out, &mut progress)
+        self.set_all(walk, connection, out, &mut progress)
             .map_err(|error| progress.stopped(error))?;
         let nodes_changed = progress.done();
         out.result(
@@ -151,25 +159,27 @@ impl SetAcl {
     fn set_all(
         &self,
         mut walk: SubtreeWalk,
-        to: &mut ClientConnection,
+        connection: &mut ClientConnection,
         out: &mut CommandOutput,
         progress: &mut NodeProgress,
     ) -> Result<(), CliError> {
         // List the whole subtree first, so that an unreadable node fails the command before
         // anything changes.
         let mut paths = Vec::new();
-        while let Some(step) = walk.next(to)? {
+        while let Some(step) = walk.next(connection)? {
             if let WalkStep::Node(node) = step {
                 paths.push(node.path);
             }
             progress.add(0)?;
         }
         for paths in paths.chunks(WINDOW) {
-            let requests: Vec<Request<'_>> =
-                paths.iter().map(|path| self.request(path, to)).collect();
+            let requests: Vec<Request<'_>> = paths
+                .iter()
+                .map(|path| self.request(path, connection))
+                .collect();
             let mut changed = 0;
             let mut rejection = Ok(());
-            for (path, reply) in paths.iter().zip(to.call_all(&requests)?) {
+            for (path, reply) in paths.iter().zip(connection.call_all(&requests)?) {
                 match reply.checked(path) {
                     Ok(reply) => {
                         changed += 1;

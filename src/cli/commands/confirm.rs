@@ -24,7 +24,7 @@ impl ConfirmOptions {
     /// in "be deleted".
     pub(super) fn confirm_nodes(
         &self,
-        to: &ClientConnection,
+        connection: &ClientConnection,
         paths: &[String],
         nodes: u64,
         effect: &str,
@@ -39,20 +39,24 @@ impl ConfirmOptions {
         } else {
             &paths.join(" ")
         };
-        self.confirm(to, &format!("{what}: {nodes} nodes will {effect}"), out)
+        self.confirm(
+            connection,
+            &format!("{what}: {nodes} nodes will {effect}"),
+            out,
+        )
     }
 
     /// Succeeds if the user agrees to `change`.
     pub(super) fn confirm(
         &self,
-        to: &ClientConnection,
+        connection: &ClientConnection,
         change: &str,
         out: &mut CommandOutput,
     ) -> Result<(), CliError> {
         if self.yes {
             Ok(())
         } else {
-            confirm_on(to, change, out)
+            confirm_on(connection, change, out)
         }
     }
 }

@@ -37,23 +37,27 @@ pub struct Cp {
 }
 
 impl RunCommand for Cp {
-    fn run(&self, to: &mut ClientConnection, _: &mut CommandOutput) -> Result<(), CliError> {
+    fn run(
+        &self,
+        connection: &mut ClientConnection,
+        _: &mut CommandOutput,
+    ) -> Result<(), CliError> {
         let mut elsewhere = self
             .target
             .server
             .as_deref()
-            .map(|server| to.another(Some(server)))
+            .map(|server| connection.another(Some(server)))
             .transpose()?;
         let entries = match self.source.server.as_deref() {
-            None => self.read(to),
-            server => to
+            None => self.read(connection),
+            server => connection
                 .another(server)
                 .and_then(|from| closing(from, |from| self.read(from))),
         };
-        let done =
-            entries.and_then(|entries| self.write(elsewhere.as_mut().unwrap_or(to), entries));
-        if let Some(connection) = elsewhere {
-            connection.close();
+        let done = entries
+            .and_then(|entries| self.write(elsewhere.as_mut().unwrap_or(connection), entries));
+        if let Some(other) = elsewhere {
+            other.close();
         }
         done
     }
@@ -175,14 +179,18 @@ pub struct Dump {
 }
 
 impl RunCommand for Dump {
-    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
+    fn run(
+        &self,
+        connection: &mut ClientConnection,
+        out: &mut CommandOutput,
+    ) -> Result<(), CliError> {
         if self.archive && out.terminal {
             return Err(CliError::Usage(
                 "cannot write a binary archive to a terminal: use dump --archive > FILE".into(),
             ));
         }
         let mut subtree = Subtree::default();
-        let read = read_source(&mut subtree, to, &self.path, true, self.no_acl);
+        let read = read_source(&mut subtree, connection, &self.path, true, self.no_acl);
         if self.archive {
             read?;
             let mut archive = ArchiveWriter::new();
@@ -218,13 +226,23 @@ pub struct Load {
 }
 
 impl RunCommand for Load {
-    fn run(&self, to: &mut ClientConnection, _: &mut CommandOutput) -> Result<(), CliError> {
+    fn run(
+        &self,
+        connection: &mut ClientConnection,
+        _: &mut CommandOutput,
+    ) -> Result<(), CliError> {
         let mut entries = read_input()?;
         if entries.is_empty() {
             return Err(CliError::Failed("standard input contains no nodes".into()));
         }
         dump::fill_implied_counters(&mut entries);
-        write_subtree(to, &self.path, entries, self.overwrite, &self.counters)
+        write_subtree(
+            connection,
+            &self.path,
+            entries,
+            self.overwrite,
+            &self.counters,
+        )
     }
 }
 

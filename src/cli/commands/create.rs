@@ -59,7 +59,11 @@ impl CreateArgs {
 }
 
 impl RunCommand for CreateArgs {
-    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
+    fn run(
+        &self,
+        connection: &mut ClientConnection,
+        out: &mut CommandOutput,
+    ) -> Result<(), CliError> {
         if self.ephemeral && !out.shell {
             return Err(CliError::Usage(
                 "an ephemeral node would be deleted as soon as this command exits: use `falconer member` or `falconer shell`".into(),
@@ -75,13 +79,20 @@ impl RunCommand for CreateArgs {
         let default = self.default.list();
         let acl = self.acl.as_ref().map_or(default, acl::EncodedAcl::list);
         if self.parents {
-            let full_path = to.full_path(path);
-            let created = create_parents_with(to, &full_path, default)?;
+            let full_path = connection.full_path(path);
+            let created = create_parents_with(connection, &full_path, default)?;
             if default.is_open() && !acl.is_open() {
                 warn_about_open_parents(&created, &full_path);
             }
         }
-        match create(to, path, data.as_deref(), acl, self.mode(), self.ttl) {
+        match create(
+            connection,
+            path,
+            data.as_deref(),
+            acl,
+            self.mode(),
+            self.ttl,
+        ) {
             Err(error) if error.is(Code::NO_NODE) => {
                 let parent = path.rsplit_once('/').map_or("", |(parent, _)| parent);
                 Err(CliError::NoParent {
@@ -101,7 +112,7 @@ impl RunCommand for CreateArgs {
 
 /// Creates a node and returns its path.
 pub(crate) fn create(
-    to: &mut ClientConnection,
+    connection: &mut ClientConnection,
     path: &str,
     data: Option<&[u8]>,
     acl: AclList<'_>,
@@ -109,7 +120,7 @@ pub(crate) fn create(
     ttl_ms: Option<i64>,
 ) -> Result<String, CliError> {
     let record = request::CreateRequest {
-        path: to.full_path(path).into(),
+        path: connection.full_path(path).into(),
         data,
         acl,
         mode,
@@ -119,7 +130,7 @@ pub(crate) fn create(
         (None, CreateMode::Container) => Request::CreateContainer(record),
         _ => Request::Create(record),
     };
-    let reply = to.call(&request, path)?;
+    let reply = connection.call(&request, path)?;
     let created = reply.reply().path()?;
-    Ok(to.shown_path(&created).into())
+    Ok(connection.shown_path(&created).into())
 }

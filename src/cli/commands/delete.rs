@@ -49,87 +49,101 @@ pub struct DeleteAll {
 }
 
 impl RunCommand for DeleteAll {
-    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
-        delete_subtrees(to, &self.paths, &self.confirmation, out)
+    fn run(
+        &self,
+        connection: &mut ClientConnection,
+        out: &mut CommandOutput,
+    ) -> Result<(), CliError> {
+        delete_subtrees(connection, &self.paths, &self.confirmation, out)
     }
 }
 
 impl RunCommand for DeleteArgs {
-    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
+    fn run(
+        &self,
+        connection: &mut ClientConnection,
+        out: &mut CommandOutput,
+    ) -> Result<(), CliError> {
         if self.recursive {
-            return delete_subtrees(to, &self.paths, &self.confirmation, out);
+            return delete_subtrees(connection, &self.paths, &self.confirmation, out);
         }
         each(&self.paths, |path| {
             if self.confirmation.dry_run {
-                to.call(
-                    &Request::Exists {
-                        path: to.full_path(path).into(),
-                        watch: false,
-                    },
-                    path,
-                )
-                .and_then(|_| out.path(path))
+                connection
+                    .call(
+                        &Request::Exists {
+                            path: connection.full_path(path).into(),
+                            watch: false,
+                        },
+                        path,
+                    )
+                    .and_then(|_| out.path(path))
             } else {
-                to.call(
-                    &Request::Delete {
-                        path: to.full_path(path).into(),
-                        version: self.version,
-                    },
-                    path,
-                )
-                .map(drop)
+                connection
+                    .call(
+                        &Request::Delete {
+                            path: connection.full_path(path).into(),
+                            version: self.version,
+                        },
+                        path,
+                    )
+                    .map(drop)
             }
         })
     }
 }
 
 fn delete_subtrees(
-    to: &mut ClientConnection,
+    connection: &mut ClientConnection,
     paths: &[String],
     confirmation: &ConfirmOptions,
     out: &mut CommandOutput,
 ) -> Result<(), CliError> {
     if confirmation.dry_run {
-        return each(paths, |path| show(to, path, out));
+        return each(paths, |path| show(connection, path, out));
     }
     let total = paths
         .iter()
-        .map(|path| count(to, path))
+        .map(|path| count(connection, path))
         .sum::<Result<u64, _>>()?;
-    confirmation.confirm_nodes(to, paths, total, "be deleted", out)?;
-    let atomic = removes_subtrees(to)?;
+    confirmation.confirm_nodes(connection, paths, total, "be deleted", out)?;
+    let atomic = removes_subtrees(connection)?;
     let mut progress = NodeProgress::new("deleted", total);
     let done = each(paths, |path| match path.as_str() {
         // Keep the root and the `/zookeeper` subtree.
-        path::ROOT => children_of_root(to)?
+        path::ROOT => children_of_root(connection)?
             .iter()
-            .try_for_each(|path| delete_subtree(to, path, atomic, &mut progress)),
-        path => delete_subtree(to, path, atomic, &mut progress),
+            .try_for_each(|path| delete_subtree(connection, path, atomic, &mut progress)),
+        path => delete_subtree(connection, path, atomic, &mut progress),
     });
     done.map_err(|error| progress.stopped(error))
 }
 
-fn show(to: &mut ClientConnection, path: &str, out: &mut CommandOutput) -> Result<(), CliError> {
+fn show(
+    connection: &mut ClientConnection,
+    path: &str,
+    out: &mut CommandOutput,
+) -> Result<(), CliError> {
     let mut walk = SubtreeWalk::from(path).without_system();
     if path == path::ROOT {
         // Skip the root, which is never deleted.
-        walk.next(to)?;
+        walk.next(connection)?;
     }
-    walk.print(to, out)
+    walk.print(connection, out)
 }
 
 /// Counts the nodes that deleting this subtree would remove.
-fn count(to: &mut ClientConnection, path: &str) -> Result<u64, CliError> {
-    match walk::count(to, path) {
+fn count(connection: &mut ClientConnection, path: &str) -> Result<u64, CliError> {
+    match walk::count(connection, path) {
         // The deletion itself reports the missing node.
         Err(error) if error.is(Code::NO_NODE) => Ok(0),
         nodes => Ok(nodes? - u64::from(path == path::ROOT)),
     }
 }
 
-fn children_of_root(to: &mut ClientConnection) -> Result<Vec<String>, CliError> {
-    let root = to.full_path(path::ROOT);
-    let reply = to.call(
+fn children_of_root(connection: &mut ClientConnection) -> Result<Vec<String>, CliError> {
+    let root = connection.full_path(path::ROOT);
+    let reply = connection.call(
         &Request::GetChildren {
             path: root.into(),
             watch: false,
@@ -144,15 +158,15 @@ fn children_of_root(to: &mut ClientConnection) -> Result<Vec<String>, CliError> 
         .collect::<Vec<_>>();
     Ok(paths
         .into_iter()
-        .filter(|path| to.full_path(path) != SYSTEM)
+        .filter(|path| connection.full_path(path) != SYSTEM)
         .collect())
 }
 
 /// Returns true if the server can delete a subtree in one transaction, as Falconer and ClickHouse
 /// Keeper can.
-fn removes_subtrees(to: &mut ClientConnection) -> Result<bool, CliError> {
+fn removes_subtrees(connection: &mut ClientConnection) -> Result<bool, CliError> {
     let (path, bit) = FEATURES;
-    match to.call(
+    match connection.call(
         &Request::GetData {
             path: path.into(),
             watch: false,
@@ -171,16 +185,16 @@ fn removes_subtrees(to: &mut ClientConnection) -> Result<bool, CliError> {
 }
 
 fn delete_subtree(
-    to: &mut ClientConnection,
+    connection: &mut ClientConnection,
     path: &str,
     atomic: bool,
     progress: &mut NodeProgress,
 ) -> Result<(), CliError> {
     if atomic {
         // A recursive removal succeeds for a missing node, which this command reports.
-        if let Err(error) = to.call(
+        if let Err(error) = connection.call(
             &Request::Exists {
-                path: to.full_path(path).into(),
+                path: connection.full_path(path).into(),
                 watch: false,
             },
             path,
@@ -189,27 +203,27 @@ fn delete_subtree(
             return Err(error);
         }
         let remove = ExtensionRequest::RemoveRecursive {
-            path: to.full_path(path).into(),
+            path: connection.full_path(path).into(),
             nodes_max: REMOVE_NODES_MAX as u32,
         };
-        match to.call(&Request::Extension(remove), path) {
+        match connection.call(&Request::Extension(remove), path) {
             // The subtree is too large for one transaction.
             Err(error) if error.is(Code::NOT_EMPTY) => {}
             done => return done.map(drop),
         }
     }
     for _ in 1..ROUNDS {
-        match delete_by_batch(to, path, progress) {
+        match delete_by_batch(connection, path, progress) {
             Err(error) if error.is(Code::NOT_EMPTY) => {}
             done => return done,
         }
     }
-    delete_by_batch(to, path, progress)
+    delete_by_batch(connection, path, progress)
 }
 
 /// Deletes a subtree in batches, children before parents.
 fn delete_by_batch(
-    to: &mut ClientConnection,
+    connection: &mut ClientConnection,
     root: &str,
     progress: &mut NodeProgress,
 ) -> Result<(), CliError> {
@@ -217,32 +231,32 @@ fn delete_by_batch(
     // deleted.
     let mut walk = SubtreeWalk::from(root);
     let mut paths = Vec::new();
-    while let Some(step) = walk.next(to)? {
+    while let Some(step) = walk.next(connection)? {
         if let WalkStep::Left(path) = step {
             paths.push(path);
         }
         progress.add(0)?;
     }
-    paths
-        .chunks(BATCH)
-        .try_for_each(|batch| delete_all(to, batch).and_then(|()| progress.add(batch.len())))
+    paths.chunks(BATCH).try_for_each(|batch| {
+        delete_all(connection, batch).and_then(|()| progress.add(batch.len()))
+    })
 }
 
 /// Deletes the nodes in one transaction. If that fails, for example because of concurrent deletes,
 /// deletes them one by one.
-fn delete_all(to: &mut ClientConnection, paths: &[String]) -> Result<(), CliError> {
+fn delete_all(connection: &mut ClientConnection, paths: &[String]) -> Result<(), CliError> {
     let requests: Vec<Request<'_>> = paths
         .iter()
         .map(|path| Request::Delete {
-            path: to.full_path(path).into(),
+            path: connection.full_path(path).into(),
             version: -1,
         })
         .collect();
-    if to.transaction(&requests)?.is_none() {
+    if connection.transaction(&requests)?.is_none() {
         return Ok(());
     }
     for (paths, requests) in paths.chunks(WINDOW).zip(requests.chunks(WINDOW)) {
-        for (path, reply) in paths.iter().zip(to.call_all(requests)?) {
+        for (path, reply) in paths.iter().zip(connection.call_all(requests)?) {
             match reply.checked(path) {
                 Err(error) if !error.is(Code::NO_NODE) => return Err(error),
                 _ => {}

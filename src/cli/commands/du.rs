@@ -27,7 +27,11 @@ struct SubtreeUsage {
 }
 
 impl RunCommand for Du {
-    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
+    fn run(
+        &self,
+        connection: &mut ClientConnection,
+        out: &mut CommandOutput,
+    ) -> Result<(), CliError> {
         let mut walk = SubtreeWalk::from(&self.path);
         // `open` holds the current node's ancestors down to the depth limit. Deeper nodes are added
         // to the last of them.
@@ -35,7 +39,7 @@ impl RunCommand for Du {
         let mut sums: Vec<SubtreeUsage> = Vec::new();
         // Print the totals even if some nodes are unreadable.
         let end = loop {
-            let step = match walk.next(to) {
+            let step = match walk.next(connection) {
                 Ok(Some(step)) => step,
                 Ok(None) => break Ok(()),
                 Err(error @ CliError::Unreadable(_)) => break Err(error),

@@ -50,12 +50,16 @@ enum NodeTypeFilter {
 }
 
 impl RunCommand for Find {
-    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
+    fn run(
+        &self,
+        connection: &mut ClientConnection,
+        out: &mut CommandOutput,
+    ) -> Result<(), CliError> {
         let now = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default();
         let mut walk = SubtreeWalk::from(&self.path);
-        while let Some(step) = walk.next(to)? {
+        while let Some(step) = walk.next(connection)? {
             match step {
                 WalkStep::Node(node) if self.accepts(&node, now) => {
                     if !(self.stat && out.json) {

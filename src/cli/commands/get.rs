@@ -31,10 +31,14 @@ pub struct GetArgs {
 }
 
 impl RunCommand for GetArgs {
-    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
-        each(&self.paths, |path| self.show(path, to, out))?;
+    fn run(
+        &self,
+        connection: &mut ClientConnection,
+        out: &mut CommandOutput,
+    ) -> Result<(), CliError> {
+        each(&self.paths, |path| self.show(path, connection, out))?;
         if self.watch {
-            watch::wait(to, out)
+            watch::wait(connection, out)
         } else {
             Ok(())
         }
@@ -45,12 +49,12 @@ impl GetArgs {
     fn show(
         &self,
         path: &str,
-        to: &mut ClientConnection,
+        connection: &mut ClientConnection,
         out: &mut CommandOutput,
     ) -> Result<(), CliError> {
-        let reply = to.call(
+        let reply = connection.call(
             &Request::GetData {
-                path: to.full_path(path).into(),
+                path: connection.full_path(path).into(),
                 watch: self.watch,
             },
             path,

@@ -29,7 +29,11 @@ pub struct Grep {
 }
 
 impl RunCommand for Grep {
-    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
+    fn run(
+        &self,
+        connection: &mut ClientConnection,
+        out: &mut CommandOutput,
+    ) -> Result<(), CliError> {
         let pattern = RegexBuilder::new(&self.pattern)
             .case_insensitive(self.ignore_case)
             .build();
@@ -38,7 +42,7 @@ impl RunCommand for Grep {
         let mut found = false;
         let mut unreadable = 0;
         loop {
-            let nodes = match walk.next_nodes(to, BATCH_NODES) {
+            let nodes = match walk.next_nodes(connection, BATCH_NODES) {
                 Err(CliError::Unreadable(count)) => {
                     return Err(CliError::Unreadable(unreadable + count));
                 }
@@ -55,7 +59,7 @@ impl RunCommand for Grep {
                 (true, _) => return Err(CliError::Unreadable(unreadable)),
                 (false, _) => {}
             }
-            let searched = data_of(to, &nodes, |node, reply| {
+            let searched = data_of(connection, &nodes, |node, reply| {
                 found |= self.search(
                     &node.path,
                     reply.data_and_stat()?.0.unwrap_or_default(),

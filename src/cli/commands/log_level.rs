@@ -53,8 +53,17 @@ impl LogLevel {
 }
 
 impl RunCommand for LogLevel {
-    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
-        let access = to.access();
-        self.change(Some(&access.server), access, to.request_timeout(), out)
+    fn run(
+        &self,
+        connection: &mut ClientConnection,
+        out: &mut CommandOutput,
+    ) -> Result<(), CliError> {
+        let access = connection.access();
+        self.change(
+            Some(&access.server),
+            access,
+            connection.request_timeout(),
+            out,
+        )
     }
 }

@@ -37,21 +37,25 @@ pub struct Ls {
 }
 
 impl RunCommand for Ls {
-    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
-        if self.page.is_some() && !to.has_pages() {
+    fn run(
+        &self,
+        connection: &mut ClientConnection,
+        out: &mut CommandOutput,
+    ) -> Result<(), CliError> {
+        if self.page.is_some() && !connection.has_pages() {
             return Err(CliError::Failed(
                 "--page: this server cannot list children in pages; run ls without it".into(),
             ));
         }
         each(&self.paths, |path| {
             if self.recursive {
-                SubtreeWalk::from(path).print(to, out)
+                SubtreeWalk::from(path).print(connection, out)
             } else {
-                self.list(path, to, out)
+                self.list(path, connection, out)
             }
         })?;
         if self.watch {
-            watch::wait(to, out)
+            watch::wait(connection, out)
         } else {
             Ok(())
         }
@@ -62,13 +66,13 @@ impl Ls {
     fn list(
         &self,
         path: &str,
-        to: &mut ClientConnection,
+        connection: &mut ClientConnection,
         out: &mut CommandOutput,
     ) -> Result<(), CliError> {
-        let own = to
+        let own = connection
             .call(
                 &Request::Exists {
-                    path: to.full_path(path).into(),
+                    path: connection.full_path(path).into(),
                     watch: false,
                 },
                 path,
@@ -78,22 +82,24 @@ impl Ls {
         if self.paths.len() > 1 && !out.json {
             writeln!(out, "{path}:")?;
         }
-        let page_names = self
-            .page
-            .or_else(|| (own.num_children >= LARGE && to.has_pages()).then_some(SERVER_LIMIT));
+        let page_names = self.page.or_else(|| {
+            (own.num_children >= LARGE && connection.has_pages()).then_some(SERVER_LIMIT)
+        });
         let mut separator = "";
         let is_bracketed = out.zkcli && !out.json;
         if is_bracketed {
             write!(out, "[")?;
         }
-        let own = each_child(to, path, page_names, self.watch, |name| match out.json {
-            true => out.path(&path::child(path, name)),
-            false if is_bracketed => Ok(write!(
-                out,
-                "{}{name}",
-                std::mem::replace(&mut separator, ", ")
-            )?),
-            false => Ok(writeln!(out, "{name}")?),
+        let own = each_child(connection, path, page_names, self.watch, |name| {
+            match out.json {
+                true => out.path(&path::child(path, name)),
+                false if is_bracketed => Ok(write!(
+                    out,
+                    "{}{name}",
+                    std::mem::replace(&mut separator, ", ")
+                )?),
+                false => Ok(writeln!(out, "{name}")?),
+            }
         })?;
         if is_bracketed {
             writeln!(out, "]")?;
@@ -110,16 +116,16 @@ impl Ls {
 /// the names are read in pages: a child that is created or deleted meanwhile may be missed, and
 /// every other child is seen once.
 fn each_child(
-    to: &mut ClientConnection,
+    connection: &mut ClientConnection,
     path: &str,
     page_names: Option<i32>,
     watch: bool,
     mut each: impl FnMut(&str) -> Result<(), CliError>,
 ) -> Result<Stat, CliError> {
     let Some(names_max) = page_names else {
-        let reply = to.call(
+        let reply = connection.call(
             &Request::GetChildren2 {
-                path: to.full_path(path).into(),
+                path: connection.full_path(path).into(),
                 watch,
             },
             path,
@@ -132,7 +138,13 @@ fn each_child(
     let mut after = String::new();
     loop {
         // Setting the watch with the first page covers all changes during the listing.
-        let (names, more, own) = page(to, path, &after, names_max, watch && after.is_empty())?;
+        let (names, more, own) = page(
+            connection,
+            path,
+            &after,
+            names_max,
+            watch && after.is_empty(),
+        )?;
         names.iter().try_for_each(|name| each(name))?;
         match names.last() {
             Some(last) if more => after.clone_from(last),
@@ -143,20 +155,20 @@ fn each_child(
 
 /// Returns one page of names after `after`, whether more follow, and the Stat of the node.
 fn page(
-    to: &mut ClientConnection,
+    connection: &mut ClientConnection,
     path: &str,
     after: &str,
     names_max: i32,
     watch: bool,
 ) -> Result<(Vec<String>, bool, Stat), CliError> {
     let page = ChildrenPageRequest {
-        path: to.full_path(path).into(),
+        path: connection.full_path(path).into(),
         after: after.into(),
         names_max,
         bytes_max: 0,
         watch,
     };
-    let reply = to.call(
+    let reply = connection.call(
         &Request::Extension(ExtensionRequest::ChildrenPage(page)),
         path,
     )?;
@@ -167,22 +179,22 @@ fn page(
 /// Returns up to `count` child names with the prefix `start`. Reads only one page of a large
 /// directory.
 pub(crate) fn names_with(
-    to: &mut ClientConnection,
+    connection: &mut ClientConnection,
     path: &str,
     start: &str,
     count: usize,
 ) -> Result<Vec<String>, CliError> {
     let request = Request::Exists {
-        path: to.full_path(path).into(),
+        path: connection.full_path(path).into(),
         watch: false,
     };
-    let own = to.call(&request, path)?.reply().stat()?;
-    let mut names = if own.num_children >= LARGE && to.has_pages() {
-        page(to, path, start, SERVER_LIMIT, false)?.0
+    let own = connection.call(&request, path)?.reply().stat()?;
+    let mut names = if own.num_children >= LARGE && connection.has_pages() {
+        page(connection, path, start, SERVER_LIMIT, false)?.0
     } else {
-        let reply = to.call(
+        let reply = connection.call(
             &Request::GetChildren {
-                path: to.full_path(path).into(),
+                path: connection.full_path(path).into(),
                 watch: false,
             },
             path,

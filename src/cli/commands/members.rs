@@ -92,20 +92,24 @@ struct MemberRow<'a> {
 }
 
 impl RunCommand for MembersCommand {
-    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
-        let now = read(to)?;
+    fn run(
+        &self,
+        connection: &mut ClientConnection,
+        out: &mut CommandOutput,
+    ) -> Result<(), CliError> {
+        let current = read(connection)?;
         if self.action == MembersAction::List {
             if !self.servers.is_empty() {
                 return Err(CliError::Usage("list takes no servers".into()));
             }
-            return show(&now, to, out);
+            return show(&current, connection, out);
         }
         if self.action == MembersAction::Lead {
-            return self.lead(&now, to);
+            return self.lead(&current, connection);
         }
-        let next = self.next(&now)?;
-        change(&now, &next, Duration::from_secs(self.wait), to)?;
-        for left in now
+        let next = self.next(&current)?;
+        change(&current, &next, Duration::from_secs(self.wait), connection)?;
+        for left in current
             .servers()
             .iter()
             .filter(|server| next.get(server.id).is_none())
@@ -115,19 +119,19 @@ impl RunCommand for MembersCommand {
                 left.id
             );
         }
-        wait_for_leader(&next, to);
-        show(&read(to)?, to, out)
+        wait_for_leader(&next, connection);
+        show(&read(connection)?, connection, out)
     }
 }
 
 /// Gives a leader that has lost its vote the time to hand over, so that the table does not show the
 /// election.
-fn wait_for_leader(list: &List, to: &ClientConnection) {
+fn wait_for_leader(list: &List, connection: &ClientConnection) {
     let deadline = Instant::now() + HANDOVER_TIMEOUT;
     let is_voter = |id| list.get(id).is_some_and(|server| !server.observer);
     let is_settled = |status: &ServerStatus| status.serving && status.leader.is_none_or(is_voter);
     while Instant::now() < deadline
-        && !to
+        && !connection
             .survey(STATUS_TIMEOUT)
             .servers
             .iter()
@@ -140,11 +144,11 @@ fn wait_for_leader(list: &List, to: &ClientConnection) {
 
 impl MembersCommand {
     /// Transfers leadership, and returns once the server is the leader.
-    fn lead(&self, now: &List, to: &mut ClientConnection) -> Result<(), CliError> {
+    fn lead(&self, current: &List, connection: &mut ClientConnection) -> Result<(), CliError> {
         let [server] = &self.servers[..] else {
             return Err(CliError::Usage("lead needs exactly one server id".into()));
         };
-        let votes = |id: &u16| now.get(*id).is_some_and(|server| !server.observer);
+        let votes = |id: &u16| current.get(*id).is_some_and(|server| !server.observer);
         let Some(id) = server.parse().ok().filter(votes) else {
             return Err(CliError::Usage(format!(
                 "server {server} is not a voter of this ensemble"
@@ -155,7 +159,11 @@ impl MembersCommand {
         });
         let mut again = None;
         for _ in 0..TRIES {
-            match again.as_mut().unwrap_or(&mut *to).call(&request, CONFIG) {
+            match again
+                .as_mut()
+                .unwrap_or(&mut *connection)
+                .call(&request, CONFIG)
+            {
                 Ok(_) => return Ok(()),
                 Err(error)
                     if error.is(Code::RECONFIG_IN_PROGRESS)
@@ -164,7 +172,7 @@ impl MembersCommand {
                     thread::sleep(POLL_INTERVAL)
                 }
                 // The request is idempotent, so it can be repeated on a new connection.
-                Err(CliError::Closed) => again = Some(to.another(None)?),
+                Err(CliError::Closed) => again = Some(connection.another(None)?),
                 Err(error) => return Err(explained(error)),
             }
         }
@@ -174,9 +182,9 @@ impl MembersCommand {
     }
 
     /// Computes the new membership.
-    fn next(&self, now: &List) -> Result<List, CliError> {
+    fn next(&self, current: &List) -> Result<List, CliError> {
         let usage = |what: String| CliError::Usage(what);
-        let mut servers = now.servers().to_vec();
+        let mut servers = current.servers().to_vec();
         if self.servers.is_empty() {
             return Err(usage("no servers given".into()));
         }
@@ -223,14 +231,14 @@ impl MembersCommand {
     }
 }
 
-/// Replaces the membership `now` with `next` once the new voters have caught up.
+/// Replaces the membership `current` with `next` once the new voters have caught up.
 pub(super) fn change(
-    now: &List,
+    current: &List,
     next: &List,
     wait: Duration,
-    to: &mut ClientConnection,
+    connection: &mut ClientConnection,
 ) -> Result<(), CliError> {
-    let voted = |id: u16| now.get(id).is_some_and(|server| !server.observer);
+    let voted = |id: u16| current.get(id).is_some_and(|server| !server.observer);
     let new: Vec<u16> = next
         .servers()
         .iter()
@@ -238,13 +246,14 @@ pub(super) fn change(
         .map(|server| server.id)
         .collect();
     let deadline = Instant::now() + wait;
-    let Some(staged) = admit_as_observers(now, next, &new, to, deadline)? else {
-        wait_for(&new, to, deadline)?;
-        return reconfig(now, next, to).map(drop);
+    let Some(staged) = admit_as_observers(current, next, &new, connection, deadline)? else {
+        wait_for(&new, connection, deadline)?;
+        return reconfig(current, next, connection).map(drop);
     };
-    let outcome = wait_for(&new, to, deadline).and_then(|()| reconfig(&staged, next, to).map(drop));
+    let outcome = wait_for(&new, connection, deadline)
+        .and_then(|()| reconfig(&staged, next, connection).map(drop));
     if outcome.is_err()
-        && let Err(error) = reconfig(&staged, now, to)
+        && let Err(error) = reconfig(&staged, current, connection)
     {
         stderr_line!(
             "cannot undo the addition of the new servers as observers ({error}); check `falconer members`"
@@ -259,17 +268,17 @@ pub(super) fn change(
 /// Where certificates are the only peer credential, a server cannot catch up until the membership
 /// lists it.
 fn admit_as_observers(
-    now: &List,
+    current: &List,
     next: &List,
     new: &[u16],
-    to: &mut ClientConnection,
+    connection: &mut ClientConnection,
     deadline: Instant,
 ) -> Result<Option<List>, CliError> {
     let admit_at = Instant::now() + ADMIT_AFTER;
     let mut absent: Vec<&Member> = next
         .servers()
         .iter()
-        .filter(|server| new.contains(&server.id) && now.get(server.id).is_none())
+        .filter(|server| new.contains(&server.id) && current.get(server.id).is_none())
         .collect();
     while !absent.is_empty() && Instant::now() < deadline {
         if Instant::now() >= admit_at {
@@ -280,13 +289,15 @@ fn admit_as_observers(
                 ..server.clone()
             });
             // Fails if a new server takes over the address of one that it replaces.
-            let Ok(staged) = List::new(now.servers().iter().cloned().chain(observers).collect(), 0)
-            else {
+            let Ok(staged) = List::new(
+                current.servers().iter().cloned().chain(observers).collect(),
+                0,
+            ) else {
                 break;
             };
-            return reconfig(now, &staged, to).map(Some);
+            return reconfig(current, &staged, connection).map(Some);
         }
-        let found = to.survey(STATUS_TIMEOUT);
+        let found = connection.survey(STATUS_TIMEOUT);
         let Some(leader) = found
             .servers
             .iter()
@@ -301,15 +312,20 @@ fn admit_as_observers(
     Ok(None)
 }
 
-/// Replaces the membership `now`, unless it has changed, and returns the new one with its version.
-fn reconfig(now: &List, next: &List, to: &mut ClientConnection) -> Result<List, CliError> {
+/// Replaces the membership `current`, unless it has changed, and returns the new one with its
+/// version.
+fn reconfig(
+    current: &List,
+    next: &List,
+    connection: &mut ClientConnection,
+) -> Result<List, CliError> {
     let wanted = ReconfigRequest {
         joining: None,
         leaving: None,
         members: Some(next.to_string().into()),
-        version: now.version as i64,
+        version: current.version as i64,
     };
-    let response = to
+    let response = connection
         .call(&Request::Reconfig(wanted), CONFIG)
         .map_err(explained)?;
     let (_, stat) = response.reply().data_and_stat()?;
@@ -318,8 +334,8 @@ fn reconfig(now: &List, next: &List, to: &mut ClientConnection) -> Result<List, 
     Ok(committed)
 }
 
-pub(super) fn read(to: &mut ClientConnection) -> Result<List, CliError> {
-    let answer = to.call(
+pub(super) fn read(connection: &mut ClientConnection) -> Result<List, CliError> {
+    let answer = connection.call(
         &Request::GetData {
             path: CONFIG.into(),
             watch: false,
@@ -351,10 +367,10 @@ pub(super) fn clients(server: &Member) -> Option<String> {
 /// Prints the membership with the status of each member.
 pub(super) fn show(
     list: &List,
-    to: &ClientConnection,
+    connection: &ClientConnection,
     out: &mut CommandOutput,
 ) -> Result<(), CliError> {
-    let report = to.survey(STATUS_TIMEOUT);
+    let report = connection.survey(STATUS_TIMEOUT);
     let found = &report.servers;
     let leader = found
         .iter()
@@ -479,12 +495,12 @@ fn row(
 
 /// Waits until the leader reports the `new` servers as synchronised and eligible to vote. Does not
 /// wait if no leader reports a status.
-fn wait_for(new: &[u16], to: &ClientConnection, deadline: Instant) -> Result<(), CliError> {
+fn wait_for(new: &[u16], connection: &ClientConnection, deadline: Instant) -> Result<(), CliError> {
     let joined_by = deadline.min(Instant::now() + JOIN_TIMEOUT);
     for id in new {
         let mut reported: Option<Instant> = None;
         loop {
-            let found = to.survey(STATUS_TIMEOUT);
+            let found = connection.survey(STATUS_TIMEOUT);
             let Some(leader) = found
                 .servers
                 .iter()
@@ -552,7 +568,7 @@ mod tests {
     use super::*;
 
     fn changed(action: MembersAction, servers: &[&str]) -> Result<String, CliError> {
-        let now =
+        let current =
             List::parse("server.1=a:1:2;9\nserver.2=b:1:2;9\nserver.3=c:1:2:observer;9").unwrap();
         let asked = MembersCommand {
             action,
@@ -565,7 +581,7 @@ mod tests {
                 .map(|s| format!("{}{}{}", s.id, s.host, if s.observer { "-" } else { "" }))
                 .collect()
         };
-        asked.next(&now).map(shown)
+        asked.next(&current).map(shown)
     }
 
     #[test]

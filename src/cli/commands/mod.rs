@@ -33,7 +33,11 @@ use clap::Subcommand;
 
 /// A command that talks to a server.
 pub(crate) trait RunCommand {
-    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError>;
+    fn run(
+        &self,
+        connection: &mut ClientConnection,
+        out: &mut CommandOutput,
+    ) -> Result<(), CliError>;
 }
 
 macro_rules! commands {
@@ -45,9 +49,9 @@ macro_rules! commands {
         }
 
         impl RunCommand for ClientCommand {
-            fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
+            fn run(&self, connection: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
                 match self {
-                    $(ClientCommand::$name(command) => command.run(to, out),)*
+                    $(ClientCommand::$name(command) => command.run(connection, out),)*
                 }
             }
         }

@@ -20,8 +20,12 @@ struct IdentityJson<'a> {
 }
 
 impl RunCommand for WhoAmI {
-    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
-        let reply = to.call(&Request::WhoAmI, "whoami")?;
+    fn run(
+        &self,
+        connection: &mut ClientConnection,
+        out: &mut CommandOutput,
+    ) -> Result<(), CliError> {
+        let reply = connection.call(&Request::WhoAmI, "whoami")?;
         let Response::Identities(identities) = reply.response()? else {
             unreachable!("the reply to whoAmI")
         };
@@ -45,10 +49,14 @@ pub struct EphemeralsArgs {
 }
 
 impl RunCommand for EphemeralsArgs {
-    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
-        let reply = to.call(
+    fn run(
+        &self,
+        connection: &mut ClientConnection,
+        out: &mut CommandOutput,
+    ) -> Result<(), CliError> {
+        let reply = connection.call(
             &Request::GetEphemerals {
-                prefix: to.full_path(&self.prefix).into(),
+                prefix: connection.full_path(&self.prefix).into(),
             },
             &self.prefix,
         )?;
@@ -57,7 +65,7 @@ impl RunCommand for EphemeralsArgs {
         };
         let mut paths: Vec<_> = paths
             .iter()
-            .map(|path| to.shown_path(&path).to_owned())
+            .map(|path| connection.shown_path(&path).to_owned())
             .collect();
         paths.sort_unstable();
         paths.iter().try_for_each(|path| out.path(path))
@@ -80,11 +88,15 @@ struct DescendantCountJson<'a> {
 }
 
 impl RunCommand for CountArgs {
-    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
+    fn run(
+        &self,
+        connection: &mut ClientConnection,
+        out: &mut CommandOutput,
+    ) -> Result<(), CliError> {
         let path = &self.path;
-        let reply = to.call(
+        let reply = connection.call(
             &Request::GetAllChildrenNumber {
-                path: to.full_path(path).into(),
+                path: connection.full_path(path).into(),
             },
             path,
         )?;
@@ -108,13 +120,18 @@ pub struct SyncArgs {
 }
 
 impl RunCommand for SyncArgs {
-    fn run(&self, to: &mut ClientConnection, _: &mut CommandOutput) -> Result<(), CliError> {
-        to.call(
-            &Request::Sync {
-                path: to.full_path(&self.path).into(),
-            },
-            &self.path,
-        )
-        .map(drop)
+    fn run(
+        &self,
+        connection: &mut ClientConnection,
+        _: &mut CommandOutput,
+    ) -> Result<(), CliError> {
+        connection
+            .call(
+                &Request::Sync {
+                    path: connection.full_path(&self.path).into(),
+                },
+                &self.path,
+            )
+            .map(drop)
     }
 }

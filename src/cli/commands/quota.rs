@@ -47,16 +47,20 @@ pub struct SetQuota {
 }
 
 impl RunCommand for SetQuota {
-    fn run(&self, to: &mut ClientConnection, _: &mut CommandOutput) -> Result<(), CliError> {
-        ensure_not_nested(to, &self.path)?;
-        to.call(
+    fn run(
+        &self,
+        connection: &mut ClientConnection,
+        _: &mut CommandOutput,
+    ) -> Result<(), CliError> {
+        ensure_not_nested(connection, &self.path)?;
+        connection.call(
             &Request::Exists {
-                path: to.full_path(&self.path).into(),
+                path: connection.full_path(&self.path).into(),
                 watch: false,
             },
             &self.path,
         )?;
-        let now = read(to, &self.path, LIMITS)?;
+        let now = read(connection, &self.path, LIMITS)?;
         let old = now.unwrap_or(UNLIMITED);
         let limits = QuotaValues {
             count: self.nodes.unwrap_or(old.count),
@@ -64,7 +68,7 @@ impl RunCommand for SetQuota {
             count_hard: self.nodes_hard.unwrap_or(old.count_hard),
             bytes_hard: self.bytes_hard.unwrap_or(old.bytes_hard),
         };
-        write(to, &self.path, now.is_some(), limits)
+        write(connection, &self.path, now.is_some(), limits)
     }
 }
 
@@ -88,9 +92,14 @@ struct QuotaJson<'a> {
 }
 
 impl RunCommand for ListQuota {
-    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
-        let limits = read(to, &self.path, LIMITS)?.ok_or_else(|| no_quota_error(&self.path))?;
-        let used = read(to, &self.path, STATS)?.unwrap_or(limits);
+    fn run(
+        &self,
+        connection: &mut ClientConnection,
+        out: &mut CommandOutput,
+    ) -> Result<(), CliError> {
+        let limits =
+            read(connection, &self.path, LIMITS)?.ok_or_else(|| no_quota_error(&self.path))?;
+        let used = read(connection, &self.path, STATS)?.unwrap_or(limits);
         let limit = |value| (value >= 0).then_some(value);
         if out.json {
             return out.record(&QuotaJson {
@@ -143,8 +152,13 @@ pub struct DelQuota {
 }
 
 impl RunCommand for DelQuota {
-    fn run(&self, to: &mut ClientConnection, _: &mut CommandOutput) -> Result<(), CliError> {
-        let old = read(to, &self.path, LIMITS)?.ok_or_else(|| no_quota_error(&self.path))?;
+    fn run(
+        &self,
+        connection: &mut ClientConnection,
+        _: &mut CommandOutput,
+    ) -> Result<(), CliError> {
+        let old =
+            read(connection, &self.path, LIMITS)?.ok_or_else(|| no_quota_error(&self.path))?;
         let all = !(self.nodes || self.bytes || self.nodes_hard || self.bytes_hard);
         let left = |gone, value| if gone || all { -1 } else { value };
         let limits = QuotaValues {
@@ -154,11 +168,11 @@ impl RunCommand for DelQuota {
             bytes_hard: left(self.bytes_hard, old.bytes_hard),
         };
         if limits != UNLIMITED {
-            return write(to, &self.path, true, limits);
+            return write(connection, &self.path, true, limits);
         }
         for name in [LIMITS, STATS] {
-            let path = quota_path(to, &self.path, name);
-            to.call(
+            let path = quota_path(connection, &self.path, name);
+            connection.call(
                 &Request::Delete {
                     path: path.as_str().into(),
                     version: -1,
@@ -175,20 +189,23 @@ fn no_quota_error(path: &str) -> CliError {
 }
 
 /// Returns the path of the quota node `name` for `path`. Quota paths include the chroot.
-fn quota_path(to: &ClientConnection, path: &str, name: &str) -> String {
+fn quota_path(connection: &ClientConnection, path: &str, name: &str) -> String {
     path::child(
-        &format!("{QUOTA_ROOT}{}", to.full_path(path).trim_end_matches('/')),
+        &format!(
+            "{QUOTA_ROOT}{}",
+            connection.full_path(path).trim_end_matches('/')
+        ),
         name,
     )
 }
 
 fn read(
-    to: &mut ClientConnection,
+    connection: &mut ClientConnection,
     path: &str,
     name: &str,
 ) -> Result<Option<QuotaValues>, CliError> {
-    let node = quota_path(to, path, name);
-    match to.call(
+    let node = quota_path(connection, path, name);
+    match connection.call(
         &Request::GetData {
             path: node.as_str().into(),
             watch: false,
@@ -209,7 +226,7 @@ fn read(
 
 /// Writes the limits. Without hard limits, uses the format that older servers also read.
 fn write(
-    to: &mut ClientConnection,
+    connection: &mut ClientConnection,
     path: &str,
     exists: bool,
     limits: QuotaValues,
@@ -221,26 +238,26 @@ fn write(
             limits.bytes_hard, limits.count_hard
         );
     }
-    let limits_node = quota_path(to, path, LIMITS);
+    let limits_node = quota_path(connection, path, LIMITS);
     if exists {
         let request = Request::SetData {
             path: limits_node.as_str().into(),
             data: Some(text.as_bytes()),
             version: -1,
         };
-        return to.call(&request, &limits_node).map(drop);
+        return connection.call(&request, &limits_node).map(drop);
     }
-    create_parents(to, &limits_node)?;
+    create_parents(connection, &limits_node)?;
     // The server computes the current usage when the stats node is created.
     for (name, text) in [(LIMITS, text.as_str()), (STATS, "count=0,bytes=0")] {
-        let node = quota_path(to, path, name);
+        let node = quota_path(connection, path, name);
         let create = CreateRequest {
             path: node.as_str().into(),
             data: Some(text.as_bytes()),
             acl: OPEN_ACL,
             mode: CreateMode::Persistent,
         };
-        match to.call(&Request::Create(create), &node) {
+        match connection.call(&Request::Create(create), &node) {
             Err(error) if !error.is(Code::NODE_EXISTS) => return Err(error),
             _ => {}
         }
@@ -250,15 +267,15 @@ fn write(
 
 /// Fails if an ancestor or descendant has a quota. Only the innermost of nested quotas applies,
 /// which is rarely intended.
-fn ensure_not_nested(to: &mut ClientConnection, path: &str) -> Result<(), CliError> {
-    let own = quota_path(to, path, "");
+fn ensure_not_nested(connection: &mut ClientConnection, path: &str) -> Result<(), CliError> {
+    let own = quota_path(connection, path, "");
     let own = own.trim_end_matches('/');
     for (at, _) in own
         .match_indices('/')
         .filter(|(at, _)| *at > QUOTA_ROOT.len())
     {
         let limits = path::child(&own[..at], LIMITS);
-        match to.call(
+        match connection.call(
             &Request::Exists {
                 path: limits.as_str().into(),
                 watch: false,
@@ -269,7 +286,7 @@ fn ensure_not_nested(to: &mut ClientConnection, path: &str) -> Result<(), CliErr
             reply => return reply.and(Err(nested(path, &own[QUOTA_ROOT.len()..at]))),
         }
     }
-    match inner_quota(to, own)? {
+    match inner_quota(connection, own)? {
         Some(inner) => Err(nested(path, &inner[QUOTA_ROOT.len()..])),
         None => Ok(()),
     }
@@ -282,10 +299,10 @@ fn nested(path: &str, other: &str) -> CliError {
 }
 
 /// Finds a quota strictly below `top`, a node under `/zookeeper/quota`.
-fn inner_quota(to: &mut ClientConnection, top: &str) -> Result<Option<String>, CliError> {
+fn inner_quota(connection: &mut ClientConnection, top: &str) -> Result<Option<String>, CliError> {
     let mut left = vec![top.to_owned()];
     while let Some(node) = left.pop() {
-        let reply = match to.call(
+        let reply = match connection.call(
             &Request::GetChildren {
                 path: node.as_str().into(),
                 watch: false,

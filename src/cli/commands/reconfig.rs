@@ -24,10 +24,14 @@ pub struct ConfigArgs {
 }
 
 impl RunCommand for ConfigArgs {
-    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
-        let list = read(to)?;
+    fn run(
+        &self,
+        connection: &mut ClientConnection,
+        out: &mut CommandOutput,
+    ) -> Result<(), CliError> {
+        let list = read(connection)?;
         if out.json {
-            return show(&list, to, out);
+            return show(&list, connection, out);
         }
         if self.clients {
             let addresses: Vec<String> = list.servers().iter().filter_map(clients).collect();
@@ -64,16 +68,20 @@ fn version(text: &str) -> Result<u64, String> {
 }
 
 impl RunCommand for ReconfigArgs {
-    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
-        let now = read(to)?;
+    fn run(
+        &self,
+        connection: &mut ClientConnection,
+        out: &mut CommandOutput,
+    ) -> Result<(), CliError> {
+        let now = read(connection)?;
         if self.version.is_some_and(|version| version != now.version) {
             return Err(CliError::Failed(format!(
                 "nothing was changed: the current membership version is {:x}",
                 now.version
             )));
         }
-        change(&now, &self.next(&now)?, WAIT, to)?;
-        ConfigArgs { clients: false }.run(to, out)
+        change(&now, &self.next(&now)?, WAIT, connection)?;
+        ConfigArgs { clients: false }.run(connection, out)
     }
 }
 

@@ -83,10 +83,16 @@ fn session_id(text: &str) -> Result<u64, &'static str> {
 }
 
 impl RunCommand for SessionsCommand {
-    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
-        let http = self
-            .port
-            .open(Some(&to.access().server), to.access(), to.request_timeout())?;
+    fn run(
+        &self,
+        connection: &mut ClientConnection,
+        out: &mut CommandOutput,
+    ) -> Result<(), CliError> {
+        let http = self.port.open(
+            Some(&connection.access().server),
+            connection.access(),
+            connection.request_timeout(),
+        )?;
         let listing: SessionListing = http.get_json(ROUTE)?;
         let mut sessions: Vec<&ListedSession> = listing
             .sessions
@@ -99,14 +105,14 @@ impl RunCommand for SessionsCommand {
             Some(id) => sessions.retain(|session| session_id(&session.id) == Ok(id)),
             // This command's own session is of no interest, except in the shell.
             None => sessions.retain(|session| {
-                out.shell || session_id(&session.id) != Ok(to.session_id() as u64)
+                out.shell || session_id(&session.id) != Ok(connection.session_id() as u64)
             }),
         }
         if let Some(id) = self
             .id
             .filter(|_| self.action == SessionsAction::End && !self.confirmation.dry_run)
         {
-            return self.end(id, sessions.first().copied(), &http, to, out);
+            return self.end(id, sessions.first().copied(), &http, connection, out);
         }
         if !sessions.is_empty() || self.id.is_none() {
             print(&sessions, out)?;
@@ -138,7 +144,7 @@ impl SessionsCommand {
         id: u64,
         listed: Option<&ListedSession>,
         http: &HttpClient,
-        to: &ClientConnection,
+        connection: &ClientConnection,
         out: &mut CommandOutput,
     ) -> Result<(), CliError> {
         let id = format!("{id:#x}");
@@ -147,7 +153,7 @@ impl SessionsCommand {
             .map_or(String::new(), |address| format!(" of {}", Escaped(address)));
         let count = listed.map_or(String::new(), |session| format!(" {}", session.ephemerals));
         self.confirmation.confirm(
-            to,
+            connection,
             &format!(
                 "Session {id}{client} will end, and its{count} ephemeral nodes will be deleted"
             ),

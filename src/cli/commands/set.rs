@@ -24,7 +24,11 @@ pub struct SetArgs {
 }
 
 impl RunCommand for SetArgs {
-    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
+    fn run(
+        &self,
+        connection: &mut ClientConnection,
+        out: &mut CommandOutput,
+    ) -> Result<(), CliError> {
         let Some(data) = self.input.bytes()? else {
             return Err(CliError::Usage(
                 "no data given: pass it as an argument (\"\" for empty data), or use --stdin"
@@ -32,11 +36,11 @@ impl RunCommand for SetArgs {
             ));
         };
         let request = Request::SetData {
-            path: to.full_path(&self.path).into(),
+            path: connection.full_path(&self.path).into(),
             data: Some(&data),
             version: self.version,
         };
-        let reply = to.call(&request, &self.path)?;
+        let reply = connection.call(&request, &self.path)?;
         if self.stat {
             out.stat(&self.path, &reply.reply().stat()?)?;
         }

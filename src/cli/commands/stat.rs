@@ -18,11 +18,15 @@ pub struct StatArgs {
 }
 
 impl RunCommand for StatArgs {
-    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
+    fn run(
+        &self,
+        connection: &mut ClientConnection,
+        out: &mut CommandOutput,
+    ) -> Result<(), CliError> {
         each(&self.paths, |path| {
-            let reply = to.call(
+            let reply = connection.call(
                 &Request::Exists {
-                    path: to.full_path(path).into(),
+                    path: connection.full_path(path).into(),
                     watch: self.watch,
                 },
                 path,
@@ -30,7 +34,7 @@ impl RunCommand for StatArgs {
             out.stat(path, &reply.reply().stat()?)
         })?;
         if self.watch {
-            watch::wait(to, out)
+            watch::wait(connection, out)
         } else {
             Ok(())
         }

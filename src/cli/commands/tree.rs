@@ -19,11 +19,15 @@ pub struct TreeArgs {
 }
 
 impl RunCommand for TreeArgs {
-    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
+    fn run(
+        &self,
+        connection: &mut ClientConnection,
+        out: &mut CommandOutput,
+    ) -> Result<(), CliError> {
         let mut walk = SubtreeWalk::from(&self.path).down_to(self.levels.unwrap_or(usize::MAX));
         // For each level, whether more siblings follow and its vertical line continues.
         let mut continues: Vec<bool> = Vec::new();
-        while let Some(step) = walk.next(to)? {
+        while let Some(step) = walk.next(connection)? {
             let WalkStep::Node(node) = step else { continue };
             if out.json {
                 out.stat(&node.path, &node.stat)?;

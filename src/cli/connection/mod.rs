@@ -269,10 +269,10 @@ impl ClientConnection {
         let sizes = self.send(requests)?;
         let mut replies = Vec::with_capacity(requests.len());
         let received = self.receive(&mut replies, requests.len(), self.driver.request_timeout);
-        let name = |to: &Self, at: usize| {
+        let name = |connection: &Self, at: usize| {
             requests[at]
                 .path()
-                .map_or("the transaction", |path| to.shown_path(path))
+                .map_or("the transaction", |path| connection.shown_path(path))
                 .to_owned()
         };
         // Falconer rejects a request above its size limit with BadArguments and then closes the

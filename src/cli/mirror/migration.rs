@@ -39,7 +39,7 @@ pub(super) fn open(
         join(chroot, path)
     };
     access.server = servers;
-    let mut server = MirrorEndpoint::open(access, arguments.to.timeout_s(), &top)?;
+    let mut server = MirrorEndpoint::open(access, arguments.connect.timeout_s(), &top)?;
     server.reads_types = reports_types(&server.connection)?;
     Ok(server)
 }

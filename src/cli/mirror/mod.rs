@@ -108,7 +108,7 @@ pub struct Mirror {
     #[arg(long, value_name = "FILE")]
     source_client_config: Option<PathBuf>,
     #[command(flatten)]
-    to: ConnectOptions,
+    connect: ConnectOptions,
 }
 
 impl Mirror {
@@ -124,7 +124,7 @@ impl Mirror {
             (Some(server), file) => (server, file.unwrap_or_default()),
             (None, Some(file)) if file.names_server => (file.server.clone(), file),
             (None, file) => {
-                let general = self.to.access()?;
+                let general = self.connect.access()?;
                 (general.server.clone(), file.unwrap_or(general))
             }
         };
@@ -145,7 +145,7 @@ impl Mirror {
     }
 
     fn target_access(&self) -> Result<ClientSettings, CliError> {
-        let access = self.to.access()?;
+        let access = self.connect.access()?;
         Ok(ClientSettings {
             server: self.target().server.clone().unwrap_or(access.server),
             ..access

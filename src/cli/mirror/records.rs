@@ -60,14 +60,14 @@ fn top(name: &str) -> String {
 /// Locks `top` against other mirrors for the lifetime of the session. Waits long enough for a dead
 /// mirror's session to expire. `top` includes the chroot.
 pub(super) fn lock(
-    to: &mut ClientConnection,
+    connection: &mut ClientConnection,
     top: &str,
     limiter: &MirrorRateLimiter,
 ) -> Result<(), CliError> {
     let node = child(RUNNING, &name(top));
-    create_parents(to, &node)?;
+    create_parents(connection, &node)?;
     let name = own_name();
-    let until = Instant::now() + to.session_timeout() + EXPIRY_SLACK;
+    let until = Instant::now() + connection.session_timeout() + EXPIRY_SLACK;
     loop {
         let create = CreateRequest {
             path: node.as_str().into(),
@@ -75,11 +75,11 @@ pub(super) fn lock(
             acl: OPEN_ACL,
             mode: CreateMode::Ephemeral,
         };
-        match to.call(&Request::Create(create), &node) {
+        match connection.call(&Request::Create(create), &node) {
             Err(error) if error.is(Code::NODE_EXISTS) => {}
             done => return done.map(drop),
         }
-        match to.call(
+        match connection.call(
             &Request::GetData {
                 path: node.as_str().into(),
                 watch: false,
@@ -90,7 +90,7 @@ pub(super) fn lock(
             answer => {
                 let answer = answer?;
                 let (holder, stat) = answer.reply().data_and_stat()?;
-                if stat.ephemeral_owner == to.session_id() {
+                if stat.ephemeral_owner == connection.session_id() {
                     return Ok(());
                 }
                 if Instant::now() >= until {
@@ -107,8 +107,11 @@ pub(super) fn lock(
 }
 
 /// Returns the targets of running mirrors in this ensemble that overlap the subtree `own`.
-pub(super) fn written(to: &mut ClientConnection, own: &str) -> Result<Vec<String>, CliError> {
-    let names = match to.call(
+pub(super) fn written(
+    connection: &mut ClientConnection,
+    own: &str,
+) -> Result<Vec<String>, CliError> {
+    let names = match connection.call(
         &Request::GetChildren {
             path: RUNNING.into(),
             watch: false,
@@ -131,11 +134,11 @@ pub(super) fn written(to: &mut ClientConnection, own: &str) -> Result<Vec<String
 
 /// Returns the source record of `top` and the zxid that last wrote it.
 pub(super) fn read(
-    to: &mut ClientConnection,
+    connection: &mut ClientConnection,
     top: &str,
 ) -> Result<Option<(MirrorOrigin, i64)>, CliError> {
     let node = node(top);
-    match to.call(
+    match connection.call(
         &Request::GetData {
             path: node.as_str().into(),
             watch: false,
@@ -154,17 +157,21 @@ pub(super) fn read(
 }
 
 /// Creates or replaces the source record of `top`.
-pub(super) fn write(to: &mut ClientConnection, top: &str, copied: &[u8]) -> Result<(), CliError> {
+pub(super) fn write(
+    connection: &mut ClientConnection,
+    top: &str,
+    copied: &[u8],
+) -> Result<(), CliError> {
     let node = node(top);
-    create_parents(to, &node)?;
+    create_parents(connection, &node)?;
     let create = CreateRequest {
         path: node.as_str().into(),
         data: Some(copied),
         acl: OPEN_ACL,
         mode: CreateMode::Persistent,
     };
-    match to.call(&Request::Create(create), &node) {
-        Err(error) if error.is(Code::NODE_EXISTS) => to
+    match connection.call(&Request::Create(create), &node) {
+        Err(error) if error.is(Code::NODE_EXISTS) => connection
             .call(
                 &Request::SetData {
                     path: node.as_str().into(),

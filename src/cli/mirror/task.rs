@@ -75,7 +75,7 @@ pub(super) struct MirrorTask<'a> {
 
 impl<'a> MirrorTask<'a> {
     pub(super) fn open(arguments: &'a Mirror) -> Result<MirrorTask<'a>, CliError> {
-        let timeout_s = arguments.to.timeout_s();
+        let timeout_s = arguments.connect.timeout_s();
         let mut source = MirrorEndpoint::open(
             arguments.source_access()?,
             timeout_s,

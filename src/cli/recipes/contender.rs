@@ -32,7 +32,7 @@ impl LockContender {
     /// Joins the queue under `parent`, creating `parent` if needed. `kind` is `lock` or `latch`, as
     /// in Curator's recipes.
     pub(super) fn join(
-        to: &mut ClientConnection,
+        connection: &mut ClientConnection,
         parent: &str,
         kind: &str,
         data: &[u8],
@@ -42,7 +42,7 @@ impl LockContender {
         getrandom::fill(&mut id).map_err(|error| CliError::Failed(error.to_string()))?;
         let id = format!("_c_{:032x}", u128::from_ne_bytes(id));
         let prefixes = [format!("{id}-{kind}-"), format!("{id}{KAZOO_INFIX}")]
-            .map(|name| to.full_path(&path::child(parent, &name)));
+            .map(|name| connection.full_path(&path::child(parent, &name)));
         let creates = prefixes.each_ref().map(|path| {
             Request::Create(CreateRequest {
                 path: path.into(),
@@ -52,12 +52,12 @@ impl LockContender {
             })
         });
         let mut was_sent = false;
-        retry_on_disconnect(to, |to| {
+        retry_on_disconnect(connection, |connection| {
             loop {
                 // The random id identifies the nodes, even if the reply to the transaction was
                 // lost.
                 let nodes = if was_sent {
-                    queue(to, parent)?
+                    queue(connection, parent)?
                 } else {
                     Vec::new()
                 };
@@ -66,10 +66,10 @@ impl LockContender {
                     .filter(|node| path::name(node).starts_with(&id))
                     .collect();
                 if let Some(first) = nodes.first() {
-                    let stat = to
+                    let stat = connection
                         .call(
                             &Request::Exists {
-                                path: to.full_path(first).into(),
+                                path: connection.full_path(first).into(),
                                 watch: false,
                             },
                             first,
@@ -83,11 +83,13 @@ impl LockContender {
                     });
                 }
                 was_sent = true;
-                match to.transaction(&creates)? {
+                match connection.transaction(&creates)? {
                     None => {}
                     // Curator makes the parent a container, which can be deleted at any time while
                     // it is empty.
-                    Some((_, Code::NO_NODE)) => drop(create_parents_with(to, &prefixes[0], acl)?),
+                    Some((_, Code::NO_NODE)) => {
+                        drop(create_parents_with(connection, &prefixes[0], acl)?)
+                    }
                     Some((_, code)) => {
                         return Err(CliError::Refused {
                             code,
@@ -102,11 +104,12 @@ impl LockContender {
     /// Waits until this contender is first in the queue. Returns false if `deadline` passes first.
     pub(super) fn wait(
         &self,
-        to: &mut ClientConnection,
+        connection: &mut ClientConnection,
         deadline: Option<Instant>,
     ) -> Result<bool, CliError> {
         loop {
-            let queue = retry_on_disconnect(to, |to| queue(to, &self.parent))?;
+            let queue =
+                retry_on_disconnect(connection, |connection| queue(connection, &self.parent))?;
             let position = queue
                 .iter()
                 .position(|node| *node == self.nodes[0])
@@ -114,10 +117,10 @@ impl LockContender {
             let Some(before) = queue[..position].last() else {
                 return Ok(true);
             };
-            let watched = retry_on_disconnect(to, |to| {
-                to.call(
+            let watched = retry_on_disconnect(connection, |connection| {
+                connection.call(
                     &Request::Exists {
-                        path: to.full_path(before).into(),
+                        path: connection.full_path(before).into(),
                         watch: true,
                     },
                     before,
@@ -127,7 +130,7 @@ impl LockContender {
                 Err(error) if error.is(Code::NO_NODE) => continue,
                 watched => drop(watched?),
             }
-            if !wait_for_watch(to, deadline)? {
+            if !wait_for_watch(connection, deadline)? {
                 return Ok(false);
             }
         }
@@ -135,8 +138,8 @@ impl LockContender {
 }
 
 /// Returns the paths of all contenders' nodes, in the order of their sequence numbers.
-fn queue(to: &mut ClientConnection, parent: &str) -> Result<Vec<String>, CliError> {
-    let mut names = match children(to, parent, false) {
+fn queue(connection: &mut ClientConnection, parent: &str) -> Result<Vec<String>, CliError> {
+    let mut names = match children(connection, parent, false) {
         Err(error) if error.is(Code::NO_NODE) => Vec::new(),
         names => names?,
     };
@@ -147,11 +150,11 @@ fn queue(to: &mut ClientConnection, parent: &str) -> Result<Vec<String>, CliErro
 
 /// Waits until a watch fires or is lost in a reconnect. Returns false if `deadline` passes first.
 pub(super) fn wait_for_watch(
-    to: &mut ClientConnection,
+    connection: &mut ClientConnection,
     deadline: Option<Instant>,
 ) -> Result<bool, CliError> {
     loop {
-        match to.next_event(deadline) {
+        match connection.next_event(deadline) {
             None => return Ok(false),
             Some(SessionEvent::Watch { .. } | SessionEvent::Resumed) => return Ok(true),
             Some(SessionEvent::Expired) => return Err(CliError::Expired),
@@ -165,13 +168,13 @@ pub(super) fn wait_for_watch(
 
 /// Returns the names of a node's children, unsorted.
 pub(super) fn children(
-    to: &mut ClientConnection,
+    connection: &mut ClientConnection,
     path: &str,
     watch: bool,
 ) -> Result<Vec<String>, CliError> {
-    let reply = to.call(
+    let reply = connection.call(
         &Request::GetChildren {
-            path: to.full_path(path).into(),
+            path: connection.full_path(path).into(),
             watch,
         },
         path,

@@ -33,7 +33,7 @@ impl<const REQUIRED: bool> ChildProgram<REQUIRED> {
     pub(crate) fn run_while(
         &self,
         nodes: &[String],
-        to: &mut ClientConnection,
+        connection: &mut ClientConnection,
         environment: &[(&str, &str)],
         input: Option<&[u8]>,
     ) -> Result<u8, CliError> {
@@ -61,7 +61,7 @@ impl<const REQUIRED: bool> ChildProgram<REQUIRED> {
             nodes,
             disconnected: false,
         };
-        let exit_code = guard.wait(to);
+        let exit_code = guard.wait(connection);
         if exit_code.is_none_or(was_killed) {
             guard.tree.kill();
         }
@@ -71,21 +71,23 @@ impl<const REQUIRED: bool> ChildProgram<REQUIRED> {
 
 impl ChildGuard<'_> {
     /// Returns the program's exit code, or `None` as soon as it must not run any longer.
-    fn wait(&mut self, to: &mut ClientConnection) -> Option<u8> {
+    fn wait(&mut self, connection: &mut ClientConnection) -> Option<u8> {
         let mut is_stopping = false;
         // Sets the watches.
-        self.owns_nodes(to).then_some(())?;
+        self.owns_nodes(connection).then_some(())?;
         loop {
             if let Some(code) = self.tree.exit_code() {
                 return (!is_stopping).then_some(code);
             }
-            let margin = to.session_timeout()
+            let margin = connection.session_timeout()
                 / if is_stopping {
                     SIGKILL_MARGIN_DIVISOR
                 } else {
                     SIGTERM_MARGIN_DIVISOR
                 };
-            match to.next_event(self.disconnected.then(|| to.alive_until() - margin)) {
+            match connection
+                .next_event(self.disconnected.then(|| connection.alive_until() - margin))
+            {
                 None if is_stopping => return None,
                 None => {
                     is_stopping = true;
@@ -96,7 +98,7 @@ impl ChildGuard<'_> {
                 Some(SessionEvent::Broken) => self.disconnected = true,
                 Some(SessionEvent::Expired) => return None,
                 Some(SessionEvent::Resumed | SessionEvent::Watch { .. }) => {
-                    self.owns_nodes(to).then_some(())?
+                    self.owns_nodes(connection).then_some(())?
                 }
             }
         }
@@ -104,16 +106,16 @@ impl ChildGuard<'_> {
 
     /// Returns false if a node is known to be deleted or owned by another session. Also sets a
     /// watch on each.
-    fn owns_nodes(&mut self, to: &mut ClientConnection) -> bool {
+    fn owns_nodes(&mut self, connection: &mut ClientConnection) -> bool {
         let requests: Vec<_> = self
             .nodes
             .iter()
             .map(|node| Request::Exists {
-                path: to.full_path(node).into(),
+                path: connection.full_path(node).into(),
                 watch: true,
             })
             .collect();
-        let replies = to.call_all(&requests);
+        let replies = connection.call_all(&requests);
         self.disconnected = matches!(&replies, Err(error) if error.is_interruption());
         replies
             .iter()
@@ -122,7 +124,7 @@ impl ChildGuard<'_> {
                 Code::OK => reply
                     .reply()
                     .stat()
-                    .is_ok_and(|stat| stat.ephemeral_owner == to.session_id()),
+                    .is_ok_and(|stat| stat.ephemeral_owner == connection.session_id()),
                 code => code != Code::NO_NODE,
             })
     }

@@ -30,17 +30,17 @@ pub struct Lock {
     #[command(flatten)]
     acl: DefaultAcl,
     #[command(flatten)]
-    to: ConnectOptions,
+    connect: ConnectOptions,
 }
 
 impl HoldCommand for Lock {
     fn to(&self) -> &ConnectOptions {
-        &self.to
+        &self.connect
     }
 
-    fn hold(&self, to: &mut ClientConnection) -> Result<u8, CliError> {
+    fn hold(&self, connection: &mut ClientConnection) -> Result<u8, CliError> {
         let contender = LockContender::join(
-            to,
+            connection,
             &self.path,
             "lock",
             own_name().as_bytes(),
@@ -49,10 +49,10 @@ impl HoldCommand for Lock {
         let deadline = self
             .wait
             .and_then(|seconds| Instant::now().checked_add(Duration::from_secs(seconds)));
-        if !contender.wait(to, deadline)? {
+        if !contender.wait(connection, deadline)? {
             return Err(CliError::LockTimeout(self.path.clone()));
         }
-        run(&self.program, &contender, to)
+        run(&self.program, &contender, connection)
     }
 }
 
@@ -73,31 +73,36 @@ pub struct Elect {
     #[command(flatten)]
     acl: DefaultAcl,
     #[command(flatten)]
-    to: ConnectOptions,
+    connect: ConnectOptions,
 }
 
 impl HoldCommand for Elect {
     fn to(&self) -> &ConnectOptions {
-        &self.to
+        &self.connect
     }
 
-    fn hold(&self, to: &mut ClientConnection) -> Result<u8, CliError> {
+    fn hold(&self, connection: &mut ClientConnection) -> Result<u8, CliError> {
         let name = self.name.clone().unwrap_or_else(own_name);
-        let contender =
-            LockContender::join(to, &self.path, "latch", name.as_bytes(), self.acl.list())?;
-        contender.wait(to, None)?;
+        let contender = LockContender::join(
+            connection,
+            &self.path,
+            "latch",
+            name.as_bytes(),
+            self.acl.list(),
+        )?;
+        contender.wait(connection, None)?;
         let announcement = format!("{name} {}", contender.token);
-        retry_on_disconnect(to, |to| {
+        retry_on_disconnect(connection, |connection| {
             // Check this client's node in the same transaction, so that a deposed leader cannot
             // announce itself.
-            let own = to.full_path(&contender.nodes[0]);
-            let election = to.full_path(&self.path);
+            let own = connection.full_path(&contender.nodes[0]);
+            let election = connection.full_path(&self.path);
             let set = Request::SetData {
                 path: election.into(),
                 data: Some(announcement.as_bytes()),
                 version: -1,
             };
-            match to.transaction(&[
+            match connection.transaction(&[
                 Request::Check {
                     path: own.into(),
                     version: 0,
@@ -112,18 +117,18 @@ impl HoldCommand for Elect {
                 }),
             }
         })?;
-        run(&self.program, &contender, to)
+        run(&self.program, &contender, connection)
     }
 }
 
 fn run(
     program: &ChildProgram<true>,
     contender: &LockContender,
-    to: &mut ClientConnection,
+    connection: &mut ClientConnection,
 ) -> Result<u8, CliError> {
     program.run_while(
         &contender.nodes,
-        to,
+        connection,
         &[
             ("FALCONER_TOKEN", &contender.token.to_string()),
             ("FALCONER_NODE", &contender.nodes[0]),

@@ -31,25 +31,25 @@ pub struct MemberArgs {
     #[command(flatten)]
     acl: DefaultAcl,
     #[command(flatten)]
-    to: ConnectOptions,
+    connect: ConnectOptions,
 }
 
 impl HoldCommand for MemberArgs {
     fn to(&self) -> &ConnectOptions {
-        &self.to
+        &self.connect
     }
 
-    fn hold(&self, to: &mut ClientConnection) -> Result<u8, CliError> {
+    fn hold(&self, connection: &mut ClientConnection) -> Result<u8, CliError> {
         let path = &self.path;
-        retry_on_disconnect(to, |to| {
-            create_parents_with(to, &to.full_path(path), self.acl.list())
+        retry_on_disconnect(connection, |connection| {
+            create_parents_with(connection, &connection.full_path(path), self.acl.list())
         })?;
-        while !retry_on_disconnect(to, |to| self.join(to))? {
-            wait_for_watch(to, None)?;
+        while !retry_on_disconnect(connection, |connection| self.join(connection))? {
+            wait_for_watch(connection, None)?;
         }
         self.program.run_while(
             std::slice::from_ref(path),
-            to,
+            connection,
             &[("FALCONER_NODE", path)],
             None,
         )
@@ -58,9 +58,9 @@ impl HoldCommand for MemberArgs {
 
 impl MemberArgs {
     /// Creates the node. If another session owns it, sets a watch on it and returns false.
-    fn join(&self, to: &mut ClientConnection) -> Result<bool, CliError> {
+    fn join(&self, connection: &mut ClientConnection) -> Result<bool, CliError> {
         match create(
-            to,
+            connection,
             &self.path,
             self.data.as_ref().map(String::as_bytes),
             self.acl.list(),
@@ -70,17 +70,17 @@ impl MemberArgs {
             Err(error) if error.is(Code::NODE_EXISTS) => {}
             done => return done.map(|_| true),
         }
-        match to.call(
+        match connection.call(
             &Request::Exists {
-                path: to.full_path(&self.path).into(),
+                path: connection.full_path(&self.path).into(),
                 watch: true,
             },
             &self.path,
         ) {
             // The node was just deleted.
-            Err(error) if error.is(Code::NO_NODE) => self.join(to),
+            Err(error) if error.is(Code::NO_NODE) => self.join(connection),
             // This session owns the node if an earlier attempt succeeded and lost its reply.
-            reply => Ok(reply?.reply().stat()?.ephemeral_owner == to.session_id()),
+            reply => Ok(reply?.reply().stat()?.ephemeral_owner == connection.session_id()),
         }
     }
 }

@@ -31,7 +31,7 @@ use std::process::ExitCode;
 /// A command that chooses its own exit code, usually that of its child process.
 pub trait HoldCommand {
     fn to(&self) -> &ConnectOptions;
-    fn hold(&self, to: &mut ClientConnection) -> Result<u8, CliError>;
+    fn hold(&self, connection: &mut ClientConnection) -> Result<u8, CliError>;
 
     fn execute(&self) -> Result<u8, CliError> {
         hold_in_session(self)
@@ -77,22 +77,22 @@ pub(crate) fn own_name() -> String {
 /// Retries `attempt` after each reconnect until it gets a reply or the session expires. `attempt`
 /// must be idempotent or detect that it has already succeeded.
 fn retry_on_disconnect<T>(
-    to: &mut ClientConnection,
+    connection: &mut ClientConnection,
     mut attempt: impl FnMut(&mut ClientConnection) -> Result<T, CliError>,
 ) -> Result<T, CliError> {
     loop {
-        match attempt(to) {
+        match attempt(connection) {
             // The server would close the next connection too.
             Err(error @ CliError::ClosedOnLarge { .. }) => return Err(error),
-            Err(error) if error.is_interruption() => wait_for_connection(to)?,
+            Err(error) if error.is_interruption() => wait_for_connection(connection)?,
             done => return done,
         }
     }
 }
 
-fn wait_for_connection(to: &mut ClientConnection) -> Result<(), CliError> {
+fn wait_for_connection(connection: &mut ClientConnection) -> Result<(), CliError> {
     loop {
-        match to.next_event(None) {
+        match connection.next_event(None) {
             Some(SessionEvent::Resumed) => return Ok(()),
             Some(SessionEvent::Expired) | None => return Err(CliError::Expired),
             Some(SessionEvent::Signal(number)) if number != SIGCHLD => {

@@ -44,7 +44,7 @@ struct QueuePut {
     #[command(flatten)]
     acl: DefaultAcl,
     #[command(flatten)]
-    to: ConnectOptions,
+    connect: ConnectOptions,
 }
 
 /// Take the oldest item, print it or pass it to a command, then delete it.
@@ -65,21 +65,23 @@ struct QueueTake {
     #[command(flatten)]
     acl: DefaultAcl,
     #[command(flatten)]
-    to: ConnectOptions,
+    connect: ConnectOptions,
 }
 
 impl HoldCommand for QueueArgs {
     fn to(&self) -> &ConnectOptions {
         match &self.action {
-            QueueAction::Put(put) => &put.to,
-            QueueAction::Take(take) => &take.to,
+            QueueAction::Put(put) => &put.connect,
+            QueueAction::Take(take) => &take.connect,
         }
     }
 
-    fn hold(&self, to: &mut ClientConnection) -> Result<u8, CliError> {
+    fn hold(&self, connection: &mut ClientConnection) -> Result<u8, CliError> {
         match &self.action {
-            QueueAction::Put(put) => put.run(to),
-            QueueAction::Take(take) => take.run(to, &mut CommandOutput::new(self.json, false)),
+            QueueAction::Put(put) => put.run(connection),
+            QueueAction::Take(take) => {
+                take.run(connection, &mut CommandOutput::new(self.json, false))
+            }
         }
     }
 }
@@ -95,7 +97,7 @@ impl QueuePaths {
     fn prepare(
         path: &str,
         acl: AclList<'_>,
-        to: &mut ClientConnection,
+        connection: &mut ClientConnection,
     ) -> Result<QueuePaths, CliError> {
         let below = |name| path::child(path, name);
         let paths = QueuePaths {
@@ -104,8 +106,12 @@ impl QueuePaths {
             producers: below("producers"),
         };
         for part in [&paths.items, &paths.claims, &paths.producers] {
-            retry_on_disconnect(to, |to| {
-                create_parents_with(to, &to.full_path(&path::child(part, "x")), acl)
+            retry_on_disconnect(connection, |connection| {
+                create_parents_with(
+                    connection,
+                    &connection.full_path(&path::child(part, "x")),
+                    acl,
+                )
             })?;
         }
         Ok(paths)
@@ -113,18 +119,18 @@ impl QueuePaths {
 }
 
 impl QueuePut {
-    fn run(&self, to: &mut ClientConnection) -> Result<u8, CliError> {
+    fn run(&self, connection: &mut ClientConnection) -> Result<u8, CliError> {
         let acl = self.acl.list();
-        let paths = QueuePaths::prepare(&self.path, acl, to)?;
+        let paths = QueuePaths::prepare(&self.path, acl, connection)?;
         // The transaction also bumps the producer node's version, so a retry after a lost reply
         // cannot add the items twice.
-        let producer = to.full_path(&path::child(
+        let producer = connection.full_path(&path::child(
             &paths.producers,
-            &format!("{:x}", to.session_id()),
+            &format!("{:x}", connection.session_id()),
         ));
-        let name = to.full_path(&path::child(&paths.items, "item-"));
-        retry_on_disconnect(to, |to| {
-            match to.call(
+        let name = connection.full_path(&path::child(&paths.items, "item-"));
+        retry_on_disconnect(connection, |connection| {
+            match connection.call(
                 &create(&producer, b"", acl, CreateMode::Ephemeral),
                 &producer,
             ) {
@@ -145,7 +151,7 @@ impl QueuePut {
                 CreateMode::PersistentSequential,
             )
         }));
-        match retry_on_disconnect(to, |to| to.transaction(&ops))? {
+        match retry_on_disconnect(connection, |connection| connection.transaction(&ops))? {
             None | Some((0, Code::BAD_VERSION)) => Ok(0),
             Some((_, code)) => Err(CliError::Refused {
                 code,
@@ -165,15 +171,19 @@ fn create<'a>(path: &'a str, data: &'a [u8], acl: AclList<'a>, mode: CreateMode)
 }
 
 impl QueueTake {
-    fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<u8, CliError> {
+    fn run(
+        &self,
+        connection: &mut ClientConnection,
+        out: &mut CommandOutput,
+    ) -> Result<u8, CliError> {
         let acl = self.acl.list();
-        let paths = QueuePaths::prepare(&self.path, acl, to)?;
+        let paths = QueuePaths::prepare(&self.path, acl, connection)?;
         loop {
-            let claim = paths.claim_next(acl, to)?;
-            let reply = retry_on_disconnect(to, |to| {
-                to.call(
+            let claim = paths.claim_next(acl, connection)?;
+            let reply = retry_on_disconnect(connection, |connection| {
+                connection.call(
                     &Request::GetData {
-                        path: to.full_path(&claim.item).into(),
+                        path: connection.full_path(&claim.item).into(),
                         watch: false,
                     },
                     &claim.item,
@@ -183,7 +193,7 @@ impl QueueTake {
             let code = if self.program.is_given() {
                 self.program.run_while(
                     std::slice::from_ref(&claim.node),
-                    to,
+                    connection,
                     &[("FALCONER_ITEM", &claim.item)],
                     Some(item),
                 )?
@@ -193,7 +203,7 @@ impl QueueTake {
             };
             // On failure, the claim is deleted with the session and another consumer gets the item.
             if code == 0 {
-                claim.finish(to)?;
+                claim.finish(connection)?;
             }
             if code != 0 || !self.follow {
                 return Ok(code);
@@ -214,42 +224,51 @@ impl QueuePaths {
     fn claim_next(
         &self,
         acl: AclList<'_>,
-        to: &mut ClientConnection,
+        connection: &mut ClientConnection,
     ) -> Result<QueueClaim, CliError> {
         loop {
             // Listing also sets the watches, so any later change ends the wait below.
-            let mut items = retry_on_disconnect(to, |to| children(to, &self.items, true))?;
-            let claims = retry_on_disconnect(to, |to| children(to, &self.claims, true))?;
+            let mut items = retry_on_disconnect(connection, |connection| {
+                children(connection, &self.items, true)
+            })?;
+            let claims = retry_on_disconnect(connection, |connection| {
+                children(connection, &self.claims, true)
+            })?;
             items.sort_unstable();
             for item in items.iter().filter(|item| !claims.contains(item)) {
                 let claim = QueueClaim {
                     item: path::child(&self.items, item),
                     node: path::child(&self.claims, item),
                 };
-                if retry_on_disconnect(to, |to| claim.try_acquire(acl, to))? {
+                if retry_on_disconnect(connection, |connection| claim.try_acquire(acl, connection))?
+                {
                     return Ok(claim);
                 }
             }
-            wait_for_watch(to, None)?;
+            wait_for_watch(connection, None)?;
         }
     }
 }
 
 impl QueueClaim {
     /// Tries to claim the item. Returns false if another consumer has claimed or finished it.
-    fn try_acquire(&self, acl: AclList<'_>, to: &mut ClientConnection) -> Result<bool, CliError> {
-        let item = to.full_path(&self.item);
-        let node = to.full_path(&self.node);
+    fn try_acquire(
+        &self,
+        acl: AclList<'_>,
+        connection: &mut ClientConnection,
+    ) -> Result<bool, CliError> {
+        let item = connection.full_path(&self.item);
+        let node = connection.full_path(&self.node);
         let check = Request::Check {
             path: item.into(),
             version: 0,
         };
-        match to.transaction(&[check, create(&node, b"", acl, CreateMode::Ephemeral)])? {
+        match connection.transaction(&[check, create(&node, b"", acl, CreateMode::Ephemeral)])? {
             None => Ok(true),
             Some((0, Code::NO_NODE)) => Ok(false),
             Some((1, Code::NODE_EXISTS)) => {
                 // This session owns the claim if an earlier attempt succeeded and lost its reply.
-                match to.call(
+                match connection.call(
                     &Request::Exists {
                         path: node.as_str().into(),
                         watch: false,
@@ -257,7 +276,7 @@ impl QueueClaim {
                     &self.node,
                 ) {
                     Err(error) if error.is(Code::NO_NODE) => Ok(false),
-                    reply => Ok(reply?.reply().stat()?.ephemeral_owner == to.session_id()),
+                    reply => Ok(reply?.reply().stat()?.ephemeral_owner == connection.session_id()),
                 }
             }
             Some((_, code)) => Err(CliError::Refused {
@@ -281,16 +300,16 @@ impl QueueClaim {
     }
 
     /// Removes the item and the claim.
-    fn finish(&self, to: &mut ClientConnection) -> Result<(), CliError> {
+    fn finish(&self, connection: &mut ClientConnection) -> Result<(), CliError> {
         let delete = |path: String| Request::Delete {
             path: path.into(),
             version: 0,
         };
         let ops = [
-            delete(to.full_path(&self.node)),
-            delete(to.full_path(&self.item)),
+            delete(connection.full_path(&self.node)),
+            delete(connection.full_path(&self.item)),
         ];
-        match retry_on_disconnect(to, |to| to.transaction(&ops))? {
+        match retry_on_disconnect(connection, |connection| connection.transaction(&ops))? {
             // Only this session deletes its claim, so a missing claim means that an earlier attempt
             // succeeded and lost its reply.
             None | Some((0, Code::NO_NODE)) => Ok(()),

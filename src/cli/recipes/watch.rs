@@ -53,12 +53,12 @@ pub struct WatchArgs {
     #[command(flatten)]
     program: ChildProgram<false>,
     #[command(flatten)]
-    to: ConnectOptions,
+    connect: ConnectOptions,
 }
 
 impl HoldCommand for WatchArgs {
     fn to(&self) -> &ConnectOptions {
-        &self.to
+        &self.connect
     }
 
     fn execute(&self) -> Result<u8, CliError> {
@@ -69,15 +69,15 @@ impl HoldCommand for WatchArgs {
         }
     }
 
-    fn hold(&self, to: &mut ClientConnection) -> Result<u8, CliError> {
+    fn hold(&self, connection: &mut ClientConnection) -> Result<u8, CliError> {
         let mut out = CommandOutput::new(self.json, false);
         let mut queued = VecDeque::new();
-        self.set(to)?;
+        self.set(connection)?;
         loop {
-            let (event, path) = match queued.pop_front().or_else(|| to.next_event(None)) {
+            let (event, path) = match queued.pop_front().or_else(|| connection.next_event(None)) {
                 Some(SessionEvent::Watch { kind, path }) => (watch::name(kind), path),
                 Some(SessionEvent::Resumed) => {
-                    self.set(to)?;
+                    self.set(connection)?;
                     ("Resumed", self.path.clone())
                 }
                 Some(SessionEvent::Signal(SIGCHLD) | SessionEvent::Broken) => continue,
@@ -85,7 +85,7 @@ impl HoldCommand for WatchArgs {
                 Some(SessionEvent::Expired) | None => return Err(CliError::Expired),
             };
             let code = if self.program.is_given() {
-                self.run_program(event, &path, to, &mut queued)
+                self.run_program(event, &path, connection, &mut queued)
             } else {
                 watch::print(event, &path, &mut out).map(|()| 0)?
             };
@@ -99,8 +99,8 @@ impl HoldCommand for WatchArgs {
 impl WatchArgs {
     fn follow(&self) -> Result<u8, CliError> {
         let options =
-            FeedOptions::with_access(self.to.access()?, &self.path).recursive(self.recursive);
-        let options = options.timeout(Duration::from_secs(self.to.timeout_s().into()));
+            FeedOptions::with_access(self.connect.access()?, &self.path).recursive(self.recursive);
+        let options = options.timeout(Duration::from_secs(self.connect.timeout_s().into()));
         let path = options
             .full_path()
             .map_err(|error| feed_error(error, false))?;
@@ -131,17 +131,18 @@ impl WatchArgs {
         handler.run(&mut feed, start, unfinished, self.once)
     }
 
-    fn set(&self, to: &mut ClientConnection) -> Result<(), CliError> {
+    fn set(&self, connection: &mut ClientConnection) -> Result<(), CliError> {
         let mode = i32::from(self.recursive);
-        retry_on_disconnect(to, |to| {
-            to.call(
-                &Request::AddWatch {
-                    path: to.full_path(&self.path).into(),
-                    mode,
-                },
-                &self.path,
-            )
-            .map(drop)
+        retry_on_disconnect(connection, |connection| {
+            connection
+                .call(
+                    &Request::AddWatch {
+                        path: connection.full_path(&self.path).into(),
+                        mode,
+                    },
+                    &self.path,
+                )
+                .map(drop)
         })
     }
 
@@ -151,7 +152,7 @@ impl WatchArgs {
         &self,
         event: &str,
         path: &str,
-        to: &mut ClientConnection,
+        connection: &mut ClientConnection,
         queued: &mut VecDeque<SessionEvent>,
     ) -> u8 {
         let mut command = supervisor::command(&self.program.words, false);
@@ -168,7 +169,7 @@ impl WatchArgs {
                 }
                 return code;
             }
-            match to.next_event(None) {
+            match connection.next_event(None) {
                 Some(SessionEvent::Signal(SIGCHLD)) => {}
                 Some(SessionEvent::Signal(number)) => {
                     tree.signal(number);

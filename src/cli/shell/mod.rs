@@ -36,7 +36,7 @@ use std::sync::{Arc, Mutex};
 #[derive(Args, Debug)]
 pub struct Shell {
     #[command(flatten)]
-    to: ConnectOptions,
+    connect: ConnectOptions,
     /// Treat a script as zkCli does: continue after errors, ask for no confirmation, exit with the
     /// last command's status, and print `ls`, `get` and `create` in its format.
     #[arg(long)]
@@ -92,7 +92,7 @@ pub fn run(shell: &Shell) -> Exit {
     let printer: ShellPrinter = Arc::new(Mutex::new(|line: String| {
         drop(writeln!(io::stdout(), "{line}"))
     }));
-    let access = match shell.to.access() {
+    let access = match shell.connect.access() {
         Ok(access) => access,
         Err(error) => {
             stderr_line!("{error}");
@@ -101,7 +101,7 @@ pub fn run(shell: &Shell) -> Exit {
     };
     let mut running = ShellState {
         access,
-        timeout_s: shell.to.timeout_s(),
+        timeout_s: shell.connect.timeout_s(),
         open: ShellConnection::default(),
         out: CommandOutput::new(false, true),
         printer,

@@ -9,17 +9,20 @@ use falconer_wire::request::{AclList, CreateRequest, OPEN_ACL, Request};
 
 /// Creates the missing ancestors of a node, with no data and the open ACL. The path includes the
 /// chroot.
-pub(crate) fn create_parents(to: &mut ClientConnection, full_path: &str) -> Result<(), CliError> {
-    create_parents_with(to, full_path, OPEN_ACL).map(drop)
+pub(crate) fn create_parents(
+    connection: &mut ClientConnection,
+    full_path: &str,
+) -> Result<(), CliError> {
+    create_parents_with(connection, full_path, OPEN_ACL).map(drop)
 }
 
 /// Like [`create_parents`], for a node that may have an ACL.
 pub(crate) fn create_parents_of(
-    to: &mut ClientConnection,
+    connection: &mut ClientConnection,
     full_path: &str,
     is_protected: bool,
 ) -> Result<(), CliError> {
-    let created = create_parents_with(to, full_path, OPEN_ACL)?;
+    let created = create_parents_with(connection, full_path, OPEN_ACL)?;
     if is_protected {
         warn_about_open_parents(&created, full_path);
     }
@@ -39,19 +42,19 @@ pub(crate) fn warn_about_open_parents(created: &[String], full_path: &str) {
 
 /// Creates the missing ancestors of a node with `acl`, and returns their paths.
 pub(crate) fn create_parents_with(
-    to: &mut ClientConnection,
+    connection: &mut ClientConnection,
     full_path: &str,
     acl: AclList<'_>,
 ) -> Result<Vec<String>, CliError> {
     let mut created = Vec::new();
-    for parent in missing_parents(to, full_path)? {
+    for parent in missing_parents(connection, full_path)? {
         let create = CreateRequest {
             path: parent.as_str().into(),
             data: None,
             acl,
             mode: CreateMode::Persistent,
         };
-        match to.call(&Request::Create(create), &parent) {
+        match connection.call(&Request::Create(create), &parent) {
             Err(error) if !error.is(Code::NODE_EXISTS) => return Err(error),
             Err(_) => {}
             Ok(_) => created.push(parent),
@@ -65,7 +68,7 @@ pub(crate) fn create_parents_with(
 /// The search goes upwards and only reads. A client may have no permissions above its own subtree,
 /// where a create fails with NoAuth even if the node exists.
 pub(crate) fn missing_parents(
-    to: &mut ClientConnection,
+    connection: &mut ClientConnection,
     full_path: &str,
 ) -> Result<Vec<String>, CliError> {
     let mut missing = Vec::new();
@@ -76,7 +79,7 @@ pub(crate) fn missing_parents(
             watch: false,
         };
         // Only a node that exists can deny access.
-        if to.call_all(&[exists])?[0].reply().err != Code::NO_NODE {
+        if connection.call_all(&[exists])?[0].reply().err != Code::NO_NODE {
             break;
         }
         missing.push(parent.to_owned());

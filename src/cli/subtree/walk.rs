@@ -107,12 +107,17 @@ impl SubtreeWalk {
     /// Returns the next step, or `None` at the end. Nodes deleted during the walk are skipped,
     /// except for the root. Unreadable nodes are reported on standard error, and the walk then ends
     /// with an error.
-    pub(crate) fn next(&mut self, to: &mut ClientConnection) -> Result<Option<WalkStep>, CliError> {
+    pub(crate) fn next(
+        &mut self,
+        connection: &mut ClientConnection,
+    ) -> Result<Option<WalkStep>, CliError> {
         loop {
             match self.pending.last() {
                 None if self.unreadable > 0 => return Err(CliError::Unreadable(self.unreadable)),
                 None => return Ok(None),
-                Some(WalkTask::Enter(QueuedNode { listing: None, .. })) => self.prefetch(to)?,
+                Some(WalkTask::Enter(QueuedNode { listing: None, .. })) => {
+                    self.prefetch(connection)?
+                }
                 Some(_) => {}
             }
             match self.pending.pop().expect("the stack is not empty") {
@@ -125,7 +130,7 @@ impl SubtreeWalk {
                 }) => {
                     self.pending.push(WalkTask::Leave(path.clone()));
                     if depth < self.depth_max {
-                        self.push_children(to, &path, depth + 1, names);
+                        self.push_children(connection, &path, depth + 1, names);
                     }
                     return Ok(Some(WalkStep::Node(WalkedNode {
                         path,
@@ -142,12 +147,12 @@ impl SubtreeWalk {
     /// Returns up to `count` nodes, or an empty vector at the end.
     pub(crate) fn next_nodes(
         &mut self,
-        to: &mut ClientConnection,
+        connection: &mut ClientConnection,
         count: usize,
     ) -> Result<Vec<WalkedNode>, CliError> {
         let mut nodes = Vec::new();
         while nodes.len() < count {
-            match self.next(to) {
+            match self.next(connection) {
                 Ok(Some(WalkStep::Node(node))) => nodes.push(node),
                 Ok(Some(WalkStep::Left(_))) => {}
                 Ok(None) => break,
@@ -162,10 +167,10 @@ impl SubtreeWalk {
     /// Prints the remaining paths, one per line.
     pub(crate) fn print(
         mut self,
-        to: &mut ClientConnection,
+        connection: &mut ClientConnection,
         out: &mut CommandOutput,
     ) -> Result<(), CliError> {
-        while let Some(step) = self.next(to)? {
+        while let Some(step) = self.next(connection)? {
             if let WalkStep::Node(node) = step {
                 out.path(&node.path)?;
             }
@@ -175,7 +180,7 @@ impl SubtreeWalk {
 
     fn push_children(
         &mut self,
-        to: &ClientConnection,
+        connection: &ClientConnection,
         parent: &str,
         depth: usize,
         names: Vec<String>,
@@ -183,7 +188,7 @@ impl SubtreeWalk {
         let mut last = true;
         for name in names.into_iter().rev() {
             let path = path::child(parent, &name);
-            if !self.without.contains(&to.full_path(&path)) {
+            if !self.without.contains(&connection.full_path(&path)) {
                 self.pending.push(WalkTask::Enter(QueuedNode {
                     path,
                     depth,
@@ -196,7 +201,7 @@ impl SubtreeWalk {
     }
 
     /// Prefetches the listings of the next [`WINDOW`] nodes that have none yet.
-    fn prefetch(&mut self, to: &mut ClientConnection) -> Result<(), CliError> {
+    fn prefetch(&mut self, connection: &mut ClientConnection) -> Result<(), CliError> {
         let next = self
             .pending
             .iter_mut()
@@ -209,20 +214,20 @@ impl SubtreeWalk {
         let requests: Vec<Request<'_>> = next
             .iter()
             .map(|ahead| Request::GetChildren2 {
-                path: to.full_path(&ahead.path).into(),
+                path: connection.full_path(&ahead.path).into(),
                 watch: false,
             })
             .collect();
-        let listings = to.call_all(&requests)?;
+        let listings = connection.call_all(&requests)?;
         let typed: Vec<_> = next
             .iter()
             .filter(|_| self.with_types)
-            .map(|ahead| typed_stat(to.full_path(&ahead.path)))
+            .map(|ahead| typed_stat(connection.full_path(&ahead.path)))
             .collect();
         let mut typed = if typed.is_empty() {
             Vec::new()
         } else {
-            to.call_all(&typed)?
+            connection.call_all(&typed)?
         }
         .into_iter();
         for (ahead, answer) in next.iter_mut().zip(listings) {
@@ -279,10 +284,10 @@ pub(crate) fn typed_stat(full_path: String) -> Request<'static> {
 }
 
 /// Counts `root` and its descendants, excluding the `/zookeeper` subtree.
-pub(crate) fn count(to: &mut ClientConnection, root: &str) -> Result<u64, CliError> {
-    let full = to.full_path(root);
+pub(crate) fn count(connection: &mut ClientConnection, root: &str) -> Result<u64, CliError> {
+    let full = connection.full_path(root);
     let mut nodes = |full: &str| {
-        let answer = to.call(&Request::GetAllChildrenNumber { path: full.into() }, root)?;
+        let answer = connection.call(&Request::GetAllChildrenNumber { path: full.into() }, root)?;
         let Response::Number(below) = answer.response()? else {
             unreachable!("the reply to getAllChildrenNumber")
         };
@@ -299,19 +304,19 @@ pub(crate) fn count(to: &mut ClientConnection, root: &str) -> Result<u64, CliErr
 /// Calls `each` with every node and its getData reply. Skips nodes that have been deleted. An
 /// unreadable node is an error, which is returned after the other nodes have been processed.
 pub(crate) fn data_of(
-    to: &mut ClientConnection,
+    connection: &mut ClientConnection,
     nodes: &[WalkedNode],
     mut each: impl FnMut(&WalkedNode, ClientReply<'_>) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
     let requests: Vec<Request<'_>> = nodes
         .iter()
         .map(|node| Request::GetData {
-            path: to.full_path(&node.path).into(),
+            path: connection.full_path(&node.path).into(),
             watch: false,
         })
         .collect();
     let mut unreadable = 0;
-    for (node, answer) in nodes.iter().zip(to.call_all(&requests)?) {
+    for (node, answer) in nodes.iter().zip(connection.call_all(&requests)?) {
         match answer.checked(&node.path) {
             Err(error) if error.is(Code::NO_NODE) => {}
             Err(error) if error.is(Code::NO_AUTH) => {

@@ -39,18 +39,18 @@ pub(crate) fn describe_ensemble(address: &str, status: &ServerStatus) -> String 
     )
 }
 
-/// Asks the user to confirm `change`. On a terminal, the prompt names the ensemble that `to` is
-/// connected to.
+/// Asks the user to confirm `change`. On a terminal, the prompt names the ensemble that
+/// `connection` is connected to.
 pub(crate) fn confirm_on(
-    to: &ClientConnection,
+    connection: &ClientConnection,
     change: &str,
     out: &mut CommandOutput,
 ) -> Result<(), CliError> {
     if std::io::stdin().is_terminal() && std::io::stderr().is_terminal() {
-        let address = &to.access().server;
+        let address = &connection.access().server;
         let survey_options = SurveyOptions {
             patience: STATUS_TIMEOUT,
-            tls: to.access().tls_config()?,
+            tls: connection.access().tls_config()?,
         };
         let mut named = address.split('/').next().unwrap_or_default().split(',');
         let status = named.find_map(|server| {

@@ -30,11 +30,11 @@ impl ChangePlan {
     /// permission stops it before it changes anything.
     pub(crate) fn execute(
         &self,
-        to: &mut ClientConnection,
+        connection: &mut ClientConnection,
         in_steps: bool,
         progress: &mut NodeProgress,
     ) -> Result<Option<RejectedChange>, CliError> {
-        let (paths, mut requests): (Vec<&str>, Vec<Request<'_>>) = self.writes(to).unzip();
+        let (paths, mut requests): (Vec<&str>, Vec<Request<'_>>) = self.writes(connection).unzip();
         let steps = steps(&requests);
         if steps.len() > 1 && !in_steps {
             let why = "the changes exceed the request size limit";
@@ -46,7 +46,7 @@ impl ChangePlan {
         let scratches: Vec<String> = self
             .advance
             .iter()
-            .map(|advance| advance.scratch(to))
+            .map(|advance| advance.scratch(connection))
             .collect();
         let counters = || self.advance.iter().zip(&scratches);
         let counter_bytes: usize = counters()
@@ -60,20 +60,20 @@ impl ChangePlan {
                 requests.extend((0..advance.steps).flat_map(|_| sequence::step(scratch)));
                 advanced.resize(requests.len() - paths.len(), &advance.path);
             }
-            return Ok(to
-                .transaction(&requests)?
-                .map(|(failed, code)| match paths.get(failed) {
+            return Ok(connection.transaction(&requests)?.map(|(failed, code)| {
+                match paths.get(failed) {
                     Some(path) => RejectedChange::of(&requests[failed], code, path),
                     None => {
                         RejectedChange::of_counter(code, advanced[failed - paths.len()].clone())
                     }
-                }));
+                }
+            }));
         }
-        if let Some(rejected) = trial::check(self, to)? {
+        if let Some(rejected) = trial::check(self, connection)? {
             return Ok(Some(rejected));
         }
         for step in steps {
-            if let Some((failed, code)) = commit(to, &requests[step.clone()], None)? {
+            if let Some((failed, code)) = commit(connection, &requests[step.clone()], None)? {
                 return Ok(Some(RejectedChange::of(
                     &requests[step.start + failed],
                     code,
@@ -82,8 +82,8 @@ impl ChangePlan {
             }
             progress.add(step.len())?;
         }
-        match self.advance_counters(to, progress)? {
-            None => self.set_acls(to, |nodes| progress.add(nodes)),
+        match self.advance_counters(connection, progress)? {
+            None => self.set_acls(connection, |nodes| progress.add(nodes)),
             rejected => Ok(rejected),
         }
     }
@@ -92,23 +92,26 @@ impl ChangePlan {
     /// to each of them.
     pub(crate) fn execute_with_note(
         &self,
-        to: &mut ClientConnection,
+        connection: &mut ClientConnection,
         note: &Request<'_>,
     ) -> Result<Option<RejectedChange>, CliError> {
-        let (paths, requests): (Vec<&str>, Vec<Request<'_>>) = self.writes(to).unzip();
+        let (paths, requests): (Vec<&str>, Vec<Request<'_>>) = self.writes(connection).unzip();
         for step in steps(&requests) {
-            if let Some((failed, code)) = commit(to, &requests[step.clone()], Some(note))? {
+            if let Some((failed, code)) = commit(connection, &requests[step.clone()], Some(note))? {
                 return Ok(Some(match step.clone().nth(failed) {
                     Some(index) => RejectedChange::of(&requests[index], code, paths[index]),
                     None => RejectedChange::of(note, code, note.path().unwrap_or_default()),
                 }));
             }
         }
-        self.set_acls(to, |_| Ok(()))
+        self.set_acls(connection, |_| Ok(()))
     }
 
-    fn writes<'p>(&'p self, to: &ClientConnection) -> impl Iterator<Item = NamedRequest<'p>> {
-        let full = |entry: &SubtreeEntry| to.full_path(&entry.path);
+    fn writes<'p>(
+        &'p self,
+        connection: &ClientConnection,
+    ) -> impl Iterator<Item = NamedRequest<'p>> {
+        let full = |entry: &SubtreeEntry| connection.full_path(&entry.path);
         let parents = self.parents.iter().map(|path| {
             (
                 path.as_str(),
@@ -148,7 +151,7 @@ impl ChangePlan {
 
     fn advance_counters(
         &self,
-        to: &mut ClientConnection,
+        connection: &mut ClientConnection,
         progress: &mut NodeProgress,
     ) -> Result<Option<RejectedChange>, CliError> {
         let steps: u64 = self
@@ -163,7 +166,7 @@ impl ChangePlan {
         }
         let mut pending = VecDeque::from(self.advance.clone());
         while !pending.is_empty() {
-            if let Err(rejected) = sequence::advance_some(to, &mut pending)? {
+            if let Err(rejected) = sequence::advance_some(connection, &mut pending)? {
                 return Ok(Some(rejected));
             }
             progress.add(0)?;
@@ -174,15 +177,15 @@ impl ChangePlan {
     /// Calls `on_set` with the number of ACLs that each round trip has set.
     fn set_acls(
         &self,
-        to: &mut ClientConnection,
+        connection: &mut ClientConnection,
         mut on_set: impl FnMut(usize) -> Result<(), CliError>,
     ) -> Result<Option<RejectedChange>, CliError> {
         for entries in self.protect.chunks(WINDOW) {
             let requests: Vec<Request<'_>> = entries
                 .iter()
-                .map(|entry| set_acl(entry, to.full_path(&entry.path), entry.aversion))
+                .map(|entry| set_acl(entry, connection.full_path(&entry.path), entry.aversion))
                 .collect();
-            let codes: Vec<Code> = to
+            let codes: Vec<Code> = connection
                 .call_all(&requests)?
                 .iter()
                 .map(|reply| reply.reply().err)
@@ -203,15 +206,17 @@ impl ChangePlan {
 /// Sends `requests` and `note` as one transaction. A request too large for that is sent alone,
 /// followed by the note.
 fn commit(
-    to: &mut ClientConnection,
+    connection: &mut ClientConnection,
     requests: &[Request<'_>],
     note: Option<&Request<'_>>,
 ) -> Result<Option<(usize, Code)>, CliError> {
     if requests.len() > 1 || MultiOps::encode_ops(requests).len() <= TXN_BYTES_MAX {
-        return to.transaction(&requests.iter().chain(note).cloned().collect::<Vec<_>>());
+        return connection.transaction(&requests.iter().chain(note).cloned().collect::<Vec<_>>());
     }
     for (at, request) in requests.iter().chain(note).enumerate() {
-        let reply = to.call_all(std::slice::from_ref(request))?.remove(0);
+        let reply = connection
+            .call_all(std::slice::from_ref(request))?
+            .remove(0);
         if !reply.reply().is_ok() {
             return Ok(Some((at, reply.reply().err)));
         }

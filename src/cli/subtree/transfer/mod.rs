@@ -245,7 +245,7 @@ pub(crate) fn read_nodes(
 
 /// Returns the `Stat` of each node, or `None` if it does not exist. Paths include the chroot.
 pub(crate) fn stats(
-    to: &mut ClientConnection,
+    connection: &mut ClientConnection,
     full_paths: &[String],
     with_types: bool,
 ) -> Result<Vec<Option<Stat>>, CliError> {
@@ -263,11 +263,11 @@ pub(crate) fn stats(
     for paths in full_paths.chunks(WINDOW) {
         for (path, reply) in paths
             .iter()
-            .zip(to.call_all(&paths.iter().map(request).collect::<Vec<_>>())?)
+            .zip(connection.call_all(&paths.iter().map(request).collect::<Vec<_>>())?)
         {
             stats.push(match reply.reply().err {
                 Code::NO_NODE => None,
-                _ => match reply.checked(to.shown_path(path))?.response()? {
+                _ => match reply.checked(connection.shown_path(path))?.response()? {
                     Response::Stat(stat) => Some(stat),
                     _ => unreachable!("the response to exists"),
                 },
@@ -281,7 +281,7 @@ pub(crate) fn stats(
 /// get the new data; otherwise they are an error. An error after the first transaction reports how
 /// many nodes were written.
 pub(crate) fn write_subtree(
-    to: &mut ClientConnection,
+    connection: &mut ClientConnection,
     root: &str,
     mut entries: Vec<SubtreeEntry>,
     overwrite: bool,
@@ -297,12 +297,12 @@ pub(crate) fn write_subtree(
     for entry in &mut entries {
         entry.path = path::join(root, &entry.path);
     }
-    let with_types = reports_types(to)?;
+    let with_types = reports_types(connection)?;
     let existing = stats(
-        to,
+        connection,
         &entries
             .iter()
-            .map(|entry| to.full_path(&entry.path))
+            .map(|entry| connection.full_path(&entry.path))
             .collect::<Vec<_>>(),
         with_types,
     )?;
@@ -336,8 +336,8 @@ pub(crate) fn write_subtree(
             }
         }
     }
-    check_same_acls(to, &plan.set)?;
-    plan.plan_parents(to, root)?;
+    check_same_acls(connection, &plan.set)?;
+    plan.plan_parents(connection, root)?;
     // A new parent must not issue the name of a sequential `root` again. Larger numbers are more
     // likely timestamps.
     if let Some((parent, number)) = sequence::parent(root).zip(sequence::suffix(root))
@@ -353,12 +353,12 @@ pub(crate) fn write_subtree(
     plan.plan_counters(counter_gaps, counters)?;
     let mut progress = NodeProgress::new("written", (plan.create.len() + plan.set.len()) as u64);
     let done = plan
-        .execute(to, true, &mut progress)
+        .execute(connection, true, &mut progress)
         .and_then(|rejected| rejected.map_or(Ok(()), |rejected| Err(rejected.error())));
     done.map_err(|error| progress.stopped(error))?;
     drop(progress);
     if plan.create.first().is_some_and(|top| top.acl.is_some()) {
-        warn_about_open_parents(&plan.parents, &to.full_path(root));
+        warn_about_open_parents(&plan.parents, &connection.full_path(root));
     }
     Ok(())
 }
@@ -385,13 +385,16 @@ fn check_same_type(
 
 /// Fails if protected data would overwrite a node that has another ACL. Setting the ACL afterwards
 /// would expose the data in between.
-fn check_same_acls(to: &mut ClientConnection, entries: &[SubtreeEntry]) -> Result<(), CliError> {
+fn check_same_acls(
+    connection: &mut ClientConnection,
+    entries: &[SubtreeEntry],
+) -> Result<(), CliError> {
     let protected: Vec<&SubtreeEntry> =
         entries.iter().filter(|entry| entry.acl.is_some()).collect();
     for entries in protected.chunks(READ_AT_ONCE) {
         let paths: Vec<&str> = entries.iter().map(|entry| entry.path.as_str()).collect();
         for (entry, existing) in entries.iter().zip(read_nodes(
-            to,
+            connection,
             &paths,
             NodeParts {
                 acl: true,

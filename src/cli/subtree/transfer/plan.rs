@@ -79,10 +79,10 @@ impl ChangePlan {
     /// Plans the creation of the missing ancestors of `root`, with no data and the open ACL.
     pub(crate) fn plan_parents(
         &mut self,
-        to: &mut ClientConnection,
+        connection: &mut ClientConnection,
         root: &str,
     ) -> Result<(), CliError> {
-        self.parents = missing_parents(to, &to.full_path(root))?;
+        self.parents = missing_parents(connection, &connection.full_path(root))?;
         Ok(())
     }
 

@@ -118,8 +118,8 @@ impl CounterAdvance {
     }
 
     /// Returns the full path of the scratch child.
-    pub(crate) fn scratch(&self, to: &ClientConnection) -> String {
-        to.full_path(&child(&self.path, SCRATCH_NAME))
+    pub(crate) fn scratch(&self, connection: &ClientConnection) -> String {
+        connection.full_path(&child(&self.path, SCRATCH_NAME))
     }
 }
 
@@ -147,14 +147,14 @@ pub(crate) fn step_bytes(scratch: &str) -> usize {
 /// Commits one transaction from the front of `pending` and returns its number of steps. An advance
 /// that the server rejects is removed.
 pub(crate) fn advance_some(
-    to: &mut ClientConnection,
+    connection: &mut ClientConnection,
     pending: &mut VecDeque<CounterAdvance>,
 ) -> Result<Result<u32, RejectedChange>, CliError> {
     let mut parts = Vec::new();
     let mut steps = 0;
     let mut bytes = 0;
     for advance in pending.iter() {
-        let scratch = advance.scratch(to);
+        let scratch = advance.scratch(connection);
         let fitting = (TXN_BYTES_MAX.saturating_sub(bytes) / step_bytes(&scratch))
             .max(usize::from(steps == 0)) as u32;
         let count = advance.steps.min(TXN_STEPS_MAX - steps).min(fitting);
@@ -174,7 +174,7 @@ pub(crate) fn advance_some(
                 .map(move |request| (index, request))
         })
         .unzip();
-    if let Some((failed, code)) = to.transaction(&requests)? {
+    if let Some((failed, code)) = connection.transaction(&requests)? {
         let advance = pending
             .remove(owners[failed])
             .expect("each request belongs to a pending advance");

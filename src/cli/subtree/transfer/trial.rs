@@ -31,14 +31,14 @@ struct Trial<'p> {
 /// type or size.
 pub(super) fn check(
     plan: &ChangePlan,
-    to: &mut ClientConnection,
+    connection: &mut ClientConnection,
 ) -> Result<Option<RejectedChange>, CliError> {
-    check_size(plan, to)?;
-    let stand_ins = stand_ins(plan, to);
+    check_size(plan, connection)?;
+    let stand_ins = stand_ins(plan, connection);
     let scratches = plan
         .advance
         .iter()
-        .map(|advance| advance.scratch(to))
+        .map(|advance| advance.scratch(connection))
         .collect::<Vec<_>>();
     let created: HashSet<&str> = plan
         .create
@@ -48,7 +48,7 @@ pub(super) fn check(
     let mut trials: Vec<Trial<'_>> = stand_ins.iter().map(StandIn::trial).collect();
     for entry in &plan.set {
         let request = Request::SetData {
-            path: to.full_path(&entry.path).into(),
+            path: connection.full_path(&entry.path).into(),
             data: None,
             version: entry.version,
         };
@@ -59,7 +59,7 @@ pub(super) fn check(
         });
     }
     let exists =
-        |path: &str| !created.contains(path) && !plan.parents.contains(&to.full_path(path));
+        |path: &str| !created.contains(path) && !plan.parents.contains(&connection.full_path(path));
     for (advance, scratch) in plan
         .advance
         .iter()
@@ -72,8 +72,8 @@ pub(super) fn check(
             counter_from: 0,
         });
     }
-    match run(&trials, to)? {
-        None => check_acls(plan, to),
+    match run(&trials, connection)? {
+        None => check_acls(plan, connection),
         rejected => Ok(rejected),
     }
 }
@@ -106,7 +106,7 @@ impl StandIn<'_> {
 
 /// Returns one stand-in for each existing parent, and one for each combination of ACL, type and
 /// required permissions.
-fn stand_ins<'p>(plan: &'p ChangePlan, to: &ClientConnection) -> Vec<StandIn<'p>> {
+fn stand_ins<'p>(plan: &'p ChangePlan, connection: &ClientConnection) -> Vec<StandIn<'p>> {
     let children = count_children(plan.create.iter().map(|entry| entry.path.as_str()));
     let advanced: HashSet<&str> = plan
         .advance
@@ -123,7 +123,7 @@ fn stand_ins<'p>(plan: &'p ChangePlan, to: &ClientConnection) -> Vec<StandIn<'p>
     let mut stand_ins = Vec::new();
     let mut seen = HashSet::new();
     for entry in &plan.create {
-        let full_path = to.full_path(&entry.path);
+        let full_path = connection.full_path(&entry.path);
         if let Some(existing) = parent(&full_path).filter(|parent| !created.contains(*parent)) {
             anchor = existing.to_owned();
         }
@@ -159,7 +159,7 @@ fn stand_ins<'p>(plan: &'p ChangePlan, to: &ClientConnection) -> Vec<StandIn<'p>
 
 fn run(
     mut trials: &[Trial<'_>],
-    to: &mut ClientConnection,
+    connection: &mut ClientConnection,
 ) -> Result<Option<RejectedChange>, CliError> {
     while !trials.is_empty() {
         let mut bytes = 0;
@@ -181,7 +181,7 @@ fn run(
                 version: WRONG_VERSION,
             }])
             .collect();
-        if let Some((failed, code)) = to.transaction(&requests)?
+        if let Some((failed, code)) = connection.transaction(&requests)?
             && let Some((trial, index)) = operations.get(failed)
         {
             return Ok(Some(if *index >= trial.counter_from {
@@ -198,14 +198,17 @@ fn run(
 /// A server checks the permission and the new ACL before the version.
 fn check_acls(
     plan: &ChangePlan,
-    to: &mut ClientConnection,
+    connection: &mut ClientConnection,
 ) -> Result<Option<RejectedChange>, CliError> {
     for entries in plan.protect.chunks(WINDOW) {
         let requests: Vec<_> = entries
             .iter()
-            .map(|entry| set_acl(entry, to.full_path(&entry.path), WRONG_VERSION))
+            .map(|entry| set_acl(entry, connection.full_path(&entry.path), WRONG_VERSION))
             .collect();
-        for ((entry, request), reply) in entries.iter().zip(&requests).zip(to.call_all(&requests)?)
+        for ((entry, request), reply) in entries
+            .iter()
+            .zip(&requests)
+            .zip(connection.call_all(&requests)?)
         {
             if reply.reply().err != Code::BAD_VERSION {
                 return Ok(Some(RejectedChange::of(
@@ -221,7 +224,7 @@ fn check_acls(
 
 /// Tries the largest data if it is close to the default limit of a request, or above it. ZooKeeper
 /// rejects it by disconnecting.
-fn check_size(plan: &ChangePlan, to: &mut ClientConnection) -> Result<(), CliError> {
+fn check_size(plan: &ChangePlan, connection: &mut ClientConnection) -> Result<(), CliError> {
     let bytes = |entry: &SubtreeEntry| entry.data.as_ref().map_or(0, Vec::len);
     let largest = plan
         .create
@@ -232,11 +235,11 @@ fn check_size(plan: &ChangePlan, to: &mut ClientConnection) -> Result<(), CliErr
         return Ok(());
     };
     let request = Request::SetData {
-        path: to.full_path(&entry.path).into(),
+        path: connection.full_path(&entry.path).into(),
         data: entry.data.as_deref(),
         version: WRONG_VERSION,
     };
-    match to.call_all(&[request]) {
+    match connection.call_all(&[request]) {
         Err(CliError::TooLarge { .. } | CliError::ClosedOnLarge { .. } | CliError::Closed) => {
             Err(CliError::Failed(format!(
                 "{} has {} bytes of data, which exceeds the server's request size limit (jute.maxbuffer); nothing was changed",
