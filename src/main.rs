@@ -81,7 +81,12 @@ fn serve(arguments: &Serve) -> ExitCode {
         }
     };
     let import = arguments.suggest_import(&loaded.config);
-    let log_profile = || tracing::info!(profile = %arguments.settings.profile.as_deref().unwrap_or("default"), "started");
+    let log_profile = || {
+        tracing::info!(
+            profile = %arguments.settings.profile.as_deref().unwrap_or("default"),
+            "started"
+        )
+    };
     falconer_runtime::prepare_process();
     let options = ServeOptions {
         is_new: arguments.settings.new,

@@ -350,8 +350,12 @@ impl GssCredential {
         let functions = Arc::new(GssFunctions::load()?);
         let realm = GssName::import(&functions, "anybody", PRINCIPAL)
             .and_then(|name| name.canonical()?.text());
-        let realm =
-            realm.map_err(|error| format!("Kerberos is not configured on this machine (KRB5_CONFIG, or /etc/krb5.conf): {error}"))?;
+        let realm = realm.map_err(|error| {
+            format!(
+                "Kerberos is not configured on this machine (KRB5_CONFIG, or /etc/krb5.conf): \
+                 {error}"
+            )
+        })?;
         let default_realm = realm
             .split_once('@')
             .map_or(String::new(), |(_, realm)| realm.into());

@@ -60,7 +60,8 @@ impl Digest {
                 .user
                 .contains(|c: char| c == ':' || c == '\\' || c.is_whitespace() || c.is_control())
         {
-            let why = "USER must be a name without colons, backslashes or spaces; the password is read from a prompt or standard input";
+            let why = "USER must be a name without colons, backslashes or spaces; the password is \
+                       read from a prompt or standard input";
             return Err(CliError::Usage(why.into()));
         }
         let (algorithm, is_toml) = self
@@ -123,7 +124,8 @@ fn read_password() -> Result<Vec<u8>, CliError> {
         .unwrap_or(&input);
     if input.len() > PASSWORD_BYTES_MAX || password.contains(&b'\n') {
         return Err(CliError::Usage(format!(
-            "standard input must contain only the password: one line of at most {PASSWORD_BYTES_MAX} bytes"
+            "standard input must contain only the password: one line of at most \
+             {PASSWORD_BYTES_MAX} bytes"
         )));
     }
     Ok(password.to_vec())

@@ -70,14 +70,22 @@ impl ExportSource {
         let disk = FileDisk::open_existing(Path::new(data), Path::new(log))
             .map_err(|error| error.to_string())?;
         let found = recovery::inspect(&disk).map_err(|error| match error {
-            RecoveryError::Corrupt(_) if disk.list().is_ok_and(|names| names.iter().all(|name| segment::slot_of(name).is_none())) => {
-                format!("{log} contains no transaction log. If the server has a dataLogDir (data.log_dir), pass --from {data},LOGDIR")
+            RecoveryError::Corrupt(_)
+                if disk.list().is_ok_and(|names| {
+                    names.iter().all(|name| segment::slot_of(name).is_none())
+                }) =>
+            {
+                format!(
+                    "{log} contains no transaction log. If the server has a dataLogDir \
+                     (data.log_dir), pass --from {data},LOGDIR"
+                )
             }
             error => error.to_string(),
         })?;
         if let Some(acknowledged) = found.lost_writes(&disk) {
             return Err(format!(
-                "the log in {log} is an old copy: it ends at zxid {}, but the server has acknowledged {acknowledged}",
+                "the log in {log} is an old copy: it ends at zxid {}, but the server has \
+                 acknowledged {acknowledged}",
                 found.tail.zxid
             ));
         }
@@ -142,7 +150,8 @@ impl Export {
         }
         let mut text = summary(&best.name, &self.to, state.applied(), &contents);
         if sources.len() > 1 && contents.sessions > 0 {
-            text += "note      Curator clients may know only Falconer's addresses; run `falconer takeover shadow` there to keep their sessions\n";
+            text += "note      Curator clients may know only Falconer's addresses; run `falconer \
+                     takeover shadow` there to keep their sessions\n";
         }
         Ok(text)
     }
@@ -158,9 +167,19 @@ impl Export {
             .map_err(|error| error.to_string())?
             .config;
         match ensemble {
-            Some(ensemble) if ensemble.servers.iter().filter(|server| !server.observer).count() > 1 => {
-                Err("this server is part of an ensemble: pass the data directories of all servers, or of a majority, with --from"
-                    .to_string())
+            Some(ensemble)
+                if ensemble
+                    .servers
+                    .iter()
+                    .filter(|server| !server.observer)
+                    .count()
+                    > 1 =>
+            {
+                Err(
+                    "this server is part of an ensemble: pass the data directories of all \
+                     servers, or of a majority, with --from"
+                        .to_string(),
+                )
             }
             _ => Ok(format!("{},{}", data.dir.display(), data.log_dir.display())),
         }
@@ -196,7 +215,8 @@ fn warn_about_minority(sources: &[ExportSource], state: &TreeView) {
             .collect::<Vec<_>>()
             .join(", ");
         stderr_line!(
-            "warning: acknowledged writes may be missing, because the data of these voters was not read: {unread}"
+            "warning: acknowledged writes may be missing, because the data of these voters was \
+             not read: {unread}"
         );
     }
 }
@@ -257,7 +277,8 @@ fn summary(from: &str, to: &[PathBuf], zxid: Zxid, contents: &TreeSummary) -> St
         );
     }
     if contents.ttls > 0 {
-        text += "note      start ZooKeeper with extendedTypesEnabled=true, or it will delete the TTL nodes\n";
+        text += "note      start ZooKeeper with extendedTypesEnabled=true, or it will delete the \
+                 TTL nodes\n";
     }
     if contents.strangers > 0 {
         let expiring = contents.strangers;

@@ -297,8 +297,17 @@ impl From<&Stat> for StatRecord {
 
 fn stat_lines(stat: &Stat) -> String {
     format!(
-        "cZxid = {:#x}\nctime = {}\nmZxid = {:#x}\nmtime = {}\npZxid = {:#x}\ncversion = {}\ndataVersion = {}\naclVersion = {}\n\
-         ephemeralOwner = {:#x}\ndataLength = {}\nnumChildren = {}\n",
+        "cZxid = {:#x}\n\
+         ctime = {}\n\
+         mZxid = {:#x}\n\
+         mtime = {}\n\
+         pZxid = {:#x}\n\
+         cversion = {}\n\
+         dataVersion = {}\n\
+         aclVersion = {}\n\
+         ephemeralOwner = {:#x}\n\
+         dataLength = {}\n\
+         numChildren = {}\n",
         stat.czxid,
         date(stat.ctime),
         stat.mzxid,

@@ -36,7 +36,13 @@ pub struct ServeFlags {
     #[arg(long, value_name = "N")]
     pub shards: Option<usize>,
     /// I/O backend; auto uses io_uring if available, otherwise epoll.
-    #[arg(long, value_name = "NAME", env = "FALCONER_RUNTIME", hide_env_values = true, value_parser = ["auto", "uring", "epoll"])]
+    #[arg(
+        long,
+        value_name = "NAME",
+        env = "FALCONER_RUNTIME",
+        hide_env_values = true,
+        value_parser = ["auto", "uring", "epoll"]
+    )]
     pub runtime: Option<String>,
     /// ID of this server, 0 to 65534.
     #[arg(long, value_name = "N")]
@@ -201,8 +207,9 @@ fn check_for_keeper_data(Settings { data, .. }: &Settings) -> Result<(), ConfigE
         .filter(|_| is_new())
     {
         Some(file) => Err(ConfigError::Relation(format!(
-            "{} is ClickHouse Keeper's data, which Falconer cannot read. Nothing was changed. Start Keeper again, give Falconer \
-             other directories, and copy the tree with `falconer mirror --to-backup` and `falconer restore`",
+            "{} is ClickHouse Keeper's data, which Falconer cannot read. Nothing was changed. \
+             Start Keeper again, give Falconer other directories, and copy the tree with \
+             `falconer mirror --to-backup` and `falconer restore`",
             file.display()
         ))),
         None => Ok(()),

@@ -219,7 +219,9 @@ impl ZooAuthKeys {
                 Err(ConfigError::Refused { place, what })
             }
             (None, None, Some((place, _))) => {
-                let what = "enforce.auth.schemes has no effect without enforce.auth.enabled; set that to true or false".into();
+                let what = "enforce.auth.schemes has no effect without enforce.auth.enabled; set \
+                            that to true or false"
+                    .into();
                 Err(ConfigError::Refused { place, what })
             }
             (None, Some((_, false)), _) | (None, None, None) => Ok(()),

@@ -71,7 +71,8 @@ impl ConfigBuilder {
         let is_wanted = [metrics.port, self.config.keeper.control_port].contains(&admin.port);
         if admin.enabled && !self.has_source("admin.port") && addresses_overlap && is_wanted {
             self.warn(format!(
-                "port {} serves metrics and probes, so the admin server takes a free port; set admin.port to choose one",
+                "port {} serves metrics and probes, so the admin server takes a free port; set \
+                 admin.port to choose one",
                 admin.port
             ));
             self.config.admin.port = 0;

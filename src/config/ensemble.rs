@@ -339,9 +339,10 @@ fn check_loopback(listed: &[ListedMember], listen_everywhere: bool) -> Result<()
         format!("is at {}, not on loopback", l.server.host)
     };
     let what = format!(
-        "server {} {where_it_is}, so peers must authenticate, but there is no peerSecretFile (replication.peer_secret_file): \
-         create one with `(umask 077; head -c 32 /dev/urandom | base64 > FILE)` and configure a copy on every server, or use \
-         certificates (links.certificate, links.trust)",
+        "server {} {where_it_is}, so peers must authenticate, but there is no peerSecretFile \
+         (replication.peer_secret_file): create one with `(umask 077; head -c 32 /dev/urandom | \
+         base64 > FILE)` and configure a copy on every server, or use certificates \
+         (links.certificate, links.trust)",
         l.server.id
     );
     Err(ConfigError::Refused {
@@ -362,7 +363,11 @@ pub(crate) fn warnings(ensemble: &EnsembleConfig) -> Vec<String> {
         .all(|v| (v.weight, v.group) == (1, voters[0].group));
     let mut found = Vec::new();
     if voters.len() > VOTERS_RECOMMENDED_MAX {
-        found.push(format!("{} voters: more than {VOTERS_RECOMMENDED_MAX} slow down every write; make the others observers", voters.len()));
+        found.push(format!(
+            "{} voters: more than {VOTERS_RECOMMENDED_MAX} slow down every write; make the others \
+             observers",
+            voters.len()
+        ));
     }
     match voters.len() {
         1 => found

@@ -302,7 +302,8 @@ const FILE_ONLY: &[&str] = &[
 const INDIRECT: &[(&str, &str)] = &[
     (
         "authProvider.*",
-        "Sets `auth.schemes`, for ZooKeeper's SASL and X.509 providers. Any other class is ignored with a warning.",
+        "Sets `auth.schemes`, for ZooKeeper's SASL and X.509 providers. Any other class is \
+         ignored with a warning.",
     ),
     (
         "dynamicConfigFile",
@@ -318,11 +319,13 @@ const INDIRECT: &[(&str, &str)] = &[
     ),
     (
         "metricsProvider.className",
-        "Sets `metrics.port` to 7000, for ZooKeeper's Prometheus provider. Any other class is ignored with a warning.",
+        "Sets `metrics.port` to 7000, for ZooKeeper's Prometheus provider. Any other class is \
+         ignored with a warning.",
     ),
     (
         "peerType",
-        "Compared with the role in this server's `server.N` line. If they differ, that line counts and the server warns.",
+        "Compared with the role in this server's `server.N` line. If they differ, that line \
+         counts and the server warns.",
     ),
     (
         "sessionRequireClientSASLAuth",
@@ -334,7 +337,8 @@ const INDIRECT: &[(&str, &str)] = &[
     ),
     (
         "sslQuorum",
-        "Sets `links.certificate` and the other peer TLS settings from `ssl.quorum.*`. The server does not start if it has neither those nor a `peerSecretFile`.",
+        "Sets `links.certificate` and the other peer TLS settings from `ssl.quorum.*`. The server \
+         does not start if it has neither those nor a `peerSecretFile`.",
     ),
     ("superUser", "Sets `sasl.super_users`."),
     ("superUser.*", "Sets `sasl.super_users`."),

@@ -37,8 +37,11 @@ impl MembershipLines {
                     None => (value, ""),
                 };
                 let parsed = ServerConfig::parse(name, plain);
-                let server =
-                    parsed.ok_or_else(|| bad("server.ID = HOST:PORT:PORT[:participant|observer][;[ADDRESS:]CLIENTPORT], ID 0 to 65534"))?;
+                let server = parsed.ok_or_else(|| {
+                    bad("server.ID = \
+                         HOST:PORT:PORT[:participant|observer][;[ADDRESS:]CLIENTPORT], ID 0 to \
+                         65534")
+                })?;
                 self.listed.push(ListedMember {
                     place: place.clone(),
                     server,
@@ -89,7 +92,10 @@ impl MembershipLines {
                 });
             }
             let place = &self.listed[0].place;
-            said.push(format!("{place}: election ports are not used: all peer traffic goes to the first port of each server"));
+            said.push(format!(
+                "{place}: election ports are not used: all peer traffic goes to the first port of \
+                 each server"
+            ));
         }
         Ok((self.listed, said))
     }

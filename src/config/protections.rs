@@ -136,13 +136,16 @@ fn client_coverage(
             "client certificates need a TLS port; set secureClientPort (client.tls_port)",
         ),
         ClientCertificates if admits_anyone && is_default_port => Coverage::Missing(
-            "the default client port would admit clients without TLS; set client.plaintext to false, or to true to allow them",
+            "the default client port would admit clients without TLS; set client.plaintext to \
+             false, or to true to allow them",
         ),
         ClientCertificates if admits_anyone => Coverage::Partial(
-            "clients without TLS need no certificate; to refuse them, remove clientPort or set client.plaintext to false",
+            "clients without TLS need no certificate; to refuse them, remove clientPort or set \
+             client.plaintext to false",
         ),
         ClientRevocation if tls.revocations.is_none() => Coverage::Missing(
-            "revocation lists are not fetched during handshakes; set ssl.crlFile to a file that contains them",
+            "revocation lists are not fetched during handshakes; set ssl.crlFile to a file that \
+             contains them",
         ),
         ClientAuthentication | ClientEncryption | ClientCertificates | ClientRevocation | Audit => {
             Coverage::Full
@@ -176,25 +179,30 @@ fn peer_coverage(protection: Protection, config: &Settings) -> Coverage {
     let authenticates = has_secret || (has_certificate && !links.accept_uncertified);
     match protection {
         PeerEncryption if !has_secret && !has_certificate => Coverage::Missing(
-            "encryption needs certificates (ssl.quorum.keyStore.location, ssl.quorum.trustStore.location) or a peerSecretFile",
+            "encryption needs certificates (ssl.quorum.keyStore.location, \
+             ssl.quorum.trustStore.location) or a peerSecretFile",
         ),
         PeerAuthentication if !authenticates => Coverage::Missing(
-            "peers do not use SASL; authenticate them with a shared secret (peerSecretFile) or with certificates (sslQuorum)",
+            "peers do not use SASL; authenticate them with a shared secret (peerSecretFile) or \
+             with certificates (sslQuorum)",
         ),
         PeerRevocation if has_certificate && links.revocations.is_none() => Coverage::Missing(
-            "revocation lists are not fetched during handshakes; set ssl.quorum.crlFile to a file that contains them",
+            "revocation lists are not fetched during handshakes; set ssl.quorum.crlFile to a file \
+             that contains them",
         ),
         PeerRevocation if !has_certificate && links.revocations.is_some() => Coverage::Missing(
             "peers present no certificates; set links.certificate (ssl.quorum.keyStore.location)",
         ),
         PeerRevocation if links.accept_uncertified => Coverage::Missing(
-            "a revoked peer could still connect; turn links.accept_uncertified (portUnification) off first",
+            "a revoked peer could still connect; turn links.accept_uncertified (portUnification) \
+             off first",
         ),
         ClientAuthentication | ClientCertificates
             if !authenticates && config.requires_authentication() =>
         {
             Coverage::Partial(
-                "any process on this machine can read the data through the peer port; set replication.peer_secret_file (peerSecretFile)",
+                "any process on this machine can read the data through the peer port; set \
+                 replication.peer_secret_file (peerSecretFile)",
             )
         }
         ClientAuthentication | ClientEncryption | ClientCertificates | ClientRevocation
@@ -209,18 +217,21 @@ fn learner_coverage(protection: Protection, config: &Settings) -> Coverage {
     match protection {
         ClientAuthentication | ClientCertificates if config.requires_authentication() => {
             Coverage::Missing(
-                "clients of ZooKeeper learners would not have to authenticate; remove learners.quorum_port (learnerQuorumPort)",
+                "clients of ZooKeeper learners would not have to authenticate; remove \
+                 learners.quorum_port (learnerQuorumPort)",
             )
         }
         ClientEncryption | PeerEncryption | PeerAuthentication
             if !config.learners.address.is_loopback() =>
         {
             Coverage::Missing(
-                "the learner port (learnerQuorumPort) has no encryption or authentication; set learnerAddress to loopback and use a tunnel",
+                "the learner port (learnerQuorumPort) has no encryption or authentication; set \
+                 learnerAddress to loopback and use a tunnel",
             )
         }
         Audit => Coverage::Partial(
-            "requests of the clients of ZooKeeper learners are not recorded; enable the learners' own audit logs",
+            "requests of the clients of ZooKeeper learners are not recorded; enable the learners' \
+             own audit logs",
         ),
         ClientAuthentication | ClientEncryption | ClientCertificates | ClientRevocation
         | AdminCertificates => Coverage::Full,

@@ -296,7 +296,9 @@ pub(crate) const DIGEST_ALGORITHM: Syntax<DigestAlgorithm> = Syntax::Text {
 };
 
 pub(crate) const COMMANDS: Syntax<Whitelist> = Syntax::Text {
-    allowed: "\"*\", or comma-separated commands from apiv, conf, cons, crst, dirs, dump, envi, ftfl, gtmk, hash, isro, lgif, mntr, ruok, srst, srvr, stat, stmk, wchc, wchp, wchs, whis, wnod, wses, wtop",
+    allowed: "\"*\", or comma-separated commands from apiv, conf, cons, crst, dirs, dump, envi, \
+              ftfl, gtmk, hash, isro, lgif, mntr, ruok, srst, srvr, stat, stmk, wchc, wchp, wchs, \
+              whis, wnod, wses, wtop",
     parse: Whitelist::parse,
     show,
 };

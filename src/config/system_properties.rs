@@ -59,7 +59,10 @@ pub(crate) fn from_environment(
         .filter(|script| script.exists())
     {
         for place in variables.evaluate(&read(&script)?, &script)? {
-            builder.warn(format!("{place}: ignoring this command and any -D options that it sets: only assignments are read"));
+            builder.warn(format!(
+                "{place}: ignoring this command and any -D options that it sets: only assignments \
+                 are read"
+            ));
         }
     }
     let mut found = Vec::new();
@@ -68,15 +71,23 @@ pub(crate) fn from_environment(
             let place = variables.origin(word).unwrap_or(ConfigLocation::Flag(name));
             match unquote(word).strip_prefix("-D") {
                 Some(definition) => {
-                    let source = if word.contains(UNKNOWN) { PropertySource::Unevaluated } else { PropertySource::Environment };
+                    let source = if word.contains(UNKNOWN) {
+                        PropertySource::Unevaluated
+                    } else {
+                        PropertySource::Environment
+                    };
                     found.push(property(&definition.replace(UNKNOWN, ""), place, source));
                 }
                 None if word.starts_with(UNKNOWN) => {
-                    builder.warn(format!("{place}: ignoring the part of {name} that is a command's output: the script is not run"));
+                    builder.warn(format!(
+                        "{place}: ignoring the part of {name} that is a command's output: the \
+                         script is not run"
+                    ));
                 }
                 None if unquote(word).starts_with("-javaagent:") => builder.warn(format!(
-                    "{place}: ignoring -javaagent: there is no JVM. For Prometheus, use /metrics on the admin port, or set metrics.port \
-                     (metricsProvider.httpPort) to the agent's port"
+                    "{place}: ignoring -javaagent: there is no JVM. For Prometheus, use /metrics \
+                     on the admin port, or set metrics.port (metricsProvider.httpPort) to the \
+                     agent's port"
                 )),
                 None => {}
             }

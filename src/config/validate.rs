@@ -66,19 +66,23 @@ impl ConfigBuilder {
         let unmet = [
             (
                 learners.election_port == 0,
-                "learners.election_port (learnerElectionPort): ZooKeeper servers discover the leader on it",
+                "learners.election_port (learnerElectionPort): ZooKeeper servers discover the \
+                 leader on it",
             ),
             (
                 !session.zookeeper_passwords,
-                "session.zookeeper_passwords (zookeeperPasswords=true): ZooKeeper rejects other session passwords",
+                "session.zookeeper_passwords (zookeeperPasswords=true): ZooKeeper rejects other \
+                 session passwords",
             ),
             (
                 replication.local_sessions,
-                "replication.local_sessions (localSessionsEnabled) to be off: learners cannot resume local sessions",
+                "replication.local_sessions (localSessionsEnabled) to be off: learners cannot \
+                 resume local sessions",
             ),
             (
                 !is_local && learners.allowed.is_empty(),
-                "learners.allowed (learnersAllowed) because learners.address is not loopback: the port gives access to all data",
+                "learners.allowed (learnersAllowed) because learners.address is not loopback: the \
+                 port gives access to all data",
             ),
         ];
         match unmet.into_iter().find(|(is_unmet, _)| *is_unmet) {
@@ -175,11 +179,15 @@ impl ConfigBuilder {
                     )));
                 }
                 "x509" if !client.takes_tls() || tls.clients == ClientAuth::None => {
-                    let remedy = "client certificates are not requested; set client.tls_port, and tls.clients to need or want";
+                    let remedy = "client certificates are not requested; set client.tls_port, and \
+                                  tls.clients to need or want";
                     return Err(ConfigError::Relation(unusable(remedy)));
                 }
                 "sasl" if !sasl.has_users() => {
-                    self.warnings.push(unusable("no users or keytab are configured; set sasl.jaas_file (java.security.auth.login.config)"));
+                    self.warnings.push(unusable(
+                        "no users or keytab are configured; set sasl.jaas_file \
+                         (java.security.auth.login.config)",
+                    ));
                 }
                 _ => {}
             }
@@ -203,7 +211,11 @@ impl ConfigBuilder {
             );
         }
         if tls.policy.clients != ClientAuth::None && tls.trust.is_none() {
-            return refuse(" needs tls.trust (ssl.trustStore.location) to verify client certificates, or tls.clients set to none".into());
+            return refuse(
+                " needs tls.trust (ssl.trustStore.location) to verify client certificates, or \
+                 tls.clients set to none"
+                    .into(),
+            );
         }
         let files = match tls
             .read()
@@ -370,7 +382,11 @@ impl ConfigBuilder {
             && !self.config.features.reconfig
             && listed.iter().all(|l| l.server.id != id);
         if is_unlisted {
-            self.warn(format!("{}: the server list omits this server, {id}, which therefore agrees to its removal", listed[0].place));
+            self.warn(format!(
+                "{}: the server list omits this server, {id}, which therefore agrees to its \
+                 removal",
+                listed[0].place
+            ));
             listed.push(ensemble::unlisted_entry(&listed, id));
         }
         let own = ensemble::find_own(&listed, self.config.server.id, &id_source)?;
@@ -545,7 +561,8 @@ impl ConfigBuilder {
             let short = self.describe_key("replication.heartbeat_ms");
             let long = self.describe_key("replication.election_timeout_ms");
             let what = format!(
-                "{short} = {beat} must be at most a third of {long} = {election}, so that one late heartbeat causes no election"
+                "{short} = {beat} must be at most a third of {long} = {election}, so that one \
+                 late heartbeat causes no election"
             );
             return Err(ConfigError::Relation(what));
         }

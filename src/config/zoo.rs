@@ -99,7 +99,8 @@ pub(crate) fn apply(
             apply_one(property, &mut deferred, builder)?;
         } else if known::has_effect(property.name()) {
             let what = format!(
-                "{} depends on a condition or a command, and the script is not run; set it in the zoo.cfg",
+                "{} depends on a condition or a command, and the script is not run; set it in the \
+                 zoo.cfg",
                 property.key
             );
             return Err(ConfigError::Refused {
@@ -272,7 +273,11 @@ pub(crate) fn resolve_quorum_certificates(builder: &mut ConfigBuilder) {
         && !encrypts_peers
     {
         config.links.set_tls(TlsSettings::default());
-        builder.warn("the ssl.quorum.* certificates have no effect without sslQuorum=true or portUnification=true".into());
+        builder.warn(
+            "the ssl.quorum.* certificates have no effect without sslQuorum=true or \
+             portUnification=true"
+                .into(),
+        );
     }
 }
 
@@ -303,7 +308,8 @@ fn read_dynamic(
             members.take(key, property, place)?;
         } else if key != "version" {
             let what = format!(
-                "{key:?} is not allowed in a dynamic configuration file: expected server.N, group.N or weight.N"
+                "{key:?} is not allowed in a dynamic configuration file: expected server.N, \
+                 group.N or weight.N"
             );
             return Err(ConfigError::Refused {
                 place: place.clone(),

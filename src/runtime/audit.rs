@@ -228,7 +228,11 @@ impl AuditWriter {
         if lost > self.reported_lost {
             text.insert_str(
                 0,
-                &format!("{date} ERROR {LOGGER_NAME} operation=auditLinesLost\tcount={}\tresult=failure\n", lost - self.reported_lost),
+                &format!(
+                    "{date} ERROR {LOGGER_NAME} \
+                     operation=auditLinesLost\tcount={}\tresult=failure\n",
+                    lost - self.reported_lost
+                ),
             );
         }
         match self.sink.write(text.as_bytes()) {

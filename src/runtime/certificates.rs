@@ -102,7 +102,11 @@ where
                 true
             }
             Err(error) => {
-                tracing::error!(files = self.what, %error, "cannot reload credentials; keeping the previous ones");
+                tracing::error!(
+                    files = self.what,
+                    %error,
+                    "cannot reload credentials; keeping the previous ones"
+                );
                 self.rejected = Some(changed);
                 false
             }
@@ -125,7 +129,10 @@ fn check_fitness(validity_problem: Option<&str>, load: CredentialLoad) -> Result
     match validity_problem {
         Some(why) if load == CredentialLoad::Reload => Err(format!("the new certificate {why}")),
         Some(why) => {
-            tracing::warn!(error = %format_args!("the certificate {why}"), "clients will reject the server's certificate");
+            tracing::warn!(
+                error = %format_args!("the certificate {why}"),
+                "clients will reject the server's certificate"
+            );
             Ok(())
         }
         None => Ok(()),
@@ -215,7 +222,8 @@ fn for_clients(
         check_fitness(acceptor.validity_problem(now_unix_s()), load)?;
         if acceptor.has_old_lists(now_unix_s()) {
             tracing::warn!(
-                "revocation list is out of date; certificates revoked since it was issued are accepted"
+                "revocation list is out of date; certificates revoked since it was issued are \
+                 accepted"
             );
         }
         server.certificates.expires_unix_s[0].store(acceptor.expires_unix_s, Ordering::Relaxed);

@@ -102,8 +102,8 @@ fn members_config(config: &Settings, tree: &TreeView) -> MembersConfig {
     {
         tracing::warn!(
             members = known.in_one_line(),
-            "the configured server list differs from the membership. With reconfiguration enabled the membership applies: change it with \
-             `falconer members`, and update the file"
+            "the configured server list differs from the membership. With reconfiguration enabled \
+             the membership applies: change it with `falconer members`, and update the file"
         );
     }
     MembersConfig {

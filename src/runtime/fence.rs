@@ -29,7 +29,11 @@ impl Fence {
         let disk = self.disk.lock().expect("lock is not poisoned");
         tracing::error!(peer, "this peer's ensemble has superseded this server's");
         if let Err(error) = write_record(&disk, cluster) {
-            tracing::error!(path = %disk.path(FILE), %error, "cannot record the fence; keep this server from starting again");
+            tracing::error!(
+                path = %disk.path(FILE),
+                %error,
+                "cannot record the fence; keep this server from starting again"
+            );
         }
         exit(&disk)
     }
@@ -50,7 +54,11 @@ pub(crate) fn check(disk: &FileDisk, cluster: Option<u128>) {
 /// Deletes any record. Call when the server no longer has the data.
 pub(crate) fn lift(disk: &FileDisk) {
     if let Err(error) = disk.remove(FILE) {
-        tracing::warn!(path = %disk.path(FILE), %error, "cannot delete the fence of data that this server no longer has");
+        tracing::warn!(
+            path = %disk.path(FILE),
+            %error,
+            "cannot delete the fence of data that this server no longer has"
+        );
     }
 }
 
@@ -67,8 +75,10 @@ fn write_record(disk: &FileDisk, cluster: u128) -> Result<(), Errno> {
 
 fn exit(disk: &FileDisk) -> ! {
     logging::announce_fatal(format_args!(
-        "`falconer recover --supersede` has replaced this ensemble, so this server must not serve its data. To join the new ensemble, \
-         run `mkdir {}` and start the server. To keep this ensemble instead, stop the new one and delete {}",
+        "`falconer recover --supersede` \
+         has replaced this ensemble, so this server must not serve its data. To join the new \
+         ensemble, run `mkdir {}` and start the server. To keep this ensemble instead, stop the \
+         new one and delete {}",
         disk.path("damaged"),
         disk.path(FILE)
     ));

@@ -46,8 +46,9 @@ pub enum StartError {
     #[error("cannot resolve {host}, this server's address in the membership: {error}")]
     Resolve { host: String, error: io::Error },
     #[error(
-        "{directory} belongs to server {found}, but this is server {id}. Nothing was changed. Correct the id or dataDir, \
-         or start with empty directories to fetch the data from the other servers"
+        "{directory} belongs to server {found}, but this is server {id}. Nothing was changed. \
+         Correct the id or dataDir, or start with empty directories to fetch the data from the \
+         other servers"
     )]
     OtherServer {
         directory: String,
@@ -55,8 +56,9 @@ pub enum StartError {
         id: u16,
     },
     #[error(
-        "{directory} belongs to an ensemble, but the configuration is that of a standalone server. List the servers in the configuration \
-         ({members}). If they are gone for good, run `falconer recover --data-dir {directory} --from-this-server NEW_DIR`"
+        "{directory} belongs to an ensemble, but the configuration is that of a standalone server. \
+         List the servers in the configuration ({members}). If they are gone for good, run \
+         `falconer recover --data-dir {directory} --from-this-server NEW_DIR`"
     )]
     NotStandalone { directory: String, members: String },
     #[error("{0}")]
@@ -64,16 +66,18 @@ pub enum StartError {
     #[error("{directory} contains ZooKeeper data, which must be imported first")]
     ZooKeeper { directory: String },
     #[error(
-        "ZooKeeper has logged writes in {path} that are newer than this server's data. Nothing was changed. \
-         Move Falconer's files away and run `falconer import` again, or move ZooKeeper's files away to discard those writes"
+        "ZooKeeper has logged writes in {path} that are newer than this server's data. Nothing \
+         was changed. Move Falconer's files away and run `falconer import` again, or move \
+         ZooKeeper's files away to discard those writes"
     )]
     ZooKeeperIsNewer { path: String },
     #[error("{0}{remedy}", remedy = recovery_remedy(.0))]
     Recovery(#[from] RecoveryError),
     #[error(
-        "the log in {log_dir} ends at zxid {last}, but this server has acknowledged writes up to {acknowledged}: the log is an old or \
-         incomplete copy. Nothing was changed. Put the current log back, or accept the loss with \
-         `falconer recover --data-dir {directory} --log-dir {log_dir} --from-this-server NEW_DIR`"
+        "the log in {log_dir} ends at zxid {last}, but this server has acknowledged writes up to \
+         {acknowledged}: the log is an old or incomplete copy. Nothing was changed. Put the \
+         current log back, or accept the loss with `falconer recover --data-dir {directory} \
+         --log-dir {log_dir} --from-this-server NEW_DIR`"
     )]
     StaleLog {
         directory: String,
@@ -82,8 +86,9 @@ pub enum StartError {
         acknowledged: Zxid,
     },
     #[error(
-        "{path} shows that this directory belongs to an ensemble member that has quarantined its data, but the configuration is that of a \
-         standalone server. Nothing was changed. List the servers in the configuration, or move {path} away"
+        "{path} shows that this directory belongs to an ensemble member that has quarantined its \
+         data, but the configuration is that of a standalone server. Nothing was changed. List \
+         the servers in the configuration, or move {path} away"
     )]
     Quarantined { path: String },
     #[error("{0}. {RESTORE}")]
@@ -98,8 +103,10 @@ pub enum StartError {
     System(#[from] io::Error),
 }
 
-const RESTORE: &str = "If the data is lost, start with empty directories in an ensemble, or else restore a backup with `falconer restore`";
-const CHECK_DIRECTORIES: &str = "Check that dataDir and dataLogDir are mounted, complete, and from the same server and point in time";
+const RESTORE: &str = "If the data is lost, start with empty directories in an ensemble, or else \
+    restore a backup with `falconer restore`";
+const CHECK_DIRECTORIES: &str = "Check that dataDir and dataLogDir are mounted, complete, and \
+    from the same server and point in time";
 
 /// Returns the text to append to a recovery error: the operator's next step.
 fn recovery_remedy(error: &RecoveryError) -> String {
@@ -179,7 +186,8 @@ pub(crate) enum LifecycleEvent {
 /// data that is not durable.
 pub(crate) fn die(failure: &dyn Display) -> ! {
     logging::announce_fatal(format_args!(
-        "{failure}. Exiting; no acknowledged write is lost if the disk retains the data it has synced"
+        "{failure}. Exiting; no acknowledged write is lost if the disk retains the data it has \
+         synced"
     ));
     std::process::exit(EXIT_DISK_FAILED)
 }

@@ -14,11 +14,13 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::{fs, thread};
 
-const HEADER: &str = "# Written by Falconer after a reconfiguration. A server with an empty data directory starts from this list.\n";
+const HEADER: &str = "# Written by Falconer after a reconfiguration. A server with an empty data \
+    directory starts from this list.\n";
 
 /// The saved membership cannot be used.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot use the saved membership in {}: {cause}; list the current servers in the configuration and delete this file", path.display())]
+#[error("cannot use the saved membership in {}: {cause}; list the current servers in the \
+         configuration and delete this file", path.display())]
 pub struct MembershipFileError {
     path: PathBuf,
     cause: String,
@@ -63,8 +65,9 @@ impl MembershipFile {
         tracing::warn!(
             path = %path.display(),
             members = members.in_one_line(),
-            "the data directory is empty and the configuration lacks servers of the ensemble: joining the saved membership. \
-             To start a new ensemble instead, delete this file or pass --new"
+            "the data directory is empty and the configuration lacks servers of the ensemble: \
+             joining the saved membership. To start a new ensemble instead, delete this file or \
+             pass --new"
         );
         self.configured
             .with_members(&members)
@@ -79,7 +82,11 @@ impl MembershipFile {
             for members in updates {
                 if let Err(error) = self.save(&members) {
                     let (MembershipPath::Dynamic(path) | MembershipPath::Sidecar(path)) = &self.location;
-                    tracing::warn!(path = %path.display(), %error, "cannot save the membership: update the server list in the configuration");
+                    tracing::warn!(
+                        path = %path.display(),
+                        %error,
+                        "cannot save the membership: update the server list in the configuration"
+                    );
                 }
             }
         })?;

@@ -20,12 +20,14 @@ pub enum ProbeError {
     #[error("this kernel has no io_uring (Linux {0}): Linux 6.1 or newer is needed")]
     NoIoUring(String),
     #[error(
-        "io_uring is disabled by the sysctl kernel.io_uring_disabled = {0}: run `sysctl kernel.io_uring_disabled=0`"
+        "io_uring is disabled by the sysctl kernel.io_uring_disabled = {0}: run `sysctl \
+         kernel.io_uring_disabled=0`"
     )]
     Disabled(String),
     #[error(
-        "io_uring is forbidden for this process: allow the system calls io_uring_setup, io_uring_enter and io_uring_register \
-         in the container's seccomp profile, as packaging/seccomp.json does (docs/operating/containers.md)"
+        "io_uring is forbidden for this process: allow the system calls io_uring_setup, \
+         io_uring_enter and io_uring_register in the container's seccomp profile, as \
+         packaging/seccomp.json does (docs/operating/containers.md)"
     )]
     Forbidden,
     #[error("Linux {found} is too old: {missing} is missing, Linux 6.1 or newer is needed")]
@@ -34,8 +36,8 @@ pub enum ProbeError {
         missing: &'static str,
     },
     #[error(
-        "the locked memory limit is {have_kib} KiB, but {cores} cores need {need_kib} KiB: raise it with `ulimit -l` or, for a \
-         systemd service, LimitMEMLOCK="
+        "the locked memory limit is {have_kib} KiB, but {cores} cores need {need_kib} KiB: raise \
+         it with `ulimit -l` or, for a systemd service, LimitMEMLOCK="
     )]
     LockedMemory {
         have_kib: u64,

@@ -84,7 +84,8 @@ pub(crate) fn restart_corrupt_server(
     };
     let Some(repair) = choose(corruption, allowed, earlier, has_room_for_quarantine(disk)) else {
         logging::announce_fatal(format_args!(
-            "{corruption}, although it was repaired {earlier} times in a row. Exiting. Test or replace the machine, then delete {}",
+            "{corruption}, although it was repaired {earlier} times in a row. Exiting. Test or \
+             replace the machine, then delete {}",
             disk.path(REPAIR_FILE)
         ));
         std::process::exit(EXIT_CORRUPT.into())
@@ -98,7 +99,11 @@ pub(crate) fn restart_corrupt_server(
         in_a_row: earlier + 1,
     };
     if let Err(error) = write_record(disk, &record) {
-        tracing::warn!(path = %disk.path(REPAIR_FILE), %error, "cannot record the repair; status and metrics will not show it");
+        tracing::warn!(
+            path = %disk.path(REPAIR_FILE),
+            %error,
+            "cannot record the repair; status and metrics will not show it"
+        );
     }
     if quarantined {
         restart_in_quarantine(disk);
@@ -154,7 +159,11 @@ pub(crate) fn restart_without_bad_snapshot(
         tracing::error!(path = %quarantined.display(), %error, "renamed a corrupt snapshot");
         restart("the data will be recovered without the corrupt snapshot");
     } else if let Err(error) = std::fs::rename(&quarantined, &path) {
-        tracing::warn!(path = %quarantined.display(), %error, "cannot restore the name of the corrupt snapshot");
+        tracing::warn!(
+            path = %quarantined.display(),
+            %error,
+            "cannot restore the name of the corrupt snapshot"
+        );
     }
     error.into()
 }

@@ -71,8 +71,12 @@ fn entry(text: &str) -> Result<(u32, &str, &str), String> {
     let permissions = letters
         .chars()
         .try_fold(0, |sum, letter| Some(sum | bit(letter)?));
-    let permissions = permissions
-        .ok_or_else(|| format!("invalid permissions {letters:?}: expected letters of cdrwa (create, delete, read, write, admin)"))?;
+    let permissions = permissions.ok_or_else(|| {
+        format!(
+            "invalid permissions {letters:?}: expected letters of cdrwa (create, delete, read, \
+             write, admin)"
+        )
+    })?;
     Ok((permissions, scheme, id))
 }
 

@@ -424,7 +424,8 @@ pub struct FeedGroup<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FeedError {
     #[error(
-        "the position is too old: this server has only the changes after zxid {oldest}; start from a snapshot, or see its log if it lacks the memory or disk space for older ones"
+        "the position is too old: this server has only the changes after zxid {oldest}; start \
+         from a snapshot, or see its log if it lacks the memory or disk space for older ones"
     )]
     TooOld { oldest: Zxid },
     #[error("the tree was restored from a backup at zxid {at}, after the position")]

@@ -74,7 +74,8 @@ pub enum MembershipError {
     #[error("{0:?} is not a server.N, group.N or weight.N line")]
     Line(String),
     #[error(
-        "{0:?} is not server.ID=HOST:PORT:PORT[:participant|observer][;[ADDRESS:]CLIENTPORT] with an ID from 0 to 65534"
+        "{0:?} is not server.ID=HOST:PORT:PORT[:participant|observer][;[ADDRESS:]CLIENTPORT] with \
+         an ID from 0 to 65534"
     )]
     Server(String),
     #[error("server {0} has no client port: add one after `;`")]
@@ -90,7 +91,8 @@ pub enum MembershipError {
     #[error("the membership has no voter with a non-zero weight")]
     NoVotes,
     #[error(
-        "an ensemble with groups or weights cannot be changed incrementally: give the full membership"
+        "an ensemble with groups or weights cannot be changed incrementally: give the full \
+         membership"
     )]
     Weighted,
 }

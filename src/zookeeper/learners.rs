@@ -350,7 +350,13 @@ impl ZkLearners {
             ) => self.greet(id, server, observes, epoch),
             (ZkLearnerPhase::Accepting, ZkLearnerPacket::AckEpoch { last }) if last > applied => {
                 // After a restart it would replay its own log on top of this server's snapshot.
-                self.close(id, &format!("its last zxid {last} is ahead of this server's {applied}: its data is from another ensemble"));
+                self.close(
+                    id,
+                    &format!(
+                        "its last zxid {last} is ahead of this server's {applied}: its data is \
+                         from another ensemble"
+                    ),
+                );
             }
             (ZkLearnerPhase::Accepting, ZkLearnerPacket::AckEpoch { .. }) => {
                 let epoch = applied.epoch();
@@ -424,7 +430,13 @@ impl ZkLearners {
             return self.close(id, "this server is not the leader");
         };
         if accepted > epoch {
-            return self.close(id, &format!("its epoch {accepted} is ahead of this server's {epoch}: its data is from another ensemble"));
+            return self.close(
+                id,
+                &format!(
+                    "its epoch {accepted} is ahead of this server's {epoch}: its data is from \
+                     another ensemble"
+                ),
+            );
         }
         let link = self
             .links

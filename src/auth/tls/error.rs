@@ -7,7 +7,8 @@ use rustls::crypto::ring;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum KeyStoreError {
     #[error(
-        "is not PEM, PKCS#12 or JKS; convert BCFKS, JCEKS and others with `keytool -importkeystore -deststoretype pkcs12`"
+        "is not PEM, PKCS#12 or JKS; convert BCFKS, JCEKS and others with `keytool \
+         -importkeystore -deststoretype pkcs12`"
     )]
     Unknown,
     #[error("is corrupt")]

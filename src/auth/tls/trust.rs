@@ -320,7 +320,8 @@ fn revocation_lists(store: &KeyStore) -> Result<Vec<CertRevocationList<'static>>
         .map(|der| OwnedCertRevocationList::from_der(der).map(Into::into))
         .collect();
     lists.map_err(|why| {
-        let supported = "only complete version 2 lists are supported, which `openssl ca` writes if crlnumber is configured";
+        let supported = "only complete version 2 lists are supported, which `openssl ca` writes \
+                         if crlnumber is configured";
         TlsConfigError::Revocations(format!("{why:?}; {supported}"))
     })
 }

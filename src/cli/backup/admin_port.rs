@@ -46,7 +46,13 @@ pub(super) struct HttpArguments {
     #[command(flatten)]
     port: AdminPort,
     /// Authenticate as the super user, or as a digest user with all permissions on /.
-    #[arg(long, value_name = "digest:USER:PASSWORD", env = "FALCONER_AUTH", hide_env_values = true, value_parser = crate::tls_options::password)]
+    #[arg(
+        long,
+        value_name = "digest:USER:PASSWORD",
+        env = "FALCONER_AUTH",
+        hide_env_values = true,
+        value_parser = crate::tls_options::password
+    )]
     auth: Option<Password>,
     #[command(flatten)]
     tls: TlsOptions,

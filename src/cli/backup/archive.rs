@@ -108,7 +108,8 @@ impl BackupArchive {
         {
             let one = files[0].display();
             let other = files[other].display();
-            let remedy = "move the .base and .changes files of one ensemble to another directory; `falconer inspect` shows a file's cluster";
+            let remedy = "move the .base and .changes files of one ensemble to another directory; \
+                          `falconer inspect` shows a file's cluster";
             return Err(CliError::Failed(format!(
                 "{one} and {other} are backups of different ensembles; {remedy}"
             )));
@@ -120,7 +121,8 @@ impl BackupArchive {
             return Err(match unreadable.pop() {
                 Some(base) => CliError::Damaged(format!("{}. {NOTHING_RESTORABLE}", base.error)),
                 None if changes.is_empty() => CliError::Failed(format!(
-                    "{}: no backup found; name a backup file, or a directory that `falconer backup --follow` has written",
+                    "{}: no backup found; name a backup file, or a directory that `falconer \
+                     backup --follow` has written",
                     path.display()
                 )),
                 None => damaged(
@@ -263,7 +265,8 @@ impl BackupArchive {
             return Err(damaged(
                 path,
                 &format!(
-                    "the transactions between zxid {end} and the start of this file, {start}, are missing"
+                    "the transactions between zxid {end} and the start of this file, {start}, are \
+                     missing"
                 ),
             ));
         }
@@ -313,7 +316,8 @@ impl BackupArchive {
         damaged(
             &self.path,
             &format!(
-                "the transactions after zxid {end} up to {saved} were saved but are missing: {cause}"
+                "the transactions after zxid {end} up to {saved} were saved but are missing: \
+                 {cause}"
             ),
         )
     }
@@ -417,11 +421,13 @@ impl BackupArchive {
         CliError::Gone(match self.coverage {
             Some(_) => {
                 format!(
-                    "the state at {moment} is not available: the backup {reason}. `falconer verify {path}` lists what it covers"
+                    "the state at {moment} is not available: the backup {reason}. `falconer \
+                     verify {path}` lists what it covers"
                 )
             }
             None => format!(
-                "the state at {moment} is not available: the server's log {reason}. Use --from with a continuous backup"
+                "the state at {moment} is not available: the server's log {reason}. Use --from \
+                 with a continuous backup"
             ),
         })
     }

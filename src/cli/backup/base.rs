@@ -48,7 +48,8 @@ impl BaseSnapshot {
                 BaseSnapshot::convert(path, compression)
             }
             Some(FileFormat::Batches | FileFormat::JsonDump) => {
-                let remedy = "`falconer load` reads the output of `dump`; for a continuous backup, name its directory";
+                let remedy = "`falconer load` reads the output of `dump`; for a continuous \
+                              backup, name its directory";
                 Err(CliError::Failed(format!(
                     "{}: not a full backup. {remedy}",
                     path.display()
@@ -173,6 +174,12 @@ impl VerifiedBase {
             sessions,
             zxid,
         } = self;
-        json!({ "file": file.display().to_string(), "bytes": bytes, "nodes": nodes, "sessions": sessions, "zxid": zxid.to_string() })
+        json!({
+            "file": file.display().to_string(),
+            "bytes": bytes,
+            "nodes": nodes,
+            "sessions": sessions,
+            "zxid": zxid.to_string(),
+        })
     }
 }

@@ -56,7 +56,8 @@ pub(super) fn check_directories(
         )));
     }
     stderr_line!(
-        "warning: {dir} holds the data of a ZooKeeper or Keeper server. It is kept, but do not run both servers at once"
+        "warning: {dir} holds the data of a ZooKeeper or Keeper server. It is kept, but do not \
+         run both servers at once"
     );
     Ok(())
 }
@@ -114,10 +115,20 @@ pub(super) fn misfits(
         .map_or(u64::MAX, |plan| plan.tree_bytes);
     let tree_bytes = state.memory_bytes() as u64;
     let misfits = [
-        largest.map(|(bytes, node)| format!("a write to {} takes {bytes} bytes: raise client.frame_bytes_max", node.path())),
-        beyond_zookeeper.filter(|_| !config.keeper.enabled).map(|(node, what)| format!("{} {what}: set keeper.enabled", node.path())),
+        largest.map(|(bytes, node)| {
+            format!(
+                "a write to {} takes {bytes} bytes: raise client.frame_bytes_max",
+                node.path()
+            )
+        }),
+        beyond_zookeeper
+            .filter(|_| !config.keeper.enabled)
+            .map(|(node, what)| format!("{} {what}: set keeper.enabled", node.path())),
         (tree_bytes >= tree_bytes_max).then(|| {
-            format!("the tree takes {tree_bytes} bytes of memory, but may take {tree_bytes_max}: raise limits.tree_bytes_max or add memory")
+            format!(
+                "the tree takes {tree_bytes} bytes of memory, but may take {tree_bytes_max}: \
+                 raise limits.tree_bytes_max or add memory"
+            )
         }),
     ];
     misfits.into_iter().flatten().collect()

@@ -165,13 +165,15 @@ impl ClientPorts {
             )));
         }
         let Some(bound) = bound else {
-            let remedy = "if another process occupies it, change admin.serverPort (admin.port) and restart the server";
+            let remedy = "if another process occupies it, change admin.serverPort (admin.port) \
+                          and restart the server";
             return Err(CliError::NoServer(format!(
                 "{address}: the admin port is not open; {remedy}"
             )));
         };
         if bound.ip().is_loopback() && !is_local {
-            let remedy = "run this command there, change admin.serverAddress (admin.address), or name a tunnel with --http";
+            let remedy = "run this command there, change admin.serverAddress (admin.address), or \
+                          name a tunnel with --http";
             return Err(CliError::Failed(format!(
                 "{address}: the admin port listens only on {bound} of that host; {remedy}"
             )));

@@ -40,11 +40,23 @@ const LOCK: &str = "lock";
 #[derive(Args, Debug)]
 pub(super) struct FollowOptions {
     /// With --follow: how far back a restore must be able to go.
-    #[arg(long, value_name = "TIME", default_value = "7d", value_parser = humantime::parse_duration, conflicts_with = "file")]
+    #[arg(
+        long,
+        value_name = "TIME",
+        default_value = "7d",
+        value_parser = humantime::parse_duration,
+        conflicts_with = "file"
+    )]
     keep: Duration,
     /// With --follow: interval between full snapshots. A restore replays the transactions since the
     /// last one.
-    #[arg(long, value_name = "TIME", default_value = "1d", value_parser = humantime::parse_duration, conflicts_with = "file")]
+    #[arg(
+        long,
+        value_name = "TIME",
+        default_value = "1d",
+        value_parser = humantime::parse_duration,
+        conflicts_with = "file"
+    )]
     every: Duration,
     /// With --follow: serve the backup's lag to Prometheus at /metrics on this address.
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "file")]
@@ -244,7 +256,8 @@ impl ContinuousBackup<'_> {
             self.changes.append_from(server)?;
             if !is_confirmed? && !std::mem::replace(&mut self.has_warned, true) {
                 stderr_line!(
-                    "{} runs a release that cannot confirm its state with a quorum: if it is cut off, the lag is too low",
+                    "{} runs a release that cannot confirm its state with a quorum: if it is cut \
+                     off, the lag is too low",
                     server.url()
                 );
             }
@@ -262,7 +275,8 @@ impl ContinuousBackup<'_> {
     fn continue_after_gap(&mut self) -> Result<(), CliError> {
         let (position, range) = self.save_base()?;
         stderr_line!(
-            "the servers have purged their log after zxid {}: continuing from a new snapshot at zxid {}; points in the gap cannot be restored",
+            "the servers have purged their log after zxid {}: continuing from a new snapshot at \
+             zxid {}; points in the gap cannot be restored",
             self.changes.end.zxid,
             position.zxid
         );

@@ -655,8 +655,9 @@ impl PinnedServer {
 
 fn conflict(one: &str, other: &str) -> CliError {
     CliError::Usage(format!(
-        "conflicting targets: {one} and {other} are not in the same ensemble; nothing was changed. Name one ensemble with --server or \
-         --http, and check FALCONER_SERVER, FALCONER_HTTP and the client configuration file"
+        "conflicting targets: {one} and {other} are not in the same ensemble; nothing was \
+         changed. Name one ensemble with --server or --http, and check FALCONER_SERVER, \
+         FALCONER_HTTP and the client configuration file"
     ))
 }
 

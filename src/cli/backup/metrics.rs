@@ -50,10 +50,12 @@ impl BackupMetrics {
         let lag_s = (now_ms() - self.complete_ms.load(Ordering::Relaxed)).max(0) as f64 / 1000.0;
         let gaps = self.gaps.load(Ordering::Relaxed);
         format!(
-            "# HELP falconer_backup_lag_seconds Time since the backup last held every committed transaction.\n\
+            "# HELP falconer_backup_lag_seconds Time since the backup last held every committed \
+             transaction.\n\
              # TYPE falconer_backup_lag_seconds gauge\n\
              falconer_backup_lag_seconds {lag_s}\n\
-             # HELP falconer_backup_gaps_total Times that the servers purged transactions before the backup had saved them.\n\
+             # HELP falconer_backup_gaps_total Times that the servers purged transactions before \
+             the backup had saved them.\n\
              # TYPE falconer_backup_gaps_total counter\n\
              falconer_backup_gaps_total {gaps}\n"
         )

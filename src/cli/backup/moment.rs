@@ -36,9 +36,13 @@ impl PointInTime {
         let since = time
             .ok()
             .and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-        since.map(|since| PointInTime::Time(since.as_millis() as i64)).ok_or_else(|| {
-            "expected a zxid such as 0x500000012, a duration ago such as 15m or 2h, or a time in UTC such as \"2026-12-17 21:45:00\"".into()
-        })
+        since
+            .map(|since| PointInTime::Time(since.as_millis() as i64))
+            .ok_or_else(|| {
+                "expected a zxid such as 0x500000012, a duration ago such as 15m or 2h, or a time \
+                 in UTC such as \"2026-12-17 21:45:00\""
+                    .into()
+            })
     }
 
     pub(super) fn before_now(ago: Duration) -> PointInTime {

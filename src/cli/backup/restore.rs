@@ -58,7 +58,13 @@ pub struct Restore {
     #[arg(long, value_name = "ZXID", value_parser = epochs::parse_after, conflicts_with = "running")]
     after: Option<Zxid>,
     /// Restore this subtree of a running ensemble.
-    #[arg(long, value_name = "PATH", value_parser = path::node, group = "running", conflicts_with_all = ["config", "data_dir", "id"])]
+    #[arg(
+        long,
+        value_name = "PATH",
+        value_parser = path::node,
+        group = "running",
+        conflicts_with_all = ["config", "data_dir", "id"]
+    )]
     path: Option<String>,
     /// Replace the whole tree of a running ensemble atomically. All sessions end.
     #[arg(long, group = "running", conflicts_with_all = ["config", "data_dir", "id"])]
@@ -96,7 +102,8 @@ impl Restore {
             && self.path.is_none()
             && !self.everything
         {
-            let why = "no restore target: give CONFIG or --data-dir for a new server, or --path or --everything for a running ensemble";
+            let why = "no restore target: give CONFIG or --data-dir for a new server, or --path \
+                       or --everything for a running ensemble";
             return Err(CliError::Usage(why.into()));
         }
         if self.path.is_some() {
@@ -112,7 +119,8 @@ impl Restore {
                 "with --everything, which restores every counter",
             )?;
         } else {
-            let reason = "when restoring into a data directory; to restore a running ensemble, use --everything or --path instead";
+            let reason = "when restoring into a data directory; to restore a running ensemble, \
+                          use --everything or --path instead";
             self.typed
                 .reject(&["server", "http", "large_counters"], reason)?;
             self.typed.warn(
@@ -223,8 +231,17 @@ impl Restore {
         let sessions = state.session_count();
         let id = config.server.id;
         out.result(
-            &json!({ "data_dir": dir.to_string(), "nodes": nodes, "sessions": sessions, "zxid": zxid.to_string(), "server": id }),
-            format_args!("{dir}: {nodes} nodes and {sessions} sessions as of zxid {zxid}{when}, for server {id}"),
+            &json!({
+                "data_dir": dir.to_string(),
+                "nodes": nodes,
+                "sessions": sessions,
+                "zxid": zxid.to_string(),
+                "server": id,
+            }),
+            format_args!(
+                "{dir}: {nodes} nodes and {sessions} sessions as of zxid {zxid}{when}, for server \
+                 {id}"
+            ),
         )?;
         if has_peers {
             stderr_line!("note: {}", self.next_step());
@@ -236,8 +253,9 @@ impl Restore {
         if self.new_ensemble {
             "do not restore the other servers. Move their data files aside, and start all servers"
         } else {
-            "restore every server to this point. A server that keeps the data of an earlier restore can \
-             displace new writes, so it is safer to restore one server with --new-ensemble"
+            "restore every server to this point. A server that keeps the data of an earlier \
+             restore can displace new writes, so it is safer to restore one server with \
+             --new-ensemble"
         }
     }
 
@@ -265,8 +283,8 @@ impl Restore {
         };
         let zxid = past.state.applied();
         Err(CliError::Usage(format!(
-            "{why}, and they would not form an ensemble. Nothing was changed; use --at {zxid} on every server, \
-             or --new-ensemble on one"
+            "{why}, and they would not form an ensemble. Nothing was changed; use --at {zxid} on \
+             every server, or --new-ensemble on one"
         )))
     }
 
@@ -288,7 +306,8 @@ impl Restore {
         if !http.chroot().is_empty() {
             let chroot = http.chroot();
             return Err(CliError::Usage(format!(
-                "--everything replaces the whole tree, but --server has the chroot {chroot}; remove the chroot, or restore it with --path /"
+                "--everything replaces the whole tree, but --server has the chroot {chroot}; \
+                 remove the chroot, or restore it with --path /"
             )));
         }
         let server = http.pin();
@@ -304,7 +323,8 @@ impl Restore {
             Err(_) => return server.map(drop),
         };
         let summary = format!(
-            "{target}: all data is replaced with {nodes} nodes as of zxid {zxid}{when}, and every session ends"
+            "{target}: all data is replaced with {nodes} nodes as of zxid {zxid}{when}, and every \
+             session ends"
         );
         if self.live.dry_run {
             return out.result(

@@ -315,7 +315,8 @@ fn compare(
             current => {
                 if let Some(ephemeral) = live.pinned.get(&path) {
                     let why = format!(
-                        "its type differs from that in the backup, and recreating it would delete the ephemeral node {ephemeral}"
+                        "its type differs from that in the backup, and recreating it would delete \
+                         the ephemeral node {ephemeral}"
                     );
                     return Err(CliError::Failed(format!(
                         "cannot restore {path}: {why}; nothing was changed"
@@ -331,14 +332,16 @@ fn compare(
     for (path, entry) in live.nodes {
         match live.pinned.get(&path) {
             Some(ephemeral) => stderr_line!(
-                "keeping {path}, which is not in the backup, because of the ephemeral node {ephemeral}"
+                "keeping {path}, which is not in the backup, because of the ephemeral node \
+                 {ephemeral}"
             ),
             None => plan.delete.push(entry),
         }
     }
     if unknown_types > 0 {
         stderr_line!(
-            "the server does not report node types: {unknown_types} existing nodes are assumed to still be containers or TTL nodes"
+            "the server does not report node types: {unknown_types} existing nodes are assumed to \
+             still be containers or TTL nodes"
         );
     }
     plan.delete.sort_by(|a, b| b.path.cmp(&a.path));

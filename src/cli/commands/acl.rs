@@ -76,7 +76,14 @@ pub struct SetAcl {
     #[arg(value_parser = acl::encoded)]
     acl: acl::EncodedAcl,
     /// Fail unless the ACL has this version.
-    #[arg(short, long, value_name = "N", default_value_t = -1, hide_default_value = true, allow_negative_numbers = true)]
+    #[arg(
+        short,
+        long,
+        value_name = "N",
+        default_value_t = -1,
+        hide_default_value = true,
+        allow_negative_numbers = true
+    )]
     version: i32,
     /// Apply to all descendants too. Asks for confirmation for / or more than ten nodes.
     #[arg(short = 'R', conflicts_with = "version")]

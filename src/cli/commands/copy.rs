@@ -256,7 +256,8 @@ fn read_input() -> Result<Vec<SubtreeEntry>, CliError> {
             read_archive(&mut input.as_slice(), |entry| entries.push(entry)).map(|()| entries)
         }
         Some(FileFormat::Snapshot | FileFormat::ZooKeeperSnapshot(_)) => {
-            let why = "the input is a backup or is compressed; restore a backup with `falconer restore FILE --path PATH`";
+            let why = "the input is a backup or is compressed; restore a backup with \
+                       `falconer restore FILE --path PATH`";
             Err(CliError::Failed(why.into()))
         }
         Some(FileFormat::JsonDump) | None => dump::parse(&input).map_err(CliError::Failed),

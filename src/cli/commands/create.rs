@@ -66,7 +66,9 @@ impl RunCommand for CreateArgs {
     ) -> Result<(), CliError> {
         if self.ephemeral && !out.shell {
             return Err(CliError::Usage(
-                "an ephemeral node would be deleted as soon as this command exits: use `falconer member` or `falconer shell`".into(),
+                "an ephemeral node would be deleted as soon as this command exits: use `falconer \
+                 member` or `falconer shell`"
+                    .into(),
             ));
         }
         let path = if self.sequential {

@@ -28,7 +28,14 @@ pub struct DeleteArgs {
     #[arg(required = true, value_parser = path::node)]
     paths: Vec<String>,
     /// Fail unless the node has this data version.
-    #[arg(short, long, value_name = "N", default_value_t = -1, hide_default_value = true, allow_negative_numbers = true)]
+    #[arg(
+        short,
+        long,
+        value_name = "N",
+        default_value_t = -1,
+        hide_default_value = true,
+        allow_negative_numbers = true
+    )]
     version: i32,
     /// Delete all descendants too. Asks for confirmation for / or more than ten nodes.
     #[arg(short, conflicts_with = "version")]

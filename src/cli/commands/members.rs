@@ -177,7 +177,8 @@ impl MembersCommand {
             }
         }
         Err(CliError::Failed(format!(
-            "cannot transfer leadership to server {id}: it is down, has not caught up, has priority 0, or its disk is full"
+            "cannot transfer leadership to server {id}: it is down, has not caught up, has \
+             priority 0, or its disk is full"
         )))
     }
 
@@ -256,7 +257,8 @@ pub(super) fn change(
         && let Err(error) = reconfig(&staged, current, connection)
     {
         stderr_line!(
-            "cannot undo the addition of the new servers as observers ({error}); check `falconer members`"
+            "cannot undo the addition of the new servers as observers ({error}); check `falconer \
+             members`"
         );
     }
     outcome
@@ -527,7 +529,8 @@ fn wait_for(new: &[u16], connection: &ClientConnection, deadline: Instant) -> Re
                 ),
             };
             if Instant::now() >= until {
-                let advice = "Check that it is running, that its configuration lists current members, and that all have reconfigEnabled";
+                let advice = "Check that it is running, that its configuration lists current \
+                              members, and that all have reconfigEnabled";
                 let advice = if learner.is_none() {
                     advice
                 } else {
@@ -552,9 +555,11 @@ fn explained(error: CliError) -> CliError {
     let why = if error.is(Code::RECONFIG_DISABLED) {
         "reconfiguration is disabled; set reconfigEnabled (features.reconfig) on all servers"
     } else if error.is(Code::NO_AUTH) {
-        "this needs the super user or write permission on /zookeeper/config; use --auth digest:super:PASSWORD"
+        "this needs the super user or write permission on /zookeeper/config; use --auth \
+         digest:super:PASSWORD"
     } else if error.is(Code::NEW_CONFIG_NO_QUORUM) {
-        "no quorum of the new voters is connected and has caught up. Check that they are running, and try again"
+        "no quorum of the new voters is connected and has caught up. Check that they are running, \
+         and try again"
     } else if error.is(Code::BAD_VERSION) {
         "another client changed the membership concurrently"
     } else {

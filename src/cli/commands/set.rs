@@ -16,7 +16,14 @@ pub struct SetArgs {
     #[command(flatten)]
     input: DataInput,
     /// Fail unless the node has this data version.
-    #[arg(short, long, value_name = "N", default_value_t = -1, hide_default_value = true, allow_negative_numbers = true)]
+    #[arg(
+        short,
+        long,
+        value_name = "N",
+        default_value_t = -1,
+        hide_default_value = true,
+        allow_negative_numbers = true
+    )]
     version: i32,
     /// Print the resulting stat.
     #[arg(short)]

@@ -23,7 +23,13 @@ pub struct ConnectOptions {
     #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=3600))]
     timeout: u32,
     /// Credentials to authenticate with, such as digest:user:password. Can be repeated.
-    #[arg(long, value_name = "SCHEME:CREDENTIALS", env = "FALCONER_AUTH", hide_env_values = true, value_parser = password)]
+    #[arg(
+        long,
+        value_name = "SCHEME:CREDENTIALS",
+        env = "FALCONER_AUTH",
+        hide_env_values = true,
+        value_parser = password
+    )]
     auth: Vec<Password>,
     /// Authenticate with SASL, using a password or a Kerberos ticket from kinit.
     #[arg(

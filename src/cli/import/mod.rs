@@ -195,7 +195,8 @@ pub(crate) fn contents_lines(contents: &TreeSummary) -> String {
     } = contents;
     let persistent = nodes - ephemerals - containers - ttls;
     format!(
-        "nodes     {persistent} persistent, {ephemerals} ephemeral, {containers} container, {ttls} TTL; {data_bytes} bytes of data\n\
+        "nodes     {persistent} persistent, {ephemerals} ephemeral, {containers} container, \
+         {ttls} TTL; {data_bytes} bytes of data\n\
          sessions  {sessions}\n"
     )
 }

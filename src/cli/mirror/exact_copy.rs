@@ -290,7 +290,8 @@ impl ExactCopy {
         let is_converted = seems_converted && self.is_converted_keeper(has_quotas, &counters);
         if is_converted {
             stderr_line!(
-                "this Keeper's data was converted from ZooKeeper, which hides its sequence counters; they may skip numbers"
+                "this Keeper's data was converted from ZooKeeper, which hides its sequence \
+                 counters; they may skip numbers"
             );
         }
         counters.extend(self.wrapped_counters(server, is_keeper, given)?);
@@ -417,7 +418,8 @@ impl ExactCopy {
 
 fn lost_data(server: &MirrorEndpoint, why: &str) -> CliError {
     CliError::Failed(format!(
-        "{} has lost data during the copy, or is now another ensemble: {why}. Nothing was saved; check the source, and start again",
+        "{} has lost data during the copy, or is now another ensemble: {why}. Nothing was saved; \
+         check the source, and start again",
         server.name
     ))
 }

@@ -80,8 +80,9 @@ pub(super) fn warn_if_clickhouse(path: &str) {
     if matches!(name(path), "clickhouse" | "block_numbers") {
         WARNING.call_once(|| {
             stderr_line!(
-                "warning: the source looks like ClickHouse's tree. A mirror resets the versions and times that replicated tables \
-                 depend on; use `falconer mirror SERVER/ --to-backup FILE` instead"
+                "warning: the source looks like ClickHouse's tree. A mirror resets the versions \
+                 and times that replicated tables depend on; use `falconer mirror SERVER/ \
+                 --to-backup FILE` instead"
             );
         });
     }

@@ -94,7 +94,13 @@ pub struct Mirror {
     #[arg(long)]
     json: bool,
     /// Like --auth, for the source.
-    #[arg(long, value_name = "SCHEME:CREDENTIALS", env = "FALCONER_SOURCE_AUTH", hide_env_values = true, value_parser = crate::tls_options::password)]
+    #[arg(
+        long,
+        value_name = "SCHEME:CREDENTIALS",
+        env = "FALCONER_SOURCE_AUTH",
+        hide_env_values = true,
+        value_parser = crate::tls_options::password
+    )]
     source_auth: Vec<Password>,
     /// Like --sasl, for the source.
     #[arg(

@@ -260,7 +260,8 @@ impl<'a> MirrorTask<'a> {
         let own = &mut self.source.connection;
         if let Some(written) = records::written(own, &source)?.first() {
             let why = format!(
-                "a mirror is writing to {written} in the source: copy from that mirror's source instead"
+                "a mirror is writing to {written} in the source: copy from that mirror's source \
+                 instead"
             );
             return Err(CliError::Failed(why));
         }
@@ -288,11 +289,13 @@ impl<'a> MirrorTask<'a> {
             }
             MirrorOrigin { source_zxid, .. } if *source_zxid > now => {
                 format!(
-                    "{name} went back from zxid {source_zxid:#x} to {now:#x}: it has lost data or is a different ensemble"
+                    "{name} went back from zxid {source_zxid:#x} to {now:#x}: it has lost data or \
+                     is a different ensemble"
                 )
             }
             _ if has_other_root => format!(
-                "{name} is not the node that was copied: the source has lost data or is a different ensemble"
+                "{name} is not the node that was copied: the source has lost data or is a \
+                 different ensemble"
             ),
             _ => return Ok(true),
         };
@@ -710,13 +713,14 @@ impl<'a> MirrorTask<'a> {
         let place = |path: &str| join(&self.target.name, path);
         match conflict {
             MirrorConflict::Blocked(path) => CliError::Failed(format!(
-                "cannot replace {}: it is ephemeral, or it has a different node type and a descendant that must be kept",
+                "cannot replace {}: it is ephemeral, or it has a different node type and a \
+                 descendant that must be kept",
                 place(&path)
             )),
             MirrorConflict::Foreign(path) => {
                 let what = format!(
-                    "{} was written by another client and differs from the source: use --overwrite to replace \
-                     it, or --dry-run to list all differences",
+                    "{} was written by another client and differs from the source: use \
+                     --overwrite to replace it, or --dry-run to list all differences",
                     place(&path)
                 );
                 let node = records::node(&self.target.server_path());

@@ -108,7 +108,8 @@ pub(super) fn find<'n>(
     }
     if let Some(example) = forbidden.first() {
         stderr_line!(
-            "warning: without the create permission, {} cannot be asked whether a sequence counter has passed 2^31, such as that of {}",
+            "warning: without the create permission, {} cannot be asked whether a sequence \
+             counter has passed 2^31, such as that of {}",
             server.name,
             example.path
         );
@@ -136,8 +137,8 @@ fn narrow(node: &CountingNode<'_>, next: u64) -> Result<u32, CliError> {
     let fitting = u32::try_from(next).ok().filter(|next| *next < u32::MAX);
     fitting.ok_or_else(|| {
         CliError::Failed(format!(
-            "{path} has had {next} children, but a sequence counter ends at 2^32. If no client needs its numbers to continue, pass \
-             --counter {path}={visible}"
+            "{path} has had {next} children, but a sequence counter ends at 2^32. If no client \
+             needs its numbers to continue, pass --counter {path}={visible}"
         ))
     })
 }
@@ -146,8 +147,9 @@ fn narrow_guess(node: &CountingNode<'_>, highest: u64, next: u64) -> Result<u32,
     let CountingNode { path, visible, .. } = node;
     narrow(node, next).map_err(|_| {
         CliError::Failed(format!(
-            "the source does not reveal whether {path} has had about {next} children, as one that ends in {highest} suggests. A \
-             sequence counter ends at 2^32. If that name is not a sequential one, pass --counter {path}={visible}"
+            "the source does not reveal whether {path} has had about {next} children, as one that \
+             ends in {highest} suggests. A sequence counter ends at 2^32. If that name is not a \
+             sequential one, pass --counter {path}={visible}"
         ))
     })
 }

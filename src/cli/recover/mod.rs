@@ -116,7 +116,8 @@ pub fn recover_with(recover: &Recover, options: RebuildOptions) -> Exit {
                 let last = found.tail.zxid;
                 (
                     format!(
-                        "incomplete: {absent}. --from-this-server keeps the transactions up to zxid {last}"
+                        "incomplete: {absent}. --from-this-server keeps the transactions up to \
+                         zxid {last}"
                     ),
                     Exit::Corrupt,
                 )
@@ -125,7 +126,8 @@ pub fn recover_with(recover: &Recover, options: RebuildOptions) -> Exit {
                 let last = found.tail.zxid;
                 (
                     format!(
-                        "incomplete: the log ends at zxid {last}, but this server has acknowledged writes up to {zxid}"
+                        "incomplete: the log ends at zxid \
+                         {last}, but this server has acknowledged writes up to {zxid}"
                     ),
                     Exit::Corrupt,
                 )
@@ -166,7 +168,8 @@ fn describe_missing(disk: &FileDisk, salvaged: &Salvage) -> String {
     );
     if salvaged.has_later_segments {
         text += &format!(
-            ". The writes after the gap cannot be applied; `falconer inspect --full --after {} {}/log.*` lists them",
+            ". The writes after the gap cannot be applied; `falconer inspect --full --after {} \
+             {}/log.*` lists them",
             salvaged.log.tail.zxid,
             disk.dirs().1.display()
         );
@@ -181,7 +184,8 @@ fn quarantine_hint(disk: &FileDisk) -> String {
         return String::new();
     };
     format!(
-        "\nThis server also has quarantined files, such as {}. To use those, name their directory with --data-dir",
+        "\nThis server also has quarantined files, such as {}. To use those, name their directory \
+         with --data-dir",
         path.display()
     )
 }
@@ -197,13 +201,18 @@ fn describe(found: &RecoveredLog) -> String {
     let torn = match &found.cut {
         Some((file, offset)) => {
             format!(
-                "\n{file}: torn write at byte {offset}; it was never acknowledged and will be truncated at the next start"
+                "\n{file}: torn write at byte {offset}; it was never acknowledged and will be \
+                 truncated at the next start"
             )
         }
         None => String::new(),
     };
-    let missing =
-        found.missing().map(|zxid| format!("\nother servers acknowledged transactions up to zxid {zxid}, which this server does not have"));
+    let missing = found.missing().map(|zxid| {
+        format!(
+            "\nother servers acknowledged transactions up to zxid {zxid}, which this server does \
+             not have"
+        )
+    });
     format!(
         "intact: {snapshot} and the log up to zxid {}{torn}{}",
         found.tail.zxid,

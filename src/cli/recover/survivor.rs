@@ -25,11 +25,12 @@ pub(crate) enum SurvivorError {
     #[error(transparent)]
     Begin(#[from] NewDataDirError),
     #[error(
-        "this server has no data to recover. Check that its data and log directories are mounted; otherwise use another server, or \
-         restore a backup"
+        "this server has no data to recover. Check that its data and log directories are mounted; \
+         otherwise use another server, or restore a backup"
     )]
     Empty,
-    #[error("the data does not record this server's id: write the id (0 to 65534) to {} and run the command again", .0.display())]
+    #[error("the data does not record this server's id: write the id (0 to 65534) to {} and run \
+             the command again", .0.display())]
     NoServerId(PathBuf),
     #[error("{0}")]
     System(String),
@@ -106,7 +107,8 @@ pub(crate) fn rebuild(
         report += if options.supersedes {
             "A server with the old data will stop when it meets the new ensemble.\n"
         } else {
-            "Without --supersede, a majority with the old data can keep serving beside the new ensemble.\n"
+            "Without --supersede, a majority with the old data can keep serving beside the new \
+             ensemble.\n"
         };
     }
     Ok(report + &next_steps(&install, &others, is_standby))
@@ -236,9 +238,11 @@ fn next_steps(install: &[String], others: &[Member], is_standby: bool) -> String
         };
         steps += &format!(
             " It serves clients by itself.\n\
-             3. Start the other servers with {configuration} and without their old data. To quarantine that data, create\n   \
-             a directory named `damaged` in the data directory first. The servers fetch the data and {roles}.\n\
-             4. Only if reconfigEnabled is set, add them as the super user:\n\n       falconer members add {}",
+             3. Start the other servers with {configuration} and without their old data. To \
+             quarantine that data, create\n   a directory named `damaged` in the data directory \
+             first. The servers fetch the data and {roles}.\n\
+             4. Only if reconfigEnabled is set, add them as the super user:\n\n       falconer \
+             members add {}",
             lines.join(" ")
         );
     }

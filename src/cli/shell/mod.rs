@@ -293,12 +293,16 @@ impl ShellState {
             connection.listen(move |event| {
                 let line = match event {
                     SessionEvent::Watch { .. } if !print_watches.load(Ordering::Relaxed) => return,
-                    SessionEvent::Watch { kind, path } => format!("{} {}", watch::name(*kind), Escaped(path)),
-                    SessionEvent::Broken => "Connection lost; reconnecting.".into(),
-                    SessionEvent::Resumed => "Reconnected with the same session; its watches were lost.".into(),
-                    SessionEvent::Expired => {
-                        "The session expired and its ephemeral nodes were deleted; the next command opens a new session.".into()
+                    SessionEvent::Watch { kind, path } => {
+                        format!("{} {}", watch::name(*kind), Escaped(path))
                     }
+                    SessionEvent::Broken => "Connection lost; reconnecting.".into(),
+                    SessionEvent::Resumed => {
+                        "Reconnected with the same session; its watches were lost.".into()
+                    }
+                    SessionEvent::Expired => "The session expired and its ephemeral nodes were \
+                        deleted; the next command opens a new session."
+                        .into(),
                     SessionEvent::Signal(_) => return,
                 };
                 (printer.lock().expect("printing does not panic"))(line);

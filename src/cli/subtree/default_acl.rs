@@ -9,7 +9,13 @@ use falconer_wire::request::{AclList, OPEN_ACL};
 pub(crate) struct DefaultAcl {
     /// ACL of the nodes that this command creates, including parents. With auth::cdrwa, only this
     /// client's identities have access. Default: open to everyone.
-    #[arg(long = "acl", value_name = "ACL", env = "FALCONER_ACL", hide_env_values = true, value_parser = acl_text::encoded)]
+    #[arg(
+        long = "acl",
+        value_name = "ACL",
+        env = "FALCONER_ACL",
+        hide_env_values = true,
+        value_parser = acl_text::encoded
+    )]
     default_acl: Option<EncodedAcl>,
 }
 

@@ -35,7 +35,8 @@ pub(crate) fn warn_about_open_parents(created: &[String], full_path: &str) {
     if !created.is_empty() {
         let created = created.join(", ");
         stderr_line!(
-            "created {created} with the open ACL, so any client may delete {full_path}; restrict that with `falconer setacl`"
+            "created {created} with the open ACL, so any client may delete {full_path}; restrict \
+             that with `falconer setacl`"
         );
     }
 }

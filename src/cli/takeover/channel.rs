@@ -32,7 +32,9 @@ impl ControlKey {
             .and_then(|ensemble| ensemble.secret.as_ref());
         if secret.is_none() && config.links.certificate.is_some() {
             return Err(
-                "takeover requires a peer secret in addition to certificates: set peerSecretFile (replication.peer_secret_file)".into()
+                "takeover requires a peer secret in addition to certificates: set peerSecretFile \
+                 (replication.peer_secret_file)"
+                    .into(),
             );
         }
         Ok(ControlKey(blake3::derive_key(

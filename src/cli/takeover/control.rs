@@ -50,7 +50,8 @@ impl ControlHandler {
             .map_or(CutoverState::Free, CutoverState::Sealed);
         if cutover != CutoverState::Free {
             tracing::warn!(
-                "this server has committed to serving; waiting for the other new servers to decide the interrupted switch"
+                "this server has committed to serving; waiting for the other new servers to \
+                 decide the interrupted switch"
             );
         }
         let cutover = Mutex::new(cutover);

@@ -112,7 +112,8 @@ pub(super) fn warning(
                 .sessions
                 .checked_sub(relayed.len())
                 .filter(|direct| *direct > 0)?;
-            let hint = ". To identify such clients, add wchs and wchp to the old servers' 4lw.commands.whitelist";
+            let hint = ". To identify such clients, add wchs and wchp to the old servers' \
+                        4lw.commands.whitelist";
             (
                 format!("{direct} sessions may belong to Curator clients"),
                 hint,
@@ -120,8 +121,9 @@ pub(super) fn warning(
         }
     };
     Some(format!(
-        "{subject} and are not proxied by a new server. Curator replaces its connect string with the old servers' client addresses in \
-         {CONFIG}, so it would lose its session in the switch: restart these clients with only the new servers' addresses, or with \
+        "{subject} and are not proxied by a new server. Curator replaces its connect string with \
+         the old servers' client addresses in {CONFIG}, so it would lose its session in the \
+         switch: restart these clients with only the new servers' addresses, or with \
          ensembleTracker(false){hint}"
     ))
 }

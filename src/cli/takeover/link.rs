@@ -159,11 +159,17 @@ impl ZkLeaderLink {
         let has_led = inner.follower.phase() > ZkLinkPhase::Greeting;
         let name = format!("server {} ({})", server.id, server.host);
         if has_led {
-            tracing::warn!(peer = server.id, address = %server.host, error = %end, "connection to the ZooKeeper leader ended");
+            tracing::warn!(
+                peer = server.id,
+                address = %server.host,
+                error = %end,
+                "connection to the ZooKeeper leader ended"
+            );
             inner.last_error = Some(end.to_string());
         } else {
             inner.last_error = Some(format!(
-                "old {name} accepts connections but does not respond; it may require TLS or SASL: {end}"
+                "old {name} accepts connections but does not respond; it may require TLS or SASL: \
+                 {end}"
             ));
         }
         if inner.follower.barrier().is_none() {
@@ -238,7 +244,13 @@ impl ZkLeaderLink {
                 inner.last_error = None;
                 let epoch = inner.follower.epoch();
                 let committed = inner.follower.committed();
-                tracing::info!(peer = server.id, address = %server.host, epoch, zxid = %committed, "following the ZooKeeper leader");
+                tracing::info!(
+                    peer = server.id,
+                    address = %server.host,
+                    epoch,
+                    zxid = %committed,
+                    "following the ZooKeeper leader"
+                );
                 socket.set_read_timeout(Some(tick * SILENT_TICKS))
             }
             ZkLinkPhase::Apart | ZkLinkPhase::Greeting => Ok(()),

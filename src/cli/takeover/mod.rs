@@ -115,8 +115,15 @@ fn load(sources: &ConfigSources) -> Result<(LoadedSettings, EnsembleConfig), Tak
     let loaded = config::load_with(sources, &Default::default())
         .map_err(|error| (Exit::Usage, error.to_string()))?;
     let ensemble = loaded.config.ensemble.clone().ok_or_else(|| {
-        let what = "no servers are listed (server.N); for a single server, list it and set standaloneEnabled=false";
-        (Exit::Usage, format!("{}: {what}", sources.file.clone().unwrap_or_default().display()))
+        let what = "no servers are listed (server.N); for a single server, list it and set \
+                    standaloneEnabled=false";
+        (
+            Exit::Usage,
+            format!(
+                "{}: {what}",
+                sources.file.clone().unwrap_or_default().display()
+            ),
+        )
     })?;
     Ok((loaded, ensemble))
 }
@@ -187,7 +194,8 @@ impl NewEnsembleArgs {
             )));
         }
         print(
-            "the new servers are following the old ensemble again; restart any old servers that were stopped\n",
+            "the new servers are following the old ensemble again; restart any old servers that \
+             were stopped\n",
             Exit::Clean,
         );
         Ok(Exit::Clean)
@@ -199,15 +207,16 @@ impl NewEnsembleArgs {
 fn cannot_roll_back_message(outcome: ServingEnsemble, addresses: &[String]) -> String {
     if outcome == ServingEnsemble::New || is_served(addresses) {
         return format!(
-            "too late to roll back: the new servers are serving clients or are about to. DO NOT START THE OLD SERVERS: they \
-             will not have the new writes. Check the new servers with {}",
+            "too late to roll back: the new servers are serving clients or are about to. DO NOT \
+             START THE OLD SERVERS: they will not have the new writes. Check the new servers with \
+             {}",
             status_command(addresses)
         );
     }
     format!(
-        "the new servers may still start serving: too few of them respond, or another switch is in progress. DO NOT START THE OLD \
-         SERVERS until `falconer takeover abort` succeeds. `falconer takeover status` lists the new servers that do not respond. \
-         {RESTART_ADVICE}"
+        "the new servers may still start serving: too few of them respond, or another switch is \
+         in progress. DO NOT START THE OLD SERVERS until `falconer takeover abort` succeeds. \
+         `falconer takeover status` lists the new servers that do not respond. {RESTART_ADVICE}"
     )
 }
 

@@ -241,7 +241,8 @@ impl OldZooCfg {
             return Ok(());
         };
         Err(format!(
-            "{}: cannot follow servers with {key}=true; set {remedy} with a rolling restart, or use `falconer import`",
+            "{}: cannot follow servers with {key}=true; set {remedy} with a rolling restart, or \
+             use `falconer import`",
             self.name
         ))
     }
@@ -257,7 +258,8 @@ impl OldZooCfg {
         }
         if listed.is_empty() {
             return Err(format!(
-                "{name} lists no servers (server.N): a standalone ZooKeeper has no peer port to follow; use `falconer import`"
+                "{name} lists no servers (server.N): a standalone ZooKeeper has no peer port to \
+                 follow; use `falconer import`"
             ));
         }
         let members =

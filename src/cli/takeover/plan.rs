@@ -50,7 +50,11 @@ pub(super) fn plan(new: &NewEnsemble) -> Result<SwitchPlan, Vec<String>> {
         .iter()
         .any(|other| (other.leader, &other.old) != (first.leader, &first.old))
     {
-        problems.push("the new servers follow different leaders, or were started with different lists of old servers".into());
+        problems.push(
+            "the new servers follow different leaders, or were started with different lists of \
+             old servers"
+                .into(),
+        );
     }
     let old = Members::parse(&first.old).expect("the shadow server validated this membership");
     problems.extend(membership_problems(&old, first));
@@ -125,7 +129,11 @@ fn membership_problems(old: &Members, seen: &ShadowStatus) -> Vec<String> {
         !with_addresses_from(&listed, old).is_same_ensemble(&with_addresses_from(old, &listed))
     };
     if Members::parse(&seen.listed).is_ok_and(differs) {
-        problems.push("the old ensemble's membership differs from the zoo.cfg that the new servers were started with".into());
+        problems.push(
+            "the old ensemble's membership differs from the zoo.cfg that the new servers were \
+             started with"
+                .into(),
+        );
     }
     if old
         .servers()
@@ -134,18 +142,32 @@ fn membership_problems(old: &Members, seen: &ShadowStatus) -> Vec<String> {
         .count()
         < 2
     {
-        problems.push("the old ensemble has a single voter, which keeps committing until it is stopped: use `falconer import`".into());
+        problems.push(
+            "the old ensemble has a single voter, which keeps committing until it is stopped: use \
+             `falconer import`"
+                .into(),
+        );
     }
-    problems.extend(old.servers().iter().filter(|server| server.client_port.is_none()).map(|server| {
-        format!("the zoo.cfg has no client port for old server {}; it is needed to detect that the server has stopped", server.id)
-    }));
+    problems.extend(
+        old.servers()
+            .iter()
+            .filter(|server| server.client_port.is_none())
+            .map(|server| {
+                format!(
+                    "the zoo.cfg has no client port for old server {}; it is needed to detect \
+                     that the server has stopped",
+                    server.id
+                )
+            }),
+    );
     problems
 }
 
 pub(super) fn unknown_address(server: &Member) -> String {
     let Member { id, host, .. } = server;
     format!(
-        "the old zoo.cfg lists server {id} as {host}: replace that with the server's address in the copy, and restart the shadows"
+        "the old zoo.cfg lists server {id} as {host}: replace that with the server's address in \
+         the copy, and restart the shadows"
     )
 }
 

@@ -223,7 +223,11 @@ impl Relay {
                     .network_with_only(own, client)
                     .map(str::to_owned)
             }) {
-                tracing::warn!(%client, "not proxying a client: it would gain the permissions of the ACL entry ip:{network}");
+                tracing::warn!(
+                    %client,
+                    "not proxying a client: it would gain the permissions of the ACL entry \
+                     ip:{network}"
+                );
                 return Err(ErrorKind::PermissionDenied.into());
             }
             server.set_nodelay(true)?;

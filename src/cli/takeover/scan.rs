@@ -49,7 +49,10 @@ pub(super) fn problems(tree: &ZkTree, new: &Settings) -> Vec<String> {
     }
     if let Some(path) = first_unused_container.filter(|_| new.container.never_used_ms > 0) {
         let remedy = remedy("znode.container.maxNeverUsedIntervalMs", 0);
-        problems.push(format!("{path} is a container that never had a child, which the new servers would delete: {remedy}"));
+        problems.push(format!(
+            "{path} is a container that never had a child, which the new servers would delete: \
+             {remedy}"
+        ));
     }
     let (bytes, path) = largest;
     let max = new.client.frame_bytes_max;
@@ -62,7 +65,10 @@ pub(super) fn problems(tree: &ZkTree, new: &Settings) -> Vec<String> {
                 bytes.next_power_of_two().min(FRAME_BYTES_CEILING),
             )
         };
-        problems.push(format!("writing {path} takes a request of {bytes} bytes, and the new servers accept only {max}: {remedy}"));
+        problems.push(format!(
+            "writing {path} takes a request of {bytes} bytes, and the new servers accept only \
+             {max}: {remedy}"
+        ));
     }
     let placement = ThreadPlacement::plan(&new.machine(), new);
     let plan = ResourcePlan::divide(SystemLimits::detect(new), new, &placement);
@@ -71,7 +77,8 @@ pub(super) fn problems(tree: &ZkTree, new: &Settings) -> Vec<String> {
         .map_or(u64::MAX, |plan| plan.tree_bytes);
     if tree_bytes as u64 > memory_max {
         problems.push(format!(
-            "the tree needs more than the {memory_max} bytes above which the new servers reject writes: raise limits.tree_bytes_max or add memory"
+            "the tree needs more than the {memory_max} bytes above which the new servers reject \
+             writes: raise limits.tree_bytes_max or add memory"
         ));
     }
     if let Some((session, _)) = ephemerals
@@ -79,8 +86,8 @@ pub(super) fn problems(tree: &ZkTree, new: &Settings) -> Vec<String> {
         .find(|(_, count)| **count > EPHEMERALS_PER_SESSION_MAX)
     {
         problems.push(format!(
-            "session {session:#x} owns more than the {EPHEMERALS_PER_SESSION_MAX} ephemeral nodes that the new servers allow: spread them \
-             over several sessions"
+            "session {session:#x} owns more than the {EPHEMERALS_PER_SESSION_MAX} ephemeral nodes \
+             that the new servers allow: spread them over several sessions"
         ));
     }
     problems.extend(session_problems(tree, new));
@@ -92,14 +99,20 @@ fn session_problems(tree: &ZkTree, new: &Settings) -> Vec<String> {
     let mut problems = Vec::new();
     let max = new.limits.sessions_max;
     if max > 0 && tree.sessions().len() as u64 >= max {
-        problems.push(format!("the old servers have at least the {max} sessions that the new ones allow: raise limits.sessions_max"));
+        problems.push(format!(
+            "the old servers have at least the {max} sessions that the new ones allow: raise \
+             limits.sessions_max"
+        ));
     }
     let longest = tree.sessions().map(|(_, timeout_ms)| timeout_ms).max();
     if let Some(timeout_ms) =
         longest.filter(|timeout_ms| i64::from(*timeout_ms) > i64::from(new.session.timeout_ms_max))
     {
         let remedy = remedy("maxSessionTimeout", timeout_ms);
-        problems.push(format!("a session has a timeout of {timeout_ms} ms, which the new servers would shorten: {remedy}"));
+        problems.push(format!(
+            "a session has a timeout of {timeout_ms} ms, which the new servers would shorten: \
+             {remedy}"
+        ));
     }
     problems
 }
@@ -113,13 +126,19 @@ fn acl_problems(tree: &ZkTree, acls: &BTreeMap<FileAcl, &str>, new: &Settings) -
         .max_by_key(|(acl, _)| acl.len())
         .filter(|(acl, _)| acl.len() as u64 > new.limits.acl_entries_max)
     {
-        problems
-            .push(format!("the ACL of {path} has {} entries, more than the new servers accept: raise limits.acl_entries_max", acl.len()));
+        problems.push(format!(
+            "the ACL of {path} has {} entries, more than the new servers accept: raise \
+             limits.acl_entries_max",
+            acl.len()
+        ));
     }
     if let Some((_, path)) =
         acls().find(|(acl, _)| acl_bytes(acl) as u64 > new.limits.acl_bytes_max)
     {
-        problems.push(format!("the ACL of {path} is larger than the new servers accept: raise limits.acl_bytes_max, or shorten it"));
+        problems.push(format!(
+            "the ACL of {path} is larger than the new servers accept: raise limits.acl_bytes_max, \
+             or shorten it"
+        ));
     }
     for (acl, path) in acls().filter(|_| !new.features.skip_acl) {
         unsupported.extend(
@@ -129,7 +148,10 @@ fn acl_problems(tree: &ZkTree, acls: &BTreeMap<FileAcl, &str>, new: &Settings) -
         );
     }
     problems.extend(unsupported.into_iter().map(|(scheme, path)| {
-        format!("the ACL of {path} uses the scheme {scheme}, with which the new servers cannot authenticate clients: configure it, or change the ACLs")
+        format!(
+            "the ACL of {path} uses the scheme {scheme}, with which the new servers cannot \
+             authenticate clients: configure it, or change the ACLs"
+        )
     }));
     problems
 }

@@ -202,7 +202,8 @@ impl Comparison<'_> {
         );
         self.warn_if(
             old.is_on("localSessionsEnabled"),
-            "the old servers use local sessions, which would be lost in the switch: set localSessionsEnabled=false on them and do a rolling restart",
+            "the old servers use local sessions, which would be lost in the switch: set \
+             localSessionsEnabled=false on them and do a rolling restart",
         );
         if replication.local_sessions && !replication.upgrade_local_sessions {
             self.same(
@@ -310,8 +311,9 @@ impl Comparison<'_> {
         self.warn_if(
             before != after,
             format!(
-                "the old servers require the authentication schemes \"{before}\" and the new ones \"{after}\", so different clients would be \
-                 admitted: use the same enforce.auth.* and sessionRequireClientSASLAuth settings (auth.required) on both"
+                "the old servers require the authentication schemes \"{before}\" and the new ones \
+                 \"{after}\", so different clients would be admitted: use the same enforce.auth.* \
+                 and sessionRequireClientSASLAuth settings (auth.required) on both"
             ),
         );
         let effect = "clients would get different permissions";
@@ -382,7 +384,10 @@ impl Comparison<'_> {
         {
             self.warn_if(
                 true,
-                format!("{user} is a super user only on the old servers: add it to superUser.N (sasl.super_users) on every new server"),
+                format!(
+                    "{user} is a super user only on the old servers: add it to superUser.N \
+                     (sasl.super_users) on every new server"
+                ),
             );
         }
         self.same(
@@ -421,7 +426,8 @@ impl Comparison<'_> {
         } = self.new;
         self.warn_if(
             !client.plaintext,
-            "the old servers accept clients without TLS and the new ones do not: set clientPort (client.plaintext) on every new server",
+            "the old servers accept clients without TLS and the new ones do not: set clientPort \
+             (client.plaintext) on every new server",
         );
         self.kept(
             "client.portUnification",

@@ -148,8 +148,14 @@ impl ShadowArgs {
         let running = config.clone();
         let reload = || {
             let loaded = config::load(&self.sources());
-            let loaded =
-                loaded.inspect_err(|error| tracing::error!(%error, "configuration reload failed; keeping the current settings")).ok()?;
+            let loaded = loaded
+                .inspect_err(|error| {
+                    tracing::error!(
+                        %error,
+                        "configuration reload failed; keeping the current settings"
+                    )
+                })
+                .ok()?;
             let changed = running.changed_settings(&loaded.config);
             if !changed.is_empty() {
                 tracing::warn!(

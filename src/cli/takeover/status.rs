@@ -16,8 +16,9 @@ const BEHIND_MAX: u64 = 1000;
 
 /// What to do about a new server that is not running. Only its data directory shows how far a
 /// switch has come.
-pub(super) const RESTART_ADVICE: &str = "Start `falconer takeover shadow` there, in place of any `falconer serve`: it resumes an interrupted \
-                                  switch, or reports whether the switch has completed";
+pub(super) const RESTART_ADVICE: &str = "Start `falconer takeover shadow` there, in place of any \
+    `falconer serve`: it resumes an interrupted switch, or reports whether the switch has \
+    completed";
 
 /// Status reported by a shadow server.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -83,22 +84,31 @@ impl ShadowStatus {
     fn not_ready_reason(&self) -> Option<String> {
         match self.phase {
             _ if matches!(self.cutover, CutoverState::Sealed(_)) => Some(
-                "has committed to serving in an unfinished switch. If a majority has, the new servers complete it as soon as enough of them \
-                 are running. Otherwise run `falconer takeover abort`"
+                "has committed to serving in an unfinished switch. If a majority has, the new \
+                 servers complete it as soon as enough of them are running. Otherwise run \
+                 `falconer takeover abort`"
                     .into(),
             ),
-            _ if self.cutover != CutoverState::Free => {
-                Some("is in an unfinished switch: if it was interrupted, run `falconer takeover abort`".into())
-            }
+            _ if self.cutover != CutoverState::Free => Some(
+                "is in an unfinished switch: if it was interrupted, run `falconer takeover abort`"
+                    .into(),
+            ),
             ZkLinkPhase::Apart | ZkLinkPhase::Greeting => {
-                let why = self.trouble.as_ref().map_or(String::new(), |trouble| format!("; last error: {trouble}"));
+                let why = self
+                    .trouble
+                    .as_ref()
+                    .map_or(String::new(), |trouble| format!("; last error: {trouble}"));
                 Some(format!("cannot find the leader of the old ensemble{why}"))
             }
             ZkLinkPhase::CatchingUp => Some("is still copying the tree".into()),
-            ZkLinkPhase::Following if self.behind > BEHIND_MAX => Some(format!("is {} transactions behind", self.behind)),
-            ZkLinkPhase::Following if self.checked == DigestStatus::NotYet => {
-                Some("has not yet matched its tree digest with the old ensemble's; this takes a few writes".into())
+            ZkLinkPhase::Following if self.behind > BEHIND_MAX => {
+                Some(format!("is {} transactions behind", self.behind))
             }
+            ZkLinkPhase::Following if self.checked == DigestStatus::NotYet => Some(
+                "has not yet matched its tree digest with the old ensemble's; this takes a few \
+                 writes"
+                    .into(),
+            ),
             ZkLinkPhase::Following => None,
         }
     }
@@ -186,7 +196,13 @@ pub(super) fn still_shadowing(found: &[SurveyedShadow<'_>]) -> Vec<String> {
         .iter()
         .filter(|found| found.status.is_ok())
         .map(|found| server_name(found.member));
-    left.map(|name| format!("{name} is still following the old ensemble: stop its shadow process and run `falconer serve` there")).collect()
+    left.map(|name| {
+        format!(
+            "{name} is still following the old ensemble: stop its shadow process and run \
+             `falconer serve` there"
+        )
+    })
+    .collect()
 }
 
 fn row(found: &SurveyedShadow<'_>) -> [String; 7] {

@@ -73,11 +73,13 @@ impl ShadowStore {
                 store.is_sealed = true
             }
             Ok(_) if attempt.is_some() => Err(format!(
-                "the switch is complete and {dir} holds its data: run `falconer serve` on this and every other new server. DO NOT START \
-                 THE OLD SERVERS. Only if you have rolled back with `falconer export`, move the data away instead"
+                "the switch is complete and {dir} holds its data: run `falconer serve` on this \
+                 and every other new server. DO NOT START THE OLD SERVERS. Only if you have \
+                 rolled back with `falconer export`, move the data away instead"
             ))?,
             Ok(_) => Err(format!(
-                "{dir} already contains data: run `falconer serve` to serve it, or move it away to start a takeover"
+                "{dir} already contains data: run `falconer serve` to serve it, or move it away \
+                 to start a takeover"
             ))?,
         }
         Ok(store)
@@ -129,7 +131,12 @@ impl ShadowStore {
             zxid: lease.zxid(),
         };
         let (contents, stored, state) = imported::store(&self.disk, self.server, &records)?;
-        tracing::info!(nodes = contents.nodes, sessions = contents.sessions, zxid = %lease.zxid(), "snapshot written");
+        tracing::info!(
+            nodes = contents.nodes,
+            sessions = contents.sessions,
+            zxid = %lease.zxid(),
+            "snapshot written"
+        );
         drop(lease);
         let UnsealedDataDir {
             format,
@@ -170,7 +177,10 @@ impl ShadowStore {
             .checkpoint(attempt)
             .and_then(|(disk, checkpoint)| checkpoint.append(disk, batches));
         if let Err(error) = &appended {
-            tracing::error!(%error, "cannot log ZooKeeper's transactions; this server cannot take part in the switch");
+            tracing::error!(
+                %error,
+                "cannot log ZooKeeper's transactions; this server cannot take part in the switch"
+            );
             link.with_follower(|follower| {
                 follower.fail_checkpoint(
                     attempt,

@@ -281,7 +281,8 @@ impl<'a> SwitchAttempt<'a> {
         if voters - down.iter().filter(|server| !server.observer).count() <= voters / 2 {
             text += ". THE OLD ENSEMBLE IS DOWN until a majority of its servers is running";
         } else if !eventually(|| self.has_old_leader()) {
-            text += ". THE OLD ENSEMBLE IS DOWN: its servers have not elected a leader; check their logs";
+            text += ". THE OLD ENSEMBLE IS DOWN: its servers have not elected a leader; check \
+                     their logs";
         }
         failed(text)
     }
@@ -426,8 +427,8 @@ impl<'a> SwitchAttempt<'a> {
         {
             self.report_failures(&responses);
             return Err(failed(format!(
-                "the new servers have all the data and were told to serve, but none is serving yet. DO NOT START THE OLD SERVERS: check {} \
-                 and the new servers' logs",
+                "the new servers have all the data and were told to serve, but none is serving \
+                 yet. DO NOT START THE OLD SERVERS: check {} and the new servers' logs",
                 status_command(addresses)
             )));
         }

@@ -116,7 +116,8 @@ fn init(dir: &Path) -> Result<String, String> {
     write_new(&dir.join(AUTHORITY), &certificate.pem(), 0o644)?;
     let dir = dir.display();
     Ok(format!(
-        "Give {dir}/{AUTHORITY} to servers and clients as their trust store. Keep {dir}/{AUTHORITY_KEY} private: it signs certificates.\n"
+        "Give {dir}/{AUTHORITY} to servers and clients as their trust store. Keep \
+         {dir}/{AUTHORITY_KEY} private: it signs certificates.\n"
     ))
 }
 

@@ -214,12 +214,14 @@ impl TlsCheck {
     fn explain_unreachable(&self, error: &io::Error) -> String {
         match error.kind() {
             ErrorKind::InvalidInput => "expected HOST:PORT".into(),
-            ErrorKind::ConnectionRefused => {
-                "connection refused; check that the server is running and that this is its TLS port (secureClientPort)".into()
-            }
+            ErrorKind::ConnectionRefused => "connection refused; check that the server is running \
+                and that this is its TLS port (secureClientPort)"
+                .into(),
             ErrorKind::TimedOut => "timed out; check the address and any firewall".into(),
             // Errors without an OS error code come from name resolution.
-            _ if error.raw_os_error().is_none() => format!("cannot resolve {} ({error})", host(&self.server)),
+            _ if error.raw_os_error().is_none() => {
+                format!("cannot resolve {} ({error})", host(&self.server))
+            }
             _ => error.to_string(),
         }
     }
@@ -282,7 +284,13 @@ impl TlsCheck {
             )?,
             (false, names) => {
                 let names = names.join(", ");
-                report.record(false, &format!("the certificate is for {names}, not {host}: use one of those, or add {host}"))?;
+                report.record(
+                    false,
+                    &format!(
+                        "the certificate is for {names}, not {host}: use one of those, or add \
+                         {host}"
+                    ),
+                )?;
             }
         }
         report.record_validity(
@@ -318,10 +326,14 @@ impl TlsCheck {
         if let Ok(response) = self.probe_plain_text(b"GET / HTTP/1.0\r\n\r\n", TIMEOUT)
             && response.starts_with("HTTP/")
         {
-            return "this is a plain HTTP port; set admin.forceHttps to enable TLS on the admin port".into();
+            return "this is a plain HTTP port; set admin.forceHttps to enable TLS on the admin \
+                    port"
+                .into();
         }
         match self.probe_plain_text(b"srvr", TIMEOUT) {
-            Ok(_) => "this is a plain text client port; connect to secureClientPort, or set client.portUnification".into(),
+            Ok(_) => "this is a plain text client port; connect to secureClientPort, or set \
+                      client.portUnification"
+                .into(),
             Err(_) => describe_error(error),
         }
     }

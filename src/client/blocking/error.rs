@@ -46,12 +46,14 @@ pub enum CliError {
     /// The connection closed while a request above the default size limit was in flight, which is
     /// how ZooKeeper rejects one.
     #[error(
-        "{what}: the server closed the connection, probably because the data is too large: the request has {bytes} bytes, and \
-         jute.maxbuffer is {FRAME_BYTES_MAX} by default; if the server allows more, the write may or may not have been applied"
+        "{what}: the server closed the connection, probably because the data is too large: the \
+         request has {bytes} bytes, and jute.maxbuffer is {FRAME_BYTES_MAX} by default; if the \
+         server allows more, the write may or may not have been applied"
     )]
     ClosedOnLarge { what: String, bytes: usize },
     #[error(
-        "{what}: the data is too large: the request has {bytes} bytes, more than the server's jute.maxbuffer allows"
+        "{what}: the data is too large: the request has {bytes} bytes, more than the server's \
+         jute.maxbuffer allows"
     )]
     TooLarge { what: String, bytes: usize },
     #[error("no response within {0} s; a write in flight may or may not be applied")]
@@ -68,7 +70,8 @@ pub enum CliError {
     )]
     NoParent { parent: String, path: String },
     #[error(
-        "cannot create {0}: TTL nodes are disabled on the server (enable them with extendedTypesEnabled=true)"
+        "cannot create {0}: TTL nodes are disabled on the server (enable them with \
+         extendedTypesEnabled=true)"
     )]
     NoTtl(String),
     #[error("nodes that could not be read: {0}")]
@@ -216,9 +219,9 @@ fn server_error_text(code: Code, path: &str) -> String {
         Code::QUOTA_EXCEEDED => format!("Quota has exceeded : {path}"),
         Code::UNIMPLEMENTED => format!("Operation not supported by the server: {path}"),
         Code::AUTH_FAILED => "Authentication failed".into(),
-        Code::SESSION_CLOSED_REQUIRE_AUTH => {
-            "the server requires authentication, and the credentials are missing or invalid: see --sasl, --auth and --tls-cert".into()
-        }
+        Code::SESSION_CLOSED_REQUIRE_AUTH => "the server requires authentication, and the \
+            credentials are missing or invalid: see --sasl, --auth and --tls-cert"
+            .into(),
         code => format!("{} ({code}): {path}", code.name()),
     }
 }

@@ -40,7 +40,13 @@ pub struct TlsOptions {
     )]
     tls_key: Option<PathBuf>,
     /// Password of the TLS files.
-    #[arg(long, value_name = "PASSWORD", env = "FALCONER_TLS_PASSWORD", hide_env_values = true, value_parser = password)]
+    #[arg(
+        long,
+        value_name = "PASSWORD",
+        env = "FALCONER_TLS_PASSWORD",
+        hide_env_values = true,
+        value_parser = password
+    )]
     tls_password: Option<Password>,
     /// Read defaults for TLS files, passwords and other options from this file (TOML or ZooKeeper
     /// client properties).

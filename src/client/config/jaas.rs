@@ -102,13 +102,15 @@ pub enum BadJaas {
     #[error("has no section {0}")]
     NoSection(String),
     #[error(
-        "has no credentials in section {0}: expected a login module with user_NAME=\"PASSWORD\", or Krb5LoginModule"
+        "has no credentials in section {0}: expected a login module with user_NAME=\"PASSWORD\", \
+         or Krb5LoginModule"
     )]
     NoUsers(String),
     #[error("has a Krb5LoginModule without keyTab or principal in section {0}")]
     NoKeytab(String),
     #[error(
-        "has no client credentials in section {0}: expected a login module with username and password, or Krb5LoginModule"
+        "has no client credentials in section {0}: expected a login module with username and \
+         password, or Krb5LoginModule"
     )]
     NoLogin(String),
 }
@@ -171,7 +173,8 @@ impl JaasSection {
             {
                 let undefined = || {
                     format!(
-                        "refers to the undefined property ${{{name}}} in {option}; define it with -D{name}=VALUE"
+                        "refers to the undefined property ${{{name}}} in {option}; define it with \
+                         -D{name}=VALUE"
                     )
                 };
                 expanded += before;

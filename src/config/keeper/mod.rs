@@ -325,7 +325,10 @@ impl KeeperKeys<'_> {
         // A start script that has failed to find the ensemble writes such a list. Serving it would
         // found a second ensemble.
         if followers == listed.len() {
-            return Err(self.incomplete("every server in raft_configuration has start_as_follower: list the running servers too"));
+            return Err(self.incomplete(
+                "every server in raft_configuration has start_as_follower: list the running \
+                 servers too",
+            ));
         }
         if self
             .take("keeper_server.hostname_checks_enabled")
@@ -473,8 +476,8 @@ impl KeeperKeys<'_> {
         }
         if has_s3_snapshot {
             self.builder.warn(format!(
-                "{}: s3_snapshot has no effect: nothing is uploaded, so this ensemble has no off-site backup until you set one up as in \
-                 docs/operating/off-site-backups.md",
+                "{}: s3_snapshot has no effect: nothing is uploaded, so this ensemble has no \
+                 off-site backup until you set one up as in docs/operating/off-site-backups.md",
                 self.file.display()
             ));
         }
@@ -493,7 +496,8 @@ impl KeeperKeys<'_> {
 fn why_required(element: &Element) -> Option<&'static str> {
     match element.name.as_str() {
         name if name.contains("password") => Some(
-            "would admit any client. Remove it, and use ACLs (ClickHouse's <identity>) or client certificates",
+            "would admit any client. Remove it, and use ACLs (ClickHouse's <identity>) or client \
+             certificates",
         ),
         name if name.ends_with("_storage_disk") => {
             Some("would hide the data on that disk. Use log_storage_path and snapshot_storage_path")
@@ -532,7 +536,8 @@ fn check_host_names(listed: &[ListedMember]) -> Result<(), ConfigError> {
     let id = local.server.id;
     let host = &other.server.host;
     let what = format!(
-        "server {id} is at localhost, which {host} cannot reach: use its host name, or set hostname_checks_enabled to false"
+        "server {id} is at localhost, which {host} cannot reach: use its host name, or set \
+         hostname_checks_enabled to false"
     );
     Err(ConfigError::Refused {
         place: local.place.clone(),

@@ -78,7 +78,8 @@ impl ThreadPlacement {
             ..
         }) = pipeline
         {
-            let text = "which has no memory or is outside cpuset.mems. That slows writes: allow CPUs and memory of one node";
+            let text = "which has no memory or is outside cpuset.mems. That slows writes: allow \
+                        CPUs and memory of one node";
             placement
                 .problems
                 .caution(format!("the sequencer runs on NUMA node {node}, {text}"));
@@ -165,7 +166,10 @@ impl ThreadPlacement {
         if counts.total() > usable.len() {
             let cpus = counted(usable.len(), "usable CPU");
             let threads = counts.total();
-            problems.unmet(format!("threads.pinning lists {cpus} for {threads} threads, so the apply stage is not pinned: list more"));
+            problems.unmet(format!(
+                "threads.pinning lists {cpus} for {threads} threads, so the apply stage is not \
+                 pinned: list more"
+            ));
         }
         if let Some(quota) = machine.quota.filter(|quota| *quota < counts.total()) {
             problems.caution(format!(
@@ -235,7 +239,10 @@ impl ThreadPlacement {
                 "the sequencer on CPU {} and the apply stage on CPU {}",
                 pipeline.number, apply.number
             );
-            self.problems.caution(format!("{cpus} are not on one L3 cache and NUMA node, which slows writes: choose other CPUs"));
+            self.problems.caution(format!(
+                "{cpus} are not on one L3 cache and NUMA node, which slows writes: choose other \
+                 CPUs"
+            ));
         }
     }
 

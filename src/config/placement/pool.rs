@@ -148,7 +148,10 @@ pub(super) fn listed(
     if !outside.is_empty() {
         let outside = cpu_list(&outside);
         let allowed = cpu_list(&machine.allowed());
-        problems.caution(format!("threads.pinning lists {outside} and overrides the affinity of the process, which is {allowed}"));
+        problems.caution(format!(
+            "threads.pinning lists {outside} and overrides the affinity of the process, which is \
+             {allowed}"
+        ));
     }
     usable
 }

@@ -33,7 +33,8 @@ pub(super) enum BackfillError {
     )]
     Memory(u64),
     #[error(
-        "the changes do not fit in the {mib} MiB that are left for change files; raise feed.retention_mb, or free disk space"
+        "the changes do not fit in the {mib} MiB that are left for change files; raise \
+         feed.retention_mb, or free disk space"
     )]
     Space {
         mib: u64,

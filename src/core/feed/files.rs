@@ -328,7 +328,10 @@ impl ChangeFiles {
                         }
                     }
                     Err(error) => {
-                        tracing::warn!(%error, "cannot write a change file; dropping the history of the change feed");
+                        tracing::warn!(
+                            %error,
+                            "cannot write a change file; dropping the history of the change feed"
+                        );
                         self.clear(disk);
                     }
                 }
@@ -411,7 +414,11 @@ impl ChangeFiles {
     }
 
     fn drop_invalid<D: Disk>(&mut self, disk: &D, at: usize, error: ChangeFileError) {
-        tracing::warn!(path = disk.path(&self.files[at].name()), %error, "cannot read a change file; dropping it and the older ones");
+        tracing::warn!(
+            path = disk.path(&self.files[at].name()),
+            %error,
+            "cannot read a change file; dropping it and the older ones"
+        );
         self.drop_oldest(disk, at + 1);
     }
 

@@ -14,7 +14,8 @@ use xxhash_rust::xxh3::xxh3_64;
 const MARK_SHIFT: u32 = 96;
 
 /// The explanation for a peer whose ensemble was rebuilt from this server's.
-pub const REBUILT_THERE: &str = "`falconer recover` has rebuilt its ensemble from this one, so this server has the replaced history";
+pub const REBUILT_THERE: &str = "`falconer recover` has rebuilt its ensemble from this one, so \
+    this server has the replaced history";
 /// The explanation for a peer from whose ensemble this server's was rebuilt.
 pub const REPLACED_THERE: &str =
     "it has the history that `falconer recover` has replaced with this server's";

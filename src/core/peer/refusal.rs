@@ -11,25 +11,30 @@ pub enum HandshakeRefusal {
     )]
     Stranger,
     #[error(
-        "its release is too old: it reads version {reads}, but this ensemble uses version {uses}; install the same release as on the other servers"
+        "its release is too old: it reads version {reads}, but this ensemble uses version {uses}; \
+         install the same release as on the other servers"
     )]
     TooOld { reads: u16, uses: u16 },
     #[error(
-        "this release is too old: it reads version {reads}, but the ensemble uses version {uses}; install the same release as on the other servers"
+        "this release is too old: it reads version {reads}, but the ensemble uses version {uses}; \
+         install the same release as on the other servers"
     )]
     TooNew { uses: u16, reads: u16 },
     #[error(
-        "server {0} is not in the membership; to admit it, add it to the server list and restart or, with reconfigEnabled, run `falconer members add`"
+        "server {0} is not in the membership; to admit it, add it to the server list and restart \
+         or, with reconfigEnabled, run `falconer members add`"
     )]
     Unknown(u16),
     #[error("it claims this server's id {0}; give every server a unique id")]
     Mine(u16),
     #[error(
-        "it expected server {0} at this address; check the address of server {0} in its configuration"
+        "it expected server {0} at this address; check the address of server {0} in its \
+         configuration"
     )]
     NotMe(u16),
     #[error(
-        "found server {found} at the address of server {wanted}; check the address of server {wanted}"
+        "found server {found} at the address of server {wanted}; check the address of server \
+         {wanted}"
     )]
     NotDialled { wanted: u16, found: u16 },
     #[error("server {0} dialled, but only the server with the higher id may dial")]
@@ -61,11 +66,13 @@ pub enum HandshakeRefusal {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RemoteRefusal {
     #[error(
-        "the releases are incompatible, and its log says which is too old; install the same release as on the other servers"
+        "the releases are incompatible, and its log says which is too old; install the same \
+         release as on the other servers"
     )]
     Version,
     #[error(
-        "this server is not in its membership; restart it with a server list that has this server or, with reconfigEnabled, run `falconer members add`"
+        "this server is not in its membership; restart it with a server list that has this server \
+         or, with reconfigEnabled, run `falconer members add`"
     )]
     Unknown,
     #[error("its id differs from the one that this server has for that address")]
@@ -73,7 +80,8 @@ pub enum RemoteRefusal {
     #[error("it has the same id as this server")]
     Mine,
     #[error(
-        "the peer secrets differ, or only one server has one; give all servers the same peerSecretFile"
+        "the peer secrets differ, or only one server has one; give all servers the same \
+         peerSecretFile"
     )]
     Secret,
     #[error("it belongs to another cluster, and both have data")]

@@ -647,7 +647,11 @@ impl Preparer {
             && let Some(requested) = &mut acl
             && root_acl::withhold_operator_rights(requested, node.acl.list(context.state))
         {
-            self.warn(context, "the ACL of / was set by a client that is not an operator; its new entries grant no operator rights");
+            self.warn(
+                context,
+                "the ACL of / was set by a client that is not an operator; its new entries grant \
+                 no operator rights",
+            );
         }
         node.acl = proposed_acl(&acl);
         let aversion = node.aversion;

@@ -196,8 +196,9 @@ impl Sequencer {
                 .map(|server| server.id.to_string())
                 .collect();
             return Some(format!(
-                "this new server waits for the leader of the current members, servers {}. A quorum of them must be running, and must \
-                 admit this server by an edited server list or `falconer members add`",
+                "this new server waits for the leader of the current members, servers {}. A \
+                 quorum of them must be running, and must admit this server by an edited server \
+                 list or `falconer members add`",
                 ids.join(", ")
             ));
         }
@@ -209,8 +210,9 @@ impl Sequencer {
                 .filter(|_| self.conflict().is_none())
             {
                 Some(_) => format!(
-                    "{obstacle}. The edited server list needs a quorum of the current voters too. If they are gone for good, rebuild the \
-                 ensemble with `falconer recover --from-this-server`"
+                    "{obstacle}. The edited server list needs a quorum of the current voters too. \
+                     If they are gone for good, rebuild the ensemble with `falconer recover \
+                     --from-this-server`"
                 ),
                 None => obstacle,
             },

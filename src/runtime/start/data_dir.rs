@@ -36,7 +36,10 @@ pub(super) fn recover(
         check_no_standalone_quarantine(disk, config)?;
         let path = disk.quarantine()?;
         fence::lift(disk);
-        tracing::warn!(path = %path.display(), "quarantined the data files as requested; fetching the data from the other servers");
+        tracing::warn!(
+            path = %path.display(),
+            "quarantined the data files as requested; fetching the data from the other servers"
+        );
         return format(disk, config, false);
     }
     fence::check(disk, superblock.map(|superblock| superblock.cluster));
@@ -117,13 +120,24 @@ pub(super) fn begin_run(disk: &FileDisk, recovered: &RecoveredLog) -> Result<(),
     disk.watch_for_deletions(recovered);
     disk.forget_new()?;
     if let Some(hole) = &recovered.hole {
-        tracing::error!(error = %hole, "log is corrupt; requesting a repair from the other servers");
+        tracing::error!(
+            error = %hole,
+            "log is corrupt; requesting a repair from the other servers"
+        );
     }
     if let Some((file, offset)) = &recovered.cut {
-        tracing::info!(path = %file, offset, "truncated a torn write at the end of the log; it held no acknowledged write");
+        tracing::info!(
+            path = %file,
+            offset,
+            "truncated a torn write at the end of the log; it held no acknowledged write"
+        );
     }
     if let Some((file, bad)) = &recovered.fell_back {
-        tracing::warn!(path = %file, error = %bad, "cannot use snapshot; recovering from an older snapshot and the log");
+        tracing::warn!(
+            path = %file,
+            error = %bad,
+            "cannot use snapshot; recovering from an older snapshot and the log"
+        );
     }
     Ok(())
 }
@@ -144,7 +158,11 @@ fn point_to_quarantine(disk: &FileDisk, error: &RecoveryError) {
 
 fn quarantine(disk: &FileDisk, config: &Settings, cause: &str) -> Result<RecoveredLog, StartError> {
     let path = disk.quarantine()?;
-    tracing::error!(error = %cause, path = %path.display(), "quarantined corrupt data files; fetching the data from the other servers");
+    tracing::error!(
+        error = %cause,
+        path = %path.display(),
+        "quarantined corrupt data files; fetching the data from the other servers"
+    );
     format(disk, config, false)
 }
 

@@ -205,7 +205,10 @@ fn place_main_thread(placements: &ThreadPlacement) {
     if placements.background_cpus() != sys::allowed_cpus()
         && let Err(error) = sys::confine_background_threads(placements.background_cpus())
     {
-        tracing::warn!(%error, "cannot keep background threads off the cores of the sequencer and the apply stage");
+        tracing::warn!(
+            %error,
+            "cannot keep background threads off the cores of the sequencer and the apply stage"
+        );
     }
     logging::confine_writer(&sys::background_cpus());
     let Some(node) = placements.tree_node() else {
@@ -215,13 +218,24 @@ fn place_main_thread(placements: &ThreadPlacement) {
         Ok(true) => {}
         Ok(false) => tracing::warn!(
             node,
-            "the process was started with a NUMA memory policy, which decides where the tree is allocated"
+            "the process was started with a NUMA memory policy, which decides where the tree is \
+             allocated"
         ),
         Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
-            tracing::warn!(node, %error, "cannot prefer the sequencer's NUMA node for the tree; check that cpuset.mems includes it")
+            tracing::warn!(
+                node,
+                %error,
+                "cannot prefer the sequencer's NUMA node for the tree; check that cpuset.mems \
+                 includes it"
+            )
         }
         Err(error) => {
-            tracing::warn!(node, %error, "cannot prefer the sequencer's NUMA node for the tree; allow the set_mempolicy system call")
+            tracing::warn!(
+                node,
+                %error,
+                "cannot prefer the sequencer's NUMA node for the tree; allow the set_mempolicy \
+                 system call"
+            )
         }
     }
 }
@@ -234,7 +248,8 @@ fn log_plan(plan: &ResourcePlan) {
     );
     if plan.is_overcommitted() {
         tracing::warn!(
-            "the memory limits add up to more than is available: lower threads.shards or limits.tree_bytes_max, or add memory"
+            "the memory limits add up to more than is available: lower threads.shards or \
+             limits.tree_bytes_max, or add memory"
         );
     }
 }
@@ -549,7 +564,10 @@ impl RunningServer {
         {
             Err(error @ StartError::Resolve { .. }) => {
                 if !std::mem::replace(&mut self.resolve_failure_logged, true) {
-                    tracing::warn!(%error, "waiting for this server's address to resolve before joining the ensemble");
+                    tracing::warn!(
+                        %error,
+                        "waiting for this server's address to resolve before joining the ensemble"
+                    );
                 }
                 return Ok(());
             }

@@ -76,7 +76,11 @@ impl ZkLearnerListeners {
                 Instant::now(),
             )
         {
-            tracing::warn!(%address, "rejected a ZooKeeper learner: its address is not in learners.allowed (learnersAllowed)");
+            tracing::warn!(
+                %address,
+                "rejected a ZooKeeper learner: its address is not in learners.allowed \
+                 (learnersAllowed)"
+            );
         }
         may_enter
     }
@@ -187,7 +191,11 @@ impl ZkLearnerDriver {
         };
         links::listen(listeners.clone(), mailbox.clone())?;
         election::listen(listeners.clone(), ends.server.clone(), config.server.id)?;
-        tracing::info!(address = %listeners.quorum.address(), election_address = %listeners.election.address(), "listening for ZooKeeper learners");
+        tracing::info!(
+            address = %listeners.quorum.address(),
+            election_address = %listeners.election.address(),
+            "listening for ZooKeeper learners"
+        );
         let tick_ms = tick_ms(config);
         let machine = ZkLearners::new(machine_config, view);
         Ok(ZkLearnerDriver {

@@ -115,7 +115,13 @@ impl Comparison {
             result.exclude(ROOT, &format!("everything outside {top} and its quotas"));
         }
         if other_cversions > 0 {
-            result.exclude(top, &format!("cversion differs in {other_cversions} of the nodes; their sequence counters are not lower"));
+            result.exclude(
+                top,
+                &format!(
+                    "cversion differs in {other_cversions} of the nodes; their sequence counters \
+                     are not lower"
+                ),
+            );
         }
         if !source.reports_types() || !target.reports_types() {
             result.exclude(top, "container and TTL types, which only Falconer reports");

@@ -106,9 +106,11 @@ fn verify(
         let count = comparison.differences.len();
         if is_different && is_explained_by_containers(&original, &copy) {
             return Err(CliError::Failed(format!(
-                "the trees differ in {count} of their nodes, only because the source has deleted nodes that had lost all their \
-                 children. ZooKeeper does that to containers, but does not reveal which nodes are containers. If no client has \
-                 deleted them, repeat this command with --allow-reaped. Otherwise do not move the clients to the target"
+                "the trees differ in {count} of their nodes, only because the source has deleted \
+                 nodes that had lost all their children. ZooKeeper does that to containers, but \
+                 does not reveal which nodes are containers. If no client has deleted them, \
+                 repeat this command with --allow-reaped. Otherwise do not move the clients to \
+                 the target"
             )));
         }
         return Err(CliError::Failed(format!(

@@ -161,7 +161,8 @@ impl ChangePlan {
             .sum();
         if steps >= SLOW_COUNTER_STEPS {
             stderr_line!(
-                "advancing sequence counters by {steps} steps; do not create sequential nodes in the copy until this has finished"
+                "advancing sequence counters by {steps} steps; do not create sequential nodes in \
+                 the copy until this has finished"
             );
         }
         let mut pending = VecDeque::from(self.advance.clone());

@@ -220,8 +220,8 @@ impl CounterOptions {
                 Ok(false)
             }
             None => Err(CliError::Usage(format!(
-                "the sequence counter of {path} needs {steps} steps, each a create and a delete; use --large-counters advance or \
-                 --large-counters skip"
+                "the sequence counter of {path} needs {steps} steps, each a create and a delete; \
+                 use --large-counters advance or --large-counters skip"
             ))),
         }
     }

@@ -242,7 +242,8 @@ fn check_size(plan: &ChangePlan, connection: &mut ClientConnection) -> Result<()
     match connection.call_all(&[request]) {
         Err(CliError::TooLarge { .. } | CliError::ClosedOnLarge { .. } | CliError::Closed) => {
             Err(CliError::Failed(format!(
-                "{} has {} bytes of data, which exceeds the server's request size limit (jute.maxbuffer); nothing was changed",
+                "{} has {} bytes of data, which exceeds the server's request size limit \
+                 (jute.maxbuffer); nothing was changed",
                 entry.path,
                 bytes(entry)
             )))

@@ -204,11 +204,16 @@ impl Leader {
             Code::BAD_ARGUMENTS
         })?;
         if !cx.zab.are_ids_readable(&members, &current) {
-            cx.prepare.warn(context, "reconfig rejected: for an id outside 1 to 254, all servers must be up and newer than release 0.1.0");
+            cx.prepare.warn(
+                context,
+                "reconfig rejected: for an id outside 1 to 254, all servers must be up and newer \
+                 than release 0.1.0",
+            );
             return Err(Code::BAD_ARGUMENTS);
         }
         if !cx.zab.could_commit(&Ensemble::from(&members)) {
-            let what = "reconfig rejected: too few of the new voters are connected and caught up to form a quorum";
+            let what = "reconfig rejected: too few of the new voters are connected and caught up \
+                        to form a quorum";
             cx.prepare.warn(context, what);
             if cx.prepare.existing(context, CONFIG, perm::WRITE).is_ok() {
                 self.requested = Some(members);
@@ -426,7 +431,10 @@ impl SequencerContext {
         {
             return Err(Code::NEW_CONFIG_NO_QUORUM);
         }
-        tracing::info!(members = %list.in_one_line(), "a client has confirmed the configured server list");
+        tracing::info!(
+            members = %list.in_one_line(),
+            "a client has confirmed the configured server list"
+        );
         Ok(list.clone())
     }
 }

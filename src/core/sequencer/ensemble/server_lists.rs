@@ -117,14 +117,16 @@ impl fmt::Display for PendingListChange {
             let command = format!("falconer members remove {}", ids(removed).replace(',', ""));
             return write!(
                 f,
-                "; no other file agrees to remove the voters {}. If that is intended, run `{command}`",
+                "; no other file agrees to remove the voters {}. If that is intended, run \
+                 `{command}`",
                 ids(removed)
             );
         }
         match self.waiting_for.as_slice() {
             [] => write!(
                 f,
-                "; it takes effect once a quorum of the current voters is running and the new ones have caught up"
+                "; it takes effect once a quorum of the current voters is running and the new \
+                 ones have caught up"
             ),
             waiting => write!(
                 f,

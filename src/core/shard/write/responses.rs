@@ -217,7 +217,10 @@ impl ShardContext {
             "out-of-order response on connection {:?}",
             conn.id
         );
-        tracing::error!(address = %conn.peer, "closing connection: out-of-order response from the leader");
+        tracing::error!(
+            address = %conn.peer,
+            "closing connection: out-of-order response from the leader"
+        );
         self.metrics.stats.answers_astray += 1;
         self.close(conn);
     }

@@ -286,7 +286,11 @@ impl CandidateState {
             falconer_wire::mark!("ensemble bootstrapped by a majority");
         } else if kind == EpochKind::Vote && !has_quorum {
             falconer_wire::mark!("newest copy elected by all voters");
-            tracing::warn!(zxid = %cx.log.durable().zxid, "most data directories are old copies; continuing from this one, which is the newest");
+            tracing::warn!(
+                zxid = %cx.log.durable().zxid,
+                "most data directories are old copies; continuing from this one, which is the \
+                 newest"
+            );
         }
 
         let mut votes = std::mem::take(&mut self.granted);

@@ -177,41 +177,73 @@ impl Obstacle {
         );
         Some(match self {
             Obstacle::FirstVotersUnlisted => format!(
-                "this server stopped while it bootstrapped an ensemble with servers that its list omits: {}. Restore the list. To start \
-                 a new ensemble instead, delete this server's data, which holds no client's write",
+                "this server stopped while it bootstrapped an ensemble with servers that its list \
+                 omits: {}. Restore the list. To start a new ensemble instead, delete this \
+                 server's data, which holds no client's write",
                 list(cx.unlisted_first_voters())?
             ),
             Obstacle::HistoryElsewhere => format!(
-                "this server is empty, but other servers have data: {}. It joins them when they have a leader. To start a new ensemble \
-                 instead, stop them and restart this server",
+                "this server is empty, but other servers have data: {}. It joins them when they \
+                 have a leader. To start a new ensemble instead, stop them and restart this \
+                 server",
                 list(cx.bootstrap.peers_with_history())?
             ),
-            Obstacle::NotVoter => match list(cx.voters.voters().into_iter().filter(|server| !cx.outbox.is_up(*server))) {
-                Some(unlinked) => format!("this server does not vote, and waits for a leader; no response from: {unlinked}"),
-                None => "this server does not vote, and waits for a leader; see the status of the voters".into(),
+            Obstacle::NotVoter => match list(
+                cx.voters
+                    .voters()
+                    .into_iter()
+                    .filter(|server| !cx.outbox.is_up(*server)),
+            ) {
+                Some(unlinked) => format!(
+                    "this server does not vote, and waits for a leader; no response from: \
+                     {unlinked}"
+                ),
+                None => "this server does not vote, and waits for a leader; see the status of the \
+                         voters"
+                    .into(),
             },
-            Obstacle::TooFewResponses => format!("too few voters are responding; no response from: {}", silent?),
+            Obstacle::TooFewResponses => format!(
+                "too few voters are responding; no response from: {}",
+                silent?
+            ),
             Obstacle::Quarantined => {
-                let remedy = "restore a backup, or rebuild the ensemble from the quarantined files with `falconer recover`";
+                let remedy = "restore a backup, or rebuild the ensemble from the quarantined \
+                              files with `falconer recover`";
                 match silent {
-                    None => format!("this server has quarantined its files, and no other voter has data; {remedy}"),
+                    None => format!(
+                        "this server has quarantined its files, and no other voter has data; \
+                         {remedy}"
+                    ),
                     Some(silent) => {
-                        format!("this server has quarantined its files; start these servers: {silent}. If none has data, {remedy}")
+                        format!(
+                            "this server has quarantined its files; start these servers: \
+                             {silent}. If none has data, {remedy}"
+                        )
                     }
                 }
             }
             Obstacle::BootstrapIncomplete => format!(
-                "no server has data, and bootstrapping needs all voters; no response from: {}. If the ensemble is new, start the \
-                 available servers with --new",
+                "no server has data, and bootstrapping needs all voters; no response from: {}. If \
+                 the ensemble is new, start the available servers with --new",
                 silent?
             ),
             Obstacle::NewServersMissing => {
-                format!("this server's data is replicated once the new servers are running; start these: {}", silent?)
+                format!(
+                    "this server's data is replicated once the new servers are running; start \
+                     these: {}",
+                    silent?
+                )
             }
             Obstacle::NoIntactQuorum => explain_lost_disks(cx, responses, silent),
-            Obstacle::OwnLog(Rejection::RollbackProtection(block)) => explain_protection(block, responses, silent)?,
+            Obstacle::OwnLog(Rejection::RollbackProtection(block)) => {
+                explain_protection(block, responses, silent)?
+            }
             Obstacle::OwnLog(_) => {
-                format!("this server lacks committed writes, so another one must lead; no response from: {}", silent?)
+                format!(
+                    "this server lacks committed writes, so another one must lead; no response \
+                     from: {}",
+                    silent?
+                )
             }
             Obstacle::NotChosen => return None,
         })
@@ -236,14 +268,25 @@ fn explain_lost_disks(cx: &ZabContext, responses: &Responses, silent: Option<Str
     let is_protected = matches!(cx.check_own_log(), Err(Rejection::RollbackProtection(_)));
     let sentences = [
         lost(false).map(|servers| format!("servers with new disks cannot vote yet: {servers}. ")),
-        lost(true).map(|servers| format!("servers lack writes that they have acknowledged: {servers}. ")),
-        cx.voters.changes().then(|| "A membership change is in progress, and needs a quorum of the old and of the new voters. ".into()),
-        is_protected.then(|| "The other disks are no quorum, even with replication.rollback_protection off. ".into()),
-        Some(silent.map_or("Mount their current disks. If those".into(), |silent| format!("Start these servers: {silent}. Only if they"))),
+        lost(true)
+            .map(|servers| format!("servers lack writes that they have acknowledged: {servers}. ")),
+        cx.voters.changes().then(|| {
+            "A membership change is in progress, and needs a quorum of the old and of the new \
+             voters. "
+                .into()
+        }),
+        is_protected.then(|| {
+            "The other disks are no quorum, even with replication.rollback_protection off. ".into()
+        }),
+        Some(
+            silent.map_or("Mount their current disks. If those".into(), |silent| {
+                format!("Start these servers: {silent}. Only if they")
+            }),
+        ),
     ];
     format!(
-        "{} are gone for good, run `falconer recover --from-this-server` on server {longest}, which has the longest log. That loses the \
-         writes that it lacks",
+        "{} are gone for good, run `falconer recover --from-this-server` on server {longest}, \
+         which has the longest log. That loses the writes that it lacks",
         sentences.into_iter().flatten().collect::<String>()
     )
 }
@@ -256,23 +299,28 @@ fn explain_protection(
     let cause = match block {
         RestartBlock::TooFewReports => {
             format!(
-                "this server cannot yet rule out that its disk is an old copy; no response from: {}. Start those servers",
+                "this server cannot yet rule out that its disk is an old copy; no response from: \
+                 {}. Start those servers",
                 silent?
             )
         }
         RestartBlock::LongerLog(peer) => match responses.get(&peer) {
             None => format!(
-                "server {peer}, which has reported the longest log, is not responding. Start that server"
+                "server {peer}, which has reported the longest log, is not responding. Start that \
+                 server"
             ),
             Some(_) => format!(
-                "only server {peer}, which has the longest log, may lead. See the status of that server"
+                "only server {peer}, which has the longest log, may lead. See the status of that \
+                 server"
             ),
         },
         RestartBlock::MissingRemoval(peer) => format!(
-            "this server's log lacks the removal of server {peer}, so a voter that has logged it must lead. Start all current voters"
+            "this server's log lacks the removal of server {peer}, so a voter that has logged it \
+             must lead. Start all current voters"
         ),
     };
     Some(format!(
-        "replication.rollback_protection is on, and {cause}. If no disk is an old copy, you can restart with the setting off"
+        "replication.rollback_protection is on, and {cause}. If no disk is an old copy, you can \
+         restart with the setting off"
     ))
 }

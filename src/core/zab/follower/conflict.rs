@@ -57,8 +57,9 @@ impl std::fmt::Display for HistoryConflict {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(
             f,
-            "data loss: the ensemble continued without the committed writes after zxid {}, up to {}, which only this server's log holds. \
-             To list them and rejoin, see docs/operating/recover-from-disaster.md#resolve-a-conflicting-history",
+            "data loss: the ensemble continued without the committed writes after zxid {}, up to \
+             {}, which only this server's log holds. To list them and rejoin, see \
+             docs/operating/recover-from-disaster.md#resolve-a-conflicting-history",
             self.shared, self.committed
         )
     }

@@ -230,7 +230,13 @@ impl AckWatermarks {
             } else {
                 DiskState::Retired
             };
-            tracing::error!(peer, zxid = %last, expected = %seen.zxid, ?disk, "a peer's disk lacks acknowledged writes");
+            tracing::error!(
+                peer,
+                zxid = %last,
+                expected = %seen.zxid,
+                ?disk,
+                "a peer's disk lacks acknowledged writes"
+            );
             // Release 0.1.0 reacts only to a watermark with its own disk id.
             outbox.send(
                 peer,
@@ -430,7 +436,11 @@ impl ZabContext {
                         .own_rollback()
                         .is_none_or(|known| known.zxid < seen.zxid) =>
             {
-                tracing::error!(zxid = %self.log.durable().zxid, expected = %seen.zxid, "data directory is an old copy: it lacks acknowledged writes");
+                tracing::error!(
+                    zxid = %self.log.durable().zxid,
+                    expected = %seen.zxid,
+                    "data directory is an old copy: it lacks acknowledged writes"
+                );
                 self.watermarks.raise(seen);
                 self.persist_watermarks(false);
                 self.report_own_rollback(|_| true);
@@ -450,7 +460,10 @@ impl ZabContext {
     }
 
     fn retire(&mut self, zxid: Zxid) {
-        tracing::error!(%zxid, "data directory is retired: another one was admitted for this server id");
+        tracing::error!(
+            %zxid,
+            "data directory is retired: another one was admitted for this server id"
+        );
         self.outbox.push(ZabEffect::SetAside);
     }
 
@@ -482,7 +495,11 @@ impl ZabContext {
         else {
             return false;
         };
-        tracing::error!(zxid = %self.log.durable().zxid, expected = %seen.zxid, "data directory lacks acknowledged writes; replacing it");
+        tracing::error!(
+            zxid = %self.log.durable().zxid,
+            expected = %seen.zxid,
+            "data directory lacks acknowledged writes; replacing it"
+        );
         self.outbox.push(ZabEffect::SetAside);
         true
     }

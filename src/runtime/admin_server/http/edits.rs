@@ -34,7 +34,12 @@ pub(super) async fn write(call: Call) -> Outcome {
     {
         return Ok(change.answer(Err(Code::NO_NODE)));
     }
-    tracing::info!(user = %call.user(), address = %call.peer.ip(), change = %change.told(), "change requested over HTTP");
+    tracing::info!(
+        user = %call.user(),
+        address = %call.peer.ip(),
+        change = %change.told(),
+        "change requested over HTTP"
+    );
     let response = with_write_timeout(InternalClient::execute(
         &call,
         SessionTicket::default(),

@@ -24,9 +24,11 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 const CROSS_ORIGIN: &str = "cross-origin requests are not allowed";
-const NEEDS_HTTPS: &str = "Clients of this server must use TLS, so this route needs HTTPS. Enable it with admin.https or admin.https_only.";
+const NEEDS_HTTPS: &str = "Clients of this server must use TLS, so this route needs HTTPS. Enable \
+    it with admin.https or admin.https_only.";
 const NEEDS_LOGIN: &str = "Sign in to do this.";
-const NEEDS_CERTIFICATE: &str = "Sign in as an operator, or present a client certificate. The admin port requests one only with admin.need_certificate.";
+const NEEDS_CERTIFICATE: &str = "Sign in as an operator, or present a client certificate. The \
+    admin port requests one only with admin.need_certificate.";
 /// Stands for a path that the caller may not see.
 const PROTECTED: &str = "(protected)";
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);

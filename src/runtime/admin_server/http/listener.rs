@@ -106,9 +106,15 @@ impl HttpListener {
             sleep(RECOVERY_POLL).await;
         }
         if self.is_admin {
-            tracing::info!(url = %format_args!("{}://{address}/", if https_only { "https" } else { "http" }), "admin server listening");
+            tracing::info!(
+                url = %format_args!("{}://{address}/", if https_only { "https" } else { "http" }),
+                "admin server listening"
+            );
         } else {
-            tracing::info!(url = %format_args!("http://{address}/metrics"), "metrics server listening");
+            tracing::info!(
+                url = %format_args!("http://{address}/metrics"),
+                "metrics server listening"
+            );
         }
     }
 
@@ -116,7 +122,11 @@ impl HttpListener {
         let listener = match bind(self.address).await {
             Ok(listener) => listener,
             Err(error) => {
-                return tracing::warn!(address = %self.address, %error, "cannot bind HTTP port; serving clients without it");
+                return tracing::warn!(
+                    address = %self.address,
+                    %error,
+                    "cannot bind HTTP port; serving clients without it"
+                );
             }
         };
         let https_only = self.is_admin && state.config.https_only;
@@ -264,7 +274,11 @@ async fn wait_until_distrusted(
         if let Some(acceptor) = &*reloads.borrow_and_update()
             && let Err(error) = reverify_client(acceptor, chain)
         {
-            return tracing::warn!(address = %peer, %error, "closing an HTTPS connection whose certificate is no longer trusted");
+            return tracing::warn!(
+                address = %peer,
+                %error,
+                "closing an HTTPS connection whose certificate is no longer trusted"
+            );
         }
     }
 }

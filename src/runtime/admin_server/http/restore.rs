@@ -47,7 +47,11 @@ type RestoreError = (u16, String);
 
 /// Restores the uploaded snapshot and responds like ZooKeeper's AdminServer.
 pub(super) async fn restore(call: Call) -> HttpResponse {
-    tracing::warn!(user = %call.user(), address = %call.peer.ip(), "restore requested: an uploaded snapshot will replace all data");
+    tracing::warn!(
+        user = %call.user(),
+        address = %call.peer.ip(),
+        "restore requested: an uploaded snapshot will replace all data"
+    );
     match stage_and_replace(&call).await {
         Ok(zxid) => HttpResponse::json(commands::restored(zxid)),
         Err((status, why)) => {

@@ -55,7 +55,12 @@ pub(super) async fn end(call: Call) -> Outcome {
         )
     })?;
     let id = format!("0x{session:x}");
-    tracing::info!(user = %call.user(), address = %call.peer.ip(), session = %id, "end of a session requested over HTTP");
+    tracing::info!(
+        user = %call.user(),
+        address = %call.peer.ip(),
+        session = %id,
+        "end of a session requested over HTTP"
+    );
     // A separate task, so that the outcome is audited even if the caller disconnects.
     let task = tokio::spawn(async move {
         let outcome = with_write_timeout(close(&call, session as i64)).await;
@@ -90,7 +95,8 @@ async fn close(call: &Call, session: i64) -> Outcome<()> {
             .post_pipeline(crate::control::PipelineMessage::EndLocalSession(
                 session, to,
             ));
-        let elsewhere = "This server has no such local session. Only the server that its client is connected to can end it.";
+        let elsewhere = "This server has no such local session. Only the server that its client \
+                         is connected to can end it.";
         return if ended.await == Ok(true) {
             Ok(())
         } else {

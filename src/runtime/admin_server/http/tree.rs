@@ -62,7 +62,12 @@ async fn look_up(call: &Call, operation: &str, lookup: &TreeLookup) -> Outcome<V
 
 fn audit_denial<T>(call: &Call, operation: &str, outcome: Outcome<T>) -> Outcome<T> {
     if outcome.as_ref().is_err_and(|refusal| refusal.status == 403) {
-        tracing::debug!(operation, path = call.parameter("path"), address = %call.peer.ip(), "read over HTTP denied by an ACL");
+        tracing::debug!(
+            operation,
+            path = call.parameter("path"),
+            address = %call.peer.ip(),
+            "read over HTTP denied by an ACL"
+        );
         call.audit(operation, &[], false);
     }
     outcome

@@ -144,7 +144,10 @@ impl ViewSender<'_> {
                 }
                 return Ok(());
             } else if let Some(view) = self.view.upgrade().filter(|view| view.is_recalled()) {
-                tracing::info!(zxid = %view.applied(), "spilling the rest of a backup to disk, to free the memory that it pins");
+                tracing::info!(
+                    zxid = %view.applied(),
+                    "spilling the rest of a backup to disk, to free the memory that it pins"
+                );
                 // The next snapshot and the log must still fit.
                 self.spill = Some(SpillFile::create(
                     self.spill_dir,
