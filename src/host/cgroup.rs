@@ -11,6 +11,36 @@ pub fn memory_limit() -> Option<u64> {
     lowest_limit(&read("/proc/self/cgroup"), &read("/proc/self/mountinfo"))
 }
 
+/// The socket buffers that count towards a cgroup's memory limit. In version 1, none do.
+pub struct SocketMemory {
+    stat_file: PathBuf,
+}
+
+impl SocketMemory {
+    /// Finds the statistics of this process's cgroup, if it is of version 2.
+    pub fn find() -> Option<SocketMemory> {
+        let read = |path| fs::read_to_string(path).unwrap_or_default();
+        SocketMemory::nearest(&read("/proc/self/cgroup"), &read("/proc/self/mountinfo"))
+    }
+
+    fn nearest(groups: &str, mounts: &str) -> Option<SocketMemory> {
+        mounts
+            .lines()
+            .filter_map(|mount| controller_files(groups, mount, &MEMORY_STAT))
+            .flatten()
+            .find(|file| file.exists())
+            .map(|stat_file| SocketMemory { stat_file })
+    }
+
+    /// Returns their present size, or 0 if the kernel does not report it.
+    pub fn bytes(&self) -> u64 {
+        let text = fs::read_to_string(&self.stat_file).unwrap_or_default();
+        text.lines()
+            .find_map(|line| line.strip_prefix("sock ")?.parse().ok())
+            .unwrap_or(0)
+    }
+}
+
 /// Returns the CPUs to which this process's cgroup confines it.
 pub fn cpuset() -> Option<Vec<usize>> {
     let read = |path| fs::read_to_string(path).unwrap_or_default();
@@ -38,6 +68,10 @@ struct Controller {
 const MEMORY: Controller = Controller {
     name: "memory",
     files: [&["memory.limit_in_bytes"], &["memory.max", "memory.high"]],
+};
+const MEMORY_STAT: Controller = Controller {
+    name: "memory",
+    files: [&[], &["memory.stat"]],
 };
 const CPUSET: Controller = Controller {
     name: "cpuset",
@@ -118,7 +152,9 @@ mod tests {
             ("two/cpuset.cpus.effective", "0-7"),
             ("two/pod/cpuset.cpus.effective", "2-3"),
             ("two/pod/memory.max", "700"),
+            ("two/pod/memory.stat", "anon 500\nsock 90"),
             ("two/pod/server/memory.max", "max"),
+            ("two/pod/server/memory.stat", "anon 400\nsock 80\nshmem 0"),
             ("two/pod/throttled/memory.high", "300"),
         ];
         for (name, limit) in files {
@@ -143,5 +179,8 @@ mod tests {
         assert_eq!(lowest_limit("0::/pod/throttled\n", &two), Some(300));
         assert_eq!(lowest_limit("0::/\n", &two), None);
         assert_eq!(nearest_cpuset("0::/pod/server\n", &two), Some(vec![2, 3]));
+
+        let sockets = SocketMemory::nearest("0::/pod/server\n", &two).unwrap();
+        assert_eq!(sockets.bytes(), 80);
     }
 }

@@ -298,7 +298,7 @@ impl ResourcePlan {
             self.memory_bytes,
             process_bytes,
             self.frame_bytes_max,
-            memory::anonymous_bytes,
+            memory::charged_bytes,
         )
     }
 

@@ -3,15 +3,21 @@
 import contextlib
 import itertools
 import queue
+import subprocess
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import cgroups
 import pytest
 import servers
+import test_tls
 import wire
-from crowds import SETTINGS, Crowd, failure_of
+from crowds import SETTINGS, Crowd, batches, failure_of
 from kazoo.client import KazooClient
+from kazoo.exceptions import ConnectionLoss
 from sessions import end
+from test_java import SOURCES, class_path
+from tiers import RESOURCES
 
 pytestmark = [
     pytest.mark.falconer_only("capacity.py compares with ZooKeeper"),
@@ -21,6 +27,9 @@ pytestmark = [
 memory_limit = cgroups.memory_limit
 
 VALUE = bytes(900_000)
+PATHS = [f"/services/{number:050}" for number in range(10_000)]
+CERTIFICATE = str(test_tls.FILES / "alice.pem")
+KAZOO_TLS = {"use_ssl": True, "ca": str(test_tls.FILES / "ca.pem"), "certfile": CERTIFICATE, "keyfile": CERTIFICATE}
 CROWDS = {
     "shared watches": Crowd(20, shared_watches=15_000),
     "failover": Crowd(18, private_watches=15_000, failover=True),
@@ -31,10 +40,12 @@ CROWDS = {
 
 @pytest.fixture
 def kazoo(make_server):
-    """A function that connects a client, and returns it with the list of its later states."""
+    """A function that connects a client, and returns it with the list of its later states. It uses TLS if the server offers it."""
 
-    def connect(server):
-        client, states = KazooClient(server.hosts, timeout=600), []
+    def connect(*members):
+        hosts = ",".join(f"127.0.0.1:{server.settings.get('secureClientPort', server.port)}" for server in members)
+        options = KAZOO_TLS if "secureClientPort" in members[0].settings else {}
+        client, states = KazooClient(hosts, timeout=600, randomize_hosts=False, **options), []
         client.start(60)
         client.add_listener(states.append)
         clients.callback(end, client)
@@ -51,6 +62,32 @@ def open_session(server, **options):
     return connection
 
 
+def settings(has_tls):
+    return test_tls.tls_settings(**SETTINGS) if has_tls else SETTINGS
+
+
+def create_paths(server):
+    writer = open_session(server)
+    writer.create("/services")
+    for paths in batches(PATHS, 1000):
+        writer.ok(wire.MULTI, wire.multi_record(*((wire.CREATE, wire.create_record(path)) for path in paths)))
+    return writer
+
+
+def start_ensemble(memory_limit, after_servers, mib):
+    """Returns the leader and the two followers."""
+    ensemble = servers.Ensemble(3, SETTINGS)
+    after_servers.callback(ensemble.remove)
+    for server in ensemble.servers:
+        server.prefix = memory_limit(mib)
+    leader = ensemble.start().leader()
+    return leader, *(server for server in ensemble.servers if server is not leader)
+
+
+def watch_count(server):
+    return int(servers.four_letters(server.port, b"mntr", 60).split("zk_watch_count")[1].split()[0])
+
+
 def watch_megabyte(connection, name):
     paths = [f"/{connection.hello.session}-{name}-{number}".ljust(930, "x") for number in range(1000)]
     connection.ok(wire.SET_WATCHES, wire.set_watches_record(0, exist=paths))
@@ -63,8 +100,72 @@ def test_an_ordinary_crowd_is_served(memory_limit, name):
     assert failure_of(CROWDS[name], 512, apache=False) is None
 
 
-def test_kazoo_pipelines_large_reads_and_then_large_writes(memory_limit, make_server, kazoo):
-    client, states = kazoo(make_server(SETTINGS, prefix=memory_limit(512)).start())
+@RESOURCES
+@pytest.mark.time_limit(600)
+def test_twenty_tree_caches_hold_every_node(memory_limit, make_server):
+    server = make_server(SETTINGS, prefix=memory_limit(512)).start()
+    writer = create_paths(server)
+
+    command = ["java", "-XX:TieredStopAtLevel=1", "-cp", class_path(), SOURCES / "TreeCaches.java", server.hosts, "/services", "20"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as caches:
+        try:
+            assert list(itertools.islice(caches.stdout, 20)) == ["INITIALIZED 10000\n"] * 20
+            assert watch_count(server) >= 20 * 2 * len(PATHS)
+
+            for path in PATHS[::100]:
+                writer.set_data(path, b"new")
+            assert list(itertools.islice(caches.stdout, 2000)) == ["NODE_UPDATED\n"] * 2000
+        finally:
+            caches.kill()
+
+
+@RESOURCES
+def test_data_watches_continue_after_a_failover(memory_limit, after_servers, kazoo):
+    leader, staying, failing = start_ensemble(memory_limit, after_servers, 512)
+    writer = create_paths(leader)
+    crowd = [open_session(server) for server in [failing] * 6 + [staying] * 12]
+    all_paths = wire.set_watches_record(writer.exists(PATHS[-1]).mzxid, data=PATHS)
+    for connection in crowd:
+        connection.ok(wire.SET_WATCHES, all_paths)
+
+    # More than a small client could keep if the server rejected watches.
+    watched = PATHS[:1000]
+    (unmoved, unmoved_states), (moved, moved_states) = kazoo(staying), kazoo(failing, staying)
+    versions = {}
+    for key in itertools.product((unmoved, moved), watched):
+        client, path = key
+        client.DataWatch(path, lambda _data, stat, _event, key=key: versions.update({key: stat.version}))
+
+    failing.kill()
+    for lost in crowd[:6]:
+        connection = wire.Connection(staying.port)
+        connection.handshake(timeout_ms=600_000, session=lost.hello.session, password=lost.hello.password)
+        connection.ok(wire.SET_WATCHES, all_paths)
+        crowd.append(connection)
+    wire.eventually(lambda: watch_count(staying) == 182_000, within_s=90, every_s=0.5)
+
+    for version in (1, 2, 3):
+        writer.ok(wire.MULTI, wire.multi_record(*((wire.SET_DATA, wire.set_data_record(path, b"")) for path in watched)))
+        wire.eventually(lambda version=version: set(versions.values()) == {version}, within_s=60)
+    assert (unmoved_states, moved_states) == ([], ["SUSPENDED", "CONNECTED"])
+
+
+@RESOURCES
+@pytest.mark.parametrize("has_tls", [False, True])
+@pytest.mark.parametrize("count, value_bytes", [(30, 900_000), (200, 100_000)])
+def test_kazoo_writers_keep_their_connections(memory_limit, make_server, kazoo, count, value_bytes, has_tls):
+    server = make_server(settings(has_tls), prefix=memory_limit(512)).start()
+    open_session(server).create("/large")
+    writers = [kazoo(server) for _ in range(count)]
+
+    writes = [client.set_async("/large", VALUE[:value_bytes]) for client, _ in writers * 3]
+    assert sorted(write.get(timeout=120).version for write in writes) == list(range(1, 3 * count + 1))
+    assert not any(states for _, states in writers)
+
+
+@pytest.mark.parametrize("has_tls", [False, pytest.param(True, marks=RESOURCES)])
+def test_kazoo_pipelines_large_reads_and_then_large_writes(memory_limit, make_server, kazoo, has_tls):
+    client, states = kazoo(make_server(settings(has_tls), prefix=memory_limit(512)).start())
     client.create("/large", VALUE)
     reads = [client.get_async("/large") for _ in range(100)]
     writes = [client.set_async("/large", bytes([number]) * len(VALUE)) for number in range(100)]
@@ -129,13 +230,37 @@ def test_the_largest_consumers_pay(memory_limit, make_server, kazoo, greed):
     del connections
 
 
+def test_unread_responses_do_not_wait_in_the_kernel(memory_limit, make_server):
+    """With cgroup v2, socket buffers count towards the limit."""
+    server = make_server(SETTINGS, prefix=memory_limit(512)).start()
+    reader = open_session(server, receive_bytes=4096)
+    reader.create("/large", VALUE)
+    reader.send(wire.GET_DATA, wire.path_watch("/large"))
+    reader.sock.recv(1)
+    # Gives the server the time to finish its send.
+    open_session(server).create("/later")
+
+    sockets = [line.split() for table in Path("/proc/net").glob("tcp*") for line in table.read_text().splitlines()]
+    unsent = [int(queues.split(":")[0], 16) for _, local, _, _, queues, *_ in sockets if local.endswith(f":{server.port:04X}")]
+    assert 0 < max(unsent) < 200_000
+
+
+@RESOURCES
+def test_the_application_and_the_operator_see_an_eviction(memory_limit, make_server, kazoo):
+    admin_port = servers.free_port()
+    server = make_server({**SETTINGS, "admin.enableServer": "true", "admin.serverPort": admin_port}, prefix=memory_limit(128)).start()
+    client, states = kazoo(server)
+    with contextlib.suppress(ConnectionLoss):
+        for number in itertools.takewhile(lambda _: not states, range(3000)):
+            client.exists(f"/{number}".ljust(50_000, "x"), watch=lambda _: None)
+    wire.eventually(lambda: states == ["SUSPENDED", "CONNECTED"])
+
+    status = subprocess.run([servers.BINARY, "status", "--server", server.hosts], capture_output=True, text=True, timeout=60)
+    assert "closing connections to free memory" in status.stdout, status
+
+
 def test_a_follower_takes_memory_from_its_clients_for_the_tree(memory_limit, after_servers):
-    ensemble = servers.Ensemble(3, SETTINGS)
-    after_servers.callback(ensemble.remove)
-    for server in ensemble.servers:
-        server.prefix = memory_limit(256)
-    leader = ensemble.start().leader()
-    follower = next(server for server in ensemble.servers if server is not leader)
+    leader, follower, _ = start_ensemble(memory_limit, after_servers, 256)
     small, *large = (open_session(follower) for _ in range(5))
     watch_megabyte(small, 0)
     for megabytes, connection in itertools.product(range(38), large):

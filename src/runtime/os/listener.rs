@@ -7,6 +7,7 @@
 //! As in Java, both wildcard addresses, `0.0.0.0` and `::`, accept IPv4 and IPv6. IPv4 clients are
 //! reported with IPv4 addresses.
 
+use super::memory;
 use falconer_core::shard::ConnectionCounts;
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use std::collections::HashMap;
@@ -15,6 +16,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, TcpListener, Tc
 use std::os::fd::{AsFd, AsRawFd, RawFd};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
+
+/// The output that may wait in a client's socket, beyond what is in flight.
+const UNSENT_BYTES_MAX: u32 = 64 << 10;
 
 /// Reason why listening on an address failed.
 #[derive(Debug, thiserror::Error)]
@@ -146,11 +150,19 @@ fn listen_error(address: SocketAddr, error: io::Error) -> ListenError {
     }
 }
 
-/// Sets TCP_NODELAY on a new connection. Returns the client's address, or `None` if it has already
+/// Sets the options of a new connection. Returns the client's address, or `None` if it has already
 /// disconnected.
 pub(crate) fn welcome(socket: &impl AsFd) -> Option<SocketAddr> {
     let socket = SockRef::from(socket);
     socket.set_tcp_nodelay(true).ok()?;
+
+    // The kernel sizes its buffers by the machine's memory, and would take megabytes for each slow
+    // reader. Output that waits in the shard instead counts for its connection.
+    if memory::has_cgroup_limit() {
+        // Some sandboxes lack the option, and the connection works without it.
+        let _ = socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
+    }
+
     socket.peer_addr().ok()?.as_socket().map(canonical)
 }
 

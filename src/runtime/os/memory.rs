@@ -3,7 +3,9 @@
 
 use super::{cgroup, sys};
 use falconer_core::tree::{self, PrefaultTask};
-use std::sync::mpsc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{LazyLock, mpsc};
 use std::time::Duration;
 use std::{fs, io, thread};
 
@@ -16,6 +18,16 @@ const EAGER_RELEASE_BYTES_MAX: u64 = 1 << 30;
 /// A task that waits longer comes too late.
 const PREFAULT_TASKS_MAX: usize = 2;
 
+/// The cgroup's limit, if it is below the machine's memory.
+static CGROUP_BYTES: LazyLock<Option<u64>> = LazyLock::new(|| {
+    cgroup::memory_limit().filter(|bytes| *bytes < field("/proc/meminfo", "MemTotal:"))
+});
+
+/// The socket buffers that count towards that limit, and their last measured size.
+static SOCKETS: LazyLock<Option<cgroup::SocketMemory>> =
+    LazyLock::new(|| CGROUP_BYTES.and_then(|_| cgroup::SocketMemory::find()));
+static SOCKET_BUFFER_BYTES: AtomicU64 = AtomicU64::new(0);
+
 /// Starts the thread that returns free memory to the system. Without it a core would do that work
 /// and delay its clients, and an idle server would never release memory.
 pub(crate) fn release_regularly() -> io::Result<()> {
@@ -24,6 +36,7 @@ pub(crate) fn release_regularly() -> io::Result<()> {
     }
     let release = || {
         loop {
+            measure_socket_buffers();
             thread::sleep(RELEASE_EVERY);
             sys::release_free_memory();
         }
@@ -97,6 +110,30 @@ pub(crate) fn used_bytes() -> u64 {
 /// Returns the part of the resident set that the kernel cannot drop.
 pub(crate) fn anonymous_bytes() -> u64 {
     field("/proc/self/status", "RssAnon:")
+}
+
+pub(crate) fn has_cgroup_limit() -> bool {
+    CGROUP_BYTES.is_some()
+}
+
+/// Returns the memory for which the kernel would kill the process: anonymous memory, and the socket
+/// buffers that count towards its cgroup's limit.
+pub(crate) fn charged_bytes() -> u64 {
+    let anonymous = anonymous_bytes();
+    let estimate = anonymous + SOCKET_BUFFER_BYTES.load(Relaxed);
+
+    // A cgroup's statistics can be slow to read. Far from the limit, the memory thread's last
+    // measurement is enough.
+    if CGROUP_BYTES.is_none_or(|limit| estimate < limit / 2) {
+        return estimate;
+    }
+    anonymous + measure_socket_buffers()
+}
+
+fn measure_socket_buffers() -> u64 {
+    let bytes = SOCKETS.as_ref().map_or(0, cgroup::SocketMemory::bytes);
+    SOCKET_BUFFER_BYTES.store(bytes, Relaxed);
+    bytes
 }
 
 /// Reads a field given in kB from a procfs file, and returns it in bytes.
