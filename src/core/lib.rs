@@ -16,6 +16,7 @@ pub mod acl;
 pub mod compat;
 pub mod conn_id;
 pub mod cost;
+mod expiry_log;
 pub mod feed;
 pub mod handoff;
 pub mod id_map;

@@ -173,22 +173,33 @@ impl Shard {
     /// request.
     fn detach_session(&mut self, session: i64, ended: bool, requester: Option<ConnId>) {
         if ended {
-            self.cx.sessions.on_session_ended(session);
+            self.cx
+                .sessions
+                .on_session_ended(session, requester.is_some(), self.cx.now_ms);
             self.readers.replays.on_session_ended(session);
         }
-        let Some(id) = self
-            .cx
-            .sessions
-            .conn_of(session)
-            .filter(|id| requester != Some(*id))
-        else {
-            return;
-        };
-        self.with_conn(id, |shard, conn| {
-            let reason = if ended { "expired or was closed elsewhere" } else { "moved to another connection" };
-            tracing::info!(address = %conn.peer, session = %format_args!("0x{session:x}"), "closing connection: session {reason}");
-            shard.cx.close(conn);
-        });
+
+        let connection = self.cx.sessions.conn_of(session);
+        if let Some(id) = connection.filter(|id| requester != Some(*id)) {
+            let reason = if ended {
+                "expired or was closed elsewhere"
+            } else {
+                "moved to another connection"
+            };
+            self.with_conn(id, |shard, conn| {
+                tracing::info!(
+                    address = %conn.peer,
+                    session = %format_args!("0x{session:x}"),
+                    "closing connection: session {reason}"
+                );
+                shard.cx.close(conn);
+            });
+        }
+
+        // After the close, which records the client as disconnected.
+        if !ended && requester.is_none() {
+            self.cx.sessions.on_session_moved(session);
+        }
     }
 
     /// Handles a message from the sequencer that is not a transaction.

@@ -251,18 +251,7 @@ impl Sequencer {
                     )
                 });
                 for txn in left {
-                    let session = txn.session.to_native();
-                    if !txn.has_client()
-                        && let Some(client) = self.cx.clients.last_known(session)
-                    {
-                        self.cx.expiry_log.log(
-                            session,
-                            Some(client),
-                            None,
-                            txn.time_ms.to_native(),
-                        );
-                    }
-                    self.cx.clients.forget(session);
+                    self.cx.clients.forget(txn.session.to_native());
                 }
             }
         }

@@ -3,7 +3,6 @@
 pub(super) mod activity;
 pub(super) mod clients;
 pub mod deadlines;
-pub(super) mod expiry_log;
 pub(super) mod lease;
 pub(super) mod local;
 pub(super) mod owners;

@@ -280,8 +280,7 @@ impl Leader {
             cx.expired += 1;
             if !cx.owners.is_closing(session) {
                 let client = cx.clients.last_known(session);
-                cx.expiry_log
-                    .log(session, client, Some(now.state), now.wall_ms);
+                cx.expiry_log.log_global(session, client, now.state, now.ms);
             }
             self.close_session(cx, session, Origin::default(), now.state, now.wall_ms);
         }

@@ -2,6 +2,7 @@
 //! activity. The sequencer decides when they expire.
 
 use crate::conn_id::ConnId;
+use crate::expiry_log::ExpiryLog;
 use crate::id_map::IdMap;
 use crate::shard::connection::conn::{ClientConn, ConnPhase};
 use crate::shard::connection::connection_table::ConnectionTable;
@@ -17,6 +18,9 @@ pub(crate) struct SessionTable {
     /// Live sessions that attached through this shard. They count for their address until they end,
     /// so that a client cannot evade the limit per address by disconnecting.
     attached: IdMap<i64, ()>,
+    /// The last address of those whose client has not reconnected to any server, for the log.
+    disconnected: IdMap<i64, IpAddr>,
+    expiry_log: ExpiryLog,
     /// Connections whose new session is in the pipeline. It is created even if the connection
     /// closes.
     creating: BTreeMap<ConnId, IpAddr>,
@@ -43,6 +47,7 @@ impl SessionTable {
 
     pub(crate) fn attach(&mut self, conn: &ClientConn) {
         self.conns.insert(conn.session, conn.id);
+        self.disconnected.remove(&conn.session);
         self.attached.insert(conn.session, ());
         self.shared
             .sessions()
@@ -81,12 +86,29 @@ impl SessionTable {
     }
 
     pub(crate) fn detach(&mut self, conn: &ClientConn) {
-        if self.conn_of(conn.session) == Some(conn.id) {
-            self.conns.remove(&conn.session);
+        if self.conn_of(conn.session) != Some(conn.id) {
+            return;
+        }
+        self.conns.remove(&conn.session);
+
+        // Nothing would remove the entry of a session that has already ended.
+        if self.attached.contains_key(&conn.session) {
+            self.disconnected
+                .insert(conn.session, conn.peer.ip().to_canonical());
         }
     }
 
-    pub(crate) fn on_session_ended(&mut self, session: i64) {
+    pub(crate) fn on_session_moved(&mut self, session: i64) {
+        self.disconnected.remove(&session);
+    }
+
+    /// `is_requested`: a connection of this shard has closed the session.
+    pub(crate) fn on_session_ended(&mut self, session: i64, is_requested: bool, now_ms: u64) {
+        if let Some(address) = self.disconnected.remove(&session)
+            && !is_requested
+        {
+            self.expiry_log.log_last_address(session, address, now_ms);
+        }
         if self.attached.remove(&session).is_some() {
             self.shared.sessions().remove(session);
         }
@@ -94,6 +116,7 @@ impl SessionTable {
 
     /// Forgets the addresses of this shard's sessions, because the tree was replaced.
     pub(crate) fn clear_addresses(&mut self) {
+        self.disconnected.clear();
         let mut sessions = self.shared.sessions();
         for session in std::mem::take(&mut self.attached).into_keys() {
             sessions.remove(session);

@@ -1,10 +1,11 @@
 //! Logs expired sessions, at a bounded rate.
 //!
-//! A leader knows the address only of clients that have written since its election. The server that
-//! held the connection may know more, so it logs the expiry too.
+//! The sequencer that expires a session knows the cause, but has the address only if the client has
+//! written through it. So the shard that held the last connection logs a line too.
 
 use crate::acl::identities::Identities;
 use crate::tree::TreeView;
+use std::net::IpAddr;
 
 const WINDOW_MS: u64 = 10_000;
 const LINES_PER_WINDOW: u32 = 100;
@@ -17,18 +18,18 @@ pub(crate) struct ExpiryLog {
 }
 
 impl ExpiryLog {
-    /// `state` is a tree that still has the session. `now_ms` is Unix time.
-    pub(crate) fn log(
+    /// `state` is a tree that still has the session.
+    pub(crate) fn log_global(
         &mut self,
         session: i64,
         client: Option<&Identities>,
-        state: Option<&TreeView>,
-        now_ms: i64,
+        state: &TreeView,
+        now_ms: u64,
     ) {
-        let Some(suppressed) = self.admit(now_ms as u64) else {
+        let Some(suppressed) = self.admit(now_ms) else {
             return;
         };
-        let record = state.and_then(|state| state.session(session));
+        let record = state.session(session);
         let address = client.and_then(Identities::address);
         tracing::info!(
             session = %format_args!("{session:#x}"),
@@ -39,6 +40,30 @@ impl ExpiryLog {
             ephemerals = record.map(|record| record.ephemeral_count()),
             suppressed = (suppressed > 0).then_some(suppressed),
             "session expired: no request or ping within its timeout"
+        );
+    }
+
+    pub(crate) fn log_local(&mut self, session: i64, timeout_ms: i32, now_ms: u64) {
+        let Some(suppressed) = self.admit(now_ms) else {
+            return;
+        };
+        tracing::info!(
+            session = %format_args!("{session:#x}"),
+            timeout_ms,
+            suppressed = (suppressed > 0).then_some(suppressed),
+            "local session expired: no request or ping within its timeout"
+        );
+    }
+
+    pub(crate) fn log_last_address(&mut self, session: i64, address: IpAddr, now_ms: u64) {
+        let Some(suppressed) = self.admit(now_ms) else {
+            return;
+        };
+        tracing::info!(
+            session = %format_args!("{session:#x}"),
+            %address,
+            suppressed = (suppressed > 0).then_some(suppressed),
+            "a disconnected client has lost its session"
         );
     }
 
