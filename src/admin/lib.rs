@@ -46,11 +46,11 @@ pub mod web;
 mod windows;
 
 pub use falconer_core::timing::Latency;
-#[doc(hidden)]
-pub use stats::ProblemCounts;
 pub use stats::{
     CertificateStatus, ConnectionStats, HostInfo, LastSnapshot, Learner, Loading, MemoryParts,
     ReplicationStats, ResourceStats, ServerMode, ServerStats, SessionStats, StatsListings, VERSION,
 };
+#[doc(hidden)]
+pub use stats::{ProblemCounts, Symptoms};
 
 pub use falconer_config::reported::{EnsembleSettings, ReportedSettings};

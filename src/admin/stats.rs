@@ -148,6 +148,15 @@ pub struct ServerStats {
     pub identities: BTreeMap<i64, String>,
     /// The sessions that the admin port has opened. Filled in for the same command.
     pub internal_sessions: BTreeSet<i64>,
+    pub symptoms: Symptoms,
+    pub snapshots_failed: u64,
+    pub problems: ProblemCounts,
+}
+
+/// Signs of trouble on a server that may still be serving.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Symptoms {
     pub recent_refusals: Refusals,
     /// The age of the oldest log write in flight.
     pub log_wait_ms: u64,
@@ -159,8 +168,6 @@ pub struct ServerStats {
     pub replaced_files: Vec<String>,
     /// The zxid of a client that was rejected in the last minute for being ahead of this server.
     pub future_zxid: Option<Zxid>,
-    pub snapshots_failed: u64,
-    pub problems: ProblemCounts,
 }
 
 /// The findings of a server's last health check, by severity.
@@ -271,6 +278,8 @@ pub struct ReplicationStats {
     pub elections: LatencyHistogram,
     /// Number of times this server entered the looking state.
     pub lookings: u64,
+    /// Number of learners that this server has synchronized from its log.
+    pub diff_syncs: u64,
     /// Time taken to synchronize with each leader.
     pub syncs: LatencyHistogram,
     /// On a leader, its followers and observers. On another server, the observers that it

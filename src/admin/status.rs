@@ -9,8 +9,9 @@ pub use super::windows::RecentStats;
 
 use super::integrity::IntegrityStatus;
 use super::obstacles::{Obstacles, startup_progress};
-use super::refusals::Refusals;
-use super::stats::{CertificateStatus, Learner, MemoryParts, ServerMode, ServerStats, VERSION};
+use super::stats::{
+    CertificateStatus, Learner, MemoryParts, ServerMode, ServerStats, Symptoms, VERSION,
+};
 use falconer_wire::zxid::Zxid;
 use serde::{Deserialize, Serialize};
 
@@ -93,17 +94,8 @@ pub struct ServerStatus {
     pub obstacles: Option<Obstacles>,
     /// The linked peers that no longer share a secret with this server.
     pub secret_differs_from: Vec<u16>,
-    pub recent_refusals: Refusals,
-    /// The age of the oldest log write in flight.
-    pub log_wait_ms: u64,
-    /// The time since the slowest event loop last ran.
-    pub loop_wait_ms: u64,
-    /// The names of data files that another program has deleted, and that are still missing.
-    pub missing_files: Vec<String>,
-    /// Those that the server has replaced in the last day.
-    pub replaced_files: Vec<String>,
-    /// The zxid of a client that was rejected in the last minute for being ahead of this server.
-    pub future_zxid: Option<Zxid>,
+    #[serde(flatten)]
+    pub symptoms: Symptoms,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -207,12 +199,7 @@ impl ServerStatus {
                 ..replication.obstacles
             }),
             secret_differs_from: replication.secret_differs_from,
-            recent_refusals: stats.recent_refusals,
-            log_wait_ms: stats.log_wait_ms,
-            loop_wait_ms: stats.loop_wait_ms,
-            missing_files: stats.missing_files.clone(),
-            replaced_files: stats.replaced_files.clone(),
-            future_zxid: stats.future_zxid,
+            symptoms: stats.symptoms.clone(),
         }
     }
 

@@ -68,7 +68,7 @@ fn check_stop(servers: &[SurveyedServer], id: u16, behind_txns_max: u64) -> Resu
     }
 
     let mut statuses = servers.iter().filter_map(|seen| seen.status.as_ref());
-    if statuses.any(|status| status.id == id && !status.missing_files.is_empty()) {
+    if statuses.any(|status| status.id == id && !status.symptoms.missing_files.is_empty()) {
         return Err(no(
             "replacements for its deleted data files are not ready".into()
         ));
@@ -176,9 +176,11 @@ mod tests {
         check("2 and 3 have no link", 1, |status| {
             status.links = Some(vec![1])
         });
-        check("has stalled", 1, |status| status.log_wait_ms = 9000);
+        check("has stalled", 1, |status| {
+            status.symptoms.log_wait_ms = 9000
+        });
         check("lacks data files", 1, |status| {
-            status.missing_files = vec!["log.0001".into()]
+            status.symptoms.missing_files = vec!["log.0001".into()]
         });
         check("not ready: 2", 1, |status| status.leader = Some(3));
         check("not ready: 2", 0, |status| _ = status.learners.remove(0));

@@ -9,7 +9,7 @@ use crate::terminal::LineWidth;
 use crate::tls_options::TlsOptions;
 use clap::Args;
 use falconer_runtime::admin::findings::{
-    Finding, Severity, SurveyedServer, is_lone_rival, verdict,
+    Finding, Severity, SurveyError, SurveyedServer, is_lone_rival, verdict,
 };
 use falconer_runtime::admin::report::EnsembleReport;
 use falconer_runtime::admin::status::{DiskUsage, LearnerStatus, ServerStatus};
@@ -88,11 +88,12 @@ pub fn run(arguments: &StatusCommand) -> Exit {
             .filter(|seen| {
                 seen.error
                     .as_ref()
-                    .is_some_and(|error| error != survey::TIMED_OUT)
+                    .is_some_and(|error| *error != SurveyError::TimedOut)
             })
         {
             scope.spawn(|| {
                 seen.error = startup_progress(&seen.address, options.tls.as_ref(), options.patience)
+                    .map(SurveyError::Loading)
                     .or(seen.error.take())
             });
         }
@@ -451,7 +452,7 @@ mod tests {
             id: 2,
             address: "zk2.example.com:2181".into(),
             status: None,
-            error: Some("connection refused".into()),
+            error: Some(SurveyError::Refused),
         };
         let servers = [
             SurveyedServer {

@@ -183,7 +183,7 @@ impl TopPoller {
                     &self.options,
                 )
             };
-            match (&seen.error, query(fourletter::TOP)) {
+            match (&seen.error, load_of(seen.id, || query(fourletter::TOP))) {
                 (Some(error), _) => warning = Some(format!("{}: {error}", seen.address)),
                 (None, Err(error)) => warning = Some(format!("{}: {error}", seen.address)),
                 (None, Ok(response)) => match serde_json::from_str::<LoadReport>(&response) {
@@ -496,6 +496,22 @@ fn slowest(requests: &[Slow], terminal_width: u16) -> Table<'_> {
         .into_iter()
         .chain([request("operation", "client", "path")]);
     Table::new(requests.iter().map(row), widths).header(Row::new(head).height(height).dim())
+}
+
+/// Returns the response of server `id` to `query`. A load balancer may pass the query to another
+/// server, whose load would then count twice.
+fn load_of(id: u16, query: impl Fn() -> std::io::Result<String>) -> std::io::Result<String> {
+    const REPEATS_MAX: usize = 16;
+    let is_foreign = |load: LoadReport| load.threads.iter().any(|thread| thread.server != id);
+    for _ in 0..REPEATS_MAX {
+        let response = query()?;
+        if !serde_json::from_str(&response).is_ok_and(is_foreign) {
+            return Ok(response);
+        }
+    }
+    Err(std::io::Error::other(
+        "only other servers respond at this address",
+    ))
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 
 use crate::admin::api::ServerResponses;
 
-use crate::admin::findings::{CONNECTION_CLOSED, STATUS_UNKNOWN, SurveyedServer};
+use crate::admin::findings::{SurveyError, SurveyedServer};
 use crate::admin::fourletter::PEER_STATUS;
 use crate::admin::membership::{self, ListedServer};
 use crate::admin::report::EnsembleReport;
@@ -35,9 +35,9 @@ const STRAGGLER_WAIT: Duration = Duration::from_millis(100);
 const LATE_QUERY_TIMEOUT: Duration = Duration::from_millis(450);
 /// How often a query is repeated because a load balancer has passed it to another server.
 const REPEATS_MAX: usize = 16;
-/// The error of a server that did not respond in time.
-#[doc(hidden)]
-pub const TIMED_OUT: &str = "timed out";
+/// The connections that one query may open, and the longest wait before the next: see [`hedged`].
+const ATTEMPTS_MAX: u32 = 3;
+const HEDGE_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// Connection options for a survey.
 #[derive(Clone)]
@@ -68,7 +68,7 @@ pub fn survey(addresses: &[String], options: &SurveyOptions) -> EnsembleReport {
         let (sender, arrivals) = mpsc::channel();
         for (index, address) in addresses.iter().enumerate() {
             let sender = sender.clone();
-            scope.spawn(move || _ = sender.send((index, ask(0, address.clone(), options))));
+            scope.spawn(move || _ = sender.send((index, ask_named(address, options))));
         }
         drop(sender);
 
@@ -102,7 +102,10 @@ pub fn complete(servers: Vec<SurveyedServer>, options: &SurveyOptions) -> Ensemb
 fn ask_peers(reporter: &SurveyedServer, options: &SurveyOptions) -> Option<PeerStatuses> {
     let deadline = Instant::now() + options.patience;
     let ask_once = || -> Option<PeerStatuses> {
-        let response = four_letters(&reporter.address, &PEER_STATUS, deadline, options).ok()?;
+        let address = reporter.address.clone();
+        let own_options = options.clone();
+        let query = move || four_letters(&address, &PEER_STATUS, deadline, &own_options);
+        let response = hedged(options.patience, query).ok()?;
         serde_json::from_str(&response).ok()
     };
     let mut peers = ask_once();
@@ -176,7 +179,12 @@ pub(crate) fn complete_with(
         let id = server.id;
         let address = client_address(server, port);
         // `None` if the reporter cannot tell, and `Some(None)` if it has no link to the server.
-        let over_link = peers.as_ref().map(|peers| peers.get(&id).cloned());
+        // A linked server is missing from `peers` if a load balancer passed the query to it.
+        let is_linked = status.links.iter().flatten().any(|link| *link == id);
+        let over_link = peers
+            .as_ref()
+            .map(|peers| peers.get(&id).cloned())
+            .filter(|response| response.is_some() || !is_linked);
         let error = match over_link {
             Some(Some(PeerResponse::Value(status))) => {
                 let address = client_address(
@@ -193,7 +201,8 @@ pub(crate) fn complete_with(
                     error: None,
                 };
             }
-            Some(Some(PeerResponse::Failed(error))) => error,
+            Some(Some(response)) if response.has_timed_out() => SurveyError::TimedOut,
+            Some(Some(PeerResponse::Failed(error))) => SurveyError::Other(error),
             _ => match (
                 ask(id, address.clone(), &survey_options.remaining_since(start)),
                 server.client_address.is_some(),
@@ -205,8 +214,12 @@ pub(crate) fn complete_with(
                     },
                     is_listed,
                 ) if over_link == Some(None) || (over_link.is_none() && is_listed) => error,
-                _ if over_link == Some(None) => format!("not connected to server {via}"),
-                _ => format!("{STATUS_UNKNOWN}: its client address is not listed or not reachable"),
+                _ if over_link == Some(None) => {
+                    SurveyError::Other(format!("not connected to server {via}"))
+                }
+                _ => SurveyError::Unknown(
+                    "status unknown: its client address is not listed or not reachable".into(),
+                ),
             },
         };
         // The guessed client address may be that of another server on the same host.
@@ -327,8 +340,50 @@ pub fn port_of(address: &str) -> u16 {
         .unwrap_or(CLIENT_PORT)
 }
 
+/// Runs `query`, and runs it again beside the first while that is slow, because a load balancer may
+/// have passed the connection to a dead server. Returns the first success, or the first attempt's
+/// error. `query` must end by itself.
+fn hedged<T: Send + 'static>(
+    timeout: Duration,
+    query: impl FnOnce() -> io::Result<T> + Clone + Send + 'static,
+) -> io::Result<T> {
+    let delay = (timeout / (ATTEMPTS_MAX + 1)).min(HEDGE_DELAY_MAX);
+    let (sender, results) = mpsc::channel();
+    for attempt in 0..ATTEMPTS_MAX {
+        let sender = sender.clone();
+        let query = query.clone();
+        thread::spawn(move || {
+            let result = query();
+            // A later attempt has less time, and may exceed a connection limit.
+            if result.is_ok() || attempt == 0 {
+                _ = sender.send(result);
+            }
+        });
+        if let Ok(result) = results.recv_timeout(delay) {
+            return result;
+        }
+    }
+
+    drop(sender);
+    results.recv().expect("the first attempt sends its result")
+}
+
+/// Queries an address that the user has named, which may be that of a load balancer.
+fn ask_named(address: &str, options: &SurveyOptions) -> SurveyedServer {
+    let deadline = Instant::now() + options.patience;
+    let own_address = address.to_owned();
+    let own_options = options.clone();
+    let query = move || status_by(&own_address, deadline, &own_options);
+    surveyed(0, address.into(), hedged(options.patience, query))
+}
+
 fn ask(id: u16, address: String, survey_options: &SurveyOptions) -> SurveyedServer {
-    match status(&address, survey_options) {
+    let response = status(&address, survey_options);
+    surveyed(id, address, response)
+}
+
+fn surveyed(id: u16, address: String, response: io::Result<ServerStatus>) -> SurveyedServer {
+    match response {
         Ok(status) => SurveyedServer {
             id: status.id,
             address,
@@ -339,29 +394,45 @@ fn ask(id: u16, address: String, survey_options: &SurveyOptions) -> SurveyedServ
             id,
             address,
             status: None,
-            error: Some(describe_error(&error)),
+            error: Some(classify(&error)),
         },
     }
 }
 
 #[doc(hidden)]
 pub fn describe_error(error: &io::Error) -> String {
-    if let Some(error) = error.get_ref().and_then(|inner| inner.downcast_ref()) {
-        return meaning(error);
+    classify(error).to_string()
+}
+
+fn classify(error: &io::Error) -> SurveyError {
+    let inner = error.get_ref();
+    if let Some(known) = inner.and_then(|inner| inner.downcast_ref::<SurveyError>()) {
+        return known.clone();
+    }
+    if let Some(tls) = inner.and_then(|inner| inner.downcast_ref()) {
+        return SurveyError::Tls(meaning(tls));
     }
     match error.kind() {
-        ErrorKind::ConnectionRefused => "connection refused".into(),
-        ErrorKind::TimedOut | ErrorKind::WouldBlock => TIMED_OUT.into(),
+        ErrorKind::ConnectionRefused => SurveyError::Refused,
+        ErrorKind::TimedOut | ErrorKind::WouldBlock => SurveyError::TimedOut,
         ErrorKind::BrokenPipe | ErrorKind::ConnectionReset | ErrorKind::UnexpectedEof => {
-            CONNECTION_CLOSED.into()
+            SurveyError::Closed
         }
-        _ => error.to_string(),
+        _ => SurveyError::Other(error.to_string()),
     }
 }
 
 #[doc(hidden)]
 pub fn status(address: &str, survey_options: &SurveyOptions) -> io::Result<ServerStatus> {
     let deadline = Instant::now() + survey_options.patience;
+    status_by(address, deadline, survey_options)
+}
+
+fn status_by(
+    address: &str,
+    deadline: Instant,
+    survey_options: &SurveyOptions,
+) -> io::Result<ServerStatus> {
     for _ in 0..REPEATS_MAX {
         let own = four_letters(address, b"stts", deadline, survey_options)?;
         if let Ok(status) = serde_json::from_str(&own) {
@@ -369,7 +440,9 @@ pub fn status(address: &str, survey_options: &SurveyOptions) -> io::Result<Serve
         }
 
         let theirs = four_letters(address, b"srvr", deadline, survey_options)?;
-        let first_line = theirs.lines().next().unwrap_or(CONNECTION_CLOSED);
+        let Some(first_line) = theirs.lines().next() else {
+            break;
+        };
         // Every Falconer knows `stts`, so a limit or a load balancer closed the first connection.
         // The few fields of `srvr` would make any ensemble look healthy.
         let was_closed = own.is_empty() && first_line.contains("-falconer-");
@@ -377,7 +450,7 @@ pub fn status(address: &str, survey_options: &SurveyOptions) -> io::Result<Serve
             return ServerStatus::of_srvr(&theirs).ok_or_else(|| io::Error::other(first_line));
         }
     }
-    Err(io::Error::other(CONNECTION_CLOSED))
+    Err(io::Error::other(SurveyError::Closed))
 }
 
 /// Sends a four-letter command with its argument. The response is empty if the server does not know
@@ -411,9 +484,9 @@ pub fn four_letters(
         .map_or(&*full, |(host, _)| host)
         .trim_matches(['[', ']']);
     match query(stream, survey_options.tls.as_ref(), host, question, timeout)? {
-        response if response.starts_with(TLS_ALERT) => {
-            Err(io::Error::other("this port requires TLS: pass --tls-ca"))
-        }
+        response if response.starts_with(TLS_ALERT) => Err(io::Error::other(SurveyError::Tls(
+            "this port requires TLS: pass --tls-ca".into(),
+        ))),
         response => Ok(response),
     }
 }
@@ -463,8 +536,8 @@ mod tests {
             },
         );
         assert_eq!(
-            (found.servers.len(), found.servers[0].error.as_deref()),
-            (1, Some("connection refused"))
+            (found.servers.len(), found.servers[0].error.clone()),
+            (1, Some(SurveyError::Refused))
         );
     }
 }

@@ -3,7 +3,7 @@
 //! server's own.
 
 use super::stats::ServerStats;
-use crate::findings::{self, Finding};
+use crate::findings::{self, Finding, SurveyError};
 use crate::integrity::IntegrityStatus;
 use crate::membership::ListedServer;
 use crate::report::EnsembleReport;
@@ -153,7 +153,7 @@ impl SurveyedServer {
             id: self.id,
             address: self.address.clone(),
             status: self.status.clone().map(Into::into),
-            error: self.error.clone(),
+            error: self.error.clone().map(SurveyError::from_released_text),
         }
     }
 }

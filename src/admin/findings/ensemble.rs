@@ -174,7 +174,7 @@ impl FindingList {
         let newest = statuses(servers).map(|status| status.zxid).max();
         let ahead = servers
             .iter()
-            .filter_map(|seen| Some((seen.name(), seen.status.as_ref()?.future_zxid?)))
+            .filter_map(|seen| Some((seen.name(), seen.status.as_ref()?.symptoms.future_zxid?)))
             .filter(|(_, zxid)| Some(*zxid) > newest);
         for (name, zxid) in ahead {
             self.add(

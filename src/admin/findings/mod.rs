@@ -16,9 +16,9 @@ pub use crate::severity::Severity;
 pub use list::Finding;
 #[doc(hidden)]
 pub use split::is_lone_rival;
-pub use surveyed::SurveyedServer;
 #[doc(hidden)]
-pub use surveyed::{CONNECTION_CLOSED, STATUS_UNKNOWN};
+pub use surveyed::SurveyError;
+pub use surveyed::SurveyedServer;
 
 use crate::membership::ListedServer;
 use crate::stats::ServerMode;
@@ -57,11 +57,7 @@ pub fn findings(servers: &[SurveyedServer], listed: &[ListedServer]) -> Vec<Find
                 );
                 found.add(Severity::Warning, what, format!("Reason: {reason}."));
             }
-            (None, why, None) => found.unresponsive(
-                &seen.name(),
-                why.as_deref().unwrap_or("no response"),
-                servers.len() == 1,
-            ),
+            (None, why, None) => found.unresponsive(&seen.name(), why.as_ref(), servers.len() == 1),
         }
     }
     found.learners(servers);
@@ -135,7 +131,11 @@ pub fn verdict(servers: &[SurveyedServer], findings: &[Finding]) -> String {
 /// These strings are the values of the `health` field in JSON output, so scripts may compare them.
 pub fn health(seen: &SurveyedServer, learner: Option<&LearnerStatus>) -> String {
     let Some(status) = &seen.status else {
-        return seen.error.clone().unwrap_or_else(|| "no answer".into());
+        return seen
+            .error
+            .as_ref()
+            .map_or("no answer", SurveyError::as_str)
+            .into();
     };
     if let Some(percent) = status.loaded_percent {
         return format!("loading its data, {percent} %");

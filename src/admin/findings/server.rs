@@ -1,7 +1,7 @@
 //! The findings about one server: its disk, memory, limits and certificate.
 
 use super::list::FindingList;
-use super::surveyed::CONNECTION_CLOSED;
+use super::surveyed::SurveyError;
 use crate::obstacles::startup_progress;
 use crate::refusals::{Refusals, WINDOW_S};
 use crate::severity::Severity;
@@ -25,7 +25,11 @@ const CERTIFICATE_DAYS: u64 = 14;
 const STALL_MS: u64 = 5000;
 
 pub(super) fn is_stalled(status: &ServerStatus) -> bool {
-    status.log_wait_ms.max(status.loop_wait_ms) >= STALL_MS
+    status
+        .symptoms
+        .log_wait_ms
+        .max(status.symptoms.loop_wait_ms)
+        >= STALL_MS
 }
 
 /// Ignores idle and recently started servers: with few samples, a single slow fsync determines the
@@ -38,7 +42,7 @@ pub(super) fn has_slow_disk(status: &ServerStatus) -> bool {
 
 impl FindingList {
     /// Reports a server that did not respond. `alone` is true if it is the only known server.
-    pub(super) fn unresponsive(&mut self, name: &str, why: &str, alone: bool) {
+    pub(super) fn unresponsive(&mut self, name: &str, error: Option<&SurveyError>, alone: bool) {
         let (severity, rest) = if alone {
             (Severity::Broken, "")
         } else {
@@ -47,38 +51,41 @@ impl FindingList {
                 " Until it is back, the ensemble tolerates one failure fewer.",
             )
         };
-        if let Some(progress) = startup_progress(why) {
-            let advice =
-                format!("Progress: {progress}. It will serve clients when loading completes.");
-            return self.add(severity, format!("{name} is loading its data."), advice);
-        }
-        if why == CONNECTION_CLOSED {
-            return self.add(
+
+        let why = error.map_or("no response", SurveyError::as_str);
+        match error {
+            Some(SurveyError::Loading(_)) => self.add(
+                severity,
+                format!("{name} is loading its data."),
+                format!(
+                    "Progress: {}. It will serve clients when loading completes.",
+                    startup_progress(why).unwrap_or(why)
+                ),
+            ),
+            Some(SurveyError::Closed) => self.add(
                 severity,
                 format!("{name} accepts connections, but closes them without a response."),
                 "It has probably reached a connection limit, such as maxClientCnxns for this \
                  host; its log names the limit. Ask from another host, or find the client that \
                  leaks connections with `ss -tnp`. A load balancer without a live server behaves \
                  in the same way.",
-            );
-        }
-        if ["TLS", "certificate", "cipher"]
-            .iter()
-            .any(|word| why.contains(word))
-        {
-            let advice =
-                "Check --tls-ca and --tls-cert; `falconer tls check HOST:PORT` finds the cause.";
-            return self.add(
+            ),
+            Some(SurveyError::Tls(_)) => self.add(
                 severity,
                 format!("{name} is running, but cannot be queried: {why}."),
-                advice,
-            );
+                "Check --tls-ca and --tls-cert; `falconer tls check HOST:PORT` finds the cause.",
+            ),
+            Some(SurveyError::TimedOut) => self.add(
+                severity,
+                format!("{name} is not responding: {why}."),
+                format!("Check whether it is frozen, overloaded or cut off.{rest}"),
+            ),
+            _ => self.add(
+                severity,
+                format!("{name} is not responding: {why}."),
+                format!("Start it, or check its log for the cause.{rest}"),
+            ),
         }
-        self.add(
-            severity,
-            format!("{name} is not responding: {why}."),
-            format!("Start it, or check its log for the cause.{rest}"),
-        );
     }
 
     pub(super) fn server(&mut self, name: &str, status: &ServerStatus) {
@@ -144,7 +151,7 @@ impl FindingList {
             self.low_disk(name, disk);
         }
         self.deleted_files(name, status);
-        self.refusals(name, status.recent_refusals);
+        self.refusals(name, status.symptoms.recent_refusals);
         if is_stalled(status) {
             self.stall(name, status);
         } else if has_slow_disk(status) {
@@ -181,24 +188,24 @@ impl FindingList {
     }
 
     fn deleted_files(&mut self, name: &str, status: &ServerStatus) {
-        if !status.missing_files.is_empty() {
+        if !status.symptoms.missing_files.is_empty() {
             self.add(
                 Severity::Warning,
                 format!(
                     "{name} lacks data files: {}.",
-                    status.missing_files.join(", ")
+                    status.symptoms.missing_files.join(", ")
                 ),
                 "Keep it running: it replaces them from memory. Stop the job that deletes files \
                  in its directories.",
             );
         }
-        if !status.replaced_files.is_empty() {
+        if !status.symptoms.replaced_files.is_empty() {
             self.add(
                 Severity::Warning,
                 format!(
                     "Another program has deleted data files of {name}, which has replaced \
                      them: {}.",
-                    status.replaced_files.join(", ")
+                    status.symptoms.replaced_files.join(", ")
                 ),
                 "Stop that clean-up job; Falconer removes its own old files. See \
                  docs/operating/recover-from-disaster.md#deleted-files.",
@@ -213,11 +220,11 @@ impl FindingList {
         } else {
             Severity::Warning
         };
-        let what = if status.log_wait_ms >= STALL_MS {
-            let seconds = status.log_wait_ms / 1000;
+        let what = if status.symptoms.log_wait_ms >= STALL_MS {
+            let seconds = status.symptoms.log_wait_ms / 1000;
             format!("The disk of {name} has stalled: a log write has waited for {seconds} s.")
         } else {
-            let seconds = status.loop_wait_ms / 1000;
+            let seconds = status.symptoms.loop_wait_ms / 1000;
             format!("A thread of {name} has stalled for {seconds} s.")
         };
         self.add(

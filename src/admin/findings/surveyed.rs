@@ -1,7 +1,9 @@
 //! What is known about one server of an ensemble.
 
+use crate::obstacles::startup_progress;
 use crate::status::ServerStatus;
 use serde::Serialize;
+use std::fmt;
 
 /// The result of querying one server for its status.
 #[derive(Clone, PartialEq, Debug, Serialize)]
@@ -14,16 +16,67 @@ pub struct SurveyedServer {
     pub status: Option<ServerStatus>,
     /// The reason `status` is missing.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub error: Option<String>,
+    pub error: Option<SurveyError>,
 }
 
-/// The start of [`SurveyedServer::error`] for a server that may be running.
-#[doc(hidden)]
-pub const STATUS_UNKNOWN: &str = "status unknown";
+/// Why a server's status is missing. JSON has only the text.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum SurveyError {
+    Refused,
+    TimedOut,
+    /// The port accepts the connection, but sends nothing.
+    Closed,
+    /// The server runs, but the TLS settings of the two sides do not match.
+    Tls(String),
+    /// The client port is not open yet. Holds the response of `/readyz`.
+    Loading(String),
+    /// The server may be running, but could not be asked.
+    Unknown(String),
+    Other(String),
+}
 
-/// The [`SurveyedServer::error`] for a port that accepts the connection, but sends nothing.
-#[doc(hidden)]
-pub const CONNECTION_CLOSED: &str = "the server closed the connection";
+impl SurveyError {
+    /// Classifies the error of the released `SurveyedServer`, which has only the text.
+    pub(crate) fn from_released_text(text: String) -> SurveyError {
+        if text.starts_with("status unknown") {
+            SurveyError::Unknown(text)
+        } else if startup_progress(&text).is_some() {
+            SurveyError::Loading(text)
+        } else if ["TLS", "certificate", "cipher"]
+            .iter()
+            .any(|word| text.contains(word))
+        {
+            SurveyError::Tls(text)
+        } else if text == SurveyError::Closed.as_str() {
+            SurveyError::Closed
+        } else {
+            SurveyError::Other(text)
+        }
+    }
+
+    pub fn as_str(&self) -> &str {
+        match self {
+            Self::Refused => "connection refused",
+            Self::TimedOut => "timed out",
+            Self::Closed => "the server closed the connection",
+            Self::Tls(text) | Self::Loading(text) | Self::Unknown(text) | Self::Other(text) => text,
+        }
+    }
+}
+
+impl fmt::Display for SurveyError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+impl std::error::Error for SurveyError {}
+
+impl Serialize for SurveyError {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.as_str())
+    }
+}
 
 /// Returns the statuses of the servers that have responded.
 pub(super) fn statuses(servers: &[SurveyedServer]) -> impl Iterator<Item = &ServerStatus> {
@@ -32,14 +85,12 @@ pub(super) fn statuses(servers: &[SurveyedServer]) -> impl Iterator<Item = &Serv
 
 impl SurveyedServer {
     pub(super) fn has_closed_connection(&self) -> bool {
-        self.error.as_deref() == Some(CONNECTION_CLOSED)
+        self.error == Some(SurveyError::Closed)
     }
 
     /// Whether the server could not be asked, as opposed to being down.
     pub fn is_unknown(&self) -> bool {
-        self.error
-            .as_ref()
-            .is_some_and(|error| error.starts_with(STATUS_UNKNOWN))
+        matches!(self.error, Some(SurveyError::Unknown(_)))
     }
 
     pub(super) fn name(&self) -> String {

@@ -84,7 +84,7 @@ fn unresponsive_and_loading_servers_are_reported() {
     let (mut servers, _) = three();
     for seen in &mut servers {
         seen.status = None;
-        seen.error = Some("no answer in time".into());
+        seen.error = Some(SurveyError::TimedOut);
     }
     let found = findings(&servers, &[]);
     assert_eq!(
@@ -95,10 +95,7 @@ fn unresponsive_and_loading_servers_are_reported() {
     let found = findings(alone, &[]);
     assert_eq!(
         (verdict(alone, &found).as_str(), found.len()),
-        (
-            "Server 1 (zk1:2181) is not responding: no answer in time.",
-            1
-        )
+        ("Server 1 (zk1:2181) is not responding: timed out.", 1)
     );
     let mut starting = [server(0, "standalone")];
     status(&mut starting[0]).serving = false;
@@ -114,7 +111,7 @@ fn a_missing_leader_is_the_first_finding() {
     let (mut servers, listed) = three();
     for gone in [1, 2] {
         servers[gone].status = None;
-        servers[gone].error = Some("connection refused".into());
+        servers[gone].error = Some(SurveyError::Refused);
     }
     status(&mut servers[0]).serving = false;
     let found = findings(&servers, &listed);
@@ -220,7 +217,7 @@ fn health_reports_the_most_severe_problem() {
     status(&mut one).serving = false;
     assert_eq!(health(&one, None), "looking for a leader");
     one.status = None;
-    one.error = Some("nothing listens there".into());
+    one.error = Some(SurveyError::Other("nothing listens there".into()));
     assert_eq!(health(&one, None), "nothing listens there");
 }
 
@@ -303,7 +300,7 @@ fn a_rejected_client_is_reported_only_if_it_is_ahead_of_the_leader() {
     let (mut servers, listed) = three();
     status(&mut servers[1]).zxid = 9.into();
     for (zxid, count) in [(9, 0), (10, 1)] {
-        status(&mut servers[0]).future_zxid = Some(zxid.into());
+        status(&mut servers[0]).symptoms.future_zxid = Some(zxid.into());
         assert_eq!(findings(&servers, &listed).len(), count);
     }
 }

@@ -49,7 +49,10 @@ pub fn all(stats: &ServerStats) -> Vec<Metric> {
     list.window("10s", &stats.windows.ten_seconds);
     list.window("1m", &stats.windows.minute);
     if let Some(replication) = &stats.replication {
+        list.elections(replication);
         list.replication(stats, replication);
+    } else {
+        list.elections(&ReplicationStats::default());
     }
     list.0
 }
@@ -184,6 +187,11 @@ impl MetricList {
         for counter in stats.counters.exported() {
             self.counter(counter.name, counter.value, counter.help);
         }
+        self.counter(
+            "connection_revalidate_count",
+            stats.counters.sessions_resumed,
+            "Same as revalidate_count.",
+        );
         for name in ALWAYS_ZERO {
             self.counter(name, 0, COMPATIBILITY);
         }
@@ -247,7 +255,7 @@ impl MetricList {
         self.counter(
             "stale_sessions_expired",
             log.sessions_expired,
-            "Sessions expired by this server as leader.",
+            "Sessions expired by this server.",
         );
     }
 
@@ -526,7 +534,7 @@ impl MetricList {
         }
         self.gauge(
             "falconer_recent_refusals",
-            stats.recent_refusals.total(),
+            stats.symptoms.recent_refusals.total(),
             "Connections, sessions and watches that a limit has refused in the last 30 seconds.",
         );
     }
@@ -596,13 +604,8 @@ impl MetricList {
         );
     }
 
-    fn replication(&mut self, stats: &ServerStats, replication: &ReplicationStats) {
-        let ensemble = stats.settings.ensemble.as_ref();
-        self.gauge(
-            "quorum_size",
-            ensemble.map_or(0, |ensemble| ensemble.voters),
-            "Number of voting members.",
-        );
+    /// As in ZooKeeper, a standalone server has these too. Zabbix's template requires them.
+    fn elections(&mut self, replication: &ReplicationStats) {
         self.add(
             "election_time",
             Median(replication.elections.clone()),
@@ -617,6 +620,20 @@ impl MetricList {
             "looking_count",
             replication.lookings,
             "Times this server entered the looking state.",
+        );
+        self.counter(
+            "diff_count",
+            replication.diff_syncs,
+            "Servers synchronized from this server's log, without a snapshot.",
+        );
+    }
+
+    fn replication(&mut self, stats: &ServerStats, replication: &ReplicationStats) {
+        let ensemble = stats.settings.ensemble.as_ref();
+        self.gauge(
+            "quorum_size",
+            ensemble.map_or(0, |ensemble| ensemble.voters),
+            "Number of voting members.",
         );
         let learners = &replication.learners;
         let count =

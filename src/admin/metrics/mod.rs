@@ -411,7 +411,7 @@ mod tests {
 
     /// Substrings of metric names that describe ZooKeeper's internals: the JVM, queues between its
     /// threads, and latencies measured across two machines' clocks.
-    const JAVA: [&str; 21] = [
+    const JAVA: [&str; 20] = [
         "jvm_",
         "prep_process",
         "sync_process",
@@ -428,7 +428,6 @@ mod tests {
         "startup_",
         "connection_token",
         "cleaner_latency",
-        "diff_count",
         "write_batch_time",
         "propagation_latency",
         "ack_creation_latency",

@@ -30,6 +30,8 @@ pub(super) struct ZabContext {
     pub voters: VoterConfig,
     pub outbox: Outbox,
     pub transitions: Transitions,
+    /// Number of learners that were synchronized from the log, for the metrics.
+    pub diff_syncs: u64,
     /// Set once the leader turns out to lack committed writes of this server, which then takes no
     /// further part.
     pub conflict: Option<HistoryConflict>,
@@ -92,6 +94,7 @@ impl ZabContext {
             voters,
             outbox: Outbox::default(),
             transitions: Transitions::default(),
+            diff_syncs: 0,
             conflict: None,
             has_left: false,
             rng: config.seed,

@@ -187,6 +187,12 @@ impl Zab {
         self.role.learners()?.oldest_snapshot_sent()
     }
 
+    /// Returns how often this server has synchronized a learner without a snapshot.
+    #[doc(hidden)]
+    pub fn diff_syncs(&self) -> u64 {
+        self.cx.diff_syncs
+    }
+
     /// Whether the log is being repaired.
     pub fn is_repairing(&self) -> bool {
         self.role.repair().is_some()

@@ -14,7 +14,8 @@ use crate::admin::status::{AdminListener, DiskUsage, MemoryUsage, ServerStatus};
 use crate::admin::top::{LoadSample, Slow, StageLatencies, TopTracker};
 use crate::admin::{
     CertificateStatus, HostInfo, LastSnapshot, Latency, MemoryParts, ReportedSettings,
-    ResourceStats, ServerMode, ServerStats, StatsListings, fourletter, keeper, membership,
+    ResourceStats, ServerMode, ServerStats, StatsListings, Symptoms, fourletter, keeper,
+    membership,
 };
 use crate::audit::AuditLog;
 use crate::config::{AdminSection, Settings};
@@ -377,7 +378,6 @@ impl AdminHandler {
             watch_count: sum(|r| r.watches),
             data_watches: sum(|r| r.data_watches),
             counters,
-            recent_refusals: self.refusals.recent(&counters),
             identities: reports
                 .iter()
                 .flat_map(|r| r.identities.iter().cloned())
@@ -386,13 +386,16 @@ impl AdminHandler {
                 .iter()
                 .flat_map(|r| r.internal_sessions.iter().copied())
                 .collect(),
-            log_wait_ms: pipeline.log_wait_ms,
-            loop_wait_ms: self.server.silent_ms(),
+            symptoms: Symptoms {
+                recent_refusals: self.refusals.recent(&counters),
+                log_wait_ms: pipeline.log_wait_ms,
+                loop_wait_ms: self.server.silent_ms(),
+                missing_files: file_names(&deleted.missing),
+                replaced_files: file_names(&deleted.replaced),
+                future_zxid: reports.iter().filter_map(|r| r.stats.future_zxid).max(),
+            },
             snapshots_failed: pipeline.snapshots_failed,
             problems: self.health.problems(),
-            missing_files: file_names(&deleted.missing),
-            replaced_files: file_names(&deleted.replaced),
-            future_zxid: reports.iter().filter_map(|r| r.stats.future_zxid).max(),
             unparsed_bytes: sum(|r| r.stats.unparsed_bytes),
             queued_bytes: sum(|r| r.stats.queued_bytes),
             response_sizes,

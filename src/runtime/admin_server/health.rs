@@ -4,7 +4,7 @@
 //! the admin thread, which must not wait for peers: the first queries them, and the second evaluates.
 
 use super::peer_query::PeerQuery;
-use crate::admin::findings::{Finding, Severity, SurveyedServer};
+use crate::admin::findings::{Finding, Severity, SurveyError, SurveyedServer};
 use crate::admin::fourletter::STATUS;
 use crate::admin::report::EnsembleReport;
 use crate::admin::status::ServerStatus;
@@ -114,7 +114,7 @@ fn surveyed(id: u16, address: &str, status: Result<ServerStatus, String>) -> Sur
     SurveyedServer {
         id,
         address: address.into(),
-        error: status.as_ref().err().cloned(),
+        error: status.as_ref().err().cloned().map(SurveyError::Other),
         status: status.ok(),
     }
 }

@@ -21,7 +21,7 @@ impl Survey {
             id: own.id,
             address: own.address,
             status: own.status.map(Into::into),
-            error: own.error,
+            error: own.error.map(|error| error.to_string()),
         };
         Survey {
             servers: report.servers.into_iter().map(released).collect(),

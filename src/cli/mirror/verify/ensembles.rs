@@ -7,7 +7,7 @@ use crate::mirror::endpoint::MirrorEndpoint;
 use crate::mirror::wrapped_counters::{Answer, WRAP, ask};
 use crate::terminal::ensemble_prompt::describe_ensemble;
 use falconer_client::address::split_chroot;
-use falconer_runtime::admin::findings::SurveyedServer;
+use falconer_runtime::admin::findings::{SurveyError, SurveyedServer};
 use falconer_runtime::admin::status::ServerStatus;
 use falconer_runtime::survey::{self, SurveyOptions};
 use falconer_wire::code::Code;
@@ -83,7 +83,7 @@ impl Ensemble {
                       }: &SurveyedServer| match status {
             None => Some(format!(
                 "server {id} ({address}) does not respond: {}",
-                error.as_deref().unwrap_or_default()
+                error.as_ref().map_or("", SurveyError::as_str)
             )),
             Some(status) if status.cluster_id != *history => {
                 Some(format!("server {id} ({address}) holds another copy"))

@@ -342,6 +342,7 @@ impl Learners {
             SyncPlan::Snap => return self.start_snapshot(cx, peer),
         }
 
+        cx.diff_syncs += 1;
         cx.outbox.send(
             peer,
             &PeerMessage::SyncStart {

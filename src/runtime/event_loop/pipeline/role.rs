@@ -267,6 +267,7 @@ impl PipelineDriver {
             barriers_waiting: barriers_waiting as u64,
             elections: self.role_tracker.elections.clone(),
             lookings: self.role_tracker.lookings,
+            diff_syncs: zab.diff_syncs(),
             syncs: self.role_tracker.syncs.clone(),
             learners: learners.iter().map(learner_status).collect(),
         })
