@@ -86,3 +86,11 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 2m
         exp_samples: [{ labels: '{alertname="FalconerSplitBrain"}', value: 1 }]
+  - name: a failed scrape does not delay a page
+    interval: 15s
+    input_series:
+      - { series: 'falconer_serving{job="falconer",instance="a"}', values: "1x3 stale 1x4" }
+      - { series: 'falconer_recent_refusals{job="falconer",instance="a"}', values: "5x3 stale 5x4" }
+      - { series: 'falconer_problems{job="falconer",instance="a",state="outage"}', values: "1x3 stale 1x4" }
+    promql_expr_test:
+      - { expr: *pages, eval_time: 1m, exp_samples: [{ labels: "{}", value: 2 }] }
