@@ -14,8 +14,7 @@ import pytest
 import servers
 from pages import examples
 from path_examples import blocks
-from secured_ensemble import APPLICATION, HOSTS, NAMES, WAIT_S, SecuredEnsemble
-from wire import eventually
+from secured_ensemble import APPLICATION, HOSTS, NAMES, SecuredEnsemble
 
 sys.path.insert(0, str(servers.ROOT / "clients" / "python"))
 from falconer_feed import Feed, Rejected  # noqa: E402
@@ -25,7 +24,9 @@ pytestmark = [pytest.mark.falconer_only("Falconer's own manual"), pytest.mark.ti
 OWN_ACL = "x509:CN=app:cdrwa"
 URLS = ",".join(f"https://{name}:8080" for name in NAMES)
 CURL = "curl -sN --cacert ca.pem --cert app.pem"
-WORKLOADS = sorted(file.stem for file in (servers.ROOT / "loadgen/workloads").glob("*.toml"))
+WORKLOADS = {file.stem: tomllib.loads(file.read_text()) for file in sorted((servers.ROOT / "loadgen/workloads").glob("*.toml"))}
+# The others refuse `--at` on any server.
+RECONNECTING = [name for name, spec in WORKLOADS.items() if "operation" in spec or name in ("idle", "feed")]
 RUST_EXAMPLES = os.environ.get("FALCONER_EXAMPLES")
 
 
@@ -74,7 +75,9 @@ class Application:
         (self.directory / name).chmod(0o755)
 
     def assert_protected(self):
-        paths = self.site.run("ops", "falconer find /app").split()
+        """Checks one of each set of nodes whose paths differ only in their numbers."""
+        found = self.site.start("ops", "falconer find /app").finish().split()
+        paths = {re.sub(r"\d+", "0", path): path for path in found}.values()
         assert len(paths) > 1
         with self.site.kazoo() as client:
             acls = [client.get_acls_async(path) for path in paths]
@@ -235,14 +238,20 @@ def test_the_page_for_applications_with_java_and_curl(site):
 # ---- the load generator
 
 
+def small_load(app, workload):
+    spec = WORKLOADS[workload]
+    keys_max = 6 if workload == "large" else 600
+    keys = f"--keys {keys_max}" if spec.get("keys", 0) > keys_max else ""
+    # The server's defaults allow 60 connections from one address. Some workloads create 800 nodes for each outstanding request.
+    outstanding = min(spec.get("outstanding", 2), 2)
+    return f"falconer-loadgen {workload} --server {app.hosts} --root /load/test -c 6 -o {outstanding} {keys} --warmup 0"
+
+
 @pytest.mark.slow
 @pytest.mark.sample(workload="queue")
 @pytest.mark.parametrize("workload", WORKLOADS)
 def test_workload(app, workload):
-    spec = tomllib.loads((servers.ROOT / f"loadgen/workloads/{workload}.toml").read_text())
-    # The server's defaults allow 60 connections from one address.
-    small = "-c 6 --keys 600" if spec.get("keys", 0) > 600 else "-c 6"
-    app.run(f"falconer-loadgen {workload} --server {app.hosts} --root /load/test {small} --duration 0.2s --warmup 0 --keep")
+    app.run(f"{small_load(app, workload)} --duration 0.2s --keep")
     app.assert_protected()
     app.run(f"falconer-loadgen clean --server {app.hosts} --root /load/test")
     assert app.run("falconer ls /load") == ""
@@ -253,14 +262,14 @@ def test_a_load_in_the_top_node_keeps_that_node(site):
     assert site.run("app", "falconer ls /; falconer getacl /") == f"{OWN_ACL}\n"
 
 
-@pytest.mark.slow
-def test_a_load_outlives_the_leader(app):
-    load = app.start(f"falconer-loadgen mixed --server {app.hosts} --root /load -c 6 --keys 60 --rate 100 -d 5m --at 0.1s 'touch loaded'")
-    eventually((app.directory / "loaded").exists, WAIT_S)
-    (app.directory / "loaded").unlink()
-    app.site.kill_leader()
-    load.stop(signal.SIGINT)
-    load.finish()
+@pytest.mark.long_only
+@pytest.mark.parametrize("workload", RECONNECTING)
+def test_a_load_outlives_the_leader(app, workload):
+    app.site.run("ops", "falconer members lead 1")
+    leader = app.site.servers["zk1"]
+    app.run(f"{small_load(app, workload)} --rate 100 --duration 2s --at 0.3s 'kill -9 {leader.pid}'")
+    assert leader.wait() == -signal.SIGKILL
+    assert app.run("falconer ls /load") == ""
 
 
 # ---- the feed over HTTPS

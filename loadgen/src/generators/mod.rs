@@ -94,7 +94,7 @@ pub(crate) fn run(
     let cleanup = if plan.load.keep {
         Ok(0)
     } else {
-        remove_root(plan.target)
+        remove_root(&plan.survivors())
     };
     result.and_then(|report| cleanup.map(|_| report))
 }

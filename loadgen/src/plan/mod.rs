@@ -15,6 +15,7 @@ use crate::coordinator::{
     PhaseEnd, Phases, RunError, RunHooks, RunMeasurements, RunStep, SecondStats, run,
 };
 use crate::description::starting_tree;
+use crate::output::warn;
 use crate::pace::Pace;
 use crate::process::ProcessMonitor;
 use crate::progress::ProgressDisplay;
@@ -290,6 +291,26 @@ impl<'a> RunPlan<'a> {
         self.load.reconnect || !self.actions.is_empty() || self.spec.herd_ms > 0
     }
 
+    /// Returns the target without the servers that the run has left down.
+    pub(crate) fn survivors(&self) -> TargetArgs {
+        let mut target = self.target.clone();
+        // Without reconnects, a lost server is an error.
+        if !self.reconnects() {
+            return target;
+        }
+
+        target.servers.retain(|server| {
+            ControlClient::connect(server, &target.security, target.reply_timeout_ms)
+                .and_then(ControlClient::close)
+                .is_ok()
+        });
+        // The caller's own attempt then reports the cause.
+        if target.servers.is_empty() {
+            return self.target.clone();
+        }
+        target
+    }
+
     /// Performs the run, including setup and cleanup.
     pub(crate) fn execute(&self, observer: &mut RunObserver<'_>) -> Result<RunResult, PlanError> {
         if self.reconnects()
@@ -313,7 +334,7 @@ impl<'a> RunPlan<'a> {
         let result = self.run_load(observer);
         if !self.load.keep {
             // A failed run reports its own error rather than a cleanup error.
-            let cleanup = remove_root(self.target);
+            let cleanup = remove_root(&self.survivors());
             if result.is_ok() {
                 cleanup?;
             }
@@ -722,12 +743,25 @@ impl<'a> RunPlan<'a> {
         if ledger.is_empty() {
             return Ok(None);
         }
+
+        let servers = self.survivors().servers;
+        for server in &self.target.servers {
+            if !servers.iter().any(|up| up.address == server.address) {
+                warn(format!(
+                    "the final check skips {server}, which is not serving"
+                ));
+            }
+        }
+
         // At least one connection checks each server.
-        let connections = PIPELINED.0.max(self.target.servers.len() as u32);
+        let connections = PIPELINED.0.max(servers.len() as u32);
         let parts = self.load.threads.min(connections);
         let ledgers = ledger.split(parts as usize).into_iter().enumerate();
         let worker = |(part, ledger)| {
-            let settings = self.worker_settings((part as u32, parts), connections, PIPELINED.1);
+            let settings = WorkerSettings {
+                servers: servers.clone(),
+                ..self.worker_settings((part as u32, parts), connections, PIPELINED.1)
+            };
             (
                 settings,
                 FinalCheck::new(self.paths(), self.spec.size.clone(), ledger),
