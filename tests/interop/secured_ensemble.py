@@ -104,6 +104,13 @@ class SecuredEnsemble:
         self.app_variables = blocks(APPLICATION)[0].text
         return self
 
+    def add_machine(self, name):
+        """Prepares a further server with the files of zk1 and its own certificate."""
+        shutil.copytree(self.file("zk1", "etc"), self.file(name, "etc"))
+        self.run("ops", f"falconer certs add {name} --host {name}; scp certs/{name}.pem {name}:/etc/falconer/server.pem")
+        self.run(name, f"sed -i '/host =/!s/zk1/{name}/; s/server.id = 1/server.id = {name[-1]}/' /etc/falconer/falconer.toml")
+        self.servers[name] = servers.Server(home=self.file(name), flags=["--shards", "1"], apache=False)
+
     def equip_application(self):
         self.run("ops", "cp certs/ca.pem certs/app.pem ../app/")
 
@@ -122,8 +129,8 @@ class SecuredEnsemble:
     def file(self, machine, path=""):
         return self.home / self.adapt(machine) / self.adapt(path)
 
-    def edit_configurations(self, edit):
-        for name in NAMES:
+    def edit_configurations(self, edit, names=NAMES):
+        for name in names:
             file = self.file(name, "/etc/falconer/falconer.toml")
             file.write_text(edit(file.read_text()))
 

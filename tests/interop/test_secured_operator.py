@@ -4,15 +4,23 @@ import contextlib
 import json
 import re
 
+import procedures
 import pytest
 import servers
+import takeover
+from drills import MOVE_ASIDE, RESTORE
+from kazoo.exceptions import NoAuthError
+from old_leader import held_leader
 from pages import examples
 from path_examples import blocks
 from secured_ensemble import DEPLOY, NAMES, SECURE, WAIT_S, SecuredEnsemble
+from sessions import end, kazoo_client
 from wire import eventually
 
 pytestmark = [pytest.mark.falconer_only("Falconer's own manual"), pytest.mark.time_limit(300)]
 
+SECURED = pytest.mark.long_only(part="secured")
+CONFIG = "/etc/falconer/falconer.toml"
 ROTATE = "docs/operating/rotate-secrets.md"
 CA = "openssl ca -config ca.conf -cert certs/ca.pem -keyfile certs/ca.key"
 CA_CONFIG = "[ca]\ndefault_ca=it\n[it]\ndatabase=index\ncrlnumber=number\ndefault_md=sha256\ndefault_crl_days=9\n"
@@ -173,3 +181,255 @@ def test_the_commands_of_the_operating_pages(site):
     site.run("zk3", "systemctl stop falconer; rm -r /var/lib/falconer; systemctl start falconer")
     site.run("ops", "until falconer status --ready --server zk3:2281; do sleep 1; done; falconer members lead 3")
     assert site.leader() == "zk3"
+
+
+def printed(page, start):
+    """Returns the first command of an operating page that begins with `start`."""
+    text = (servers.ROOT / f"docs/operating/{page}.md").read_text()
+    return re.search(rf"(?:    |\$ |`)({re.escape(start)}[^`\n]*)", text)[1]
+
+
+def stop_all(site):
+    for name in NAMES:
+        site.run(name, "systemctl stop falconer")
+
+
+def add_settings(site, lines):
+    site.edit_configurations(lambda text: f"{text}{lines}\n")
+    site.restart_in_turn()
+
+
+def wait_for_voters(client, ids):
+    def voters():
+        config = client.retry(client.get, "/zookeeper/config")[0].decode()
+        return [int(voter) for voter in re.findall(r"server\.(\d)=\S*:participant", config)]
+
+    eventually(lambda: voters() == ids, WAIT_S, 0.2, voters)
+
+
+@SECURED
+def test_the_audit_log_names_the_application_and_the_operator(site):
+    log = site.file("ops", "audit.log")
+    add_settings(site, f'audit.enabled = true\naudit.file = "{log}"')
+    site.run("ops", "falconer create /other secret x509:CN=other:cdrwa; falconer backup all.backup; falconer log-level info")
+    with site.kazoo() as client:
+        client.set("/app/db", b"secret")
+        with pytest.raises(NoAuthError):
+            client.get("/other")
+
+    def wait_for_line(pattern):
+        eventually(lambda: log.exists() and re.search(pattern, log.read_text()), WAIT_S, 0.2, log.read_text)
+
+    for pattern in ("CN=ops.*=create", "super.*=backup", "super.*=setLogFilter", "CN=app.*=setData.*success", "CN=app.*/other.*failure"):
+        wait_for_line(pattern)
+    assert "secret" not in log.read_text()
+    assert site.file("ops", "super.password").read_text().strip() not in log.read_text()
+
+    log.rename(log.with_suffix(".1"))
+    site.run("app", "until [ -e ../ops/audit.log ]; do falconer set /db rotated; sleep 0.2; done; falconer delete /db")
+    wait_for_line("CN=app.*=delete")
+
+
+# ---- membership
+
+
+def start_fourth_server(site, listed_on):
+    entry = site.adapt('{ id = 4, host = "zk4", peer_port = 2888 },')
+    site.add_machine("zk4")
+    site.edit_configurations(lambda text: text.replace("\n]", f"\n{entry}\n]"), listed_on)
+    site.run("zk4", "systemctl start falconer")
+
+
+@SECURED
+def test_edited_lists_grow_and_shrink_the_ensemble(site):
+    with site.kazoo() as client:
+        start_fourth_server(site, [*NAMES, "zk4"])
+        site.restart_in_turn()
+        wait_for_voters(client, [1, 2, 3, 4])
+
+        site.edit_configurations(lambda text: re.sub(r"\{ id = [234].*", "", text), ["zk1"])
+        site.run("zk1", "systemctl restart falconer")
+        confirm = printed("change-membership", "falconer members remove 2 3") + " 4"
+        eventually(lambda: confirm in " ".join(site.attempt("ops", "falconer status")[1].split()), WAIT_S, every_s=0.5)
+        site.run("app", confirm, code=1)
+        site.run("ops", confirm)
+        wait_for_voters(client, [1])
+
+        site.run("ops", "for server in zk2 zk3 zk4; do ssh $server systemctl stop falconer; done")
+        client.retry(client.set, "/app/db", b"alone")
+
+
+@SECURED
+def test_the_members_command_changes_the_ensemble(site):
+    def members(change):
+        return printed("change-membership", f"falconer members {change}").replace(";2181", "").replace(" 5", " 4")
+
+    add_settings(site, "features.reconfig = true")
+    start_fourth_server(site, ["zk4"])
+    changes = {"add '4": [1, 2, 3, 4], "demote": [1, 2, 3], "promote": [1, 2, 3, 4]}
+    with site.kazoo() as client:
+        for change, voters in changes.items():
+            assert "needs the super user" in site.run("app", members(change), code=1)
+            site.run("ops", members(change))
+            wait_for_voters(client, voters)
+
+        site.run("ops", "falconer members remove 4")
+        site.run("ops", members("replace"))
+        wait_for_voters(client, [1, 3, 4])
+        assert b";" not in client.get("/zookeeper/config")[0], "Curator would move to this client port"
+
+        site.run("zk2", "systemctl stop falconer")
+        site.run("zk4", "systemctl restart falconer")
+        site.run("ops", "until falconer status --can-stop 3; do sleep 1; done; ssh zk3 systemctl stop falconer")
+        client.retry(client.set, "/app/db", b"replaced")
+
+
+# ---- disasters
+
+
+def assert_is_recovered(site, client, before):
+    site.wait_until_ready()
+    wait_for_voters(client, [1, 2, 3])
+    assert "3 servers are serving" in site.attempt("ops", procedures.CHECK.replace(":2181", ":2281"))[1]
+    assert client.retry(client.set, "/app/db", b"after", before.version).mzxid > before.mzxid
+    with pytest.raises(NoAuthError):
+        client.create("/outside")
+    site.start_backup()
+
+
+@SECURED
+@pytest.mark.parametrize("reconfig", ["false", "true"])
+def test_the_ensemble_is_rebuilt_from_a_survivor(site, reconfig):
+    add_settings(site, f"features.reconfig = {reconfig}")
+    with site.kazoo() as client:
+        before = client.set("/app/db", b"before")
+        site.run("ops", "falconer sync / --server zk1:2281")
+        stop_all(site)
+        site.run("zk1", procedures.INSPECT)
+        advice = site.run("zk1", procedures.RECOVER)
+        site.run("zk1", procedures.blocks(advice)[0] + "systemctl start falconer")
+
+        site.run("zk2", "systemctl start falconer")
+        assert site.servers["zk2"].wait(WAIT_S) == 3
+        for name in ("zk2", "zk3"):
+            site.run(name, procedures.DISCARD + "systemctl start falconer")
+        if reconfig == "true":
+            site.run("ops", re.search(r"falconer members add [^`\n]*", advice)[0])
+        assert_is_recovered(site, client, before)
+
+
+@SECURED
+def test_a_backup_is_restored_to_stopped_servers(site):
+    with site.kazoo() as client:
+        before = client.set("/app/db", b"before")
+        site.run("ops", "falconer sync /; falconer backup saved; scp saved zk1:saved")
+        stop_all(site)
+        for name in NAMES:
+            site.run(name, MOVE_ASIDE)
+        site.run("zk1", RESTORE.replace("/backup/zk", "saved").replace("zoo.cfg", "falconer.toml"))
+        assert_is_recovered(site, client, before)
+
+
+# ---- migrations
+
+
+@pytest.fixture
+def old():
+    """A ZooKeeper ensemble without TLS that has the node /shop/item."""
+    if not servers.CLASSPATH:
+        pytest.skip("needs ZooKeeper: ZOOKEEPER_CLASSPATH")
+    settings = {"tickTime": 2000, "initLimit": 10, "syncLimit": 5}
+    ensemble = servers.Ensemble(3, settings, apache=True, java_options=takeover.QUICK_JVM).list_client_ports()
+    try:
+        client = kazoo_client(ensemble.start())
+        client.create("/shop/item", b"old", makepath=True)
+        end(client)
+        yield ensemble
+    finally:
+        ensemble.remove()
+
+
+def empty_all(site):
+    for name in NAMES:
+        site.run(name, "systemctl stop falconer; rm -r /var/lib/falconer/*")
+
+
+def change_migrated_item(site):
+    site.wait_until_ready()
+    with site.kazoo() as client:
+        client.sync("/")
+        assert client.get("/shop/item")[0] == b"old"
+        client.set("/shop/item", b"new")
+
+
+def assert_is_rolled_back(old):
+    client = kazoo_client(old)
+    client.sync("/")
+    assert client.get("/shop/item")[0] == b"new"
+    end(client)
+
+
+@SECURED
+def test_a_mirror_moves_an_application_in_and_back(site, old):
+    def mirror(start):
+        command = printed("migrate-by-mirror", start).replace("zk1:2181", old.hosts)
+        site.run("ops", re.sub(r"new1:\d+", "zk1:2281", command) + " --once")
+
+    mirror("falconer mirror zk1")
+    change_migrated_item(site)
+    mirror("falconer mirror new1")
+    assert_is_rolled_back(old)
+
+
+@SECURED
+def test_an_exact_copy_is_restored_and_verified(site, old):
+    def step(start):
+        command = printed("migrate-clickhouse", start).removesuffix("&&").replace("keeper_config.xml", "falconer.toml")
+        return command.replace("keeper1:9181", old.hosts).replace("falconer1:9181", "zk1:2281")
+
+    empty_all(site)
+    site.run("ops", step("falconer mirror keeper1") + "; scp tree.backup zk1:tree.backup")
+    site.run("zk1", step("runuser -u falconer"))
+    site.wait_until_ready()
+    assert "equal" in site.run("ops", step("falconer mirror keeper1:9181/ falconer1"))
+    change_migrated_item(site)
+
+
+@SECURED
+def test_files_are_imported_and_exported(site, old):
+    empty_all(site)
+    procedures.kill_all(old)
+    sources = " ".join(str(server.data_dir) for server in old.servers)
+    command = printed("migrate-by-import", "falconer import zoo.cfg --from").replace("zoo.cfg", CONFIG)
+    for name in NAMES:
+        site.run(name, command.replace("zk1 zk2 zk3", sources))
+    change_migrated_item(site)
+
+    stop_all(site)
+    export = re.sub(r"DIR(\d)", r"../zk\1/falconer", printed("roll-back-to-zookeeper", "falconer export"))
+    for server in old.servers:
+        (server.data_dir / "version-2").rename(server.home / "before-export")
+        site.run("ops", export.replace("/var/lib/zookeeper", str(server.data_dir)))
+    assert_is_rolled_back(old.start())
+
+
+@SECURED
+def test_the_servers_take_over(site, old):
+    def step(verb):
+        return printed("migrate-by-takeover", f"falconer takeover {verb} new.cfg").replace("new.cfg", CONFIG)
+
+    empty_all(site)
+    site.edit_configurations(lambda text: text.replace("plaintext = false", "plaintext = true"))
+    shadow = step("shadow").replace("old.cfg", str(old.servers[0].home / "zoo.cfg"))
+    for name in NAMES:
+        site.servers[name].child = site.start(name, f"exec {shadow}").child
+    eventually(lambda: site.attempt("zk1", step("status"))[0] == 0, WAIT_S, every_s=0.5)
+    site.run("zk1", step("check"))
+
+    for number, server in enumerate(old.servers, 1):
+        site.file("zk1", f"{number}.pid").write_text(str(server.pid))
+    switch = re.sub("'.*'", "'kill -9 $(cat $ID.pid)'", step("switch"))
+    with held_leader(old):
+        site.run("zk1", switch)
+    change_migrated_item(site)
+    assert "too late to roll back" in site.run("zk1", step("abort"), code=1)
