@@ -120,3 +120,9 @@ def test_the_counters_of_a_node_pass_their_limits(make_server):
     server.start()
     assert sorted(client.retry(client.get_children, "/busy")) == list("abcde")
     end(client)
+
+
+def test_a_version_skips_the_one_that_means_any(make_server):
+    client = kazoo_client(migrate(Keeper({b"/busy": 0}, version=-2), make_server))
+    assert client.set("/busy", b"", version=-2).version == 0
+    end(client)

@@ -1,22 +1,31 @@
 """Recovers one ensemble three times, in ways and on dates that a seed chooses. RECOVERY_SEEDS sets the number of seeds."""
 
+import contextlib
 import os
 import random
+import re
 import subprocess
 import time
+from datetime import date
 from pathlib import Path
 
 import drills
 import pytest
+import servers
 import takeover
 from copies import Follower, falconer
-from directories import read, remove, until, wait_for_voters, write
+from directories import read, remove, until, wait_for_service, wait_for_voters, write
 from drills import RECOVER, move_aside, rebuild, rejoin, restore, wait_for_status
+from kazoo.client import KazooClient
+from kazoo.handlers.threading import KazooTimeoutError
+from procedures import assert_tolerates_a_failure, shell
 from sessions import end, kazoo_client
 
 pytestmark = drills.MARKS
 make_ensemble = drills.make_ensemble
 
+EPOCH_JUMP = 4096
+OLD_BINARY = os.environ.get("FALCONER_OTHER_BIN")
 SETTINGS = {**takeover.NEW, "admin.enableServer": "true", "admin.serverPort": 0}
 
 
@@ -161,3 +170,121 @@ def test_a_rebuild_with_the_reported_zxid_lets_rejected_clients_return(make_serv
         assert write_with(client).mzxid > seen > 1 << 60
     finally:
         end(client)
+
+
+def test_the_zxid_of_the_newest_backup_orders_a_restore_of_an_older_one(make_server, tmp_path):
+    server = make_server({"admin.serverPort": 0}).start()
+
+    def restore_on_a_new_disk(backup, options=""):
+        server.kill()
+        remove(server.data_dir)
+        shell(f"{drills.restore_command(tmp_path / backup, server)} {options}", server)
+        server.start()
+
+    for backup in ("oldest", "older"):
+        falconer("backup", tmp_path / backup, "--server", server.hosts)
+        restore_on_a_new_disk(backup)
+    falconer("backup", tmp_path / "newest", "--server", server.hosts)
+
+    client = kazoo_client(server)
+    try:
+        seen = write_with(client).mzxid
+        (zxid,) = re.findall(r"zxid (0x\w+)", shell(f"falconer verify {tmp_path}/newest", server))
+        restore_on_a_new_disk("oldest", f"--after {zxid}")
+        assert write_with(client).mzxid > seen > int(zxid, 16)
+    finally:
+        end(client)
+
+
+@pytest.mark.may_skip("belongs to .ci/long")
+@pytest.mark.skipif(not OLD_BINARY, reason="set FALCONER_OTHER_BIN to release 0.5.0")
+@pytest.mark.parametrize("restores", [2, 3])
+def test_an_upgrade_lets_an_empty_server_join_after_earlier_restores(make_ensemble, monkeypatch, tmp_path, restores):
+    with monkeypatch.context() as old_release:
+        old_release.setattr(servers, "BINARY", Path(OLD_BINARY))
+        ensemble = make_ensemble(**SETTINGS)
+        first, second, empty = ensemble.servers
+        nodes = write(first, "restored")
+        for number in range(restores):
+            backup = tmp_path / f"backup-{number}"
+            subprocess.run([OLD_BINARY, "backup", backup, "--server", first.hosts], check=True)
+            for server in ensemble.servers:
+                server.kill()
+                replace_disk(server)
+                subprocess.run([OLD_BINARY, "restore", backup, server.home / "zoo.cfg"], check=True)
+            ensemble.start()
+
+        empty.terminate()
+        replace_disk(empty)
+        empty.spawn()
+        until(empty.log, lambda: "implausibly high epoch" in empty.log())
+        with pytest.raises(KazooTimeoutError):
+            KazooClient(empty.hosts).start(timeout=10)
+
+    client = kazoo_client(ensemble, timeout_s=20)
+    try:
+        session = client.client_id
+        # The other two are the quorum until the empty server has joined.
+        for server in (empty, first, second):
+            server.terminate()
+            assert read(wait_for_service(server.spawn())) == nodes
+            write_with(client)
+
+        first.terminate()
+        replace_disk(first)
+        began = time.monotonic()
+        assert read(wait_for_service(first.spawn())) == nodes
+        print(f"joined in {time.monotonic() - began:.1f} s, in epoch {write_with(client).mzxid >> 32}")
+        assert client.client_id == session
+    finally:
+        end(client)
+    assert_tolerates_a_failure(ensemble, second, nodes)
+
+
+@pytest.mark.parametrize("limit", [1 << 21, 0xFF0000, 1 << 24], ids=["exact as a float", "below local session ids", "in a session id"])
+def test_elections_carry_the_epoch_across_a_limit(make_ensemble, set_days_ahead, tmp_path, limit):
+    # Before 2026, the clock does not raise the epoch of a restore.
+    set_days_ahead((date(2025, 1, 1) - date.today()).days)
+    ensemble = make_ensemble(**SETTINGS)
+    first = ensemble.servers[0]
+    falconer("backup", tmp_path / "backup", "--server", first.hosts)
+    for server in ensemble.servers:
+        server.kill()
+        replace_disk(server)
+    after = (limit - EPOCH_JUMP - 4) << 32
+    falconer("restore", tmp_path / "backup", first.home / "zoo.cfg", "--new-ensemble", "--after", hex(after))
+    ensemble.start()
+
+    owners = {}
+    epochs = []
+    with contextlib.ExitStack() as cleanup:
+        while not epochs or epochs[-1] <= limit:
+            client = kazoo_client(ensemble, timeout_s=20)
+            cleanup.callback(end, client)
+            path, stat = client.create("/owner-", ephemeral=True, sequence=True, include_data=True)
+            owners[path] = client.client_id[0]
+            epochs.append(stat.czxid >> 32)
+
+            leader = ensemble.leader()
+            leader.kill()
+            leader.spawn()
+            wait_for_voters(ensemble)
+
+        assert epochs[0] < limit and epochs == sorted(set(epochs))
+        assert len(set(owners.values())) == len(owners)
+        assert {path: client.retry(client.exists, path).ephemeralOwner for path in owners} == owners
+    assert_tolerates_a_failure(ensemble, first, set())
+
+
+def test_certificates_are_renewed_under_the_same_ca_after_30_years(set_days_ahead, tmp_path, monkeypatch):
+    days = 30 * 366
+    later = int(time.time()) + days * 86400
+    verify = ["openssl", "verify", "-attime", str(later), "-CAfile", "certs/ca.pem", "certs/app.pem"]
+    monkeypatch.chdir(tmp_path)
+    falconer("certs", "init")
+    falconer("certs", "add", "app")
+    assert b"expired" in subprocess.run(verify, capture_output=True).stderr
+
+    set_days_ahead(days)
+    falconer("certs", "add", "app", "--renew")
+    subprocess.run(verify, check=True)
