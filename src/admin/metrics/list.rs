@@ -37,6 +37,10 @@ const ALWAYS_ZERO: [&str; 11] = [
 pub fn all(stats: &ServerStats) -> Vec<Metric> {
     let mut list = MetricList(Vec::new());
     list.requests_and_tree(stats);
+    // Early, because collectd reads only the first 4 KiB of `mntr`.
+    if let Some(replication) = &stats.replication {
+        list.replication(stats, replication);
+    }
     list.traffic(stats);
     list.log(stats);
     list.times(stats);
@@ -48,12 +52,12 @@ pub fn all(stats: &ServerStats) -> Vec<Metric> {
     list.health(stats);
     list.window("10s", &stats.windows.ten_seconds);
     list.window("1m", &stats.windows.minute);
-    if let Some(replication) = &stats.replication {
-        list.elections(replication);
-        list.replication(stats, replication);
-    } else {
-        list.elections(&ReplicationStats::default());
-    }
+    list.elections(
+        stats
+            .replication
+            .as_ref()
+            .unwrap_or(&ReplicationStats::default()),
+    );
     list.0
 }
 
