@@ -135,10 +135,14 @@ def frozen(victims):
         server.child.send_signal(signal.SIGCONT)
 
 
-@contextlib.contextmanager
 def delayed_log(victims, delay="600s"):
     """Delays the log writes of running servers, which must use epoll."""
-    command = ["strace", "-f", "-qq", "-o", "/dev/null", "-e", "trace=pwritev2", "-e", f"inject=pwritev2:delay_enter={delay}"]
+    return injected(victims, "pwritev2", f"delay_enter={delay}")
+
+
+@contextlib.contextmanager
+def injected(victims, calls, fault):
+    command = ["strace", "-f", "-qq", "-o", "/dev/null", "-e", f"trace={calls}", "-e", f"inject={calls}:{fault}"]
     with subprocess.Popen([*command, *(f"--attach={server.pid}" for server in victims)]) as strace:
         try:
             yield

@@ -103,7 +103,9 @@ def check(incident):
             rule = eventually(alert_while_clients_try, 60 + 600 / SPEEDUP, 2)
             if incident.works:
                 eventually(lambda: client_works(site), 60, 1)
+                assert " is ready." in site.falconer("status", "--ready", "--timeout=3s").stdout
             else:
+                print(f"{rule['name']} was firing after {time.time() - began:.0f} s")
                 assert not client_works(site)
                 pending_after_s = datetime.fromisoformat(rule["alerts"][0]["activeAt"]).timestamp() - began
                 assert rule["labels"]["severity"] == "critical"
@@ -111,11 +113,34 @@ def check(incident):
             eventually(lambda: re.search(incident.status, str(site.status()["findings"])), 30, 1)
             if any(server.alive() for server in site.servers):
                 eventually(lambda: "health check failed" in site.logs(), 30, 1)
+            if rule["duration"] * SPEEDUP >= PAGE_WITHIN_S:
+                replay(site, prometheus, rule)
 
         site.await_health()
         assert client_works(site)
         eventually(lambda: is_calm(prometheus), 60, 1)
         assert re.search(incident.log, site.logs())
+
+
+def replay(site, prometheus, rule):
+    """Repeats the gauges that were recorded since the alert's condition began, and expects the rule to fire with its real duration."""
+    began = datetime.fromisoformat(rule["alerts"][0]["activeAt"]).timestamp()
+    gauges = '{__name__=~"up|falconer_(serving|problems|certificate_.*)"}'
+    recorded = prometheus.get("query_range", query=gauges, start=began, end=time.time(), step="2s")["result"]
+    inputs = [{"series": selector(series), "values": " ".join([value for _, value in series["values"]] * 30)} for series in recorded]
+    silence = f'absent(ALERTS{{alertname="{rule["name"]}",alertstate="firing"}})'
+    assert_empty(site, inputs, silence, f"{round(rule['duration'] * SPEEDUP)}s")
+
+
+def assert_empty(site, inputs, query, after):
+    """Runs our rules on series with a sample every 30 s, and then the query."""
+    test = {"interval": "30s", "input_series": inputs, "promql_expr_test": [{"expr": query, "eval_time": after, "exp_samples": []}]}
+    (site.home / "replay.yml").write_text(json.dumps({"rule_files": [str(RULES)], "evaluation_interval": "30s", "tests": [test]}))
+    subprocess.run(["promtool", "test", "rules", site.home / "replay.yml"], check=True)
+
+
+def selector(series):
+    return "{" + ",".join(f"{name}={json.dumps(value)}" for name, value in series["metric"].items()) + "}"
 
 
 def test_routine_work_and_an_idle_hour_fire_no_alert():
@@ -134,18 +159,11 @@ def test_routine_work_and_an_idle_hour_fire_no_alert():
         assert prometheus.values('count_over_time(ALERTS{alertstate="firing"}[1h])') == []
 
         recorded = prometheus.get("query", query='{job="falconer",__name__!~"ALERTS.*"}[30s]')["result"]
-        hour = {
-            "interval": "30s",
-            "input_series": [continued(series) for series in recorded],
-            "promql_expr_test": [{"expr": "count_over_time(ALERTS[1h])", "eval_time": "1h", "exp_samples": []}],
-        }
-        (site.home / "idle.yml").write_text(json.dumps({"rule_files": [str(RULES)], "tests": [hour]}))
-        subprocess.run(["promtool", "test", "rules", site.home / "idle.yml"], check=True)
+        assert_empty(site, [continued(series) for series in recorded], "count_over_time(ALERTS[1h])", "1h")
 
 
 def continued(series):
     """Continues 30 recorded seconds for an hour. Sizes stay as they are, and other values keep their slope."""
-    labels = ",".join(f"{name}={json.dumps(value)}" for name, value in series["metric"].items())
     first, last = float(series["values"][0][1]), float(series["values"][-1][1])
     step = 0 if series["metric"]["__name__"].endswith("_bytes") else last - first
-    return {"series": f"{{{labels}}}", "values": f"{last:f}{step:+f}x120"}
+    return {"series": selector(series), "values": f"{last:f}{step:+f}x120"}

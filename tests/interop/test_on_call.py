@@ -1,17 +1,17 @@
 """What `status`, `top`, `sessions`, `history` and the log tell an on-call engineer."""
 
-import itertools
+import contextlib
 import json
 import re
+import subprocess
 import time
 import urllib.request
 
 import pytest
 import servers
 import wire
-from on_call import Site, frozen
+from on_call import Site, frozen, killed
 from sessions import end, kazoo_client
-from slow_links import Proxy, Speed
 from wire import eventually
 
 pytestmark = pytest.mark.falconer_only("these are Falconer's own tools")
@@ -35,21 +35,40 @@ def records(site, *words):
     return [json.loads(line) for line in site.falconer(*words, "--json").stdout.splitlines()]
 
 
-class RoundRobin(Proxy):
-    def __init__(self, ports):
-        self.ports = itertools.cycle(ports)
-        super().__init__(0, Speed())
+def haproxy(site, balance):
+    """Returns the address of a load balancer without health checks."""
+    port = servers.free_port()
+    lines = ["global", "maxconn 200", "listen clients", f"bind 127.0.0.1:{port}", f"balance {balance}"]
+    lines += [f"timeout {kind} 1m" for kind in ("connect", "client", "server")]
+    lines += [f"server s{server.port} {server.hosts}" for server in site.servers]
+    (site.home / "haproxy.cfg").write_text("\n".join(lines) + "\n")
+    balancer = site.enter_context(subprocess.Popen(["/usr/sbin/haproxy", "-f", site.home / "haproxy.cfg"]))
+    site.callback(balancer.kill)
+    eventually(lambda: site.falconer("status", "--ready", hosts=f"127.0.0.1:{port}").returncode == 0)
+    return f"127.0.0.1:{port}"
 
-    def connect(self, near):
-        self.target = next(self.ports)
-        super().connect(near)
+
+@pytest.mark.slow
+@pytest.mark.time_limit(300)
+@pytest.mark.parametrize(("fault", "running"), [(contextlib.nullcontext, 3), (killed, 2), (frozen, 2)])
+def test_a_load_balancer_does_not_change_the_verdict(fault, running):
+    with Site() as site:
+        hosts = haproxy(site.start(), "roundrobin")
+        leader = site.servers.index(site.ensemble.leader()) + 1
+        with fault(site.pick("follower")):
+            for _ in range(12):
+                assert sum("status" in server for server in site.status(hosts)["servers"]) == running
+            for _ in range(6):
+                answer = site.falconer("status", f"--can-stop={leader}", "--timeout=3s", hosts=hosts).stdout
+                assert ("form a quorum" if running == 3 else "voters are not ready") in answer
 
 
-def test_a_load_balancer_does_not_change_the_verdict(site):
-    balancer = RoundRobin([server.port for server in site.servers])
-    site.callback(balancer.close)
+@pytest.mark.slow
+def test_top_counts_no_server_twice_behind_a_load_balancer(site):
+    hosts = haproxy(site, "random")
     for _ in range(12):
-        assert ["status" in server for server in site.status(f"127.0.0.1:{balancer.port}")["servers"]] == [True] * 3
+        counted = [thread["server"] for thread in json.loads(site.falconer("top", "--json", hosts=hosts).stdout)["threads"]]
+        assert counted and len(counted) == len(set(counted))
 
 
 def test_the_stop_check_says_that_it_could_not_connect(site):
@@ -66,10 +85,27 @@ def test_an_expiry_is_logged_and_told_apart_from_a_close(site):
     silent.create("/lock", flags=1)
     silent.close()
 
-    line = rf"session expired.* session={silent.hello.session:#x} address=127.0.0.1"
-    eventually(lambda: all(re.search(line, server.log()) for server in (follower, *site.pick("leader"))))
-    assert site.logs().count("session expired") == 2
+    fields = f"session={silent.hello.session:#x} address=127.0.0.1"
+    eventually(lambda: re.search(f"session expired.* {fields}", site.logs()) and f"lost its session {fields}" in follower.log())
+    assert site.logs().count("session expired") == site.logs().count("lost its session") == 1
     eventually(lambda: [change.get("cause") for change in records(site, "history", "/lock")] == [None, "closed", None, "expired"])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_local", ["true", "false"])
+def test_an_expiry_names_the_address_of_a_client_that_never_wrote(is_local):
+    with Site() as site:
+        site.configure({"localSessionsEnabled": is_local})
+        [server] = site.start().pick("follower")
+        end(kazoo_client(server))
+        silent = wire.open_session(server.port, timeout_ms=2000)
+        silent.close()
+
+        session = f"session={silent.hello.session:#x}"
+        eventually(lambda: f"lost its session {session} address=127.0.0.1" in server.log())
+        assert re.search(f"session expired.* {session}", site.logs())
+        assert ("local session expired" in server.log()) == (is_local == "true")
+        assert server.log().count("lost its session") == 1
 
 
 def test_sessions_shows_tls_and_identity(site):
@@ -102,6 +138,8 @@ def test_top_finds_the_table_that_multis_write_to(site):
 def test_checks_made_for_zookeeper_and_keeper_find_their_text(site, role, leads):
     [server] = site.pick(role)
     assert f'"server_state" : "{role}"' in get(server, "/commands/stat")
+    # collectd reads no further.
+    assert ("zk_synced_followers\t2" in servers.four_letters(server.port, b"mntr")[:4096]) == bool(leads)
     assert '"error" : null' in get(server, "/commands/ruok")
     assert {
         f"ClickHouseAsyncMetrics_KeeperIsLeader {leads}",
@@ -110,6 +148,32 @@ def test_checks_made_for_zookeeper_and_keeper_find_their_text(site, role, leads)
         "ClickHouseProfileEvents_KeeperCommitsFailed 0",
         "ClickHouseProfileEvents_KeeperSnapshotCreationsFailed 0",
     } <= set(get(server, "/metrics").splitlines())
+
+
+# What Zabbix's template "Zookeeper by HTTP" reads from every server, and from a leader.
+ZABBIX_FIELDS = """approximate_data_size avg_election_time avg_fsynctime avg_latency avg_snapshottime bytes_received_count cnt_election_time
+cnt_fsynctime cnt_snapshottime commit_count connection_drop_count connection_rejected connection_revalidate_count diff_count
+ephemerals_count global_sessions local_sessions looking_count max_file_descriptor_count max_latency min_latency num_alive_connections
+open_file_descriptor_count outstanding_requests packets_received packets_sent revalidate_count server_state snap_count uptime version
+watch_count znode_count"""
+ZABBIX_LEADER_FIELDS = "learners pending_syncs quorum_size synced_followers synced_non_voting_followers synced_observers"
+
+
+def test_zabbix_finds_its_fields_in_every_role(site):
+    def monitor(server):
+        return json.loads(get(server, "/commands/monitor"))
+
+    with Site(1) as alone:
+        [standalone] = alone.start().servers
+        for server in (standalone, *site.servers):
+            assert set(ZABBIX_FIELDS.split()) - set(monitor(server)) == set()
+
+        first = wire.open_session(standalone.port)
+        wire.open_session(standalone.port, session=first.hello.session, password=first.hello.password)
+        assert monitor(standalone)["connection_revalidate_count"] == 1
+
+    leader = monitor(site.ensemble.leader())
+    assert set(ZABBIX_LEADER_FIELDS.split()) <= set(leader) and leader["diff_count"] >= 2
 
 
 def test_the_certificate_metric_follows_the_issuer_that_expires_first(site):
