@@ -21,7 +21,8 @@ def test_promtool_warns_only_about_released_names(request):
     request.addfinalizer(ensemble.remove)
     for server in ensemble.servers:
         server.settings["admin.serverPort"] = servers.free_port()
-    released = set()
+    # ZooKeeper has released these, and dashboards query them.
+    released = {"connection_revalidate_count", "diff_count"}
     for file in servers.ROOT.glob("tests/releases/*/interface.json"):
         for sample in (sample for part in json.loads(file.read_text()).values() for sample in part.get("metrics", ())):
             name = sample.partition("{")[0]
