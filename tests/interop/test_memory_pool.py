@@ -230,8 +230,9 @@ def test_the_largest_consumers_pay(memory_limit, make_server, kazoo, greed):
     del connections
 
 
+@pytest.mark.may_skip("needs root and cgroup v2")
+@pytest.mark.skipif(Path("/sys/fs/cgroup/memory").exists(), reason="cgroup v1 does not count socket buffers")
 def test_unread_responses_do_not_wait_in_the_kernel(memory_limit, make_server):
-    """With cgroup v2, socket buffers count towards the limit."""
     server = make_server(SETTINGS, prefix=memory_limit(512)).start()
     reader = open_session(server, receive_bytes=4096)
     reader.create("/large", VALUE)

@@ -158,7 +158,7 @@ pub(crate) fn welcome(socket: &impl AsFd) -> Option<SocketAddr> {
 
     // The kernel sizes its buffers by the machine's memory, and would take megabytes for each slow
     // reader. Output that waits in the shard instead counts for its connection.
-    if memory::has_cgroup_limit() {
+    if memory::are_sockets_charged() {
         // Some sandboxes lack the option, and the connection works without it.
         let _ = socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
     }

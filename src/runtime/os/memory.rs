@@ -112,8 +112,8 @@ pub(crate) fn anonymous_bytes() -> u64 {
     field("/proc/self/status", "RssAnon:")
 }
 
-pub(crate) fn has_cgroup_limit() -> bool {
-    CGROUP_BYTES.is_some()
+pub(crate) fn are_sockets_charged() -> bool {
+    SOCKETS.is_some()
 }
 
 /// Returns the memory for which the kernel would kill the process: anonymous memory, and the socket
