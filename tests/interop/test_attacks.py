@@ -5,22 +5,27 @@ By default a few quick ones run. ATTACKS=all, as in `.ci/long attacks`, runs all
 fails a test; `benches/latencies attacks` compares how long the others take.
 """
 
+import contextlib
 import json
 import os
+import ssl
 import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 
+import cgroups
 import pytest
 import servers
 import timing
 import wire
 from attacks import ATTACKS, LARGE_STEPS, TLS_ATTACKS
+from test_memory_pool import watch_megabyte
 from test_tls import tls_settings
 
 pytestmark = pytest.mark.falconer_only("ZooKeeper can be held up by most of these")
+memory_limit = cgroups.memory_limit
 
 QUICK = ["checks_under_a_long_list", "reads_behind_a_write_that_makes_them_long", "removals_that_are_refused", "long_multis", "many_watches_at_once"]
 QUICK_WITH_TLS = ["reads_behind_a_write_that_makes_them_long", "requests_byte_by_byte", "a_flood_of_hellos", "half_a_handshake", "renegotiations", "lists_of_many_watches"]
@@ -50,6 +55,13 @@ ADDING_UP = ["large_writes", "a_crowd_with_multis_that_are_not_quite_long", "lar
 IN_AN_ENSEMBLE = [
     "checks_under_a_long_list", "long_identities_with_every_write", "lists_of_repeated_entries", "removals_that_are_refused", "long_multis", "syncs",
     "statistics_of_a_quota_again_and_again", "sessions_that_end_together", "a_subtree_of_a_hundred_thousand_nodes",
+]
+
+# What takes memory outside the tree.
+GREEDY = [
+    "reads_behind_a_write_that_makes_them_long", "replies_that_nobody_reads", "the_same_node_a_thousand_times", "large_writes",
+    "many_watches_at_once", "long_paths_that_are_watched", "requests_that_never_end", "writes_whose_answers_nobody_reads",
+    "a_crowd_that_hears_of_a_long_multi",
 ]
 
 # All unread replies and unfinished requests together, and what the trees of the attacks take.
@@ -110,6 +122,32 @@ def test_nobody_holds_up_the_clients_of_another_server(attack):
         check_attack(attack, "three", leader, one.port, other.port)
     finally:
         ensemble.remove()
+
+
+@pytest.mark.may_skip("needs root")
+@pytest.mark.time_limit(180)
+@pytest.mark.parametrize("way", ["port", "secure"])
+@named(GREEDY if ALL else [])
+def test_the_others_are_served_while_memory_is_short(memory_limit, make_server, attack, way):
+    limit_mib = 256
+    server = make_server(tls_settings(**SETTINGS, maxSessionTimeout=600_000), prefix=memory_limit(limit_mib)).start()
+    port = server.port if way == "port" else wire.SecurePort(server.settings["secureClientPort"])
+
+    def anonymous_mib():
+        return int(Path(f"/proc/{server.pid}/status").read_text().split("RssAnon:")[1].split()[0]) / 1024
+
+    # Each is small, so that closing one does not end the shortage.
+    watchers = []
+    while anonymous_mib() < 0.8 * limit_mib:
+        watchers.append(wire.open_session(server.port, timeout_ms=600_000))
+        watch_megabyte(watchers[-1], 0)
+
+    def attack_until_closed(*arguments):
+        with contextlib.suppress(wire.Closed, ConnectionError, ssl.SSLEOFError):
+            return attack(*arguments)
+
+    watch_attack(attack_until_closed, "/attack", server, port, port)
+    assert server.alive(), server.log()
 
 
 def check_attack(attack, way, server, attacked_port, port):
