@@ -84,7 +84,9 @@ installed_replicas=$(count_installed_servers) || installed_replicas=$REPLICAS
 kept_replicas=$((REPLICAS < installed_replicas ? REPLICAS : installed_replicas))
 use_servers "$kept_replicas"
 
-if ! retry $((REPLICAS < installed_replicas ? settle_seconds : 5)) is_serving "$installed_replicas"; then
+# Servers that Helm saw ready may only be hidden by a DNS cache, which must not skip the checks below.
+wait_seconds=$((REPLICAS < installed_replicas || READY_REPLICAS > 0 ? settle_seconds : 5))
+if ! retry $wait_seconds is_serving "$installed_replicas"; then
     if ((REPLICAS < installed_replicas)) && ! can_shrink_without_quorum; then
         fail "cannot remove servers, because no server is ready" "nothing was changed; first repair the release with replicas=$installed_replicas"
     fi

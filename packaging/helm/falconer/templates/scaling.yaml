@@ -121,6 +121,8 @@ spec:
               value: {{ include "falconer.configuration" . | include "falconer.literal" }}
             - name: HAS_EXTRA_SOURCES
               value: {{ or .Values.extraVolumeMounts .Values.extraEnv .Values.extraEnvFrom | empty | not | quote }}
+            - name: READY_REPLICAS
+              value: {{ dig "status" "readyReplicas" 0 $installed | int | quote }}
             - name: PODS_CHECKSUM
               value: {{ include "falconer.podsChecksum" . | quote }}
             - name: IS_ROLLING
