@@ -1,7 +1,7 @@
 """Compares the capacity of Falconer and ZooKeeper under the same cgroup limit. Needs root and ZOOKEEPER_CLASSPATH.
 
-First runs random crowds. Then doubles each dimension until the server fails, narrows the result, and prints a table. Exits with 1
-if ZooKeeper serves a crowd that Falconer does not.
+First runs random crowds. Then finds each server's limit in each dimension, in steps of about a quarter, and prints a table. Exits
+with 1 if ZooKeeper serves a crowd that Falconer does not.
 """
 
 import argparse
@@ -14,31 +14,38 @@ from crowds import Crowd, failure_of
 
 LARGE = 900_000
 SLOW_LINK = 312_500
+SIZES = [step * 10**power // 10 for power in range(8) for step in (100, 125, 160, 200, 250, 320, 400, 500, 640, 800)]
 
 
 @dataclasses.dataclass(frozen=True)
 class Dimension:
     title: str
-    # The first size to try with 512 MiB, and how often to double it at most.
-    start: int
-    doublings: int
+    # Roughly what Falconer and ZooKeeper serve with 512 MiB. The search starts there, so these affect only its duration.
+    expected: tuple[int, int]
     crowd: Callable[[int], Crowd]
+    # What the clients' machine can generate: its ports, descriptors and socket buffers are limited too.
+    size_max: int = SIZES[-1]
 
 
 DIMENSIONS = {
-    "nodes": Dimension("Nodes of 100 bytes", 400_000, 4, lambda n: Crowd(nodes=n)),
-    "shared": Dimension("Watches, 100 clients on the same paths", 1_000_000, 5, lambda n: Crowd(100, shared_watches=n // 100)),
-    "private": Dimension("Watches, each on its own path", 400_000, 4, lambda n: Crowd(100, private_watches=n // 100)),
-    "failover": Dimension("The same, after a failover", 400_000, 4, lambda n: Crowd(100, private_watches=n // 100, failover=True)),
-    "sessions": Dimension("Connected sessions", 4000, 2, lambda n: Crowd(n)),
-    "writers": Dimension("Clients that write 900 kB at once", 100, 4, lambda n: Crowd(n, value_bytes=LARGE, writes=1)),
-    "readers": Dimension(
-        "Clients that read 8 × 900 kB at 2.5 Mbit/s", 100, 3, lambda n: Crowd(n, value_bytes=LARGE, reads=8, link_bytes_per_s=SLOW_LINK)
+    "nodes": Dimension("Nodes of 100 bytes", (1_600_000, 800_000), lambda n: Crowd(nodes=n)),
+    "shared": Dimension("Watches, 100 clients on the same paths", (10_000_000, 2_000_000), lambda n: Crowd(100, shared_watches=n // 100)),
+    "private": Dimension("Watches, each on its own path", (2_500_000, 1_000_000), lambda n: Crowd(100, private_watches=n // 100)),
+    "failover": Dimension(
+        "The same, after a failover", (2_500_000, 1_000_000), lambda n: Crowd(100, private_watches=n // 100, failover=True)
     ),
-    "pipeline": Dimension("Pipelined reads and writes of 900 kB, each", 100, 3, lambda n: Crowd(value_bytes=LARGE, reads=n, writes=n)),
+    "sessions": Dimension("Connected sessions", (64_000, 32_000), Crowd, size_max=16_000),
+    "writers": Dimension("Clients that write 900 kB at once", (800, 160), lambda n: Crowd(n, value_bytes=LARGE, writes=1), size_max=2000),
+    "readers": Dimension(
+        "Clients that read 8 × 900 kB at 2.5 Mbit/s",
+        (800, 800),
+        lambda n: Crowd(n, value_bytes=LARGE, reads=8, link_bytes_per_s=SLOW_LINK),
+        size_max=800,
+    ),
+    "pipeline": Dimension(
+        "Pipelined reads and writes of 900 kB, each", (2000, 160), lambda n: Crowd(value_bytes=LARGE, reads=n, writes=n), size_max=2000
+    ),
 }
-# One address has no more ports to connect from, and the usual limit on descriptors is not much higher.
-CLIENTS_MAX = 16_000
 
 
 def serves(crowd: Crowd, memory_mib: int, apache: bool) -> bool:
@@ -48,27 +55,21 @@ def serves(crowd: Crowd, memory_mib: int, apache: bool) -> bool:
     return failure is None
 
 
-def capacity(dimension: Dimension, memory_mib: int, bisections: int, apache: bool) -> tuple[int, bool]:
-    """Returns the largest size that was served, and whether a larger one failed."""
-    served = 0
-    for doublings in range(dimension.doublings + 1):
-        size = (dimension.start * memory_mib // 512) << doublings
-        if dimension.crowd(size).clients > CLIENTS_MAX:
-            return served, False
-        if not serves(dimension.crowd(size), memory_mib, apache):
-            break
-        served = size
-    else:
-        return served, False
+def capacity(dimension: Dimension, memory_mib: int, apache: bool) -> tuple[int, bool]:
+    """Returns the largest size that was served, and whether the next one failed."""
+    expected = min(dimension.expected[apache] * memory_mib // 512, dimension.size_max)
+    smaller = [size for size in SIZES if size <= expected]
+    larger = [size for size in SIZES if expected < size <= dimension.size_max]
 
-    failed = size
-    for _ in range(bisections):
-        size = (served + failed) // 2
-        if serves(dimension.crowd(size), memory_mib, apache):
-            served = size
-        else:
-            failed = size
-    return served, True
+    served = next((size for size in reversed(smaller) if serves(dimension.crowd(size), memory_mib, apache)), 0)
+    if served < smaller[-1]:
+        return served, True
+
+    for size in larger:
+        if not serves(dimension.crowd(size), memory_mib, apache):
+            return served, True
+        served = size
+    return served, False
 
 
 def main() -> int:
@@ -77,7 +78,6 @@ def main() -> int:
     parser.add_argument("--seeds", type=int, default=10, help="the number of random crowds")
     parser.add_argument("--first-seed", type=int, default=0)
     parser.add_argument("--dimensions", nargs="*", choices=DIMENSIONS, default=list(DIMENSIONS))
-    parser.add_argument("--bisections", type=int, default=2, help="steps that narrow each result")
     options = parser.parse_args()
     descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (descriptors, descriptors))
@@ -91,7 +91,7 @@ def main() -> int:
 
         print(f"\n| With {memory_mib} MiB | Falconer | ZooKeeper |\n|---|--:|--:|")
         for name in options.dimensions:
-            ours, theirs = (capacity(DIMENSIONS[name], memory_mib, options.bisections, apache) for apache in (False, True))
+            ours, theirs = (capacity(DIMENSIONS[name], memory_mib, apache) for apache in (False, True))
             cells = [f"{size:,}" if has_failed else f"at least {size:,}" for size, has_failed in (ours, theirs)]
             print(f"| {DIMENSIONS[name].title} | {' | '.join(cells)} |", flush=True)
             if ours[0] < theirs[0]:

@@ -6,9 +6,11 @@ A server has served a crowd if no request failed, no connection was lost, it hol
 import asyncio
 import contextlib
 import dataclasses
+import functools
 import itertools
 import logging
 import random
+import re
 import socket
 from collections.abc import AsyncIterator, Iterable, Iterator
 from typing import Any
@@ -25,8 +27,11 @@ SETTINGS = {
 }
 # A server that leaves a client without a response for this long has failed.
 SILENCE_S = 120
-# Nodes per multi, and paths per setWatches.
+# Nodes per parent, and paths per setWatches.
 BATCH = 1000
+# ZooKeeper keeps its last 500 transactions in memory, so larger multis would lower its capacity.
+NODES_PER_MULTI = 50
+MULTIS_IN_FLIGHT = 100
 # Clients that connect or set their watches at the same time.
 AT_ONCE = 32
 # The watches of each kind that are fired, per client.
@@ -82,6 +87,15 @@ def batches(items: Iterable[Any], size: int) -> Iterator[list[Any]]:
     rest = iter(items)
     while batch := list(itertools.islice(rest, size)):
         yield batch
+
+
+def watched_paths(owner: str, numbers: range) -> list[str]:
+    return [f"/watched/{owner}-{number:048}" for number in numbers]
+
+
+@functools.lru_cache(maxsize=1000)
+def watches_record(owner: str, numbers: range) -> bytes:
+    return wire.set_watches_record(0, exist=watched_paths(owner, numbers))
 
 
 class Client:
@@ -147,17 +161,27 @@ class Client:
 
         await asyncio.gather(send(), check())
 
-    async def in_multis(self, ops: Iterable[tuple[int, bytes]]) -> None:
-        for batch in batches(ops, BATCH):
-            await self.call([(wire.MULTI, wire.multi_record(*batch))])
+    async def create(self, paths: Iterable[str], data: bytes = b"") -> None:
+        # Encoding every field of every operation would take longer than the server does.
+        before, after = wire.multi_record((wire.CREATE, wire.create_record("/path", data))).split(wire.string("/path"))
+        after = after.removesuffix(wire.multi_end())
+        ops = (before + len(path).to_bytes(4) + path.encode() + after for path in paths)
 
-    def watched(self, most: int = 1 << 62) -> Iterator[str]:
-        for owner, count in (("all", self.crowd.shared_watches), (str(self.number), self.crowd.private_watches)):
-            yield from (f"/watched/{owner}-{number:048}" for number in range(min(count, most)))
+        multis = ((wire.MULTI, b"".join(batch) + wire.multi_end()) for batch in batches(ops, NODES_PER_MULTI))
+        for requests in batches(multis, MULTIS_IN_FLIGHT):
+            await self.call(requests)
+
+    def watch_counts(self) -> dict[str, int]:
+        return {"all": self.crowd.shared_watches, str(self.number): self.crowd.private_watches}
+
+    def watched(self, most: int) -> Iterator[str]:
+        for owner, count in self.watch_counts().items():
+            yield from watched_paths(owner, range(min(count, most)))
 
     async def set_watches(self) -> None:
-        for paths in batches(self.watched(), BATCH):
-            await self.call([(wire.SET_WATCHES, wire.set_watches_record(0, exist=paths))])
+        for owner, count in self.watch_counts().items():
+            for start in range(0, count, BATCH):
+                await self.call([(wire.SET_WATCHES, watches_record(owner, range(start, min(start + BATCH, count))))])
 
     async def transfer(self, writes: list[bytes]) -> None:
         node = self.number % VALUES
@@ -185,8 +209,8 @@ async def drive(crowd: Crowd, staying: servers.Server, failing: servers.Server) 
         value = random.randbytes(crowd.value_bytes)
         await owner.call([(wire.CREATE, wire.create_record(f"/value-{node}", value)) for node in range(VALUES)])
         await owner.call([(wire.CREATE, wire.create_record(path)) for path in ("/watched", "/nodes")])
-        await owner.in_multis((wire.CREATE, wire.create_record(f"/nodes/{n}")) for n in range(crowd.nodes // BATCH + 1))
-        await owner.in_multis((wire.CREATE, wire.create_record(f"/nodes/{n // BATCH}/{n:010}", bytes(100))) for n in range(crowd.nodes))
+        await owner.create(f"/nodes/{n}" for n in range(crowd.nodes // BATCH + 1))
+        await owner.create((f"/nodes/{n // BATCH}/{n:010}" for n in range(crowd.nodes)), bytes(100))
 
         clients = [Client(crowd, number) for number in range(crowd.clients)]
         await join(clients[::2], failing)
@@ -199,16 +223,31 @@ async def drive(crowd: Crowd, staying: servers.Server, failing: servers.Server) 
         await asyncio.gather(*(client.transfer(writes) for client in clients))
 
         fired = {path for client in clients for path in client.watched(FIRED)}
-        await owner.in_multis((wire.CREATE, wire.create_record(path)) for path in sorted(fired))
+        await owner.create(sorted(fired))
         await asyncio.gather(*(client.renew_fired_watches() for client in clients))
         watches = crowd.clients * (crowd.shared_watches + crowd.private_watches)
         if f"zk_watch_count\t{watches}\n" not in servers.four_letters(staying.port, b"mntr", SILENCE_S):
             raise NotServed("watches are missing")
 
 
+def is_heap_exhausted(server: servers.Server) -> bool:
+    """Returns whether five full collections in a row have freed less than 2% of the heap. The JVM would go on for many minutes."""
+    collections = re.findall(r"Pause Full .* (\d+)M->(\d+)M\((\d+)M\)", server.log())[-5:]
+    return len(collections) == 5 and all(int(before) - int(after) < 0.02 * int(heap) for before, after, heap in collections)
+
+
+async def drive_until_exhausted(crowd: Crowd, staying: servers.Server, failing: servers.Server) -> None:
+    clients = asyncio.create_task(drive(crowd, staying, failing))
+    while not clients.done():
+        if staying.apache and is_heap_exhausted(staying):
+            raise NotServed("the heap is exhausted")
+        await asyncio.wait([clients], timeout=1)
+    clients.result()
+
+
 def failure_of(crowd: Crowd, memory_mib: int, *, apache: bool) -> str | None:
     """Runs the crowd on new servers, and returns what went wrong. Falconer must survive even a crowd that it cannot serve."""
-    java_options = [f"-Xmx{memory_mib * 3 // 4}m", "-XX:+ExitOnOutOfMemoryError"]
+    java_options = [f"-Xmx{memory_mib * 3 // 4}m", "-XX:+ExitOnOutOfMemoryError", "-Xlog:gc"]
     with contextlib.ExitStack() as cleanup:
         prefixes = [cleanup.enter_context(memory_cgroup(memory_mib)) for _ in range(3 if crowd.failover else 1)]
         if crowd.failover:
@@ -224,7 +263,7 @@ def failure_of(crowd: Crowd, memory_mib: int, *, apache: bool) -> str | None:
             leader.start()
 
         try:
-            asyncio.run(drive(crowd, staying, failing))
+            asyncio.run(drive_until_exhausted(crowd, staying, failing))
         except NotServed as error:
             failure = str(error)
         except TimeoutError:
