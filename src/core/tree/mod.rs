@@ -5,7 +5,7 @@
 //! transactions give the same responses. [`TreeView::digest`] verifies this.
 //!
 //! ```text
-//! TreeView ── TreeRoot ── NodeStore ── Trie: keyed hash of the path -> block: stat, name, data
+//! TreeView ── TreeRoot ── NodeStore ── PathIndex: keyed hash of the path -> block: stat, name, data
 //!  │           │           └────────── RecordTable: records of parents and owned nodes ── HeapBTree: names of the children
 //!  │           └───────── SessionStore ── HeapBTree: id -> record ── HeapBTree: numbers of ephemeral nodes
 //!  └── AclLists, Quotas   nodes and sessions live in the Heap; versions share unchanged blocks
@@ -32,6 +32,7 @@ mod ordered;
 pub mod owner;
 mod parents;
 pub mod path;
+mod path_index;
 mod pinned;
 mod preconditions;
 mod prefetch;
@@ -50,7 +51,6 @@ mod table;
 #[cfg(test)]
 mod tests;
 mod totals;
-mod trie;
 mod versions;
 mod view;
 mod walk;
@@ -61,6 +61,7 @@ pub use apply::{ApplyOptions, ApplyOutput, ChangeKind, NodeChange, OpResult};
 #[doc(hidden)]
 pub use flip::BitFlip;
 pub use heap::{PrefaultTask, set_huge_pages, set_prefaulter};
+pub use path_index::TOGETHER as PREFETCHED_TOGETHER;
 pub(crate) use prefetch::TxnPrefetcher;
 pub use quota::{Quota, QuotaValues};
 pub use replay::LogReplayer;
@@ -68,7 +69,6 @@ pub(crate) use resolve::ChangePath;
 pub(crate) use scrub::TreeScrub;
 pub use search::SearchResult;
 pub use session::SessionRecord;
-pub use trie::TOGETHER as PREFETCHED_TOGETHER;
 pub use view::{NodeRef, TreeView};
 pub use walk::TreeDamage;
 

@@ -14,9 +14,9 @@
 use super::block::{NONE, NodeBlock, NodeHeader, is_path};
 use super::heap::{Heap, HeapHandle, HeapRef};
 use super::ordered::{BTreeIter, HeapBTree};
+use super::path_index::{NODE_LINES, PathIndex, TOGETHER};
 use super::table::{RECORD_WORDS, RecordTable};
 use super::totals::SubtreeTotals;
-use super::trie::{NODE_LINES, TOGETHER, Trie};
 use falconer_wire::text;
 use falconer_wire::zxid::Zxid;
 use smallvec::SmallVec;
@@ -140,9 +140,8 @@ pub(super) struct NodeLocation {
 /// version.
 #[derive(Clone, Copy)]
 pub(super) struct NodeStore {
-    index: Trie,
+    index: PathIndex,
     extras: RecordTable,
-    len: u64,
     /// Secret hash key that prevents clients from choosing colliding paths.
     seed: u64,
 }
@@ -150,9 +149,8 @@ pub(super) struct NodeStore {
 impl NodeStore {
     pub(super) fn new(heap: &mut Heap, seed: u64) -> NodeStore {
         NodeStore {
-            index: Trie::new(heap),
+            index: PathIndex::new(heap),
             extras: RecordTable::new(heap),
-            len: 0,
             seed,
         }
     }
@@ -163,7 +161,7 @@ impl NodeStore {
 
     /// Returns the number of nodes.
     pub(super) fn len(self) -> usize {
-        self.len as usize
+        self.index.len()
     }
 
     /// Returns an exclusive upper bound of all node numbers.
@@ -174,16 +172,7 @@ impl NodeStore {
     /// Prefetches the nodes for up to [`TOGETHER`] keys. Returns for each key the block that it
     /// probably has, or the null handle.
     pub(super) fn prefetch(&self, mem: HeapRef<'_>, keys: &[u64]) -> [HeapHandle; TOGETHER] {
-        self.index.prefetch::<false>(mem, keys)
-    }
-
-    /// Like [`NodeStore::prefetch`], for nodes that are about to change.
-    pub(super) fn prefetch_changed(
-        &self,
-        mem: HeapRef<'_>,
-        keys: &[u64],
-    ) -> [HeapHandle; TOGETHER] {
-        self.index.prefetch::<true>(mem, keys)
+        self.index.prefetch(mem, keys)
     }
 
     /// Returns whether the tree has too many parents to keep them in the CPU cache.
@@ -447,20 +436,17 @@ impl NodeStore {
     /// Adds a stored node to the index.
     pub(super) fn index(&mut self, heap: &mut Heap, location: NodeLocation) {
         self.index.insert(heap, location.key, location.handle);
-        self.len += 1;
     }
 
-    /// Adds stored nodes to the index, given their [`super::trie::entry`]. Sorted entries are
+    /// Adds stored nodes to the index, given their [`super::path_index::entry`]. Sorted entries are
     /// inserted fastest.
     pub(super) fn index_entries(&mut self, heap: &mut Heap, entries: &[u64]) {
         self.index.insert_entries(heap, entries);
-        self.len += entries.len() as u64;
     }
 
-    /// Fills the empty index with the sorted [`super::trie::entry`] of every node.
+    /// Fills the empty index with the sorted [`super::path_index::entry`] of every node.
     pub(super) fn index_all(&mut self, heap: &mut Heap, entries: &[u64]) {
         self.index.fill(heap, entries);
-        self.len = entries.len() as u64;
     }
 
     /// Creates a node. `siblings` is the parent's child list, to which the caller has added the
@@ -582,7 +568,7 @@ impl NodeStore {
         at: u64,
         read_bytes: &mut usize,
     ) -> (SmallVec<[u32; 32]>, Option<u64>) {
-        self.index.compact_path(heap, at);
+        self.index.compact_part(heap, at);
         let (nodes, next) = self.index.nodes_around(heap.mem(), at);
         let nodes: SmallVec<[HeapHandle; 32]> = nodes.collect();
         (
@@ -678,7 +664,6 @@ impl NodeStore {
         }
         self.index.remove(heap, location.key, location.handle);
         heap.retire(location.handle);
-        self.len -= 1;
     }
 
     /// Returns the child names in order, starting after `after` if it is given.

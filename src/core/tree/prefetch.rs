@@ -5,7 +5,7 @@
 
 use super::block::NONE;
 use super::ordered::HeapBTree;
-use super::trie::{NODE_LINES, TOGETHER};
+use super::path_index::{NODE_LINES, TOGETHER};
 use super::{ChangePath, TreeState, TreeView, path};
 use falconer_wire::request::scan::NodeWrite;
 use falconer_wire::txn::{ArchivedChange, ArchivedOp, ArchivedTxn};
@@ -233,7 +233,7 @@ impl TreeState {
             }
         }
         nodes.prefetch_records(mem, &numbers[..parents]);
-        nodes.prefetch_lineages(mem, &nodes.prefetch_changed(mem, &keys[..paths.len()]));
+        nodes.prefetch_lineages(mem, &nodes.prefetch(mem, &keys[..paths.len()]));
         let mut lists = 0;
         for (at, number) in numbers[..parents].iter().enumerate() {
             let record = nodes.record(mem, *number);

@@ -8,7 +8,7 @@
 
 use super::nodes::NodeLocation;
 use super::prefetch::TxnPrefetcher;
-use super::{ApplyOptions, ApplyOutput, TreeState, path, trie};
+use super::{ApplyOptions, ApplyOutput, TreeState, path, path_index};
 use falconer_wire::batch::Batch;
 use falconer_wire::txn::{ArchivedChange, ArchivedOp, ArchivedTxn};
 
@@ -27,7 +27,7 @@ const READS_PER_ENTRY_MAX: usize = 32;
 pub(super) struct UnindexedNodes {
     /// Whether the current transaction adds its node here.
     is_open: bool,
-    /// See [`trie::entry`]. The newest are at the end.
+    /// See [`path_index::entry`]. The newest are at the end.
     entries: Vec<u64>,
     /// Entries that searches have read since the index was last complete.
     reads: usize,
@@ -41,7 +41,7 @@ impl UnindexedNodes {
 
     pub(super) fn push(&mut self, location: NodeLocation) {
         self.entries
-            .push(trie::entry(location.key, location.handle));
+            .push(path_index::entry(location.key, location.handle));
     }
 
     /// Removes an entry that may be the one for `key`. Returns `None` if there is none, or if
@@ -50,7 +50,7 @@ impl UnindexedNodes {
         let at = self
             .entries
             .iter()
-            .rposition(|entry| trie::has_hash(*entry, key))?;
+            .rposition(|entry| path_index::has_hash(*entry, key))?;
         self.reads += self.entries.len() - at;
         (self.reads <= READS_PER_ENTRY_MAX * self.entries.len())
             .then(|| self.entries.swap_remove(at))

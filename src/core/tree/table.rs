@@ -2,7 +2,7 @@
 //! assigns the numbers and reuses freed ones first.
 
 use super::heap::{Heap, HeapHandle, HeapRef, PAGE_WORDS};
-use super::trie::TOGETHER;
+use super::path_index::TOGETHER;
 
 /// Words of one record.
 pub(super) const RECORD_WORDS: usize = 8;

@@ -130,6 +130,11 @@ impl<V, T> VersionTracker<V, T> {
         self.retired.push(what);
     }
 
+    /// Returns a number that no held version is below.
+    pub(super) fn oldest(&self) -> u64 {
+        self.published.front().map_or(0, |version| version.number)
+    }
+
     /// Returns the number of retired objects that the newest version is the last to reach.
     pub(super) fn retired_count(&self) -> usize {
         self.retired.len()

@@ -11,7 +11,7 @@
 use super::block::{NONE, NodeBlock, is_path};
 use super::heap::HeapHandle;
 use super::nodes::ROOT;
-use super::trie::TOGETHER;
+use super::path_index::TOGETHER;
 use super::{NodeRef, TreeView, path};
 use falconer_wire::text;
 use smallvec::SmallVec;

@@ -61,7 +61,6 @@ pub(super) struct ChunkAllocator {
 
 impl ChunkAllocator {
     pub(super) fn new(region: Arc<HeapRegion>) -> ChunkAllocator {
-        region.open(0);
         // Chunk 0 holds no objects, because handle 0 is the null handle.
         let none = HeapChunk {
             stride: 0,

@@ -1,6 +1,7 @@
 //! The memory behind a heap: one address range for its chunks, and separate allocations for large
 //! objects.
 
+use super::buckets::{Bucket, BucketTable};
 use super::{CHUNK_WORDS, HeapHandle, STEP_CHUNKS};
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -12,7 +13,7 @@ use std::sync::{Arc, Mutex};
 const UNRESERVED_ADDRESSES: std::ops::Range<usize> = 1 << 45..1 << 46;
 
 /// The address range of one heap. Pages are allocated on first use. Its first word is the [limit
-/// for handles](HeapRegion::handle_limit).
+/// for handles](HeapRegion::handle_limit), and its second the address of `buckets`.
 pub(super) struct HeapRegion {
     pub base: *mut u64,
     words: usize,
@@ -21,6 +22,7 @@ pub(super) struct HeapRegion {
     mapped_words: AtomicUsize,
     /// Large objects that outlived their heap.
     pub orphans: Mutex<Vec<LargeObject>>,
+    pub buckets: Arc<BucketTable>,
 }
 
 /// Poisons free slots in AddressSanitizer builds, so that accessing one aborts the process.
@@ -63,9 +65,27 @@ unsafe impl Send for HeapRegion {}
 unsafe impl Sync for HeapRegion {}
 
 impl HeapRegion {
+    /// Returns a region whose first step is open.
+    pub(super) fn new() -> HeapRegion {
+        let region = HeapRegion::reserve();
+        region.open(0);
+        // SAFETY: the word is accessible, and the region is not shared yet.
+        unsafe { *region.base.add(1).cast() = Arc::as_ptr(&region.buckets) };
+        region
+    }
+
+    /// # Safety
+    /// `base` must be that of a region that lives for `'a`.
+    #[inline]
+    pub(super) unsafe fn buckets<'a>(base: *mut u64) -> &'a BucketTable {
+        // SAFETY: `new` stored the address. No object contains the word, because it follows one that
+        // looks like a free header.
+        unsafe { &**base.add(1).cast::<*const BucketTable>() }
+    }
+
     /// Reserves address space of twice the physical memory, to allow for fragmentation. Unused
     /// addresses cost nothing.
-    pub(super) fn reserve() -> HeapRegion {
+    fn reserve() -> HeapRegion {
         if cfg!(miri) {
             return HeapRegion::allocated();
         }
@@ -111,6 +131,7 @@ impl HeapRegion {
             words,
             mapped_words: AtomicUsize::new(words),
             orphans: Mutex::default(),
+            buckets: BucketTable::new(),
         }
     }
 
@@ -133,6 +154,7 @@ impl HeapRegion {
             words,
             mapped_words: AtomicUsize::new(first_words),
             orphans: Mutex::default(),
+            buckets: BucketTable::new(),
         }
     }
 
@@ -145,6 +167,7 @@ impl HeapRegion {
             words,
             mapped_words: AtomicUsize::new(words),
             orphans: Mutex::default(),
+            buckets: BucketTable::new(),
         }
     }
 
@@ -246,6 +269,25 @@ impl HeapRegion {
             });
         }
     }
+}
+
+/// Returns the memory of free buckets to the operating system. They may then read as zeros.
+pub(super) fn discard_pages(buckets: &[Bucket]) {
+    // SAFETY: `sysconf` only returns a number.
+    let page_bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
+    let start = buckets.as_ptr().cast::<u8>().cast_mut();
+    let skipped = start.align_offset(page_bytes);
+    let bytes = size_of_val(buckets).saturating_sub(skipped) / page_bytes * page_bytes;
+
+    // SAFETY: the pages lie within the slice. It consists of atomic integers, which may change
+    // behind a shared reference.
+    unsafe {
+        libc::madvise(
+            start.wrapping_add(skipped).cast(),
+            bytes,
+            libc::MADV_DONTNEED,
+        )
+    };
 }
 
 static WANTS_HUGE_PAGES: AtomicBool = AtomicBool::new(false);

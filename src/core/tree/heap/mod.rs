@@ -3,7 +3,7 @@
 //!
 //! An object belongs to the version being built and is mutable until that version is published. An
 //! object that a later version retires is freed once every [`HeapReader`] that can reach it has
-//! been dropped.
+//! been dropped. Only the [`buckets`] of the path index change in place.
 //!
 //! ```text
 //! chunk    slots of one size   descriptor: that size << 10 (LARGE for slots of large objects, 0 if the chunk is unassigned)
@@ -25,14 +25,17 @@
 //! builds panic unless each handle is at the start of a slot that is in use, and `tree::model` uses
 //! that to check the rule after every step.
 
+mod buckets;
 mod chunks;
 mod memory;
 #[cfg(all(test, not(feature = "loom")))]
 mod tests;
 
+pub(super) use buckets::{Bucket, SLOTS};
 pub use memory::{PrefaultTask, set_huge_pages, set_prefaulter};
 
 use super::versions::{VersionRef, VersionTracker};
+use buckets::{BucketMut, BucketTable, BucketWriter};
 use chunks::{ChunkAllocator, SPARE_CHUNKS};
 use falconer_wire::prefetch;
 use memory::{HeapRegion, LargeObject};
@@ -101,6 +104,18 @@ impl HeapHandle {
     }
 }
 
+/// A retired object or the copy of a bucket, in one word: a snapshot can retain millions.
+#[derive(Clone, Copy)]
+struct Retired(u64);
+
+impl Retired {
+    const COPY: u64 = 1 << 63;
+
+    fn copy(self) -> Option<u32> {
+        (self.0 & Retired::COPY != 0).then_some(self.0 as u32)
+    }
+}
+
 /// Read access to the heap for the lifetime of a borrow.
 #[derive(Clone, Copy)]
 pub(super) struct HeapRef<'a> {
@@ -109,6 +124,12 @@ pub(super) struct HeapRef<'a> {
 }
 
 impl<'a> HeapRef<'a> {
+    #[inline]
+    pub(super) fn buckets(self) -> &'a BucketTable {
+        // SAFETY: `base` is that of a region, which outlives this borrow.
+        unsafe { HeapRegion::buckets(self.base) }
+    }
+
     /// Returns the object's payload.
     #[inline]
     pub(super) fn words(self, handle: HeapHandle) -> &'a [u64] {
@@ -266,6 +287,7 @@ impl HeapReader {
 pub(super) struct Heap {
     region: Arc<HeapRegion>,
     chunks: ChunkAllocator,
+    buckets: BucketWriter,
     /// Recently freed slots by stride, and their total size. Their chunks still count them as used.
     /// Most objects replace one of the same size, and these stacks pass a slot on without reading
     /// it.
@@ -273,12 +295,11 @@ pub(super) struct Heap {
     recent_words: usize,
     /// The version being built.
     building: u64,
-    versions: VersionTracker<Arc<HeapRegion>, HeapHandle>,
+    versions: VersionTracker<Arc<HeapRegion>, Retired>,
     /// Unreachable objects that are about to be freed. Empty except during `publish`.
-    unreachable: Vec<HeapHandle>,
-    /// Payload words of objects that are retired but not yet freed, and their number.
+    unreachable: Vec<Retired>,
+    /// The size of the objects that are retired but not yet freed, with their headers.
     garbage_words: usize,
-    garbage_objects: usize,
     /// The size of the largest object that was ever allocated.
     largest_words: usize,
 }
@@ -298,9 +319,10 @@ fn stride(words: usize) -> usize {
 
 impl Heap {
     pub(super) fn new() -> Heap {
-        let region = Arc::new(HeapRegion::reserve());
+        let region = Arc::new(HeapRegion::new());
         Heap {
             chunks: ChunkAllocator::new(region.clone()),
+            buckets: BucketWriter::new(region.buckets.clone()),
             region,
             recent: Box::new([const { Vec::new() }; SMALL_WORDS + 1]),
             recent_words: 0,
@@ -308,7 +330,6 @@ impl Heap {
             versions: VersionTracker::new(),
             unreachable: Vec::new(),
             garbage_words: 0,
-            garbage_objects: 0,
             largest_words: 0,
         }
     }
@@ -336,30 +357,49 @@ impl Heap {
 
     /// Returns the size of all objects, including those that only older versions reach.
     pub(super) fn used_bytes(&self) -> usize {
-        (self.chunks.used_words() - self.recent_words) * 8
+        (self.chunks.used_words() - self.recent_words) * 8 + self.buckets.used_bytes()
     }
 
     /// Returns the size of the objects that only older versions reach, with their headers.
     pub(super) fn garbage_bytes(&self) -> usize {
-        (self.garbage_words + self.garbage_objects) * 8
+        self.garbage_words * 8 + self.buckets.copied_bytes()
     }
 
     /// Returns whether more objects or chunks are waiting to be freed than the few that every
     /// version leaves behind.
     pub(super) fn has_garbage(&self) -> bool {
-        self.garbage_words > GARBAGE_WORDS || self.chunks.has_excess()
+        self.garbage_bytes() > 8 * GARBAGE_WORDS
+            || self.chunks.has_excess()
+            || self.buckets.has_excess()
     }
 
     /// Returns the size of all chunks that are backed by memory.
     pub(super) fn resident_bytes(&self) -> usize {
-        self.chunks.resident_bytes()
+        self.chunks.resident_bytes() + self.buckets.resident_bytes()
     }
 
-    /// Returns the address of a slot that the allocator has provided.
+    /// Returns the number of the version being built.
+    pub(super) fn building(&self) -> u64 {
+        self.building
+    }
+
+    pub(super) fn add_bucket(&mut self) {
+        self.buckets.push(self.building);
+    }
+
+    #[inline(always)]
+    pub(super) fn bucket_mut(&mut self, number: u32) -> BucketMut<'_> {
+        self.buckets.make_mut(number, self.building, |copy| {
+            self.versions
+                .retire(Retired(Retired::COPY | u64::from(copy)));
+        })
+    }
+
     pub(super) fn largest_object_bytes(&self) -> usize {
         self.largest_words * size_of::<u64>()
     }
 
+    /// Returns the address of a slot that the allocator has provided.
     fn at(&self, handle: HeapHandle) -> *mut u64 {
         self.region.base.wrapping_add(handle.0 as usize)
     }
@@ -574,8 +614,8 @@ impl Heap {
 
     #[inline]
     fn retire_published(&mut self, handle: HeapHandle, words: usize) {
-        self.garbage_words += words;
-        self.versions.retire(handle);
+        self.garbage_words += 1 + words;
+        self.versions.retire(Retired(handle.0));
     }
 
     #[inline(never)]
@@ -635,14 +675,23 @@ impl Heap {
         };
         self.versions.reclaim(
             retired + FREED_PER_VERSION,
-            |handle| mem.created_in(*handle),
+            |retired| match retired.copy() {
+                Some(copy) => self.buckets.created_in(copy),
+                None => mem.created_in(HeapHandle(retired.0)),
+            },
             &mut self.unreachable,
         );
-        self.garbage_objects = self.garbage_objects + retired - self.unreachable.len();
+
+        let oldest = self.versions.oldest();
         let mut unreachable = std::mem::take(&mut self.unreachable);
         let mut freed_words = 0;
-        for &handle in &unreachable {
-            freed_words += self.keep_for_reuse(handle).unwrap_or_else(|| {
+        for retired in &unreachable {
+            if let Some(copy) = retired.copy() {
+                self.buckets.free(copy, oldest);
+                continue;
+            }
+            let handle = HeapHandle(retired.0);
+            freed_words += 1 + self.keep_for_reuse(handle).unwrap_or_else(|| {
                 let words = mem.words(handle).len();
                 self.chunks.free(handle);
                 words
@@ -651,7 +700,9 @@ impl Heap {
         unreachable.clear();
         self.unreachable = unreachable;
         self.garbage_words -= freed_words;
+
         self.chunks.release_spare(SPARE_CHUNKS);
+        self.buckets.release_spare();
         reader
     }
 }

@@ -9,8 +9,8 @@ use crate::tree::block::NodeBlock;
 use crate::tree::heap::{HeapHandle, HeapRef};
 use crate::tree::nodes::ROOT;
 use crate::tree::path::{self, HashedPath};
+use crate::tree::path_index::{self, NODE_LINES};
 use crate::tree::totals::SubtreeTotals;
-use crate::tree::trie::{self, NODE_LINES};
 use crate::tree::{TreeView, digest, quota};
 
 /// Prefetch distance, in nodes.
@@ -163,7 +163,7 @@ impl SiblingSummary {
                 self.long_data.push(((key, hashed.hash), item));
             }
         }
-        trie::entry(key, handle)
+        path_index::entry(key, handle)
     }
 }
 

@@ -1,0 +1,484 @@
+//! A flat hash table from path hashes to node blocks, in the heap's versioned buckets.
+//!
+//! Each bucket covers one prefix of the hash. The table grows by linear hashing: it splits one
+//! bucket at a time, in the order of the prefixes, so growth never pauses a write.
+//!
+//! ```text
+//! entry      the hash's top 28 bits, the node's handle
+//! bucket     up to 14 entries; or 13 and the handle of an overflow list
+//! overflow   length   entries                 an ordinary copy-on-write object
+//! ```
+//! The index stores no paths: the caller compares them and must not insert duplicates.
+
+use super::heap::{Bucket, Heap, HeapHandle, HeapRef, SLOTS};
+use smallvec::SmallVec;
+
+/// The mean number of entries per bucket. Buckets that are about to split have up to twice as many.
+const LOAD: u64 = 8;
+/// In place of a bucket's length: its last slot holds an overflow list.
+const OVERFLOWS: usize = SLOTS + 1;
+const LAST_SLOT: usize = SLOTS - 1;
+const TAG_BITS: u32 = 64 - HeapHandle::BITS;
+/// Beyond this (a billion nodes) the overflow lists grow instead, because entries store only a
+/// prefix of the hash.
+const BUCKETS_MAX: u32 = 1 << (TAG_BITS - 1);
+const BUCKETS_MIN: u32 = 2;
+/// Number of lookups prefetched as a group: about as many cache misses as a CPU keeps in flight.
+pub const TOGETHER: usize = 16;
+/// Cache lines occupied by a node with 100 bytes of data.
+pub(super) const NODE_LINES: usize = 3;
+
+type Entries = SmallVec<[u64; 48]>;
+
+/// The root of the index. A copy taken when a version is published is a snapshot of that version.
+/// A heap has only one index.
+#[derive(Clone, Copy)]
+pub(super) struct PathIndex {
+    /// The version of the heap that last changed a bucket.
+    version: u64,
+    len: u64,
+    buckets: u32,
+    /// The prefix length of the buckets that have split in this round. The others have one less.
+    bits: u32,
+}
+
+/// Returns the entry for a node. Entries sort by hash.
+pub(super) fn entry(hash: u64, node: HeapHandle) -> u64 {
+    hash >> HeapHandle::BITS << HeapHandle::BITS | node.bits()
+}
+
+/// Returns whether the entry may be that of the node with this hash.
+#[inline]
+pub(super) fn has_hash(entry: u64, hash: u64) -> bool {
+    (entry ^ hash) >> HeapHandle::BITS == 0
+}
+
+#[inline]
+fn node(entry: u64) -> HeapHandle {
+    HeapHandle::of(entry << TAG_BITS >> TAG_BITS)
+}
+
+/// Returns the number of entries in the bucket itself, and its overflow list or the null handle.
+#[inline(always)]
+fn shape(bucket: &Bucket) -> (usize, HeapHandle) {
+    match bucket.len() {
+        OVERFLOWS => (LAST_SLOT, HeapHandle::of(bucket.slot(LAST_SLOT))),
+        len => (len, HeapHandle::NONE),
+    }
+}
+
+#[inline]
+fn overflow_entries(mem: HeapRef<'_>, list: HeapHandle) -> &[u64] {
+    if list.is_none() {
+        return &[];
+    }
+    let words = mem.words(list);
+    &words[1..][..words[0] as usize]
+}
+
+impl PathIndex {
+    pub(super) fn new(heap: &mut Heap) -> PathIndex {
+        let mut index = PathIndex {
+            version: 0,
+            len: 0,
+            buckets: 0,
+            bits: 0,
+        };
+        for _ in 0..BUCKETS_MIN {
+            index.add_bucket(heap);
+        }
+        index
+    }
+
+    pub(super) fn len(self) -> usize {
+        self.len as usize
+    }
+
+    fn add_bucket(&mut self, heap: &mut Heap) {
+        heap.add_bucket();
+        self.version = heap.building();
+        self.buckets += 1;
+        self.bits = self.buckets.ilog2() + 1;
+    }
+
+    #[inline]
+    fn is_overloaded(&self) -> bool {
+        self.len > LOAD * u64::from(self.buckets) && self.buckets < BUCKETS_MAX
+    }
+
+    /// Returns the number of the bucket for `hash`.
+    ///
+    /// A split leaves the prefix extended by 0 in place, and gives the one extended by 1 the next
+    /// number. So the number is the prefix with a 1 in front, and without its last 1 and what
+    /// follows.
+    #[inline(always)]
+    fn number(&self, hash: u64) -> u32 {
+        let prefix = 1 << self.bits | (hash >> (64 - self.bits)) as u32;
+        let is_unsplit = prefix >> 1 >= self.buckets;
+        let prefix = prefix & !u32::from(is_unsplit);
+        prefix >> 1 >> prefix.trailing_zeros()
+    }
+
+    /// Returns the first node in the bucket itself that may have this hash. Without one, returns
+    /// the overflow list or the null handle.
+    #[inline(always)]
+    fn probe(&self, mem: HeapRef<'_>, number: u32, hash: u64) -> Result<HeapHandle, HeapHandle> {
+        mem.buckets().read(number, self.version, |bucket| {
+            let (len, overflow) = shape(bucket);
+            (0..len)
+                .map(|at| bucket.slot(at))
+                .find(|entry| has_hash(*entry, hash))
+                .map(node)
+                .ok_or(overflow)
+        })
+    }
+
+    /// Appends all entries of a bucket to `out`, and returns its overflow list.
+    #[inline(never)]
+    fn load(&self, mem: HeapRef<'_>, number: u32, out: &mut Entries) -> HeapHandle {
+        let ((len, overflow), slots) = mem.buckets().read(number, self.version, |bucket| {
+            let slots: [u64; SLOTS] = std::array::from_fn(|at| bucket.slot(at));
+            (shape(bucket), slots)
+        });
+        out.extend_from_slice(&slots[..len]);
+        out.extend_from_slice(overflow_entries(mem, overflow));
+        overflow
+    }
+
+    /// Overwrites a bucket. The caller retires its old overflow list.
+    fn store(&mut self, heap: &mut Heap, number: u32, entries: &[u64]) {
+        let overflow = (entries.len() > SLOTS).then(|| {
+            let rest = &entries[LAST_SLOT..];
+            let list = heap.alloc(1 + rest.len());
+            let words = heap.words_mut(list);
+            words[0] = rest.len() as u64;
+            words[1..=rest.len()].copy_from_slice(rest);
+            list
+        });
+
+        self.version = heap.building();
+        let bucket = heap.bucket_mut(number);
+        bucket.set_len(entries.len().min(OVERFLOWS));
+        for (at, entry) in entries.iter().take(SLOTS).enumerate() {
+            bucket.set_slot(at, *entry);
+        }
+        if let Some(list) = overflow {
+            bucket.set_slot(LAST_SLOT, list.bits());
+        }
+    }
+
+    /// Changes a bucket as a whole. This is the slow way, for overflows and splits.
+    #[inline(never)]
+    fn rewrite(&mut self, heap: &mut Heap, number: u32, change: impl FnOnce(&mut Entries)) {
+        let mut entries = Entries::new();
+        let overflow = self.load(heap.mem(), number, &mut entries);
+        if !overflow.is_none() {
+            heap.retire(overflow);
+        }
+
+        change(&mut entries);
+        self.store(heap, number, &entries);
+    }
+
+    /// Fills a new index with sorted entries.
+    pub(super) fn fill(&mut self, heap: &mut Heap, entries: &[u64]) {
+        assert_eq!(self.len, 0, "the index is new");
+        self.len = entries.len() as u64;
+        while self.is_overloaded() {
+            self.add_bucket(heap);
+        }
+
+        let layout = *self;
+        for run in entries.chunk_by(|one, next| layout.number(*one) == layout.number(*next)) {
+            self.store(heap, layout.number(run[0]), run);
+        }
+    }
+
+    /// Returns the node with this `hash` that `is_it` accepts.
+    #[inline]
+    pub(super) fn find(
+        &self,
+        mem: HeapRef<'_>,
+        hash: u64,
+        mut is_it: impl FnMut(HeapHandle) -> bool,
+    ) -> Option<HeapHandle> {
+        let number = self.number(hash);
+        let mut candidate = match self.probe(mem, number, hash) {
+            Ok(candidate) => candidate,
+            Err(overflow) => candidates(overflow_entries(mem, overflow), hash).next()?,
+        };
+
+        let mut rejected = 0;
+        while !is_it(candidate) {
+            rejected += 1;
+            candidate = self.nth_candidate(mem, hash, rejected)?;
+        }
+        Some(candidate)
+    }
+
+    #[cold]
+    fn nth_candidate(&self, mem: HeapRef<'_>, hash: u64, nth: usize) -> Option<HeapHandle> {
+        let mut entries = Entries::new();
+        self.load(mem, self.number(hash), &mut entries);
+        candidates(&entries, hash).nth(nth)
+    }
+
+    /// Prefetches the buckets and candidate nodes of up to [`TOGETHER`] hashes, in stages, so that
+    /// their cache misses overlap. Returns the first candidate for each hash, or the null handle.
+    pub(super) fn prefetch(&self, mem: HeapRef<'_>, hashes: &[u64]) -> [HeapHandle; TOGETHER] {
+        let hashes = &hashes[..hashes.len().min(TOGETHER)];
+        let mut numbers = [0; TOGETHER];
+        for (number, hash) in numbers.iter_mut().zip(hashes) {
+            *number = self.number(*hash);
+            mem.buckets().prefetch(*number);
+        }
+
+        let mut nodes = [HeapHandle::NONE; TOGETHER];
+        let mut overflows = SmallVec::<[(usize, HeapHandle); TOGETHER]>::new();
+        for (at, hash) in hashes.iter().enumerate() {
+            match self.probe(mem, numbers[at], *hash) {
+                Ok(node) => {
+                    mem.prefetch(node, NODE_LINES);
+                    nodes[at] = node;
+                }
+                Err(HeapHandle::NONE) => {}
+                Err(list) => {
+                    mem.prefetch(list, 2);
+                    overflows.push((at, list));
+                }
+            }
+        }
+
+        for &(at, list) in &overflows {
+            if let Some(node) = candidates(overflow_entries(mem, list), hashes[at]).next() {
+                mem.prefetch(node, NODE_LINES);
+                nodes[at] = node;
+            }
+        }
+
+        for node in nodes[..hashes.len()].iter().filter(|node| !node.is_none()) {
+            mem.prefetch_rest(*node, NODE_LINES);
+        }
+        nodes
+    }
+
+    /// Returns the two to four buckets of the part that covers `hash`, and the first hash of the
+    /// next part. The table never shrinks, so that hash starts a part in all later versions too.
+    fn part(&self, hash: u64) -> (SmallVec<[u32; 4]>, Option<u64>) {
+        let span = u64::MAX >> (self.bits - 2);
+        let mut numbers: SmallVec<_> = (0..4)
+            .map(|quarter| self.number(hash & !span | quarter << (64 - self.bits)))
+            .collect();
+        numbers.dedup();
+        (numbers, (hash | span).checked_add(1))
+    }
+
+    /// Returns the nodes of the part that covers `hash`, and the first hash of the next part or
+    /// `None` after the last.
+    pub(super) fn nodes_around(
+        &self,
+        mem: HeapRef<'_>,
+        hash: u64,
+    ) -> (impl Iterator<Item = HeapHandle> + use<>, Option<u64>) {
+        let (numbers, next) = self.part(hash);
+        let mut entries = Entries::new();
+        for number in numbers {
+            self.load(mem, number, &mut entries);
+        }
+        (entries.into_iter().map(node), next)
+    }
+
+    /// Moves the overflow lists of the part that covers `hash` out of closed chunks.
+    pub(super) fn compact_part(&mut self, heap: &mut Heap, hash: u64) {
+        for number in self.part(hash).0 {
+            let (_, overflow) = heap.mem().buckets().read(number, self.version, shape);
+            if heap.is_closed(overflow) {
+                self.rewrite(heap, number, |_| ());
+            }
+        }
+    }
+
+    /// Adds a bucket, which takes the upper half of the next prefix.
+    #[inline(never)]
+    fn split(&mut self, heap: &mut Heap) {
+        let added = self.buckets;
+        let upper_bit = 1 << (64 - self.bits);
+        self.add_bucket(heap);
+
+        let mut upper = Entries::new();
+        self.rewrite(heap, added >> 1 >> added.trailing_zeros(), |entries| {
+            upper.extend(
+                entries
+                    .iter()
+                    .copied()
+                    .filter(|entry| entry & upper_bit != 0),
+            );
+            entries.retain(|entry| *entry & upper_bit == 0);
+        });
+        self.store(heap, added, &upper);
+    }
+
+    pub(super) fn insert(&mut self, heap: &mut Heap, hash: u64, node: HeapHandle) {
+        let number = self.number(hash);
+        self.version = heap.building();
+        let bucket = heap.bucket_mut(number);
+        let len = bucket.len();
+        if len < SLOTS {
+            bucket.set_slot(len, entry(hash, node));
+            bucket.set_len(len + 1);
+        } else {
+            self.rewrite(heap, number, |entries| entries.push(entry(hash, node)));
+        }
+
+        self.len += 1;
+        if self.is_overloaded() {
+            self.split(heap);
+        }
+    }
+
+    /// Inserts each [`entry`]. An entry holds all the hash bits that select its bucket.
+    pub(super) fn insert_entries(&mut self, heap: &mut Heap, entries: &[u64]) {
+        // Sorted entries would pile up in the first buckets of a table that is still small.
+        self.len += entries.len() as u64;
+        while self.is_overloaded() {
+            self.split(heap);
+        }
+        self.len -= entries.len() as u64;
+
+        for group in entries.chunks(TOGETHER) {
+            if group.len() > 1 {
+                self.prefetch(heap.mem(), group);
+            }
+            for entry in group {
+                self.insert(heap, *entry, node(*entry));
+            }
+        }
+    }
+
+    /// Replaces a node, which must be present.
+    pub(super) fn replace(&mut self, heap: &mut Heap, hash: u64, old: HeapHandle, new: HeapHandle) {
+        let number = self.number(hash);
+        let old = entry(hash, old);
+        self.version = heap.building();
+        let bucket = heap.bucket_mut(number);
+        match slot_of(&bucket, old) {
+            Some(at) => bucket.set_slot(at, entry(hash, new)),
+            // The entry moves into the bucket itself, because a node that changes is likely to
+            // change again.
+            None => self.rewrite(heap, number, |entries| {
+                entries.swap_remove(position(entries, old));
+                entries.insert(0, entry(hash, new));
+            }),
+        }
+    }
+
+    /// Removes a node, which must be present.
+    pub(super) fn remove(&mut self, heap: &mut Heap, hash: u64, node: HeapHandle) {
+        let number = self.number(hash);
+        let old = entry(hash, node);
+        self.version = heap.building();
+        let bucket = heap.bucket_mut(number);
+        match bucket.len() {
+            OVERFLOWS => self.rewrite(heap, number, |entries| {
+                entries.swap_remove(position(entries, old));
+            }),
+            len => {
+                let at = slot_of(&bucket, old).expect("every node is indexed");
+                bucket.set_slot(at, bucket.slot(len - 1));
+                bucket.set_len(len - 1);
+            }
+        }
+        self.len -= 1;
+    }
+}
+
+/// Returns the nodes whose stored hash prefix matches `hash`.
+#[inline]
+fn candidates(entries: &[u64], hash: u64) -> impl Iterator<Item = HeapHandle> {
+    entries
+        .iter()
+        .filter(move |entry| has_hash(**entry, hash))
+        .map(|entry| node(*entry))
+}
+
+#[inline]
+fn slot_of(bucket: &Bucket, entry: u64) -> Option<usize> {
+    (0..shape(bucket).0).find(|at| bucket.slot(*at) == entry)
+}
+
+fn position(entries: &[u64], wanted: u64) -> usize {
+    entries
+        .iter()
+        .position(|entry| *entry == wanted)
+        .expect("every node is indexed")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn hash(i: u64) -> u64 {
+        xxhash_rust::xxh3::xxh3_64(&i.to_le_bytes())
+    }
+
+    fn all(index: PathIndex, mem: HeapRef<'_>) -> Vec<u64> {
+        let mut found = Vec::new();
+        let mut next = Some(0);
+        while let Some(at) = next {
+            let (nodes, beyond) = index.nodes_around(mem, at);
+            found.extend(nodes.map(HeapHandle::bits));
+            next = beyond;
+        }
+        found.sort_unstable();
+        found
+    }
+
+    #[test]
+    fn nodes_are_found_through_all_splits_and_in_old_versions() {
+        let mut heap = Heap::new();
+        let mut index = PathIndex::new(&mut heap);
+        for i in 1..=50_000 {
+            index.insert(&mut heap, hash(i), HeapHandle::of(i));
+        }
+        let old = heap.publish();
+        let then = index;
+        for i in (1..=50_000).step_by(3) {
+            index.remove(&mut heap, hash(i), HeapHandle::of(i));
+        }
+        for i in (2..=50_000).step_by(3) {
+            index.replace(
+                &mut heap,
+                hash(i),
+                HeapHandle::of(i),
+                HeapHandle::of(i + 100_000),
+            );
+        }
+        for i in 1..=50_000 {
+            let now = [Some(i), None, Some(i + 100_000)][(i % 3) as usize].map(HeapHandle::of);
+            assert_eq!(
+                index.find(heap.mem(), hash(i), |node| Some(node) == now),
+                now
+            );
+            assert_eq!(
+                then.find(old.mem(), hash(i), |node| node == HeapHandle::of(i)),
+                Some(HeapHandle::of(i))
+            );
+        }
+        assert!(all(then, old.mem()).into_iter().eq(1..=50_000));
+        assert_eq!(all(index, heap.mem()).len(), 33_333);
+    }
+
+    #[test]
+    fn equal_hashes_do_not_split_for_ever() {
+        let mut heap = Heap::new();
+        let mut index = PathIndex::new(&mut heap);
+        for i in 1..=3000 {
+            index.insert(&mut heap, 7, HeapHandle::of(i));
+        }
+        assert_eq!(
+            index.find(heap.mem(), 7, |node| node == HeapHandle::of(2999)),
+            Some(HeapHandle::of(2999))
+        );
+        assert_eq!(all(index, heap.mem()).len(), 3000);
+    }
+}
