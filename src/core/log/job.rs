@@ -10,6 +10,15 @@ use super::snapshot;
 use super::superblock::{FILE_NAME, Superblock};
 use falconer_wire::zxid::Zxid;
 
+/// The bulk writes that the host may slow down in favour of the log.
+#[doc(hidden)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct DeferrableWrites {
+    pub snapshot: bool,
+    /// The zero-filling of a segment.
+    pub segment: bool,
+}
+
 /// A background job of the `Journal`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LogJob {

@@ -17,7 +17,7 @@
 use super::config::LogConfig;
 use super::disk::Errno;
 use super::feed::LogReaderMap;
-use super::job::LogJob;
+use super::job::{DeferrableWrites, LogJob};
 use super::missing::MissingFiles;
 use super::recovery::RecoveredLog;
 use super::room::DiskRoom;
@@ -203,6 +203,10 @@ impl Journal {
     /// which counts as low space.
     pub fn set_reserve_in_use(&mut self, is_in_use: bool) {
         self.space.set_reserve_in_use(is_in_use);
+    }
+
+    pub(crate) fn deferrable_writes(&self) -> DeferrableWrites {
+        self.space.deferrable_writes(self.now_ms)
     }
 
     pub(crate) fn set_disk_room(&mut self, room: DiskRoom) {

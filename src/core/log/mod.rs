@@ -78,6 +78,8 @@ pub(crate) mod tests;
 pub use config::LogConfig;
 #[doc(hidden)]
 pub use directory::{is_data_file, is_in_log_dir};
+#[doc(hidden)]
+pub use job::DeferrableWrites;
 pub use job::LogJob;
 pub use journal::{DiskFailure, Journal, JournalEffect, LogWriteBuffer, LogWriteId};
 #[doc(hidden)]

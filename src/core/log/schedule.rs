@@ -77,7 +77,7 @@ impl SnapshotSchedule {
         !self.is_running() && self.since.txns > 0
     }
 
-    /// Call only if [`SnapshotSchedule::may_start`].
+    /// Returns whether the log has grown enough since the last snapshot started.
     pub(super) fn is_due(&self, facts: SnapshotFacts, now_ms: u64) -> bool {
         let LogGrowth {
             payload_bytes,
@@ -97,7 +97,7 @@ impl SnapshotSchedule {
         let extended_bytes = (LARGE_TXNS_LOG_FACTOR * last_bytes)
             .min(bytes_min.saturating_mul(PADDING_FACTOR))
             .min(capacity_bytes);
-        let has_large_txns = payload_bytes / txns >= LARGE_TXN_BYTES;
+        let has_large_txns = payload_bytes / txns.max(1) >= LARGE_TXN_BYTES;
         let is_small = last_bytes <= bytes_min.min(SMALL_SNAPSHOT_BYTES.max(payload_bytes));
         payload_bytes
             >= if has_large_txns {

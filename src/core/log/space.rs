@@ -8,7 +8,7 @@
 use super::disk::Errno;
 use super::error::DiskFailure;
 use super::feed::LogReaderMap;
-use super::job::LogJob;
+use super::job::{DeferrableWrites, LogJob};
 use super::missing::MissingFiles;
 use super::recovery::RecoveredLog;
 use super::release;
@@ -444,14 +444,29 @@ impl LogSpace {
         if !self.schedule.may_start() || self.install.is_some() || refused || self.is_removing() {
             return false;
         }
-        let facts = SnapshotFacts {
+        self.overdue
+            || self.schedule.is_due(self.snapshot_facts(), now_ms)
+            || (self.segment_refused && self.available() == 0)
+    }
+
+    fn snapshot_facts(&self) -> SnapshotFacts {
+        SnapshotFacts {
             last_bytes: self.last_snapshot_bytes(),
             segment_bytes: self.segment_bytes(),
             may_grow: self.may_grow(),
-        };
-        self.overdue
-            || self.schedule.is_due(facts, now_ms)
-            || (self.segment_refused && self.available() == 0)
+        }
+    }
+
+    pub(super) fn deferrable_writes(&self, now_ms: u64) -> DeferrableWrites {
+        // Only a finished snapshot frees segments, and bounds the time of a restart.
+        let snapshot = self.schedule.is_running()
+            && !self.overdue
+            && !self.low()
+            && self.may_grow()
+            && !self.schedule.is_due(self.snapshot_facts(), now_ms);
+        // Without a spare slot the log waits for the job, and a promise always does.
+        let segment = self.available() > 0 && self.promise.is_none();
+        DeferrableWrites { snapshot, segment }
     }
 
     /// Records that the local snapshot is complete, synced and verified.

@@ -167,6 +167,14 @@ impl Pipeline {
         &self.journal
     }
 
+    #[doc(hidden)]
+    pub fn deferrable_writes(&self) -> log::DeferrableWrites {
+        let mut writes = self.journal.deferrable_writes();
+        writes.snapshot &=
+            self.stage == ShutdownStage::Running && !self.sequencer.pinned.hurries_jobs();
+        writes
+    }
+
     pub fn timeline(&self) -> &BatchTimeline {
         &self.timeline
     }

@@ -26,6 +26,7 @@ pub(crate) enum PinPressure {
 #[derive(Default)]
 pub(crate) struct PinnedBudget {
     pressure: PinPressure,
+    is_quarter_used: bool,
     bytes_per_s: u64,
     snapshot_aborts: u32,
     now_ms: u64,
@@ -42,6 +43,7 @@ impl PinnedBudget {
         now_ms: u64,
     ) {
         self.now_ms = now_ms;
+        self.is_quarter_used = pinned_bytes > budget_bytes / 4;
         if pinned_bytes <= budget_bytes / 2 {
             self.pressure = PinPressure::Low;
             self.paid_until_us = 0;
@@ -63,6 +65,11 @@ impl PinnedBudget {
         let job_ms = (live_bytes / JOB_BYTES_PER_MS).max(JOB_MS_MIN) << self.snapshot_aborts;
         self.bytes_per_s =
             (budget_bytes.saturating_sub(pinned_bytes) * 1000 / job_ms).max(1) as u64;
+    }
+
+    /// Returns whether jobs must run at full speed, so that they finish before writes are paced.
+    pub(crate) fn hurries_jobs(&self) -> bool {
+        self.is_quarter_used
     }
 
     pub(crate) fn pressure(&self) -> PinPressure {

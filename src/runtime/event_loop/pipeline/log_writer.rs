@@ -36,6 +36,7 @@ pub(super) struct LogWriter {
     /// The gravest error of the others.
     error: Option<Errno>,
     last_started: Instant,
+    last_bytes: usize,
 }
 
 impl LogWriter {
@@ -46,6 +47,7 @@ impl LogWriter {
             pending: 0,
             error: None,
             last_started: Instant::now(),
+            last_bytes: 0,
         }
     }
 
@@ -75,6 +77,7 @@ impl LogWriter {
         let target = durably(&file, offset);
         self.segment = Some((slot, file));
 
+        self.last_bytes = frame.byte_count();
         let now = Instant::now();
         let may_block = now - std::mem::replace(&mut self.last_started, now) >= IDLE_BEFORE_WORKER;
         let submit = if is_worth_a_worker || may_block {
@@ -107,6 +110,7 @@ impl LogWriter {
             }
             self.pending -= 1;
             if self.pending == 0 {
+                self.disk.on_log_written(self.last_bytes, self.last_started);
                 return Some((
                     LogWriteId(written.op),
                     self.error.take().map_or(Ok(()), Err),

@@ -301,6 +301,8 @@ impl PipelineDriver {
     fn write(&mut self, ring: &mut IoRing, write: LogWrite) {
         let op = write.op;
         self.write_timer.on_started(op, self.server.now().ms);
+        self.disk.set_deferrable(self.pipeline.deferrable_writes());
+
         let is_worth_a_worker = self.pipeline.is_using_apply_stage()
             && write.frame.byte_count() >= WORKER_WRITE_BYTES_MIN;
         let superblock = self.pipeline.journal().superblock();
@@ -316,6 +318,7 @@ impl PipelineDriver {
         self.snapshots_failed += u64::from(matches!(result, TaskResult::SnapshotWritten(Err(_))));
         let may_change_files = matches!(result, TaskResult::Job(_));
         self.pipeline.on_task_done(result, now);
+        self.disk.set_deferrable(self.pipeline.deferrable_writes());
         if may_change_files {
             self.disk.expect_files(self.pipeline.journal().superblock());
         }

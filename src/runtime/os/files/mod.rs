@@ -8,6 +8,7 @@
 mod checks;
 mod deletions;
 mod error;
+mod pacing;
 mod quarantine;
 mod read_only;
 mod removal;
@@ -25,6 +26,7 @@ use deletions::DeletionWatch;
 use error::{errno, io_error_at};
 use falconer_core::log::disk::{Disk, Errno};
 use falconer_core::log::{is_in_log_dir, segment, superblock};
+use pacing::WritePacer;
 use reserve::DiskReserve;
 use rustix::fs::FallocateFlags;
 use shortage::FileRole;
@@ -51,6 +53,7 @@ pub struct FileDisk {
     /// That of the data directory, then that of a separate log directory.
     locks: Mutex<Vec<File>>,
     deletions: DeletionWatch,
+    pacer: WritePacer,
     /// One per file system. Set once the server runs.
     reserves: OnceLock<Vec<DiskReserve>>,
     /// Asks the thread of the reserves to free space for the log.
@@ -103,6 +106,7 @@ impl FileDisk {
             direct,
             locks: Mutex::new(locks),
             deletions: DeletionWatch::default(),
+            pacer: WritePacer::new(),
             reserves: OnceLock::new(),
             log_is_full: OnceLock::new(),
             shortages,
@@ -252,8 +256,7 @@ impl Disk for FileDisk {
     }
 
     fn write_at(&self, file: &DataFile, offset: u64, buf: &[u8]) -> Result<(), Errno> {
-        file.0
-            .write_all_at(buf, offset)
+        self.write_paced(file, offset, buf)
             .map_err(|error| self.on_write_error(file.1, errno(error)))
     }
 
