@@ -132,12 +132,24 @@ fn run(args: CoreThreadArgs) {
             server.progress.has_loaded(server.now().ms);
             // The main thread receives this unless another core has already failed.
             let _ = milestones.send(LifecycleEvent::Loaded);
+            let_kernel_workers_preempt();
             core.run();
         }
         Err(error) => {
             // As above.
             let _ = milestones.send(LifecycleEvent::Failed(error));
         }
+    }
+}
+
+/// A kernel worker completes each `O_DSYNC` write, on the CPU that took the disk's interrupt. With
+/// equal time slices, it waits there until a busy event loop sleeps or its slice ends.
+fn let_kernel_workers_preempt() {
+    const SLICE_FACTOR: u64 = 4;
+
+    // On shared CPUs, the longer slice would only let other programs go first.
+    if rustix::thread::sched_getaffinity(None).is_ok_and(|cpus| cpus.count() == 1) {
+        sys::lengthen_time_slice(SLICE_FACTOR);
     }
 }
 

@@ -375,6 +375,30 @@ pub(crate) fn set_lowest_priority() {
     set_nice(19);
 }
 
+/// Multiplies the calling thread's time slice. From Linux 6.12, a thread with a shorter slice may
+/// then preempt it. Its share of the CPU stays the same. Does nothing on older kernels.
+pub(crate) fn lengthen_time_slice(factor: u64) {
+    // SAFETY: the struct consists of integers.
+    let mut attributes: libc::sched_attr = unsafe { std::mem::zeroed() };
+    let size = size_of_val(&attributes);
+    // SAFETY: the kernel writes at most `size` bytes. On failure the zeros remain.
+    unsafe { libc::syscall(libc::SYS_sched_getattr, 0, &raw mut attributes, size, 0) };
+
+    // Another policy is an operator's decision.
+    if attributes.sched_policy != libc::SCHED_OTHER as u32 || attributes.sched_runtime == 0 {
+        return;
+    }
+
+    attributes.sched_runtime *= factor;
+    // Threads that this one starts, such as the log writer, need the ordinary slice. The flag
+    // would also take a raised priority from them.
+    if attributes.sched_nice >= 0 {
+        attributes.sched_flags |= libc::SCHED_FLAG_RESET_ON_FORK as u64;
+    }
+    // SAFETY: the kernel reads as many bytes as it has written.
+    unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0) };
+}
+
 fn set_nice(nice: i32) {
     // SAFETY: a plain system call without pointers; on Linux it affects only the calling thread.
     unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, nice) };
