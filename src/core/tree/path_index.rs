@@ -415,6 +415,7 @@ fn position(entries: &[u64], wanted: u64) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use super::super::heap::HeapReader;
     use super::*;
 
     fn hash(i: u64) -> u64 {
@@ -468,8 +469,85 @@ mod tests {
         assert_eq!(all(index, heap.mem()).len(), 33_333);
     }
 
+    /// Version `v` maps each of the first `10 * v` hashes to a handle that tells its last change.
     #[test]
-    fn equal_hashes_do_not_split_for_ever() {
+    fn readers_see_their_versions_while_the_table_changes_and_grows() {
+        let handle = |key: u64, version: u64| {
+            let last_change = version - version % (1 + key % 7);
+            HeapHandle::of(last_change << 16 | key)
+        };
+        let check = |(reader, index, version): &(HeapReader, PathIndex, u64)| {
+            for key in 1..=10 * version + 10 {
+                let expected = (key <= 10 * version).then(|| handle(key, *version));
+                let is_it = |node: HeapHandle| node.bits() % (1 << 16) == key;
+                assert_eq!(index.find(reader.mem(), hash(key), is_it), expected);
+            }
+            assert_eq!(all(*index, reader.mem()).len() as u64, 10 * version);
+        };
+
+        let mut heap = Heap::new();
+        let mut index = PathIndex::new(&mut heap);
+        std::thread::scope(|scope| {
+            let (sender, views) = std::sync::mpsc::sync_channel(2);
+            scope.spawn(move || {
+                // Views of three ages are dropped out of order.
+                let mut held = [None, None, None];
+                for (view, count) in views.iter().zip(1u32..) {
+                    held[(count.trailing_zeros() as usize / 3).min(2)] = Some(view);
+                    held.iter().flatten().for_each(check);
+                }
+            });
+
+            for version in 1..=300 {
+                for key in 1..=10 * version {
+                    let (old, new) = (handle(key, version - 1), handle(key, version));
+                    if key > 10 * (version - 1) {
+                        index.insert(&mut heap, hash(key), new);
+                    } else if old != new {
+                        index.replace(&mut heap, hash(key), old, new);
+                    }
+                }
+                sender.send((heap.publish(), index, version)).unwrap();
+            }
+        });
+    }
+
+    #[test]
+    fn an_old_version_retains_one_copy_of_each_bucket_and_returns_its_memory() {
+        const KEYS: u64 = 20_000;
+        let mut heap = Heap::new();
+        let mut index = PathIndex::new(&mut heap);
+        for key in 1..=KEYS {
+            index.insert(&mut heap, hash(key), HeapHandle::of(key));
+        }
+        let old = heap.publish();
+        let index_bytes = heap.used_bytes();
+
+        for key in (1..=KEYS).cycle().take(3 * KEYS as usize) {
+            index.replace(
+                &mut heap,
+                hash(key),
+                HeapHandle::of(key),
+                HeapHandle::of(key),
+            );
+            heap.publish();
+        }
+        assert_eq!(heap.garbage_bytes(), index_bytes);
+
+        let peak_bytes = heap.resident_bytes();
+        drop(old);
+        for _ in 0..10 {
+            heap.publish();
+        }
+        assert_eq!(
+            (heap.used_bytes(), heap.has_garbage()),
+            (index_bytes, false)
+        );
+        assert!(heap.resident_bytes() < peak_bytes - index_bytes / 2);
+    }
+
+    #[test]
+    fn equal_hashes_share_an_overflow_list() {
         let mut heap = Heap::new();
         let mut index = PathIndex::new(&mut heap);
         for i in 1..=3000 {

@@ -122,6 +122,30 @@ fn a_log_without_a_free_slot_prepares_one_in_larger_steps() {
 }
 
 #[test]
+fn bulk_writes_are_deferrable_until_the_log_needs_them() {
+    let found = start(&SimDisk::new(1), &mut LogModel::default()).unwrap();
+    let mut space = LogSpace::new(&found, CONFIG, 1);
+    space.schedule.on_started(0);
+    let writes = space.deferrable_writes(0);
+    assert!(writes.snapshot && writes.segment);
+
+    space.set_reserve_in_use(true);
+    assert!(!space.deferrable_writes(0).snapshot, "the disk is full");
+    space.set_reserve_in_use(false);
+
+    space.schedule.growth_mut().payload_bytes = CONFIG.snapshot_payload_bytes;
+    assert!(!space.deferrable_writes(0).snapshot, "the next one is due");
+
+    while space.available() > 0 {
+        space.take(LogPosition {
+            zxid: Zxid(5),
+            chain: 0,
+        });
+    }
+    assert!(!space.deferrable_writes(0).segment, "no slot is left");
+}
+
+#[test]
 fn large_transactions_space_snapshots_further_apart() {
     let log_kib = |snapshot_kib: u64, txn_bytes: usize, slots_for_fallback: u32| {
         let mut found = start(&SimDisk::new(1), &mut LogModel::default()).unwrap();
