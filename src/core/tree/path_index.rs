@@ -532,7 +532,8 @@ mod tests {
             );
             heap.publish();
         }
-        assert_eq!(heap.garbage_bytes(), index_bytes);
+        // A few buckets are empty, and so unchanged.
+        assert!((index_bytes * 99 / 100..=index_bytes).contains(&heap.garbage_bytes()));
 
         let peak_bytes = heap.resident_bytes();
         drop(old);
