@@ -4,28 +4,52 @@ import contextlib
 import dataclasses
 import types
 
-from delayed_links import ROUND_TRIP_S, delay_links
+from slow_devices import ROUND_TRIP_S, delay_disks, delay_links
+from sustained import measure_cycles, warm_up
 from interleaved import BUILDS, LOG_ONLY, Bench, Load, Rounds, Service, Values, cpu_us
 from request_rows import BLOCKING, LOADS, SETS, THREAD_PER_STAGE, ZOOKEEPER_LIKE, stage_costs
 
 LIGHT = dataclasses.replace(BLOCKING, rate=2000)
-CLIENTS = {"50 blocking clients": BLOCKING, "2,000 requests per second": LIGHT, "Pipelined ClickHouse inserts": LOADS["insert"][1]}
-TABLES = {"requests per second": "rate", "p99, ms": "p99", "CPU per request, µs": "cost"}
+CLIENTS = {"50 blocking clients": BLOCKING, "Pipelined ClickHouse inserts": LOADS["insert"][1]}
+OFFERED_RATES = (4000, 8000, 16_000)
 # Enough to saturate the leader, and divisible among five servers.
 SATURATING_INSERTS = Load("clickhouse-insert", 15, 64, 180)
 
 
-def clients(tls: bool, bench: Bench) -> Rounds:
-    """What each kind of client gets from three servers with default settings."""
+def tail(delay_s: float, bench: Bench) -> Rounds:
+    """p99 against offered load on three servers. `delay_s` is added to each flush and to the round trip between the servers."""
     def measure(name: str) -> Values:
         values = {}
-        for kind, load in CLIENTS.items():
-            report = bench.run(name, load, count=3, tls=tls)
-            title = kind + ", TLS" * tls
-            if not load.rate:
+        with contextlib.ExitStack() as stack:
+            ensemble = bench.make(name, 3)
+            if delay_s:
+                delay_disks(ensemble, stack, delay_s)
+                delay_links(ensemble, stack, delay_s)
+            stack.enter_context(bench.running(ensemble))
+            warm_up(bench, ensemble, dataclasses.replace(BLOCKING, outstanding=4))
+
+            for rate in OFFERED_RATES:
+                report = measure_cycles(bench, ensemble, Load("mixed", 200, 20, keys=10_000, flags=("--rate", rate)))
+                # Beyond the capacity, the latency only tells how long the load has lasted.
+                if report["ops_per_s"] < 0.98 * rate:
+                    break
+                for kind in ("read", "write"):
+                    values[f"{kind.capitalize()}s at {rate:,} requests per second"] = report[kind]["p99_us"] / 1000
+        return values
+
+    return bench.in_turn(ZOOKEEPER_LIKE, measure)
+
+
+def clients(bench: Bench) -> Rounds:
+    """What each kind of client gets from three saturated servers with default settings."""
+    def measure(name: str) -> Values:
+        values = {}
+        with bench.running(bench.make(name, 3)) as ensemble:
+            for title, load in CLIENTS.items():
+                warm_up(bench, ensemble, load)
+                report = measure_cycles(bench, ensemble, load)
                 values[f"{title}: requests per second"] = report["ops_per_s"]
-            values[f"{title}: p99, ms"] = report["all"]["p99_us"] / 1000
-            values[f"{title}: CPU per request, µs"] = cpu_us(report)
+                values[f"{title}: CPU per request, µs"] = cpu_us(report)
         return values
 
     return bench.in_turn(ZOOKEEPER_LIKE, measure)

@@ -27,6 +27,7 @@ Service = Any
 THIS, OTHER, ZOOKEEPER, ETCD, LOG_ONLY = CONTENDERS = "Falconer", "Other build", "ZooKeeper", "etcd", "log-only"
 BUILDS = (THIS, OTHER)
 CPUS = tuple(sorted(os.sched_getaffinity(0)))
+PF_KTHREAD = 0x200000
 CERTIFICATES = servers.REPO / "tests/tls"
 # ZooKeeper has TLS only with Netty.
 TLS_SETTINGS = f"""secureClientPortAddress=127.0.0.1
@@ -61,7 +62,18 @@ class Load:
 
 
 def cpu_us(report: Report) -> float:
-    return float(report["server_cpu_us_per_op"])
+    return float(report["server_cpu_us_per_op"] + report.get("kernel_cpu_us_per_op", 0))
+
+
+def kernel_time_us() -> float:
+    """Returns the CPU time of the kernel's own threads. They complete asynchronous writes, and no process is charged for that."""
+    total_ns = 0
+    for process in pathlib.Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):
+            flags = int((process / "stat").read_text().rpartition(")")[2].split()[6])
+            if flags & PF_KTHREAD:
+                total_ns += int((process / "schedstat").read_text().split()[0])
+    return total_ns / 1000
 
 
 def run_time_us(service: Service) -> float:
@@ -70,12 +82,17 @@ def run_time_us(service: Service) -> float:
     return sum(time.clock_gettime_ns(~pid << 3 | 2) for pid in service.pids) / 1000
 
 
-def settle(service: Service, limit_s: float = 5) -> None:
+def written_bytes(service: Service) -> int:
+    return sum(int(pathlib.Path(f"/proc/{pid}/io").read_text().split("write_bytes:")[1].split()[0]) for pid in service.pids)
+
+
+def settle(service: Service, limit_s: float = 30) -> None:
     """Waits for the end of background work, such as preallocating the log or writing a snapshot."""
-    for _ in range(int(limit_s * 10)):
-        before_us = run_time_us(service)
-        time.sleep(0.1)
-        if run_time_us(service) - before_us < 2000 * len(service.pids):
+    for _ in range(int(limit_s * 4)):
+        before_us, before_bytes = run_time_us(service), written_bytes(service)
+        time.sleep(0.25)
+        # Zero-filling takes hardly any CPU time.
+        if run_time_us(service) - before_us < 5000 * len(service.pids) and written_bytes(service) - before_bytes < 1 << 18:
             return
 
 

@@ -1,6 +1,7 @@
 """The rows of `compare` for large trees. Each contender fills its tree once, and keeps its files between the rounds."""
 
 import contextlib
+import dataclasses
 import json
 import os
 import re
@@ -11,9 +12,10 @@ import time
 from collections.abc import Callable, Sequence
 
 import servers
-from delayed_links import ROUND_TRIP_S, delay_links
+from slow_devices import ROUND_TRIP_S, delay_links
 from interleaved import BUILDS, Bench, Rounds, Service, Values, run_time_us, settle
-from request_rows import LOADS, ZOOKEEPER_LIKE
+from request_rows import LOADS, THREAD_PER_STAGE, ZOOKEEPER_LIKE, stage_costs
+from sustained import await_next_snapshot
 
 LAST_NODE = "/filled"
 INSERT_SECONDS_MIN = 8
@@ -59,18 +61,6 @@ def restart(bench: Bench) -> Rounds:
     return in_turn(bench, BUILDS, 1, count, measure)
 
 
-def await_next_snapshot(server: Service, load: subprocess.Popen[str]) -> None:
-    """Returns when the server starts to write another snapshot."""
-    def newest() -> str:
-        return str(max((server.directory / "data").glob("snapshot.*"), default=""))
-
-    before = newest()
-    while newest() <= before:
-        if load.poll() is not None:
-            raise RuntimeError("the load has ended before a snapshot")
-        time.sleep(0.05)
-
-
 def cycle_cost_us(server: Service, load: subprocess.Popen[str]) -> float:
     """Returns the CPU time per request from the start of one snapshot to the start of a later one."""
     def requests() -> int:
@@ -113,6 +103,27 @@ def insert(bench: Bench) -> Rounds:
         return {f"Insert beside {count:,} nodes, CPU µs per request": large_us, "The same, against an empty tree": large_us / empty_us}
 
     return bench.in_turn(BUILDS, measure)
+
+
+def apply_stage(bench: Bench) -> Rounds:
+    """The serial threads under inserts, on a small tree and beside a large one."""
+    count = bench.options.large_nodes // 2
+    arguments = ["--profile", bench.toml_file("stages", THREAD_PER_STAGE)]
+    load = dataclasses.replace(LOADS["insert"][1], flags=("--root", "/inserts"))
+
+    def measure(title: str, server: Service) -> Values:
+        costs = stage_costs(bench.apply(server, load))
+        settle(server)
+        return {f"{title}: {stage}": costs[stage] for stage in ("shard", "sequencer", "apply stage")}
+
+    with contextlib.ExitStack() as stack:
+        running = {name: stack.enter_context(bench.running(bench.make(name, 1, arguments))) for name in bench.present(BUILDS)}
+        small = bench.in_turn(BUILDS, lambda name: measure("Insert on a small tree", running[name]))
+
+        for server in running.values():
+            fill(bench, server, count)
+            settle(server)
+        return small | bench.in_turn(BUILDS, lambda name: measure(f"Insert beside {count:,} nodes", running[name]))
 
 
 def refill_follower(ensemble: Service) -> float:

@@ -9,11 +9,8 @@ from interleaved import CONTENDERS, ETCD, LOG_ONLY, OTHER, THIS, ZOOKEEPER, Roun
 
 # The contenders that a page shows.
 COLOURS = {THIS: "#0072b2", ZOOKEEPER: "#e69f00", ETCD: "#8c8c8c"}
-CHART_TITLES = {"rate": "Requests per second on three servers (higher is better)",
-                "p99": "p99 latency on three servers, ms (lower is better)",
-                "cpu": "Server CPU time per operation, µs (lower is better)",
-                "resources": "Memory and restart time (lower is better)",
-                "feed": "Change feed (lower is better)"}
+CHART_TITLES = {"tail": "p99 latency on three servers, local disk",
+                "tail_slow": "p99 latency on three servers, 1 ms disk and 1 ms round trip"}
 
 
 def show(value: float) -> str:
@@ -38,23 +35,24 @@ def table(measures: Rounds, contenders: Sequence[str] = CONTENDERS) -> str:
 
 
 def draw(measures: Rounds, title: str, path: pathlib.Path) -> None:
-    """Draws the medians as bars. Each measure has its own scale, which starts at zero."""
+    """Draws p99 against the offered load, for reads and for writes."""
     import matplotlib
     from matplotlib.figure import Figure
 
     matplotlib.rcParams.update({"svg.fonttype": "none", "svg.hashsalt": "falconer", "font.size": 9})
-    lines = (len(measures) + 1) // 2
-    bars_max = max(len(rounds.keys() & COLOURS) for rounds in measures.values())
-    figure = Figure(figsize=(8.5, 0.4 + lines), layout="constrained")
+    figure = Figure(figsize=(8.5, 3), layout="constrained")
     figure.suptitle(title, fontweight="bold")
-    for number, (measure, rounds) in enumerate(measures.items(), 1):
-        medians = {name: statistics.median(rounds[name]) for name in COLOURS if name in rounds}
-        axes = figure.add_subplot(lines, 2, number)
-        bars = axes.barh(list(medians), list(medians.values()), color=[COLOURS[name] for name in medians])
-        axes.bar_label(bars, [show(median) for median in medians.values()], padding=3)
-        axes.set_title(measure, loc="left", fontsize=9, fontweight="bold")
-        axes.set(xticks=[], xlim=(0, 1.2 * max(medians.values())), ylim=(bars_max - 0.2, -0.5), frame_on=False)
-        axes.tick_params(length=0)
+
+    for kind, axes in zip(("Reads", "Writes"), figure.subplots(1, 2, sharey=True), strict=True):
+        by_rate = {int(re.sub(r"\D", "", measure)): rounds for measure, rounds in measures.items() if measure.startswith(kind)}
+        for name in (THIS, ZOOKEEPER):
+            medians = {rate: statistics.median(rounds[name]) for rate, rounds in by_rate.items() if name in rounds}
+            axes.plot(list(medians), list(medians.values()), "o-", color=COLOURS[name], label=name)
+        axes.set(title=kind, xlabel="Offered requests per second", ylabel="p99, ms", yscale="log", xticks=list(by_rate))
+        axes.yaxis.set_major_formatter("{x:g}")
+        axes.grid(which="both", alpha=0.3)
+        axes.legend()
+
     path.parent.mkdir(exist_ok=True)
     figure.savefig(path, metadata={"Date": None, "Creator": None})
 
@@ -67,10 +65,9 @@ def fill(page: pathlib.Path, setup: str, tables: dict[str, Rounds]) -> None:
         if name not in tables:
             return setup if name == "setup" else "This run did not measure it."
         text = table(tables[name], [*COLOURS, LOG_ONLY] if name == "limit" else list(COLOURS))
-        contested = {title: rounds for title, rounds in tables[name].items() if len(rounds.keys() & COLOURS) > 1}
-        if name not in CHART_TITLES or not contested:
+        if name not in CHART_TITLES:
             return text
-        draw(contested, CHART_TITLES[name], chart)
+        draw(tables[name], CHART_TITLES[name], chart)
         return f"![{CHART_TITLES[name]}](charts/{chart.name})\n\n{text}"
 
     blocks = re.compile(r"^(<!-- compare: (\w+) -->).*?(<!-- end -->)", re.DOTALL | re.MULTILINE)
