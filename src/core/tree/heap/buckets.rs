@@ -26,7 +26,7 @@ const LEN_BITS: u32 = 4;
 const BUCKET_BYTES: usize = size_of::<Bucket>();
 /// Items that are allocated at a time.
 const PAGE_ITEMS: usize = if cfg!(feature = "loom") { 2 } else { 512 };
-const DIRECTORY_PAGES: usize = 1024;
+const DIRECTORY_PAGES: usize = if cfg!(feature = "loom") { 4 } else { 1024 };
 /// Number of places for copies that keep their memory. Only a long-lived version needs more.
 const KEPT_COPIES: usize = if cfg!(test) { 1 } else { 32 } * PAGE_ITEMS;
 /// Pages released per published version, at one system call each.
@@ -390,8 +390,7 @@ mod loom_tests {
     /// Reads bucket 0 in version 1, after `before` and concurrently with `during`.
     fn check<T: 'static>(before: fn(&mut BucketWriter) -> T, during: fn(&mut BucketWriter, T)) {
         loom::model(move || {
-            // The stack of loom's main thread is too small to build a table.
-            let table = std::thread::spawn(BucketTable::new).join().unwrap();
+            let table = BucketTable::new();
             table.copies.reserve(2);
             table.serials.reserve(2);
             let mut writer = BucketWriter::new(table.clone());
