@@ -174,14 +174,18 @@ impl BucketTable {
     #[inline(never)]
     fn copy_for(&self, bucket: &Bucket, version: u64) -> &Bucket {
         let mut link = bucket.older.load(Acquire);
+        let mut freed = 0;
         loop {
-            assert_ne!(link, 0, "a held version retains its copy");
+            // For a held version, a copy leaves its chain before it is freed.
+            assert!(link != 0 && link != freed, "the version is not held");
+
             let copy = self.copies.get(link as u32);
             let changed_in = copy.changed_in();
             let older = copy.older.load(Acquire);
 
             // If the copy was freed meanwhile, both values may be those of another bucket.
             if self.serials.get(link as u32).load(Acquire) != (link >> 32) as u32 {
+                freed = link;
                 link = bucket.older.load(Acquire);
             } else if changed_in <= version {
                 return copy;
