@@ -16,6 +16,8 @@ pub struct Refusals {
     pub connections: u64,
     pub sessions: u64,
     pub watches: u64,
+    /// Large requests for which no memory became free.
+    pub requests: u64,
     /// Connections that were closed because their buffers took too much memory.
     pub evictions: u64,
 }
@@ -26,6 +28,7 @@ impl Refusals {
             connections: counters.connections_rejected,
             sessions: counters.sessions_refused,
             watches: counters.watches_refused,
+            requests: counters.requests_refused_memory,
             evictions: counters.partial_requests_closed
                 + counters.readers_closed
                 + counters.watchers_closed,
@@ -39,12 +42,13 @@ impl Refusals {
             connections: increase(self.connections, earlier.connections),
             sessions: increase(self.sessions, earlier.sessions),
             watches: increase(self.watches, earlier.watches),
+            requests: increase(self.requests, earlier.requests),
             evictions: increase(self.evictions, earlier.evictions),
         }
     }
 
     pub(crate) fn total(self) -> u64 {
-        self.connections + self.sessions + self.watches + self.evictions
+        self.connections + self.sessions + self.watches + self.requests + self.evictions
     }
 }
 

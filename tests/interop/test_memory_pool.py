@@ -14,7 +14,7 @@ import test_tls
 import wire
 from crowds import SETTINGS, Crowd, batches, failure_of
 from kazoo.client import KazooClient
-from kazoo.exceptions import ConnectionLoss
+from kazoo.exceptions import ConnectionLoss, SystemZookeeperError
 from sessions import end
 from test_java import SOURCES, class_path
 from tiers import RESOURCES
@@ -258,6 +258,17 @@ def test_the_application_and_the_operator_see_an_eviction(memory_limit, make_ser
 
     status = subprocess.run([servers.BINARY, "status", "--server", server.hosts], capture_output=True, text=True, timeout=60)
     assert "closing connections to free memory" in status.stdout, status
+
+
+@RESOURCES
+def test_the_application_and_the_operator_see_a_rejected_request(memory_limit, make_server, kazoo):
+    server = make_server({**SETTINGS, "jute.maxbuffer": 64 << 20}, prefix=memory_limit(128)).start()
+    client, _ = kazoo(server)
+    with pytest.raises(SystemZookeeperError):
+        client.create("/large", bytes(55 << 20))
+
+    status = subprocess.run([servers.BINARY, "status", "--server", server.hosts], capture_output=True, text=True, timeout=60)
+    assert "rejecting requests for lack of memory" in status.stdout, server.log()
 
 
 def test_a_follower_takes_memory_from_its_clients_for_the_tree(memory_limit, after_servers):

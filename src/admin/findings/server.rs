@@ -239,6 +239,7 @@ impl FindingList {
             ("rejecting connections", refusals.connections),
             ("rejecting sessions", refusals.sessions),
             ("rejecting watches", refusals.watches),
+            ("rejecting requests for lack of memory", refusals.requests),
             ("closing connections to free memory", refusals.evictions),
         ];
         for (action, count) in kinds.into_iter().filter(|(_, count)| *count > 0) {

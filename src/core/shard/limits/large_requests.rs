@@ -214,6 +214,7 @@ impl ShardContext {
         op: i32,
         bytes: u64,
     ) {
+        self.metrics.on_refused_for_memory();
         self.metrics.on_limit(ClientLimit::Frame, conn.peer, || {
             let mib = bytes.div_ceil(1 << 20);
             format!(

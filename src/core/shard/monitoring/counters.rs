@@ -77,6 +77,8 @@ declare_counters! {
     sessions_refused => "falconer_sessions_refused",
     /// Requests rejected by a watch limit.
     watches_refused => "falconer_watches_refused",
+    /// Large requests rejected for lack of memory.
+    requests_refused_memory => "falconer_requests_refused_memory",
     /// Writes rejected with SystemError.
     writes_refused_system_error => "falconer_writes_refused_system_error",
     /// Writes rejected with BadArguments.

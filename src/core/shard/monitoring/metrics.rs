@@ -89,6 +89,10 @@ impl ShardMetrics {
         (now_ms < at_ms + FUTURE_ZXID_KEPT_MS).then_some(zxid)
     }
 
+    pub(crate) fn on_refused_for_memory(&mut self) {
+        self.stats.counters.requests_refused_memory += 1;
+    }
+
     /// Counts that the client at `peer` hit a limit, and logs it unless that limit was logged
     /// within the last second.
     pub(crate) fn on_limit(
