@@ -78,7 +78,7 @@ declare_counters! {
     /// Requests rejected by a watch limit.
     watches_refused => "falconer_watches_refused",
     /// Large requests rejected for lack of memory.
-    requests_refused_memory => "falconer_requests_refused_memory",
+    requests_refused_memory => "falconer_requests_refused_memory_total",
     /// Writes rejected with SystemError.
     writes_refused_system_error => "falconer_writes_refused_system_error",
     /// Writes rejected with BadArguments.
