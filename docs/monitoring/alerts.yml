@@ -12,14 +12,14 @@ groups:
           description: "Run `falconer status`, and start the servers that are down. See docs/operating/troubleshooting.md#there-is-no-leader."
       # Without `last_over_time`, one failed scrape of a struggling server would restart the `for` duration.
       - alert: FalconerUnhealthy
-        expr: max(last_over_time(falconer_problems{job="falconer",state="outage"}[35s])) > 0
+        expr: max(falconer_problems{job="falconer",state="outage"} or last_over_time(falconer_problems{job="falconer",state="outage"}[35s])) > 0
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "Writes are blocked or rejected, or an outage is imminent"
           description: "`falconer status` names the cause and its remedy. The servers log it as `health check failed`."
       - alert: FalconerDegraded
-        expr: max(last_over_time(falconer_problems{job="falconer",state="warning"}[35s])) > 0
+        expr: max(falconer_problems{job="falconer",state="warning"} or last_over_time(falconer_problems{job="falconer",state="warning"}[35s])) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -34,11 +34,11 @@ groups:
           summary: "{{ $value }} servers accept writes independently, so a lock can have several holders"
           description: "Run `falconer status` with all servers in --server, and compare their server lists."
       - alert: FalconerClientsLockedOut
-        expr: max(last_over_time(falconer_recent_refusals{job="falconer"}[35s])) > 0
+        expr: max(falconer_recent_refusals{job="falconer"} or last_over_time(falconer_recent_refusals{job="falconer"}[35s])) > 0
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "A limit keeps rejecting connections, sessions or watches"
+          summary: "A limit keeps rejecting connections, sessions, watches or requests"
           description: "`falconer status` names the server, whose log names the limit and the client. See docs/reference/limits.md."
       - alert: FalconerDown
         expr: up{job="falconer"} == 0

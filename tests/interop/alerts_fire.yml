@@ -1,6 +1,7 @@
 # For `promtool test rules`: an ensemble in which everything is wrong, and the alerts that say so after a while.
 rule_files: [../../docs/monitoring/alerts.yml]
-evaluation_interval: 1m
+# Shorter than the scrape interval, so that most evaluations see an old sample.
+evaluation_interval: 15s
 tests:
   - interval: 1m
     input_series:
