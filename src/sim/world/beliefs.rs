@@ -3,6 +3,7 @@
 use super::*;
 use crate::checker::violated;
 use falconer_core::handoff::lease::LEASE_MS_MIN;
+use falconer_core::tree::TreeView;
 use falconer_wire::batch::Batch;
 use falconer_wire::txn::ArchivedOp;
 
@@ -27,6 +28,13 @@ impl SessionBeliefs {
         let belief = self.0.entry(client.session()).or_default();
         belief.renewed_ms = belief.renewed_ms.max(client.renewed_ms());
         belief.is_shared |= client.has_borrowed_session();
+    }
+
+    /// A recovery loses the writes that its survivor lacks, among them changes of a timeout.
+    pub(super) fn recovered(&mut self, tree: &TreeView) {
+        for (id, session) in tree.sessions() {
+            self.0.entry(id).or_default().timeout_ms = session.timeout_ms as u64;
+        }
     }
 }
 

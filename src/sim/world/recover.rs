@@ -61,6 +61,7 @@ impl World {
 
         self.invariants.recovered(server, kept, identity.position);
         self.checker.recovered(&state, server, self.now_us / 1000);
+        self.beliefs.recovered(&state);
         for other in
             (1..=self.plan.servers()).filter(|other| *other != server && Some(*other) != old_server)
         {
