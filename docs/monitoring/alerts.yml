@@ -35,7 +35,8 @@ groups:
           description: "Run `falconer status` with all servers in --server, and compare their server lists."
       - alert: FalconerClientsLockedOut
         expr: max(falconer_recent_refusals{job="falconer"} or last_over_time(falconer_recent_refusals{job="falconer"}[35s])) > 0
-        for: 1m
+        # A single refusal can keep the expression true for 65 s.
+        for: 70s
         labels: { severity: critical }
         annotations:
           summary: "A limit keeps rejecting connections, sessions, watches or requests"
