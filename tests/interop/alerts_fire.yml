@@ -94,4 +94,4 @@ tests:
       - { series: 'falconer_recent_refusals{job="falconer",instance="a"}', values: "5x3 stale 5x4" }
       - { series: 'falconer_problems{job="falconer",instance="a",state="outage"}', values: "1x3 stale 1x4" }
     promql_expr_test:
-      - { expr: *pages, eval_time: 1m, exp_samples: [{ labels: "{}", value: 2 }] }
+      - { expr: *pages, eval_time: 75s, exp_samples: [{ labels: "{}", value: 2 }] }
