@@ -56,7 +56,7 @@ def clients(bench: Bench) -> Rounds:
 
 
 def only_leader(service: Service, count: int) -> Service:
-    """Returns a stand-in for `service` whose CPU time is the leader's. Its clients use no TLS."""
+    """Returns a stand-in for `service` whose CPU time is the leader's."""
     leader = service.leader() if count > 1 else service
     return types.SimpleNamespace(name=service.name, address=service.address, pids=leader.pids)
 

@@ -29,16 +29,10 @@ BUILDS = (THIS, OTHER)
 CPUS = tuple(sorted(os.sched_getaffinity(0)))
 PF_KTHREAD = 0x200000
 CERTIFICATES = servers.REPO / "tests/tls"
-# ZooKeeper has TLS only with Netty.
-TLS_SETTINGS = f"""secureClientPortAddress=127.0.0.1
-serverCnxnFactory=org.apache.zookeeper.server.NettyServerCnxnFactory
-ssl.keyStore.location={CERTIFICATES}/server.pem
-ssl.trustStore.location={CERTIFICATES}/ca.pem
-sslQuorum=true
+PEER_TLS_SETTINGS = f"""sslQuorum=true
 ssl.quorum.keyStore.location={CERTIFICATES}/server.pem
 ssl.quorum.trustStore.location={CERTIFICATES}/ca.pem
 """
-TLS_FLAGS = ("--tls-ca", CERTIFICATES / "ca.pem", "--tls-cert", CERTIFICATES / "alice.pem")
 
 
 @dataclasses.dataclass(frozen=True)
@@ -131,16 +125,6 @@ def log_only_ensemble(directory: pathlib.Path, binary: pathlib.Path, count: int)
     return servers.Ensemble(LOG_ONLY, count, make)
 
 
-def enable_tls(ensemble: Service) -> None:
-    """Gives an ensemble that has not started mutual TLS on its peer links and on a second client port, which loads then use."""
-    addresses = []
-    for server in ensemble.servers:
-        port = servers.free_port()
-        server.settings += f"secureClientPort={port}\n{TLS_SETTINGS}"
-        addresses.append(f"127.0.0.1:{port}")
-    ensemble.tls_address = ",".join(addresses)
-
-
 class Etcd(servers.Server):
     """Member `number`, counted from 1, of the cluster with these peer ports."""
 
@@ -170,7 +154,7 @@ class Bench(contextlib.ExitStack):
     def __init__(self, options: argparse.Namespace, directory: pathlib.Path) -> None:
         super().__init__()
         self.options, self.directory = options, directory
-        self.warm: dict[tuple[int, Sequence[int], bool], Service] = {}
+        self.warm: dict[tuple[int, Sequence[int]], Service] = {}
 
     def toml_file(self, name: str, text: str) -> str:
         path = self.directory / f"{name}.toml"
@@ -178,7 +162,7 @@ class Bench(contextlib.ExitStack):
         return str(path)
 
     def make(self, name: str, count: int = 1, arguments: Sequence[object] = (), tls: bool = False) -> Service:
-        """Returns a contender that has not started yet. `arguments` are for `falconer serve`. `tls` is for ensembles."""
+        """Returns a contender that has not started yet. `arguments` are for `falconer serve`. `tls` is for peer links."""
         directory = pathlib.Path(tempfile.mkdtemp(dir=self.directory)) / "server"
         program, more = self.options.programs[name], [str(word) for word in arguments]
         if name == LOG_ONLY:
@@ -193,7 +177,8 @@ class Bench(contextlib.ExitStack):
         else:
             ensemble = servers.falconers(directory, program, more, count)
         if tls:
-            enable_tls(ensemble)
+            for server in ensemble.servers:
+                server.settings += PEER_TLS_SETTINGS
         return ensemble
 
     @contextlib.contextmanager
@@ -209,9 +194,7 @@ class Bench(contextlib.ExitStack):
                 shutil.rmtree(server.directory, ignore_errors=True)
 
     def loadgen(self, service: Service, *arguments: object) -> Report:
-        address = getattr(service, "tls_address", None)
-        flags = TLS_FLAGS if address else ()
-        report: Report = servers.load(self.options.loadgen, service, *arguments, *flags, address=address)
+        report: Report = servers.load(self.options.loadgen, service, *arguments)
         return report
 
     def apply(self, service: Service, load: Load, extra_warmup: float = 0) -> Report:
@@ -226,17 +209,16 @@ class Bench(contextlib.ExitStack):
         more = ["--skip-final-check"] * (service.name == LOG_ONLY)
         return self.loadgen(service, *load.arguments(), "-w", warmup, "-d", seconds, "--keep", *more)
 
-    def run(self, name: str, load: Load, arguments: Sequence[object] = (), count: int = 1, cpus: Sequence[int] = CPUS,
-            tls: bool = False) -> Report:
+    def run(self, name: str, load: Load, arguments: Sequence[object] = (), count: int = 1, cpus: Sequence[int] = CPUS) -> Report:
         """Applies a load to a new server. ZooKeeper instead keeps its JVM, which is warmed up with each load that is new to it."""
         if name != ZOOKEEPER:
-            with self.running(self.make(name, count, arguments, tls), cpus) as service, on_cpus(other_cpus(cpus)):
+            with self.running(self.make(name, count, arguments), cpus) as service, on_cpus(other_cpus(cpus)):
                 return self.apply(service, load)
-        if (count, cpus, tls) not in self.warm:
+        if (count, cpus) not in self.warm:
             self.close()
             self.callback(self.warm.clear)
-            self.warm[count, cpus, tls] = self.enter_context(self.running(self.make(name, count, tls=tls), cpus)), []
-        service, loads = self.warm[count, cpus, tls]
+            self.warm[count, cpus] = self.enter_context(self.running(self.make(name, count), cpus)), []
+        service, loads = self.warm[count, cpus]
         warmup = 0 if load in loads else self.options.jvm_warmup / (2 if loads else 1)
         loads.append(load)
         with on_cpus(other_cpus(cpus)):
