@@ -151,7 +151,12 @@ pub(crate) struct RunArgs {
     pub workload: Option<String>,
     /// Start to measure at this Unix time, together with other generators. Give each its own
     /// --root, and `merge` their reports.
-    #[arg(long, value_name = "SECONDS", value_parser = StartTime::parse, conflicts_with_all = ["ops", "repeat", "find_max", "generators"])]
+    #[arg(
+        long,
+        value_name = "SECONDS",
+        value_parser = StartTime::parse,
+        conflicts_with_all = ["ops", "repeat", "find_max", "generators"]
+    )]
     pub start_at: Option<StartTime>,
     #[command(flatten)]
     pub target: TargetArgs,
@@ -304,7 +309,12 @@ pub(crate) struct LocalArgs {
     #[arg(long, default_value = ".")]
     pub dir: PathBuf,
     /// Start an ensemble of this many servers on this machine instead of a standalone server.
-    #[arg(long, value_name = "SERVERS", value_parser = clap::value_parser!(u32).range(2..=9), conflicts_with = "restart")]
+    #[arg(
+        long,
+        value_name = "SERVERS",
+        value_parser = clap::value_parser!(u32).range(2..=9),
+        conflicts_with = "restart"
+    )]
     pub ensemble: Option<u32>,
     /// Use the servers of --server. This shell command must restart them all with the profile in
     /// the file $CANDIDATE_PROFILE.
@@ -431,7 +441,12 @@ pub(crate) struct LoadArgs {
     pub duration: Option<Duration>,
     /// Replay a trace at this multiple of its recorded speed, as fast as its `client` would go on
     /// this server, or at the `max` without any pause.
-    #[arg(long, value_name = "FACTOR|client|max", value_parser = Speed::parse, conflicts_with_all = ["rate", "find_max"])]
+    #[arg(
+        long,
+        value_name = "FACTOR|client|max",
+        value_parser = Speed::parse,
+        conflicts_with_all = ["rate", "find_max"]
+    )]
     pub speed: Option<Speed>,
     /// Replay this many independent copies of a trace at once.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100_000))]

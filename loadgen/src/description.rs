@@ -256,7 +256,11 @@ impl StepSpec {
             .iter()
             .all(|op| op.op().kind.is_allowed_in(self.form()))
         {
-            return Err("a multi takes either create, delete, set and check, or get and list; check is valid only there".into());
+            return Err(
+                "a multi takes either create, delete, set and check, or get and list; check is \
+                 valid only there"
+                    .into(),
+            );
         }
         if self.ops.iter().any(|op| !op.allow.is_empty()) {
             return Err("`allow` belongs to the multi, not to its operations".into());

@@ -46,9 +46,15 @@ pub(crate) fn serve(interrupted: &Arc<AtomicBool>) -> bool {
 fn perform(interrupted: &Arc<AtomicBool>) -> Result<Report, Box<dyn Error>> {
     let mut line = String::new();
     io::stdin().read_line(&mut line)?;
-    let job: Job = serde_json::from_str(&line).ok().filter(|job: &Job| job.version == VERSION).ok_or_else(|| {
-        format!("expected a job from a falconer-loadgen of the same version, {VERSION}, that was started with --generators")
-    })?;
+    let job: Job = serde_json::from_str(&line)
+        .ok()
+        .filter(|job: &Job| job.version == VERSION)
+        .ok_or_else(|| {
+            format!(
+                "expected a job from a falconer-loadgen of the same version, {VERSION}, that was \
+                 started with --generators"
+            )
+        })?;
     let mut file = None;
     if let Some(bytes) = job.file_bytes {
         io::copy(

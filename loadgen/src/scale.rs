@@ -311,14 +311,17 @@ pub(crate) fn scale(options: &ScaleArgs, interrupted: &AtomicBool) -> Result<(),
     }
     if bench.is_ensemble() {
         print_line(
-            "\nCPU times are those of the busiest server per operation of the ensemble. Its metrics omit background threads.",
+            "\nCPU times are those of the busiest server per operation of the ensemble. Its \
+             metrics omit background threads.",
         );
     }
     print_line(
-        "\n* marks more threads than the server has CPUs. Such a row shows what the stages cost, not what more cores gain.",
+        "\n* marks more threads than the server has CPUs. Such a row shows what the stages cost, \
+         not what more cores gain.",
     );
     print_line(
-        "A projection assumes a core for every thread, the measured CPU time per operation, and no limit in the disk or the network.",
+        "A projection assumes a core for every thread, the measured CPU time per operation, and no \
+         limit in the disk or the network.",
     );
     Ok(())
 }

@@ -92,7 +92,8 @@ mod tests {
 
     #[test]
     fn only_numeric_values_are_parsed() {
-        let text = "zk_version\t3.9.3-c2\nzk_znode_count\t5\nzk_avg_latency\t0.25\n# HELP x y\nx{quantile=\"0.5\",} NaN\ny{a=\"b c\"} 7\n";
+        let text = "zk_version\t3.9.3-c2\nzk_znode_count\t5\nzk_avg_latency\t0.25\n# HELP x y\n\
+                    x{quantile=\"0.5\",} NaN\ny{a=\"b c\"} 7\n";
         let names: Vec<_> = parse(text).into_iter().collect();
         assert_eq!(
             names,

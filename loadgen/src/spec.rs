@@ -432,24 +432,47 @@ impl WorkloadSpec {
         }
         match self.recipe {
             Recipe::Mix => self.validate_mix(),
-            Recipe::Registry | Recipe::Feed if self.keys < self.connections => {
-                Err(format!("{} keys for {} connections: every connection needs at least one key", self.keys, self.connections))
-            }
-            Recipe::Feed if !matches!(self.size, SizeDistribution::Fixed(12..)) => {
-                Err("feed: size must be a constant of at least 12 bytes, because the data identifies its write".into())
-            }
-            Recipe::Feed => in_range("consumers", self.consumers, 1, 1_000_000).and(in_range("multi-percent", self.multi_percent, 0, 100)),
-            Recipe::Discovery if self.outstanding > 1 => {
-                Err("discovery: outstanding must be 1, because an instance's restarts cannot overlap".into())
-            }
-            Recipe::Insert => {
-                in_range("tables (connections times outstanding)", self.connections.saturating_mul(self.outstanding), 1, 10_000)
-            }
+            Recipe::Registry | Recipe::Feed if self.keys < self.connections => Err(format!(
+                "{} keys for {} connections: every connection needs at least one key",
+                self.keys, self.connections
+            )),
+            Recipe::Feed if !matches!(self.size, SizeDistribution::Fixed(12..)) => Err(
+                "feed: size must be a constant of at least 12 bytes, because the data identifies \
+                 its write"
+                    .into(),
+            ),
+            Recipe::Feed => in_range("consumers", self.consumers, 1, 1_000_000).and(in_range(
+                "multi-percent",
+                self.multi_percent,
+                0,
+                100,
+            )),
+            Recipe::Discovery if self.outstanding > 1 => Err(
+                "discovery: outstanding must be 1, because an instance's restarts cannot overlap"
+                    .into(),
+            ),
+            Recipe::Insert => in_range(
+                "tables (connections times outstanding)",
+                self.connections.saturating_mul(self.outstanding),
+                1,
+                10_000,
+            ),
             Recipe::Described => {
-                in_range("actors (connections times outstanding)", self.actors(), 1, 1_000_000)?;
+                in_range(
+                    "actors (connections times outstanding)",
+                    self.actors(),
+                    1,
+                    1_000_000,
+                )?;
                 self.validate_tasks()
             }
-            Recipe::Discovery | Recipe::Idle | Recipe::Lock | Recipe::Queue | Recipe::Registry | Recipe::Storm | Recipe::Replay => Ok(()),
+            Recipe::Discovery
+            | Recipe::Idle
+            | Recipe::Lock
+            | Recipe::Queue
+            | Recipe::Registry
+            | Recipe::Storm
+            | Recipe::Replay => Ok(()),
         }
     }
 
@@ -478,7 +501,11 @@ impl WorkloadSpec {
             || self.population > 0
             || self.keys_per_directory != usual.keys_per_directory;
         if has_keys || self.name != usual.name || self.pick != usual.pick || !self.acl.is_empty() {
-            return Err("keys, keys-per-directory, population, name, pick and acl do not apply to a workload with tasks".into());
+            return Err(
+                "keys, keys-per-directory, population, name, pick and acl do not apply to a \
+                 workload with tasks"
+                    .into(),
+            );
         }
         if !(1..=u64::from(u32::MAX))
             .contains(&self.task.iter().map(|task| u64::from(task.weight)).sum())
@@ -568,7 +595,11 @@ impl WorkloadSpec {
                 && !operation.ephemeral
                 && !operation.sequential;
             if matches!(self.pick, KeyDistribution::Latest(_)) && !only_adds {
-                return Err("pick: `latest` is valid only with `get` and with creates that are neither ephemeral nor sequential".into());
+                return Err(
+                    "pick: `latest` is valid only with `get` and with creates that are neither \
+                     ephemeral nor sequential"
+                        .into(),
+                );
             }
             if operation.ephemeral && self.population > 0 {
                 return Err("population cannot be combined with ephemeral creates".into());
@@ -577,7 +608,8 @@ impl WorkloadSpec {
                 let keys = self.keys;
                 let connections = self.connections;
                 return Err(format!(
-                    "{keys} keys for {connections} connections: every connection needs at least one key"
+                    "{keys} keys for {connections} connections: every connection needs at least \
+                     one key"
                 ));
             }
         }

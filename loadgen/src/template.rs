@@ -41,7 +41,8 @@ impl TryFrom<String> for Template {
                 .ok_or_else(|| format!("{text}: a {{ is not closed"))?;
             let expected = || {
                 format!(
-                    "{text}: invalid placeholder {{{inner}}}; expected one like {{actor}}, {{n+5}}, {{0..99:4}} or {{NAME}}"
+                    "{text}: invalid placeholder {{{inner}}}; expected one like {{actor}}, \
+                     {{n+5}}, {{0..99:4}} or {{NAME}}"
                 )
             };
             let (placeholder, digits) = parse_placeholder(inner).ok_or_else(expected)?;

@@ -346,7 +346,8 @@ pub(crate) fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), P
     }
     if invalid_runs > 0 {
         print_line(format_args!(
-            "\nThe generator was the bottleneck in {invalid_runs} of {runs} runs, which can hide a gain. Raise -t or use an idle machine."
+            "\nThe generator was the bottleneck in {invalid_runs} of {runs} runs, which can hide a \
+             gain. Raise -t or use an idle machine."
         ));
     }
     let settings = tuning.winner().map_or(String::new(), profile_text);

@@ -136,15 +136,28 @@ impl TreeLookup {
                 Response::Acl(acl, _),
                 Response::Number(below),
             ] => {
-                let acl: Vec<Value> =
-                    acl.iter().map(|entry| json!({ "perms": entry.perms, "scheme": entry.scheme, "id": entry.id })).collect();
+                let acl: Vec<Value> = acl
+                    .iter()
+                    .map(|entry| {
+                        json!({
+                            "perms": entry.perms,
+                            "scheme": entry.scheme,
+                            "id": entry.id,
+                        })
+                    })
+                    .collect();
                 let data = data.map(|data| BASE64_STANDARD.encode(data));
                 // JavaScript rounds numbers above 2^53.
                 let hex = |zxid: i64| format!("0x{zxid:x}");
                 let zxids = json!({ "czxid": hex(stat.czxid), "mzxid": hex(stat.mzxid), "pzxid": hex(stat.pzxid) });
-                Ok(
-                    json!({ "path": self.path(), "data": data, "stat": stat_json(stat), "zxids": zxids, "acl": acl, "nodes_below": below }),
-                )
+                Ok(json!({
+                    "path": self.path(),
+                    "data": data,
+                    "stat": stat_json(stat),
+                    "zxids": zxids,
+                    "acl": acl,
+                    "nodes_below": below,
+                }))
             }
             [Response::Page(names, more, _)] => {
                 Ok(json!({ "names": names.iter().collect::<Vec<_>>(), "more": more }))

@@ -395,9 +395,11 @@ fn leader(stats: &ServerStats) -> CommandResult {
     let host = leader
         .and_then(|server| server.peer_address.rsplit_once(':'))
         .map_or("", |(host, _)| host);
-    Ok(
-        json!({ "is_leader": replication.mode == ServerMode::Leader, "leader_id": replication.leader, "leader_ip": host }),
-    )
+    Ok(json!({
+        "is_leader": replication.mode == ServerMode::Leader,
+        "leader_id": replication.leader,
+        "leader_ip": host,
+    }))
 }
 
 fn observers(stats: &ServerStats) -> CommandResult {
@@ -486,7 +488,11 @@ fn monitor(stats: &ServerStats) -> CommandResult {
 /// Formats buffer sizes; -1 means that none has been recorded.
 fn sizes(sizes: SizeStats) -> Value {
     let shown = |bytes: u64| if bytes == 0 { -1 } else { bytes as i64 };
-    json!({ "last_buffer_size": shown(sizes.last), "min_buffer_size": shown(sizes.min), "max_buffer_size": shown(sizes.max) })
+    json!({
+        "last_buffer_size": shown(sizes.last),
+        "min_buffer_size": shown(sizes.min),
+        "max_buffer_size": shown(sizes.max),
+    })
 }
 
 fn server(stats: &ServerStats) -> Value {

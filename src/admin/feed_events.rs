@@ -125,7 +125,12 @@ fn node_json(change: &FeedChange<'_>) -> Value {
 
 fn change_json(change: &FeedChange<'_>) -> Value {
     let data = change.data.map(|data| BASE64_STANDARD.encode(data));
-    json!({ "kind": change.kind.name(), "path": change.path, "data": data, "stat": change.stat.as_ref().map(stat_json) })
+    json!({
+        "kind": change.kind.name(),
+        "path": change.path,
+        "data": data,
+        "stat": change.stat.as_ref().map(stat_json),
+    })
 }
 
 /// Renders a group, in which an `Existing` change is the previous value for the change after it.
@@ -155,7 +160,10 @@ pub fn refusal(error: FeedError) -> HttpResponse {
             return HttpResponse::refusal(503, &format!("Try again: {error}."));
         }
     };
-    let body = json!({ "error": format!("Cannot continue the feed: {error}. Start again with from=snapshot."), "reason": reason });
+    let body = json!({
+        "error": format!("Cannot continue the feed: {error}. Start again with from=snapshot."),
+        "reason": reason,
+    });
     HttpResponse {
         status: 410,
         ..HttpResponse::json(body.to_string())

@@ -245,7 +245,8 @@ fn session_details(session: &SessionStats) -> String {
     let min_ms = latency.min_ms;
     let max_ms = latency.max_ms;
     out + &format!(
-        ",lzxid={last_zxid:#x},lresp={last_response_ms},llat={last_latency_ms},minlat={min_ms},avglat={average_ms},maxlat={max_ms}"
+        ",lzxid={last_zxid:#x},lresp={last_response_ms},llat={last_latency_ms},minlat={min_ms},\
+         avglat={average_ms},maxlat={max_ms}"
     )
 }
 

@@ -72,7 +72,8 @@ impl IntegrityStatus {
     pub(super) fn problems(&self, name: &str, now_ms: i64) -> Vec<(Severity, String, String)> {
         let mut found = Vec::new();
         if let Some(corruption) = &self.corruption {
-            let advice = "If this persists, a restart has not repaired it. Save a copy of its data directory and report a bug.";
+            let advice = "If this persists, a restart has not repaired it. Save a copy of its data \
+                          directory and report a bug.";
             found.push((
                 Severity::Broken,
                 format!("{name} is corrupt: {corruption}."),
@@ -86,8 +87,9 @@ impl IntegrityStatus {
                 .map(u16::to_string)
                 .collect::<Vec<_>>()
                 .join(", ");
-            let advice = "The minority resynchronises once a quorum agrees. Start any stopped voters. In a tie, restart the servers one at \
-                          a time; if they still differ, give the wrong one an empty data directory.";
+            let advice = "The minority resynchronises once a quorum agrees. Start any stopped \
+                          voters. In a tie, restart the servers one at a time; if they still \
+                          differ, give the wrong one an empty data directory.";
             found.push((
                 Severity::Broken,
                 format!("{name} has different data than server {others} at the same zxid."),

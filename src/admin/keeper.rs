@@ -108,7 +108,10 @@ pub fn readiness(is_ready: bool, stats: Option<&ServerStats>) -> HttpResponse {
         || stats
             .and_then(|stats| stats.replication.as_ref()?.leader)
             .is_some();
-    let details = serde_json::json!({ "role": stats.filter(|_| has_leader).map_or("unknown", role), "hasLeader": has_leader });
+    let details = serde_json::json!({
+        "role": stats.filter(|_| has_leader).map_or("unknown", role),
+        "hasLeader": has_leader,
+    });
     let body =
         serde_json::json!({ "details": details, "status": if is_ready { "ok" } else { "fail" } });
     HttpResponse {

@@ -98,7 +98,8 @@ mod tests {
 
     #[test]
     fn memberships_that_only_zookeeper_allows_are_listed() {
-        let text = "server.0=a:1:2\nserver.1000=b:1:2:participant;;0.0.0.0:2281\nserver.2=c:1:2;2181\nserver.x=d:1:2\ngroup.1=0:2";
+        let text = "server.0=a:1:2\nserver.1000=b:1:2:participant;;0.0.0.0:2281\n\
+                    server.2=c:1:2;2181\nserver.x=d:1:2\ngroup.1=0:2";
         let found: Vec<_> = servers(text)
             .into_iter()
             .map(|server| (server.id, server.client_address))

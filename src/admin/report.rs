@@ -65,9 +65,20 @@ impl EnsembleReport {
     /// Like [`Self::to_json`], with `servers` in the place of the servers.
     pub(crate) fn to_json_with(&self, servers: Value) -> String {
         let findings = self.findings();
-        let member = |server: &ListedServer| json!({ "id": server.id, "peer_address": server.peer_address, "is_observer": server.is_observer });
+        let member = |server: &ListedServer| {
+            json!({
+                "id": server.id,
+                "peer_address": server.peer_address,
+                "is_observer": server.is_observer,
+            })
+        };
         let members: Vec<Value> = self.listed.iter().map(member).collect();
-        json!({ "verdict": verdict(&self.servers, &findings), "findings": findings, "servers": servers, "members": members })
-            .to_string()
+        json!({
+            "verdict": verdict(&self.servers, &findings),
+            "findings": findings,
+            "servers": servers,
+            "members": members,
+        })
+        .to_string()
     }
 }

@@ -251,9 +251,11 @@ mod tests {
     /// Uses an exchange between the Java client and a ZooKeeper server.
     #[test]
     fn a_captured_java_exchange_is_verified() {
-        let response = b"charset=utf-8,username=\"bob\",realm=\"zk-sasl-md5\",nonce=\"abGB6NMto90wBnUqd49eznqxWfc1mXJWKvOz/pXJ\",\
-            nc=00000001,cnonce=\"mDImdWU1ebWre5lVuyN05BxwpiVVVN9zb0pt9+AY\",digest-uri=\"zookeeper/zk-sasl-md5\",maxbuf=65536,\
-            response=4587c523225c87818813b1ea7c0b58f6,qop=auth,authzid=\"bob\"";
+        let response = b"charset=utf-8,username=\"bob\",realm=\"zk-sasl-md5\",\
+                         nonce=\"abGB6NMto90wBnUqd49eznqxWfc1mXJWKvOz/pXJ\",nc=00000001,\
+                         cnonce=\"mDImdWU1ebWre5lVuyN05BxwpiVVVN9zb0pt9+AY\",\
+                         digest-uri=\"zookeeper/zk-sasl-md5\",maxbuf=65536,\
+                         response=4587c523225c87818813b1ea7c0b58f6,qop=auth,authzid=\"bob\"";
         let sent = challenge("abGB6NMto90wBnUqd49eznqxWfc1mXJWKvOz/pXJ");
         let (user, answer) = sent.clone().check(&users(), response).unwrap();
         assert_eq!(
@@ -303,7 +305,8 @@ mod tests {
     /// Builds the response of a client that hashes the name and password as these bytes.
     fn response(nonce: &str, user: &[u8], password: &[u8]) -> Vec<u8> {
         let text = format!(
-            "username=\"zoë\",realm=\"{REALM}\",nonce=\"{nonce}\",cnonce=\"c\",nc=00000001,digest-uri=\"zookeeper/{REALM}\""
+            "username=\"zoë\",realm=\"{REALM}\",nonce=\"{nonce}\",cnonce=\"c\",nc=00000001,\
+             digest-uri=\"zookeeper/{REALM}\""
         );
         let fields = DigestMd5Fields::read(text.as_bytes()).unwrap();
         let proof = fields.proof(&fields.secret(user, password), b"AUTHENTICATE:");

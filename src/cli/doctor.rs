@@ -205,12 +205,16 @@ fn check_plan(plan: &ResourcePlan) -> Vec<DoctorFinding> {
         )));
     }
     found.push(good(format!(
-        "clients: at most {connections} connections and {sessions} sessions; the server keeps {own_descriptors} descriptors for itself"
+        "clients: at most {connections} connections and {sessions} sessions; the server keeps \
+         {own_descriptors} descriptors for itself"
     )));
     if system.disk_bytes > 0 {
         let total = system.disk_bytes >> 20;
         let reserve = plan.disk_reserve_bytes >> 20;
-        found.push(good(format!("disk space: {total} MiB, of which {reserve} are reserved for sessions and deletes when it is full")));
+        found.push(good(format!(
+            "disk space: {total} MiB, of which {reserve} are reserved for sessions and deletes \
+             when it is full"
+        )));
     }
     found
 }
@@ -220,7 +224,8 @@ fn check_open_files(hard: u64) -> DoctorFinding {
         u64::MAX => good("open files: no limit"),
         hard if hard >= OPEN_FILES_WANTED => good(format!("open files: {hard}")),
         hard => advice(format!(
-            "open files: {hard}; each client needs one: raise `ulimit -Hn`, or LimitNOFILE= in the systemd unit"
+            "open files: {hard}; each client needs one: raise `ulimit -Hn`, or LimitNOFILE= in the \
+             systemd unit"
         )),
     }
 }
@@ -231,7 +236,8 @@ fn check_clock(clock: &str) -> DoctorFinding {
             good(format!("clock source: {clock}"))
         }
         slow => advice(format!(
-            "clock source: {slow} needs a system call for each clock read: boot with clocksource=tsc if the TSC is stable"
+            "clock source: {slow} needs a system call for each clock read: boot with \
+             clocksource=tsc if the TSC is stable"
         )),
     }
 }
@@ -240,7 +246,8 @@ fn check_governor(governor: &str) -> DoctorFinding {
     match governor {
         "performance" => good("processor governor: performance"),
         other => advice(format!(
-            "processor governor: {other} adds latency at low load: run `cpupower frequency-set -g performance`"
+            "processor governor: {other} adds latency at low load: run `cpupower frequency-set -g \
+             performance`"
         )),
     }
 }
@@ -376,12 +383,14 @@ fn check_write_latency(latencies: &Histogram<u64>) -> DoctorFinding {
     let p99 = at(0.99);
     let max = Duration::from_nanos(latencies.max());
     let text = format!(
-        "durable 4 KiB writes, one at a time: {} writes, p50 {p50:.1?}, p99 {p99:.1?}, max {max:.1?}",
+        "durable 4 KiB writes, one at a time: {} writes, p50 {p50:.1?}, p99 {p99:.1?}, max \
+         {max:.1?}",
         latencies.len()
     );
     match p99 {
         p99 if p99 > VERY_SLOW => bad(format!(
-            "{text}: too slow for production, because each client write waits this long; use a faster disk, or check for other writers"
+            "{text}: too slow for production, because each client write waits this long; use a \
+             faster disk, or check for other writers"
         )),
         _ if max > PAUSE => {
             let verdict = if max > LONG_PAUSE { bad } else { advice };
@@ -391,7 +400,8 @@ fn check_write_latency(latencies: &Histogram<u64>) -> DoctorFinding {
             ))
         }
         p99 if p99 > SLOW => advice(format!(
-            "{text}: each client write waits this long; a disk with power-loss protection takes about 50 us"
+            "{text}: each client write waits this long; a disk with power-loss protection takes \
+             about 50 us"
         )),
         _ => good(text),
     }

@@ -79,7 +79,11 @@ use help::overview::definition;
 
 /// A ZooKeeper-compatible coordination server and its client.
 #[derive(Parser, Debug)]
-#[command(name = "falconer", version = falconer_host::version::of_this_program(), args_conflicts_with_subcommands = true)]
+#[command(
+    name = "falconer",
+    version = falconer_host::version::of_this_program(),
+    args_conflicts_with_subcommands = true
+)]
 pub struct Arguments {
     #[command(subcommand)]
     command: Option<Command>,

@@ -242,7 +242,8 @@ mod tests {
 
     #[test]
     fn flags_become_settings() {
-        let line = "serve zoo.cfg --profile small --client-port 2182 --data-dir /d --shards 3 --runtime epoll --id 7 --check";
+        let line = "serve zoo.cfg --profile small --client-port 2182 --data-dir /d --shards 3 \
+                    --runtime epoll --id 7 --check";
         let serve = Line::try_parse_from(line.split(' ')).unwrap().serve;
         assert!(serve.settings.check);
         let sources = serve.sources();

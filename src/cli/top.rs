@@ -526,7 +526,8 @@ mod tests {
     fn a_plain_zookeeper_is_measured_by_its_connections() {
         let cons = |requests| {
             connections(&format!(
-                " /10.0.0.7:4711[1](queued=0,recved={requests},sent=9,sid=0x1)\n /10.0.0.8:1[0](queued=0,recved=1,sent=0)\n\n"
+                " /10.0.0.7:4711[1](queued=0,recved={requests},sent=9,sid=0x1)\n \
+                 /10.0.0.8:1[0](queued=0,recved=1,sent=0)\n\n"
             ))
         };
         let mut poller = TopPoller::new(

@@ -10,7 +10,10 @@ pub enum ProtocolError {
     Length(i32),
     #[error("malformed reply")]
     Malformed,
-    #[error("got a reply with xid {got}, expected {}: a reply was lost, duplicated or reordered", wanted.map_or("none".into(), |xid| xid.to_string()))]
+    #[error(
+        "got a reply with xid {got}, expected {}: a reply was lost, duplicated or reordered",
+        wanted.map_or("none".into(), |xid| xid.to_string())
+    )]
     Order { got: i32, wanted: Option<i32> },
 }
 

@@ -314,7 +314,8 @@ mod tests {
         );
         assert_eq!(
             Machine { cpus, quota: None }.to_string(),
-            "4 CPUs on 3 physical cores in 1 socket, with 1 NUMA node and 1 L3 cache; allowed: CPUs 0-1; isolated: CPU 2; efficiency cores: CPU 3"
+            "4 CPUs on 3 physical cores in 1 socket, with 1 NUMA node and 1 L3 cache; allowed: \
+             CPUs 0-1; isolated: CPU 2; efficiency cores: CPU 3"
         );
     }
 
@@ -372,7 +373,8 @@ mod tests {
 
     #[test]
     fn only_device_interrupts_are_counted() {
-        let text = "  CPU0 CPU2\n 11: 90 90 GICv3 arch_timer\n 36: 1 30 PCI-MSIX-0000:00:02.0 nvme0q1\n 41: 4 0 PCI eth0\nLOC: 70 70 Local\nERR: 0";
+        let text = "  CPU0 CPU2\n 11: 90 90 GICv3 arch_timer\n 36: 1 30 PCI-MSIX-0000:00:02.0 \
+                    nvme0q1\n 41: 4 0 PCI eth0\nLOC: 70 70 Local\nERR: 0";
         assert_eq!(device_interrupts(text), BTreeMap::from([(0, 5), (2, 30)]));
         assert!(device_interrupts("").is_empty());
     }

@@ -106,13 +106,19 @@ impl SystemLimits {
 #[derive(Debug, thiserror::Error)]
 pub enum ResourceError {
     #[error(
-        "the limit on open files is {have}, but this server needs at least {need}: raise `ulimit -Hn`, or LimitNOFILE= in the systemd unit"
+        "the limit on open files is {have}, but this server needs at least {need}: raise `ulimit \
+         -Hn`, or LimitNOFILE= in the systemd unit"
     )]
     Descriptors { have: u64, need: u64 },
-    #[error("the file size limit is {0} KiB, but a log segment needs {need} MiB: raise `ulimit -f`, or LimitFSIZE= in the systemd unit", need = FILE_BYTES_MIN.div_ceil(MIB))]
+    #[error(
+        "the file size limit is {0} KiB, but a log segment needs {need} MiB: raise `ulimit -f`, or \
+         LimitFSIZE= in the systemd unit",
+        need = FILE_BYTES_MIN.div_ceil(MIB)
+    )]
     FileSize(u64),
     #[error(
-        "the address space limit is {0} MiB too low for this server's threads: raise `ulimit -v` and `ulimit -d`, or lower threads.shards"
+        "the address space limit is {0} MiB too low for this server's threads: raise `ulimit -v` \
+         and `ulimit -d`, or lower threads.shards"
     )]
     AddressSpace(u64),
 }
@@ -350,7 +356,8 @@ impl fmt::Display for ResourcePlan {
             [self.memory_bytes, self.own_bytes, self.tree_bytes].map(|bytes| bytes / MIB);
         write!(
             f,
-            "{memory} MiB, of which up to {tree} for the tree and {own} for the server's own work; clients share what is free"
+            "{memory} MiB, of which up to {tree} for the tree and {own} for the server's own work; \
+             clients share what is free"
         )
     }
 }

@@ -511,7 +511,8 @@ mod tests {
 
     #[test]
     fn client_addresses_are_derived_from_the_membership() {
-        let text = "server.1=zk1:2888:3888:participant;0.0.0.0:2191\nserver.2=zk2:2888:3888:participant;10.0.0.2:2192\nserver.3=[::1]:1:2:observer";
+        let text = "server.1=zk1:2888:3888:participant;0.0.0.0:2191\n\
+                    server.2=zk2:2888:3888:participant;10.0.0.2:2192\nserver.3=[::1]:1:2:observer";
         let found: Vec<String> = membership::servers(text)
             .iter()
             .map(|server| client_address(server, 2199))

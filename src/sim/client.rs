@@ -294,7 +294,8 @@ impl SimClient {
         let last_zxid = self.last_zxid;
         let timeout_ms = self.timeout_ms;
         format!(
-            "timeout {timeout_ms} seen {last_zxid} session 0x{session:x} attached {attached} closing {closing} waiting {waiting} stash {stash} outgoing {outgoing}"
+            "timeout {timeout_ms} seen {last_zxid} session 0x{session:x} attached {attached} \
+             closing {closing} waiting {waiting} stash {stash} outgoing {outgoing}"
         )
     }
 

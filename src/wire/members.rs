@@ -593,12 +593,14 @@ mod tests {
         );
     }
 
-    const THREE: &str = "server.1=a:1:2:participant;0.0.0.0:9\nserver.2=b:1:2:participant;0.0.0.0:9\nserver.3=c:1:2:observer;0.0.0.0:9\nversion=100000001";
+    const THREE: &str = "server.1=a:1:2:participant;0.0.0.0:9\n\
+                         server.2=b:1:2:participant;0.0.0.0:9\nserver.3=c:1:2:observer;0.0.0.0:9\n\
+                         version=100000001";
 
     #[test]
     fn memberships_round_trip_and_invalid_ones_are_rejected() {
-        let grouped = "server.1=a:1:2:participant\nserver.2=b:1:2:participant\nserver.3=c:1:2:observer\n\
-                       group.7=1:2\nweight.1=1\nweight.2=3\nversion=0";
+        let grouped = "server.1=a:1:2:participant\nserver.2=b:1:2:participant\n\
+                       server.3=c:1:2:observer\ngroup.7=1:2\nweight.1=1\nweight.2=3\nversion=0";
         for text in [THREE, grouped] {
             assert_eq!(Members::parse(text).unwrap().to_string(), text);
         }

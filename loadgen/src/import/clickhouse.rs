@@ -134,7 +134,9 @@ pub(super) fn read(
             .as_micros() as u64;
         if row.us + DISORDER_US_MAX < latest_us {
             return Err(format!(
-                "line {number} is out of order; export the table with ORDER BY event_time, and in UTC, because local time goes back when summer time ends: SELECT * REPLACE (toTimeZone(event_time, 'UTC') AS event_time)"
+                "line {number} is out of order; export the table with ORDER BY event_time, and in \
+                 UTC, because local time goes back when summer time ends: SELECT * REPLACE \
+                 (toTimeZone(event_time, 'UTC') AS event_time)"
             ));
         }
         latest_us = latest_us.max(row.us);

@@ -197,7 +197,8 @@ fn ensure_file_limit(connections: u32, threads: u32) -> Result<(), PlanError> {
         Ok(())
     } else {
         Err(PlanError::Refused(format!(
-            "cannot open {connections} connections: the open file limit of {limit} allows {}; raise it with `ulimit -Hn`",
+            "cannot open {connections} connections: the open file limit of {limit} allows {}; \
+             raise it with `ulimit -Hn`",
             limit.saturating_sub(others)
         )))
     }
@@ -316,7 +317,8 @@ impl<'a> RunPlan<'a> {
         if self.reconnects()
             && !matches!(self.spec.recipe, Recipe::Mix | Recipe::Idle | Recipe::Feed)
         {
-            let text = "--reconnect and --at require a mix, idle or feed workload: the other recipes cannot recover from a connection loss";
+            let text = "--reconnect and --at require a mix, idle or feed workload: the other \
+                        recipes cannot recover from a connection loss";
             return Err(PlanError::Refused(text.into()));
         }
         if let Some(start_at) = self.start_at {

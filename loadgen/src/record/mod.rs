@@ -92,7 +92,8 @@ impl RecorderProcess {
             if !has_warned && tap.has_overflowed() {
                 has_warned = true;
                 warn(
-                    "the recorder fell behind, so the trace ends here; only forwarding from now on (raise --buffer-mib, or record fewer clients)",
+                    "the recorder fell behind, so the trace ends here; only forwarding from now on \
+                     (raise --buffer-mib, or record fewer clients)",
                 );
             }
             tap.take(&mut chunk);

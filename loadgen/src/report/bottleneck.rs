@@ -38,7 +38,8 @@ impl Report {
                 .as_ref()
                 .is_none_or(|service| all.p90_us > QUEUED * service.p90_us)
         {
-            let text = "the trace's clients: requests waited for earlier responses (for more load, raise --copies rather than the speed)";
+            let text = "the trace's clients: requests waited for earlier responses (for more load, \
+                        raise --copies rather than the speed)";
             return self.saturated().or(Some(text.into()));
         }
         if let Some(offered) = self.offered_per_s {
@@ -73,7 +74,10 @@ impl Report {
             ("concurrency", threads)
         };
         self.saturated().or_else(|| {
-            Some(format!("{limit}: {under_way} operations in flight at a p50 latency of {p50} (raise -c or -o for more load; {threads})"))
+            Some(format!(
+                "{limit}: {under_way} operations in flight at a p50 latency of {p50} (raise -c or \
+                 -o for more load; {threads})"
+            ))
         })
     }
 
@@ -109,7 +113,8 @@ impl Report {
             let cores = self.header.cores;
             if cores > 0 && server + generator > BUSY * 100.0 * cores as f64 {
                 return Some(format!(
-                    "the {cores} cores of this machine: the server used {server:.0} % and the generator {generator:.0} % of one core"
+                    "the {cores} cores of this machine: the server used {server:.0} % and the \
+                     generator {generator:.0} % of one core"
                 ));
             }
         }
@@ -121,7 +126,8 @@ impl Report {
             let busy = thread.busy_percent;
             let waiting = thread.waiting_percent;
             return Some(format!(
-                "the server's thread {label}, which was busy {busy:.0} % and waited for a core {waiting:.0} % of the time"
+                "the server's thread {label}, which was busy {busy:.0} % and waited for a core \
+                 {waiting:.0} % of the time"
             ));
         }
         let log = self
@@ -132,7 +138,8 @@ impl Report {
         let percent = log.busy_percent;
         let each = us_text(log.write_us);
         Some(format!(
-            "the disk of {server}: log writes of {each} took {percent:.0} % of the time (more operations in flight share each write)"
+            "the disk of {server}: log writes of {each} took {percent:.0} % of the time (more \
+             operations in flight share each write)"
         ))
     }
 }

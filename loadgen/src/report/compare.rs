@@ -329,7 +329,12 @@ pub(crate) fn generator_warning(sides: &[SideReports]) -> Option<String> {
         .flat_map(|side| &side.reports)
         .filter(|report| !report.generator.invalid.is_empty())
         .count();
-    (invalid > 0).then(|| format!("In {invalid} of {runs} runs the generator was the bottleneck: only the CPU time is reliable."))
+    (invalid > 0).then(|| {
+        format!(
+            "In {invalid} of {runs} runs the generator was the bottleneck: only the CPU time is \
+             reliable."
+        )
+    })
 }
 
 /// Formats the comparison as Markdown, starting with the result.
@@ -370,7 +375,12 @@ pub(crate) fn json(sides: &[SideReports]) -> String {
         };
         ratios.map(entry).collect::<Vec<_>>()
     };
-    json!({"verdicts": verdicts(sides), "ratios": sides[1..].iter().flat_map(of_side).collect::<Vec<_>>(), "sides": sides}).to_string()
+    json!({
+        "verdicts": verdicts(sides),
+        "ratios": sides[1..].iter().flat_map(of_side).collect::<Vec<_>>(),
+        "sides": sides,
+    })
+    .to_string()
 }
 
 #[cfg(test)]

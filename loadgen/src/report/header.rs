@@ -203,7 +203,8 @@ mod tests {
 
     #[test]
     fn version_and_mode_are_found() {
-        let response = "Zookeeper version: 3.9.3-c26634f34490bb0ea7a09cc51e05ede3b4e320ee, built on 2024\nLatency: 0\nMode: standalone\n";
+        let response = "Zookeeper version: 3.9.3-c26634f34490bb0ea7a09cc51e05ede3b4e320ee, built \
+                        on 2024\nLatency: 0\nMode: standalone\n";
         assert_eq!(
             version_and_mode(response),
             "3.9.3-c26634f34490bb0ea7a09cc51e05ede3b4e320ee standalone"

@@ -431,7 +431,8 @@ impl Report {
             let running = generator.thread_running_percent;
             let waiting = generator.thread_waiting_percent;
             let text = format!(
-                "a generator thread ran {running:.0} % and waited for a core {waiting:.0} % of the time (raise -t, or use a separate machine)"
+                "a generator thread ran {running:.0} % and waited for a core {waiting:.0} % of the \
+                 time (raise -t, or use a separate machine)"
             );
             generator.invalid.push(text);
         }

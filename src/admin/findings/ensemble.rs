@@ -20,7 +20,8 @@ impl FindingList {
             leaders.len(),
             leaders.join(" and ")
         );
-        let advice = "A second ensemble was bootstrapped. Pick the one to keep; stop the other servers, move their data aside and restart them.";
+        let advice = "A second ensemble was bootstrapped. Pick the one to keep; stop the other \
+                      servers, move their data aside and restart them.";
         self.add(Severity::Broken, what, advice);
     }
 
@@ -63,14 +64,20 @@ impl FindingList {
             "All servers are running. Check their logs.".into()
         } else {
             format!(
-                "Start servers until {majority} of the {count} voters are running and can reach each other."
+                "Start servers until {majority} of the {count} voters are running and can reach \
+                 each other."
             )
         };
         if voters().filter(|voter| !responds(voter.id)).count() >= majority {
             return self.add(
                 Severity::Broken,
-                "No leader can be reached from here, and the servers that respond accept no writes.".into(),
-                format!("Most voters do not respond. If they are only cut off, they still serve their own clients. {advice}"),
+                "No leader can be reached from here, and the servers that respond accept no \
+                 writes."
+                    .into(),
+                format!(
+                    "Most voters do not respond. If they are only cut off, they still serve their \
+                     own clients. {advice}"
+                ),
             );
         }
         self.add(
@@ -130,7 +137,8 @@ impl FindingList {
             .iter()
             .filter_map(|seen| seen.status.as_ref()?.list_change.as_ref());
         if let Some(change) = changes.min_by_key(|change| change.waiting_for.len()) {
-            let advice = "To keep the current membership instead, restart the servers that have the other list with the current one.";
+            let advice = "To keep the current membership instead, restart the servers that have \
+                          the other list with the current one.";
             self.add(
                 Severity::Warning,
                 format!("Pending change: {}.", change.description),
@@ -231,7 +239,12 @@ impl FindingList {
             && last - first > CLOCK_SKEW_MAX_MS
         {
             let what = format!("Clock skew between servers is {} s.", (last - first) / 1000);
-            self.add(Severity::Warning, what, "Run chrony or another time service: node timestamps and TTL expiry depend on the clock.");
+            self.add(
+                Severity::Warning,
+                what,
+                "Run chrony or another time service: node timestamps and TTL expiry depend on the \
+                 clock.",
+            );
         }
     }
 }

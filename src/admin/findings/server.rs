@@ -156,7 +156,8 @@ impl FindingList {
             self.stall(name, status);
         } else if has_slow_disk(status) {
             let ms = status.recent.sync_p99_us / 1000;
-            let advice = "Every write waits for fsync. Measure the disk with `falconer doctor`, and put the log on a dedicated device.";
+            let advice = "Every write waits for fsync. Measure the disk with `falconer doctor`, \
+                          and put the log on a dedicated device.";
             self.add(
                 Severity::Warning,
                 format!("The disk of {name} is slow: p99 fsync latency is {ms} ms."),
@@ -183,7 +184,12 @@ impl FindingList {
                 "{name} has {} of {} files open: new connections will soon fail.",
                 status.open_files, status.open_files_max
             );
-            self.add(Severity::Warning, what, "Raise the limit (`ulimit -n`, LimitNOFILE), or find the clients that leak connections.");
+            self.add(
+                Severity::Warning,
+                what,
+                "Raise the limit (`ulimit -n`, LimitNOFILE), or find the clients that leak \
+                 connections.",
+            );
         }
     }
 

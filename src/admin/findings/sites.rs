@@ -65,8 +65,10 @@ pub(crate) fn standby(servers: &[SurveyedServer], listed: &[ListedServer]) -> Op
         .min()
         .map(|ms| format!(" {} s ago", ms / 1000));
     let advice = format!(
-        "Contact with the leader was lost{}. Writes that it acknowledged in its last moments, or since then, are not counted. Check from \
-         the voters' site whether they still serve. If they will not return, fence them and recover server {newest}, which has the newest data: see {MANUAL}.",
+        "Contact with the leader was lost{}. Writes that it acknowledged in its last moments, or \
+         since then, are not counted. Check from the voters' site whether they still serve. If \
+         they will not return, fence them and recover server {newest}, which has the newest data: \
+         see {MANUAL}.",
         lost.unwrap_or_default()
     );
     Some(Finding {
@@ -109,7 +111,10 @@ mod tests {
             surveyed(3, Some(status(8, 8))),
         ];
         let Finding { what, advice, .. } = standby(&servers, &listed).unwrap();
-        assert!(what.ends_with("server 2 is at 0x100000005 and lacks 4 transactions; server 3 is at 0x100000008 and lacks 1 transaction."));
+        assert!(what.ends_with(
+            "server 2 is at 0x100000005 and lacks 4 transactions; server 3 is at 0x100000008 and \
+             lacks 1 transaction."
+        ));
         assert!(
             advice.contains("4 s ago") && advice.contains("recover server 3"),
             "{advice}"

@@ -62,20 +62,23 @@ pub(super) fn split_history(servers: &[SurveyedServer]) -> Option<Finding> {
     let (what, advice) = if is_old_serving && sides.rebuilt.len() == 1 {
         (
             format!(
-                "`falconer recover` has made a second ensemble of {rebuilt}, but the first still has a quorum: keep {old}."
+                "`falconer recover` has made a second ensemble of {rebuilt}, but the first still \
+                 has a quorum: keep {old}."
             ),
             format!(
-                "Stop {rebuilt} and quarantine its data. Only if you meant to replace the first ensemble, do that to {old} instead"
+                "Stop {rebuilt} and quarantine its data. Only if you meant to replace the first \
+                 ensemble, do that to {old} instead"
             ),
         )
     } else {
         (
             format!(
-                "`falconer recover` has replaced the history that is still running on {old}: keep {rebuilt}."
+                "`falconer recover` has replaced the history that is still running on {old}: keep \
+                 {rebuilt}."
             ),
             format!(
-                "Stop {old} and quarantine the data there. A majority with the old history serves its own clients, whose writes never \
-                 reach the new ensemble"
+                "Stop {old} and quarantine the data there. A majority with the old history serves \
+                 its own clients, whose writes never reach the new ensemble"
             ),
         )
     };

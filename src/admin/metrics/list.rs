@@ -414,13 +414,23 @@ impl MetricList {
             feed.errors,
             "Change feeds that ended with an error, such as a position that is too old.",
         );
-        self.counter("falconer_feed_rebuilds", feed.rebuilds, "Times that a snapshot was loaded to rebuild changes from before this server began to record.");
+        self.counter(
+            "falconer_feed_rebuilds",
+            feed.rebuilds,
+            "Times that a snapshot was loaded to rebuild changes from before this server began to \
+             record.",
+        );
         self.counter(
             "falconer_watch_replays",
             feed.replays,
             "Completed replays of missed watch events.",
         );
-        self.counter("falconer_watch_replays_failed", feed.replays_failed, "Replays for which the history was not available, so that the client may have missed events.");
+        self.counter(
+            "falconer_watch_replays_failed",
+            feed.replays_failed,
+            "Replays for which the history was not available, so that the client may have missed \
+             events.",
+        );
     }
 
     fn resources(&mut self, stats: &ServerStats) {
@@ -481,14 +491,26 @@ impl MetricList {
         );
         for thread in resources.threads.iter() {
             let label = ("thread", thread.name.as_str());
-            self.add_labelled("falconer_thread_busy_us", label, Counter(thread.busy_us), "CPU time of a shard, the sequencer or the apply stage without polling for work, in microseconds.");
+            self.add_labelled(
+                "falconer_thread_busy_us",
+                label,
+                Counter(thread.busy_us),
+                "CPU time of a shard, the sequencer or the apply stage without polling for work, \
+                 in microseconds.",
+            );
             self.add_labelled(
                 "falconer_thread_cpu_wait_us",
                 label,
                 Counter(thread.waiting_us),
                 "Time in which the thread was ready to run but had no CPU, in microseconds.",
             );
-            self.add_labelled("falconer_thread_utilization", label, Average(thread.percent() / 100.0), "Share of the last few seconds in which the thread was busy or waited for a CPU, from 0 to 1.");
+            self.add_labelled(
+                "falconer_thread_utilization",
+                label,
+                Average(thread.percent() / 100.0),
+                "Share of the last few seconds in which the thread was busy or waited for a CPU, \
+                 from 0 to 1.",
+            );
         }
     }
 

@@ -379,7 +379,13 @@ mod tests {
         };
         let exported = names("# TYPE ");
         assert_eq!(names("# HELP "), exported);
-        assert!(text.contains("# HELP znode_count Number of nodes in the tree.\n# TYPE znode_count gauge\nznode_count 0\n"), "{text}");
+        assert!(
+            text.contains(
+                "# HELP znode_count Number of nodes in the tree.\n# TYPE znode_count gauge\n\
+                 znode_count 0\n"
+            ),
+            "{text}"
+        );
         for Metric { name, help, .. } in all(&stats) {
             assert!(
                 !help.is_empty() && !help.contains(['\\', '\n']),

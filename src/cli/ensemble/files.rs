@@ -325,7 +325,10 @@ mod tests {
         );
         let text = plan(3, 0, 3000).write(dir.path()).unwrap_err();
         assert!(
-            text.contains("lists 3 servers (1 observers), but 3 (0 observers) were requested: pass --servers 2 --observers 1"),
+            text.contains(
+                "lists 3 servers (1 observers), but 3 (0 observers) were requested: pass --servers \
+                 2 --observers 1"
+            ),
             "{text}"
         );
         let file = dir.path().join("2").join("falconer.toml");

@@ -318,7 +318,12 @@ mod tests {
 
     #[test]
     fn servers_come_from_the_file_or_the_dynamic_file() {
-        let one = read_text("# old\nclientPort = 2191\nserver.1=zk1:2888:3888\nserver.2=zk2:2888:3888:observer;2192\n", "").unwrap();
+        let one = read_text(
+            "# old\nclientPort = 2191\nserver.1=zk1:2888:3888\n\
+             server.2=zk2:2888:3888:observer;2192\n",
+            "",
+        )
+        .unwrap();
         let ports: Vec<_> = one
             .members
             .servers()

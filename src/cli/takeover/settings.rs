@@ -538,11 +538,14 @@ mod tests {
 
     #[test]
     fn a_setting_of_the_old_servers_is_reported_until_it_is_copied() {
-        let lines = "skipACL=yes extendedTypesEnabled=true reconfigEnabled=true readonlymode.enabled=true enforceQuota=true \
-            jute.maxbuffer=4194304 maxSessionTimeout=90000 minSessionTimeout=1000 maxClientCnxns=0 maxClientCnxns=61 \
-            DigestAuthenticationProvider.enabled=false DigestAuthenticationProvider.digestAlg=SHA-256 letAnySaslUserDoX=all \
-            X509AuthenticationProvider.superUser=CN=admin kerberos.removeHostFromPrincipal=true ensembleAuthName=shop \
-            allowSaslFailedClients=true";
+        let lines = "skipACL=yes extendedTypesEnabled=true reconfigEnabled=true \
+                     readonlymode.enabled=true enforceQuota=true jute.maxbuffer=4194304 \
+                     maxSessionTimeout=90000 minSessionTimeout=1000 maxClientCnxns=0 \
+                     maxClientCnxns=61 DigestAuthenticationProvider.enabled=false \
+                     DigestAuthenticationProvider.digestAlg=SHA-256 letAnySaslUserDoX=all \
+                     X509AuthenticationProvider.superUser=CN=admin \
+                     kerberos.removeHostFromPrincipal=true ensembleAuthName=shop \
+                     allowSaslFailedClients=true";
         for line in lines.split_whitespace() {
             let found = warnings(line, "");
             assert!(

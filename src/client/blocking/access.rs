@@ -313,8 +313,9 @@ mod tests {
     fn toml_and_properties_are_equivalent() {
         let own = read(
             "client.toml",
-            "server = 'zk1:2281/app'\nauth = ['digest:a:b']\n[tls]\ntrust = '/ca.p12'\ntrust_password = 'x'\ncertificate = '/me.pem'\n\
-             [sasl]\nuser = 'bob'\npassword_file = 'secret'\n",
+            "server = 'zk1:2281/app'\nauth = ['digest:a:b']\n[tls]\ntrust = '/ca.p12'\n\
+             trust_password = 'x'\ncertificate = '/me.pem'\n[sasl]\nuser = 'bob'\n\
+             password_file = 'secret'\n",
         )
         .unwrap();
         assert_eq!(
@@ -329,8 +330,9 @@ mod tests {
         )
         .unwrap();
         let text = format!(
-            "zookeeper.client.secure=true\nzookeeper.ssl.trustStore.location=/ca.p12\nzookeeper.ssl.trustStore.password=x\n\
-             zookeeper.ssl.keyStore.location=/me.pem\njava.security.auth.login.config={}\n",
+            "zookeeper.client.secure=true\nzookeeper.ssl.trustStore.location=/ca.p12\n\
+             zookeeper.ssl.trustStore.password=x\nzookeeper.ssl.keyStore.location=/me.pem\n\
+             java.security.auth.login.config={}\n",
             logins.path().display()
         );
         let theirs = read("client.properties", &text).unwrap();

@@ -14,8 +14,9 @@ pub enum RecoveryError {
     #[error("{directory} contains no data")]
     Unformatted { directory: String },
     #[error(
-        "an import, a restore or a takeover into {directory} was interrupted: run it again. Nothing was changed. For a takeover, start \
-         `falconer takeover shadow`, which finds out whether ZooKeeper or Falconer has the current data"
+        "an import, a restore or a takeover into {directory} was interrupted: run it again. \
+         Nothing was changed. For a takeover, start `falconer takeover shadow`, which finds out \
+         whether ZooKeeper or Falconer has the current data"
     )]
     Unfinished { directory: String },
     #[error("{directory} already contains data. To replace it, move its files away first")]
@@ -111,7 +112,8 @@ impl std::fmt::Display for LogCorruption {
         let log_dir = log_dir.map_or(String::new(), |log_dir| format!(" --log-dir {log_dir}"));
         write!(
             f,
-            "`falconer recover --data-dir {directory}{log_dir} --show` reports the data that would be lost by discarding the corrupt part"
+            "`falconer recover --data-dir {directory}{log_dir} --show` reports the data that would \
+             be lost by discarding the corrupt part"
         )
     }
 }

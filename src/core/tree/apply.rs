@@ -472,7 +472,12 @@ impl<'t> TxnApplier<'_, '_, 't> {
         let skipped = &mut self.state.view.root.skipped;
         *skipped += 1;
         if skipped.is_power_of_two() {
-            tracing::error!(zxid = %self.zxid, error = %why, skipped = *skipped, "skipping a change that is inconsistent with the tree");
+            tracing::error!(
+                zxid = %self.zxid,
+                error = %why,
+                skipped = *skipped,
+                "skipping a change that is inconsistent with the tree"
+            );
         }
     }
 

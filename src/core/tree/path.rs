@@ -103,7 +103,8 @@ pub fn levels(path: &str) -> usize {
 /// previous one.
 #[inline]
 pub(crate) fn count_slashes(path: &[u8]) -> usize {
-    const TAIL: &[u8; 32] = b"\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x01\x01\x01\x01\x01\x01\x01\x01\x01\x01\x01\x01\x01\x01\x01\x01";
+    const TAIL: &[u8; 32] = b"\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\
+                              \x01\x01\x01\x01\x01\x01\x01\x01\x01\x01\x01\x01\x01\x01\x01\x01";
     let Some(last) = path.last_chunk::<16>().filter(|_| path.len() < 256) else {
         return memchr::memchr_iter(b'/', path).count();
     };

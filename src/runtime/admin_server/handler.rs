@@ -123,30 +123,56 @@ pub(crate) fn start(
                 handler.tick();
                 next_tick = Instant::now() + TICK;
             }
-            let query = match queries.recv_timeout(next_tick.saturating_duration_since(Instant::now())) {
-                Ok(query) => query,
-                Err(mpsc::RecvTimeoutError::Timeout) => continue,
-                Err(mpsc::RecvTimeoutError::Disconnected) => return,
-            };
-            let FourLetterRequest { asker, word, argument } = query;
+            let query =
+                match queries.recv_timeout(next_tick.saturating_duration_since(Instant::now())) {
+                    Ok(query) => query,
+                    Err(mpsc::RecvTimeoutError::Timeout) => continue,
+                    Err(mpsc::RecvTimeoutError::Disconnected) => return,
+                };
+            let FourLetterRequest {
+                asker,
+                word,
+                argument,
+            } = query;
             match asker {
                 FourLetterRequester::Client { core, conn, .. }
-                    if word == fourletter::PEER_STATUS && peer_status.as_ref().is_some_and(|thread| thread.send((core, conn)).is_ok()) => {}
+                    if word == fourletter::PEER_STATUS
+                        && peer_status
+                            .as_ref()
+                            .is_some_and(|thread| thread.send((core, conn)).is_ok()) => {}
                 // No client connection carries this request, so none is left out of the count.
                 FourLetterRequester::Peer(respond) if word == fourletter::STATUS => {
                     respond(handler.status(false));
                 }
-                FourLetterRequester::Client { core, conn, address } => {
-                    tracing::debug!(command = %String::from_utf8_lossy(&word), ?address, "four-letter command received");
+                FourLetterRequester::Client {
+                    core,
+                    conn,
+                    address,
+                } => {
+                    tracing::debug!(
+                        command = %String::from_utf8_lossy(&word),
+                        ?address,
+                        "four-letter command received"
+                    );
                     let text = handler.text(word, &argument, handler.allowed);
                     handler.server.cores[core].post(CoreMessage::Answer(conn, text));
                 }
                 FourLetterRequester::Peer(respond) => {
                     let is_own = fourletter::OWN.contains(&word);
-                    respond(handler.text(word, &argument, if is_own { handler.allowed.with(word) } else { handler.allowed }));
+                    respond(handler.text(
+                        word,
+                        &argument,
+                        if is_own {
+                            handler.allowed.with(word)
+                        } else {
+                            handler.allowed
+                        },
+                    ));
                 }
                 // The requester may be gone.
-                FourLetterRequester::Http(asker) => drop(asker.send(Box::new(handler.collect_stats(word, &argument)))),
+                FourLetterRequester::Http(asker) => {
+                    drop(asker.send(Box::new(handler.collect_stats(word, &argument))))
+                }
             }
         }
     })?;

@@ -24,11 +24,13 @@ const UNSENT_BYTES_MAX: u32 = 64 << 10;
 #[derive(Debug, thiserror::Error)]
 pub enum ListenError {
     #[error(
-        "cannot listen on {0}: address already in use (`ss -ltnp` shows the process); choose another port with --client-port"
+        "cannot listen on {0}: address already in use (`ss -ltnp` shows the process); choose \
+         another port with --client-port"
     )]
     Taken(SocketAddr),
     #[error(
-        "cannot listen on {0}: not an address of this machine; set client.address to a local address or 0.0.0.0"
+        "cannot listen on {0}: not an address of this machine; set client.address to a local \
+         address or 0.0.0.0"
     )]
     NotOurs(SocketAddr),
     #[error("cannot listen on {0}: permission denied; ports below 1024 need root privileges")]

@@ -193,7 +193,8 @@ impl ClientChecker {
             violated(
                 "G7",
                 format_args!(
-                    "{zxid} upgrades session 0x{session:x} without cause or with a different timeout"
+                    "{zxid} upgrades session 0x{session:x} without cause or with a different \
+                     timeout"
                 ),
             );
         }

@@ -324,7 +324,8 @@ impl ClientChecker {
                 violated(
                     "C3",
                     format_args!(
-                        "leadership transfer to server {server} succeeded, but the leader is {leader:?}: {header:?} {record:?}"
+                        "leadership transfer to server {server} succeeded, but the leader is \
+                         {leader:?}: {header:?} {record:?}"
                     ),
                 );
             }

@@ -139,7 +139,8 @@ impl ClientChecker {
             violated(
                 "G3",
                 format_args!(
-                    "session 0x{session:x} expired at {now_ms} ms, last active at {received_ms} ms, timeout {timeout_ms} ms"
+                    "session 0x{session:x} expired at {now_ms} ms, last active at {received_ms} \
+                     ms, timeout {timeout_ms} ms"
                 ),
             );
         }

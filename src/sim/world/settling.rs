@@ -301,7 +301,8 @@ impl World {
                     .no_leader_reason()
                     .unwrap_or_default();
                 format!(
-                    "server {server} {standing:?} serves {serves} {promise:x?} durable {tail} applied {applied:?} {log} {obstacle}"
+                    "server {server} {standing:?} serves {serves} {promise:x?} durable {tail} \
+                     applied {applied:?} {log} {obstacle}"
                 )
             }
         };

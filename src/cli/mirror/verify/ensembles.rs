@@ -172,7 +172,13 @@ pub(super) fn unusable_nodes(
     for (path, node) in source.nodes.iter().filter(|(_, node)| !node.is_ancestor) {
         let bytes = crate::backup::write_request_bytes(path, node.stat.data_length as usize);
         if let Some(limit) = limit.filter(|limit| bytes > *limit) {
-            unusable.push((path.to_string(), format!("a write takes {bytes} bytes, but the target's client.frame_bytes_max is {limit}")));
+            unusable.push((
+                path.to_string(),
+                format!(
+                    "a write takes {bytes} bytes, but the target's client.frame_bytes_max is \
+                     {limit}"
+                ),
+            ));
         }
     }
     // The comparison of the `Stat`s has covered the lower counters.

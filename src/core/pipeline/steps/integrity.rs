@@ -205,7 +205,11 @@ impl Pipeline {
             // Restarting again would be an outage.
             Err(corruption) if checks.config.was_reloaded && checks.stats.scrubs_passed == 0 => {
                 if checks.stats.corruption.is_none() {
-                    tracing::error!(error = %corruption, "reloading did not repair the tree; continuing to serve. Please report this bug");
+                    tracing::error!(
+                        error = %corruption,
+                        "reloading did not repair the tree; continuing to serve. Please report \
+                         this bug"
+                    );
                 }
                 checks.stats.corruption = Some(corruption);
             }

@@ -716,7 +716,11 @@ impl Pipeline {
                     return self.sequencer.snapshot_wrote(pointer, None, now.ms);
                 }
                 if offset == 0 {
-                    tracing::info!(zxid = %pointer.position.zxid, size_mib = pointer.bytes >> 20, "fetching the leader's snapshot");
+                    tracing::info!(
+                        zxid = %pointer.position.zxid,
+                        size_mib = pointer.bytes >> 20,
+                        "fetching the leader's snapshot"
+                    );
                     let fits = self
                         .sequencer
                         .can_load_beside(self.tree.memory_bytes(), pointer.bytes);

@@ -168,7 +168,11 @@ impl<D: Disk + Clone> SnapshotReceiver<D> {
             }
             Err(LoadError::Records(error)) => {
                 if self.rejected.replace(pointer) != Some(pointer) {
-                    tracing::error!(zxid = %pointer.position.zxid, %error, "rejecting the leader's corrupt snapshot; restart the leader");
+                    tracing::error!(
+                        zxid = %pointer.position.zxid,
+                        %error,
+                        "rejecting the leader's corrupt snapshot; restart the leader"
+                    );
                 }
             }
             Err(LoadError::File(SnapshotFileError::Io(errno))) if !errno.is_failure() => {}

@@ -129,7 +129,11 @@ impl<D: Disk + Clone> LaneWorker<D> {
             };
             if let Err(damage) = written {
                 mark!("snapshot of a corrupt tree discarded");
-                tracing::error!(zxid = %cut.position.zxid, error = %damage, "discarding a snapshot: the tree in memory is corrupt");
+                tracing::error!(
+                    zxid = %cut.position.zxid,
+                    error = %damage,
+                    "discarding a snapshot: the tree in memory is corrupt"
+                );
             }
             more = written == Ok(true);
             let wanted = written.is_ok() && cut.still.load(Ordering::Relaxed);

@@ -9,11 +9,14 @@ use std::path::{Path, PathBuf};
 pub enum FilesError {
     #[error("{}: {error}. {}", path.display(), io_remedy(error.raw_os_error().map_or(Errno::EIO, Errno)))]
     Io { path: PathBuf, error: io::Error },
-    #[error("{} is in use by process {pid}; stop that process first, or use another directory", path.display())]
+    #[error(
+        "{} is in use by process {pid}; stop that process first, or use another directory",
+        path.display()
+    )]
     Busy { path: PathBuf, pid: String },
     #[error(
-        "{} is in the wrong directory: log files belong in {}, and the superblock and snapshots in {}. Nothing was changed. \
-         Correct dataDir and dataLogDir, or move the files",
+        "{} is in the wrong directory: log files belong in {}, and the superblock and snapshots in \
+         {}. Nothing was changed. Correct dataDir and dataLogDir, or move the files",
         path.display(), log_dir.display(), data_dir.display()
     )]
     Misplaced {

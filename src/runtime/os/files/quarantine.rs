@@ -132,7 +132,10 @@ impl FileDisk {
             for path in paths.iter().filter(|path| path.exists()) {
                 match remove_quarantine(path) {
                     Ok(()) => {
-                        tracing::warn!(path = %path.display(), "deleted an earlier quarantine directory to bound their size")
+                        tracing::warn!(
+                            path = %path.display(),
+                            "deleted an earlier quarantine directory to bound their size"
+                        )
                     }
                     Err(error) => {
                         tracing::warn!(path = %path.display(), %error, "cannot delete an earlier quarantine directory")

@@ -96,7 +96,10 @@ impl DiskReserve {
 
     fn begin_use(&self) {
         if !self.is_in_use.swap(true, Ordering::Relaxed) {
-            tracing::warn!(path = %self.dir.display(), "the disk is full; using the reserved space for sessions and deletes");
+            tracing::warn!(
+                path = %self.dir.display(),
+                "the disk is full; using the reserved space for sessions and deletes"
+            );
         }
     }
 
@@ -114,7 +117,11 @@ impl DiskReserve {
                     return false;
                 }
                 Err(error) => {
-                    tracing::warn!(path = %self.dir.display(), %error, "cannot reserve disk space; continuing without a reserve");
+                    tracing::warn!(
+                        path = %self.dir.display(),
+                        %error,
+                        "cannot reserve disk space; continuing without a reserve"
+                    );
                     return true;
                 }
             }

@@ -215,7 +215,8 @@ fn connect(
     {
         if !shared.allows_address(address.ip()) {
             let text = format!(
-                "cannot dial non-loopback address {address} without a peer secret or certificate: set the same peerSecretFile on all servers"
+                "cannot dial non-loopback address {address} without a peer secret or certificate: \
+                 set the same peerSecretFile on all servers"
             );
             failure = io::Error::new(io::ErrorKind::PermissionDenied, text);
             continue;

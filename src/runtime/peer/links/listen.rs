@@ -123,7 +123,8 @@ fn on_connection(
 ) -> io::Result<()> {
     let address = from.ip().to_canonical();
     if !shared.allows_address(address) {
-        let error = "non-loopback connections need a peer secret or certificate: set the same peerSecretFile on all servers";
+        let error = "non-loopback connections need a peer secret or certificate: set the same \
+                     peerSecretFile on all servers";
         shared.log_failure(
             LinkFailureSource::Visitor(address),
             LinkFailureKind::Untrusted,

@@ -92,7 +92,8 @@ pub enum PeerConnectorError {
     #[error("cannot listen for peers: {}", describe_listen_error(.0))]
     Listen(ListenError),
     #[error(
-        "cannot listen for peers on non-loopback address {0} without a peer secret or certificate: set the same peerSecretFile on all servers"
+        "cannot listen for peers on non-loopback address {0} without a peer secret or certificate: \
+         set the same peerSecretFile on all servers"
     )]
     NoSecret(SocketAddr),
     #[error("cannot start a thread for peer links: {0}")]
@@ -103,7 +104,8 @@ pub enum PeerConnectorError {
 fn describe_listen_error(error: &ListenError) -> String {
     match error {
         ListenError::NotOurs(address) => format!(
-            "{address} is not an address of this machine; if it is translated (NAT), set replication.listen_on_all_addresses (quorumListenOnAllIPs) to true"
+            "{address} is not an address of this machine; if it is translated (NAT), set \
+             replication.listen_on_all_addresses (quorumListenOnAllIPs) to true"
         ),
         other => other.to_string(),
     }
