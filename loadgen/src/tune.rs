@@ -1,8 +1,8 @@
 //! `tune`: searches for the server settings that sustain the highest rate under a latency goal.
 //!
-//! The search tries the shipped profiles, then changes one setting at a time, and keeps each change that helps. It is biased towards
-//! lucky runs, so it only nominates a candidate. New rounds, which alternate between the candidate
-//! and the default, decide whether the gain exceeds the noise.
+//! The search tries the shipped profiles, then changes one setting at a time, and keeps each change
+//! that helps. It is biased towards lucky runs, so it only nominates a candidate. New rounds, which
+//! alternate between the candidate and the default, decide whether the gain exceeds the noise.
 
 use crate::args::TuneArgs;
 use crate::arrivals::{RateStep, Schedule};

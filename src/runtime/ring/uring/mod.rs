@@ -382,7 +382,8 @@ impl Uring {
         {
             if std::mem::take(&mut self.may_use_workers) {
                 tracing::warn!(
-                    "cannot start an io_uring worker; check the limit on threads. The sequencer now submits all log writes itself"
+                    "cannot start an io_uring worker; check the limit on threads. The sequencer \
+                     now submits all log writes itself"
                 );
             }
             self.write(op, target, frame);
