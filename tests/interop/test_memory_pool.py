@@ -101,6 +101,12 @@ def test_an_ordinary_crowd_is_served(memory_limit, name):
 
 
 @RESOURCES
+def test_slow_readers_take_turns_when_their_responses_exceed_the_memory(memory_limit):
+    memory_limit(128)
+    assert failure_of(Crowd(150, value_bytes=900_000, reads=6, link_bytes_per_s=200_000), 128, apache=False) is None
+
+
+@RESOURCES
 @pytest.mark.time_limit(600)
 def test_twenty_tree_caches_hold_every_node(memory_limit, make_server):
     server = make_server(SETTINGS, prefix=memory_limit(512)).start()

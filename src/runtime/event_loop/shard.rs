@@ -413,6 +413,7 @@ impl ShardDriver {
         self.next_tick_ms = (now.ms + 1).next_multiple_of(self.tick_ms);
         self.sockets
             .check_paused(|conn| self.machine.on_client_progress(conn));
+        self.machine.on_output_read(self.sockets.check_long_sends());
         self.machine.tick();
         self.sockets.expire(now.ms);
         self.accept(ring);

@@ -69,9 +69,19 @@ pub(crate) fn at_exit(handler: extern "C" fn()) {
 
 /// Returns the bytes that the peer of a TCP socket has sent or acknowledged; 0 for other sockets.
 pub(crate) fn bytes_exchanged(socket: &OwnedFd) -> u64 {
+    let info = tcp_info(socket);
+    info.tcpi_bytes_received + info.tcpi_bytes_acked
+}
+
+/// Returns the bytes that the peer of a TCP socket has acknowledged; 0 for other sockets.
+pub(crate) fn bytes_acknowledged(socket: &OwnedFd) -> u64 {
+    tcp_info(socket).tcpi_bytes_acked
+}
+
+fn tcp_info(socket: &OwnedFd) -> libc::tcp_info {
     let mut size = size_of::<libc::tcp_info>() as libc::socklen_t;
     // SAFETY: the struct consists of integers, and the kernel writes at most `size` bytes to it.
-    let info = unsafe {
+    unsafe {
         let mut info: libc::tcp_info = std::mem::zeroed();
         let into = (&raw mut info).cast();
         libc::getsockopt(
@@ -82,8 +92,7 @@ pub(crate) fn bytes_exchanged(socket: &OwnedFd) -> u64 {
             &raw mut size,
         );
         info
-    };
-    info.tcpi_bytes_received + info.tcpi_bytes_acked
+    }
 }
 
 /// Disables transparent huge pages for this process. Zeroing a huge page stalls the first thread

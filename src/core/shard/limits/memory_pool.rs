@@ -22,6 +22,9 @@ pub const SESSION_BYTES: u64 = 256;
 
 /// How long a pause may fail to free memory before the largest connections are closed.
 const STALL_MS: u64 = 2000;
+/// The same while clients read their responses, each of which is freed only when all of it is sent.
+/// Without a bound, very slow readers would make the clients that wait time out.
+const READING_STALL_MS: u64 = 10_000;
 /// How long the allocator may take to return the memory of closed connections.
 const RELEASE_MS: u64 = 500;
 /// A shard that has not reported for this long does not delay the others.
@@ -102,11 +105,13 @@ struct ShardEntry {
     largest_bytes: Option<u64>,
 }
 
-/// A time in which requests have waited and the connections that hold the memory have not advanced.
+/// A time in which requests have waited and the connections that hold the memory have freed little.
 #[derive(Clone, Copy)]
 struct Stall {
     since_ms: u64,
     remaining_bytes: u64,
+    /// What clients have read of long responses since then.
+    read_bytes: u64,
     ranking: Ranking,
 }
 
@@ -221,6 +226,13 @@ impl MemoryPool {
         }
     }
 
+    /// Records that clients have read part of the long responses that are being sent.
+    pub(crate) fn on_output_read(&mut self, bytes: u64) {
+        if let Some(stall) = &mut self.stall {
+            stall.read_bytes += bytes;
+        }
+    }
+
     /// Returns how many of a shard's connections to close, given their sizes in descending order.
     /// A shard closes none while another may have a clearly larger one.
     pub(crate) fn select_victims(
@@ -262,19 +274,23 @@ impl MemoryPool {
         let starting_now = |ranking| Stall {
             since_ms: now_ms,
             remaining_bytes,
+            read_bytes: 0,
             ranking,
         };
         let stall = *self
             .stall
             .get_or_insert(starting_now(Ranking::BuffersAndWatches));
 
+        let extensions = stall.read_bytes / self.margin_bytes();
+        let timeout_ms = (STALL_MS * (1 + extensions)).min(READING_STALL_MS);
+
         if remaining_bytes + self.margin_bytes() <= stall.remaining_bytes {
             self.stall = Some(starting_now(stall.ranking));
-        } else if now_ms >= stall.since_ms + STALL_MS {
+        } else if now_ms >= stall.since_ms + timeout_ms {
             // If further stalled clients take the freed memory, the others must not wait for each
             // of them in turn.
             let bytes = match self.last_stall {
-                Some((at_ms, bytes)) if now_ms < at_ms + 2 * STALL_MS => {
+                Some((at_ms, bytes)) if stall.since_ms < at_ms + STALL_MS => {
                     let buffers = self.total(|shard| shard.buffer_bytes);
                     (4 * (bytes + self.margin_bytes())).min(buffers / 2)
                 }
@@ -394,6 +410,20 @@ mod tests {
 
         pool.report(0, holding(290, 0), resident(420, 3 * STALL_MS));
         assert_eq!(victims(&mut pool, 0, &[5; 58], 3 * STALL_MS), 12);
+    }
+
+    #[test]
+    fn slow_readers_get_more_time_but_not_without_bound() {
+        let first_eviction_ms = |read_mib_per_s: u64| {
+            let mut pool = pool();
+            (0..60_000).step_by(1000).find(|now_ms| {
+                pool.on_output_read(read_mib_per_s * MIB);
+                let grant = pool.report(0, holding(300, 0), resident(420, *now_ms));
+                grant.eviction.is_some()
+            })
+        };
+        assert_eq!(first_eviction_ms(1), Some(STALL_MS));
+        assert_eq!(first_eviction_ms(20), Some(READING_STALL_MS));
     }
 
     #[test]

@@ -45,6 +45,14 @@ impl Shard {
         }
     }
 
+    /// Reports how many bytes clients have read of long sends that are still in flight.
+    #[doc(hidden)]
+    pub fn on_output_read(&mut self, bytes: u64) {
+        if bytes > 0 {
+            self.cx.budgets.pool().on_output_read(bytes);
+        }
+    }
+
     /// No event would resume a client that reads nothing until it has written its request.
     #[cold]
     fn retry_paused(&mut self) {
@@ -151,7 +159,8 @@ impl ShardContext {
 
         let [watches, requests, output] = [watch_bytes, requests, output].map(|bytes| bytes >> 10);
         let reason = format_args!(
-            "memory is short, and it holds {watches} KiB of watches, {requests} KiB of requests and {output} KiB of unread output"
+            "memory is short, and it holds {watches} KiB of watches, {requests} KiB of requests \
+             and {output} KiB of unread output"
         );
         self.close_at_limit(conn, limit, reason);
         conn.abort();

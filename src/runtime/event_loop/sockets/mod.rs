@@ -12,6 +12,7 @@
 use crate::os::sys;
 use crate::ring::{IoRing, SocketToken};
 use falconer_core::conn_id::ConnId;
+use falconer_wire::limits::SMALL_SHARE;
 use socket2::SockRef;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, Shutdown};
@@ -82,6 +83,9 @@ pub(super) struct ClientSockets {
     slow_responses: Vec<(u64, ConnId)>,
     /// Paused connections, with the bytes that each had exchanged at the last check.
     paused: BTreeMap<ConnId, u64>,
+    /// Connections with a long send in flight, with the bytes that each had acknowledged at the
+    /// last check.
+    long_sends: BTreeMap<ConnId, Option<u64>>,
     gone: Vec<ClosedSocket>,
 }
 
@@ -177,6 +181,7 @@ impl ClientSockets {
         let socket = self.of(of);
         socket.sending = false;
         let conn = socket.conn;
+        self.long_sends.remove(&conn);
         if errno != 0 {
             self.abort(conn);
         }
@@ -202,7 +207,12 @@ impl ClientSockets {
         if socket.sends_since_input == REGISTERING_SEND {
             ring.register_socket(socket.fd.as_raw_fd(), token(conn));
         }
+
+        let is_long = bytes.len() as u64 > SMALL_SHARE;
         ring.send(socket.fd.as_raw_fd(), token(conn), bytes);
+        if is_long {
+            self.long_sends.insert(conn, None);
+        }
     }
 
     /// Stops receiving.
@@ -342,6 +352,20 @@ impl ClientSockets {
                 on_progress(conn);
             }
         }
+    }
+
+    /// Returns how many bytes clients have read since the last call, on the connections that have
+    /// had the same long send in flight since then.
+    pub(super) fn check_long_sends(&mut self) -> u64 {
+        let mut read_bytes = 0;
+        for (conn, bytes_before) in &mut self.long_sends {
+            let socket = self.slots[conn.slot()]
+                .as_ref()
+                .expect("a socket outlives its operations");
+            let bytes = sys::bytes_acknowledged(&socket.fd);
+            read_bytes += bytes.saturating_sub(bytes_before.replace(bytes).unwrap_or(bytes));
+        }
+        read_bytes
     }
 
     /// Aborts connections that have missed their close deadline.

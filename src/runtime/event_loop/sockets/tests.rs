@@ -16,6 +16,7 @@ on_each_host! {
     a_client_that_has_asked_may_close_its_side_first
     a_client_that_closes_is_let_go_with_a_send_in_flight
     a_client_that_does_not_read_is_cut_off_in_time
+    reading_is_noticed_before_a_long_send_completes
     a_four_letter_response_has_longer_to_be_read
     a_paused_connection_receives_nothing_until_it_is_resumed
     a_registered_socket_is_released_and_its_slot_reused
@@ -154,6 +155,24 @@ fn a_client_that_does_not_read_is_cut_off_in_time(host: IoBackend) {
     assert!(!rig.is_gone());
     rig.sockets.expire(100 + CLOSE_MS);
     rig.until(SocketsFixture::is_gone);
+}
+
+fn reading_is_noticed_before_a_long_send_completes(host: IoBackend) {
+    let (mut rig, mut client) = rig(host);
+    rig.sockets.send(&mut rig.ring, CONN, vec![0; 64 << 20]);
+    assert_eq!(rig.sockets.check_long_sends(), 0);
+
+    let mut noticed_bytes = 0;
+    while noticed_bytes < 1 << 20 {
+        rig.run_iteration();
+        assert!(client.read(&mut [0; 64 << 10]).unwrap() > 0);
+        noticed_bytes += rig.sockets.check_long_sends();
+    }
+    assert!(!rig.sockets.may_send(CONN));
+
+    drop(client);
+    rig.until(SocketsFixture::is_gone);
+    assert_eq!(rig.sockets.check_long_sends(), 0);
 }
 
 fn a_four_letter_response_has_longer_to_be_read(host: IoBackend) {
