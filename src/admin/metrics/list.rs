@@ -561,7 +561,8 @@ impl MetricList {
         self.gauge(
             "falconer_recent_refusals",
             stats.symptoms.recent_refusals.total(),
-            "Connections, sessions and watches that a limit has refused in the last 30 seconds.",
+            "Connections, sessions, watches and large requests that a limit has rejected or closed \
+             in the last 30 seconds.",
         );
     }
 
