@@ -233,7 +233,11 @@ async def drive(crowd: Crowd, staying: servers.Server, failing: servers.Server) 
 def is_heap_exhausted(server: servers.Server) -> bool:
     """Returns whether five full collections in a row have freed less than 2% of the heap. The JVM would go on for many minutes."""
     collections = re.findall(r"Pause Full .* (\d+)M->(\d+)M\((\d+)M\)", server.log())[-5:]
-    return len(collections) == 5 and all(int(before) - int(after) < 0.02 * int(heap) for before, after, heap in collections)
+    # While the heap still grows, its collections may free nothing either.
+    if len(collections) < 5 or int(collections[0][2]) < 0.95 * int(collections[-1][2]):
+        return False
+
+    return all(int(before) - int(after) < 0.02 * int(heap) for before, after, heap in collections)
 
 
 async def drive_until_exhausted(crowd: Crowd, staying: servers.Server, failing: servers.Server) -> None:
