@@ -5,18 +5,19 @@ import dataclasses
 import types
 
 from slow_devices import ROUND_TRIP_S, delay_disks, delay_links
-from sustained import measure_cycles, warm_up
+from sustained import RunningLoad, steady_report, steady_usage
 from interleaved import BUILDS, LOG_ONLY, Bench, Load, Rounds, Service, Values, cpu_us
 from request_rows import BLOCKING, LOADS, SETS, THREAD_PER_STAGE, ZOOKEEPER_LIKE, stage_costs
 
 LIGHT = dataclasses.replace(BLOCKING, rate=2000)
 CLIENTS = {"50 blocking clients": BLOCKING, "Pipelined ClickHouse inserts": LOADS["insert"][1]}
-OFFERED_RATES = (4000, 8000, 16_000)
+# Gives the snapshots something to write.
+TAIL_NODES = 100_000
 # Enough to saturate the leader, and divisible among five servers.
 SATURATING_INSERTS = Load("clickhouse-insert", 15, 64, 180)
 
 
-def tail(delay_s: float, bench: Bench) -> Rounds:
+def tail(delay_s: float, rates: tuple[int, ...], bench: Bench) -> Rounds:
     """p99 against offered load on three servers. `delay_s` is added to each flush and to the round trip between the servers."""
     def measure(name: str) -> Values:
         values = {}
@@ -26,15 +27,18 @@ def tail(delay_s: float, bench: Bench) -> Rounds:
                 delay_disks(ensemble, stack, delay_s)
                 delay_links(ensemble, stack, delay_s)
             stack.enter_context(bench.running(ensemble))
-            warm_up(bench, ensemble, dataclasses.replace(BLOCKING, outstanding=4))
+            bench.loadgen(ensemble, "fill", "-n", TAIL_NODES, "-s", 100)
+            with RunningLoad(bench, ensemble, dataclasses.replace(BLOCKING, outstanding=8)) as running:
+                running.warm_up()
 
-            for rate in OFFERED_RATES:
-                report = measure_cycles(bench, ensemble, Load("mixed", 200, 20, keys=10_000, flags=("--rate", rate)))
+            for rate in rates:
+                report = steady_report(bench, ensemble, Load("mixed", 200, 20, keys=1000, flags=("--rate", rate)))
                 # Beyond the capacity, the latency only tells how long the load has lasted.
                 if report["ops_per_s"] < 0.98 * rate:
                     break
                 for kind in ("read", "write"):
                     values[f"{kind.capitalize()}s at {rate:,} requests per second"] = report[kind]["p99_us"] / 1000
+                values[f"Generator's lag at {rate:,}"] = report["generator"]["lag_p99_us"] / 1000
         return values
 
     return bench.in_turn(ZOOKEEPER_LIKE, measure)
@@ -46,10 +50,9 @@ def clients(bench: Bench) -> Rounds:
         values = {}
         with bench.running(bench.make(name, 3)) as ensemble:
             for title, load in CLIENTS.items():
-                warm_up(bench, ensemble, load)
-                report = measure_cycles(bench, ensemble, load)
-                values[f"{title}: requests per second"] = report["ops_per_s"]
-                values[f"{title}: CPU per request, µs"] = cpu_us(report)
+                usage = steady_usage(bench, ensemble, load)
+                values[f"{title}: requests per second"] = usage.requests_per_s
+                values[f"{title}: CPU per request, µs"] = usage.cpu_us_per_request
         return values
 
     return bench.in_turn(ZOOKEEPER_LIKE, measure)

@@ -56,7 +56,7 @@ class Load:
 
 
 def cpu_us(report: Report) -> float:
-    return float(report["server_cpu_us_per_op"] + report.get("kernel_cpu_us_per_op", 0))
+    return float(report["server_cpu_us_per_op"])
 
 
 def kernel_time_us() -> float:

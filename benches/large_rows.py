@@ -2,24 +2,18 @@
 
 import contextlib
 import dataclasses
-import json
 import os
 import re
 import shutil
-import signal
-import subprocess
-import time
 from collections.abc import Callable, Sequence
 
 import servers
 from slow_devices import ROUND_TRIP_S, delay_links
 from interleaved import BUILDS, Bench, Rounds, Service, Values, run_time_us, settle
 from request_rows import LOADS, THREAD_PER_STAGE, ZOOKEEPER_LIKE, stage_costs
-from sustained import await_next_snapshot
+from sustained import steady_usage
 
 LAST_NODE = "/filled"
-INSERT_SECONDS_MIN = 8
-INSERT_SECONDS_MAX = 900
 
 
 def fill(bench: Bench, service: Service, count: int) -> None:
@@ -61,36 +55,11 @@ def restart(bench: Bench) -> Rounds:
     return in_turn(bench, BUILDS, 1, count, measure)
 
 
-def cycle_cost_us(server: Service, load: subprocess.Popen[str]) -> float:
-    """Returns the CPU time per request from the start of one snapshot to the start of a later one."""
-    def requests() -> int:
-        return int(re.findall(r"Received: (\d+)", servers.four_letters(server.port, "srvr"))[0])
-
-    await_next_snapshot(server, load)
-    before_us = run_time_us(server)
-    before = requests()
-    end = time.monotonic() + INSERT_SECONDS_MIN
-    while time.monotonic() < end:
-        await_next_snapshot(server, load)
-    return (run_time_us(server) - before_us) / (requests() - before)
-
-
 def insert(bench: Bench) -> Rounds:
     count = bench.options.large_nodes
 
     def cost_us(server: Service) -> float:
-        # The generator deletes what is below its root, so the root must not be that of the filled tree.
-        words = [bench.options.loadgen, *LOADS["insert"][1].arguments(), "--server", server.address, "--root", "/inserts"]
-        words += ["-w", 0, "-d", INSERT_SECONDS_MAX, "--keep", "--json"]
-        with subprocess.Popen([str(word) for word in words], stdout=subprocess.PIPE, text=True) as load:
-            try:
-                cost = cycle_cost_us(server, load)
-            finally:
-                load.send_signal(signal.SIGINT)
-            report = json.loads(load.communicate()[0])
-        if report["misses"]:
-            raise RuntimeError(f"incorrect responses: {report['misses']}")
-        return cost
+        return steady_usage(bench, server, LOADS["insert"][1]).cpu_us_per_request
 
     def measure(name: str) -> Values:
         with bench.running(bench.make(name)) as server:

@@ -29,7 +29,7 @@ def table(measures: Rounds, contenders: Sequence[str] = CONTENDERS) -> str:
     header = ["Measure", *names] + [f"{THIS} / other"] * (OTHER in names)
     lines = [header, ["---"] + ["--:"] * (len(header) - 1)]
     for title, rounds in measures.items():
-        ratios = [ours / theirs for ours, theirs in zip(rounds[THIS], rounds.get(OTHER, []), strict=False) if theirs]
+        ratios = [ours / theirs for ours, theirs in zip(rounds.get(THIS, []), rounds.get(OTHER, []), strict=False) if theirs]
         lines.append([title, *(show_rounds(rounds.get(name, [])) for name in names)] + [show_rounds(ratios)] * (OTHER in names))
     return "\n".join(f"| {' | '.join(cells)} |" for cells in lines)
 
