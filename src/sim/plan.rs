@@ -216,6 +216,9 @@ pub struct RunPlan {
     /// An operator repeatedly reconfigures the ensemble.
     #[serde(default, skip_serializing_if = "is_default")]
     pub reconfigures: bool,
+    /// A leader is often partitioned just as it proposes a membership.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub interrupts_changes: bool,
     /// An operator has declared the ensemble new, and one voter starts later than the others.
     #[serde(default, skip_serializing_if = "is_default")]
     pub founded: bool,
@@ -313,6 +316,7 @@ impl RunPlan {
             local_sessions: false,
             relays: false,
             reconfigures: false,
+            interrupts_changes: false,
             founded: false,
             upgrades: false,
             spares: 0,
@@ -394,6 +398,7 @@ impl RunPlan {
             .faults
             .iter()
             .any(|(_, fault)| matches!(fault, Fault::Lie { .. }));
+        plan.interrupts_changes = plan.reconfigures && plan.story == Some(Story::PingPong);
         // With a full disk, a rejected request cannot be distinguished from a waiting one.
         plan.linearizable_reads = rng.chance(20) && !plan.may_refuse_writes();
         plan.stop_in_order(&mut SimRng::new(seed ^ 0x5709));

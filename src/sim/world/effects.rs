@@ -27,6 +27,7 @@ impl World {
                 ProcessEffect::Send { peer, message } => {
                     if let Some(batch) = &message.batch {
                         self.invariants.spreads(server, batch);
+                        self.interrupt_change(server, batch);
                     }
                     self.send(server, peer, message);
                 }

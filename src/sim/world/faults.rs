@@ -9,6 +9,8 @@ use crate::request::ReconfigSpec;
 use falconer_core::log::recovery::RecoveredLog;
 use falconer_core::pipeline::{ANSWERS_MS, LoadError};
 use falconer_core::testing::disk::DiskFault;
+use falconer_core::zab::voters::members_in;
+use falconer_wire::batch::Batch;
 use falconer_wire::members::Members;
 
 use std::rc::Rc;
@@ -427,6 +429,25 @@ impl World {
                     alone: true,
                 },
             );
+        }
+    }
+
+    /// Often partitions a leader before it sends a new membership, so that only its own log has
+    /// the record. Its first successors are deposed too, which gives the record another chance.
+    pub(super) fn interrupt_change(&mut self, server: u16, batch: &Batch) {
+        if !self.plan.interrupts_changes || self.faults_over {
+            return;
+        }
+        let zxid = batch.position().zxid;
+        if zxid <= self.newest_change || members_in(batch).is_none() {
+            return;
+        }
+
+        self.newest_change = zxid;
+        if self.rng.chance(70) {
+            let for_us = 2 * self.plan.election_timeout_ms * 1000;
+            self.cut_off(server, for_us, true, true);
+            self.claimed_until_us = self.claimed_until_us.max(self.now_us + 3 * for_us);
         }
     }
 

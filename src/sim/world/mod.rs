@@ -224,6 +224,8 @@ pub struct World {
     /// Time until which new leaders are deposed.
     claimed_until_us: u64,
     claimed_epoch: u32,
+    /// The newest membership record that `interrupt_change` has seen.
+    newest_change: Zxid,
     /// A leader that is about to be deposed, and the number of messages that it receives first.
     usurper: Option<(u16, usize)>,
     /// Time until which servers are killed after installing a snapshot.
@@ -280,6 +282,7 @@ impl World {
             faults_over: false,
             claimed_until_us: 0,
             claimed_epoch: 0,
+            newest_change: Zxid::ZERO,
             usurper: None,
             interrupted_until_us: 0,
             faulty_peers: BTreeSet::new(),
