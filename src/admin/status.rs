@@ -89,7 +89,7 @@ pub struct ServerStatus {
     /// The time since the server lost its leader. `None` if it has one, or has had none since it
     /// started.
     pub leaderless_ms: Option<u64>,
-    /// Read it with [`ServerStatus::obstacles`]. Releases up to 0.5.0 report neither this field nor
+    /// Read it with `ServerStatus::obstacles`. Releases up to 0.5.0 report neither this field nor
     /// those that follow.
     pub obstacles: Option<Obstacles>,
     /// The linked peers that no longer share a secret with this server.
