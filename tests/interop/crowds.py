@@ -27,6 +27,7 @@ SETTINGS = {
 }
 # A server that leaves a client without a response for this long has failed.
 SILENCE_S = 120
+EVENT_XID, PING_XID = wire.i32(-1), wire.i32(-2)
 # Nodes per parent, and paths per setWatches.
 BATCH = 1000
 # ZooKeeper keeps its last 500 transactions in memory, so larger multis would lower its capacity.
@@ -61,6 +62,7 @@ class Crowd:
     writes: int = 0
     # The speed of each client's link in either direction; 0 for no limit.
     link_bytes_per_s: int = 0
+    session_ms: int = SESSION_MS
     # The clients use two followers. One is killed, and its clients move to the other.
     failover: bool = False
 
@@ -106,6 +108,7 @@ class Client:
         self.password = bytes(16)
         self.events: list[str] = []
         self.bytes_per_s = 0
+        self.is_sending = False
 
     async def connect(self, port: int, cleanup: contextlib.ExitStack) -> None:
         sock = socket.socket()
@@ -116,11 +119,18 @@ class Client:
         self.reader, self.writer = await asyncio.open_connection(sock=sock)
         cleanup.callback(self.writer.transport.abort)
 
-        self.writer.write(wire.buffer(wire.Connection.handshake_record(SESSION_MS, self.session, self.password)))
+        self.writer.write(wire.buffer(wire.Connection.handshake_record(self.crowd.session_ms, self.session, self.password)))
         hello = wire.Reader((await self.receive())[8:])
         self.session, self.password = hello.i64(), hello.buffer()
         if not self.session:
             raise NotServed("a session has expired")
+        cleanup.callback(asyncio.create_task(self.ping(self.writer)).cancel)
+
+    async def ping(self, writer: asyncio.StreamWriter) -> None:
+        while not writer.is_closing():
+            await asyncio.sleep(self.crowd.session_ms / 3000)
+            if not self.is_sending:
+                writer.write(wire.buffer(PING_XID + wire.i32(wire.PING)))
 
     async def pieces(self, total: int) -> AsyncIterator[tuple[int, int]]:
         """Yields the start and the size of each piece of a frame, at the speed of the link."""
@@ -142,16 +152,19 @@ class Client:
 
     async def call(self, requests: list[tuple[int, bytes]]) -> None:
         async def send() -> None:
+            self.is_sending = True
             for xid, (op, record) in enumerate(requests, 1):
                 header = wire.i32(8 + len(record)) + wire.i32(xid) + wire.i32(op)
                 async for start, size in self.pieces(len(record)):
                     self.writer.write((b"" if start else header) + record[start : start + size])
                     await self.writer.drain()
+            self.is_sending = False
 
         async def check() -> None:
             for xid, (op, _) in enumerate(requests, 1):
-                while (frame := await self.receive()).startswith(wire.i32(-1)):
-                    self.events.append(wire.Reader(frame[24:]).string())
+                while (frame := await self.receive()).startswith((EVENT_XID, PING_XID)):
+                    if frame.startswith(EVENT_XID):
+                        self.events.append(wire.Reader(frame[24:]).string())
                 reply = wire.Reader(frame)
                 answered, _, code = reply.i32(), reply.i64(), reply.i32()
                 if (answered, code) != (xid, wire.OK):

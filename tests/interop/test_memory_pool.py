@@ -4,6 +4,7 @@ import contextlib
 import itertools
 import queue
 import subprocess
+import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -42,10 +43,10 @@ CROWDS = {
 def kazoo(make_server):
     """A function that connects a client, and returns it with the list of its later states. It uses TLS if the server offers it."""
 
-    def connect(*members):
+    def connect(*members, timeout=600):
         hosts = ",".join(f"127.0.0.1:{server.settings.get('secureClientPort', server.port)}" for server in members)
         options = KAZOO_TLS if "secureClientPort" in members[0].settings else {}
-        client, states = KazooClient(hosts, timeout=600, randomize_hosts=False, **options), []
+        client, states = KazooClient(hosts, timeout=timeout, randomize_hosts=False, **options), []
         client.start(60)
         client.add_listener(states.append)
         clients.callback(end, client)
@@ -55,10 +56,10 @@ def kazoo(make_server):
         yield connect
 
 
-def open_session(server, **options):
+def open_session(server, timeout_ms=600_000, **options):
     connection = wire.Connection(server.port, **options)
     connection.sock.settimeout(60)
-    connection.handshake(timeout_ms=600_000)
+    connection.handshake(timeout_ms=timeout_ms)
     return connection
 
 
@@ -101,9 +102,11 @@ def test_an_ordinary_crowd_is_served(memory_limit, name):
 
 
 @RESOURCES
-def test_slow_readers_take_turns_when_their_responses_exceed_the_memory(memory_limit):
-    memory_limit(128)
-    assert failure_of(Crowd(150, value_bytes=900_000, reads=6, link_bytes_per_s=200_000), 128, apache=False) is None
+@pytest.mark.parametrize("memory_mib, clients, bytes_per_s", [(128, 150, 200_000), (512, 800, 312_500)])
+def test_slow_readers_take_turns_when_their_responses_exceed_the_memory(memory_limit, memory_mib, clients, bytes_per_s):
+    memory_limit(memory_mib)
+    crowd = Crowd(clients, value_bytes=900_000, reads=6, link_bytes_per_s=bytes_per_s, session_ms=10_000)
+    assert failure_of(crowd, memory_mib, apache=False) is None
 
 
 @RESOURCES
@@ -234,6 +237,47 @@ def test_the_largest_consumers_pay(memory_limit, make_server, kazoo, greed):
     assert ([versions.get(timeout=120) for _ in range(2)], states) == ([0, 1], [])
     assert open_session(server).exists("/large").version == 1
     del connections
+
+
+def read_slowly(connection):
+    connection.send_raw(wire.buffer(wire.i32(1) + wire.i32(wire.GET_DATA) + wire.path_watch("/large")) * 10)
+    while connection.sock.recv(16384):
+        connection.send(wire.PING, b"")
+        yield
+
+
+def write_slowly(connection):
+    request = wire.buffer(wire.i32(1) + wire.i32(wire.SET_DATA) + wire.set_data_record("/large", VALUE))
+    connection.send_raw(request[:300_000])
+    for start in range(300_000, len(request), 16384):
+        connection.send_raw(request[start : start + 16384])
+        yield
+
+
+@RESOURCES
+@pytest.mark.parametrize("crowd_timeout_ms", [10_000, 600_000])
+@pytest.mark.parametrize("transfer", [read_slowly, write_slowly])
+def test_a_bystander_does_not_time_out_while_it_waits_for_memory(memory_limit, make_server, kazoo, transfer, crowd_timeout_ms):
+    server = make_server(settings(has_tls=True), prefix=memory_limit(128)).start()
+    create_paths(server).create("/large", VALUE)
+    requests = {
+        "get": lambda client: client.get("/large"),
+        "set": lambda client: client.set("/large", VALUE),
+        "children": lambda client: client.get_children("/services"),
+    }
+    bystanders = {(name, timeout): kazoo(server, timeout=timeout) for name in requests for timeout in (4, 10)}
+    crowd = [open_session(server, crowd_timeout_ms, receive_bytes=65536) for _ in range(300)]
+    until = time.monotonic() + 20
+
+    def pace(steps):
+        with contextlib.suppress(ConnectionError, ConnectionLoss):
+            for _ in itertools.takewhile(lambda _: time.monotonic() < until, steps):
+                time.sleep(0.3)
+
+    loops = [map(requests[name], itertools.repeat(client)) for (name, _), (client, _) in bystanders.items()]
+    with ThreadPoolExecutor(len(loops) + len(crowd)) as pool:
+        list(pool.map(pace, [*loops, *map(transfer, crowd)]))
+    assert {key: states for key, (_, states) in bystanders.items() if states} == {}, server.log()
 
 
 @pytest.mark.may_skip("needs root and cgroup v2")

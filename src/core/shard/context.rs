@@ -131,18 +131,33 @@ impl ShardContext {
     }
 
     /// Returns whether there is time to serve a local request now, and memory for its response.
-    pub(super) fn may_serve(&self, conn: &ClientConn, frame: &[u8]) -> bool {
+    pub(super) fn may_serve(&mut self, conn: &mut ClientConn, frame: &[u8]) -> bool {
         let own_bytes = conn.queued() + conn.held_reply_bytes();
         let has_memory = self.has_memory_for_response(own_bytes);
-        if !self.scheduler.is_round_spent() && has_memory {
+        let may_take_memory = has_memory && !self.would_overtake(conn);
+        if !self.scheduler.is_round_spent() && may_take_memory {
             return true;
         }
         if !self.scheduler.may_decode(frame) {
             return false;
         }
+
         let cost = cost::held_reply_bytes(&self.state, conn.session, frame, 0) as u64;
-        self.scheduler.has_time(conn, cost)
-            && (has_memory || own_bytes as u64 + cost <= SMALL_SHARE)
+        if !self.scheduler.has_time(conn, cost) {
+            return false;
+        }
+        if may_take_memory || own_bytes as u64 + cost <= SMALL_SHARE {
+            return true;
+        }
+
+        // A client with responses to read is not waiting for the server.
+        if own_bytes > 0 {
+            return false;
+        }
+        if !has_memory {
+            self.budgets.on_shortage(self.iteration);
+        }
+        conn.wait_for_memory(self.now_ms) && self.admit_overdue_response()
     }
 
     #[inline]

@@ -414,6 +414,8 @@ impl ShardDriver {
         self.sockets
             .check_paused(|conn| self.machine.on_client_progress(conn));
         self.machine.on_output_read(self.sockets.check_long_sends());
+        self.machine
+            .check_unread_output(|conn| self.sockets.has_unsent_output(conn));
         self.machine.tick();
         self.sockets.expire(now.ms);
         self.accept(ring);

@@ -78,6 +78,11 @@ pub(crate) fn bytes_acknowledged(socket: &OwnedFd) -> u64 {
     tcp_info(socket).tcpi_bytes_acked
 }
 
+/// Returns the bytes that wait in the send queue of a TCP socket; 0 for other sockets.
+pub(crate) fn bytes_unsent(socket: &OwnedFd) -> u32 {
+    tcp_info(socket).tcpi_notsent_bytes
+}
+
 fn tcp_info(socket: &OwnedFd) -> libc::tcp_info {
     let mut size = size_of::<libc::tcp_info>() as libc::socklen_t;
     // SAFETY: the struct consists of integers, and the kernel writes at most `size` bytes to it.

@@ -219,6 +219,12 @@ pub struct ClientConn {
     pub(crate) admitted_frame_bytes: usize,
     /// Since when the next write has found the pipeline full.
     pub(crate) blocked_since_us: Option<u64>,
+    /// When its last long frame was admitted.
+    pub(crate) admitted_us: u64,
+    /// When the last send completed.
+    pub(crate) sent_ms: u64,
+    /// When the request that waits for memory becomes overdue.
+    pub(crate) overdue_ms: Option<u64>,
     held: VecDeque<u8>,
     held_reply_bytes: usize,
 }
@@ -274,6 +280,9 @@ impl ClientConn {
             memory_ticket: None,
             admitted_frame_bytes: 0,
             blocked_since_us: None,
+            admitted_us: 0,
+            sent_ms: 0,
+            overdue_ms: None,
             held: VecDeque::new(),
             held_reply_bytes: 0,
         }
@@ -350,7 +359,22 @@ impl ClientConn {
         self.next_price = 0;
         self.admitted_frame_bytes = 0;
         self.blocked_since_us = None;
+        self.overdue_ms = None;
         self.figures.received += 1;
+    }
+
+    /// Notes that the next request finds no memory. Returns whether it is overdue.
+    ///
+    /// Later sends do not move the deadline: a client that is blocked in a write reads no events.
+    pub(crate) fn wait_for_memory(&mut self, now_ms: u64) -> bool {
+        let deadline_ms = self.sent_ms + self.memory_wait_ms_max();
+        now_ms >= *self.overdue_ms.get_or_insert(deadline_ms)
+    }
+
+    /// Clients disconnect after two thirds of their session timeout without a response, and
+    /// freeing memory takes part of that time.
+    pub(crate) fn memory_wait_ms_max(&self) -> u64 {
+        self.timeout_ms.max(0) as u64 * 2 / 5
     }
 
     pub(crate) fn is_read_only(&self) -> bool {

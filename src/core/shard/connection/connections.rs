@@ -114,6 +114,7 @@ impl Shard {
         self.with_conn(id, |shard, conn| {
             shard.readers.on_sent(conn);
             conn.in_flight = 0;
+            conn.sent_ms = shard.cx.now_ms;
             shard.run(conn);
         });
     }

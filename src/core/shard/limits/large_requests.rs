@@ -133,8 +133,9 @@ impl ShardContext {
         if received_bytes < LARGE_BYTES {
             // A frame is admitted whole, and one at a time always is. Otherwise partial frames
             // could fill the memory and wait for each other.
-            if self.has_free_memory(conn) || self.conns.usage().admitted_frames == 0 {
+            if self.conns.usage().admitted_frames == 0 || self.has_memory_for_frame(conn) {
                 conn.admitted_frame_bytes = frame_bytes.min(LARGE_BYTES);
+                conn.admitted_us = self.now_us;
             } else {
                 self.scheduler.wait(conn, WaitReason::Iteration);
             }

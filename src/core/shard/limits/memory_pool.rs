@@ -11,6 +11,9 @@
 //! The host measures the memory in use. The shards' own counts only tell when to measure again and
 //! which connection is the largest. If the tree or the server's own work takes the memory, clients
 //! keep a small reserve, because closing them would not help.
+//!
+//! A request is overdue if its client would soon time out. It then takes memory between the first
+//! two levels, and the largest connections are closed if none is left there.
 
 use falconer_wire::limits::QUEUED_BYTES_MAX;
 use std::collections::BTreeMap;
@@ -23,8 +26,9 @@ pub const SESSION_BYTES: u64 = 256;
 /// How long a pause may fail to free memory before the largest connections are closed.
 const STALL_MS: u64 = 2000;
 /// The same while clients read their responses, each of which is freed only when all of it is sent.
-/// Without a bound, very slow readers would make the clients that wait time out.
 const READING_STALL_MS: u64 = 10_000;
+/// The same while an overdue request finds no memory.
+const OVERDUE_STALL_MS: u64 = 200;
 /// How long the allocator may take to return the memory of closed connections.
 const RELEASE_MS: u64 = 500;
 /// A shard that has not reported for this long does not delay the others.
@@ -44,6 +48,8 @@ pub(crate) struct ShardMemory {
     pub promised_bytes: u64,
     pub watch_bytes: u64,
     pub connections: u64,
+    /// An overdue request has found no memory since the last report.
+    pub has_overdue_request: bool,
 }
 
 /// The state of the process.
@@ -69,6 +75,8 @@ pub(crate) enum Ranking {
 pub(crate) struct Grant {
     /// The size of its buffers from which long requests and responses wait.
     pub pause_at_bytes: u64,
+    /// The same for overdue requests.
+    pub overdue_pause_at_bytes: u64,
     /// The size of its buffers from which output that cannot wait closes its connection.
     pub exhausted_at_bytes: u64,
     /// Set while memory is short: what sockets or sessions may take nevertheless.
@@ -87,6 +95,7 @@ impl Grant {
     /// The grant of a shard without connections. It reports as soon as it has one.
     pub(crate) const IDLE: Grant = Grant {
         pause_at_bytes: u64::MAX,
+        overdue_pause_at_bytes: u64::MAX,
         exhausted_at_bytes: u64::MAX,
         reserve_bytes: None,
         is_exhausted: false,
@@ -188,9 +197,15 @@ impl MemoryPool {
         let pause_level = self.memory_bytes / 16 * 13 + transient;
         let close_level = self.memory_bytes / 8 * 7 + transient;
         let free = free_below(pause_level, committed);
+        // An overdue request that crossed the close level could be selected as the largest.
+        let overdue_free = (close_level - self.margin_bytes())
+            .saturating_sub(committed)
+            .max((buffer_reserve + self.margin_bytes()).saturating_sub(buffers));
+
         if free == 0 {
             let excess = (committed - pause_level).min(buffers - buffer_reserve);
-            self.evict_if_stalled(excess, now_ms);
+            let is_urgent = own.has_overdue_request && overdue_free == 0;
+            self.evict_if_stalled(excess, is_urgent, now_ms);
         } else {
             self.stall = None;
         }
@@ -209,19 +224,19 @@ impl MemoryPool {
         } else {
             URGENT_REPORT_MS
         };
-        let step_bytes = free.div_ceil(GRANT_DIVISOR);
+        let pause_at = |free: u64| match free {
+            0 => 0,
+            _ => own.buffer_bytes + free.div_ceil(GRANT_DIVISOR),
+        };
         Grant {
-            pause_at_bytes: if free == 0 {
-                0
-            } else {
-                own.buffer_bytes + step_bytes
-            },
+            pause_at_bytes: pause_at(free),
+            overdue_pause_at_bytes: pause_at(overdue_free),
             exhausted_at_bytes: own.buffer_bytes + free_below(self.exhausted_level(), used),
             reserve_bytes: is_short.then(|| self.reserve_bytes()),
             is_exhausted: used >= self.exhausted_level(),
             may_receive_ahead: free_below(ample_level, committed) > 0,
             eviction: (self.owed_bytes > 0).then_some(self.ranking),
-            step_bytes,
+            step_bytes: free.div_ceil(GRANT_DIVISOR),
             until_ms: now_ms + report_ms,
         }
     }
@@ -268,7 +283,7 @@ impl MemoryPool {
         count
     }
 
-    fn evict_if_stalled(&mut self, excess_bytes: u64, now_ms: u64) {
+    fn evict_if_stalled(&mut self, excess_bytes: u64, is_urgent: bool, now_ms: u64) {
         // This falls as responses are sent, and as admitted requests arrive.
         let remaining_bytes = self.total(|shard| shard.buffer_bytes + shard.promised_bytes);
         let starting_now = |ranking| Stall {
@@ -282,7 +297,11 @@ impl MemoryPool {
             .get_or_insert(starting_now(Ranking::BuffersAndWatches));
 
         let extensions = stall.read_bytes / self.margin_bytes();
-        let timeout_ms = (STALL_MS * (1 + extensions)).min(READING_STALL_MS);
+        let timeout_ms = if is_urgent {
+            OVERDUE_STALL_MS
+        } else {
+            (STALL_MS * (1 + extensions)).min(READING_STALL_MS)
+        };
 
         if remaining_bytes + self.margin_bytes() <= stall.remaining_bytes {
             self.stall = Some(starting_now(stall.ranking));
@@ -309,9 +328,9 @@ impl MemoryPool {
     fn evict_above(&mut self, close_level: u64, used: u64, now_ms: u64) {
         self.lowest_used_bytes = self.lowest_used_bytes.min(used);
         let level = close_level.max(self.lowest_used_bytes + self.margin_bytes() / 4);
-        let is_overdue = used > self.exhausted_level() && now_ms >= self.evicted_ms + RELEASE_MS;
+        let is_exhausted = used > self.exhausted_level() && now_ms >= self.evicted_ms + RELEASE_MS;
 
-        if (used > level || is_overdue) && self.reclaimable_bytes() > 0 {
+        if (used > level || is_exhausted) && self.reclaimable_bytes() > 0 {
             self.begin_eviction(used.saturating_sub(level), Ranking::BuffersAndWatches);
             self.lowest_used_bytes = used;
             self.evicted_ms = now_ms;
@@ -370,6 +389,7 @@ mod tests {
             promised_bytes: 0,
             watch_bytes: watch_mib * MIB,
             connections: 1,
+            has_overdue_request: false,
         }
     }
 
@@ -424,6 +444,24 @@ mod tests {
         };
         assert_eq!(first_eviction_ms(1), Some(STALL_MS));
         assert_eq!(first_eviction_ms(20), Some(READING_STALL_MS));
+    }
+
+    #[test]
+    fn an_overdue_request_takes_spare_memory_before_a_connection_is_closed() {
+        let mut pool = pool();
+        let own = ShardMemory {
+            has_overdue_request: true,
+            ..holding(300, 0)
+        };
+        pool.report(0, own, resident(420, 0));
+
+        let grant = pool.report(0, own, resident(420, OVERDUE_STALL_MS));
+        assert_eq!((grant.pause_at_bytes, grant.eviction), (0, None));
+        assert!(grant.overdue_pause_at_bytes > own.buffer_bytes);
+
+        let full = resident(440, OVERDUE_STALL_MS);
+        assert_eq!(pool.report(0, holding(300, 0), full).eviction, None);
+        assert!(pool.report(0, own, full).eviction.is_some());
     }
 
     #[test]

@@ -8,6 +8,7 @@ use crate::shard::connection::conn::{ClientConn, ConnPhase};
 use crate::shard::context::ShardContext;
 use crate::shard::{ConnectionCounts, Shard};
 use falconer_wire::limits::SMALL_SHARE;
+use std::cmp::Reverse;
 
 /// Connections or sessions that an address may have although memory is short.
 const FEW_PER_ADDRESS: usize = 64;
@@ -25,6 +26,7 @@ impl Shard {
             promised_bytes: usage.promised_bytes,
             watch_bytes: self.watches().memory_bytes() as u64,
             connections: self.cx.conns.count() as u64,
+            has_overdue_request: self.cx.budgets.has_overdue_request(),
         };
         if !self.cx.budgets.is_report_due(own, self.cx.now_ms) {
             return;
@@ -53,6 +55,24 @@ impl Shard {
         }
     }
 
+    /// Restarts the deadlines of the requests that wait for memory while the kernel still has
+    /// output for their clients. Call at every tick.
+    #[doc(hidden)]
+    pub fn check_unread_output(&mut self, mut has_unread_output: impl FnMut(ConnId) -> bool) {
+        let cx = &mut self.cx;
+        let waiting = cx.scheduler.waiting_conns();
+        for id in waiting.chain(cx.long_reads.waiting_conns()) {
+            // The client of a paused connection may be blocked in a write, and time out there.
+            if let Some(conn) = cx.conns.get_mut(id)
+                && conn.overdue_ms.is_some()
+                && !conn.paused
+                && has_unread_output(id)
+            {
+                conn.overdue_ms = Some(cx.now_ms + conn.memory_wait_ms_max());
+            }
+        }
+    }
+
     /// No event would resume a client that reads nothing until it has written its request.
     #[cold]
     fn retry_paused(&mut self) {
@@ -70,21 +90,29 @@ impl Shard {
             Ranking::Buffers => conn.buffer_bytes(),
             Ranking::BuffersAndWatches => conn.buffer_bytes() + self.watches().memory_of(conn.id),
         };
-        let mut ranked: Vec<(u64, ConnId)> = self
+        let began_us = |conn: &ClientConn| conn.admitted_us.max(conn.figures.last_response_us);
+        let mut ranked: Vec<(u64, u64, ConnId)> = self
             .conns()
             .filter(|conn| conn.phase != ConnPhase::Closing)
-            .map(|conn| (size(conn) as u64, conn.id))
-            .filter(|(bytes, _)| *bytes > 0)
+            .map(|conn| (size(conn) as u64, began_us(conn), conn.id))
+            .filter(|(bytes, ..)| *bytes > 0)
             .collect();
-        ranked.sort_unstable_by(|a, b| b.cmp(a));
 
-        let sizes = ranked.iter().map(|(bytes, _)| *bytes);
+        // Among connections of about the same size, the oldest transfer goes first. The newest
+        // may be that of a fast client.
+        let size_class =
+            |bytes: u64| bytes.next_multiple_of(bytes.next_power_of_two().div_ceil(16));
+        ranked.sort_unstable_by_key(|&(bytes, began_us, id)| {
+            (Reverse(size_class(bytes)), began_us, id)
+        });
+
+        let sizes = ranked.iter().map(|(bytes, ..)| *bytes);
         let cx = &self.cx;
         let count = cx
             .budgets
             .pool()
             .select_victims(cx.config.shard, sizes, cx.now_ms);
-        for (_, id) in &ranked[..count] {
+        for (.., id) in &ranked[..count] {
             let watch_bytes = self.watches().memory_of(*id);
             self.with_conn(*id, |shard, conn| {
                 shard.cx.close_for_memory(conn, watch_bytes)
@@ -107,9 +135,22 @@ impl ShardContext {
         self.conns.usage().buffer_bytes() + conn.buffer_bytes() as u64
     }
 
+    /// Returns whether the rest of a long frame may be received.
+    pub(crate) fn has_memory_for_frame(&mut self, conn: &mut ClientConn) -> bool {
+        let buffer_bytes = self.buffer_bytes_with(conn);
+        if buffer_bytes >= self.budgets.grant().pause_at_bytes {
+            self.budgets.on_shortage(self.iteration);
+        } else if !self.would_overtake(conn) {
+            return true;
+        }
+        conn.wait_for_memory(self.now_ms) && self.budgets.admit_overdue(buffer_bytes)
+    }
+
+    /// Returns whether other connections wait for memory and this one has not queued behind them.
+    /// A client that pipelines would otherwise take back whatever its previous request has freed.
     #[inline]
-    pub(crate) fn has_free_memory(&self, conn: &ClientConn) -> bool {
-        self.buffer_bytes_with(conn) < self.budgets.grant().pause_at_bytes
+    pub(crate) fn would_overtake(&self, conn: &ClientConn) -> bool {
+        self.budgets.is_contended(self.iteration) && conn.overdue_ms.is_none()
     }
 
     /// Returns whether a long response may be built. `own_bytes`: the present and expected output
@@ -122,6 +163,29 @@ impl ShardContext {
         queued_bytes < self.budgets.queued.available()
             && (queued_bytes + usage.promised_bytes < LITTLE_OUTPUT_BYTES
                 || usage.buffer_bytes() + own_bytes < self.budgets.grant().pause_at_bytes)
+    }
+
+    /// Returns whether the response to an overdue request may be built. A limit that an operator
+    /// has set still holds.
+    #[cold]
+    pub(crate) fn admit_overdue_response(&mut self) -> bool {
+        let usage = self.conns.usage();
+        usage.queued_bytes < self.budgets.queued.available()
+            && self.budgets.admit_overdue(usage.buffer_bytes())
+    }
+
+    /// Returns whether the next long read may start.
+    #[inline]
+    pub(crate) fn has_memory_for_long_read(&mut self) -> bool {
+        if self.has_memory_for_response(0) {
+            return true;
+        }
+
+        let is_overdue = self.long_reads.waiting_conns().any(|id| {
+            let conn = self.conns.get_mut(id);
+            conn.is_some_and(|conn| conn.in_flight == 0 && conn.wait_for_memory(self.now_ms))
+        });
+        is_overdue && self.admit_overdue_response()
     }
 
     /// Returns the unread output at which the connection's requests wait.

@@ -278,7 +278,7 @@ impl Shard {
     /// Takes the next long read to run. Call at the end of every loop iteration and pass the result
     /// to [`Shard::long_reply`].
     pub fn next_long_read(&mut self) -> Option<LongRead> {
-        if self.cx.has_memory_for_response(0) {
+        if self.cx.has_memory_for_long_read() {
             self.cx
                 .long_reads
                 .start_next(&self.cx.config, &self.cx.keeper, &self.cx.conns)
@@ -290,6 +290,7 @@ impl Shard {
     pub fn long_reply(&mut self, reply: LongReply) {
         let request = self.cx.long_reads.finish();
         self.with_conn(request.conn, |shard, conn| {
+            conn.overdue_ms = None;
             shard.cx.audit.on_denied_reads(conn, reply.denied);
             if conn.phase != ConnPhase::Closing && !shard.cx.close_if_output_exceeded(conn) {
                 shard.cx.record_read(

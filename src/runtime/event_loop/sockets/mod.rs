@@ -368,6 +368,12 @@ impl ClientSockets {
         read_bytes
     }
 
+    /// Returns whether the kernel holds output that the client has had no room for.
+    pub(super) fn has_unsent_output(&mut self, conn: ConnId) -> bool {
+        self.get(conn)
+            .is_some_and(|socket| sys::bytes_unsent(&socket.fd) > 0)
+    }
+
     /// Aborts connections that have missed their close deadline.
     pub(super) fn expire(&mut self, now_ms: u64) {
         for (deadline_ms, conn) in std::mem::take(&mut self.slow_responses) {
