@@ -70,6 +70,32 @@ pub(crate) enum Ranking {
     Buffers,
 }
 
+/// The order in which connections are closed, highest first. Among those of about the same size, the
+/// oldest transfer goes first, because the newest may be that of a fast client.
+///
+/// The steps are coarse, since the shards wait for each other at each one.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
+pub(crate) struct EvictionRank {
+    rounded_bytes: u64,
+    age_steps: u64,
+}
+
+impl EvictionRank {
+    const MAX: EvictionRank = EvictionRank {
+        rounded_bytes: u64::MAX,
+        age_steps: 0,
+    };
+    const AGE_STEP_MS: u64 = 100;
+    const AGE_STEPS_MAX: u64 = 10;
+
+    pub(crate) fn new(bytes: u64, transfer_ms: u64) -> EvictionRank {
+        EvictionRank {
+            rounded_bytes: bytes.next_multiple_of(bytes.next_power_of_two().div_ceil(16)),
+            age_steps: (transfer_ms / Self::AGE_STEP_MS).min(Self::AGE_STEPS_MAX),
+        }
+    }
+}
+
 /// What a shard may do until its next report.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Grant {
@@ -110,8 +136,8 @@ impl Grant {
 struct ShardEntry {
     memory: ShardMemory,
     reported_ms: u64,
-    /// The size of its largest connection, once it has ranked them for the current eviction.
-    largest_bytes: Option<u64>,
+    /// Set once it has ranked its connections for the current eviction.
+    highest_rank: Option<EvictionRank>,
 }
 
 /// A time in which requests have waited and the connections that hold the memory have freed little.
@@ -248,35 +274,35 @@ impl MemoryPool {
         }
     }
 
-    /// Returns how many of a shard's connections to close, given their sizes in descending order.
-    /// A shard closes none while another may have a clearly larger one.
+    /// Returns how many of a shard's connections to close, given their ranks in descending order
+    /// and their sizes. A shard closes none while another may have one of a higher rank.
     pub(crate) fn select_victims(
         &mut self,
         shard: u16,
-        sizes: impl Iterator<Item = u64>,
+        conns: impl Iterator<Item = (EvictionRank, u64)>,
         now_ms: u64,
     ) -> usize {
-        let largest_elsewhere = self
+        let highest_elsewhere = self
             .shards
             .iter()
             .filter(|(other, entry)| **other != shard && entry.memory.connections > 0)
             .filter(|(_, entry)| now_ms < entry.reported_ms + SILENT_MS)
-            .map(|(_, entry)| entry.largest_bytes.unwrap_or(u64::MAX))
+            .map(|(_, entry)| entry.highest_rank.unwrap_or(EvictionRank::MAX))
             .max()
-            .unwrap_or(0);
+            .unwrap_or_default();
 
-        let mut sizes = sizes.peekable();
+        let mut conns = conns.peekable();
         let mut count = 0;
         while self.owed_bytes > 0
-            && let Some(bytes) = sizes.next_if(|bytes| *bytes >= largest_elsewhere / 8 * 7)
+            && let Some((_, bytes)) = conns.next_if(|(rank, _)| *rank >= highest_elsewhere)
         {
             self.owed_bytes = self.owed_bytes.saturating_sub(bytes);
             count += 1;
         }
 
-        let largest = sizes.next().unwrap_or(0);
-        self.shards.entry(shard).or_default().largest_bytes = Some(largest);
-        if largest.max(largest_elsewhere) == 0 {
+        let (highest, _) = conns.next().unwrap_or_default();
+        self.shards.entry(shard).or_default().highest_rank = Some(highest);
+        if highest.max(highest_elsewhere).rounded_bytes == 0 {
             // The rest belongs to connections that are already closing.
             self.owed_bytes = 0;
         }
@@ -341,7 +367,7 @@ impl MemoryPool {
         if self.owed_bytes == 0 {
             self.ranking = ranking;
             for entry in self.shards.values_mut() {
-                entry.largest_bytes = None;
+                entry.highest_rank = None;
             }
         }
         self.owed_bytes = self.owed_bytes.max(self.margin_bytes()) + excess_bytes;
@@ -402,7 +428,15 @@ mod tests {
     }
 
     fn victims(pool: &mut MemoryPool, shard: u16, sizes_mib: &[u64], now_ms: u64) -> usize {
-        pool.select_victims(shard, sizes_mib.iter().map(|mib| mib * MIB), now_ms)
+        pool.select_victims(
+            shard,
+            sizes_mib.iter().map(|mib| ranked(mib * MIB, 0)),
+            now_ms,
+        )
+    }
+
+    fn ranked(bytes: u64, transfer_ms: u64) -> (EvictionRank, u64) {
+        (EvictionRank::new(bytes, transfer_ms), bytes)
     }
 
     #[test]
@@ -472,6 +506,19 @@ mod tests {
         assert_eq!(victims(&mut pool, 0, &[3; 100], 0), 0);
         assert_eq!(victims(&mut pool, 1, &[99, 1], 0), 1);
         assert_eq!(victims(&mut pool, 0, &[3; 100], 0), 0);
+    }
+
+    #[test]
+    fn among_equals_the_oldest_transfers_of_any_shard_pay() {
+        let mut pool = pool();
+        pool.report(1, holding(200, 0), resident(200, 0));
+        pool.report(0, holding(200, 0), resident(450, 0));
+        let slow = ranked(900_000, 3000);
+        let fast = ranked(900_100, 20);
+
+        assert_eq!(pool.select_victims(1, [slow; 50].into_iter(), 0), 0);
+        assert_eq!(pool.select_victims(0, [slow, fast].into_iter(), 0), 1);
+        assert_eq!(pool.select_victims(1, [slow; 50].into_iter(), 0), 11);
     }
 
     #[test]

@@ -1,14 +1,13 @@
 //! Applies the decisions of the `memory_pool` to one shard's connections.
 
 use super::client_limit::ClientLimit;
-use super::memory_pool::{Ranking, SESSION_BYTES, SOCKET_BYTES, ShardMemory};
+use super::memory_pool::{EvictionRank, Ranking, SESSION_BYTES, SOCKET_BYTES, ShardMemory};
 use super::scheduler::WaitReason;
 use crate::conn_id::ConnId;
 use crate::shard::connection::conn::{ClientConn, ConnPhase};
 use crate::shard::context::ShardContext;
 use crate::shard::{ConnectionCounts, Shard};
 use falconer_wire::limits::SMALL_SHARE;
-use std::cmp::Reverse;
 
 /// Connections or sessions that an address may have although memory is short.
 const FEW_PER_ADDRESS: usize = 64;
@@ -90,28 +89,26 @@ impl Shard {
             Ranking::Buffers => conn.buffer_bytes(),
             Ranking::BuffersAndWatches => conn.buffer_bytes() + self.watches().memory_of(conn.id),
         };
-        let began_us = |conn: &ClientConn| conn.admitted_us.max(conn.figures.last_response_us);
-        let mut ranked: Vec<(u64, u64, ConnId)> = self
+        let rank = |conn: &ClientConn| {
+            let bytes = size(conn) as u64;
+            let began_us = conn.admitted_us.max(conn.figures.last_response_us);
+            let transfer_ms = self.cx.now_us.saturating_sub(began_us) / 1000;
+            (EvictionRank::new(bytes, transfer_ms), bytes, conn.id)
+        };
+        let mut ranked: Vec<_> = self
             .conns()
             .filter(|conn| conn.phase != ConnPhase::Closing)
-            .map(|conn| (size(conn) as u64, began_us(conn), conn.id))
-            .filter(|(bytes, ..)| *bytes > 0)
+            .map(rank)
+            .filter(|(_, bytes, _)| *bytes > 0)
             .collect();
+        ranked.sort_unstable_by(|a, b| b.cmp(a));
 
-        // Among connections of about the same size, the oldest transfer goes first. The newest
-        // may be that of a fast client.
-        let size_class =
-            |bytes: u64| bytes.next_multiple_of(bytes.next_power_of_two().div_ceil(16));
-        ranked.sort_unstable_by_key(|&(bytes, began_us, id)| {
-            (Reverse(size_class(bytes)), began_us, id)
-        });
-
-        let sizes = ranked.iter().map(|(bytes, ..)| *bytes);
+        let conns = ranked.iter().map(|(rank, bytes, _)| (*rank, *bytes));
         let cx = &self.cx;
         let count = cx
             .budgets
             .pool()
-            .select_victims(cx.config.shard, sizes, cx.now_ms);
+            .select_victims(cx.config.shard, conns, cx.now_ms);
         for (.., id) in &ranked[..count] {
             let watch_bytes = self.watches().memory_of(*id);
             self.with_conn(*id, |shard, conn| {
