@@ -155,9 +155,10 @@ impl ShardContext {
             return false;
         }
         if !has_memory {
-            self.budgets.on_shortage(self.iteration);
+            self.budgets.waiters.on_shortage(self.iteration);
         }
-        conn.wait_for_memory(self.now_ms) && self.admit_overdue_response()
+        conn.wait_for_memory(self.now_ms)
+            .is_some_and(|deadline_ms| self.admit_overdue_response(deadline_ms))
     }
 
     #[inline]

@@ -363,12 +363,15 @@ impl ClientConn {
         self.figures.received += 1;
     }
 
-    /// Notes that the next request finds no memory. Returns whether it is overdue.
+    /// Notes that the next request finds no memory. If it is overdue, returns when its client
+    /// times out.
     ///
     /// Later sends do not move the deadline: a client that is blocked in a write reads no events.
-    pub(crate) fn wait_for_memory(&mut self, now_ms: u64) -> bool {
-        let deadline_ms = self.sent_ms + self.memory_wait_ms_max();
-        now_ms >= *self.overdue_ms.get_or_insert(deadline_ms)
+    pub(crate) fn wait_for_memory(&mut self, now_ms: u64) -> Option<u64> {
+        let wait_ms = self.memory_wait_ms_max();
+        let overdue_ms = *self.overdue_ms.get_or_insert(self.sent_ms + wait_ms);
+        let read_timeout_ms = self.timeout_ms.max(0) as u64 * 2 / 3;
+        (now_ms >= overdue_ms).then_some(overdue_ms + (read_timeout_ms - wait_ms))
     }
 
     /// Clients disconnect after two thirds of their session timeout without a response, and

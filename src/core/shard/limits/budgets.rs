@@ -8,6 +8,7 @@
 use super::bounds::ShardLimits;
 use super::memory_gate::MemoryGate;
 use super::memory_pool::{Grant, MemoryPool, MemoryReading, ShardMemory};
+use super::memory_waiters::MemoryWaiters;
 use crate::id_map::IdMap;
 use falconer_wire::limits::SMALL_SHARE;
 use std::collections::BTreeMap;
@@ -120,15 +121,13 @@ pub(crate) struct ShardBudgets {
     pub unparsed: Budget,
     pub queued: Budget,
     pub watches: Budget,
+    pub waiters: MemoryWaiters,
     grant: Grant,
     /// The usage of this shard and of the others at the last report to the pool.
     reported: ShardMemory,
     reported_elsewhere: u64,
     /// The size of the batches applied since then, by which the tree may have grown.
     applied_bytes: u64,
-    has_overdue_request: bool,
-    /// Requests wait for memory in the loop iterations before this one.
-    contended_until: u64,
 }
 
 impl ShardBudgets {
@@ -145,12 +144,11 @@ impl ShardBudgets {
             unparsed,
             queued,
             watches,
+            waiters: MemoryWaiters::default(),
             grant: Grant::IDLE,
             reported: ShardMemory::default(),
             reported_elsewhere: 0,
             applied_bytes: 0,
-            has_overdue_request: false,
-            contended_until: 0,
         }
     }
 
@@ -160,30 +158,6 @@ impl ShardBudgets {
 
     pub(crate) fn grant(&self) -> &Grant {
         &self.grant
-    }
-
-    /// Returns whether a shard with these buffers has memory for an overdue request. If not, the
-    /// next report asks for it.
-    pub(crate) fn admit_overdue(&mut self, buffer_bytes: u64) -> bool {
-        // During an eviction, the request could make its own connection the largest.
-        let has_memory =
-            buffer_bytes < self.grant.overdue_pause_at_bytes && self.grant.eviction.is_none();
-        self.has_overdue_request |= !has_memory;
-        has_memory
-    }
-
-    pub(crate) fn has_overdue_request(&self) -> bool {
-        self.has_overdue_request
-    }
-
-    /// Notes that a request finds no memory. It is retried in the next loop iteration.
-    pub(crate) fn on_shortage(&mut self, iteration: u64) {
-        self.contended_until = iteration + 2;
-    }
-
-    #[inline]
-    pub(crate) fn is_contended(&self, iteration: u64) -> bool {
-        iteration < self.contended_until
     }
 
     pub(crate) fn on_applied(&mut self, batch_bytes: usize) {
@@ -226,7 +200,6 @@ impl ShardBudgets {
         self.reported = own;
         self.reported_elsewhere = self.used_elsewhere();
         self.applied_bytes = 0;
-        self.has_overdue_request = false;
     }
 
     fn used_elsewhere(&self) -> u64 {

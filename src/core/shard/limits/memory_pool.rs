@@ -48,7 +48,7 @@ pub(crate) struct ShardMemory {
     pub promised_bytes: u64,
     pub watch_bytes: u64,
     pub connections: u64,
-    /// An overdue request has found no memory since the last report.
+    /// An overdue request finds no memory.
     pub has_overdue_request: bool,
 }
 

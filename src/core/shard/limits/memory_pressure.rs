@@ -25,7 +25,7 @@ impl Shard {
             promised_bytes: usage.promised_bytes,
             watch_bytes: self.watches().memory_bytes() as u64,
             connections: self.cx.conns.count() as u64,
-            has_overdue_request: self.cx.budgets.has_overdue_request(),
+            has_overdue_request: self.cx.budgets.waiters.has_overdue(self.cx.now_ms),
         };
         if !self.cx.budgets.is_report_due(own, self.cx.now_ms) {
             return;
@@ -136,18 +136,28 @@ impl ShardContext {
     pub(crate) fn has_memory_for_frame(&mut self, conn: &mut ClientConn) -> bool {
         let buffer_bytes = self.buffer_bytes_with(conn);
         if buffer_bytes >= self.budgets.grant().pause_at_bytes {
-            self.budgets.on_shortage(self.iteration);
+            self.budgets.waiters.on_shortage(self.iteration);
         } else if !self.would_overtake(conn) {
             return true;
         }
-        conn.wait_for_memory(self.now_ms) && self.budgets.admit_overdue(buffer_bytes)
+        conn.wait_for_memory(self.now_ms)
+            .is_some_and(|deadline_ms| self.admit_overdue(buffer_bytes, deadline_ms))
+    }
+
+    fn admit_overdue(&mut self, buffer_bytes: u64, client_deadline_ms: u64) -> bool {
+        let grant = self.budgets.grant();
+        // During an eviction, the request could make its own connection the largest.
+        let has_memory = buffer_bytes < grant.overdue_pause_at_bytes && grant.eviction.is_none();
+        self.budgets
+            .waiters
+            .admit_overdue(has_memory, client_deadline_ms, self.now_ms)
     }
 
     /// Returns whether other connections wait for memory and this one has not queued behind them.
     /// A client that pipelines would otherwise take back whatever its previous request has freed.
     #[inline]
     pub(crate) fn would_overtake(&self, conn: &ClientConn) -> bool {
-        self.budgets.is_contended(self.iteration) && conn.overdue_ms.is_none()
+        self.budgets.waiters.is_contended(self.iteration) && conn.overdue_ms.is_none()
     }
 
     /// Returns whether a long response may be built. `own_bytes`: the present and expected output
@@ -165,10 +175,10 @@ impl ShardContext {
     /// Returns whether the response to an overdue request may be built. A limit that an operator
     /// has set still holds.
     #[cold]
-    pub(crate) fn admit_overdue_response(&mut self) -> bool {
+    pub(crate) fn admit_overdue_response(&mut self, client_deadline_ms: u64) -> bool {
         let usage = self.conns.usage();
         usage.queued_bytes < self.budgets.queued.available()
-            && self.budgets.admit_overdue(usage.buffer_bytes())
+            && self.admit_overdue(usage.buffer_bytes(), client_deadline_ms)
     }
 
     /// Returns whether the next long read may start.
@@ -178,11 +188,13 @@ impl ShardContext {
             return true;
         }
 
-        let is_overdue = self.long_reads.waiting_conns().any(|id| {
-            let conn = self.conns.get_mut(id);
-            conn.is_some_and(|conn| conn.in_flight == 0 && conn.wait_for_memory(self.now_ms))
+        let deadlines = self.long_reads.waiting_conns().filter_map(|id| {
+            let conn = self.conns.get_mut(id).filter(|conn| conn.in_flight == 0)?;
+            conn.wait_for_memory(self.now_ms)
         });
-        is_overdue && self.admit_overdue_response()
+        deadlines
+            .min()
+            .is_some_and(|deadline_ms| self.admit_overdue_response(deadline_ms))
     }
 
     /// Returns the unread output at which the connection's requests wait.

@@ -8,5 +8,6 @@ pub(super) mod memory_gate;
 pub(super) mod memory_limits;
 pub(super) mod memory_pool;
 pub(super) mod memory_pressure;
+mod memory_waiters;
 pub mod rates;
 pub(super) mod scheduler;
