@@ -40,7 +40,7 @@ def test_an_ensemble_that_is_down(cluster, start_writer):
 
     def run_out_of_memory():
         cluster.upgrade("--set resources.requests.memory=2Mi,resources.limits.memory=2Mi")
-        cluster.run("kubectl delete pod --now --ignore-not-found falconer-{1,2,3}")
+        cluster.run("kubectl delete pod --now --ignore-not-found --wait=false falconer-{1,2,3}")
         wait_until(lambda: cluster.ready_count() == 0)
 
     run_out_of_memory()

@@ -33,7 +33,10 @@ Kubernetes replaces one pod at a time and waits until it is ready, which needs a
 {{- /* The scheduler takes minutes to retry a new pod that an old pod's anti-affinity has kept off its node. */ -}}
 {{- $old := dig "spec" "template" "spec" "affinity" "podAntiAffinity" dict (include "falconer.installed" . | fromJson) -}}
 {{- if and $old.requiredDuringSchedulingIgnoredDuringExecution (ne .Values.antiAffinity "required") -}}
-{{- printf " && kubectl delete pod --namespace %s --selector %s --field-selector spec.nodeName=" .Release.Namespace (include "falconer.releaseSelector" .) -}}
+{{- printf " --timeout 2m; kubectl delete pod --namespace %s --selector %s --field-selector spec.nodeName=" .Release.Namespace (include "falconer.releaseSelector" .) -}}
+{{- else -}}
+{{- /* If a pod is just being replaced, kubectl would wait forever for its successor to go. */ -}}
+{{- " --wait=false" -}}
 {{- end }}`
 {{- end }}
 
