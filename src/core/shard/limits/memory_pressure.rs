@@ -153,11 +153,13 @@ impl ShardContext {
             .admit_overdue(has_memory, client_deadline_ms, self.now_ms)
     }
 
-    /// Returns whether other connections wait for memory and this one has not queued behind them.
+    /// Returns whether a request is overdue, or others wait and this one has not queued behind them.
     /// A client that pipelines would otherwise take back whatever its previous request has freed.
     #[inline]
     pub(crate) fn would_overtake(&self, conn: &ClientConn) -> bool {
-        self.budgets.waiters.is_contended(self.iteration) && conn.overdue_ms.is_none()
+        let waiters = &self.budgets.waiters;
+        let is_newcomer = waiters.is_contended(self.iteration) && conn.overdue_ms.is_none();
+        is_newcomer || waiters.has_overdue(self.now_ms)
     }
 
     /// Returns whether a long response may be built. `own_bytes`: the present and expected output
