@@ -138,7 +138,14 @@ class Namespace:
     def lose_volumes(self, *servers):
         claims = " ".join(f"data-falconer-{server}" for server in servers)
         pods = " ".join(f"falconer-{server}" for server in servers)
-        self.run(f"kubectl delete pvc --wait=false {claims}; kubectl delete pod --ignore-not-found --now {pods}")
+
+        def pod_ids():
+            return set(self.run(f"kubectl get pod --ignore-not-found --no-headers -o custom-columns=:metadata.uid {pods}").split())
+
+        # kubectl itself would wait forever for a pod that was missing and is then created.
+        old = pod_ids()
+        self.run(f"kubectl delete pvc --wait=false {claims}; kubectl delete pod --ignore-not-found --now --wait=false {pods}")
+        wait_until(lambda: not old & pod_ids())
 
     def take_down(self, server):
         """Keeps a pod from starting, and returns a function that ends this."""
