@@ -12,6 +12,7 @@ import socket
 import ssl
 import subprocess
 import time
+from concurrent.futures import ThreadPoolExecutor, wait
 
 import timing
 import wire
@@ -403,10 +404,16 @@ def lists_of_many_watches(port, base):
     client = wire.open_session(port, timeout_ms=40000)
     client.send_raw(framed(SET_WATCHES, set_watches_record(2**62, exist=[f"{base}/{n}" for n in range(300_000)]), xid=-8))
     assert client.receive_reply().err == OK
-    with wire.connect(port) as sock:
+    with wire.connect(port) as sock, ThreadPoolExecutor() as pool:
         sock.settimeout(60)
         sock.sendall(b"wchc")
-        assert sock.makefile("rb").read().count(base.encode()) == 300_000
+        listing = pool.submit(sock.makefile("rb").read)
+        # The admin thread has a low priority. On a busy machine, the session could expire before its watches are listed.
+        while wait([listing], timeout=5).not_done:
+            client.call(PING, xid=-2)
+
+    count = listing.result().count(base.encode())
+    assert count == 300_000, count
 
 
 # ---- names that collide
