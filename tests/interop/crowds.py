@@ -143,7 +143,8 @@ class Client:
     async def receive(self) -> bytes:
         """Reads a frame, and returns its first piece."""
         first = b""
-        async with asyncio.timeout(SILENCE_S):
+        # A stock client disconnects after two thirds of its session timeout without a response.
+        async with asyncio.timeout(min(SILENCE_S, self.crowd.session_ms / 1500)):
             length = int.from_bytes(await self.reader.readexactly(4))
             async for _, size in self.pieces(length):
                 piece = await self.reader.readexactly(size)

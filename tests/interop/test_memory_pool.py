@@ -110,6 +110,14 @@ def test_slow_readers_take_turns_when_their_responses_exceed_the_memory(memory_l
 
 
 @RESOURCES
+@pytest.mark.parametrize("session_ms, bytes_per_s", [(10_000, 400_000), (30_000, 60_000)])
+def test_slow_writers_take_turns_when_their_requests_exceed_the_memory(memory_limit, session_ms, bytes_per_s):
+    memory_limit(128)
+    crowd = Crowd(130, value_bytes=900_000, writes=2, link_bytes_per_s=bytes_per_s, session_ms=session_ms)
+    assert failure_of(crowd, 128, apache=False) is None
+
+
+@RESOURCES
 @pytest.mark.time_limit(600)
 def test_twenty_tree_caches_hold_every_node(memory_limit, make_server):
     server = make_server(SETTINGS, prefix=memory_limit(512)).start()
@@ -239,15 +247,68 @@ def test_the_largest_consumers_pay(memory_limit, make_server, kazoo, greed):
     del connections
 
 
+def test_long_identities_count_as_the_memory_of_their_connections(memory_limit, make_server, kazoo):
+    server = make_server(SETTINGS, prefix=memory_limit(128)).start()
+    bystander, states = kazoo(server)
+
+    connections = [open_session(server) for _ in range(900)]
+    for connection in connections:
+        with contextlib.suppress(ConnectionError):
+            connection.send(wire.AUTH, wire.i32(0) + wire.string("digest") + wire.string("u" * 60_000 + ":password"))
+            connection.send(wire.SET_DATA, wire.set_data_record("/", b""))
+    wire.eventually(lambda: "closing connections to free memory" in server.log() or not server.alive(), within_s=60)
+    assert server.alive(), server.log()
+
+    bystander.add_auth("digest", "alice:password")
+    bystander.create("/small", b"value")
+    assert (bystander.get("/small")[0], states) == (b"value", [])
+
+
+def frame(op, record):
+    return wire.buffer(wire.i32(1) + wire.i32(op) + record)
+
+
+def write_and_begin_another(connection):
+    request = frame(wire.SET_DATA, wire.set_data_record("/large", VALUE[:200_000]))
+    connection.send_raw(request + request[:10])
+    assert connection.receive_reply().err == wire.OK
+
+
+def read_and_begin_another(connection):
+    connection.get_data("/large")
+    connection.send_raw(wire.i32(100))
+
+
+def queue_reads_behind_a_sync(connection):
+    connection.send_raw(frame(wire.SYNC, wire.string("/")) + frame(wire.EXISTS, wire.path_watch("/".ljust(50, "x"))) * 900)
+    assert [connection.receive_reply().err for _ in range(901)].count(wire.OK) == 1
+
+
+@pytest.mark.parametrize("has_tls", [False, pytest.param(True, marks=RESOURCES)])
+@pytest.mark.parametrize("activity", [write_and_begin_another, read_and_begin_another, queue_reads_behind_a_sync])
+def test_an_idle_connection_keeps_no_memory_of_earlier_requests(make_server, activity, has_tls):
+    server = make_server(settings(has_tls)).start()
+    port = wire.SecurePort(server.settings["secureClientPort"]) if has_tls else server.port
+    open_session(server).create("/large", VALUE[:100_000])
+    connections = [wire.open_session(port, timeout_ms=600_000) for _ in range(700)]
+
+    resident_mib = []
+    for half in batches(connections, 350):
+        for connection in half:
+            activity(connection)
+        resident_mib.append(server.resident_mib())
+    assert resident_mib[1] - resident_mib[0] < 12, resident_mib
+
+
 def read_slowly(connection):
-    connection.send_raw(wire.buffer(wire.i32(1) + wire.i32(wire.GET_DATA) + wire.path_watch("/large")) * 10)
+    connection.send_raw(frame(wire.GET_DATA, wire.path_watch("/large")) * 10)
     while connection.sock.recv(16384):
         connection.send(wire.PING, b"")
         yield
 
 
 def write_slowly(connection):
-    request = wire.buffer(wire.i32(1) + wire.i32(wire.SET_DATA) + wire.set_data_record("/large", VALUE))
+    request = frame(wire.SET_DATA, wire.set_data_record("/large", VALUE))
     connection.send_raw(request[:300_000])
     for start in range(300_000, len(request), 16384):
         connection.send_raw(request[start : start + 16384])

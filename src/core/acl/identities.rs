@@ -48,6 +48,11 @@ impl Identities {
         }
     }
 
+    /// Estimates their memory. The text is stored twice.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        2 * self.encoded.len() + size_of_val(&*self.list) + size_of_val(&*self.sorted)
+    }
+
     /// Decodes the output of [`Identities::encoded`].
     pub fn decode(encoded: &[u8]) -> Result<Identities, Malformed> {
         let mut reader = JuteReader::new(encoded);

@@ -2,7 +2,7 @@
 //! of watch events, which have a budget.
 
 use super::connection::backlog::CHUNK_BYTES;
-use super::connection::conn::ClientConn;
+use super::connection::conn::{ClientConn, SPARE_BYTES_MAX};
 use super::connection::connection_table::ConnectionTable;
 use crate::conn_id::ConnId;
 use std::collections::VecDeque;
@@ -115,6 +115,14 @@ impl ActionQueue {
     pub(super) fn attach_output(&mut self, conn: &mut ClientConn) {
         if conn.output.capacity() == 0 {
             conn.output = self.spare_outputs.pop().unwrap_or_default();
+        }
+    }
+
+    /// Takes back a large output buffer that the connection has not used.
+    #[inline]
+    pub(super) fn detach_output(&mut self, conn: &mut ClientConn) {
+        if conn.output.is_empty() && conn.output.capacity() > SPARE_BYTES_MAX {
+            self.recycle_output(std::mem::take(&mut conn.output));
         }
     }
 }

@@ -71,6 +71,12 @@ impl Shard {
             self.enforce_unparsed_limit(conn);
             self.execute_buffered(conn);
         }
+
+        if conn.pending.is_empty() {
+            conn.shrink_queues();
+            self.cx.actions.detach_output(conn);
+        }
+
         if self
             .shutdown
             .as_ref()

@@ -23,6 +23,10 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::rc::Rc;
 
+/// The unused memory that one of a connection's buffers may keep. It does not count as the
+/// connection's, so nothing would free it when memory is short.
+pub(crate) const SPARE_BYTES_MAX: usize = 4 << 10;
+
 /// The lifecycle phase of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ConnPhase {
@@ -219,6 +223,10 @@ pub struct ClientConn {
     pub(crate) admitted_frame_bytes: usize,
     /// Since when the next write has found the pipeline full.
     pub(crate) blocked_since_us: Option<u64>,
+    /// The memory of `ids` beyond what every connection may keep.
+    pub(crate) identity_bytes: usize,
+    /// When the next long frame first asked for memory.
+    pub(crate) long_frame_since_ms: Option<u64>,
     /// When its last long frame was admitted.
     pub(crate) admitted_us: u64,
     /// When the last send completed.
@@ -280,6 +288,8 @@ impl ClientConn {
             memory_ticket: None,
             admitted_frame_bytes: 0,
             blocked_since_us: None,
+            identity_bytes: 0,
+            long_frame_since_ms: None,
             admitted_us: 0,
             sent_ms: 0,
             overdue_ms: None,
@@ -359,6 +369,7 @@ impl ClientConn {
         self.next_price = 0;
         self.admitted_frame_bytes = 0;
         self.blocked_since_us = None;
+        self.long_frame_since_ms = None;
         self.overdue_ms = None;
         self.figures.received += 1;
     }
@@ -368,16 +379,32 @@ impl ClientConn {
     ///
     /// Later sends do not move the deadline: a client that is blocked in a write reads no events.
     pub(crate) fn wait_for_memory(&mut self, now_ms: u64) -> Option<u64> {
+        // The response to an earlier request is about to restart the client's timeout.
+        let is_response_due = !self.pending.is_empty() || self.queued() > 0;
+        let since_ms = if is_response_due {
+            now_ms
+        } else {
+            self.sent_ms
+        };
+
         let wait_ms = self.memory_wait_ms_max();
-        let overdue_ms = *self.overdue_ms.get_or_insert(self.sent_ms + wait_ms);
-        let read_timeout_ms = self.timeout_ms.max(0) as u64 * 2 / 3;
-        (now_ms >= overdue_ms).then_some(overdue_ms + (read_timeout_ms - wait_ms))
+        let overdue_ms = *self.overdue_ms.get_or_insert(since_ms + wait_ms);
+        (now_ms >= overdue_ms).then_some(overdue_ms + (self.read_timeout_ms() - wait_ms))
     }
 
-    /// Clients disconnect after two thirds of their session timeout without a response, and
-    /// freeing memory takes part of that time.
+    /// Returns how long a request waits before it is overdue. This is as late as possible, because
+    /// an overdue request can close transfers that are about to finish.
     pub(crate) fn memory_wait_ms_max(&self) -> u64 {
-        self.timeout_ms.max(0) as u64 * 2 / 5
+        /// Freeing memory takes time, and kazoo times out up to 0.8 s before other clients.
+        const MARGIN_MS_MAX: u64 = 2000;
+
+        let timeout_ms = self.read_timeout_ms();
+        timeout_ms - (timeout_ms * 2 / 5).min(MARGIN_MS_MAX)
+    }
+
+    /// Returns the time without a response after which a client disconnects.
+    fn read_timeout_ms(&self) -> u64 {
+        self.timeout_ms.max(0) as u64 * 2 / 3
     }
 
     pub(crate) fn is_read_only(&self) -> bool {
@@ -414,9 +441,15 @@ impl ClientConn {
         self.admitted_frame_bytes.saturating_sub(self.input.len()) + self.held_reply_bytes
     }
 
-    /// Returns the memory of its requests and responses, including what is promised.
+    /// Returns the memory of its requests, responses and identities, including what is promised.
     pub(crate) fn buffer_bytes(&self) -> usize {
-        self.unparsed() + self.queued() + self.promised_bytes()
+        self.unparsed() + self.queued() + self.promised_bytes() + self.identity_bytes
+    }
+
+    /// Replaces the identities of a connection that is checked out.
+    pub(crate) fn set_identities(&mut self, ids: Identities) {
+        self.identity_bytes = ids.memory_bytes().saturating_sub(SPARE_BYTES_MAX);
+        self.ids = Rc::new(ids);
     }
 
     /// Discards the output of a closing connection.
@@ -424,6 +457,17 @@ impl ClientConn {
         self.is_aborted = true;
         self.backlog = OutputBacklog::default();
         self.output = Vec::new();
+    }
+
+    /// Frees the queues that a burst of requests has enlarged.
+    #[inline]
+    pub(crate) fn shrink_queues(&mut self) {
+        if self.pending.capacity() > SPARE_BYTES_MAX / size_of::<QueuedRequest>() {
+            self.pending.shrink_to_fit();
+        }
+        if self.held.capacity() > SPARE_BYTES_MAX {
+            self.held.shrink_to_fit();
+        }
     }
 
     /// Appends a withheld response to the output.

@@ -17,6 +17,7 @@ pub(crate) struct ConnectionUsage {
     pub held_bytes: u64,
     pub outstanding: u64,
     pub promised_bytes: u64,
+    pub identity_bytes: u64,
     /// Long frames that have been given memory and are not yet executed.
     pub admitted_frames: u64,
 }
@@ -27,6 +28,7 @@ impl ConnectionUsage {
         self.queued_bytes = change(self.queued_bytes, conn.queued() as u64);
         self.held_bytes = change(self.held_bytes, conn.held() as u64);
         self.outstanding = change(self.outstanding, conn.pending.len() as u64);
+        self.identity_bytes = change(self.identity_bytes, conn.identity_bytes as u64);
         let has_frame = conn.admitted_frame_bytes > 0;
         if has_frame || conn.held_reply_bytes() > 0 {
             self.promised_bytes = change(self.promised_bytes, conn.promised_bytes() as u64);
@@ -35,7 +37,7 @@ impl ConnectionUsage {
     }
 
     pub(crate) fn buffer_bytes(&self) -> u64 {
-        self.unparsed_bytes + self.queued_bytes + self.promised_bytes
+        self.unparsed_bytes + self.queued_bytes + self.promised_bytes + self.identity_bytes
     }
 }
 

@@ -2,6 +2,7 @@
 //! possibly thousands one by one, and each byte is moved at most once on average.
 
 use super::backlog::CHUNK_BYTES;
+use super::conn::SPARE_BYTES_MAX;
 use falconer_wire::limits::FRAME_BYTES_CEILING;
 use std::collections::VecDeque;
 
@@ -77,6 +78,10 @@ impl InputBuffer {
         self.consumed += used;
         if self.consumed == self.bytes.len() {
             *self = InputBuffer::default();
+        } else if self.consumed > self.len().max(SPARE_BYTES_MAX) {
+            // The start of the next request must not keep the previous one in memory.
+            self.bytes = self.waiting().to_vec();
+            self.consumed = 0;
         }
     }
 }
@@ -136,6 +141,17 @@ mod tests {
         );
         input.advance(all.len());
         assert!(input.is_empty() && input.bytes.capacity() == 0);
+    }
+
+    #[test]
+    fn a_consumed_request_is_freed_although_the_next_has_begun() {
+        let mut input = InputBuffer::default();
+        input.add(&[0; 60_000]);
+        input.add(b"next");
+
+        input.advance(60_000);
+        assert_eq!(input.waiting(), b"next");
+        assert!(input.bytes.capacity() < SPARE_BYTES_MAX);
     }
 
     #[test]

@@ -36,13 +36,16 @@ const SILENT_MS: u64 = 1000;
 /// Intervals between a shard's reports, with ample and with little free memory.
 const REPORT_MS: u64 = 100;
 const URGENT_REPORT_MS: u64 = 5;
+/// A long frame may overtake those that began to wait this much earlier. A strict order would need a
+/// report from every shard for each frame.
+const OVERTAKING_MS: u64 = 500;
 /// A shard may take this fraction of the free memory before it reports again.
 const GRANT_DIVISOR: u64 = 32;
 
 /// What the connections of one shard hold.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) struct ShardMemory {
-    /// Requests and responses, including `promised_bytes`.
+    /// Requests, responses and large identities, including `promised_bytes`.
     pub buffer_bytes: u64,
     /// Memory that admitted requests have yet to allocate.
     pub promised_bytes: u64,
@@ -50,6 +53,8 @@ pub(crate) struct ShardMemory {
     pub connections: u64,
     /// An overdue request finds no memory.
     pub has_overdue_request: bool,
+    /// When the oldest long frame that finds no memory began to wait.
+    pub oldest_frame_ms: Option<u64>,
 }
 
 /// The state of the process.
@@ -103,6 +108,9 @@ pub(crate) struct Grant {
     pub pause_at_bytes: u64,
     /// The same for overdue requests.
     pub overdue_pause_at_bytes: u64,
+    /// A long frame that began to wait after this time yields to older ones. Otherwise an idle
+    /// shard would take all freed memory before a busy one.
+    pub frame_cutoff_ms: u64,
     /// The size of its buffers from which output that cannot wait closes its connection.
     pub exhausted_at_bytes: u64,
     /// Set while memory is short: what sockets or sessions may take nevertheless.
@@ -122,6 +130,7 @@ impl Grant {
     pub(crate) const IDLE: Grant = Grant {
         pause_at_bytes: u64::MAX,
         overdue_pause_at_bytes: u64::MAX,
+        frame_cutoff_ms: u64::MAX,
         exhausted_at_bytes: u64::MAX,
         reserve_bytes: None,
         is_exhausted: false,
@@ -144,7 +153,8 @@ struct ShardEntry {
 #[derive(Clone, Copy)]
 struct Stall {
     since_ms: u64,
-    remaining_bytes: u64,
+    buffer_bytes: u64,
+    promised_bytes: u64,
     /// What clients have read of long responses since then.
     read_bytes: u64,
     ranking: Ranking,
@@ -257,6 +267,7 @@ impl MemoryPool {
         Grant {
             pause_at_bytes: pause_at(free),
             overdue_pause_at_bytes: pause_at(overdue_free),
+            frame_cutoff_ms: self.frame_cutoff_ms(now_ms),
             exhausted_at_bytes: own.buffer_bytes + free_below(self.exhausted_level(), used),
             reserve_bytes: is_short.then(|| self.reserve_bytes()),
             is_exhausted: used >= self.exhausted_level(),
@@ -265,6 +276,15 @@ impl MemoryPool {
             step_bytes: free.div_ceil(GRANT_DIVISOR),
             until_ms: now_ms + report_ms,
         }
+    }
+
+    fn frame_cutoff_ms(&self, now_ms: u64) -> u64 {
+        self.shards
+            .values()
+            .filter(|entry| now_ms < entry.reported_ms + SILENT_MS)
+            .filter_map(|entry| entry.memory.oldest_frame_ms)
+            .min()
+            .map_or(u64::MAX, |oldest_ms| oldest_ms + OVERTAKING_MS)
     }
 
     /// Records that clients have read part of the long responses that are being sent.
@@ -310,11 +330,12 @@ impl MemoryPool {
     }
 
     fn evict_if_stalled(&mut self, excess_bytes: u64, is_urgent: bool, now_ms: u64) {
-        // This falls as responses are sent, and as admitted requests arrive.
-        let remaining_bytes = self.total(|shard| shard.buffer_bytes + shard.promised_bytes);
+        let buffer_bytes = self.total(|shard| shard.buffer_bytes);
+        let promised_bytes = self.total(|shard| shard.promised_bytes);
         let starting_now = |ranking| Stall {
             since_ms: now_ms,
-            remaining_bytes,
+            buffer_bytes,
+            promised_bytes,
             read_bytes: 0,
             ranking,
         };
@@ -329,15 +350,19 @@ impl MemoryPool {
             (STALL_MS * (1 + extensions)).min(READING_STALL_MS)
         };
 
-        if remaining_bytes + self.margin_bytes() <= stall.remaining_bytes {
+        // Counted separately: each new waiter buffers the start of its request, which would hide
+        // the progress of the admitted ones.
+        let freed_bytes = stall.buffer_bytes.saturating_sub(buffer_bytes);
+        let arrived_bytes = stall.promised_bytes.saturating_sub(promised_bytes);
+
+        if freed_bytes + arrived_bytes >= self.margin_bytes() {
             self.stall = Some(starting_now(stall.ranking));
         } else if now_ms >= stall.since_ms + timeout_ms {
             // If further stalled clients take the freed memory, the others must not wait for each
             // of them in turn.
             let bytes = match self.last_stall {
                 Some((at_ms, bytes)) if stall.since_ms < at_ms + STALL_MS => {
-                    let buffers = self.total(|shard| shard.buffer_bytes);
-                    (4 * (bytes + self.margin_bytes())).min(buffers / 2)
+                    (4 * (bytes + self.margin_bytes())).min(buffer_bytes / 2)
                 }
                 _ => excess_bytes,
             };
@@ -416,6 +441,7 @@ mod tests {
             watch_bytes: watch_mib * MIB,
             connections: 1,
             has_overdue_request: false,
+            oldest_frame_ms: None,
         }
     }
 
@@ -464,6 +490,36 @@ mod tests {
 
         pool.report(0, holding(290, 0), resident(420, 3 * STALL_MS));
         assert_eq!(victims(&mut pool, 0, &[5; 58], 3 * STALL_MS), 12);
+    }
+
+    #[test]
+    fn new_waiters_do_not_hide_that_admitted_requests_arrive() {
+        let mut pool = pool();
+        let mut eviction = |buffer_mib, promised_mib: u64, now_ms| {
+            let own = ShardMemory {
+                promised_bytes: promised_mib * MIB,
+                ..holding(buffer_mib, 0)
+            };
+            pool.report(0, own, resident(200, now_ms)).eviction
+        };
+
+        assert_eq!(eviction(300, 250, 0), None);
+        assert_eq!(eviction(310, 240, STALL_MS), None);
+        assert!(eviction(320, 240, 2 * STALL_MS).is_some());
+    }
+
+    #[test]
+    fn frames_yield_to_those_of_another_shard_unless_it_has_stopped() {
+        let mut pool = pool();
+        let waiting = ShardMemory {
+            oldest_frame_ms: Some(100),
+            ..holding(150, 0)
+        };
+        pool.report(0, waiting, resident(410, 1000));
+
+        let mut grant = |now_ms| pool.report(1, holding(150, 0), resident(410, now_ms));
+        assert_eq!(grant(1000).frame_cutoff_ms, 100 + OVERTAKING_MS);
+        assert_eq!(grant(1000 + SILENT_MS).frame_cutoff_ms, u64::MAX);
     }
 
     #[test]

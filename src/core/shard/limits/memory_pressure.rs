@@ -4,7 +4,7 @@ use super::client_limit::ClientLimit;
 use super::memory_pool::{EvictionRank, Ranking, SESSION_BYTES, SOCKET_BYTES, ShardMemory};
 use super::scheduler::WaitReason;
 use crate::conn_id::ConnId;
-use crate::shard::connection::conn::{ClientConn, ConnPhase};
+use crate::shard::connection::conn::{ClientConn, ConnPhase, SPARE_BYTES_MAX};
 use crate::shard::context::ShardContext;
 use crate::shard::{ConnectionCounts, Shard};
 use falconer_wire::limits::SMALL_SHARE;
@@ -26,6 +26,7 @@ impl Shard {
             watch_bytes: self.watches().memory_bytes() as u64,
             connections: self.cx.conns.count() as u64,
             has_overdue_request: self.cx.budgets.waiters.has_overdue(self.cx.now_ms),
+            oldest_frame_ms: self.cx.budgets.waiters.oldest_frame_ms(self.cx.now_ms),
         };
         if !self.cx.budgets.is_report_due(own, self.cx.now_ms) {
             return;
@@ -135,11 +136,16 @@ impl ShardContext {
     /// Returns whether the rest of a long frame may be received.
     pub(crate) fn has_memory_for_frame(&mut self, conn: &mut ClientConn) -> bool {
         let buffer_bytes = self.buffer_bytes_with(conn);
-        if buffer_bytes >= self.budgets.grant().pause_at_bytes {
+        let since_ms = *conn.long_frame_since_ms.get_or_insert(self.now_ms);
+
+        let grant = self.budgets.grant();
+        if buffer_bytes >= grant.pause_at_bytes {
             self.budgets.waiters.on_shortage(self.iteration);
-        } else if !self.would_overtake(conn) {
+            self.budgets.waiters.on_frame_waits(since_ms, self.now_ms);
+        } else if since_ms <= grant.frame_cutoff_ms && !self.would_overtake(conn) {
             return true;
         }
+
         conn.wait_for_memory(self.now_ms)
             .is_some_and(|deadline_ms| self.admit_overdue(buffer_bytes, deadline_ms))
     }
@@ -222,7 +228,7 @@ impl ShardContext {
     /// an error in a response. The session stays, so that the client can move to another server.
     #[cold]
     fn close_for_memory(&mut self, conn: &mut ClientConn, watch_bytes: usize) {
-        let requests = conn.unparsed().max(conn.admitted_frame_bytes);
+        let requests = conn.unparsed().max(conn.admitted_frame_bytes) + conn.identity_bytes;
         let output = conn.queued() + conn.held_reply_bytes();
         let limit = if watch_bytes + conn.event_bytes > (watch_bytes + requests + output) / 2 {
             ClientLimit::Events
@@ -235,10 +241,26 @@ impl ShardContext {
         let [watches, requests, output] = [watch_bytes, requests, output].map(|bytes| bytes >> 10);
         let reason = format_args!(
             "memory is short, and it holds {watches} KiB of watches, {requests} KiB of requests \
-             and {output} KiB of unread output"
+             and identities, and {output} KiB of unread output"
         );
         self.close_at_limit(conn, limit, reason);
         conn.abort();
+    }
+
+    /// Delays an addauth that leads to large identities while memory is short. Closing its
+    /// connection later would not be enough: the sequencer keeps a copy until the session ends.
+    pub(crate) fn check_memory_for_identities(
+        &self,
+        conn: &ClientConn,
+        credential_bytes: usize,
+    ) -> Result<(), WaitReason> {
+        const RETRY_MS: u64 = 100;
+
+        let is_large = conn.ids.encoded().len() + credential_bytes > SPARE_BYTES_MAX;
+        if is_large && self.budgets.grant().reserve_bytes.is_some() {
+            return Err(WaitReason::Until(self.now_ms + RETRY_MS));
+        }
+        Ok(())
     }
 
     pub(crate) fn has_memory_for_connection(&self, counts: ConnectionCounts) -> bool {

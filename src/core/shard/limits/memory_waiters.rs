@@ -4,10 +4,19 @@
 /// A request that has not been retried for this long no longer waits.
 const RETRY_MS_MAX: u64 = 50;
 
+/// The first request of a queue that is ordered by a time.
 #[derive(Clone, Copy)]
-struct OverdueRequest {
-    client_deadline_ms: u64,
+struct FirstWaiter {
+    time_ms: u64,
     retried_ms: u64,
+}
+
+impl FirstWaiter {
+    /// Returns its time, if it still waits.
+    #[inline]
+    fn time_ms(self, now_ms: u64) -> Option<u64> {
+        (now_ms < self.retried_ms + RETRY_MS_MAX).then_some(self.time_ms)
+    }
 }
 
 /// What is known of the requests that wait. The scheduler holds them and retries them in order.
@@ -15,7 +24,10 @@ struct OverdueRequest {
 pub(crate) struct MemoryWaiters {
     /// Requests wait in the loop iterations before this one.
     contended_until: u64,
-    most_urgent: Option<OverdueRequest>,
+    /// Of the long frames, by when they began to wait.
+    oldest_frame: Option<FirstWaiter>,
+    /// Of the overdue requests, by when their clients time out.
+    most_urgent: Option<FirstWaiter>,
 }
 
 impl MemoryWaiters {
@@ -29,6 +41,22 @@ impl MemoryWaiters {
         iteration < self.contended_until
     }
 
+    /// Notes that a long frame finds no memory, and has waited from `since_ms`.
+    pub(crate) fn on_frame_waits(&mut self, since_ms: u64, now_ms: u64) {
+        let oldest_ms = self.oldest_frame_ms(now_ms);
+        if oldest_ms.is_none_or(|oldest_ms| since_ms <= oldest_ms) {
+            self.oldest_frame = Some(FirstWaiter {
+                time_ms: since_ms,
+                retried_ms: now_ms,
+            });
+        }
+    }
+
+    #[inline]
+    pub(crate) fn oldest_frame_ms(&self, now_ms: u64) -> Option<u64> {
+        self.oldest_frame?.time_ms(now_ms)
+    }
+
     /// Returns whether an overdue request may proceed: there is memory, and none is more urgent.
     pub(crate) fn admit_overdue(
         &mut self,
@@ -36,14 +64,14 @@ impl MemoryWaiters {
         client_deadline_ms: u64,
         now_ms: u64,
     ) -> bool {
-        if let Some(other) = self.most_urgent(now_ms)
-            && other.client_deadline_ms < client_deadline_ms
+        if let Some(earliest_ms) = self.earliest_deadline_ms(now_ms)
+            && earliest_ms < client_deadline_ms
         {
             return false;
         }
 
-        self.most_urgent = (!has_memory).then_some(OverdueRequest {
-            client_deadline_ms,
+        self.most_urgent = (!has_memory).then_some(FirstWaiter {
+            time_ms: client_deadline_ms,
             retried_ms: now_ms,
         });
         has_memory
@@ -51,13 +79,12 @@ impl MemoryWaiters {
 
     #[inline]
     pub(crate) fn has_overdue(&self, now_ms: u64) -> bool {
-        self.most_urgent(now_ms).is_some()
+        self.earliest_deadline_ms(now_ms).is_some()
     }
 
     #[inline]
-    fn most_urgent(&self, now_ms: u64) -> Option<OverdueRequest> {
-        self.most_urgent
-            .filter(|request| now_ms < request.retried_ms + RETRY_MS_MAX)
+    fn earliest_deadline_ms(&self, now_ms: u64) -> Option<u64> {
+        self.most_urgent?.time_ms(now_ms)
     }
 }
 

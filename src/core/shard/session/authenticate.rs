@@ -24,7 +24,6 @@ use falconer_wire::record::AuthId;
 use falconer_wire::request::{Request, opcode};
 use falconer_wire::response;
 use falconer_wire::zxid::Zxid;
-use std::rc::Rc;
 
 /// Retry delay when too many Kerberos tokens are being verified.
 const TOKEN_RETRY_MS: u64 = 2;
@@ -81,6 +80,8 @@ impl Authenticator {
             cx.check_ensemble_name(conn, xid, credentials.unwrap_or_default());
             return Ok(());
         }
+        cx.check_memory_for_identities(conn, credentials.unwrap_or_default().len())?;
+
         let claims_super = scheme == "digest"
             && acl::claims_super(&cx.config.auth, credentials.unwrap_or_default());
         if claims_super {
@@ -223,7 +224,7 @@ impl ShardContext {
         if bytes > self.config.bounds.identities_bytes_max {
             return Err(bytes);
         }
-        conn.ids = Rc::new(ids);
+        conn.set_identities(ids);
         conn.ids_told = None;
         Ok(())
     }
@@ -316,7 +317,7 @@ impl Shard {
     /// what everyone may read.
     pub fn anonymize(&mut self, id: ConnId) {
         self.with_conn(id, |_, conn| {
-            conn.ids = Rc::new(Identities::new(Vec::new()))
+            conn.set_identities(Identities::new(Vec::new()))
         });
     }
 
