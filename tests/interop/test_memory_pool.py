@@ -247,15 +247,20 @@ def test_the_largest_consumers_pay(memory_limit, make_server, kazoo, greed):
     del connections
 
 
-def test_long_identities_count_as_the_memory_of_their_connections(memory_limit, make_server, kazoo):
+@RESOURCES
+@pytest.mark.parametrize("at_once", [1, 900])
+def test_long_identities_count_as_the_memory_of_their_connections(memory_limit, make_server, kazoo, at_once):
     server = make_server(SETTINGS, prefix=memory_limit(128)).start()
     bystander, states = kazoo(server)
 
     connections = [open_session(server) for _ in range(900)]
-    for connection in connections:
-        with contextlib.suppress(ConnectionError):
-            connection.send(wire.AUTH, wire.i32(0) + wire.string("digest") + wire.string("u" * 60_000 + ":password"))
-            connection.send(wire.SET_DATA, wire.set_data_record("/", b""))
+    login = frame(wire.AUTH, wire.i32(0) + wire.string("digest") + wire.string("u" * 60_000 + ":password"))
+    write = frame(wire.SET_DATA, wire.set_data_record("/", b""))
+    for group in batches(connections, at_once):
+        for request, connection in itertools.product((login, write), group):
+            with contextlib.suppress(ConnectionError):
+                connection.send_raw(request)
+
     wire.eventually(lambda: "closing connections to free memory" in server.log() or not server.alive(), within_s=60)
     assert server.alive(), server.log()
 

@@ -22,7 +22,8 @@ impl Shard {
         let usage = self.cx.conns.usage();
         let own = ShardMemory {
             buffer_bytes: usage.buffer_bytes(),
-            promised_bytes: usage.promised_bytes,
+            // The smallest write makes the sequencer copy a connection's identities.
+            promised_bytes: usage.promised_bytes + usage.identity_bytes,
             watch_bytes: self.watches().memory_bytes() as u64,
             connections: self.cx.conns.count() as u64,
             has_overdue_request: self.cx.budgets.waiters.has_overdue(self.cx.now_ms),
