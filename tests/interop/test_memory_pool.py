@@ -13,6 +13,7 @@ import pytest
 import servers
 import test_tls
 import wire
+from attacks import framed
 from crowds import SETTINGS, Crowd, batches, failure_of
 from kazoo.client import KazooClient
 from kazoo.exceptions import ConnectionLoss, SystemZookeeperError
@@ -203,7 +204,7 @@ def endless_watches(server):
 def unread_responses(server):
     connections = [open_session(server, receive_bytes=4096) for _ in range(150)]
     for connection in connections:
-        read = wire.buffer(wire.i32(1) + wire.i32(wire.GET_DATA) + wire.path_watch("/large"))
+        read = framed(wire.GET_DATA, wire.path_watch("/large"))
         connection.send(wire.SYNC, wire.string("/"))
         connection.send_raw(read * 10)
     return connections
@@ -254,8 +255,8 @@ def test_long_identities_count_as_the_memory_of_their_connections(memory_limit, 
     bystander, states = kazoo(server)
 
     connections = [open_session(server) for _ in range(900)]
-    login = frame(wire.AUTH, wire.i32(0) + wire.string("digest") + wire.string("u" * 60_000 + ":password"))
-    write = frame(wire.SET_DATA, wire.set_data_record("/", b""))
+    login = framed(wire.AUTH, wire.i32(0) + wire.string("digest") + wire.string("u" * 60_000 + ":password"))
+    write = framed(wire.SET_DATA, wire.set_data_record("/", b""))
     for group in batches(connections, at_once):
         for request, connection in itertools.product((login, write), group):
             with contextlib.suppress(ConnectionError):
@@ -269,12 +270,8 @@ def test_long_identities_count_as_the_memory_of_their_connections(memory_limit, 
     assert (bystander.get("/small")[0], states) == (b"value", [])
 
 
-def frame(op, record):
-    return wire.buffer(wire.i32(1) + wire.i32(op) + record)
-
-
 def write_and_begin_another(connection):
-    request = frame(wire.SET_DATA, wire.set_data_record("/large", VALUE[:200_000]))
+    request = framed(wire.SET_DATA, wire.set_data_record("/large", VALUE[:200_000]))
     connection.send_raw(request + request[:10])
     assert connection.receive_reply().err == wire.OK
 
@@ -285,7 +282,7 @@ def read_and_begin_another(connection):
 
 
 def queue_reads_behind_a_sync(connection):
-    connection.send_raw(frame(wire.SYNC, wire.string("/")) + frame(wire.EXISTS, wire.path_watch("/".ljust(50, "x"))) * 900)
+    connection.send_raw(framed(wire.SYNC, wire.string("/")) + framed(wire.EXISTS, wire.path_watch("/".ljust(50, "x"))) * 900)
     assert [connection.receive_reply().err for _ in range(901)].count(wire.OK) == 1
 
 
@@ -306,14 +303,14 @@ def test_an_idle_connection_keeps_no_memory_of_earlier_requests(make_server, act
 
 
 def read_slowly(connection):
-    connection.send_raw(frame(wire.GET_DATA, wire.path_watch("/large")) * 10)
+    connection.send_raw(framed(wire.GET_DATA, wire.path_watch("/large")) * 10)
     while connection.sock.recv(16384):
         connection.send(wire.PING, b"")
         yield
 
 
 def write_slowly(connection):
-    request = frame(wire.SET_DATA, wire.set_data_record("/large", VALUE))
+    request = framed(wire.SET_DATA, wire.set_data_record("/large", VALUE))
     connection.send_raw(request[:300_000])
     for start in range(300_000, len(request), 16384):
         connection.send_raw(request[start : start + 16384])
