@@ -37,9 +37,9 @@ DIMENSIONS = {
     "sessions": Dimension("Connected sessions", (64_000, 32_000), Crowd, size_max=16_000),
     "writers": Dimension("Clients that write 900 kB at once", (800, 160), lambda n: Crowd(n, value_bytes=LARGE, writes=1), size_max=2000),
     "readers": Dimension(
-        "Clients that read 8 × 900 kB at 2.5 Mbit/s",
+        "Clients that read 8 × 900 kB at 2.5 Mbit/s, with 10 s sessions",
         (800, 800),
-        lambda n: Crowd(n, value_bytes=LARGE, reads=8, link_bytes_per_s=SLOW_LINK),
+        lambda n: Crowd(n, value_bytes=LARGE, reads=8, link_bytes_per_s=SLOW_LINK, session_ms=10_000),
         size_max=800,
     ),
     "pipeline": Dimension(

@@ -133,6 +133,12 @@ impl ShardContext {
     /// Returns whether there is time to serve a local request now, and memory for its response.
     pub(super) fn may_serve(&mut self, conn: &mut ClientConn, frame: &[u8]) -> bool {
         let own_bytes = conn.queued() + conn.held_reply_bytes();
+        // Responses that this client cannot read yet would delay the first response of the others,
+        // which may time out meanwhile.
+        if own_bytes as u64 > SMALL_SHARE && self.scheduler.has_had_turn(conn) {
+            return false;
+        }
+
         let has_memory = self.has_memory_for_response(own_bytes);
         let may_take_memory = has_memory && !self.would_overtake(conn);
         if !self.scheduler.is_round_spent() && may_take_memory {

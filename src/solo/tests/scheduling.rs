@@ -109,6 +109,27 @@ fn reads_enlarged_by_other_writes_wait_or_are_closed() {
 }
 
 #[test]
+fn waiting_clients_get_one_long_response_per_turn() {
+    let mut server = SoloServer::new();
+    let first = server.session(0);
+    create_large(&mut server, first, "/large", 500_000);
+    let later: Vec<SoloClient> = (0..3).map(|_| server.session(0)).collect();
+    let reads = vec![get("/large", false); 4];
+
+    // The first client spends the iteration's budget.
+    server.shards[0].begin_iteration(1000);
+    send_all(&mut server, first, &reads);
+    for client in &later {
+        send_all(&mut server, *client, &reads);
+    }
+
+    server.shards[0].resume();
+    for client in &later {
+        assert_eq!(server.shards[0].take_output(client.conn).len() / 500_000, 1);
+    }
+}
+
+#[test]
 fn a_client_over_its_budget_waits_for_the_next_iteration() {
     let mut server = SoloServer::new();
     let one = server.session(0);

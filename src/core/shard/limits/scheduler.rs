@@ -17,6 +17,9 @@ use std::sync::Arc;
 /// Maximum number of waiting connections retried per loop iteration.
 const RESUMED_PER_ITERATION: usize = 256;
 
+/// The work after which a connection with much output yields to those that wait.
+const YIELD_WORK: u64 = TURN_WORK_MAX / 8;
+
 /// Work below `SMALL_SHARE / OVERDUE_MAX` is admitted however long the iteration has run.
 pub(crate) const OVERDUE_MAX: u64 = 8;
 
@@ -134,6 +137,11 @@ impl Scheduler {
             overdue * self.round_work_of(conn),
             overdue * cost,
         )
+    }
+
+    /// Returns whether the connection has had its turn in this round, and others wait for theirs.
+    pub(crate) fn has_had_turn(&self, conn: &ClientConn) -> bool {
+        self.has_waiting() && self.round_work_of(conn) >= YIELD_WORK
     }
 
     /// Returns whether this round has time to decode a request and compute its cost.
